@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::Duration;
 
-use super::served;
+use super::{cluster, served};
 use tooling::tree;
 
 /// Watches until it is dropped.
@@ -23,7 +23,13 @@ impl Watchdog {
             );
             waiting_threads().iter().for_each(|thread| println!("  {thread}"));
             // Threads of this process that wait for a mount would keep it from ending.
-            if let Err(error) = tree::scratch().and_then(|scratch| served::clear_all(&scratch)) {
+            let cleared = tree::scratch().and_then(|scratch| {
+                let cleared = served::clear_all(&scratch);
+                // Simulated disks would stay behind with their loop devices.
+                cluster::end_disks(&scratch);
+                cleared
+            });
+            if let Err(error) = cleared {
                 println!("{error:#}");
             }
             println!("FAILED {stage}: it hangs");

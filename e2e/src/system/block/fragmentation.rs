@@ -2,10 +2,12 @@
 
 use std::fs::File;
 use std::io;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
 use random::Random;
+use tooling::shell;
 
 use super::{MIB, STAGE, await_used_at_most, sectors, used_bytes, with_block_volume};
 use crate::harness::loop_device::LoopDevice;
@@ -121,5 +123,6 @@ fn scatter(run: &Run, file: &File, size: u64) -> anyhow::Result<Vec<Vec<u64>>> {
 
 /// The map rows of a stopped machine.
 fn map_rows(up: &Up) -> anyhow::Result<u64> {
-    Ok(up.ask("dump rows")?.matches(" map ino ").count() as u64)
+    let rows = shell::read(Command::new(&up.program).args(["dump", "--data"]).arg(&up.data).arg("rows"))?;
+    Ok(rows.matches(" map ino ").count() as u64)
 }

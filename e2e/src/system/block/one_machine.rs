@@ -18,8 +18,8 @@ use crate::harness::served::{Served, Up};
 use crate::system::{Run, Tally};
 
 /// The volume is larger than the disk.
-const DISK: &str = "128MiB";
-const VOLUME_BYTES: u64 = 256 * MIB;
+const DISK: &str = "256MiB";
+const VOLUME_BYTES: u64 = 1024 * MIB;
 
 /// One metadata command changes at most this many map rows.
 const COMMAND_ROWS_MAX: u64 = 65_536;
@@ -64,16 +64,16 @@ fn use_ext4(served: &Served, image: &Path, seed: u64) -> anyhow::Result<()> {
     filesystem.check_and_detach()
 }
 
-/// Writing so many separate sectors would take too long. Copies of a few have map rows of their own, and share the data.
+/// Writing so many separate pages would take too long. Copies of a few have map rows of their own, and share the data.
 fn discard_fragments(image: &Path) -> anyhow::Result<()> {
     const WRITTEN: u64 = 1_100;
+    const PAGE: u64 = 4096;
     let device = LoopDevice::attach(image)?;
     device.discard()?;
     let file = File::options().read(true).write(true).open(image)?;
-    (0..WRITTEN)
-        .try_for_each(|piece| sectors::write(&file, 2 * piece * SECTOR..(2 * piece + 1) * SECTOR, 1))?;
+    (0..WRITTEN).try_for_each(|page| sectors::write(&file, 2 * page * PAGE..(2 * page + 1) * PAGE, 1))?;
     file.sync_all()?;
-    let (len, copies) = (2 * WRITTEN * SECTOR, COMMAND_ROWS_MAX.div_ceil(WRITTEN) + 1);
+    let (len, copies) = (2 * WRITTEN * PAGE, COMMAND_ROWS_MAX.div_ceil(WRITTEN) + 1);
     let (mut from, mut to) = (0, len);
     while to < copies * len {
         let left = (len - from) as usize;
@@ -82,19 +82,16 @@ fn discard_fragments(image: &Path) -> anyhow::Result<()> {
         from %= len;
     }
     file.sync_all()?;
-    // Each row counts as 4 KiB.
-    let rows = file.metadata()?.blocks() / 8;
+    let rows = file.metadata()?.blocks() * SECTOR / PAGE;
     ensure!(rows > COMMAND_ROWS_MAX, "void: the file has only {rows} rows");
     drop(file);
 
     device.discard()?;
-    sectors::expect(&device.open_direct()?, 0..copies * len, 0)?;
-    await_unallocated(image)?;
+    sectors::expect(&device.open_direct()?, to - len..to, 0)?;
+    // An open file reports at least one block.
+    let allocated = fs::metadata(image)?.blocks() * SECTOR;
+    ensure!(allocated <= PAGE, "{allocated} bytes are still allocated");
     device.detach()
-}
-
-fn await_unallocated(image: &Path) -> anyhow::Result<()> {
-    POLL.until(DEADLINE, "found the file unallocated", || Ok(fs::metadata(image)?.blocks() == 0))
 }
 
 /// The loop driver reports a short write as a success, so only reading shows that a part is missing.

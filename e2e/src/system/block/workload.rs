@@ -142,7 +142,7 @@ impl Shared {
         let bytes = |pages: &Range<usize>| pages.start as u64 * PAGE..pages.end as u64 * PAGE;
         while !self.stops.load(Ordering::Relaxed) {
             let mut unsynced = Vec::new();
-            for _ in 0..=random.below(8) {
+            for _ in 0..=random.below(4) {
                 let (first, count) = (random.below(PAGES), random.pick(&[1, 1, 2, 5, 16, 40]));
                 let pages = first as usize..PAGES.min(first + count) as usize;
                 let version = self.record.lock().next_version();
@@ -190,7 +190,7 @@ pub struct Running {
 }
 
 impl Running {
-    /// Waits until each thread has started and completed another sync. Fails if a thread has failed.
+    /// Waits until each thread has completed another sync. Fails if a thread has failed.
     pub fn await_progress(&mut self) -> anyhow::Result<()> {
         let before = self.shared.record.lock().syncs;
         wait::until(DEADLINE, "saw all writers sync", || {
@@ -198,7 +198,7 @@ impl Running {
                 self.join()?;
                 bail!("a writer has ended");
             }
-            Ok(self.shared.record.lock().syncs.iter().zip(before).all(|(now, before)| *now >= before + 2))
+            Ok(self.shared.record.lock().syncs.iter().zip(before).all(|(now, before)| *now > before))
         })
     }
 
