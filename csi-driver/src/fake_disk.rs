@@ -20,6 +20,7 @@ const WRITE: u32 = 16;
 const STATFS: u32 = 17;
 const RELEASE: u32 = 18;
 const FSYNC: u32 = 20;
+const GETXATTR: u32 = 22;
 const FALLOCATE: u32 = 43;
 
 /// The size of `struct fuse_in_header`, and also of `struct fuse_write_in`.
@@ -109,6 +110,8 @@ impl Disk {
             }
             STATFS => Ok([words(&[0; 5]), [4096_u32.to_ne_bytes(); 3].concat(), vec![0; 28]].concat()),
             RELEASE | FSYNC => Ok(Vec::new()),
+            // After ENOSYS the kernel would answer the probe for a dead mount by itself.
+            GETXATTR => Err(Errno::NODATA),
             _ => Err(Errno::NOSYS),
         }
     }
