@@ -40,11 +40,15 @@ impl Vfs {
         flush.await.map_err(|errno| if errno == Errno::ENOSPC { errno } else { Errno::EIO })
     }
 
-    /// `EIO` if the device has lost writes since this handle was opened. Its user would otherwise read old data, and build on
-    /// writes that do not exist, while another node may have taken over.
+    /// `EIO` if the device has lost its session, or has lost writes since this handle was opened. Its user would otherwise read old
+    /// data, and build on writes that do not exist, while another node may have taken over.
     pub(crate) fn check_device_intact(&self, ino: Ino, handle: Handle) -> Result<(), Errno> {
-        let has_lost_writes = || self.arena.late_error(ino).count & SAMPLE_MASK != handle.sample();
-        if self.is_block() && has_lost_writes() { Err(Errno::EIO) } else { Ok(()) }
+        if !self.is_block() {
+            return Ok(());
+        }
+        self.volume.check_not_broken()?;
+        let has_lost_writes = self.arena.late_error(ino).count & SAMPLE_MASK != handle.sample();
+        if has_lost_writes { Err(Errno::EIO) } else { Ok(()) }
     }
 
     /// Whether a file has so many buffered writes that it is flushed at once.
@@ -52,10 +56,9 @@ impl Vfs {
         dirty.bytes >= STREAM_BYTES || self.is_block() && dirty.records >= STREAM_WRITES
     }
 
-    /// Whether further writes must wait for a flush, so that the device can move to another node quickly.
+    /// Whether further writes must wait: for a flush, so that the device can move to another node quickly, or for compaction.
     pub(crate) fn is_backlog_full(&self, dirty: &Summary) -> bool {
-        self.is_block()
-            && self.is_shared()
-            && (dirty.bytes >= BACKLOG_BYTES || dirty.records >= BACKLOG_WRITES)
+        let is_long = dirty.bytes >= BACKLOG_BYTES || dirty.records >= BACKLOG_WRITES;
+        self.is_block() && (self.is_shared() && is_long || self.compaction.is_behind(dirty.records))
     }
 }

@@ -44,6 +44,7 @@ pub(crate) use self::rewrite::COMMITS;
 pub(crate) use self::unchanged::{Replacement, range_of};
 use self::walk::Compactor;
 use crate::errno;
+use crate::pending_commits::PendingCommits;
 use crate::space::{Space, WALKS_MAX};
 use crate::volume::Volume;
 
@@ -108,6 +109,7 @@ pub(crate) struct Compaction {
     space: Arc<Space>,
     /// Counts successful file flushes. Compaction yields to flushes, and each may create more to compact.
     flushes: Arc<AtomicU64>,
+    commits: Arc<PendingCommits>,
     running: AtomicBool,
     waiting: AtomicU32,
     wake: Notify,
@@ -124,11 +126,17 @@ pub(crate) struct Compaction {
 }
 
 impl Compaction {
-    pub(crate) fn new(volume: &Arc<Volume>, space: &Arc<Space>, flushes: &Arc<AtomicU64>) -> Compaction {
+    pub(crate) fn new(
+        volume: &Arc<Volume>,
+        space: &Arc<Space>,
+        flushes: &Arc<AtomicU64>,
+        commits: &Arc<PendingCommits>,
+    ) -> Compaction {
         Compaction {
             volume: Arc::clone(volume),
             space: Arc::clone(space),
             flushes: Arc::clone(flushes),
+            commits: Arc::clone(commits),
             running: AtomicBool::new(false),
             waiting: AtomicU32::new(0),
             wake: Notify::new(),

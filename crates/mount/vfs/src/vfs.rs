@@ -84,7 +84,7 @@ pub struct Vfs {
     pub(crate) space: Arc<Space>,
     pub(crate) quotas: Quotas,
     /// Commits that are not yet durable at the metadata service.
-    pub(crate) pending_commits: PendingCommits,
+    pub(crate) pending_commits: Arc<PendingCommits>,
     pub(crate) compaction: Compaction,
     pub(crate) read_ahead: Arc<ReadAhead>,
     pub(crate) seals: SealBudget,
@@ -126,12 +126,13 @@ impl Vfs {
         arena.on_freed(move || freed.notify_waiters());
         let room = DiskRoom::beside(&reservations);
         let (space, flusher) = (Arc::new(Space::new(reservations)), Flusher::default());
+        let pending_commits = Arc::default();
         Vfs {
             arena,
             table: Table::new(),
             quotas: Quotas::new(),
-            pending_commits: PendingCommits::default(),
-            compaction: Compaction::new(&volume, &space, &flusher.flushes),
+            compaction: Compaction::new(&volume, &space, &flusher.flushes, &pending_commits),
+            pending_commits,
             read_ahead: ReadAhead::new(&memory.reads),
             seals: SealBudget::new(&memory.seals),
             changes: Changes::default(),

@@ -18,6 +18,10 @@ const LONG: Duration = Duration::from_secs(60);
 
 /// A block volume, two mounts, and its file.
 async fn device() -> (World, Mount, Mount, Ino) {
+    mount_twice(block_volume()).await
+}
+
+fn block_volume() -> World {
     let mut world = World { level: 2, ..World::new() }.with_leases();
     let mut options = VolumeOptions::default();
     options.set_block();
@@ -26,6 +30,10 @@ async fn device() -> (World, Mount, Mount, Ino) {
         Command::CreateWithOptions { options, name, limit, hash_key: [3; 16], mode: 0o777, cred: ROOT };
     let Reply::Volume(volume) = world.service.order(create) else { panic!("no volume") };
     world.volume = volume;
+    world
+}
+
+async fn mount_twice(world: World) -> (World, Mount, Mount, Ino) {
     let (one, other) = (world.mount_as(CONSISTENCY).await, world.mount_as(CONSISTENCY).await);
     let lookup = Op::Lookup { parent: Ino::ROOT, name: FILE_NAME.into() };
     let Ok(Outcome::Entry { attr, .. }) = one.shared.vfs.handle(lookup, one.ctx(0)).await else {
@@ -44,14 +52,15 @@ fn first_handle() -> Handle {
 
 #[tokio::test(start_paused = true)]
 async fn a_write_that_is_stored_in_parts_is_whole_also_when_it_is_resent() {
-    let (world, mount, other, ino) = device().await;
+    // Without leases, every write is written through.
+    let (world, mount, other, ino) = mount_twice(World { leases: None, ..block_volume() }).await;
     world.store.set_longest(300_000);
-    mount.shared.vfs.client().decline_write_leases(true);
     let (data, flags, ctx) = (pattern(MIB, 1), WriteFlags::default(), mount.ctx(0));
     let write = Op::Write { ino, handle: first_handle(), offset: BLOCK, data: data.clone(), flags };
     assert_eq!(mount.shared.serve(write.clone(), ctx).await, Ok(Outcome::Written(MIB as u32)));
     let fragments = world.store.fragments();
     assert!(fragments >= 4, "{fragments} parts");
+    let mount = world.taken_over(mount).await;
     let again = mount.shared.serve(write, Ctx { resent: true, ..ctx }).await;
     assert_eq!((again, world.store.fragments()), (Ok(Outcome::Written(MIB as u32)), fragments));
     assert!(other.read(ino, BLOCK, MIB as u32).await == Ok(data));

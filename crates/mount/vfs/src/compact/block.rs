@@ -7,7 +7,7 @@
 //! A rewrite recalls the leases of other mounts. So a shared mount compacts only while it is the device's writer.
 
 use std::ops::Range;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -29,12 +29,27 @@ const LOOK_MARGIN: u32 = 16;
 /// A mount that writes without a lease counts as a writer for this long.
 const WRITER_TIME: Duration = Duration::from_secs(2);
 
+/// However far compaction is behind, this many writes may be buffered. They are flushed within a second.
+const BACKLOG_MIN: usize = 128;
+
 /// What compaction knows of the writes to a block volume.
 #[derive(Default)]
 pub(super) struct Device {
     state: Mutex<State>,
     /// Wakes the workers.
     due: Notify,
+    /// While compaction is behind, the most writes that may be buffered. Otherwise 0.
+    backlog_max: AtomicUsize,
+}
+
+impl Device {
+    fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.state.lock();
+        let result = change(&mut state);
+        let backlog_max = state.heat.writes_allowed().map_or(0, |writes| BACKLOG_MIN.max(writes as usize));
+        self.backlog_max.store(backlog_max, Ordering::Relaxed);
+        result
+    }
 }
 
 #[derive(Default)]
@@ -69,12 +84,19 @@ impl Compaction {
     }
 
     fn note_change(&self, ino: Ino, note: impl FnOnce(&mut Heat)) {
-        let mut state = self.device.state.lock();
-        state.ino = Some(ino);
-        note(&mut state.heat);
-        if state.heat.has_work() {
+        let has_work = self.device.update(|state| {
+            state.ino = Some(ino);
+            note(&mut state.heat);
+            state.heat.has_work()
+        });
+        if has_work {
             self.device.due.notify_waiters();
         }
+    }
+
+    /// Whether a device with this many buffered writes must wait for compaction before it takes more.
+    pub(crate) fn is_behind(&self, buffered: usize) -> bool {
+        (1..=buffered).contains(&self.device.backlog_max.load(Ordering::Relaxed))
     }
 
     /// Whether a rewrite would disturb no other writer. While this mount has a lease, no other mount is writing. Mounts that
@@ -119,13 +141,11 @@ impl Compaction {
         if !self.may_rewrite() {
             return Ok(false);
         }
-        let taken = {
-            let mut state = self.device.state.lock();
-            state.ino.zip(state.heat.take())
-        };
+        let taken = self.device.update(|state| state.ino.zip(state.heat.take()));
         let Some((ino, window)) = taken else { return Ok(false) };
         let examined = self.examine(ino, window * EXTENT_MAX).await;
-        self.device.state.lock().heat.finish(window, examined.unwrap_or_default());
+        self.device.update(|state| state.heat.finish(window, examined.unwrap_or_default()));
+        self.volume.freed.notify_waiters();
         examined.map(|_| true)
     }
 

@@ -7,6 +7,8 @@
 //! Writes also earn *credit*, which rewrites spend. It bounds the bytes that are rewritten however the writes are distributed, so
 //! the pace follows the load.
 //!
+//! If rewrites fall behind, writers are slowed down until the mean heat of the written windows is below [`MEAN_MAX`].
+//!
 //! Memory does not grow with the device. Windows that lie a multiple of 1 TiB apart share a counter, and the window whose write
 //! makes it due is examined. On average each window is then examined as often as with a counter of its own.
 
@@ -34,6 +36,12 @@ const RETRY: u32 = 16;
 /// sequential writer fills a window must not make it due.
 const WRITE_HEAT_MAX: u64 = DUE as u64 / 4;
 
+/// The mean heat above which writers wait. It corresponds to at most 156 rows.
+const MEAN_MAX: u64 = 120;
+
+/// Writers never wait for a shorter queue, whose windows have few rows in total.
+const QUEUE_SHORT: usize = 16;
+
 /// How many bytes may be rewritten for each byte of small writes.
 const CREDIT_FACTOR: u64 = 4;
 const CREDIT_MAX: u64 = 1 << 30;
@@ -54,6 +62,9 @@ pub(super) struct Heat {
     /// The windows that are being examined or rewritten.
     taken: Vec<u64>,
     credit: u64,
+    /// The heat of all counters and queued windows, and how many counters are not zero.
+    total: u64,
+    warm_counters: u64,
 }
 
 /// The result of examining a window.
@@ -97,6 +108,7 @@ impl Heat {
         if let Some(queued) = self.queued.get_mut(&window) {
             self.by_heat.remove(&(*queued, window));
             *queued = queued.saturating_add(heat);
+            self.total += u64::from(heat);
             self.by_heat.insert((*queued, window));
             return;
         }
@@ -106,12 +118,26 @@ impl Heat {
         }
         let heat = u32::from(self.counters[index]) + heat;
         if heat >= DUE && self.queued.len() < QUEUE_MAX {
-            self.counters[index] = 0;
+            self.set_counter(index, 0);
+            self.total += u64::from(heat);
             self.queued.insert(window, heat);
             self.by_heat.insert((heat, window));
         } else {
-            self.counters[index] = u8::try_from(heat).unwrap_or(u8::MAX);
+            self.set_counter(index, u8::try_from(heat).unwrap_or(u8::MAX));
         }
+    }
+
+    fn set_counter(&mut self, index: usize, heat: u8) {
+        let before = std::mem::replace(&mut self.counters[index], heat);
+        self.total = self.total + u64::from(heat) - u64::from(before);
+        self.warm_counters = self.warm_counters + u64::from(heat > 0) - u64::from(before > 0);
+    }
+
+    /// How many more writes the rewrites can keep up with. `None` if they are not behind, or none is running.
+    pub(super) fn writes_allowed(&self) -> Option<u64> {
+        let windows = self.warm_counters + self.queued.len() as u64;
+        (self.queued.len() > QUEUE_SHORT && !self.taken.is_empty())
+            .then(|| (MEAN_MAX * windows).saturating_sub(self.total))
     }
 
     /// Whether [`Heat::take`] may have a window.
@@ -125,6 +151,7 @@ impl Heat {
         let (heat, window) = *self.by_heat.iter().rfind(|(_, window)| !self.taken.contains(window))?;
         self.by_heat.remove(&(heat, window));
         self.queued.remove(&window);
+        self.total -= u64::from(heat);
         self.taken.push(window);
         self.credit = credit;
         Some(window)

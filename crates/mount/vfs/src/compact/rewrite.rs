@@ -106,11 +106,18 @@ impl Compaction {
         whole: &Replacement,
         extents: &[ExtentRow],
     ) -> Result<bool, Errno> {
-        for _ in 0..COMMITS {
+        let rows_now = || self.rows_in(window.ino, window.start..window.end);
+        for attempt in 0..COMMITS {
+            // A refused command drops its range from the cached map. Fetch it first, so that no commit can get in between below.
+            if attempt > 0 && self.may_rewrite() && rows_now().await.is_err() {
+                break;
+            }
+            // The map does not show a commit in flight, which would come first.
+            self.commits.none_submitted().await;
             if !self.may_rewrite() {
                 break;
             }
-            let Ok(now) = self.rows_in(window.ino, window.start..window.end).await else { break };
+            let Ok(now) = rows_now().await else { break };
             let Some(left) = whole.unchanged(now.iter().map(row_of)) else { break };
             if self.commit(window.ino, left, extents).await? {
                 return Ok(true);

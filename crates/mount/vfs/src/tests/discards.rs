@@ -12,9 +12,9 @@ use crate::{Ctx, Handle, Op, Outcome};
 /// A file with a map row for each block. The full tier has more rows than the service takes in one command.
 async fn fragmented(bench: &Bench) -> (Ino, Handle, u64) {
     let (ino, handle) = bench.create("file").await;
-    let (mut size, end) = (2 * BLOCK, by_tier(8_500, 70_000) * BLOCK);
-    for at in [BLOCK, 0] {
-        bench.write(ino, handle, at, &[7; BLOCK as usize]).await.expect("write");
+    let (mut size, end) = (32 * BLOCK, by_tier(8_448, 70_400) * BLOCK);
+    for block in 0..32 {
+        bench.write(ino, handle, block * BLOCK, &[7; BLOCK as usize]).await.expect("write");
         bench.fsync(ino, handle).await.expect("fsync");
     }
     while size < end {

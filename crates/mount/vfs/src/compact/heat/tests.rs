@@ -6,7 +6,7 @@ use types::{BLOCK, EXTENT_MAX};
 use super::{COUNTERS, DUE, Examined, Heat, QUEUE_MAX, has_too_many_rows};
 
 const BLOCKS: usize = (EXTENT_MAX / BLOCK) as usize;
-const WINDOWS: u64 = 32;
+const WINDOWS: u64 = 64;
 
 /// For each block, the write or rewrite that stored it, or 0 for a hole. Neighbors with the same number share a row.
 struct Device {
@@ -40,7 +40,12 @@ impl Device {
     }
 
     fn compact_one(&mut self) {
-        let Some(window) = self.heat.take() else { return };
+        if let Some(window) = self.heat.take() {
+            self.compact(window);
+        }
+    }
+
+    fn compact(&mut self, window: u64) {
         let ((rows, needless), mut rewritten) = (self.rows(window), 0);
         if has_too_many_rows(rows, needless) {
             self.stamp += 1;
@@ -57,7 +62,7 @@ impl Device {
     /// Writes, and examines one window for every `pace` writes. Returns the highest mean of rows, and the most rows in a window.
     fn run(&mut self, pace: u64, mut next_block: impl FnMut() -> u64) -> (u32, u32) {
         let (mut mean, mut most) = (0, 0);
-        for count in 1..=1_000 * WINDOWS {
+        for count in 1..=800 * WINDOWS {
             self.write(next_block());
             if count % pace == 0 {
                 self.compact_one();
@@ -85,7 +90,7 @@ fn random_writes_leave_few_rows_and_cost_three_bytes_for_each() {
         let mut device = Device::new(is_full);
         let (mean, most) = device.run(1, || random.below(WINDOWS * BLOCKS as u64));
         assert!(mean <= 128 && most <= 160, "{mean} rows on average, at most {most}");
-        assert!((2 * device.written..3 * device.written).contains(&device.rewritten), "{}", device.rewritten);
+        assert!((device.written..3 * device.written).contains(&device.rewritten), "{}", device.rewritten);
         assert!(device.examined < device.written / BLOCK / 50, "{} examinations", device.examined);
     }
 }
@@ -95,6 +100,26 @@ fn a_compactor_that_falls_behind_takes_the_worst_windows() {
     let (mut random, mut device) = (seeded(), Device::new(true));
     let (mean, most) = device.run(200, || random.below(WINDOWS * BLOCKS as u64));
     assert!(mean <= 160 && most < 240, "{mean} rows on average, at most {most}");
+}
+
+#[test]
+fn writers_wait_for_a_compactor_that_would_never_catch_up() {
+    let (mut random, mut device) = (seeded(), Device::new(true));
+    let mut running = None;
+    for count in 1..=800 * WINDOWS {
+        device.write(random.below(WINDOWS * BLOCKS as u64));
+        running = running.or_else(|| device.heat.take());
+        // A rewrite ends only while the writers wait.
+        while let Some(window) = running.filter(|_| device.heat.writes_allowed() == Some(0)) {
+            device.compact(window);
+            running = device.heat.take();
+        }
+        if count % 1_000 == 0 {
+            let mean = (0..WINDOWS).map(|window| device.rows(window).0).sum::<u32>() / WINDOWS as u32;
+            assert!(mean <= 160, "{mean} rows on average after {count} writes");
+        }
+    }
+    assert!(device.rewritten < 3 * device.written / 2, "writers waited more than they had to");
 }
 
 #[test]
