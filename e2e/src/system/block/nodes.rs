@@ -11,7 +11,7 @@ use types::block::SECTOR;
 
 use super::filesystem::{EXT4, Filesystem};
 use super::workload::Workload;
-use super::{MIB, STAGE, attach, sectors};
+use super::{DEADLINE, MIB, POLL, STAGE, attach, sectors};
 use crate::harness::cluster::{Lab, Shape};
 use crate::harness::guest::MigratingGuest;
 use crate::harness::loop_device::LoopDevice;
@@ -164,8 +164,10 @@ fn fence(lab: &mut Lab, is_shared: bool) -> anyhow::Result<()> {
         new
     })?;
 
-    let read = sectors::read(&file, 0..SECTOR, |_, _| Ok(()));
-    ensure!(read.is_err(), "the fenced node can read");
+    // The disks may refuse the flush before the mount learns of the fence.
+    POLL.until(DEADLINE, "saw a read of the fenced node fail", || {
+        Ok(sectors::read(&file, 0..SECTOR, |_, _| Ok(())).is_err())
+    })?;
     ensure!(is_eio(&sectors::write(&file, MIB..MIB + SECTOR, 4)), "the fenced node can write");
     ensure!(is_eio(&file.sync_data()), "the fenced node can flush");
     ensure!(old.discard().is_err(), "the fenced node can discard");
