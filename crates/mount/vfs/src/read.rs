@@ -66,6 +66,7 @@ impl Vfs {
             false => {
                 let attr = self.known_attr(&node).await?;
                 self.check_data(&attr, handle.reads())?;
+                self.check_device_intact(ino, handle)?;
                 attr.size
             }
         };

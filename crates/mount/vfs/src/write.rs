@@ -87,6 +87,7 @@ impl Vfs {
         }
         let attr = self.known_attr(&node).await?;
         self.check_data(&attr, handle.writes())?;
+        self.check_device_intact(ino, handle)?;
         if offset.checked_add(data.len() as u64).is_none_or(|end| end > FILE_SIZE_MAX) {
             return Err(Errno::EFBIG);
         }

@@ -170,6 +170,24 @@ async fn the_next_mount_compacts_the_rows_that_an_earlier_one_has_left() {
 }
 
 #[tokio::test]
+async fn after_a_lost_write_all_io_fails_until_the_device_is_opened_again() {
+    let device = Device::new(2 * MIB, 64 * MIB).await;
+    let (bench, ino) = (&device.bench, device.ino);
+    device.write(0, BLOCK, 1).await.expect("write");
+    device.flush().await;
+    // A new engine does this when it finds a buffered write corrupt.
+    bench.arena.raise_late_error(ino, Errno::EIO).expect("room for an error");
+    for _ in 0..2 {
+        assert_eq!(bench.read(ino, device.handle, 0, 1).await, Err(Errno::EIO));
+        assert_eq!(device.write(0, BLOCK, 2).await, Err(Errno::EIO));
+        assert_eq!(bench.fsync(ino, device.handle).await, Err(Errno::EIO));
+    }
+    let handle = bench.open(ino).await;
+    assert_eq!(bench.read(ino, handle, 0, 1).await, Ok(vec![1]));
+    assert_eq!(bench.write(ino, handle, 0, &[3]).await, Ok(1));
+}
+
+#[tokio::test]
 async fn a_discard_frees_the_extent_that_it_covers_mostly() {
     let device = Device::new(2 * MIB, 64 * MIB).await;
     let empty = device.bench.store.space().free;
