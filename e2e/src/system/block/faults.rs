@@ -14,6 +14,7 @@ use super::workload::{Running, Workload};
 use super::{DEADLINE, MIB, POLL, STAGE, attach, kill_under_io, sectors};
 use crate::harness::cluster::{Lab, Shape};
 use crate::harness::served::{self, Process};
+use crate::system::policies::used;
 use crate::system::shared::nodes::target;
 use crate::system::snapshots::cluster::ask;
 use crate::system::{Run, Tally};
@@ -164,12 +165,14 @@ impl World {
         drop(load.writers);
         load.filesystems.into_iter().try_for_each(|filesystem| filesystem.unmount()?.detach())?;
 
-        let filled = fs::metadata(&filler)?.len();
+        let used_now = || used(&serde_json::from_str(&ask(&self.lab, "status --json")?)?);
+        let full = used_now()?;
         fs::remove_file(&filler)?;
-        POLL.until(DEADLINE, "freed the filler's space", || {
-            let stat = rustix::fs::statvfs(self.lab.mount(1).join(FILLER))?;
-            Ok(stat.f_bavail * stat.f_frsize > filled / 2)
-        })?;
+        POLL.until(DEADLINE, "freed the filler's space", || Ok(used_now()? < full / 2))?;
+        // The client learns of the space a moment later, and replaying a journal needs some.
+        for kind in KINDS {
+            POLL.until_ok(DEADLINE, || self.mount(kind))?.unmount()?.detach()?;
+        }
         self.verify()?;
         self.start_load()?.stop()?;
         self.verify()
