@@ -102,7 +102,7 @@ mod tests {
             "status": {
                 "observedGeneration": 2, "phase": "Ready", "volumeID": 7, "capacityBytes": 1 << 30,
                 "used": "1.0 MiB", "stored": "2.0 MiB", "redundancy": "replica:2", "compression": "none",
-                "dedupe": false, "tier": "local", "encryption": "none",
+                "dedupe": false, "tier": "local", "encryption": "none", "block": false,
                 "locality": "none", "spread": "wide", "deviceClass": "any", "coldDeviceClass": "none",
                 "conditions": [condition("Ready"), condition("CapacityOK")],
             },
