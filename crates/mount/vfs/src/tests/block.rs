@@ -71,7 +71,7 @@ async fn on_full_disks_a_write_fails_whole_and_the_device_can_be_zeroed_extended
     assert_eq!(device.read(BLOCK, 2048).await, [[1; 512], [0; 512], [0; 512], [1; 512]].concat());
     device.fallocate(FallocateMode::PunchHole, 0, 128 * MIB).await;
     reclaim(&device.bench).await;
-    assert_eq!((device.bench.store.space().free, device.bench.attr(device.ino).await.allocated), (empty, 0));
+    assert_eq!((device.bench.store.space().free, rows(&device.bench, device.ino)), (empty, 0));
 }
 
 #[tokio::test]
