@@ -214,6 +214,10 @@ spec:
                 description: 'Container image of the metadata, agent and client pods. Default: the operator''s image.'
                 nullable: true
                 type: string
+              ioFlusher:
+                description: 'Whether metadata pods and agents get the capability `SYS_RESOURCE`. With it, they never wait for the dirty pages of a block volume, which only they can store. Set it to false if a policy or the runtime forbids it. Default: true.'
+                nullable: true
+                type: boolean
               metadata:
                 description: Settings of the metadata service.
                 nullable: true

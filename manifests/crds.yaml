@@ -377,6 +377,10 @@ spec:
                 description: 'Container image of the metadata, agent and client pods. Default: the operator''s image.'
                 nullable: true
                 type: string
+              ioFlusher:
+                description: 'Whether metadata pods and agents get the capability `SYS_RESOURCE`. With it, they never wait for the dirty pages of a block volume, which only they can store. Set it to false if a policy or the runtime forbids it. Default: true.'
+                nullable: true
+                type: boolean
               metadata:
                 description: Settings of the metadata service.
                 nullable: true
@@ -2054,7 +2058,7 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: An independent filesystem in a Holdfast cluster. Holdfast creates a Volume for each PersistentVolumeClaim. To mount a manually created Volume, generate its PersistentVolume with `holdfast operator pv`.
+        description: An independent filesystem or block device in a Holdfast cluster. Holdfast creates a Volume for each PersistentVolumeClaim. To mount a manually created Volume, generate its PersistentVolume with `holdfast operator pv`.
         properties:
           spec:
             description: The desired state of a volume.
@@ -2070,6 +2074,10 @@ spec:
                   - ReadWriteMany
                   type: string
                 type: array
+              block:
+                description: 'Make a block volume: one sparse file, `disk.img`, to be used as a device. It needs a size, and its shared mounts are always `cached`. A claim asks for one with `volumeMode: Block`; this option is not a parameter of a StorageClass. Immutable. Default: `false`.'
+                nullable: true
+                type: boolean
               capacity:
                 description: Maximum size of the volume's contents, for example `10Gi`. Can be increased but not decreased.
                 maxLength: 64
@@ -2242,10 +2250,16 @@ spec:
               rule: has(self.encryption) == has(oldSelf.encryption) && (!has(self.encryption) || self.encryption == oldSelf.encryption)
             - message: 'consistency cannot be changed: it is chosen when the volume is created'
               rule: has(self.consistency) == has(oldSelf.consistency) && (!has(self.consistency) || self.consistency == oldSelf.consistency)
+            - message: 'block cannot be changed: create a volume of the other mode, and copy the data'
+              rule: has(self.block) == has(oldSelf.block) && (!has(self.block) || self.block == oldSelf.block)
           status:
             description: The observed state of a volume.
             nullable: true
             properties:
+              block:
+                description: The value of `block` that is in effect.
+                nullable: true
+                type: boolean
               capacityBytes:
                 description: Current capacity, in bytes.
                 format: int64

@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 39dd5da9
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 92715fc6
 ---
 apiVersion: v1
 kind: Namespace
