@@ -13,8 +13,11 @@ use crate::node::Node;
 use crate::op::Handle;
 use crate::vfs::Vfs;
 
-/// The most bytes and writes that a shared mount buffers for a device. The next node waits until they are flushed.
+/// The most bytes that a shared mount buffers for a device. The next node waits until they are flushed.
 const BACKLOG_BYTES: u64 = 4 * STREAM_BYTES;
+
+/// The most writes that any mount buffers for a device. All requests wait behind a flush, and compaction cannot slow down writes
+/// that are already buffered.
 const BACKLOG_WRITES: usize = 2 * STREAM_WRITES;
 
 /// A device with this many buffered writes is flushed at once, however small they are.
@@ -56,9 +59,11 @@ impl Vfs {
         dirty.bytes >= STREAM_BYTES || self.is_block() && dirty.records >= STREAM_WRITES
     }
 
-    /// Whether further writes must wait: for a flush, so that the device can move to another node quickly, or for compaction.
+    /// Whether further writes must wait for a flush or for compaction.
     pub(crate) fn is_backlog_full(&self, dirty: &Summary) -> bool {
-        let is_long = dirty.bytes >= BACKLOG_BYTES || dirty.records >= BACKLOG_WRITES;
-        self.is_block() && (self.is_shared() && is_long || self.compaction.is_behind(dirty.records))
+        self.is_block()
+            && (dirty.records >= BACKLOG_WRITES
+                || self.is_shared() && dirty.bytes >= BACKLOG_BYTES
+                || self.compaction.is_behind(dirty.records))
     }
 }
