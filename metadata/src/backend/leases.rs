@@ -81,9 +81,8 @@ impl Backend {
         self.leases.get_or_init(start).clone()
     }
 
-    /// Gives the names of nodes to the lease server, for its log and its reports, and to the driver, for preferred locality.
-    pub(crate) fn name_nodes(&self, name_of: impl Fn(u64) -> Option<String> + Clone + Send + Sync + 'static) {
-        self.driver.set_node_names(name_of.clone());
+    /// Gives the names of nodes to the lease server, for its log and its reports.
+    pub(crate) fn name_nodes(&self, name_of: impl Fn(u64) -> Option<String> + Send + Sync + 'static) {
         if let Some(server) = self.leases.get() {
             server.name_nodes(name_of);
         }

@@ -97,7 +97,8 @@ impl ClientNames {
         Ok(())
     }
 
-    fn number_of(&self, node: &str) -> u64 {
+    /// The number of the client on this node. A replicator there has another.
+    pub(super) fn number_of(&self, node: &str) -> u64 {
         node_number(&Name { cluster: self.own.cluster, role: Role::Client, node: node.to_owned() })
     }
 }

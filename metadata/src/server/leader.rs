@@ -133,7 +133,13 @@ impl Leading {
         let backend = backend.with_volume_backups(Arc::clone(&asked), None, clock);
         let names = ClientNames::new(who.name().clone());
         let (heard, recorded) = (Arc::downgrade(&nodes), Arc::clone(&names));
-        backend.name_nodes(move |node| heard.upgrade()?.name_of(node).or_else(|| recorded.name_of(node)));
+        let name_of = move |node| heard.upgrade()?.name_of(node).or_else(|| recorded.name_of(node));
+        backend.name_nodes(name_of.clone());
+        // A replicator has an exclusive session during a transfer or a restore, but no volume should follow it.
+        let clients = Arc::clone(&names);
+        backend
+            .driver
+            .set_node_names(move |node| name_of(node).filter(|name| clients.number_of(name) == node));
         let fence = |service| {
             let nodes = Arc::clone(&nodes);
             Fencing::new(service, move |node| nodes.silent(node))

@@ -67,8 +67,8 @@ fn lies_on(site: Site<'_>, volume: &str, node: &str) -> anyhow::Result<()> {
 
 fn replication(sites: &Sites, roles: [&str; 2]) -> anyhow::Result<()> {
     let (east, west) = (sites.east(), sites.west());
-    let agent = "exec holdfast agent --join /etc/holdfast/token --node node-3 --listen 0.0.0.0:7411 --data /var/lib/node-3";
-    let mut agent = west.machine.spawn(agent)?;
+    let agent = "exec holdfast agent --join /etc/holdfast/token --node node-3 --data /var/lib/node-3";
+    let mut agent = west.machine.spawn(&format!("{agent} --listen {}:7411", west.machine.address))?;
     agent.wait_ready()?;
     set_class(east, "node-1", "ssd")?;
     set_class(west, "node-2", "nvme")?;
@@ -78,8 +78,7 @@ fn replication(sites: &Sites, roles: [&str; 2]) -> anyhow::Result<()> {
             site.holdfast(&format!("volume create {volume} --size 256MiB --redundancy replica:1 {flags}"))?;
         }
         east.mount(volume, "--shared")?;
-        east.machine
-            .run(&format!("head -c 8M /dev/urandom > /mnt/{volume}/file; sync /mnt/{volume}/file"))?;
+        east.machine.run(&format!("dd if=/dev/urandom of=/mnt/{volume}/file bs=1M count=8 conv=fsync"))?;
     }
     // Each volume's transfer takes longer than a volume waits before it follows a mount.
     east.holdfast("site set west --bandwidth-limit 3MiB")?;
@@ -101,8 +100,7 @@ fn replication(sites: &Sites, roles: [&str; 2]) -> anyhow::Result<()> {
     }
     for (volume, ..) in VOLUMES {
         west.mount(volume, "--shared")?;
-        west.machine
-            .run(&format!("head -c 1M /dev/urandom >> /mnt/{volume}/file; sync /mnt/{volume}/file"))?;
+        west.machine.run(&format!("dd if=/dev/urandom of=/mnt/{volume}/more bs=1M count=1 conv=fsync"))?;
     }
     west.holdfast("replication sync all")?;
     east.holdfast("replication verify all")?;
