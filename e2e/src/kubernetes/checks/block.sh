@@ -49,7 +49,7 @@ part_pod() {
 }
 
 # pids COMPONENT NODE: prints the processes of the driver or the client, as the node numbers them.
-pids() { on_node "$2" pgrep --full "^[^ ]*holdfast $([ "$1" = csi ] && echo 'csi-driver .*--node=' || echo up)"; }
+pids() { on_node "$2" pgrep --full "^[^ ]*holdfast $([ "$1" = csi ] && echo 'csi-driver .*--node=' || echo '(up|holder|engine) ')"; }
 
 # replace NODE COMPONENT...: deletes the pods. After a kill, their successors start sooner than kubelet would restart them.
 replace() {
@@ -212,7 +212,11 @@ EOF
 EOF
     await has_event wrong-mode InvalidArgument
     detach restored frozen
-    apps delete pvc/wrong-mode volumesnapshot/before
+    apps delete pvc/wrong-mode
+    apps delete volumesnapshot/before --wait=false
+    kubectl wait "volumesnapshotcontent/$content" --for=delete --timeout=6m
+    # After a restore that never succeeded, csi-provisioner keeps its finalizer for up to 5 minutes.
+    apps patch volumesnapshot before --type merge --patch '{"metadata": {"finalizers": null}}' || true
 }
 
 upgrade() { helm upgrade holdfast charts/holdfast --namespace holdfast-system --reuse-values "$@"; }
