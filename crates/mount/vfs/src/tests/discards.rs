@@ -9,23 +9,21 @@ use types::{BLOCK, Ino};
 use super::bench::Bench;
 use crate::{Ctx, Handle, Op, Outcome};
 
-/// A file with a map row for each block. The full tier has more rows than the service takes in one command.
+/// The map rows of the tests' file. The full tier has more than the service takes in one command.
+fn row_count() -> u64 {
+    by_tier(8_400, 70_000)
+}
+
+/// A file in which every other block is a hole, and its size.
 async fn fragmented(bench: &Bench) -> (Ino, Handle, u64) {
     let (ino, handle) = bench.create("file").await;
-    let (mut size, end) = (32 * BLOCK, by_tier(8_448, 70_400) * BLOCK);
-    for block in 0..32 {
-        bench.write(ino, handle, block * BLOCK, &[7; BLOCK as usize]).await.expect("write");
-        bench.fsync(ino, handle).await.expect("fsync");
+    for row in (0..row_count()).rev() {
+        bench.write(ino, handle, 2 * row * BLOCK, &[7; BLOCK as usize]).await.expect("write");
+        if row % 256 == 0 {
+            bench.fsync(ino, handle).await.expect("fsync");
+        }
     }
-    while size < end {
-        let len = size.min(end - size);
-        let copy = Op::CopyRange { ino, handle, offset: 0, to: ino, to_handle: handle, to_offset: size, len };
-        let Ok(Outcome::Written(bytes)) = bench.run(copy).await else { panic!("no copy") };
-        size += u64::from(bytes);
-    }
-    bench.fsync(ino, handle).await.expect("fsync");
-    assert_eq!(rows(bench, ino), end / BLOCK);
-    (ino, handle, size)
+    (ino, handle, (2 * row_count() - 1) * BLOCK)
 }
 
 pub(super) fn rows(bench: &Bench, ino: Ino) -> u64 {
@@ -51,8 +49,9 @@ async fn a_hole_over_many_rows_is_finished_by_the_next_engine_and_punched_once()
         () = first_step => {}
         done = bench.vfs.handle(punch.clone(), ctx) => panic!("it took one step: {done:?}"),
     }
+    bench.vfs.wait_durable().await.expect("a service that answers");
     let (bench, _) = bench.taken_over().await;
-    assert!((100..size / BLOCK - 100).contains(&rows(&bench, ino)), "the engine died between two steps");
+    assert!((100..row_count() - 100).contains(&rows(&bench, ino)), "the engine died between two steps");
     let resent = Ctx { resent: true, ..ctx };
     assert_eq!(bench.vfs.handle(punch.clone(), resent).await, Ok(Outcome::Done));
     assert_eq!((rows(&bench, ino), bench.attr(ino).await.allocated), (2, 2 * BLOCK));
@@ -74,6 +73,6 @@ async fn a_zeroed_range_over_many_rows_is_allocated_once_and_extends_the_file() 
     assert_eq!(bench.run(zero).await, Ok(Outcome::Done));
     let (attr, steps) = (bench.attr(ino).await, bench.service.calls("Fallocate"));
     assert_eq!((attr.size, attr.allocated), (size + BLOCK, size + BLOCK));
-    assert_eq!((steps, rows(&bench, ino)), ((size / BLOCK).div_ceil(8_192), steps));
+    assert_eq!((steps, rows(&bench, ino)), (row_count().div_ceil(8_192), steps));
     assert_eq!(bench.read(ino, handle, size - 2, 4).await, Ok(vec![0; 4]));
 }
