@@ -178,7 +178,7 @@ fn is_related(object: &Value, known: &BTreeSet<String>, namespace: &str) -> bool
         || object["metadata"]["labels"]["app.kubernetes.io/name"] == "holdfast"
         || object["involvedObject"]["kind"] == "Node"
         || references.iter().any(|pointer| known.contains(text(object, pointer)))
-        || (object["reason"] == "FailedMount"
+        || (matches!(text(object, "/reason"), "FailedMount" | "FailedMapVolume")
             && text(object, "/message").split('"').any(|name| known.contains(name)))
 }
 

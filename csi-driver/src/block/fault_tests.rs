@@ -92,6 +92,43 @@ async fn a_held_device_fails_the_unstage_and_serves_the_next_pod() {
 }
 
 #[tokio::test]
+async fn a_failed_unstage_that_kubelet_forgets_is_finished_when_the_device_is_closed() {
+    let Some(mut claim) = Claim::start() else { return };
+    claim.stage().await.expect("staged");
+    let device = claim.devices()[0];
+    let held = File::open(device.node().expect("a node")).expect("opened");
+    claim.unstage().await.expect_err("it is held");
+    claim.restart_driver();
+    claim.tidy();
+    assert_eq!(claim.devices(), [device]);
+    drop(held);
+    claim.tidy();
+    claim.assert_nothing_is_left();
+}
+
+#[tokio::test]
+async fn pods_that_kubelet_removes_without_an_unpublish_release_the_volume() {
+    let Some(claim) = Claim::start() else { return };
+    let targets = claim.kubelet.dir.path().join("plugins/kubernetes.io/csi/volumeDevices/publish/pv");
+    std::fs::create_dir_all(&targets).expect("created");
+    for pod in ["a", "b"] {
+        std::fs::create_dir(claim.target(pod)).expect("the pod's directory");
+        let mut request = claim.request(pod);
+        request.target_path = targets.join(pod).display().to_string();
+        claim.send(request).await.expect("published");
+    }
+    let device = claim.devices()[0];
+    std::fs::remove_dir(claim.target("a")).expect("removed");
+    claim.tidy();
+    assert_eq!(["a", "b"].map(|pod| targets.join(pod).exists()), [false, true]);
+    assert!(device.is_attached().expect("checked"));
+    std::fs::remove_dir(claim.target("b")).expect("removed");
+    claim.tidy();
+    assert!(!targets.join("b").exists());
+    claim.assert_nothing_is_left();
+}
+
+#[tokio::test]
 async fn a_recorded_number_that_another_volume_has_is_left_alone() {
     let (Some(claim), Some(other)) = (Claim::start(), Claim::start()) else { return };
     // The same volume handle, as on two nodes that share a kernel.

@@ -16,7 +16,7 @@ const NEXT: &str = "record.json.new";
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Record {
     version: u32,
-    /// Kubelet's staging path. Once that is gone, kubelet will never unstage the volume.
+    /// Kubelet's staging path. Once that is gone, kubelet will never unstage the volume. Empty once a release has begun.
     pub staging: PathBuf,
     /// The devices that may exist.
     pub devices: Vec<Entry>,

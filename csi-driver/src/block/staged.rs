@@ -1,10 +1,12 @@
 //! Stage and unstage: attaching and detaching a volume's loop devices, and removing what kubelet will not unstage.
 
+use std::ffi::OsStr;
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::time::Duration;
 
+use fuse_mount::Row;
 use loop_device::{LoopDevice, LoopError};
 use tonic::Status;
 
@@ -16,6 +18,9 @@ use crate::table;
 
 /// How long an unstage waits for the last close of a device. Udev's probe is usually the last.
 const CLOSED_WITHIN: Duration = Duration::from_millis(if cfg!(test) { 200 } else { 5_000 });
+
+/// Kubelet's targets of block volumes are `VOLUME/POD_UID` in this subdirectory of its own.
+const TARGETS: &str = "plugins/kubernetes.io/csi/volumeDevices/publish";
 
 impl BlockVolume<'_> {
     /// Returns a device on a live mount, after creating what is missing of the two. `mount` mounts the volume on the given
@@ -115,7 +120,9 @@ impl BlockVolume<'_> {
                 user.dir.display()
             )));
         }
-        let devices = self.record()?.into_iter().flat_map(|record| record.devices);
+        let mut record = self.record()?;
+        record.iter_mut().for_each(|record| self.abandon(record));
+        let devices = record.into_iter().flat_map(|record| record.devices);
         let detached: Vec<_> = devices.map(|entry| self.detach(entry, CLOSED_WITHIN)).collect();
         detached.into_iter().collect::<Result<(), Status>>()?;
         table::take_away(&self.mount.path)?;
@@ -124,34 +131,77 @@ impl BlockVolume<'_> {
         removed.and_then(|()| self.dir.remove()).map_err(|error| failed("remove", &self.dir.path, &error))
     }
 
+    /// Leaves the release of the volume to [`BlockVolume::tidy`], unless it is staged again. A kubelet that restarts forgets the
+    /// volumes of deleted pods, and never repeats their failed calls.
+    fn abandon(&self, record: &mut Record) {
+        if !record.staging.as_os_str().is_empty() {
+            record.staging.clear();
+            // A release must also work on a full disk.
+            if let Err(error) = self.save(record) {
+                tracing::warn!(
+                    error = error.message(),
+                    "cannot record that a block volume is no longer needed"
+                );
+            }
+        }
+    }
+
+    /// Whether `row` is a device on the target of a pod that kubelet has removed. Kubelet does that without an unpublish if it
+    /// restarts while that call is failing.
+    fn is_orphan(&self, row: &Row, devices: &[Entry]) -> bool {
+        let targets = self.kubelet.join(TARGETS.into()).path;
+        let is_gone =
+            |pod: &OsStr| matches!(self.kubelet.join("pods".into()).path.join(pod).try_exists(), Ok(false));
+        devices.iter().any(|entry| entry.is_source_of(row))
+            && row.dir.ancestors().nth(2) == Some(targets.as_path())
+            && row.dir.file_name().is_some_and(is_gone)
+    }
+
+    /// Unpublishes the targets of removed pods, and abandons the volume if they were its last users.
+    fn unpublish_orphans(&self, record: &mut Record) -> Result<(), Status> {
+        let (orphans, others): (Vec<Row>, Vec<Row>) =
+            self.users(&record.devices)?.into_iter().partition(|row| self.is_orphan(row, &record.devices));
+        if !orphans.is_empty() && others.is_empty() {
+            self.abandon(record);
+        }
+        for row in orphans {
+            tracing::warn!(volume = %self.handle, target = %row.dir.display(), "unpublishing for a pod that is gone");
+            self.unpublish(&self.kubelet.join(row.dir))?;
+        }
+        Ok(())
+    }
+
     fn detach(&self, entry: Entry, patience: Duration) -> Result<(), Status> {
         apart(|| entry.device().detach(patience))?.map_err(|error| self.status(&error))
     }
 
     /// Whether [`BlockVolume::tidy`] may have work to do. `mounts` is the mount table. Needs no turn.
-    pub fn is_untidy(&self, mounts: &[fuse_mount::Row]) -> bool {
+    pub fn is_untidy(&self, mounts: &[Row]) -> bool {
         let mount = mounts.iter().rfind(|row| row.dir == self.mount.path).map(|row| row.dev);
         match (Record::read(&self.dir.path), mount) {
             (_, None) => true,
             (Ok(Some(record)), Some(mount)) => {
-                is_abandoned(&record) || record.devices.iter().any(|entry| entry.mount != mount)
+                is_abandoned(&record)
+                    || record.devices.iter().any(|entry| entry.mount != mount)
+                    || mounts.iter().any(|row| self.is_orphan(row, &record.devices))
             }
             _ => false,
         }
     }
 
     /// Detaches the unused devices of former mounts. Releases the volume if nothing is left of it, as after a reboot, or if
-    /// kubelet has given up on its stage.
+    /// kubelet will not unstage it.
     pub fn tidy(&self) -> Result<(), Status> {
         let mount = self.live_mount()?;
         let Some(mut record) = self.record()? else {
             return if mount.is_none() { self.release() } else { Ok(()) };
         };
-        let attached = self.attached()?;
+        self.unpublish_orphans(&mut record)?;
+        let (attached, is_abandoned) = (self.attached()?, is_abandoned(&record));
         let mut kept = Vec::new();
         for entry in record.devices.iter().copied() {
-            let is_needed =
-                Some(entry.mount) == mount || attached.contains(&entry) && !self.users(&[entry])?.is_empty();
+            let is_needed = Some(entry.mount) == mount && !is_abandoned
+                || attached.contains(&entry) && !self.users(&[entry])?.is_empty();
             if is_needed || self.detach(entry, Duration::ZERO).is_err() {
                 kept.push(entry);
             }
@@ -160,7 +210,7 @@ impl BlockVolume<'_> {
             record.devices = kept;
             self.save(&record)?;
         }
-        if is_abandoned(&record) || mount.is_none() && record.devices.is_empty() {
+        if (is_abandoned || mount.is_none()) && record.devices.is_empty() {
             self.release()?;
             tracing::info!(volume = %self.handle, "released a block volume that was no longer staged");
         }
@@ -169,5 +219,5 @@ impl BlockVolume<'_> {
 }
 
 fn is_abandoned(record: &Record) -> bool {
-    matches!(record.staging.try_exists(), Ok(false))
+    record.staging.as_os_str().is_empty() || matches!(record.staging.try_exists(), Ok(false))
 }

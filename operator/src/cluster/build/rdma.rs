@@ -43,7 +43,8 @@ mod tests {
             let container = &mut template["spec"]["containers"][0];
             container["resources"]["limits"] = json!({"rdma/hca": "1"});
             if !is_privileged {
-                container["securityContext"]["capabilities"] = json!({"add": ["IPC_LOCK"], "drop": ["ALL"]});
+                container["securityContext"]["capabilities"] =
+                    json!({"add": ["SYS_RESOURCE", "IPC_LOCK"], "drop": ["ALL"]});
             }
         }
         assert_eq!(templates(json!({"resource": "rdma/hca", "network": "fabric/roce"})), expected);
