@@ -166,7 +166,7 @@ impl BlockVolume<'_> {
         }
         for row in orphans {
             tracing::warn!(volume = %self.handle, target = %row.dir.display(), "unpublishing for a pod that is gone");
-            self.unpublish(&self.kubelet.join(row.dir))?;
+            self.unpublish(&self.kubelet.place("target_path", &row.dir.to_string_lossy())?)?;
         }
         Ok(())
     }
