@@ -1,9 +1,9 @@
 //! Stage and unstage: attaching and detaching a volume's loop devices, and removing what kubelet will not unstage.
 
-use std::ffi::OsStr;
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
 use std::time::Duration;
 
 use fuse_mount::Row;
@@ -146,27 +146,26 @@ impl BlockVolume<'_> {
         }
     }
 
-    /// Whether `row` is a device on the target of a pod that kubelet has removed. Kubelet does that without an unpublish if it
-    /// restarts while that call is failing.
-    fn is_orphan(&self, row: &Row, devices: &[Entry]) -> bool {
-        let targets = self.kubelet.join(TARGETS.into()).path;
-        let is_gone =
-            |pod: &OsStr| matches!(self.kubelet.join("pods".into()).path.join(pod).try_exists(), Ok(false));
-        devices.iter().any(|entry| entry.is_source_of(row))
-            && row.dir.ancestors().nth(2) == Some(targets.as_path())
-            && row.dir.file_name().is_some_and(is_gone)
+    /// The target on which `row` has one of these devices, if kubelet has removed its pod. Kubelet does that without an unpublish
+    /// if it restarts while that call is failing.
+    fn orphaned_target(&self, row: &Row, devices: &[Entry]) -> Option<KubeletPath<'_>> {
+        devices.iter().find(|entry| entry.is_source_of(row))?;
+        let below = row.dir.strip_prefix(self.kubelet.join(TARGETS.into()).path).ok()?;
+        let pod = self.kubelet.join(Path::new("pods").join(below.iter().nth(1)?));
+        matches!(pod.path.try_exists(), Ok(false)).then(|| self.kubelet.join(Path::new(TARGETS).join(below)))
     }
 
     /// Unpublishes the targets of removed pods, and abandons the volume if they were its last users.
     fn unpublish_orphans(&self, record: &mut Record) -> Result<(), Status> {
-        let (orphans, others): (Vec<Row>, Vec<Row>) =
-            self.users(&record.devices)?.into_iter().partition(|row| self.is_orphan(row, &record.devices));
-        if !orphans.is_empty() && others.is_empty() {
+        let users = self.users(&record.devices)?;
+        let orphans: Vec<_> =
+            users.iter().filter_map(|row| self.orphaned_target(row, &record.devices)).collect();
+        if !orphans.is_empty() && orphans.len() == users.len() {
             self.abandon(record);
         }
-        for row in orphans {
-            tracing::warn!(volume = %self.handle, target = %row.dir.display(), "unpublishing for a pod that is gone");
-            self.unpublish(&self.kubelet.place("target_path", &row.dir.to_string_lossy())?)?;
+        for target in orphans {
+            tracing::warn!(volume = %self.handle, path = %target.path.display(), "unpublishing for a pod that is gone");
+            self.unpublish(&target)?;
         }
         Ok(())
     }
@@ -183,7 +182,7 @@ impl BlockVolume<'_> {
             (Ok(Some(record)), Some(mount)) => {
                 is_abandoned(&record)
                     || record.devices.iter().any(|entry| entry.mount != mount)
-                    || mounts.iter().any(|row| self.is_orphan(row, &record.devices))
+                    || mounts.iter().any(|row| self.orphaned_target(row, &record.devices).is_some())
             }
             _ => false,
         }
