@@ -43,6 +43,8 @@ fn fragment(run: &Run) -> anyhow::Result<()> {
         Ok(size as f64 / 1e6 / began.elapsed().as_secs_f64())
     };
 
+    // An empty disk's reserve counts as used.
+    let reserve = start()?.use_once(|_, served| used_bytes(served))?;
     start()?.use_once(|device, _| Ok(sectors::write(&device.open_direct()?, 0..size, 1)?))?;
     let before = start()?.use_once(stream)?;
     let versions = start()?.use_once(|device, _| scatter(run, &device.open_direct()?, size))?;
@@ -65,7 +67,7 @@ fn fragment(run: &Run) -> anyhow::Result<()> {
         ensure!(used >= size, "void: only {used} bytes are in use");
         device.discard()?;
         let discarded = began.elapsed();
-        await_used_at_most(served, size / 20)?;
+        await_used_at_most(served, reserve + size / 20)?;
         println!(
             "{STAGE}: a discard took {discarded:.1?}, and freed {} MiB in {:.1?}",
             used / MIB,
