@@ -12,6 +12,7 @@
 //! | `option_table`, `option_kind` | the table that describes each option, and the parsers of their values |
 //! | `placement` | device classes, locality and spread: the options that say where data lies |
 //! | `block` | block volumes: their file, its size and their space limit |
+//! | `limits` | a volume's limits on throughput and operations, and its use of the read cache |
 //! | `volume_changes` | the validated changes of a request to modify a volume |
 //! | `path_policy` | the options that a directory or a file can override |
 //! | `accounting` | whether a volume counts the usage of users and groups |
@@ -32,6 +33,7 @@ mod codec;
 mod consistency;
 mod errno;
 mod ids;
+pub mod limits;
 mod option_kind;
 mod option_table;
 mod path_policy;

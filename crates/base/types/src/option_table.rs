@@ -7,6 +7,7 @@
 use alloc::string::{String, ToString};
 
 use crate::bucket::Tier;
+use crate::limits::LimitKind;
 use crate::option_kind::OptionKind;
 use crate::retention::{Period, Schedule};
 use crate::spelling::is_one_of;
@@ -188,6 +189,57 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
         storage: OptionStorage::Volume,
     },
     VolumeOption {
+        name: VolumeOptions::READ_CACHE,
+        flag: "read-cache",
+        value_name: "BOOL",
+        kind: OptionKind::Boolean,
+        default: "true",
+        help: "Whether nodes that have a read cache may keep the volume's data in it.",
+        fixed: None,
+        per_path: false,
+        level: 2,
+        storage: OptionStorage::Volume,
+    },
+    VolumeOption {
+        name: VolumeOptions::MAX_BYTES_PER_SECOND,
+        flag: "max-bytes-per-second",
+        value_name: "RATE",
+        kind: OptionKind::Rate,
+        default: "none",
+        help: "Limit on the bytes that are read and written per second, such as `100Mi`; or `none`.\n\n\
+               It covers all mounts and gateways of the volume together, and is at least `1M`. Calls wait; they do not fail.",
+        fixed: None,
+        per_path: false,
+        level: 2,
+        storage: OptionStorage::Volume,
+    },
+    VolumeOption {
+        name: VolumeOptions::MAX_IOPS,
+        flag: "max-iops",
+        value_name: "COUNT",
+        kind: OptionKind::Count,
+        default: "none",
+        help: "Limit on the reads, writes and syncs per second, such as `500`; or `none`.\n\n\
+               It covers all mounts and gateways of the volume together, and is at least 10. Hits in the page cache are free.",
+        fixed: None,
+        per_path: false,
+        level: 2,
+        storage: OptionStorage::Volume,
+    },
+    VolumeOption {
+        name: VolumeOptions::MAX_METADATA_OPS,
+        flag: "max-metadata-ops",
+        value_name: "COUNT",
+        kind: OptionKind::Count,
+        default: "none",
+        help: "Limit on the operations on names and attributes per second, such as `200`; or `none`.\n\n\
+               It covers all mounts and gateways of the volume together, and is at least 10. Closing a file is free.",
+        fixed: None,
+        per_path: false,
+        level: 2,
+        storage: OptionStorage::Volume,
+    },
+    VolumeOption {
         name: VolumeOptions::SNAPSHOT_SCHEDULE,
         flag: "snapshot-schedule",
         value_name: "SCHEDULE",
@@ -301,14 +353,17 @@ impl VolumeOption {
         if self.name == VolumeOptions::TIER && is_one_of(value, &["tiered"]) {
             return Ok(Tier::Tier.to_string());
         }
-        self.kind.canonical(value).ok_or_else(|| {
+        let limit = LimitKind::of_option(self.name);
+        let is_high_enough = |canonical: &String| limit.is_none_or(|limit| limit.accepts(canonical));
+        self.kind.canonical(value).filter(is_high_enough).ok_or_else(|| {
             // These two parsers can say more precisely what is wrong.
             let detail = match self.kind {
                 OptionKind::Schedule => value.parse::<Schedule>().err(),
                 OptionKind::Duration => value.parse::<Period>().err(),
                 _ => None,
             };
-            let (name, value, expected) = (self.name.to_string(), value.to_string(), self.kind.expected());
+            let (name, value) = (self.name.to_string(), value.to_string());
+            let expected = limit.map_or_else(|| self.kind.expected(), LimitKind::expected);
             detail.map_or(OptionError::Invalid { name, value, expected }, OptionError::Retention)
         })
     }

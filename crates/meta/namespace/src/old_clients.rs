@@ -55,7 +55,14 @@ fn admit(volume: &mut VolumeInfo) -> Result<(), UnsupportedOption> {
 fn first_requirement(options: &VolumeOptions) -> Option<&'static str> {
     let is_required = |(name, value): &(&str, String)| match *name {
         // The leader moves cold data, and new data goes to the cold class only if the volume has a class of its own.
-        VolumeOptions::SPREAD | VolumeOptions::NODE | VolumeOptions::COLD_DEVICE_CLASS => false,
+        VolumeOptions::SPREAD
+        | VolumeOptions::NODE
+        | VolumeOptions::COLD_DEVICE_CLASS
+        // An old client has no read cache. It ignores limits, which is better than losing a volume that it is using.
+        | VolumeOptions::READ_CACHE
+        | VolumeOptions::MAX_BYTES_PER_SECOND
+        | VolumeOptions::MAX_IOPS
+        | VolumeOptions::MAX_METADATA_OPS => false,
         VolumeOptions::LOCALITY => value != "preferred",
         VolumeOptions::DEVICE_CLASS => value != "any",
         name => !VolumeOptions::NAMES.contains(&name),
@@ -131,7 +138,8 @@ mod tests {
 
     #[test]
     fn a_volume_with_preferences_looks_like_one_without() {
-        let preferences = "spread=narrow node=a locality=preferred deviceClass=any coldDeviceClass=hdd";
+        let preferences = "spread=narrow node=a locality=preferred deviceClass=any coldDeviceClass=hdd \
+                           readCache=false maxBytesPerSecond=1Mi maxIops=10 maxMetadataOps=10";
         for known in ["", "redundancy=replica:2", "redundancy=replica:2 compression=lz4"] {
             for (mut answer, expected) in
                 answers(&[known, preferences].join(" ")).into_iter().zip(answers(known))
