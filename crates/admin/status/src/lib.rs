@@ -16,6 +16,7 @@
 //! | `damage` | what can be read, and with how many copies |
 //! | `location` | where the data of a volume is, and the space of each device class |
 //! | `bucket` | the state of the bucket, and the temperature of data |
+//! | `activity` | the read cache of a process; the hits, limits and waits of each volume |
 //! | `certificate` | the state of a process's certificate |
 //! | `devices` | the device sets that the operator passes to agents; the rules for patterns of devices |
 //! | `network` | the connections of a process, and their transports |
@@ -41,6 +42,7 @@
 mod states;
 
 pub mod access;
+pub mod activity;
 pub mod admin;
 pub mod api;
 pub mod backup;

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::CertificateReport;
+use crate::activity::ReadCacheReport;
 
 /// A process is silent if its last report is older than this many seconds.
 pub const SILENT_SECONDS: u64 = 10;
@@ -72,6 +73,20 @@ pub struct MemberStats {
     pub unreachable_storage_addresses: Vec<String>,
     /// One entry for each volume that it has mounted.
     pub mounts: Vec<MountStats>,
+    /// Its read cache, if it has one.
+    pub read_cache: Option<ReadCacheReport>,
+    /// The volumes that have waited longest in its fair queues in the last seconds, except those in `mounts`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub queued: Vec<QueuedVolume>,
+}
+
+/// A volume whose requests wait in an agent or in the metadata service.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct QueuedVolume {
+    /// The volume's ID.
+    pub id: u32,
+    /// As [`Traffic::queued_microseconds_per_second`].
+    pub microseconds_per_second: u64,
 }
 
 /// The mounts of one volume in one process.
@@ -90,6 +105,10 @@ pub struct MountStats {
     pub lost_files: u64,
     /// The mount has lost its session and returns errors.
     pub session_lost: bool,
+    /// The bytes of the volume in the read cache of the process.
+    pub cached_bytes: u64,
+    /// The options, such as `maxIops`, whose limits have slowed it down in the last seconds.
+    pub at_limits: Vec<String>,
 }
 
 /// The requests that reach mounts. Reads from the kernel's page cache do not.
@@ -102,18 +121,33 @@ pub struct Traffic {
     pub written_bytes_per_second: u64,
     /// Requests of all kinds.
     pub operations_per_second: u64,
-    /// The mean time that one of them took.
+    /// The mean time that one of them took, without waits for limits.
     pub latency_microseconds: u64,
+    /// Stored bytes that came from the read cache.
+    pub cache_hit_bytes_per_second: u64,
+    /// Stored bytes that it did not have.
+    pub cache_miss_bytes_per_second: u64,
+    /// The waits of all requests for the volume's limits. A million means that one request is waiting on average.
+    pub throttled_microseconds_per_second: u64,
+    /// The same for waits in the fair queues.
+    pub queued_microseconds_per_second: u64,
 }
 
 impl std::iter::Sum for Traffic {
     fn sum<I: Iterator<Item = Traffic>>(all: I) -> Traffic {
         let (mut sum, mut time) = (Traffic::default(), 0u64);
         for one in all {
-            sum.read_bytes_per_second = sum.read_bytes_per_second.saturating_add(one.read_bytes_per_second);
-            sum.written_bytes_per_second =
-                sum.written_bytes_per_second.saturating_add(one.written_bytes_per_second);
-            sum.operations_per_second = sum.operations_per_second.saturating_add(one.operations_per_second);
+            let add = |rate: fn(&Traffic) -> u64| rate(&sum).saturating_add(rate(&one));
+            sum = Traffic {
+                read_bytes_per_second: add(|of| of.read_bytes_per_second),
+                written_bytes_per_second: add(|of| of.written_bytes_per_second),
+                operations_per_second: add(|of| of.operations_per_second),
+                latency_microseconds: 0,
+                cache_hit_bytes_per_second: add(|of| of.cache_hit_bytes_per_second),
+                cache_miss_bytes_per_second: add(|of| of.cache_miss_bytes_per_second),
+                throttled_microseconds_per_second: add(|of| of.throttled_microseconds_per_second),
+                queued_microseconds_per_second: add(|of| of.queued_microseconds_per_second),
+            };
             time = time.saturating_add(one.latency_microseconds.saturating_mul(one.operations_per_second));
         }
         Traffic { latency_microseconds: time.checked_div(sum.operations_per_second).unwrap_or(0), ..sum }

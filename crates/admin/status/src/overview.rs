@@ -2,6 +2,8 @@
 //!
 //! The metadata leader, or a standalone `holdfast up`, builds it. The operator adds what Kubernetes knows.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::admin::{NodeReport, Policy};
@@ -135,7 +137,10 @@ pub struct Claim {
     pub stored_bytes: Option<u64>,
     /// The file data that deleting all its snapshots would free, before replication.
     pub reclaimable_bytes: u64,
-    /// The traffic of all its mounts.
+    /// Its bytes in the read caches of the nodes that have it mounted.
+    #[serde(default)]
+    pub cached_bytes: u64,
+    /// The traffic of all its mounts. The queued time includes that in agents and in the metadata service.
     pub traffic: Traffic,
     /// The nodes that have it mounted, sorted.
     pub mounts: Vec<ClaimMount>,
@@ -161,6 +166,7 @@ impl Claim {
             used_bytes: 0,
             stored_bytes: None,
             reclaimable_bytes: 0,
+            cached_bytes: 0,
             traffic: Traffic::default(),
             mounts: Vec::new(),
             details: None,
@@ -174,6 +180,12 @@ impl Claim {
             (Some(namespace), Some(claim)) => format!("{namespace}/{claim}"),
             _ => self.volume.clone(),
         }
+    }
+
+    /// The options whose limits slow down any of its mounts at the moment.
+    pub fn at_limits(&self) -> BTreeSet<&str> {
+        let mounts = self.mounts.iter().flat_map(|mount| &mount.stats);
+        mounts.flat_map(|stats| &stats.at_limits).map(String::as_str).collect()
     }
 }
 

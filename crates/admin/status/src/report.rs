@@ -83,6 +83,12 @@ pub struct Report {
     pub starts: u64,
     /// Its mounts.
     pub mounts: Vec<MountReport>,
+    /// Its read cache, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_cache: Option<crate::activity::ReadCacheReport>,
+    /// The volumes that it has mounted or cached, or whose requests it has queued, sorted by ID.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<crate::activity::VolumeActivity>,
     /// The copies of the files' data.
     pub data: DataReport,
     /// Its disks, those that are away among them.
@@ -247,7 +253,7 @@ pub struct MountReport {
     /// Requests answered since the engine started.
     #[serde(default)]
     pub operations: u64,
-    /// How long the oldest open request has been waiting. Waits for file locks are not counted.
+    /// How long the oldest open request has been waiting. Waits for file locks and for limits are not counted.
     #[serde(default)]
     pub oldest_request_seconds: u64,
     /// The mount has lost its session and returns errors.
@@ -505,6 +511,8 @@ impl Report {
             cluster,
             starts,
             mounts: Vec::new(),
+            read_cache: None,
+            volumes: Vec::new(),
             data: DataReport::default(),
             disks: Vec::new(),
             scrub: None,

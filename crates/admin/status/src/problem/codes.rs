@@ -80,6 +80,8 @@ codes! {
     MemoryAboveRequest = "memory-above-request",
     /// File data of the subject node uses the primary network, because the storage network fails or is missing.
     StorageNetwork = "storage-network",
+    /// The disk of a read cache fails or does not answer, so reads bypass the cache.
+    ReadCacheFailed = "read-cache-failed",
 
     // Metadata
     /// This replica follows the leader, whose address is the subject. This is no fault.
