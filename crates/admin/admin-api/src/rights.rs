@@ -91,6 +91,7 @@ pub(crate) fn volumes_in(request: &mut AdminRequest) -> Vec<&mut String> {
             spec.volumes.iter_mut().collect()
         }
         AdminRequest::Conflict(request) => request.volume.iter_mut().collect(),
+        AdminRequest::DropCache(request) => request.volume.iter_mut().collect(),
         AdminRequest::Volume(VolumeRequest::Change { name, change, .. }) => match change {
             VolumeChange::Clone { source, .. } => vec![source],
             VolumeChange::Create { .. } | VolumeChange::Undelete { .. } => Vec::new(),

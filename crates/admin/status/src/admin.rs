@@ -185,6 +185,8 @@ pub enum AdminRequest {
         /// The change, or `None` to only show it.
         change: Option<crate::stretch::StretchChange>,
     },
+    /// Empties the read caches of clients and gateways: [`AdminAnswer::CacheDropped`].
+    DropCache(crate::cache::DropRequest),
     /// Lets a leader use the bucket that it has refused: [`AdminAnswer::Done`]. The status shows the result a few seconds later.
     Bucket {
         /// What the administrator allows.
@@ -248,6 +250,11 @@ pub enum AdminAnswer {
     Stretch {
         /// `None` if it is off.
         report: Option<Box<crate::stretch::StretchReport>>,
+    },
+    /// What was deleted from read caches.
+    CacheDropped {
+        /// The processes that have a cache, sorted by node.
+        nodes: Vec<crate::cache::Dropped>,
     },
     /// A page of a check.
     Checked(CheckPage),

@@ -17,6 +17,7 @@
 //! | `location` | where the data of a volume is, and the space of each device class |
 //! | `bucket` | the state of the bucket, and the temperature of data |
 //! | `activity` | the read cache of a process; the hits, limits and waits of each volume |
+//! | `cache` | the request that empties read caches |
 //! | `certificate` | the state of a process's certificate |
 //! | `devices` | the device sets that the operator passes to agents; the rules for patterns of devices |
 //! | `network` | the connections of a process, and their transports |
@@ -48,6 +49,7 @@ pub mod api;
 pub mod backup;
 pub mod bucket;
 pub mod ca;
+pub mod cache;
 mod certificate;
 pub mod conflict;
 pub mod damage;

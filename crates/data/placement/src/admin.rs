@@ -105,6 +105,7 @@ impl Driver {
             | AdminRequest::Backups(_)
             | AdminRequest::VolumeBackup(_)
             | AdminRequest::DamagedFiles
+            | AdminRequest::DropCache(_)
             | AdminRequest::Policy { .. }
             | AdminRequest::Scrub(_) => {
                 Err(refused("the placement driver does not handle this request".into()))
