@@ -280,6 +280,13 @@ cluster:
   client:
     # Space on each node for copies of the large files of read-only clones, for example 50Gi. If empty, nothing is copied.
     fileCache: ""
+    # A cache on each node's own disk for the data that its pods read.
+    readCache:
+      # Size of the cache on each node, for example 200Gi; at least 64Mi. If empty, there is no cache.
+      size: ""
+      # Directory on each node in which the cache is stored, for example /mnt/nvme. To free its space, clear `size` before you
+      # clear or change this value. If empty, /var/lib/holdfast/client.
+      hostPath: ""
     # Worker threads of each client, from 2 to 256. If empty, the cores that it may use, from 2 to 32.
     threads: ""
     # Memory budget of each client for buffers and caches, from 64Mi to 1Ti. It also raises the default memory request.

@@ -10,6 +10,7 @@ pub mod network;
 mod object_store;
 mod pods;
 mod rdma;
+mod read_cache;
 mod scheduling;
 mod sizing;
 mod workloads;
@@ -31,6 +32,7 @@ pub use self::guards::{GUARDS, LATE, guard, guarded_metadata_budget, operator_bu
 pub use self::installation::Installation;
 pub use self::object_store::{add_web_identity_token, agent_secret, agent_secret_name};
 pub use self::pods::METRICS_PORT;
+pub use self::read_cache::{is_host_path, read_cache};
 pub use self::scheduling::{is_in_zones_of, is_supported, nodes_with_label, pod_options};
 pub use self::workloads::{daemon_set, erase_daemon_set, stateful_set};
 

@@ -204,6 +204,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     }
     let mut blocked = validate::selectors(cluster, &nodes, settings).or_else(|| validate::memory(cluster));
     blocked = blocked.or(invalid_devices).or_else(|| validate::network(cluster));
+    blocked = blocked.or_else(|| validate::read_cache(cluster));
     if blocked.is_none() {
         blocked = backup_claim::check(cluster, pods.max(wanted), operator).await?;
     }

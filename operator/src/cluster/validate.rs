@@ -7,13 +7,14 @@ use k8s_api::{Cluster, ClusterSpec, Quantity};
 use k8s_openapi::api::core::v1::Node;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
+use status::cache::SIZE_MIN;
 use status::devices::check_pattern;
 use status::sizing::MEMORY;
 
 use crate::Operator;
 use crate::api::ApiError;
 use crate::cluster::ReconcileError;
-use crate::cluster::build::{Component, is_supported, pod_options};
+use crate::cluster::build::{self, Component, is_supported, pod_options};
 use crate::cluster::status::Blocked;
 use crate::settings::Settings;
 
@@ -88,6 +89,22 @@ pub fn memory(cluster: &Cluster) -> Option<Blocked> {
             cluster,
         ))
     })
+}
+
+/// Rejects a read cache with which the clients would not start.
+pub fn read_cache(cluster: &Cluster) -> Option<Blocked> {
+    let cache = build::read_cache(cluster)?;
+    let is_size = |size: &Quantity| size.bytes().is_some_and(|bytes| bytes == 0 || bytes >= SIZE_MIN);
+    let problem = match (&cache.size, &cache.host_path) {
+        (Some(size), _) if !is_size(size) => {
+            format!("size is {:?}, which is not a size of at least 64Mi", size.to_string())
+        }
+        (_, Some(path)) if !build::is_host_path(path) => {
+            format!("hostPath is {path:?}, which is not the absolute path of a directory such as /mnt/nvme")
+        }
+        _ => return None,
+    };
+    Some(correct_field(format!("spec.client.readCache.{problem}"), cluster))
 }
 
 /// Rejects a pattern with which the agents would not start, and a size limit that they would ignore or no device can meet.
@@ -224,6 +241,23 @@ mod tests {
             );
         }
         assert!(problem("5Gi").ends_with("exceeds spec.storage.resources.limits.memory"));
+    }
+
+    #[test]
+    fn a_read_cache_needs_a_size_and_an_absolute_path() {
+        let field = |size: &str, path: &str| {
+            let spec = json!({"client": {"readCache": {"size": size, "hostPath": path}}});
+            let blocked =
+                super::read_cache(&Cluster::new("c", serde_json::from_value(spec).expect("a spec")))?;
+            blocked.message.split(' ').next().map(|field| field.replace("spec.client.readCache.", ""))
+        };
+        assert_eq!([field("0", "/a"), field("64Mi", "/a/b/"), field("1 TiB", "/a..b")], [None, None, None]);
+        for size in ["much", "200", "500m", "-1Gi"] {
+            assert_eq!(field(size, "/a").as_deref(), Some("size"), "{size}");
+        }
+        for path in ["", "/", "/.", "nvme", "/a/../b"] {
+            assert_eq!(field("1Gi", path).as_deref(), Some("hostPath"), "{path}");
+        }
     }
 
     #[test]

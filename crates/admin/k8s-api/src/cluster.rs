@@ -221,6 +221,9 @@ pub struct Client {
     /// speed of the node's disk. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_cache: Option<Quantity>,
+    /// A cache on each node's own disk for the data that its pods read. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_cache: Option<ReadCache>,
     /// Labels of the nodes that can mount volumes. Default: all nodes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,
@@ -242,6 +245,19 @@ pub struct Client {
     /// Resource requests and limits of each client. Default: requests of 100m CPU and 256Mi of memory.
     #[serde(default, skip_serializing_if = "Resources::is_default")]
     pub resources: Resources,
+}
+
+/// The read cache of each client.
+#[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ReadCache {
+    /// Size of the cache on each node, for example `200Gi`; at least `64Mi`. Default: no cache.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "spelling::optional_size")]
+    pub size: Option<Quantity>,
+    /// Directory on each node in which the cache is stored, for example `/mnt/nvme`. To free its space, remove `size` before
+    /// you remove or change this field. Default: `/var/lib/holdfast/client`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_path: Option<String>,
 }
 
 /// The observed state of a cluster.

@@ -39,7 +39,8 @@ pub use backup::Backup;
 pub use backup_plan::{BackupPlan, BackupPlanSpec, BackupPlanStatus, PlannedClaim};
 pub use backup_target::BackupTarget;
 pub use cluster::{
-    Client, Cluster, ClusterPhase, ClusterSpec, ClusterStatus, Directory, Metadata, ReplicaStatus, Storage,
+    Client, Cluster, ClusterPhase, ClusterSpec, ClusterStatus, Directory, Metadata, ReadCache, ReplicaStatus,
+    Storage,
 };
 pub use condition::{Condition, set_condition};
 pub use device_set::DeviceSet;

@@ -20,6 +20,8 @@ const REFUSED: &[(&str, &[&str])] = &[
         &["networkPolicy.metricsFrom", "networkPolicy.create"],
     ),
     ("cluster: {stretch: {zones: [a, b]}}", &["cluster.stretch.witnessZone"]),
+    ("cluster: {client: {readCache: {size: much}}}", &["/cluster/client/readCache/size"]),
+    ("cluster: {client: {readCache: {hostPath: nvme}}}", &["/cluster/client/readCache/hostPath"]),
     ("sambaImage: {name: x}", &["/sambaImage", "'name'"]),
     ("cluster: {replicator: {service: {type: Ingress}}}", &["/cluster/replicator/service/type"]),
     (

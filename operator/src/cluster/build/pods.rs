@@ -83,6 +83,9 @@ pub fn pod(plan: &Plan<'_>, component: Component) -> PodSpec {
     if component == Component::Metadata {
         super::backups::add(&mut pod, cluster);
     }
+    if is_client {
+        super::read_cache::add(&mut pod, cluster);
+    }
     super::object_store::add(&mut pod, cluster, component);
     pod
 }
@@ -111,6 +114,7 @@ pub fn erase_pod(cluster: &Cluster, id: Uuid, settings: &Settings) -> PodSpec {
         volumes: Some(vec![host_directory("data", DATA_DIR)]),
         ..base_pod(settings)
     };
+    super::read_cache::add_to_erase(&mut pod, cluster);
     schedule_everywhere(&mut pod, settings);
     pod
 }
@@ -210,7 +214,7 @@ pub(super) fn proof_volume(cluster: &Cluster, id: Uuid) -> Volume {
     Volume { name: "proof".into(), projected: Some(projected), ..Volume::default() }
 }
 
-fn host_directory(name: &str, path: &str) -> Volume {
+pub(super) fn host_directory(name: &str, path: &str) -> Volume {
     let source = HostPathVolumeSource { path: path.into(), type_: Some("DirectoryOrCreate".into()) };
     Volume { name: name.into(), host_path: Some(source), ..Volume::default() }
 }
