@@ -59,5 +59,6 @@ pub async fn mount_report(mounts: &Mounts, one: &Mounted, volume: Option<&Volume
         oldest_request_seconds: stats.oldest_request.as_secs(),
         resumes: stats.resumes,
         session_lost: one.mount.is_over(),
+        device_failed: stats.files.device_failed,
     }
 }

@@ -50,6 +50,7 @@ impl TrafficMeter {
             sum.oldest_request_seconds = sum.oldest_request_seconds.max(now.oldest_request.as_secs());
             sum.lost_files += now.files.lost;
             sum.session_lost |= one.mount.is_over();
+            sum.device_failed |= now.files.device_failed;
             window.push_front((Instant::now(), counters));
             window.truncate(WINDOW);
             self.0.insert(one.number, window);

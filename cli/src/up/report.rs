@@ -16,6 +16,17 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const UNREACHABLE: &str = "the metadata service is not responding, so applications may block; check the network and the \
                            metadata replicas";
 
+/// The problem of a block device that fails although its mount works.
+fn device_problem(mount: &status::MountReport) -> Option<Problem> {
+    (mount.device_failed && !mount.session_lost).then(|| {
+        let message = format!(
+            "the device of block volume {} has lost unflushed writes and returns errors; detach it and attach it again",
+            mount.volume
+        );
+        Problem::new(Code::WritesLost, message).about(&mount.volume)
+    })
+}
+
 /// The status of the parts, which have been serving since `since`.
 pub async fn report(parts: &Parts, since: Instant) -> Report {
     let patience = if parts.backend.is_some() { Duration::MAX } else { PATIENCE };
@@ -62,6 +73,7 @@ pub async fn report(parts: &Parts, since: Instant) -> Report {
         );
         Problem::new(Code::MountLost, message).about(&one.name)
     });
+    let failed: Vec<Problem> = mounts.iter().filter_map(device_problem).collect();
     Report {
         mounts,
         memory: Some(parts.mounts.memory().into()),
@@ -70,5 +82,5 @@ pub async fn report(parts: &Parts, since: Instant) -> Report {
         }),
         ..report
     }
-    .with_problems(lost.chain(problems))
+    .with_problems(lost.chain(failed).chain(problems))
 }

@@ -26,7 +26,11 @@ const PODS_REUSED_FOR: Duration = Duration::from_secs(15);
 /// A claim's namespace and name.
 pub(crate) type ClaimName = (String, String);
 
-type PodsByClaim = BTreeMap<ClaimName, BTreeSet<String>>;
+/// The names of each claim's pods, with their nodes once they are scheduled.
+type PodsByClaim = BTreeMap<ClaimName, BTreeMap<String, Option<String>>>;
+
+/// A block claim, and a node that has it mounted.
+type Device = (ClaimName, String);
 
 /// The pods of each claim, as of the last request that needed them.
 #[derive(Default)]
@@ -35,16 +39,38 @@ pub(super) struct Pods(Mutex<Option<Listing>>);
 struct Listing {
     at: Instant,
     pods: PodsByClaim,
-    /// The block claims that were mounted when the pods were listed.
-    devices: BTreeSet<ClaimName>,
+    /// The devices that existed when the pods were listed.
+    devices: BTreeSet<Device>,
 }
 
 impl Listing {
-    /// `doctor` reports a block claim that is mounted without a pod, so a new mount needs a new list.
-    fn is_current(&self, devices: &BTreeSet<ClaimName>) -> bool {
+    /// `doctor` reports a block claim that is mounted on a node without a pod, so a new mount needs a new list.
+    fn is_current(&self, devices: &BTreeSet<Device>) -> bool {
         self.at.elapsed() < PODS_REUSED_FOR
-            && devices.difference(&self.devices).all(|claim| self.pods.contains_key(claim))
+            && devices.difference(&self.devices).all(|(claim, node)| self.has_pod(claim, node))
     }
+
+    fn has_pod(&self, claim: &ClaimName, node: &str) -> bool {
+        self.pods.get(claim).is_some_and(|pods| pods.values().flatten().any(|other| other == node))
+    }
+
+    /// Gives a claim its pods, and says of each mount whether its node has one.
+    fn describe(&self, claim: &mut Claim) {
+        let Some(name) = name_of(claim) else { return };
+        claim.pods = self.pods.get(&name).into_iter().flat_map(BTreeMap::keys).cloned().collect();
+        for mount in &mut claim.mounts {
+            mount.has_pod = Some(self.has_pod(&name, &mount.node));
+        }
+    }
+}
+
+fn name_of(claim: &Claim) -> Option<ClaimName> {
+    claim.namespace.clone().zip(claim.claim.clone())
+}
+
+fn devices_of(claim: &Claim) -> impl Iterator<Item = Device> {
+    let name = name_of(claim).filter(|_| claim.details.as_ref().is_some_and(|volume| volume.block));
+    claim.mounts.iter().filter_map(move |mount| Some((name.clone()?, mount.node.clone())))
 }
 
 /// A PersistentVolume of this cluster.
@@ -133,32 +159,67 @@ pub(super) async fn add(operator: &Operator, pods: &Pods, overview: &mut Overvie
         overview.totals.unhealthy_claims = overview.totals.claims;
     }
     overview.claims.sort_by_cached_key(Claim::title);
-    let name_of = |claim: &Claim| claim.namespace.clone().zip(claim.claim.clone());
-    let is_device = |claim: &&Claim| {
-        !claim.mounts.is_empty() && claim.details.as_ref().is_some_and(|volume| volume.block)
-    };
-    let devices: BTreeSet<ClaimName> = overview.claims.iter().filter(is_device).filter_map(name_of).collect();
+    let devices: BTreeSet<Device> = overview.claims.iter().flat_map(devices_of).collect();
     let mut cached = pods.0.lock().await;
     let listing = match cached.take().filter(|listing| listing.is_current(&devices)) {
         Some(current) => cached.insert(current),
         None => cached.insert(Listing { at: Instant::now(), pods: pods_by_claim(operator).await?, devices }),
     };
-    for claim in &mut overview.claims {
-        let own = name_of(claim).and_then(|name| listing.pods.get(&name));
-        claim.pods = own.into_iter().flatten().cloned().collect();
-    }
+    overview.claims.iter_mut().for_each(|claim| listing.describe(claim));
     Ok(())
 }
 
 async fn pods_by_claim(operator: &Operator) -> Result<PodsByClaim, HttpError> {
     let mut all = PodsByClaim::new();
-    let note = |pod: Pod| {
-        let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        for claim in volumes.filter_map(|volume| claim_of(&pod.name_any(), volume)) {
-            all.entry((pod.namespace().unwrap_or_default(), claim)).or_default().insert(pod.name_any());
-        }
-    };
+    let note = |pod: Pod| add_pod(&mut all, &pod);
     let running = ListParams::default().fields("status.phase!=Succeeded,status.phase!=Failed");
     list::for_each(&Api::all(operator.client.clone()), running, note).await.map_err(unlisted::<Pod>)?;
     Ok(all)
+}
+
+fn add_pod(all: &mut PodsByClaim, pod: &Pod) {
+    let Some(spec) = &pod.spec else { return };
+    for claim in spec.volumes.iter().flatten().filter_map(|volume| claim_of(&pod.name_any(), volume)) {
+        let pods = all.entry((pod.namespace().unwrap_or_default(), claim)).or_default();
+        pods.insert(pod.name_any(), spec.node_name.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::time::Instant;
+
+    use serde_json::json;
+    use status::overview::{Claim, ClaimMount};
+
+    use super::{Listing, PodsByClaim, add_pod};
+
+    #[test]
+    fn a_pod_counts_only_for_the_mount_on_its_own_node() {
+        let mut pods = PodsByClaim::new();
+        for (name, node) in [("moved", Some("b")), ("pending", None)] {
+            let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "disk"}}]);
+            let pod = json!({
+                "metadata": {"namespace": "apps", "name": name},
+                "spec": {"containers": [], "nodeName": node, "volumes": volumes},
+            });
+            add_pod(&mut pods, &serde_json::from_value(pod).expect("a pod"));
+        }
+        let listing = Listing { at: Instant::now(), pods, devices: BTreeSet::new() };
+        let mount =
+            |node: &str| ClaimMount { node: node.into(), age_seconds: None, stats: None, has_pod: None };
+        let mut claim = Claim {
+            namespace: Some("apps".into()),
+            claim: Some("disk".into()),
+            mounts: vec![mount("a"), mount("b")],
+            ..Claim::unknown("pvc-1".into())
+        };
+        listing.describe(&mut claim);
+        assert_eq!(claim.pods, ["moved", "pending"]);
+        assert_eq!([claim.mounts[0].has_pod, claim.mounts[1].has_pod], [Some(false), Some(true)]);
+        // The pod of a new device may have started after the listing.
+        let on = |node: &str| BTreeSet::from([(("apps".to_owned(), "disk".to_owned()), node.to_owned())]);
+        assert_eq!([listing.is_current(&on("a")), listing.is_current(&on("b"))], [false, true]);
+    }
 }

@@ -105,6 +105,8 @@ pub struct MountStats {
     pub lost_files: u64,
     /// The mount has lost its session and returns errors.
     pub session_lost: bool,
+    /// A block device on the mount has lost writes, and fails all requests until it is attached again.
+    pub device_failed: bool,
     /// The bytes of the volume in the read cache of the process.
     pub cached_bytes: u64,
     /// The options, such as `maxIops`, whose limits have slowed it down in the last seconds.

@@ -199,6 +199,9 @@ pub struct ClaimMount {
     /// What the node reports; `None` if it is silent or runs release 0.1.
     #[serde(rename = "figures")]
     pub stats: Option<MountStats>,
+    /// Whether a pod of the claim is assigned to the node; `None` without Kubernetes, or if the pods are unknown.
+    #[serde(default)]
+    pub has_pod: Option<bool>,
 }
 
 /// A machine that runs any Holdfast process.

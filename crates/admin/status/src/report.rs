@@ -259,6 +259,9 @@ pub struct MountReport {
     /// The mount has lost its session and returns errors.
     #[serde(default)]
     pub session_lost: bool,
+    /// A block device on the mount has lost writes, and fails all requests until it is attached again.
+    #[serde(default)]
+    pub device_failed: bool,
     /// How often the mount has resumed in a new session since the engine started.
     #[serde(default)]
     pub resumes: u64,

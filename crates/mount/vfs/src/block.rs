@@ -50,8 +50,13 @@ impl Vfs {
             return Ok(());
         }
         self.volume.check_not_broken()?;
-        let has_lost_writes = self.arena.late_error(ino).count & SAMPLE_MASK != handle.sample();
-        if has_lost_writes { Err(Errno::EIO) } else { Ok(()) }
+        if self.arena.late_error(ino).count & SAMPLE_MASK == handle.sample() {
+            return Ok(());
+        }
+        if self.failed_devices.lock().insert(handle) {
+            tracing::error!(volume = %self.volume.id(), "a block device has lost writes; detach it and attach it again");
+        }
+        Err(Errno::EIO)
     }
 
     /// Whether a file has so many buffered writes that it is flushed at once.

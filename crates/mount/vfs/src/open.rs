@@ -102,6 +102,9 @@ impl Vfs {
 
     pub(crate) fn release(&self, ino: Ino, handle: Handle) -> Result<Outcome, Errno> {
         self.read_ahead.close(ino, handle);
+        if self.is_block() {
+            self.failed_devices.lock().remove(&handle);
+        }
         let Some(node) = self.table.find(ino) else { return Ok(Outcome::Done) };
         node.state().told.retain(|(serial, _)| *serial != handle.serial());
         if handle.writes() {

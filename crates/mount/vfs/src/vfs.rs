@@ -20,7 +20,7 @@ use crate::intents::Intents;
 use crate::interrupt::Changes;
 use crate::memory::{Memory, SealBudget};
 use crate::name_locks::NameLocks;
-use crate::op::{Ctx, Op, Outcome};
+use crate::op::{Ctx, Handle, Op, Outcome};
 use crate::orphans::Orphans;
 use crate::pending_commits::PendingCommits;
 use crate::quota::Quotas;
@@ -70,6 +70,8 @@ pub struct VfsStats {
     pub flush_failures: u64,
     /// Files that have lost buffered writes.
     pub lost: u64,
+    /// A block device that is still open has failed a request, because it had lost writes.
+    pub device_failed: bool,
     /// What compaction has done.
     pub compaction: CompactionStats,
     /// What read-ahead has fetched and wasted.
@@ -104,6 +106,8 @@ pub struct Vfs {
     /// The file ranges to which a shared mount has made small writes, for compaction.
     pub(crate) pieces: Pieces,
     pub(crate) unreported: Unreported,
+    /// The open handles of a block volume's file that have failed a request, because they had lost writes.
+    pub(crate) failed_devices: Mutex<HashSet<Handle>>,
     serial: AtomicU32,
     /// A previous engine served this mount, so files that it opened may still be open.
     pub(crate) resumed: bool,
@@ -144,6 +148,7 @@ impl Vfs {
             room,
             pieces: Pieces::default(),
             unreported: Unreported::default(),
+            failed_devices: Mutex::default(),
             serial: AtomicU32::new(serial),
             resumed: false,
             found_nameless: Mutex::default(),
@@ -287,6 +292,7 @@ impl Vfs {
             flushes: self.flusher.flushes.load(Ordering::Relaxed),
             flush_failures: self.flusher.failures.load(Ordering::Relaxed),
             lost: self.flusher.lost.load(Ordering::Relaxed),
+            device_failed: !self.failed_devices.lock().is_empty(),
             compaction: self.compaction.stats(),
             read_ahead: self.read_ahead.stats(),
         }

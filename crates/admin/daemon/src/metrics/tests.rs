@@ -101,6 +101,7 @@ fn full() -> Report {
         operations: 30,
         oldest_request_seconds: 40,
         session_lost: true,
+        device_failed: false,
         resumes: 2,
     };
     let disk = DiskReport {

@@ -79,6 +79,6 @@ pub(super) fn register_mounts(gauges: &mut Gauges<'_>, mounts: &[MountReport]) {
     };
     let help = "Age of the oldest open request, without waits for file locks";
     gauge("client_oldest_request", help, Some(Unit::Seconds), |mount| mount.oldest_request_seconds);
-    let help = "1 if a mount has lost its session and returns errors";
-    gauge("client_session_lost", help, None, |mount| mount.session_lost.into());
+    let help = "1 if a mount has lost its session, or a block device its writes, and returns errors";
+    gauge("client_session_lost", help, None, |mount| (mount.session_lost || mount.device_failed).into());
 }

@@ -58,6 +58,8 @@ fn of_mount(facts: &Facts<'_>, claim: &Claim, node: &str, stats: &MountStats) ->
     let mount = format!("the mount of {} on {node}", claim.title());
     if stats.session_lost {
         fenced(facts, claim, node)
+    } else if stats.device_failed {
+        Some(super::block::failed(facts, claim, node))
     } else if stats.oldest_request_seconds >= STALLED_SECONDS {
         let is_data_away = facts.leader().is_some_and(|report| report.data.copies_now == 0);
         let (cause, advice, command) = match is_data_away {
@@ -123,7 +125,7 @@ fn fenced(facts: &Facts<'_>, claim: &Claim, node: &str) -> Option<Draft> {
 }
 
 /// The advice and the command that give a node a new mount of a claim.
-fn remount(facts: &Facts<'_>, claim: &Claim, node: &str) -> (String, String) {
+pub(super) fn remount(facts: &Facts<'_>, claim: &Claim, node: &str) -> (String, String) {
     let Some(namespace) = &claim.namespace else {
         return ("mount the volume again".into(), facts.restart("client", node));
     };

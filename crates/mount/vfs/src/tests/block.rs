@@ -175,6 +175,7 @@ async fn after_a_lost_write_all_io_fails_until_the_device_is_opened_again() {
     let (bench, ino) = (&device.bench, device.ino);
     device.write(0, BLOCK, 1).await.expect("write");
     device.flush().await;
+    assert!(!bench.vfs.stats().device_failed);
     // A new engine does this when it finds a buffered write corrupt.
     bench.arena.raise_late_error(ino, Errno::EIO).expect("room for an error");
     for _ in 0..2 {
@@ -185,6 +186,9 @@ async fn after_a_lost_write_all_io_fails_until_the_device_is_opened_again() {
     let handle = bench.open(ino).await;
     assert_eq!(bench.read(ino, handle, 0, 1).await, Ok(vec![1]));
     assert_eq!(bench.write(ino, handle, 0, &[3]).await, Ok(1));
+    assert!(bench.vfs.stats().device_failed, "the old device is still attached");
+    assert_eq!(bench.run(Op::Release { ino, handle: device.handle }).await, Ok(Outcome::Done));
+    assert!(!bench.vfs.stats().device_failed);
 }
 
 #[tokio::test]
