@@ -64,13 +64,15 @@ fn report(args: &DoctorArgs) -> anyhow::Result<Option<Severity>> {
     findings.retain(|found| {
         args.check.is_empty() || args.check.contains(&found.check) || found.check == INCOMPLETE
     });
+    let notes = if checks.contains(&"mounts") { ::doctor::notes(&overview) } else { Vec::new() };
     match args.json {
-        true => print_json(
-            &serde_json::json!({"checks": checks, "findings": findings, "not_checked": not_checked}),
-        )?,
+        true => print_json(&serde_json::json!({
+            "checks": checks, "findings": findings, "not_checked": not_checked, "notes": notes,
+        }))?,
         false => {
             let gap = not_checked.map(|what| format!("not checked: {what}\n")).unwrap_or_default();
-            print(gap + &for_people(&checks, &findings))?;
+            let notes: String = notes.iter().map(|note| format!("note: {}\n", escaped(note))).collect();
+            print(gap + &notes + &for_people(&checks, &findings))?;
         }
     }
     Ok(findings.iter().map(|finding| finding.severity).max())

@@ -1,5 +1,6 @@
 //! `holdfast status`: queries the server that runs on a data directory, or the metadata leader on Kubernetes.
 
+mod activity;
 mod summary;
 mod tables;
 

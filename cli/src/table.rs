@@ -25,6 +25,17 @@ impl Table {
         self
     }
 
+    /// Removes those of the named columns that have only dashes and question marks.
+    pub fn without_empty(mut self, optional: &[&str]) -> Table {
+        for column in (0..self.rows[0].len()).rev() {
+            let is_empty = self.rows[1..].iter().all(|row| ["-", "?"].contains(&row[column].as_str()));
+            if is_empty && optional.contains(&self.rows[0][column].as_str()) {
+                self.rows.iter_mut().for_each(|row| drop(row.remove(column)));
+            }
+        }
+        self
+    }
+
     /// Adds a row; it has as many cells as the header. Control characters are escaped.
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
         let cells: Vec<String> = cells.into_iter().map(|cell| escaped(&cell)).collect();
@@ -56,5 +67,13 @@ mod tests {
         let mut table = Table::new(&["NAME", "SIZE"]);
         table.row(["a-long-name".to_string(), "1".to_string()]);
         assert_eq!(table.to_string(), "NAME         SIZE\na-long-name  1\n");
+    }
+
+    #[test]
+    fn only_optional_columns_without_a_value_are_removed() {
+        let mut table = Table::new(&["A", "B", "C"]);
+        table.row(["-", "-", "-"].map(String::from));
+        table.row(["-", "?", "1"].map(String::from));
+        assert_eq!(table.without_empty(&["B", "C"]).to_string(), "A  C\n-  -\n-  1\n");
     }
 }

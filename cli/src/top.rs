@@ -18,7 +18,10 @@ use crate::table::Table;
 use crate::text::{count, escaped, time};
 
 /// The columns of [`traffic_cells`].
-pub const TRAFFIC: [&str; 4] = ["READ/S", "WRITTEN/S", "OPS/S", "LATENCY"];
+pub const TRAFFIC: [&str; 7] = ["READ/S", "WRITTEN/S", "OPS/S", "LATENCY", "HITS", "THROTTLED", "QUEUED"];
+
+/// The columns about the cache and waits. Most clusters have nothing in some of them.
+pub const OPTIONAL: [&str; 4] = ["HITS", "THROTTLED", "QUEUED", "CACHED"];
 
 /// Moves the cursor to the top and clears the screen. The terminal needs no cleanup afterwards.
 const CLEAR: &str = "\x1b[H\x1b[J";
@@ -59,6 +62,8 @@ async fn busiest(server: &Server, args: &TopArgs) -> anyhow::Result<Overview> {
             TopColumn::Operations => traffic.operations_per_second,
             TopColumn::Latency => traffic.latency_microseconds,
             TopColumn::Used => *used_bytes,
+            TopColumn::Throttled => traffic.throttled_microseconds_per_second,
+            TopColumn::Queued => traffic.queued_microseconds_per_second,
         };
         Reverse((first, traffic.operations_per_second))
     });
@@ -67,7 +72,8 @@ async fn busiest(server: &Server, args: &TopArgs) -> anyhow::Result<Overview> {
 }
 
 fn screen(Overview { at, health, totals, claims, errors, .. }: &Overview) -> String {
-    let mut table = Table::new(&[&["VOLUME"][..], &TRAFFIC, &["USED", "HEALTH", "MOUNTED ON"]].concat());
+    let mut table =
+        Table::new(&[&["VOLUME"][..], &TRAFFIC, &["CACHED", "USED", "HEALTH", "MOUNTED ON"]].concat());
     for claim in claims {
         let is_known = claim.mounts.is_empty() || claim.mounts.iter().any(|mount| mount.stats.is_some());
         let nodes = match &claim.mounts[..] {
@@ -75,12 +81,14 @@ fn screen(Overview { at, health, totals, claims, errors, .. }: &Overview) -> Str
             [only] => only.node.clone(),
             all => count(all.len() as u64, "node"),
         };
-        let rest = [ByteSize(claim.used_bytes).to_string(), claim.health.to_string(), nodes];
+        let used = ByteSize(claim.used_bytes).to_string();
+        let rest = [cached(claim.cached_bytes), used, claim.health.to_string(), nodes];
         table.row(
             [claim.title()].into_iter().chain(traffic_cells(is_known.then_some(claim.traffic))).chain(rest),
         );
     }
-    let [read, written, operations, _] = traffic_cells(Some(totals.traffic));
+    let table = table.without_empty(&OPTIONAL);
+    let [read, written, operations, ..] = traffic_cells(Some(totals.traffic));
     let errors: String = errors.iter().map(|why| escaped(why) + "\n").collect();
     format!(
         "{}: {health}, {}, {} of {} free\n{read}/s read, {written}/s written, {operations} operations/s\n{errors}\n{table}",
@@ -92,7 +100,7 @@ fn screen(Overview { at, health, totals, claims, errors, .. }: &Overview) -> Str
 }
 
 /// Traffic as cells of a table; question marks if it is not known.
-pub fn traffic_cells(traffic: Option<Traffic>) -> [String; 4] {
+pub fn traffic_cells(traffic: Option<Traffic>) -> [String; 7] {
     let Some(traffic) = traffic else { return TRAFFIC.map(|_| "?".to_owned()) };
     [
         ByteSize(traffic.read_bytes_per_second).to_string(),
@@ -102,5 +110,27 @@ pub fn traffic_cells(traffic: Option<Traffic>) -> [String; 4] {
             0 => "-".to_owned(),
             _ => format!("{:.2} ms", traffic.latency_microseconds as f64 / 1_000.0),
         },
+        hit_rate(traffic.cache_hit_bytes_per_second, traffic.cache_miss_bytes_per_second),
+        waiting(traffic.throttled_microseconds_per_second),
+        waiting(traffic.queued_microseconds_per_second),
     ]
+}
+
+/// The part of the bytes that the cache has served, rounded down.
+pub fn hit_rate(hit_bytes: u64, miss_bytes: u64) -> String {
+    let percent = (u128::from(hit_bytes) * 100).checked_div(u128::from(hit_bytes) + u128::from(miss_bytes));
+    percent.map_or("-".to_owned(), |percent| format!("{percent}%"))
+}
+
+/// The bytes in a read cache.
+pub fn cached(bytes: u64) -> String {
+    if bytes == 0 { "-".to_owned() } else { ByteSize(bytes).to_string() }
+}
+
+fn waiting(microseconds_per_second: u64) -> String {
+    match microseconds_per_second / 1_000 {
+        0 => "-".to_owned(),
+        milliseconds @ ..1_000 => format!("{milliseconds} ms/s"),
+        milliseconds => format!("{:.1} s/s", milliseconds as f64 / 1_000.0),
+    }
 }

@@ -288,6 +288,17 @@ groups:
             Run `holdfast doctor --data DIR --check full-claims`.
           runbook_url: docs/operate/runbooks.md#holdfastclaimnearfull
 
+      - alert: HoldfastReadCacheFailed
+        expr: max by (job, instance, pod, pod_node) (holdfast_read_cache_state{state=~"hung|failed"}) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of a read cache fails or hangs.
+          description: >-
+            Reads on {{ or $labels.pod_node $labels.instance }} bypass the cache, and may be slow.
+            Run `holdfast doctor --data DIR --check read-cache`.
+          runbook_url: docs/operate/runbooks.md#holdfastreadcachefailed
+
       - alert: HoldfastCertificateExpiring
         expr: holdfast_certificate_warning == 1
         for: 15m

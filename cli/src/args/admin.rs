@@ -60,6 +60,10 @@ pub enum TopColumn {
     Latency,
     /// Bytes of file data.
     Used,
+    /// Time that requests wait for the volume's limits.
+    Throttled,
+    /// Time that requests wait behind other requests.
+    Queued,
 }
 
 /// The server of a command. The flags are global so that they may also follow a subcommand.

@@ -157,6 +157,25 @@ fn a_healthy_cluster_has_no_findings() {
 }
 
 #[test]
+fn a_full_cache_and_a_volume_at_its_limit_are_no_findings_but_the_limit_is_explained() {
+    let mut world = World::healthy();
+    assert!(::doctor::notes(&world.overview).is_empty());
+    world.mount().at_limits = vec!["maxIops".into()];
+    world.overview.claims[0].policy = parsed(json!({
+        "redundancy": "", "compression": "", "encryption": "", "dedupe": false, "options": {"maxIops": "500"},
+    }));
+    for state in ["loading", "full", "disk-full"] {
+        faults::read_cache(&mut world, state);
+        assert_eq!(world.on_kubernetes(), []);
+    }
+    let notes = ::doctor::notes(&world.overview);
+    assert!(
+        matches!(&notes[..], [note] if note.starts_with("apps/db is at its limit (maxIops: 500)")),
+        "{notes:?}"
+    );
+}
+
+#[test]
 fn each_planted_fault_is_named_with_its_claims_and_its_command() {
     let mut wrong = Vec::new();
     for (expected, command, plant) in faults::ALL {

@@ -40,6 +40,7 @@ pub(super) fn tables(report: &Report) -> String {
     for (_, table) in parts.into_iter().filter(|(is_there, _)| *is_there) {
         text.push_str(&format!("\n{table}"));
     }
+    text.push_str(&super::activity::tables(report.read_cache.as_ref(), &report.volumes));
     if let Some(partitions) = report.metadata.as_ref().and_then(|metadata| metadata.partitions.as_ref()) {
         text.push_str(&format!("\n{}", crate::partitions::table(partitions)));
     }

@@ -11,7 +11,7 @@ use crate::output::print;
 use crate::server::{Server, print_json};
 use crate::table::Table;
 use crate::text::{escaped, span};
-use crate::top::{TRAFFIC, traffic_cells};
+use crate::top::{OPTIONAL, TRAFFIC, cached, traffic_cells};
 use crate::volume_backup::summary::coverage_text;
 
 pub(super) async fn run(server: &Server, name: &str, json: bool) -> anyhow::Result<()> {
@@ -71,6 +71,7 @@ fn usage(claim: &Claim) -> Vec<(&'static str, String)> {
         ("used", format!("{} ({percent:.0}%)", size(claim.used_bytes))),
         ("stored", claim.stored_bytes.map_or("not measured yet".to_owned(), size)),
         ("reclaimable", size(claim.reclaimable_bytes)),
+        ("at its limit", Vec::from_iter(claim.at_limits()).join(", ")),
         ("inodes", volume.inodes.to_string()),
         ("snapshots", snapshots(volume)),
         ("backups", volume.backups.as_ref().map(coverage_text).unwrap_or_default()),
@@ -79,12 +80,14 @@ fn usage(claim: &Claim) -> Vec<(&'static str, String)> {
 }
 
 fn mount_table(mounts: &[ClaimMount]) -> Table {
-    let mut table = Table::new(&[&["MOUNTED ON"][..], &TRAFFIC, &["UNFLUSHED", "REPORTED"]].concat());
+    let mut table =
+        Table::new(&[&["MOUNTED ON"][..], &TRAFFIC, &["CACHED", "UNFLUSHED", "REPORTED"]].concat());
     for ClaimMount { node, age_seconds, stats } in mounts {
         let traffic = traffic_cells(stats.as_ref().map(|stats| stats.traffic));
+        let held = stats.as_ref().map_or("?".to_owned(), |stats| cached(stats.cached_bytes));
         let dirty = stats.as_ref().map_or("?".to_owned(), |stats| ByteSize(stats.dirty_bytes).to_string());
         let age = age_seconds.map_or("never".to_owned(), |age| format!("{} ago", span(age)));
-        table.row([node.clone()].into_iter().chain(traffic).chain([dirty, age]));
+        table.row([node.clone()].into_iter().chain(traffic).chain([held, dirty, age]));
     }
-    table
+    table.without_empty(&OPTIONAL)
 }

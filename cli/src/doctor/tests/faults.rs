@@ -308,6 +308,8 @@ pub const ALL: &[Fault] = &[
         (cluster.phase, cluster.reason) = ("Degraded".into(), "TooFewNodes".into());
         (cluster.message, cluster.next_action) = ("any words".into(), Some("any words".into()));
     }),
+    ("read-cache Warning [db]", "ssh n1 dmesg", |w| read_cache(w, "hung")),
+    ("read-cache Warning [db]", "ssh n1 dmesg", |w| read_cache(w, "failed")),
     ("cluster Failure [db web]", "cluster.create=true", |w| w.kubernetes.clusters = Some(Vec::new())),
     ("cluster Warning []", "describe clusters", |w| {
         let cluster = &mut w.kubernetes.clusters.get_or_insert_default()[0];
@@ -326,6 +328,14 @@ fn unready(name: &str, reason: &str) -> Unready {
         message: "why".into(),
         claims: vec!["apps/db".into()],
     }
+}
+
+pub fn read_cache(world: &mut World, state: &str) {
+    world.client().mounts = parsed(json!([{"volume": "db"}]));
+    world.client().read_cache = parsed(json!({
+        "dir": "/cache", "state": state, "size_bytes": 9, "used_bytes": 9, "entries": 1, "rejected_entries": 1, "timeouts": 1,
+        "dropped_fills": 1,
+    }));
 }
 
 fn stop(world: &mut World, component: &str) {

@@ -15,6 +15,7 @@
 //! | `claims` | mounts, full claims, pending claims |
 //! | `block` | nodes without loop devices; devices that a node keeps open |
 //! | `leases` | mounts of shared volumes that keep others waiting |
+//! | `read_cache` | read caches whose disks fail or hang |
 //! | `memory` | pods that use far more memory than they request |
 //! | `workloads` | FUSE, kubelet's directory, Holdfast's pods, the Cluster resource |
 
@@ -28,6 +29,7 @@ mod memory;
 mod metadata;
 mod nodes;
 mod placement;
+mod read_cache;
 mod readability;
 mod replication;
 mod stretch;
@@ -82,6 +84,7 @@ pub const CHECKS: &[Check] = &[
     everywhere(leases::NAME, leases::holders),
     everywhere("mounts", claims::mounts),
     everywhere("full-claims", claims::full),
+    everywhere(read_cache::NAME, read_cache::caches),
     everywhere("certificates", nodes::certificates),
     everywhere("backup", metadata::backup),
     everywhere("volume-backups", volume_backups::volume_backups),

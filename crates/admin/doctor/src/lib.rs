@@ -10,12 +10,14 @@
 //! | `checks` | the table of checks, and their functions |
 //! | `facts`, `kubernetes` | the input of the checks; its part from the Kubernetes API server |
 //! | `commands` | the command lines that findings suggest |
+//! | `notes` | volumes that are slow because they are at their limits |
 //! | `redact` | the removal of credentials from a support bundle |
 
 mod checks;
 mod commands;
 mod facts;
 pub mod kubernetes;
+mod notes;
 pub mod redact;
 
 use status::finding::Finding;
@@ -23,6 +25,7 @@ use status::overview::Overview;
 
 pub use crate::checks::{CHECKS, Check, INCOMPLETE, capacity_warning, examine};
 pub use crate::facts::Facts;
+pub use crate::notes::notes;
 
 /// The findings outside Kubernetes. [`Facts`] describes `command` and `flags`.
 pub fn of_overview(overview: &Overview, command: &str, flags: &str) -> Vec<Finding> {

@@ -132,9 +132,9 @@ impl Monitor<'_> {
         let config_map = rendered(self.cluster, "dashboard")?;
         let mut queries =
             dashboard_queries(config_map["data"]["holdfast.json"].as_str().unwrap_or_default())?;
-        // This lab has no other site, no gateway and no backup target.
+        // This lab has no other site, no gateway, no backup target, no read cache and no limits.
         queries.retain(|query| {
-            !["_replication_", "_site_", "_gateway_", "_volume_backup_"]
+            !["_replication_", "_site_", "_gateway_", "_volume_backup_", "_cache", "_throttled_", "_queued_"]
                 .iter()
                 .any(|part| query.contains(part))
         });

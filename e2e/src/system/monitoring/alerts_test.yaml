@@ -367,6 +367,19 @@ tests:
       - {expr: *firing, eval_time: 10m, exp_samples: [{labels: '{alertname="HoldfastClaimNearFull", claim="db"}', value: 1}]}
       - {expr: *firing, eval_time: 15m}
 
+  - name: the disk of a cache hangs and then fails, while another cache is full
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_read_cache_state{job="holdfast", instance="c0", state="hung"}', values: 0x4 1x4 0x10}
+      - {series: 'holdfast_read_cache_state{job="holdfast", instance="c0", state="failed"}', values: 0x9 1x9 0}
+      - {series: 'holdfast_read_cache_state{job="holdfast", instance="c1", state="disk-full"}', values: 1x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 14m}
+      - {expr: *firing, eval_time: 15m, exp_samples: [{labels: '{alertname="HoldfastReadCacheFailed"}', value: 1}]}
+      - {expr: *firing, eval_time: 20m}
+
   - name: a certificate cannot be renewed
     interval: 1m
     input_series:

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use status::admin::{FileFault, JobKind, Policy};
 use status::damage::{Condition, StoredData};
-use status::members::{Member, MemberRole, MountStats, STALLED_SECONDS};
+use status::members::{Member, MemberRole, MountStats, STALLED_SECONDS, Traffic};
 use status::overview::{Claim, ClaimMount, Health};
 use status::problem::{self, Code, Problem};
 use status::text::listed;
@@ -69,14 +69,21 @@ pub(super) struct Facts<'a> {
     clients: HashMap<&'a str, &'a Member>,
     /// By volume and node, without those of silent nodes.
     mounts: HashMap<&'a str, BTreeMap<&'a str, &'a MountStats>>,
+    /// By volume ID: the microseconds that its requests wait each second in agents and in the metadata service.
+    queued: HashMap<u32, u64>,
     /// The fewest complete slots of any group with each redundancy.
     held: BTreeMap<Redundancy, usize>,
 }
 
 impl<'a> Facts<'a> {
     pub(super) fn new(report: &'a Report, members: &'a [Member], groups: &[Copies]) -> Facts<'a> {
-        let mut facts =
-            Facts { report, clients: HashMap::new(), mounts: HashMap::new(), held: BTreeMap::new() };
+        let (clients, mounts, queued, held) = Default::default();
+        let mut facts = Facts { report, clients, mounts, queued, held };
+        let reports = members.iter().filter(|member| !member.silent).flat_map(|member| &member.stats);
+        for volume in reports.flat_map(|stats| &stats.queued) {
+            let sum = facts.queued.entry(volume.id).or_default();
+            *sum = sum.saturating_add(volume.microseconds_per_second);
+        }
         for client in members.iter().filter(|one| {
             matches!(one.role, MemberRole::Client | MemberRole::Gateway | MemberRole::Standalone)
         }) {
@@ -112,6 +119,13 @@ impl<'a> Facts<'a> {
             ));
         }
         let (health, problems) = verdict(problems);
+        let reported = || mounts.iter().flat_map(|mount| &mount.stats);
+        let in_servers = Traffic {
+            queued_microseconds_per_second: self.queued.get(&details.id).copied().unwrap_or(0),
+            ..Traffic::default()
+        };
+        let traffic = reported().map(|stats| stats.traffic).chain([in_servers]).sum();
+        let cached_bytes = reported().map(|stats| stats.cached_bytes).fold(0, u64::saturating_add);
         Claim {
             health,
             why: problem::why(&problems),
@@ -121,7 +135,8 @@ impl<'a> Facts<'a> {
             used_bytes: details.used_bytes,
             stored_bytes: policy.data_size.map(|size| size.stored_bytes),
             reclaimable_bytes: details.held_bytes,
-            traffic: mounts.iter().flat_map(|mount| &mount.stats).map(|stats| stats.traffic).sum(),
+            cached_bytes,
+            traffic,
             mounts,
             policy: Some(policy),
             details: Some(details.clone()),

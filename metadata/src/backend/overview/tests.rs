@@ -113,3 +113,30 @@ fn a_partition_that_lacks_replicas_counts_although_all_processes_run() {
     assert_eq!(verdicts("unavailable", Vec::new()), (Health::Failed, String::new()));
     assert_eq!(verdicts("starting", Vec::new()), (Health::Healthy, "abc".into()));
 }
+
+#[test]
+fn a_claim_sums_its_cached_bytes_and_its_waits_in_clients_and_servers() {
+    let (report, _) = cluster("");
+    let member = |node, role, silent, figures| json!({"node": node, "role": role, "age_seconds": 0, "level": 2, "silent": silent, "figures": figures});
+    let mounts = json!({"mounts": [{"volume": "v", "cached_bytes": 5, "traffic": {"queued_microseconds_per_second": 1}}]});
+    let queued = json!({"queued": [{"id": 7, "microseconds_per_second": 10}, {"id": 8, "microseconds_per_second": 100}]});
+    let members: Vec<Member> = serde_json::from_value(json!([
+        member("a", "client", false, &mounts),
+        member("b", "client", false, &mounts),
+        member("a", "agent", false, &queued),
+        member("c", "agent", true, &queued),
+    ]))
+    .unwrap();
+    let details = json!({
+        "name": "v", "id": 7, "size_bytes": 1, "limit_bytes": 1, "used_bytes": 0, "inodes": 1, "redundancy": "replica:1",
+        "consistency": "strict", "mounted_on": ["a", "b"], "read_only": false, "snapshots": 0, "held_bytes": 0,
+        "flattening": false, "rolling_back": false, "snapshot_schedule": "none", "trash_retention_seconds": 0,
+    });
+    let policy = json!({"redundancy": "replica:1", "compression": "", "encryption": "", "dedupe": false});
+    let claim = Facts::new(&report, &members, &[]).claim(
+        serde_json::from_value(details).unwrap(),
+        serde_json::from_value(policy).unwrap(),
+        &[],
+    );
+    assert_eq!((claim.cached_bytes, claim.traffic.queued_microseconds_per_second), (10, 12));
+}
