@@ -50,6 +50,22 @@ impl MemoryPlan {
         }
     }
 
+    /// The most memory that the index of a read cache may take.
+    pub const fn cache_index(&self) -> u64 {
+        self.ceiling / 4
+    }
+
+    /// The memory for extents that wait to be written to a read cache.
+    pub const fn cache_queue(&self) -> u64 {
+        self.ceiling / 16
+    }
+
+    /// The plan with the same ceiling, whose parts leave `bytes` for something else.
+    #[must_use]
+    pub const fn reserving(&self, bytes: u64) -> MemoryPlan {
+        MemoryPlan { ceiling: self.ceiling, ..MemoryPlan::new(self.ceiling.saturating_sub(bytes)) }
+    }
+
     /// Scales a limit that suits the default plan in proportion to this plan. The result is from `base` to `max`.
     pub const fn scale(&self, base: u64, max: u64) -> u64 {
         let scaled = base as u128 * self.ceiling as u128 / MemoryPlan::DEFAULT.ceiling as u128;
@@ -84,6 +100,14 @@ mod tests {
     fn a_limit_grows_with_the_plan_between_its_bounds() {
         let scaled = |ceiling| MemoryPlan::new(ceiling).scale(100, 1000);
         assert_eq!([64 << 20, 520 << 20, 2080 << 20, u64::MAX].map(scaled), [100, 100, 400, 1000]);
+    }
+
+    #[test]
+    fn a_read_cache_stays_under_the_ceiling() {
+        let plan = MemoryPlan::new(1 << 30);
+        let cache = plan.cache_index() + plan.cache_queue();
+        assert!(plan.reserving(cache).most(MOUNTS, DISKS) + cache <= plan.ceiling);
+        assert_eq!(plan.reserving(0), plan);
     }
 
     #[test]

@@ -64,7 +64,7 @@ async fn copy(mount: &Arc<CachedMount>, id: Ino, served: u64) -> io::Result<()> 
 
 async fn fill(mount: &Arc<CachedMount>, id: Ino, size: u64, file: Arc<File>) -> io::Result<()> {
     let handle = Handle::new(OpenFlags { read: true, ..OpenFlags::default() }, 0, 0);
-    let flags = ReadFlags { keeps_atime: true, ..ReadFlags::default() };
+    let flags = ReadFlags { keeps_atime: true, bypasses_cache: true, ..ReadFlags::default() };
     for start in (0..size).step_by(PIECE as usize) {
         let (end, mut piece) = (size.min(start + PIECE), Vec::new());
         for offset in (start..end).step_by(READ as usize) {

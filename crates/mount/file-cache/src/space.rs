@@ -15,6 +15,9 @@ use crate::mount::CachedMount;
 /// So much of the disk stays free. The kubelet evicts pods below 15 %.
 const FREE_PERCENT: u64 = 20;
 
+/// The same beside a read cache, which also keeps 20 % free. The difference makes the file cache shrink first.
+const FREE_PERCENT_BESIDE_READ_CACHE: u64 = 25;
+
 /// A copy makes way for another one only after this time without use. Otherwise a scan of a data set that is larger than the cache
 /// would copy every file, and find none.
 pub(crate) const IDLE_MIN: Duration = Duration::from_secs(600);
@@ -26,6 +29,7 @@ pub(crate) const CHECK: Duration = Duration::from_secs(5);
 pub struct FileCache {
     dir: PathBuf,
     limit: u64,
+    free_percent: u64,
     mounts: Mutex<Vec<Weak<CachedMount>>>,
     /// Held while a file is copied.
     pub(crate) turn: tokio::sync::Mutex<()>,
@@ -34,10 +38,11 @@ pub struct FileCache {
 
 impl FileCache {
     /// A cache of at most `limit` bytes on the filesystem of `dir`. With a limit of 0 it only gives up what an earlier engine left.
-    pub fn new(dir: PathBuf, limit: u64) -> Arc<FileCache> {
+    pub fn new(dir: PathBuf, limit: u64, has_read_cache: bool) -> Arc<FileCache> {
         Arc::new(FileCache {
             dir,
             limit,
+            free_percent: if has_read_cache { FREE_PERCENT_BESIDE_READ_CACHE } else { FREE_PERCENT },
             mounts: Mutex::default(),
             turn: Default::default(),
             checks: Once::new(),
@@ -101,7 +106,7 @@ impl FileCache {
     fn shortage(&self, wanted: u64) -> io::Result<u64> {
         let disk = rustix::fs::statvfs(&self.dir)?;
         let (used, free) = ((disk.f_blocks - disk.f_bfree) * disk.f_frsize, disk.f_bavail * disk.f_frsize);
-        Ok(((used + free) / 100 * FREE_PERCENT + wanted).saturating_sub(free))
+        Ok(((used + free) / 100 * self.free_percent + wanted).saturating_sub(free))
     }
 }
 

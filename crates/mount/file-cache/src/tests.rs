@@ -81,7 +81,7 @@ struct Mount {
 }
 
 fn cache(mib: u64) -> Arc<FileCache> {
-    FileCache::new(std::env::temp_dir(), mib * MIB)
+    FileCache::new(std::env::temp_dir(), mib * MIB, false)
 }
 
 impl Mount {

@@ -15,6 +15,7 @@
 //! | `control` | the limit on background requests of a live mount |
 //! | `resend` | FUSE_NOTIFY_RESEND, for a failover |
 //! | `sync` | the ioctl that makes all data of a mount durable |
+//! | `warm` | the ioctl that fetches data into the read cache |
 //! | `apart` | system calls that may block on replies from the calling process |
 //! | `notifier` | the descriptor for notifications that may block in the same way |
 //! | `backing` | backing files for passthrough |
@@ -35,6 +36,7 @@ mod privileged;
 mod resend;
 mod sync;
 mod table;
+mod warm;
 
 pub use apart::{apart, stay_apart};
 pub use backing::{close_backing, open_backing};
@@ -54,3 +56,4 @@ pub use point::is_dead;
 pub use resend::{RESENT, ask_for_resend};
 pub use sync::{SYNC, sync};
 pub use table::{Row, mount_of, rows};
+pub use warm::{WARM, WarmError, warm};

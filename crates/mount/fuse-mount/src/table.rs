@@ -27,6 +27,13 @@ pub struct Row {
     pub source: String,
 }
 
+impl Row {
+    /// Whether this is a mount of a Holdfast volume, or a bind mount of one.
+    pub fn is_holdfast(&self) -> bool {
+        self.fstype == FSTYPE
+    }
+}
+
 /// Reads the mount table. Of several mounts on the same path, later entries cover earlier ones.
 pub fn rows() -> io::Result<Vec<Row>> {
     let table = std::fs::read("/proc/self/mountinfo")?;

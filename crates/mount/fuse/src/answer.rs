@@ -41,6 +41,7 @@ pub(crate) fn mismatch(outcome: &Outcome) -> Errno {
         Outcome::Chunks(_) => "Chunks",
         Outcome::Written(_) => "Written",
         Outcome::Offset(_) => "Offset",
+        Outcome::Warmed(_) => "Warmed",
         Outcome::Entries(_) => "Entries",
         Outcome::StatFs(_) => "StatFs",
         Outcome::Names(_) => "Names",

@@ -44,7 +44,13 @@ fn keeps_atime(flags: i32) -> bool {
 /// Converts the open file's flags for one read. `fills_pages` says that the read fills the page cache instead of
 /// serving a process directly.
 pub(crate) fn read_flags(flags: i32, fills_pages: bool) -> ReadFlags {
-    ReadFlags { direct: is_direct(flags), keeps_atime: keeps_atime(flags), fills_pages, vectored: true }
+    ReadFlags {
+        direct: is_direct(flags),
+        keeps_atime: keeps_atime(flags),
+        fills_pages,
+        vectored: true,
+        bypasses_cache: false,
+    }
 }
 
 /// Converts the flags for one write. `flags` combines those of the open file with per-call flags from pwritev2(2) or

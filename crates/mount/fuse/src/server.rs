@@ -204,9 +204,9 @@ impl Shared {
 }
 
 impl Running {
-    /// Counts the operation as waiting, unless it waits for a file lock, which may rightly take hours.
+    /// Counts the operation as waiting, unless it may rightly take long.
     fn note_wait(&mut self, shared: &Shared) {
-        if !self.is_waiting && self.kind != OpKind::SetLock {
+        if !self.is_waiting && !self.kind.may_take_long() {
             self.is_waiting = true;
             shared.stats.begin_wait(self.ctx.unique, self.start);
             if self.kind == OpKind::Read {
@@ -220,7 +220,7 @@ impl Running {
         let (request_id, op, pid) = (self.request_id, self.kind.name(), self.ctx.pid);
         if error == Some(Errno::EIO) {
             warn_limited!(%request_id, op, pid, ?took, "a file operation failed with EIO");
-        } else if took > SLOW && self.kind != OpKind::SetLock {
+        } else if took > SLOW && !self.kind.may_take_long() {
             warn_limited!(%request_id, op, pid, ?took, "a file operation was slow");
         } else {
             tracing::debug!(%request_id, op, pid, ?took, ?error, "a file operation ended");

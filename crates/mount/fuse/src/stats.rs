@@ -56,7 +56,14 @@ kinds! {
     Read = "read", Write = "write", Flush = "flush", Release = "release", Fsync = "fsync", OpenDir = "opendir",
     ReadDir = "readdir", ReleaseDir = "releasedir", FsyncDir = "fsyncdir", SyncFs = "syncfs", StatFs = "statfs", SetXattr = "setxattr",
     GetXattr = "getxattr", ListXattr = "listxattr", RemoveXattr = "removexattr", Fallocate = "fallocate",
-    Seek = "seek", CopyRange = "copyrange", GetLock = "getlk", SetLock = "setlk", Unlock = "unlock",
+    Seek = "seek", CopyRange = "copyrange", GetLock = "getlk", SetLock = "setlk", Unlock = "unlock", Warm = "warm",
+}
+
+impl OpKind {
+    /// Whether a long duration is no sign of trouble: a lock may be held for hours, and warm-up requests queue for their data.
+    pub(crate) fn may_take_long(self) -> bool {
+        matches!(self, OpKind::SetLock | OpKind::Warm)
+    }
 }
 
 /// The number of failures for each errno.

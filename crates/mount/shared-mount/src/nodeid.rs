@@ -77,6 +77,7 @@ pub(crate) fn resolve(op: &mut Op) -> NodeId {
         | Op::ListXattr { ino }
         | Op::RemoveXattr { ino, .. }
         | Op::Seek { ino, .. }
+        | Op::Warm { ino, .. }
         | Op::Fallocate { ino, .. } => resolve(ino),
     }
 }

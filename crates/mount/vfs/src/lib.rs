@@ -13,7 +13,7 @@
 //! | `seal`, `layout`, `pack` | how dirty ranges become extents |
 //! | `path_policy`, `path_space` | the storage policy of a file, and renames between policies; the space of its device class |
 //! | `intents`, `replay` | the intent log: small syncs; their recovery by the next mount |
-//! | `read`, `read_ahead`, `follow`, `seek`, `copy` | reads and read-ahead, extents that have moved, holes, copy_file_range(2) |
+//! | `read`, `read_ahead`, `follow`, `seek`, `copy` | reads, warm-up and read-ahead, extents that have moved, holes, copy_file_range(2) |
 //! | `space`, `charge`, `quota`, `reservations`, `room`, `statfs` | space reservation: `ENOSPC` and `EDQUOT`; free space |
 //! | `owner_quota`, `allowances` | user and group quotas: setting them, and chown(2); the bytes that each owner may still write |
 //! | `memory` | the memory budget of all mounts |
@@ -89,7 +89,7 @@ pub use notice::Notice;
 
 pub use node::without_set_id;
 pub use op::{
-    Ctx, Handle, Listed, Op, OpenFlags, Outcome, ReadFlags, RenameFlags, SeekTo, StatFs, TimeToLive,
+    Ctx, Handle, Listed, Op, OpenFlags, Outcome, ReadFlags, RenameFlags, SeekTo, StatFs, TimeToLive, Warmed,
     WriteFlags,
 };
 pub use read::{Abandonment, Chunks};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use namespace::{
     Attr, Cred, DirEntry, FallocateMode, Lock, LockOwner, LockRange, NewKind, SetAttr, XattrMode,
 };
-use types::Ino;
+use types::{Ino, Nanos};
 
 use crate::read::Chunks;
 
@@ -61,6 +61,8 @@ pub struct ReadFlags {
     pub fills_pages: bool,
     /// The caller accepts [`Outcome::Chunks`], which saves a copy.
     pub vectored: bool,
+    /// The caller keeps a copy of its own, so the read adds nothing to the read cache, and starts no read-ahead.
+    pub bypasses_cache: bool,
 }
 
 /// Flags of a single write, in addition to those of its open file.
@@ -126,6 +128,13 @@ pub struct StatFs {
     pub files: u64,
     /// Free inodes.
     pub files_free: u64,
+}
+
+/// The result of a warm-up request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Warmed {
+    /// The stored bytes that were not cached yet.
+    pub fetched: u64,
 }
 
 /// An operation.
@@ -215,6 +224,12 @@ pub enum Op {
     CopyRange { ino: Ino, handle: Handle, offset: u64, to: Ino, to_handle: Handle, to_offset: u64, len: u64 },
     /// fallocate(2): `Done`.
     Fallocate { ino: Ino, handle: Handle, mode: FallocateMode, offset: u64, len: u64 },
+    /// Fetches up to 64 MiB of a file into the read cache: `Warmed`. The volume's cached data that was last used
+    /// before `began` may make way. With `len` 0 it only checks that there is a cache, for any inode.
+    ///
+    /// Fails with `ENODEV` without a cache, `EOPNOTSUPP` if the volume is kept out of it, `EFBIG` if the data
+    /// does not fit, and `EBUSY` if the cache's disk fails.
+    Warm { ino: Ino, handle: Handle, offset: u64, len: u64, began: Nanos },
 }
 
 impl Op {
@@ -295,6 +310,7 @@ pub enum Outcome {
     Chunks(Chunks),
     Written(u32),
     Offset(u64),
+    Warmed(Warmed),
     Entries(Vec<Listed>),
     StatFs(StatFs),
     Names(Vec<Vec<u8>>),

@@ -90,6 +90,8 @@ pub struct Vfs {
     pub(crate) compaction: Compaction,
     pub(crate) read_ahead: Arc<ReadAhead>,
     pub(crate) seals: SealBudget,
+    /// Bounds the extents that warm-up is fetching, with memory of read-ahead.
+    pub(crate) warming: SealBudget,
     pub(crate) changes: Changes,
     pub(crate) flusher: Flusher,
     pub(crate) intents: Intents,
@@ -139,6 +141,7 @@ impl Vfs {
             pending_commits,
             read_ahead: ReadAhead::new(&memory.reads),
             seals: SealBudget::new(&memory.seals),
+            warming: SealBudget::new(&memory.reads),
             changes: Changes::default(),
             intents: Intents::default(),
             unreplayed: RwLock::default(),
@@ -245,6 +248,9 @@ impl Vfs {
             Op::ListXattr { ino } => self.listxattr(ctx, ino).await,
             Op::RemoveXattr { ino, name } => self.removexattr(ctx, ino, name).await,
             Op::Seek { ino, handle, offset, to } => Box::pin(self.seek(ino, handle, offset, to)).await,
+            Op::Warm { ino, handle, offset, len, began } => {
+                Box::pin(self.warm(ino, handle, offset, len, began)).await
+            }
             Op::CopyRange { ino, handle, offset, to, to_handle, to_offset, len } => {
                 let from = copy::FilePosition { ino, handle, offset };
                 let to = copy::FilePosition { ino: to, handle: to_handle, offset: to_offset };

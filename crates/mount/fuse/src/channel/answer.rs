@@ -47,6 +47,7 @@ impl From<&Op> for OpClass {
             | Op::GetLock { .. }
             | Op::Seek { .. } => OpClass::Look,
             Op::Read { flags, .. } => OpClass::Read { fills_pages: flags.fills_pages },
+            Op::Warm { .. } => OpClass::Read { fills_pages: false },
             Op::SetLock { waits: true, .. } => OpClass::Lock,
             Op::Open { ino, flags } if !flags.truncate => OpClass::Open(*ino),
             Op::OpenDir { ino } => OpClass::OpenDir(*ino),

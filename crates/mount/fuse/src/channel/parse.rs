@@ -76,7 +76,7 @@ pub(super) fn request(header: &Header, body: &[u8], asked: Asked) -> Result<Call
         code::DESTROY => Ok(Call::Done),
         code::NOTIFY_REPLY => Ok(Call::Ignore),
         code::SYNCFS => run(Op::SyncFs, Shape::Empty),
-        code::IOCTL => ioctl(call),
+        code::IOCTL => ioctl(ino, call),
         code::GETLK | code::SETLK | code::SETLKW => lock(header, call),
         // After `ENOSYS` the kernel stops sending this opcode and uses its default. For example, poll(2) then always
         // reports ready.
@@ -285,10 +285,16 @@ fn fallocate(ino: Ino, fields: &mut Fields<'_>) -> Result<Call, Malformed> {
     run_if(mode.map(|mode| Op::Fallocate { ino, handle, mode, offset, len }), Shape::Empty)
 }
 
-fn ioctl(fields: &mut Fields<'_>) -> Result<Call, Malformed> {
-    fields.skip::<12>()?; // handle, flags
+fn ioctl(ino: Ino, fields: &mut Fields<'_>) -> Result<Call, Malformed> {
+    let handle = Handle(fields.u64()?);
+    fields.skip::<4>()?; // flags
     match fields.u32()? {
         fuse_mount::SYNC => run(Op::SyncFs, Shape::Ioctl),
+        fuse_mount::WARM => {
+            fields.skip::<16>()?; // the argument's address and sizes
+            let (offset, len, began) = (fields.u64()?, fields.u64()?, types::Nanos(fields.u64()? as i64));
+            run(Op::Warm { ino, handle, offset, len, began }, Shape::Ioctl)
+        }
         _ => Ok(Call::Refuse(Errno::ENOTTY)),
     }
 }

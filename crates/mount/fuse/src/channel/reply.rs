@@ -20,7 +20,7 @@ const CHUNKS_MAX: usize = 1023;
 pub(super) enum Shape {
     /// Success, without a body.
     Empty,
-    /// Success of an ioctl(2), with return value 0.
+    /// Success of an ioctl(2), with return value 0 and the data that it returns.
     Ioctl,
     /// A directory entry with the attributes of its inode.
     Entry,
@@ -89,6 +89,11 @@ pub(super) fn encode(shape: Shape, outcome: Outcome, has_locks: bool) -> Result<
     match (shape, outcome) {
         (Shape::Empty, Outcome::Done) => {}
         (Shape::Ioctl, Outcome::Done) => _ = message.zeros(16), // the call returns 0
+        (Shape::Ioctl, Outcome::Warmed(warmed)) => {
+            moved = warmed.fetched;
+            message.zeros(16);
+            message.u64(moved);
+        }
         (Shape::Entry, Outcome::Entry { nodeid, attr, ttl }) => entry(&mut message, nodeid, &attr, ttl),
         (Shape::Entry, Outcome::NoEntry { ttl }) => no_entry(&mut message, ttl),
         (Shape::Attr, Outcome::Attr { attr, ttl }) => attr_out(&mut message, &attr, ttl),

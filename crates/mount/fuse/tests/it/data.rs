@@ -111,6 +111,20 @@ fn a_direct_write_that_ends_later_leaves_no_old_page_behind() {
 }
 
 #[test]
+fn a_warm_up_request_reaches_the_filesystem_and_returns_its_count() {
+    let Some(mount) = fixture() else { return };
+    mount.memory.tree().put(b"f", b"some");
+    let warm = |path, len| fuse_mount::warm(&File::open(path).expect("open"), 1 << 40, len, types::Nanos(-5));
+    assert_eq!(warm(mount.dir.clone(), 0).expect("a directory"), 0);
+    assert_eq!(warm(mount.path("f"), 1 << 33).expect("a file"), 1 << 33);
+    let asked = mount.memory.asked(|op, _| match op {
+        Op::Warm { offset, began, .. } => Some((*offset, began.0)),
+        _ => None,
+    });
+    assert_eq!(asked, [(1 << 40, -5); 2]);
+}
+
+#[test]
 fn a_mount_is_synced_through_any_of_its_files() {
     let Some(mount) = fixture() else { return };
     mount.memory.tree().put(b"f", b"some");

@@ -329,6 +329,7 @@ impl Tree {
             | Op::SetLock { .. }
             | Op::Unlock { .. } => Outcome::Done,
             Op::GetLock { .. } => Outcome::Lock(None),
+            Op::Warm { len, .. } => Outcome::Warmed(vfs::Warmed { fetched: len }),
         })
     }
 }

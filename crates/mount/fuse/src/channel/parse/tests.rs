@@ -208,7 +208,7 @@ fn table() -> Vec<(u32, Vec<u8>, Op, Shape)> {
                 handle: HANDLE,
                 offset: 50,
                 len: 9,
-                flags: ReadFlags { direct: true, keeps_atime: true, fills_pages: false, vectored: true },
+                flags: ReadFlags { direct: true, keeps_atime: true, vectored: true, ..ReadFlags::default() },
             },
             Shape::Bytes,
         ),
@@ -388,6 +388,12 @@ fn requests_without_an_operation() {
     assert_eq!(call(code::IOCTL, &[0; 32]), Ok(Call::Refuse(Errno::ENOTTY)));
     let sync = fields(|m| _ = m.u64(3).u32(0).u32(fuse_mount::SYNC).u64(0).u64(0));
     assert_eq!(call(code::IOCTL, &sync), Ok(Call::Run(Op::SyncFs, Shape::Ioctl)));
+    let warm = fields(|m| {
+        _ = m.u64(HANDLE.0).u32(0).u32(fuse_mount::WARM).u64(0).u32(24).u32(24).u64(5).u64(6).u64(7)
+    });
+    let op = Op::Warm { ino: INO, handle: HANDLE, offset: 5, len: 6, began: types::Nanos(7) };
+    assert_eq!(call(code::IOCTL, &warm), Ok(Call::Run(op, Shape::Ioctl)));
+    assert!(call(code::IOCTL, &warm[..warm.len() - 1]).is_err());
     assert_eq!(call(code::SYNCFS, &[0; 8]), Ok(Call::Run(Op::SyncFs, Shape::Empty)));
     for (opcode, mode) in [(code::GETLK, libc::F_UNLCK), (code::GETLK, 7), (code::SETLK, 7)] {
         assert_eq!(call(opcode, &lock_body(mode, 0)), Ok(Call::Refuse(Errno::EINVAL)));
