@@ -108,7 +108,7 @@ async fn serve(
         Err(error) => return exports.close().await.and(Err(error)),
     };
     let server = tokio::spawn(run);
-    pages.show(Some(Arc::clone(&gateway)));
+    pages.show(Some(&exports));
     let names: Vec<&str> = gateway.volumes().iter().map(gateway::Volume::name).collect();
     notify(&format!("ready: serving {} over {} on {address}", names.join(", "), protocol.name));
 

@@ -69,6 +69,7 @@ fn between(before: Counters, now: Counters, seconds: f64) -> Traffic {
         latency_microseconds: growth(|all| all.microseconds)
             .checked_div(growth(|all| all.operations))
             .unwrap_or(0),
+        ..Traffic::default()
     }
 }
 

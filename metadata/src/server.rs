@@ -21,6 +21,7 @@ use std::time::Instant;
 
 use anyhow::anyhow;
 use clock::{Clock, SystemClock};
+use daemon::activity::Activity;
 use daemon::certificate::with_certificate;
 use daemon::data_dir::{DataDir, admin_socket, socket_path};
 use daemon::http::{self, StatusSnapshot, StatusSource};
@@ -363,6 +364,7 @@ impl StatusSource for MetadataPages {
                 ..placed
             }
             .with_problems(problems);
+            let report = Activity::gather(None, []).add_to(report);
             Some(StatusSnapshot {
                 report: with_certificate(report, &self.common.who),
                 operations: Vec::new(),

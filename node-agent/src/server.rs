@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use clock::{Clock, SystemClock};
+use daemon::activity::Activity;
 use daemon::certificate::with_certificate;
 use daemon::data_dir::{DataDir, SetupState, admin_socket, socket_path};
 use daemon::http::{self, QUOTAS_ELSEWHERE, StatusSnapshot, StatusSource};
@@ -20,6 +21,7 @@ use daemon::startup::{self, bind_metrics, listen, must_have_role, open_data_dir}
 use daemon::stdout::notify;
 use daemon::stream::Streamed;
 use daemon::tuning::Tuning;
+use extents::ExtentCache;
 use identity::{Credentials, Role};
 use ipnet::IpNet;
 use remote::{AgentServer, DiskCounters, announce};
@@ -130,8 +132,11 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         refused.clone(),
     ));
     let (reported, who) = (Arc::clone(&stores), Arc::clone(member.credentials()));
-    let reporting =
-        tokio::spawn(async move { daemon::stats::keep_reporting(&reported.status().uplink, &who).await });
+    let cache = options.bucket.as_ref().and_then(|bucket| bucket.cache.opened()).cloned();
+    let reported_cache = cache.clone();
+    let reporting = tokio::spawn(async move {
+        daemon::stats::keep_reporting_with(&reported.status().uplink, &who, reported_cache.as_ref()).await;
+    });
     let identity = dir.identity();
     let (cluster, starts, count) = (identity.cluster, identity.starts, agent.disks().len());
     let agent = Arc::new(RwLock::new(Some(agent)));
@@ -140,6 +145,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let pages = Arc::new(AgentPages {
         agent,
         stores,
+        cache,
         classes,
         skipped: refused,
         refusals,
@@ -220,6 +226,8 @@ fn counters(agent: &RwLock<Option<NodeAgent>>) -> Vec<DiskCounters> {
 struct AgentPages {
     agent: Arc<RwLock<Option<NodeAgent>>>,
     stores: Arc<AgentServer>,
+    /// The cache of the bucket.
+    cache: Option<ExtentCache>,
     /// The class of each disk, in the order of the disks.
     classes: Vec<Option<DeviceClass>>,
     /// The reason for each skipped device.
@@ -269,6 +277,7 @@ impl StatusSource for AgentPages {
                 ..Report::of_process(self.cluster, self.starts, self.since)
             }
             .with_problems(problems);
+            let report = Activity::gather(self.cache.as_ref(), []).add_to(report);
             Some(StatusSnapshot { report: with_certificate(report, &self.who), operations: Vec::new() })
         })
     }

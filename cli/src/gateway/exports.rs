@@ -8,6 +8,7 @@ use client::mounts::arena_bytes;
 use client::{DiskReservations, Keys, Memory, RunningVolume, SessionOptions, StartError, read_key_file};
 use clock::SystemClock;
 use codec::MasterKeys;
+use daemon::activity::{Activity, ActivityMeter, MountedVolume};
 use daemon::member::Member;
 use daemon::stats;
 use extents::Placement;
@@ -92,6 +93,19 @@ impl<'a> Exports<'a> {
         Arc::clone(&self.gateway)
     }
 
+    /// A function that reads the counters of the read cache, and of the volumes' limits and waits.
+    pub(super) fn activity(&self) -> impl Fn() -> Activity + Send + Sync + use<> {
+        let (gateway, cache) = (self.gateway(), self.opener.read_cache.clone());
+        let exports: Vec<ExportArg> = self.open.iter().map(|(export, _)| (*export).clone()).collect();
+        move || {
+            let mounts = exports.iter().filter_map(|export| {
+                let (volume, name) = (gateway.volume(&export.name)?, export.volume.clone());
+                Some(MountedVolume { id: volume.id(), name, throttle: volume.throttle_stats() })
+            });
+            Activity::gather(cache.as_ref(), mounts)
+        }
+    }
+
     /// Reports to the leader and follows the key files. Resolves when a missing volume can be opened.
     pub(super) async fn maintain(&self) {
         let retrying = async {
@@ -133,6 +147,7 @@ impl<'a> Exports<'a> {
 
     async fn keep_reporting(&self) {
         let mut earlier = vec![(0, 0); self.open.len()];
+        let (activity, mut meter) = (self.activity(), ActivityMeter::default());
         loop {
             let mounts = self.open.iter().zip(&mut earlier).map(|((export, _), earlier)| {
                 let now = self.gateway.volume(&export.name).map_or((0, 0), gateway::Volume::transferred);
@@ -145,7 +160,8 @@ impl<'a> Exports<'a> {
                 MountStats { volume: export.volume.clone(), traffic, ..MountStats::default() }
             });
             let process = stats::of_process(Some(self.opener.member.credentials()));
-            self.opener.placement.uplink().report(MemberStats { mounts: mounts.collect(), ..process });
+            let own = MemberStats { mounts: mounts.collect(), ..process };
+            self.opener.placement.uplink().report(meter.measure(activity(), own));
             tokio::time::sleep(stats::INTERVAL).await;
         }
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use client::{TrafficMeter, quotas};
+use daemon::activity::ActivityMeter;
 use daemon::api::{Claims, Managed, Manager};
 use daemon::http::StatusSource;
 use daemon::stats;
@@ -17,6 +18,7 @@ use volumes::unmounted;
 
 use crate::up::pages::{ELSEWHERE, LivePages};
 use crate::up::parts::Parts;
+use crate::up::report::activity;
 
 const STOPPING: &str = "the server is stopping";
 
@@ -36,12 +38,13 @@ impl LivePages {
     pub async fn keep_reporting(self: Arc<Self>) {
         let uplink = self.parts().await.and_then(|parts| parts.uplink.clone());
         let measuring = async {
-            let mut meter = TrafficMeter::default();
+            let (mut meter, mut rates) = (TrafficMeter::default(), ActivityMeter::default());
             while let Some(parts) = self.parts().await {
                 let own = MemberStats {
                     mounts: meter.measure(&parts.mounts),
                     ..stats::of_process(parts.credentials.as_deref())
                 };
+                let own = rates.measure(activity(&parts), own);
                 drop(parts);
                 match &uplink {
                     Some(uplink) => uplink.report(own),

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use client::mount_report;
+use daemon::activity::{Activity, MountedVolume};
 use metadata::backend::report as about;
 use status::problem::{Code, Problem};
 use status::{Report, UpState};
@@ -74,13 +75,23 @@ pub async fn report(parts: &Parts, since: Instant) -> Report {
         Problem::new(Code::MountLost, message).about(&one.name)
     });
     let failed: Vec<Problem> = mounts.iter().filter_map(device_problem).collect();
-    Report {
+    let report = Report {
         mounts,
         memory: Some(parts.mounts.memory().into()),
         metadata: backend.map(|backend| {
             about::with_volumes(about::metadata(&parts.dir, &backend.service.stats(), None), backend)
         }),
         ..report
-    }
-    .with_problems(lost.chain(failed).chain(problems))
+    };
+    activity(parts).add_to(report.with_problems(lost.chain(failed).chain(problems)))
+}
+
+/// The counters of the read cache, and of the volumes' limits and waits.
+pub fn activity(parts: &Parts) -> Activity {
+    let mounts = parts.mounts.all().into_iter().map(|one| MountedVolume {
+        id: one.volume,
+        name: one.name.clone(),
+        throttle: one.mount.stats().throttle,
+    });
+    Activity::gather(parts.read_cache(), mounts)
 }

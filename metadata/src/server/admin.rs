@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use daemon::activity::{Activity, ActivityMeter};
 use daemon::api::{Claims, Managed, Manager};
 use daemon::http::StatusSource;
 use daemon::stats;
@@ -103,12 +104,13 @@ async fn relay(nodes: &Nodes, mounting: &[u64], request: &QuotaRequest) -> anyho
 /// Reports this replica's figures to the leader, until the process stops.
 pub(super) async fn keep_reporting(pages: Weak<MetadataPages>) {
     let mut link: Option<(String, Replicas)> = None;
+    let mut meter = ActivityMeter::default();
     while let Some(pages) = pages.upgrade() {
         let (who, replica) = (&pages.common.who, &pages.replica);
         let own = MemberStats {
             replica: Some(format!("{:016x}", replica.id())),
             reached_replicas: super::stretch::reached_replicas(replica, &pages.common.address).await,
-            ..stats::of_process(Some(who))
+            ..meter.measure(Activity::gather(None, []), stats::of_process(Some(who)))
         };
         // A leader of release 0.1 would log each report as a refused call.
         let leader = replica.standing().borrow().leader.clone();

@@ -81,6 +81,8 @@ pub fn blank_report() -> Report {
         cluster: Uuid::nil(),
         starts: 3,
         mounts: Vec::new(),
+        read_cache: None,
+        volumes: Vec::new(),
         data: DataReport::default(),
         disks: Vec::new(),
         scrub: Some(ScrubReport::default()),

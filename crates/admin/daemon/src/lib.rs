@@ -11,6 +11,7 @@
 //! | `certificate`, `network` | the parts of the status document about the certificate and the connections |
 //! | `http`, `api` | the HTTP server of the metrics port and the admin socket; the JSON API on that socket |
 //! | `stats` | what a process reports about itself to the metadata leader |
+//! | `activity` | the counters of the read cache, of limits and of fair queues, and their rates |
 //! | `admin`, `admin_client` | administrative requests on the server; the client of the admin socket |
 //! | `metrics`, `rejections` | `/metrics`, built from the status document; counters of rejected peers |
 //! | `tuning` | sizes and timeouts that tests override |
@@ -18,6 +19,7 @@
 // Both panic when the reader has closed the pipe: see `stdout`.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+pub mod activity;
 pub mod admin;
 pub mod admin_client;
 pub mod api;

@@ -2,6 +2,7 @@
 //!
 //! Names are `holdfast_<part>_<what>_<unit>`; docs/reference/metrics.md lists them, and a test compares it with a scrape.
 
+mod activity;
 mod bucket;
 mod counters;
 mod data_size;
@@ -32,8 +33,12 @@ use prometheus_client::registry::{Registry, Unit};
 use status::{Report, UpState};
 
 pub use self::volumes::VolumeUsage;
+use crate::activity::Activity;
 
 type Labels = Vec<(String, String)>;
+
+/// The last line of a scrape.
+const END: &str = "# EOF\n";
 
 /// The operations of each volume's mount, as counted up to a scrape.
 #[derive(Debug)]
@@ -46,7 +51,7 @@ impl Collector for Operations {
         let labels = |volume: &String, stats: &OpStats| -> Labels {
             vec![("op".into(), stats.kind.name().into()), ("volume".into(), volume.clone())]
         };
-        let help = "Latency of FUSE requests, from arrival to reply";
+        let help = "Latency of FUSE requests, from arrival to reply, without waits for limits";
         let mut family = encoder.encode_descriptor(
             "fuse_op_duration",
             help,
@@ -121,13 +126,25 @@ pub fn text(report: &Report, operations: Vec<(String, Vec<OpStats>)>, usage: &[V
     let mut registry = registry(report);
     volumes::register_usage(&mut Gauges { registry: &mut registry }, usage);
     registry.register_collector(Box::new(Operations(operations)));
+    encoded(&registry)
+}
+
+/// The scrape of a gateway: its `own` metrics, and those of its reads, its cache and its limits.
+pub fn text_of_gateway(own: &str, activity: &Activity) -> String {
+    let mut registry = Registry::with_prefix("holdfast");
+    reads::register(&mut registry);
+    activity::register(&mut registry, activity.read_cache.as_ref(), &activity.volumes);
+    own.strip_suffix(END).unwrap_or(own).to_owned() + &encoded(&registry)
+}
+
+fn encoded(registry: &Registry) -> String {
     let mut text = String::new();
-    match encode(&mut text, &registry) {
+    match encode(&mut text, registry) {
         Ok(()) => text,
         // Writing to a string does not fail; an encoder that does is told about, and the scrape is empty.
         Err(error) => {
             tracing::error!(%error, "cannot encode the metrics");
-            "# EOF\n".to_string()
+            END.to_string()
         }
     }
 }
@@ -147,6 +164,7 @@ fn registry(report: &Report) -> Registry {
     leases::register(&mut registry, report);
     report.network.iter().for_each(|report| network::register(&mut registry, report));
     reads::register(&mut registry);
+    activity::register(&mut registry, report.read_cache.as_ref(), &report.volumes);
     snapshots::register(&mut registry, report);
     data_size::register(&mut registry, report);
     report.bucket.iter().for_each(|report| bucket::register(&mut registry, report));

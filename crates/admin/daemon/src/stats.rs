@@ -3,9 +3,12 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use extent_cache::ExtentCache;
 use identity::Credentials;
 use remote::Uplink;
 use status::members::MemberStats;
+
+use crate::activity::{Activity, ActivityMeter};
 
 /// The time between two reports.
 pub const INTERVAL: Duration = Duration::from_secs(2);
@@ -29,8 +32,14 @@ pub fn of_process(credentials: Option<&Credentials>) -> MemberStats {
 
 /// Reports the figures of a process without mounts. Never returns.
 pub async fn keep_reporting(uplink: &Uplink, credentials: &Credentials) {
+    keep_reporting_with(uplink, credentials, None).await;
+}
+
+/// The same for one that may have a cache.
+pub async fn keep_reporting_with(uplink: &Uplink, credentials: &Credentials, cache: Option<&ExtentCache>) {
+    let mut meter = ActivityMeter::default();
     loop {
-        uplink.report(of_process(Some(credentials)));
+        uplink.report(meter.measure(Activity::gather(cache, []), of_process(Some(credentials))));
         tokio::time::sleep(INTERVAL).await;
     }
 }

@@ -6,7 +6,8 @@ use status::quota::{Owner, OwnerKind, OwnerReport, OwnerState, UsageReport};
 use status::{DiskReport, DiskState, MountReport, QuotaReport, QuotaState, Report, ScrubReport};
 use uuid::Uuid;
 
-use super::{OpStats, VolumeUsage, text};
+use super::{OpStats, VolumeUsage, text, text_of_gateway};
+use crate::activity::Activity;
 use crate::fixtures::{blank_report, job};
 
 /// Its tables have a row for each metric: `| name | type | labels | help |`.
@@ -42,6 +43,24 @@ fn network() -> status::network::NetworkReport {
         "rdma_fallbacks": 1,
     }))
     .expect("a valid report")
+}
+
+fn activity() -> Activity {
+    let cache = serde_json::json!({
+        "dir": "/cache", "state": "hung", "size_bytes": 9, "used_bytes": 8, "entries": 1, "rejected_entries": 2, "timeouts": 3,
+        "dropped_fills": 4,
+    });
+    let volumes = serde_json::json!([
+        {
+            "id": 1, "name": "default", "cache_hit_bytes": 5, "limits": {"iops": 500}, "share": {"iops": 125},
+            "throttled_microseconds": {"bytes_per_second": 0, "iops": 1_500_000, "metadata_ops": 0},
+        },
+        {"id": 2, "queued_microseconds": 250_000},
+    ]);
+    Activity {
+        read_cache: serde_json::from_value(cache).expect("a valid cache"),
+        volumes: serde_json::from_value(volumes).expect("valid volumes"),
+    }
 }
 
 /// A report with one of everything.
@@ -175,6 +194,8 @@ fn full() -> Report {
         volume_backups: Some(volume_backups()),
         network: Some(network()),
         mounts: vec![mount],
+        read_cache: activity().read_cache,
+        volumes: activity().volumes,
         disks: vec![disk],
         placement: Some(placement),
         data: status::DataReport {
@@ -246,6 +267,23 @@ fn two_mounts_of_a_volume_export_their_total_traffic_and_their_worst_state() {
             text.contains(&format!("holdfast_{name}{{volume=\"default\"}} {value}\n")),
             "{name} in\n{text}"
         );
+    }
+}
+
+#[test]
+fn servers_and_gateways_export_their_cache_their_limits_and_their_waits() {
+    for text in [text(&full(), Vec::new(), &[]), text_of_gateway("own 1\n# EOF\n", &activity())] {
+        for line in [
+            r#"read_cache_state{state="hung"} 1"#,
+            r#"read_cache_state{state="ready"} 0"#,
+            r#"volume_cache_hit_bytes_total{volume="default",volume_id="1"} 5"#,
+            r#"volume_rate_share{volume="default",volume_id="1",limit="iops"} 125"#,
+            r#"volume_throttled_seconds_total{volume="default",volume_id="1",limit="iops"} 1.5"#,
+            r#"volume_queued_seconds_total{volume="",volume_id="2"} 0.25"#,
+        ] {
+            assert!(text.contains(&format!("\nholdfast_{line}\n")), "no {line} in\n{text}");
+        }
+        assert!(!text.contains(r#"limit="bytes""#) && text.matches("# EOF").count() == 1, "{text}");
     }
 }
 

@@ -12,6 +12,7 @@ use super::Gauges;
 #[derive(Clone, Default, Debug)]
 pub struct VolumeUsage {
     name: String,
+    id: u32,
     is_block: bool,
     bytes: u64,
     limit_bytes: u64,
@@ -26,6 +27,7 @@ impl VolumeUsage {
     pub fn new(volume: &VolumeInfo, stored_bytes: Option<u64>, backup_plans: u64) -> VolumeUsage {
         VolumeUsage {
             name: String::from_utf8_lossy(&volume.name).into_owned(),
+            id: volume.id.0,
             is_block: volume.options.is_block(),
             bytes: volume.reported_used(),
             limit_bytes: volume.limit,
@@ -65,6 +67,10 @@ pub(super) fn register_usage(gauges: &mut Gauges<'_>, volumes: &[VolumeUsage]) {
     });
     gauge("volume_block", "1 for a block volume; absent for others", None, |one| one.is_block.then_some(1));
     gauge("volume_backup_plans", "Backup plans that cover the volume", None, |one| Some(one.backup_plans));
+    let help = "Always 1; gives the name for the ID by which agents know the volume";
+    gauges.each_labelled("volume_id_info", help, None, volumes, |one| {
+        (vec![("volume".into(), one.name.clone()), ("volume_id".into(), one.id.to_string())], 1)
+    });
 }
 
 /// Registers the gauges that show a stalled or lost mount. Each has the highest value of the volume's mounts.
@@ -77,7 +83,7 @@ pub(super) fn register_mounts(gauges: &mut Gauges<'_>, mounts: &[MountReport]) {
         }
         gauges.each(name, help, unit, "volume", &Vec::from_iter(highest), Clone::clone);
     };
-    let help = "Age of the oldest open request, without waits for file locks";
+    let help = "Age of the oldest open request, without waits for file locks and limits";
     gauge("client_oldest_request", help, Some(Unit::Seconds), |mount| mount.oldest_request_seconds);
     let help = "1 if a mount has lost its session, or a block device its writes, and returns errors";
     gauge("client_session_lost", help, None, |mount| (mount.session_lost || mount.device_failed).into());
