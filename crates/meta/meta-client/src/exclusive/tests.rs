@@ -27,6 +27,7 @@ mod chooser;
 mod far;
 mod maps;
 mod overtaken;
+mod starved;
 mod takeover;
 
 const VOLUME: VolumeId = VolumeId(1);
