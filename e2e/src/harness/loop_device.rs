@@ -1,6 +1,6 @@
 //! A loop device with direct I/O, as a user attaches it to the file of a block volume.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use loop_device::sysfs;
 use tooling::shell;
 
 use super::wait::until;
@@ -39,7 +40,8 @@ impl LoopDevice {
         // The kernel defers this until the last close.
         shell::read(Command::new("losetup").arg("--detach").arg(&path))?;
         let device = LoopDevice { path, held: held? };
-        ensure!(device.attribute("loop/dio")? == "1", "the kernel has fallen back to buffered I/O");
+        let is_direct = sysfs::attribute(&device.path, "loop/dio").context("check for direct I/O")? == "1";
+        ensure!(is_direct, "the kernel has fallen back to buffered I/O");
         Ok(device)
     }
 
@@ -71,25 +73,18 @@ impl LoopDevice {
 
     /// The number of requests that have been issued and not completed.
     pub fn in_flight(&self) -> anyhow::Result<u64> {
-        self.attribute("inflight")?.split_whitespace().map(|count| Ok(count.parse::<u64>()?)).sum()
+        let counts = sysfs::attribute(&self.path, "inflight").context("count the requests in flight")?;
+        counts.split_whitespace().map(|count| Ok(count.parse::<u64>()?)).sum()
     }
 
     /// Detaches the device, and waits until the kernel has closed its file.
     pub fn detach(self) -> anyhow::Result<()> {
-        let (attribute, path) = (self.sysfs().join("loop/backing_file"), self.path.clone());
-        let file = fs::read(&attribute).context("read the name of the device's file")?;
+        let path = self.path.clone();
+        let backing_file = || sysfs::attribute(&path, "loop/backing_file");
+        let file = backing_file().context("read the name of the device's file")?;
         drop(self);
         // Another test may get the number at once.
-        let is_detached = || Ok(!fs::read(&attribute).is_ok_and(|now| now == file));
+        let is_detached = || Ok(!backing_file().is_ok_and(|now| now == file));
         until(RELEASE_MAX, &format!("detached {}", path.display()), is_detached)
-    }
-
-    fn sysfs(&self) -> PathBuf {
-        Path::new("/sys/block").join(self.path.file_name().unwrap_or_default())
-    }
-
-    fn attribute(&self, name: &str) -> anyhow::Result<String> {
-        let path = self.sysfs().join(name);
-        Ok(fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?.trim().to_owned())
     }
 }

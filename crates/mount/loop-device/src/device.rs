@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{FileType, makedev};
 
 use crate::ioctl::{self, Command};
-use crate::{LoopError, nodes, settings};
+use crate::{LoopError, nodes, settings, sysfs};
 
 /// The numbers of our devices. Other programs take the lowest free number, so they rarely get one of these. The upper end
 /// is valid with any value of the module's parameter `max_part`.
@@ -202,8 +202,8 @@ impl LoopDevice {
     }
 
     fn make_node(self) -> io::Result<PathBuf> {
-        let number = std::fs::read_to_string(self.sysfs().join("dev"))?;
-        let parsed = number.trim().split_once(':');
+        let number = sysfs::attribute(self.name(), "dev")?;
+        let parsed = number.split_once(':');
         let parsed =
             parsed.and_then(|(major, minor)| Some(makedev(major.parse().ok()?, minor.parse().ok()?)));
         let path = Path::new("/dev").join(self.name());
@@ -225,14 +225,14 @@ impl LoopDevice {
     }
 
     pub(crate) fn sysfs(self) -> PathBuf {
-        Path::new("/sys/block").join(self.name())
+        sysfs::dir(self.name())
     }
 
     /// A numeric attribute in sysfs, or `None` if it is not there. Those below `loop` exist only while the device is bound.
     fn attribute(self, name: &str) -> Result<Option<u64>, LoopError> {
-        match std::fs::read_to_string(self.sysfs().join(name)) {
+        match sysfs::attribute(self.name(), name) {
             Err(error) if is(&error, &[libc::ENOENT, libc::ENODEV]) => Ok(None),
-            text => Ok(text.map_err(self.failed("read the attributes of"))?.trim().parse().ok()),
+            text => Ok(text.map_err(self.failed("read the attributes of"))?.parse().ok()),
         }
     }
 

@@ -11,6 +11,7 @@ mod device;
 mod ioctl;
 mod nodes;
 mod settings;
+pub mod sysfs;
 #[cfg(test)]
 mod tests;
 

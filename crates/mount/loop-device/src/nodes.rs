@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use rustix::fs::{CWD, Dev, FileType, Mode, makedev, mknodat, stat};
+use rustix::fs::{CWD, Dev, FileType, Gid, Mode, chmod, chown, makedev, mknodat, stat};
 use rustix::io::Errno;
 
 use crate::LoopError;
@@ -14,6 +14,9 @@ const CONTROL: &str = "/dev/loop-control";
 
 /// The major and minor number of the control device, which are the same on every Linux system.
 const CONTROL_NUMBER: (u32, u32) = (10, 237);
+
+/// The group `disk`, on most distributions.
+const DISK_GROUP: u32 = 6;
 
 /// Checks that loop devices can be created. The kernel loads the module if it can.
 pub fn check_support() -> Result<(), LoopError> {
@@ -35,6 +38,7 @@ pub(crate) fn control() -> Result<File, LoopError> {
 pub(crate) fn make(path: &Path, kind: FileType, number: Dev) -> io::Result<()> {
     let found = match stat(path) {
         Err(Errno::NOENT) => match mknodat(CWD, path, kind, Mode::RUSR | Mode::WUSR, number) {
+            Ok(()) if kind == FileType::BlockDevice => open_to_disk_group(path).and_then(|()| stat(path)),
             Ok(()) | Err(Errno::EXIST) => stat(path),
             Err(error) => Err(error),
         },
@@ -45,4 +49,11 @@ pub(crate) fn make(path: &Path, kind: FileType, number: Dev) -> io::Result<()> {
     } else {
         Err(io::Error::other("another file or device has this name"))
     }
+}
+
+/// Gives a node the group and the mode that udev would. Container runtimes copy both, and pods that do not run as root
+/// commonly get access through that group.
+fn open_to_disk_group(path: &Path) -> Result<(), Errno> {
+    chown(path, None, Some(Gid::from_raw(DISK_GROUP)))?;
+    chmod(path, Mode::RUSR | Mode::WUSR | Mode::RGRP | Mode::WGRP)
 }

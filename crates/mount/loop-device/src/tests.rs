@@ -44,7 +44,7 @@ fn open(device: LoopDevice) -> std::io::Result<File> {
 }
 
 fn attribute(device: LoopDevice, name: &str) -> String {
-    std::fs::read_to_string(device.sysfs().join(name)).expect(name).trim().to_owned()
+    crate::sysfs::attribute(device.name(), name).expect(name)
 }
 
 /// Runs `test` on a thread that has an empty /dev of its own, like a container.
@@ -148,7 +148,8 @@ fn missing_nodes_are_created_and_wrong_ones_rejected() {
         std::fs::remove_file("/dev/loop-control").expect("removed");
 
         let Attached { device, .. } = &attached(false).expect("root");
-        assert!(Path::new("/dev").join(device.name()).exists());
+        let node = rustix::fs::stat(Path::new("/dev").join(device.name())).expect("a node");
+        assert_eq!((node.st_mode & 0o777, node.st_uid, node.st_gid), (0o660, 0, 6));
         device.detach(PATIENCE).expect("detached");
     });
 }

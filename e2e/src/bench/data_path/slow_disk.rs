@@ -45,9 +45,9 @@ impl SlowDisk {
             (false, Some(reads)) => ("io.max", format!("riops={reads}")),
             (false, None) => ("io.max", "riops=max".to_owned()),
         };
-        fs::write(self.cgroup.join(file), format!("{} {limit}", self.attribute("dev")?.trim())).with_context(
-            || format!("write {file}; the kernel must have the cgroup controller for block I/O"),
-        )
+        fs::write(self.cgroup.join(file), format!("{} {limit}", self.attribute("dev")?)).with_context(|| {
+            format!("write {file}; the kernel must have the cgroup controller for block I/O")
+        })
     }
 
     /// The number of reads that it has completed.
@@ -61,8 +61,8 @@ impl SlowDisk {
     }
 
     fn attribute(&self, name: &str) -> anyhow::Result<String> {
-        let path = format!("{}/{name}", self.device.replace("/dev", "/sys/block"));
-        fs::read_to_string(&path).with_context(|| format!("read {path}"))
+        loop_device::sysfs::attribute(&self.device, name)
+            .with_context(|| format!("read {name} of {}", self.device))
     }
 }
 

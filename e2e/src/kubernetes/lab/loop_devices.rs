@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use loop_device::LoopDevice;
+use loop_device::{LoopDevice, sysfs};
 use tooling::shell;
 
 /// Where the CSI driver has a directory for each staged block volume.
@@ -35,9 +35,9 @@ impl LoopDevices {
         for device in entries(Path::new("/sys/block")) {
             let number = device.to_str().and_then(|path| path.strip_prefix("/sys/block/loop")?.parse().ok());
             let Some(number) = number else { continue };
-            let read = |name: &str| fs::read_to_string(device.join("loop").join(name)).unwrap_or_default();
-            let (file, tag) = (read("backing_file"), read("sizelimit").trim().parse::<u64>().unwrap_or(0));
-            if file.starts_with(KUBELET_FILES) && dir.join(file.trim().trim_start_matches('/')).exists() {
+            let read = |name: &str| sysfs::attribute(&device, name).unwrap_or_default();
+            let (file, tag) = (read("loop/backing_file"), read("loop/sizelimit").parse::<u64>().unwrap_or(0));
+            if file.starts_with(KUBELET_FILES) && dir.join(file.trim_start_matches('/')).exists() {
                 found.of_kubelet.push((number, sequence_number(number)));
             } else if records.contains(&tag.to_string())
                 && (LoopDevice { number, tag }).is_attached().is_ok_and(|is| is)
@@ -63,7 +63,7 @@ impl LoopDevices {
 }
 
 fn sequence_number(number: u32) -> Option<String> {
-    fs::read_to_string(format!("/sys/block/loop{number}/diskseq")).ok()
+    sysfs::attribute(format!("loop{number}"), "diskseq").ok()
 }
 
 fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
