@@ -10,6 +10,10 @@ use crate::volume_options::{OptionError, VolumeOptions};
 /// The name of the file, in the volume's root directory.
 pub const FILE_NAME: &str = "disk.img";
 
+/// The extended attribute by which a program that sees only a mount recognizes a block volume. The root directory reports it
+/// without listing it. Nobody can set an attribute of this namespace.
+pub const MARKER_XATTR: &str = "system.holdfast.block";
+
 /// The logical sector size of the device, in bytes.
 pub const SECTOR: u64 = 512;
 

@@ -9,7 +9,6 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, WaitOptions};
 
 use crate::config::{DIRECTORIES, MODULES, PRIVATE};
@@ -200,13 +199,9 @@ fn spawn(data: &Path) -> Result<Child, SmbError> {
     command.stdin(Stdio::piped()).stdout(io::stderr()).spawn().map_err(not_installed)
 }
 
-/// Samba sees only a directory. The mount of a block volume is recognized by its file, and by refusing even root a temporary one.
+/// Samba sees only a directory, so a block volume is recognized by an attribute of its mount.
 fn refuse_block_volume(dir: &Path) -> Result<(), SmbError> {
-    let create_temporary =
-        || rustix::fs::open(dir, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty());
-    if dir.join(types::block::FILE_NAME).is_file()
-        && create_temporary().err() == Some(rustix::io::Errno::PERM)
-    {
+    if rustix::fs::getxattr(dir, types::block::MARKER_XATTR, &mut [0_u8; 8][..]).is_ok() {
         return Err(SmbError::Invalid(format!(
             "{} is a block volume, which a gateway cannot export; share a filesystem volume instead",
             dir.display()

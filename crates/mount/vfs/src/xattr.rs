@@ -82,6 +82,9 @@ impl Vfs {
     }
 
     pub(crate) async fn getxattr(&self, ino: Ino, name: Vec<u8>) -> Result<Outcome, Errno> {
+        if self.is_block() && ino == Ino::ROOT && name == types::block::MARKER_XATTR.as_bytes() {
+            return Ok(Outcome::Bytes(b"true".to_vec()));
+        }
         check_name(&name)?;
         if name == b"security.capability"
             && self.table.find(ino).is_some_and(|node| node.state().kill_priv.is_some())

@@ -203,3 +203,12 @@ async fn a_discard_frees_the_extent_that_it_covers_mostly() {
     assert!(empty - device.bench.store.space().free <= 4 * BLOCK);
     assert_eq!(device.read(511, 2).await, [1, 0]);
 }
+
+#[tokio::test]
+async fn only_the_root_of_a_block_volume_has_the_marker() {
+    let marker = |ino| Op::GetXattr { ino, name: types::block::MARKER_XATTR.into() };
+    let Device { bench, ino, .. } = Device::new(MIB, 64 * MIB).await;
+    assert_eq!(bench.run(marker(Ino::ROOT)).await, Ok(Outcome::Bytes(b"true".to_vec())));
+    assert_eq!(bench.run(marker(ino)).await, Err(Errno::EOPNOTSUPP));
+    assert_eq!(Bench::new().await.run(marker(Ino::ROOT)).await, Err(Errno::EOPNOTSUPP));
+}
