@@ -82,7 +82,7 @@ fn usage(claim: &Claim) -> Vec<(&'static str, String)> {
 fn mount_table(mounts: &[ClaimMount]) -> Table {
     let mut table =
         Table::new(&[&["MOUNTED ON"][..], &TRAFFIC, &["CACHED", "UNFLUSHED", "REPORTED"]].concat());
-    for ClaimMount { node, age_seconds, stats } in mounts {
+    for ClaimMount { node, age_seconds, stats, .. } in mounts {
         let traffic = traffic_cells(stats.as_ref().map(|stats| stats.traffic));
         let held = stats.as_ref().map_or("?".to_owned(), |stats| cached(stats.cached_bytes));
         let dirty = stats.as_ref().map_or("?".to_owned(), |stats| ByteSize(stats.dirty_bytes).to_string());

@@ -301,8 +301,10 @@ pub const ALL: &[Fault] = &[
     // A block volume that is fully allocated is not full.
     ("block-devices Warning [db]", "ssh n1 lsblk", |w| {
         (w.volume().block, w.volume().used_bytes) = (true, 100 << 20);
-        w.overview.claims[0].pods.clear();
+        // The claim's pod waits on another node.
+        w.overview.claims[0].mounts[0].has_pod = Some(false);
     }),
+    ("mounts Failure [db]", "-n apps delete pod db-0", |w| w.mount().device_failed = true),
     ("cluster Warning []", "edit clusters", |w| {
         let cluster = &mut w.kubernetes.clusters.get_or_insert_default()[0];
         (cluster.phase, cluster.reason) = ("Degraded".into(), "TooFewNodes".into());

@@ -206,8 +206,20 @@ impl Check<'_> {
         self.page.skipped.push(format!("volume {}: {why}", String::from_utf8_lossy(&volume.name)));
     }
 
+    /// Reports a block volume without its file. No extent would show that, because reclaim frees them all.
+    async fn block_file(&mut self, volume: &VolumeInfo) -> Result<(), DriverError> {
+        let answer = self.probe.driver.ask(PlacementQuery::LacksBlockFile { volume: volume.id }).await?;
+        if answer == PlacementAnswer::LacksBlockFile(true) {
+            self.skip(volume, &namespace::Fault::NoBlockFile.to_string());
+        }
+        Ok(())
+    }
+
     async fn extents(&mut self, volume: &VolumeInfo) -> Result<(), DriverError> {
         let after = self.cursor.after.as_ref().map(ExtentId::from_bytes);
+        if after.is_none() && volume.options.is_block() {
+            self.block_file(volume).await?;
+        }
         let (rows, next) = next_extents(self.probe.driver, volume.id, after).await?;
         let health = self.probe.health(rows).await?;
         self.rows += health.len();

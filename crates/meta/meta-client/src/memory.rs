@@ -62,6 +62,11 @@ impl MemoryService {
         }
     }
 
+    /// Changes the rows without a command, as corruption would.
+    pub fn damage(&self, change: impl FnOnce(&mut MemoryRows)) {
+        change(&mut self.state.lock().rows);
+    }
+
     /// How many queries the service has received.
     pub fn reads(&self) -> u64 {
         self.state.lock().reads

@@ -287,6 +287,9 @@ pub(crate) fn segments(
     range: core::ops::Range<u64>,
     max: usize,
 ) -> Outcome<Vec<MapSegment>> {
+    if !inode.may_have_map() {
+        return Ok(Vec::new());
+    }
     let tail = map::tail(rows, volume, ino, inode)?;
     let mut segments = Vec::new();
     let mut from = range.start;

@@ -3,7 +3,7 @@
 //! A block volume has exactly one file. It is created with the volume, and mounts can neither remove, rename or shorten it, nor
 //! add others. Only a replication secondary may lack it, while a transfer is incomplete.
 
-use types::block::{FILE_NAME, device_size};
+use types::block::{FILE_NAME, SIZE_MAX, device_size};
 use types::{Errno, Ino, Nanos, VolumeId};
 
 use crate::command::{Command, Cred, NewKind, Reply};
@@ -11,10 +11,13 @@ use crate::keys::{self, kind};
 use crate::names::{self, NewMode};
 use crate::overlay::Overlay;
 use crate::query::{FileKind, VolumeInfo};
+use crate::replication::stored;
 use crate::row::volume::Volume;
 use crate::rows::{Rows, RowsError};
+use crate::snapshots::layered::Layered;
+use crate::snapshots::rollback;
 use crate::tx::{Outcome, Tx};
-use crate::{apply, truncate};
+use crate::{apply, row, truncate};
 
 const NAME: &[u8] = FILE_NAME.as_bytes();
 
@@ -46,8 +49,22 @@ pub(crate) fn find_file(rows: &dyn Rows, id: VolumeId, volume: &Volume) -> Resul
     Ok(found.filter(|(_, dentry)| dentry.kind == FileKind::File).map(|(_, dentry)| dentry.ino))
 }
 
-/// Creates the file of a block volume if it is missing, and grows it to the size of the device. The volume must have no mount,
-/// whose caches would miss the change.
+/// Whether a block volume has lost its file. Only damaged metadata causes that.
+pub(crate) fn lacks_file(rows: &dyn Rows, id: VolumeId) -> Result<bool, RowsError> {
+    let Some(volume) = row::get::<Volume>(rows, &keys::volume(id))? else { return Ok(false) };
+    if !volume.is_block()
+        || volume.is_deleted()
+        || stored::is_incomplete(rows, id)?
+        || rollback::is_running(rows, id)?
+    {
+        return Ok(false);
+    }
+    Ok(find_file(&Layered::present(rows, id)?, id, &volume)?.is_none())
+}
+
+/// Creates the file of a block volume if it is missing, and grows the smaller of the file and the volume. The file of a
+/// secondary has the primary's size, and all of it is the device. The volume must have no mount, whose caches would miss the
+/// change.
 pub(crate) fn fit_file(tx: &mut Tx<'_, '_>) -> Outcome<()> {
     if !tx.volume.is_block() {
         return Ok(());
@@ -57,11 +74,13 @@ pub(crate) fn fit_file(tx: &mut Tx<'_, '_>) -> Outcome<()> {
         let cred = Cred { uid: root.uid, gid: root.gid };
         names::create(tx, Ino::ROOT, NAME, &NewKind::File, PRIVATE, cred)?;
     }
-    let size = device_size(tx.volume.limit);
-    match find_file(tx.over, tx.id, &tx.volume)? {
-        Some(ino) if tx.inode(ino)?.size < size => truncate::truncate(tx, ino, size),
-        _ => Ok(()),
+    let Some(ino) = find_file(tx.over, tx.id, &tx.volume)? else { return Ok(()) };
+    let present = tx.inode(ino)?.size;
+    if present > device_size(tx.volume.limit) {
+        tx.volume.limit = present.min(SIZE_MAX);
     }
+    let size = device_size(tx.volume.limit);
+    if present < size { truncate::truncate(tx, ino, size) } else { Ok(()) }
 }
 
 /// As [`fit_file`], in a transaction of its own.

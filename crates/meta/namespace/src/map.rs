@@ -11,6 +11,7 @@
 //! - An inode's `allocated` is the sum of the 4 KiB blocks that each of its rows touches. A block that two rows share
 //!   counts twice.
 //! - An extent whose last reference is dropped goes on the list of dead extents, and never comes back.
+//! - A block volume has no preallocated rows, so none of its rows is longer than an extent.
 //!
 //! Splitting a row drops one reference and adds up to two. The edit therefore collects the net change for each extent
 //! and applies it at the end, so that an extent does not die halfway through a command.
@@ -20,7 +21,7 @@
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
-use types::{Errno, ExtentId, FILE_SIZE_MAX, Ino, VolumeId};
+use types::{EXTENT_MAX, Errno, ExtentId, FILE_SIZE_MAX, Ino, VolumeId};
 
 use crate::keys;
 use crate::row;
@@ -28,6 +29,7 @@ use crate::row::Empty;
 use crate::row::data::{Extent, Map, MapData, units};
 use crate::row::inode;
 use crate::row::reclaim::{Cut, Tail};
+use crate::row::volume::Volume;
 use crate::rows::{Rows, RowsError};
 use crate::tx::{Outcome, Tx};
 
@@ -44,15 +46,9 @@ pub(crate) fn touching(
     if from >= to || max == 0 {
         return Ok(found);
     }
-    let (first, at) = (keys::map(volume, ino, 0), keys::map(volume, ino, from));
-    row::scan(rows, &first, &at, true, &mut |key, row: Map| {
-        let start = keys::last_u64(key);
-        if start.saturating_add(row.len) > from {
-            found.push((start, row));
-        }
-        false
-    })?;
+    found.extend(straddling(rows, volume, ino, from)?);
     if found.len() < max {
+        let at = keys::map(volume, ino, from);
         row::scan(rows, &at, &keys::map(volume, ino, to), false, &mut |key, row: Map| {
             found.push((keys::last_u64(key), row));
             found.len() < max
@@ -63,6 +59,30 @@ pub(crate) fn touching(
         return Err(RowsError(format!("the map row of inode {ino} at {start} ends beyond the largest file")));
     }
     Ok(found)
+}
+
+/// The map row that starts before `at` and ends after it.
+///
+/// A scan of a clone or a snapshot passes over every row that it hides, so a search in a large hole can be slow. Only a
+/// preallocated row can start more than an extent's length earlier, and a block volume has none.
+fn straddling(rows: &dyn Rows, volume: VolumeId, ino: Ino, at: u64) -> Result<Option<(u64, Map)>, RowsError> {
+    let last_in = |from: u64, to: u64| -> Result<Option<(u64, Map)>, RowsError> {
+        let (from, to, mut last) = (keys::map(volume, ino, from), keys::map(volume, ino, to), None);
+        row::scan(rows, &from, &to, true, &mut |key, row: Map| {
+            last = Some((keys::last_u64(key), row));
+            false
+        })?;
+        Ok(last)
+    };
+    let near = at.saturating_sub(EXTENT_MAX);
+    let mut last = last_in(near, at)?;
+    if last.is_none()
+        && near > 0
+        && !row::get::<Volume>(rows, &keys::volume(volume))?.is_some_and(|volume| volume.is_block())
+    {
+        last = last_in(0, near)?;
+    }
+    Ok(last.filter(|(start, row)| start.saturating_add(row.len) > at))
 }
 
 /// Reads the inode's tail row, which says which map rows were truncated away. It is empty if there are none.
@@ -124,9 +144,11 @@ impl MapEdit {
         tx.put(key, &row);
     }
 
-    /// Adds a map row. The range must be a hole.
+    /// Adds a map row. The range must be a hole. A block volume is thin, so its preallocated ranges stay holes.
     pub(crate) fn put(&mut self, tx: &mut Tx<'_, '_>, start: u64, len: u64, data: MapData) {
-        self.store(tx, start, Map { len, generation: self.generation, data });
+        if data != MapData::Unwritten || !tx.volume.is_block() {
+            self.store(tx, start, Map { len, generation: self.generation, data });
+        }
     }
 
     /// Deletes a whole map row.

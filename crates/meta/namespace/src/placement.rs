@@ -243,6 +243,11 @@ pub enum PlacementQuery {
         /// The extents, in order.
         extents: Vec<ExtentId>,
     },
+    /// [`PlacementAnswer::LacksBlockFile`]. It needs feature level 2.
+    LacksBlockFile {
+        /// The volume.
+        volume: VolumeId,
+    },
 }
 
 /// The answer to a [`PlacementQuery`].
@@ -281,6 +286,8 @@ pub enum PlacementAnswer {
     Path(Option<Vec<u8>>),
     /// The numbers of backups, newest first.
     Backups(Vec<u64>),
+    /// Whether the volume is a block volume that has lost its file.
+    LacksBlockFile(bool),
 }
 
 /// The groups and disks of a cluster at one moment.

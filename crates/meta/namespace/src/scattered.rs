@@ -13,11 +13,14 @@
 //! always exists, but each is replaced by the next. A plan's may stay for days, so what it holds is never reported as
 //! freed immediately.
 //!
+//! The tier `s3-only` sends rewritten data back to the bucket, where a block volume's small overwrites leave many mostly
+//! dead extents. Their dead bytes count as waste if that is worth their download; see [`Offloaded`].
+//!
 //! The figures are only advice. `rewrite` checks again that the rows are unchanged when the compaction commits.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use types::{BLOCK, EXTENT_MAX, ExtentId, Ino, VolumeId};
+use types::{BLOCK, EXTENT_MAX, ExtentId, Ino, Tier, VolumeId};
 
 use crate::backups::{self, holds::may_name, rows::Totals};
 use crate::keys::{self, kind};
@@ -39,16 +42,57 @@ const LOOK_MAX: usize = 16_384;
 /// compaction.
 const EXPORTED_ROWS: u32 = 8;
 
+/// The most bytes that compaction reads from the bucket for each byte that it frees there.
+const DOWNLOAD_FACTOR: u64 = 32;
+
+/// What applies to all windows of a volume.
+struct Context {
+    volume: VolumeId,
+    /// See [`lasting_lineage`].
+    lineage: Option<Lineage>,
+    newest_planned: Option<u64>,
+    backups: Totals,
+    /// Whether data that is only in the bucket may be compacted.
+    compacts_bucket: bool,
+}
+
+/// A window's extents that are only in the bucket.
+#[derive(Default)]
+struct Offloaded {
+    /// The window's bytes in them.
+    used: u64,
+    /// The window's share of their dead bytes.
+    dead: u64,
+    /// Their total size. A read from the bucket always fetches a whole extent.
+    download: u64,
+}
+
+impl Offloaded {
+    /// Whether a rewrite would at least halve the space of a window of `bytes`, at a bounded cost. It frees no disk space, so
+    /// the rule does not depend on how full the disks are.
+    fn is_worth_rewriting(&self, bytes: u64) -> bool {
+        self.dead >= bytes && self.download <= self.dead.saturating_mul(DOWNLOAD_FACTOR)
+    }
+}
+
 /// Rates the 1 MiB windows in up to `look` map rows from `from` on. Windows are independent, so a scan can stop after
 /// any of them. A window with more than `look` rows is reported in parts.
 pub(crate) fn scattered(rows: &dyn Rows, volume: VolumeId, from: (Ino, u64), look: usize) -> Outcome<Answer> {
-    if row::get::<Volume>(rows, &keys::volume(volume))?.is_some_and(|volume| volume.is_read_only()) {
+    let settings = row::get::<Volume>(rows, &keys::volume(volume))?;
+    if settings.as_ref().is_some_and(Volume::is_read_only) {
         return Ok(Answer::Scattered { windows: Vec::new(), next: None });
     }
     let look = look.clamp(1, LOOK_MAX);
     let found = some_rows(rows, volume, from, look)?;
     let planned = crate::backup_plans::stored::held_snapshots(rows, volume)?;
-    let (lineage, newest_planned) = (lasting_lineage(rows, volume, &planned)?, planned.iter().copied().max());
+    let options = settings.and_then(|settings| settings.options.0);
+    let context = Context {
+        volume,
+        lineage: lasting_lineage(rows, volume, &planned)?,
+        newest_planned: planned.iter().copied().max(),
+        backups: backups::rows::totals(rows)?,
+        compacts_bucket: options.is_some_and(|options| options.is_block() && options.tier == Tier::S3Only),
+    };
     let mut windows: Vec<&[(Ino, u64, Map)]> =
         found.chunk_by(|one, next| one.0 == next.0 && one.1 / EXTENT_MAX == next.1 / EXTENT_MAX).collect();
     let mut next = None;
@@ -63,9 +107,9 @@ pub(crate) fn scattered(rows: &dyn Rows, volume: VolumeId, from: (Ino, u64), loo
             windows.pop();
         }
     }
-    let (mut answers, backups) = (Vec::new(), backups::rows::totals(rows)?);
+    let mut answers = Vec::new();
     for window in windows {
-        answers.extend(rate_window(rows, volume, lineage.as_ref(), newest_planned, &backups, window)?);
+        answers.extend(rate_window(rows, &context, window)?);
     }
     if !planned.is_empty() || stored::is_replicated(rows, volume)? {
         answers.iter_mut().for_each(|window| window.needless_rows /= EXPORTED_ROWS);
@@ -107,12 +151,10 @@ fn some_rows(
 /// Rates one window. `None` if it has no data in extents, or if the limit on backup holds would refuse its rewrite.
 fn rate_window(
     rows: &dyn Rows,
-    volume: VolumeId,
-    lineage: Option<&Lineage>,
-    newest_planned: Option<u64>,
-    backups: &Totals,
+    context: &Context,
     window: &[(Ino, u64, Map)],
 ) -> Result<Option<FragmentedWindow>, RowsError> {
+    let Context { volume, ref lineage, newest_planned, ref backups, compacts_bucket } = *context;
     let Some((ino, ..)) = window.first() else { return Ok(None) };
     let Some(inode) = live_inode(rows, volume, *ino)? else { return Ok(None) };
     let tail = map::tail(rows, volume, *ino, &inode)?;
@@ -144,6 +186,7 @@ fn rate_window(
     // The window's waste is its proportional share of each extent's dead bytes and header block. The one header that it
     // would need after compaction is subtracted below.
     let (mut waste, mut frees, mut duplicated): (u64, u64, u64) = (0, 0, 0);
+    let mut offloaded = Offloaded::default();
     for (id, (mine, is_shared, is_planned)) in extents {
         let Some(extent) = row::get::<Extent>(rows, &keys::extent(id))? else { continue };
         let is_in_backup = may_name(rows, backups.newest, id)?;
@@ -152,18 +195,29 @@ fn rate_window(
         }
         // The remainder of a split row looks new, but its old version counts toward the extent too, so `live` above the
         // extent's length reveals sharing. Rewriting data that is only in the bucket would bring it back to the disks.
+        let is_offloaded = extent.row(id).is_offloaded();
         if is_shared
-            || extent.row(id).is_offloaded()
+            || is_offloaded && !compacts_bucket
             || lineage.is_some() && extent.live > u64::from(extent.plain_len)
         {
             duplicated += mine;
             continue;
         }
-        let overhead = u64::from(extent.plain_len).saturating_sub(extent.live) + BLOCK;
-        waste += overhead * mine / extent.live.max(1);
+        let dead = u64::from(extent.plain_len).saturating_sub(extent.live);
+        if is_offloaded {
+            offloaded.used += mine;
+            offloaded.dead += dead * mine / extent.live.max(1);
+            offloaded.download += u64::from(extent.plain_len);
+            continue;
+        }
+        waste += (dead + BLOCK) * mine / extent.live.max(1);
         if mine >= extent.live && !is_in_backup && !is_planned {
             frees += u64::from(extent.plain_len).next_multiple_of(BLOCK) + BLOCK;
         }
+    }
+    match offloaded.is_worth_rewriting(bytes) {
+        true => waste += offloaded.dead,
+        false => duplicated += offloaded.used,
     }
     Ok(Some(FragmentedWindow {
         ino: *ino,

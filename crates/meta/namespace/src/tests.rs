@@ -185,7 +185,8 @@ impl World {
 
     fn new_extent(&mut self, plain_len: u32) -> ExtentRow {
         self.counter += 1;
-        let id = ExtentId { volume: VolumeId(1), session: self.session.session, counter: self.counter };
+        let id =
+            ExtentId { volume: self.session.volume, session: self.session.session, counter: self.counter };
         ExtentRow {
             id,
             group: GroupId(1),

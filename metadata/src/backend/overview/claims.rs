@@ -154,6 +154,7 @@ impl<'a> Facts<'a> {
             node: node.to_owned(),
             age_seconds: self.clients.get(node).map(|client| client.age_seconds),
             stats: reported.and_then(|reported| reported.get(node)).copied().cloned(),
+            has_pod: None,
         });
         mounts.collect()
     }
@@ -189,6 +190,10 @@ impl<'a> Facts<'a> {
             MountStats { session_lost: true, .. } => {
                 let message = format!("its mount on {node} has lost its session and returns errors");
                 Some((Health::Failed, Problem::new(Code::MountLost, message).about(node)))
+            }
+            MountStats { device_failed: true, .. } => {
+                let message = format!("its device on {node} has lost writes and returns errors");
+                Some((Health::Failed, Problem::new(Code::WritesLost, message).about(node)))
             }
             MountStats { oldest_request_seconds: seconds @ STALLED_SECONDS.., .. } => {
                 let message = format!("a request on {node} has been waiting for {seconds} s");

@@ -97,7 +97,8 @@ impl Query {
                 | PlacementQuery::Parts { volume, .. }
                 | PlacementQuery::Uses { volume, .. }
                 | PlacementQuery::Path { volume, .. }
-                | PlacementQuery::Backups { volume, .. },
+                | PlacementQuery::Backups { volume, .. }
+                | PlacementQuery::LacksBlockFile { volume },
             )
             | Query::Snapshots(
                 SnapshotQuery::Catalog(volume)

@@ -10,7 +10,7 @@ use crate::row::data::{Extent, Map, MapData};
 use crate::row::placement::{Closed, OpenLayout, Record};
 use crate::rows::{Rows, RowsError};
 use crate::tx::live_inode;
-use crate::{answer, backups, deletion, level, map, restored, row};
+use crate::{answer, backups, block, deletion, level, map, restored, row};
 
 /// Reads one record of the placement driver.
 ///
@@ -40,6 +40,9 @@ pub(crate) fn answer(rows: &dyn Rows, query: &PlacementQuery) -> Result<Placemen
         }
         PlacementQuery::Backups { extents, .. } => {
             backups::holds::backups_holding(rows, extents).map(PlacementAnswer::Backups)
+        }
+        PlacementQuery::LacksBlockFile { volume } => {
+            block::lacks_file(rows, *volume).map(PlacementAnswer::LacksBlockFile)
         }
         PlacementQuery::ChangedVolumes { .. } => {
             Ok(PlacementAnswer::ChangedVolumes(Vec::from([crate::VolumeChanges::default()])))

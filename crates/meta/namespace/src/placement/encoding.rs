@@ -68,6 +68,7 @@ wire_enum!(PlacementQuery {
     7 => Uses { volume, from, look },
     8 => Path { volume, ino, snapshot },
     9 => Backups { volume, extents },
+    10 => LacksBlockFile { volume },
 });
 
 wire_enum!(PlacementAnswer {
@@ -80,4 +81,5 @@ wire_enum!(PlacementAnswer {
     7 => Uses { uses, next },
     8 => Path(path),
     9 => Backups(numbers),
+    10 => LacksBlockFile(lacks),
 });

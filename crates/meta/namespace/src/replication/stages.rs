@@ -62,7 +62,7 @@ fn step(tx: &mut Tx<'_, '_>, state: &Replication, membership: &mut Membership) -
     }
     match membership.stage {
         Stage::Idle => {
-            // The volume is being promoted. It may be larger than the primary's, or an aborted first transfer has emptied it.
+            // The volume is being promoted. Its size may differ from the primary's, or an aborted first transfer has emptied it.
             block::fit_file(tx)?;
             quotas::resume(tx, &mut membership.cursor)
         }

@@ -2,15 +2,19 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
+use core::cell::Cell;
 use types::block::{FILE_NAME, HEADROOM};
-use types::{Errno, Ino, VolumeId, VolumeOptions};
+use types::{BLOCK, Errno, Ino, Tier, VolumeId, VolumeOptions};
 
+use super::uses::Counted;
 use super::{ROOT, World, done};
+use crate::row::data::Extent;
 use crate::row::volume::Volume;
 use crate::two_way::TwoWayChange;
 use crate::{
-    Answer, Attr, Command, FallocateMode, Fault, NewKind, PlacementChange, Query, RenameMode, Reply, SetAttr,
-    SnapshotChange, SnapshotId, check, keys, row,
+    Answer, Attr, Command, Content, Entry, Envelope, ExtentRow, FallocateMode, Fault, NewKind,
+    PlacementAnswer, PlacementChange, PlacementQuery, Query, RenameMode, Reply, Segment, SetAttr,
+    SnapshotChange, SnapshotId, apply, check, keys, row,
 };
 
 const MIB: u64 = 1 << 20;
@@ -39,11 +43,55 @@ fn world(size: u64) -> World {
 /// As [`world`], but the commands of the mount go to the block volume. Also returns its file.
 fn mounted(size: u64) -> (World, Ino) {
     let mut world = world(size);
-    let open = Command::OpenSession { volume: DEVICE, node: 7, incarnation: 1 };
+    let ino = mount(&mut world, DEVICE);
+    (world, ino)
+}
+
+fn mount(world: &mut World, volume: VolumeId) -> Ino {
+    let open = Command::OpenSession { volume, node: 7, incarnation: 1 };
     let Reply::Session(session) = world.service(open) else { panic!("the session does not open") };
     (world.session, world.seq) = (session, 0);
-    let ino = file(&world, DEVICE).ino;
-    (world, ino)
+    world.grants.clear();
+    file(world, volume).ino
+}
+
+/// Writes `len` bytes at each offset, from the start of a new extent of `extent_len` bytes. Returns the extents.
+fn write(
+    world: &mut World,
+    ino: Ino,
+    offsets: impl IntoIterator<Item = u64>,
+    len: u64,
+    extent_len: u64,
+) -> Result<Vec<ExtentRow>, Errno> {
+    let mut size = file(world, world.session.volume).size;
+    let (mut extents, mut segments) = (Vec::new(), Vec::new());
+    for start in offsets {
+        let extent = world.new_extent(extent_len as u32);
+        segments.push(Segment { start, len: len as u32, extent: extent.id, offset: 0 });
+        extents.push(extent);
+        size = size.max(start + len);
+    }
+    done(world.commit(ino, Content::Segments { extents: extents.clone(), segments }, size)).map(|()| extents)
+}
+
+fn fallocate(ino: Ino, mode: FallocateMode, offset: u64, len: u64) -> Command {
+    Command::Fallocate { ino, mode, offset, len, kill_priv: false }
+}
+
+fn take_snapshot(world: &mut World) {
+    let take = SnapshotChange::Create { name: b"s".to_vec(), volumes: vec![(DEVICE, true)] };
+    assert_eq!(world.service(Command::Snapshot(take)), Reply::Done);
+}
+
+fn clone(limit: u64, options: VolumeOptions) -> Command {
+    Command::Snapshot(SnapshotChange::Clone { source: SNAPSHOT, name: b"c".to_vec(), limit, options })
+}
+
+fn set_options(world: &mut World, options: Option<VolumeOptions>) {
+    let key = keys::volume(DEVICE);
+    let mut volume: Volume = row::get(&world.rows, &key).unwrap().unwrap();
+    volume.options.0 = options;
+    world.rows.0.insert(key, row::value(&volume));
 }
 
 /// The file of a volume, which must pass fsck.
@@ -119,16 +167,12 @@ fn nothing_removes_or_shortens_the_file_or_adds_another() {
 #[test]
 fn a_device_that_is_written_sector_by_sector_stays_below_the_space_limit() {
     let (mut world, ino) = mounted(MIB);
-    let mut zero = |offset, len| {
-        let mode = FallocateMode::ZeroKeepSize;
-        done(world.run(Command::Fallocate { ino, mode, offset, len, kill_priv: false }))
-    };
     // With the headroom used up beyond the end of the device, the rest of the limit must suffice.
-    assert_eq!(zero(MIB, HEADROOM), Ok(()));
-    for sector in 0..MIB / 512 {
-        assert_eq!(zero(sector * 512, 512), Ok(()), "sector {sector}");
+    write(&mut world, ino, (MIB..MIB + HEADROOM).step_by(MIB as usize), MIB, MIB).unwrap();
+    for half in [0..MIB / 2, MIB / 2..MIB] {
+        write(&mut world, ino, half.step_by(512), 512, 512).unwrap();
     }
-    assert_eq!(zero(MIB + HEADROOM, 4096), Err(Errno::ENOSPC));
+    assert_eq!(write(&mut world, ino, [MIB + HEADROOM], BLOCK, BLOCK), Err(Errno::ENOSPC));
     let Answer::Volume(info) = world.ask(Query::Volume { volume: DEVICE }) else { panic!("no volume") };
     assert_eq!((info.limit, info.reported_used()), (MIB, MIB));
 }
@@ -136,18 +180,9 @@ fn a_device_that_is_written_sector_by_sector_stays_below_the_space_limit() {
 #[test]
 fn a_clone_and_a_rollback_keep_the_mode_and_fill_the_volume() {
     let mut world = world(MIB);
-    let take = SnapshotChange::Create { name: b"s".to_vec(), volumes: vec![(DEVICE, true)] };
-    assert_eq!(world.service(Command::Snapshot(take)), Reply::Done);
-    let clone = |options| {
-        Command::Snapshot(SnapshotChange::Clone {
-            source: SNAPSHOT,
-            name: b"c".to_vec(),
-            limit: 3 * MIB,
-            options,
-        })
-    };
-    assert_eq!(world.service(clone(VolumeOptions::default())), Reply::Failed(Errno::EINVAL));
-    let Reply::Volume(copy) = world.service(clone(block())) else { panic!("no clone") };
+    take_snapshot(&mut world);
+    assert_eq!(world.service(clone(3 * MIB, VolumeOptions::default())), Reply::Failed(Errno::EINVAL));
+    let Reply::Volume(copy) = world.service(clone(3 * MIB, block())) else { panic!("no clone") };
     assert_eq!([copy, DEVICE].map(|volume| file(&world, volume).size), [3 * MIB, MIB]);
 
     assert_eq!(world.service(Command::SetLimit { volume: DEVICE, limit: 2 * MIB }), Reply::Done);
@@ -160,12 +195,11 @@ fn a_clone_and_a_rollback_keep_the_mode_and_fill_the_volume() {
 #[test]
 fn fsck_reports_a_missing_file_and_a_mount_can_create_it() {
     let (mut world, _) = mounted(MIB);
-    let set_options = |world: &mut World, options| {
-        let key = keys::volume(DEVICE);
-        let mut volume: Volume = row::get(&world.rows, &key).unwrap().unwrap();
-        volume.options.0 = options;
-        world.rows.0.insert(key, row::value(&volume));
+    let lacks_file = |world: &World| {
+        let answer = world.ask(Query::Placement(PlacementQuery::LacksBlockFile { volume: DEVICE }));
+        answer == Answer::Placement(PlacementAnswer::LacksBlockFile(true))
     };
+    assert!(!lacks_file(&world));
     set_options(&mut world, None);
     assert_eq!(done(world.run(unlink())), Ok(()));
     world.create_as(Ino::ROOT, FILE_NAME, NewKind::Fifo, 0o600, ROOT).unwrap();
@@ -173,7 +207,73 @@ fn fsck_reports_a_missing_file_and_a_mount_can_create_it() {
     assert_eq!(faults(&world, DEVICE), [Fault::NoBlockFile]);
     assert_eq!(done(world.run(unlink())), Ok(()));
     assert_eq!(faults(&world, DEVICE), [Fault::NoBlockFile]);
+    assert!(lacks_file(&world));
     let ino = world.file(FILE_NAME);
     assert_eq!(done(world.run(truncate(ino, MIB))), Ok(()));
     assert_eq!(file(&world, DEVICE).size, MIB);
+}
+
+#[test]
+fn a_clone_is_as_large_as_its_file() {
+    let (mut world, ino) = mounted(MIB);
+    assert_eq!(done(world.run(truncate(ino, 2 * MIB))), Ok(()));
+    take_snapshot(&mut world);
+    let Reply::Volume(copy) = world.service(clone(MIB, block())) else { panic!("no clone") };
+    mount(&mut world, copy);
+    assert_eq!(world.run(truncate(ino, MIB)), Reply::Failed(Errno::EPERM));
+}
+
+#[test]
+fn preallocated_and_zeroed_ranges_stay_holes() {
+    let (mut world, ino) = mounted(4 * MIB);
+    write(&mut world, ino, [0, MIB], BLOCK, BLOCK).unwrap();
+    for (mode, offset) in [(FallocateMode::ZeroKeepSize, MIB), (FallocateMode::Allocate, 0)] {
+        assert_eq!(done(world.run(fallocate(ino, mode, offset, 8 * MIB))), Ok(()));
+    }
+    let attr = file(&world, DEVICE);
+    assert_eq!((attr.size, attr.allocated), (8 * MIB, BLOCK));
+}
+
+#[test]
+fn a_change_in_a_clone_does_not_read_the_discarded_rows_below_it() {
+    const ROWS: u64 = 500;
+    let (mut world, ino) = mounted(2 * ROWS * MIB);
+    write(&mut world, ino, (0..ROWS).map(|row| row * MIB), MIB, MIB).unwrap();
+    take_snapshot(&mut world);
+    let Reply::Volume(copy) = world.service(clone(2 * ROWS * MIB, block())) else { panic!("no clone") };
+    mount(&mut world, copy);
+    assert_eq!(done(world.run(fallocate(ino, FallocateMode::PunchHole, MIB, ROWS * MIB))), Ok(()));
+
+    let command = fallocate(ino, FallocateMode::PunchHole, ROWS * MIB, BLOCK);
+    let commands = vec![Envelope { slot: Some(world.slot(0, world.seq + 1)), command }];
+    let rows = Counted(&world.rows, Cell::new(0));
+    let (_, mut replies) = apply(&rows, &Entry { time: world.time, commands }).unwrap();
+    assert_eq!(done(replies.remove(0)), Ok(()));
+    assert!(rows.1.get() < ROWS / 5, "{} rows were read", rows.1.get());
+    // The longest row is still found from its last byte.
+    assert_eq!(done(world.run(fallocate(ino, FallocateMode::PunchHole, MIB - 1, 1))), Ok(()));
+    let last = world.ask(Query::Map { volume: copy, ino, start: MIB - 2, end: MIB, max: 9 });
+    assert!(matches!(&last, Answer::Map { segments, .. } if segments[0].len == MIB - 1), "{last:?}");
+}
+
+#[test]
+fn dead_bytes_in_the_bucket_are_waste_for_s3_only_if_they_are_worth_the_download() {
+    let is_wasteful = |tier: Tier, len: u64, neighbors: u64| {
+        let (mut world, ino) = mounted(MIB);
+        set_options(&mut world, Some(VolumeOptions { tier, ..block() }));
+        let key = keys::extent(write(&mut world, ino, [0], len, MIB).unwrap()[0].id);
+        let extent: Extent = row::get(&world.rows, &key).unwrap().unwrap();
+        // Other windows use `neighbors` bytes of the extent.
+        let offloaded = Extent { group: ExtentRow::NO_GROUP, live: len + neighbors, ..extent };
+        world.rows.0.insert(key, row::value(&offloaded));
+        let answer = world.ask(Query::Scattered { volume: DEVICE, ino, start: 0, look: 9 });
+        let Answer::Scattered { windows, .. } = answer else { panic!("{answer:?}") };
+        assert_eq!(windows[0].frees, 0, "no disk space is freed");
+        windows[0].waste > 0
+    };
+    assert!(is_wasteful(Tier::S3Only, MIB / 2, 0));
+    assert!(is_wasteful(Tier::S3Only, BLOCK, 15 * BLOCK));
+    assert!(!is_wasteful(Tier::S3Only, MIB / 2 + BLOCK, 0), "less than half is dead");
+    assert!(!is_wasteful(Tier::S3Only, BLOCK, 63 * BLOCK), "1 MiB would be read to free 12 KiB");
+    assert!(!is_wasteful(Tier::Tier, MIB / 2, 0), "cold data would return to the disks");
 }

@@ -62,7 +62,8 @@ fn reported(rows: &dyn Rows, volume: VolumeId, look: u32) -> Needs {
     needs
 }
 
-/// Reads the map and the intents of every file in every snapshot, as a mount would.
+/// Reads the map and the intents of every file in every snapshot, as a mount would. Only [`VOLUME`] has a session, so no unlinked
+/// file can be read in a snapshot or a clone, although they contain its pin until reclaim.
 fn expected(rows: &dyn Rows, volume: VolumeId, files: &[Ino]) -> Needs {
     let lineage = catalog::lineage(rows, volume).unwrap().unwrap_or_else(crate::row::snapshot::Lineage::new);
     let mut needs = Needs::new();
@@ -70,7 +71,8 @@ fn expected(rows: &dyn Rows, volume: VolumeId, files: &[Ino]) -> Needs {
         let rows = Layered::at(rows, volume, &lineage, number).unwrap();
         for ino in files {
             let inode = live_inode(&rows, volume, *ino).unwrap();
-            let Some(inode) = inode.filter(|inode| number == PRESENT || inode.nlink > 0) else { continue };
+            let may_be_open = (volume, number) == (VOLUME, PRESENT);
+            let Some(inode) = inode.filter(|inode| may_be_open || inode.nlink > 0) else { continue };
             let Ok(Answer::Rows(found)) =
                 query_present(&rows, &crate::rows_of_intents(volume, *ino, inode.applied))
             else {
@@ -138,6 +140,25 @@ fn step(world: &mut World, files: &mut Vec<Ino>, index: usize, (kind, file, bloc
     }
 }
 
+/// Takes the steps, clones the oldest snapshot, and compares the uses of both volumes with what they read.
+fn play(steps: &[(u8, u8, u64)], look: u32) -> (World, Vec<VolumeId>) {
+    let (mut world, mut files) = (world(), Vec::new());
+    steps.iter().enumerate().for_each(|(index, one)| step(&mut world, &mut files, index, *one));
+    let mut volumes = vec![VOLUME];
+    if let Some(number) = snapshots(&world.rows, VOLUME).first().copied() {
+        let (source, options) = (SnapshotId { volume: VOLUME, number }, VolumeOptions::default());
+        let clone = SnapshotChange::Clone { source, name: "clone".into(), limit: LIMIT, options };
+        let Reply::Volume(clone) = world.service(Command::Snapshot(clone)) else { panic!("no clone") };
+        take_snapshot(&mut world, clone, 0);
+        world.service(Command::Reclaim { volume: clone, steps: 50 });
+        volumes.push(clone);
+    }
+    for volume in &volumes {
+        assert_eq!(reported(&world.rows, *volume, look), expected(&world.rows, *volume, &files), "{volume}");
+    }
+    (world, volumes)
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
@@ -146,21 +167,27 @@ proptest! {
         steps in prop::collection::vec((0u8..12, 0u8..3, 1u64..6), 20..40),
         look in prop::sample::select(vec![7u32, 100, 4_096]),
     ) {
-        let (mut world, mut files) = (world(), Vec::new());
-        steps.into_iter().enumerate().for_each(|(index, one)| step(&mut world, &mut files, index, one));
-        let mut volumes = vec![VOLUME];
-        if let Some(number) = snapshots(&world.rows, VOLUME).first().copied() {
-            let (source, options) = (SnapshotId { volume: VOLUME, number }, VolumeOptions::default());
-            let clone = SnapshotChange::Clone { source, name: "clone".into(), limit: LIMIT, options };
-            let Reply::Volume(clone) = world.service(Command::Snapshot(clone)) else { panic!("no clone") };
-            take_snapshot(&mut world, clone, 0);
-            world.service(Command::Reclaim { volume: clone, steps: 50 });
-            volumes.push(clone);
-        }
-        for volume in volumes {
-            prop_assert_eq!(reported(&world.rows, volume, look), expected(&world.rows, volume, &files));
-        }
+        play(&steps, look);
     }
+}
+
+#[test]
+fn a_clone_does_not_use_a_file_that_was_open_and_unlinked_in_its_source() {
+    // The clone's reclaim is still busy with the truncated rows, so the file's pin remains.
+    let (truncated, unlinked) = ([(3, 0, 1), (0, 0, 1), (4, 0, 1), (0, 0, 1)], [(6, 0, 1), (0, 0, 1)]);
+    let steps = [&truncated[..], &unlinked, &[(11, 1, 3), (7, 1, 1), (4, 2, 3)]].concat();
+    let (mut world, volumes) = play(&steps, 4_096);
+    let (clone, unlinked) = (volumes[1], uses(&world.rows, VOLUME, 4_096)[0].ino);
+    let is_pinned = |world: &World| {
+        live_inode(&Layered::present(&world.rows, clone).unwrap(), clone, unlinked).unwrap().is_some()
+    };
+    // A session of the clone must not be mistaken for the one that left the pin.
+    let open = Command::OpenSession { volume: clone, node: 7, incarnation: 1 };
+    assert!(matches!(world.service(open), Reply::Session(_)));
+    assert!(is_pinned(&world));
+    assert!(uses(&world.rows, clone, 4_096).iter().all(|used| used.ino != unlinked));
+    while world.service(Command::Reclaim { volume: clone, steps: 1_000 }) != Reply::Left(0) {}
+    assert!(!is_pinned(&world));
 }
 
 #[test]
@@ -175,7 +202,7 @@ fn an_unlinked_file_uses_its_extents_until_its_session_ends() {
 }
 
 /// A row store that counts the rows that are read.
-struct Counted<'a>(&'a dyn Rows, Cell<u64>);
+pub(super) struct Counted<'a>(pub(super) &'a dyn Rows, pub(super) Cell<u64>);
 
 impl Rows for Counted<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {

@@ -2,7 +2,7 @@
 
 use namespace::replication::{Action, Outline};
 use namespace::wire::{Reader, Wire};
-use namespace::{Attr, LoggedWrite, Reply};
+use namespace::{Attr, Command, LoggedWrite, Reply};
 use random::content;
 use site_fixture::{Mount, SIZE, names};
 use types::block::FILE_NAME;
@@ -44,6 +44,22 @@ async fn the_first_round_replaces_the_blank_file_of_the_secondary() {
     world.round(EAST).await;
     let copy = file(&world, WEST);
     assert_eq!((copy.size, copy.allocated), (SIZE, MIB as u64));
+}
+
+#[tokio::test]
+async fn a_promotion_grows_a_secondary_that_is_smaller_than_its_file() {
+    let mut world = World::new(0, 1, [block(), block()]);
+    let (east, west) = (world.volumes[EAST][0], world.volumes[WEST][0]);
+    let resize = Command::SetLimit { volume: east, limit: 2 * SIZE };
+    assert_eq!(world.clusters[EAST].metadata().send(None, resize), Reply::Done);
+    let ino = file(&world, EAST).ino;
+    world.mount(EAST).write(ino, 2 * SIZE - MIB as u64, &content(1, MIB), MIB).await;
+    world.create().await;
+    world.round(EAST).await;
+    assert_eq!(world.clusters[WEST].metadata().volume(west).limit, SIZE);
+    world.force(WEST).await;
+    let size = world.clusters[WEST].metadata().volume(west).limit;
+    assert_eq!((size, file(&world, WEST).size), (2 * SIZE, 2 * SIZE));
 }
 
 #[tokio::test]

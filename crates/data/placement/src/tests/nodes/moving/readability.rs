@@ -250,6 +250,31 @@ async fn a_backup_whose_kept_data_is_lost_is_named_until_it_is_released() {
 }
 
 #[tokio::test]
+async fn a_block_volume_without_its_file_is_reported() {
+    let (nodes, _mount, _) = Nodes::with_files(1, &[10], 0).await;
+    nodes.driver.raise_level(2).await.expect("raised");
+    let (mut options, name) = (VolumeOptions::default(), b"vm".to_vec());
+    options.set_block();
+    let create = Command::CreateWithOptions {
+        options,
+        name,
+        limit: 1 << 20,
+        hash_key: [1; 16],
+        mode: 0o755,
+        cred: CRED,
+    };
+    assert!(matches!(nodes.cluster.service.run(create), Reply::Volume(_)));
+    assert!(nodes.check(None).await.skipped.is_empty());
+    let name = types::block::FILE_NAME.as_bytes();
+    nodes
+        .cluster
+        .service
+        .damage(|rows| rows.0.retain(|_, value| !value.windows(name.len()).any(|part| part == name)));
+    let skipped = nodes.check(None).await.skipped;
+    assert_eq!(skipped, [format!("volume vm: {}", namespace::Fault::NoBlockFile)]);
+}
+
+#[tokio::test]
 async fn what_cannot_be_checked_is_said_and_the_rest_is_checked() {
     let (nodes, _mount, rows) = Nodes::with_files(1, &[10], 1).await;
     nodes.drop_copy(&rows[0]).await;
