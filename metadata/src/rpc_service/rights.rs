@@ -208,7 +208,10 @@ pub(super) fn check_lease(caller: &Caller, request: &LeaseRequest) -> Result<(),
                 "only the metadata service asks mounts to flush".into(),
             ));
         }
-        LeaseAction::Poll { .. } | LeaseAction::Join { .. } | LeaseAction::AwaitFlush { .. } => 0,
+        LeaseAction::Poll { .. }
+        | LeaseAction::Join { .. }
+        | LeaseAction::AwaitFlush { .. }
+        | LeaseAction::Pace { .. } => 0,
     };
     if count > LEASES_PER_MESSAGE {
         return Err(Refused(

@@ -6,10 +6,14 @@
 //! only when it exceeds its guaranteed share, and can continue after releasing some of its own memory.
 
 mod plan;
+mod shares;
 mod sizing;
+mod token_bucket;
 
 pub use plan::{DISKS, MOUNTS, MemoryPlan};
+pub use shares::{Shares, WHOLE_SHARE};
 pub use sizing::{Sizing, sizing};
+pub use token_bucket::{ThrottleStats, TokenBucket};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -15,6 +15,7 @@
 //! | `late` | the names of the sessions that keep others waiting |
 //! | `blocked` | files that wait for the replay of a lost mount's intents; which mount is asked for it |
 //! | `flushes` | has the mounts of a volume flush before a snapshot |
+//! | `pace` | the request that mounts send every second, and their shares of the volume's limits |
 //! | `stats` | counters, and the report of what is contended |
 
 mod blocked;
@@ -22,6 +23,7 @@ mod changes;
 mod flushes;
 mod late;
 mod make_way;
+mod pace;
 mod reads;
 mod records;
 mod requests;

@@ -47,6 +47,7 @@ impl Server {
                 false => Ok(LeaseResponse::Fenced),
             },
             LeaseAction::MakeWay { uses, waits } => volume.make_way(session, uses, waits).await,
+            LeaseAction::Pace { demand } => volume.pace(session, demand).await,
             LeaseAction::FlushMounts => volume.flush_mounts().await.map(LeaseResponse::Flushed),
             LeaseAction::Read { query, is_leased } => {
                 // After a leader change the lease holders are unknown, and they need these reads in order to flush.

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use budget::Shares;
 use leases::{Event, Request, Table, Ticket, Verdict};
 use meta_client::CallError;
 use namespace::Envelope;
@@ -42,6 +43,8 @@ pub(crate) struct Volume {
     /// files already reported as overdue.
     pub(crate) finding: tokio::sync::Mutex<BTreeSet<Ino>>,
     pub(crate) flushes: Flushes,
+    /// One table for each limit.
+    pub(crate) shares: Mutex<[Shares; 3]>,
 }
 
 struct State {
@@ -68,10 +71,10 @@ impl Drop for Admission {
 
 impl Volume {
     pub(crate) fn new(id: VolumeId, table: Table, common: Arc<Common>) -> Arc<Volume> {
-        let (waiters, polls, rota, records, late, finding) = Default::default();
+        let (waiters, polls, rota, records, late, finding, shares) = Default::default();
         let state = Mutex::new(State { table, waiters, polls, fenced: 0, rota });
         let flushes = Flushes::new(common.leader);
-        Arc::new(Volume { id, common, state, records, late, finding, flushes })
+        Arc::new(Volume { id, common, state, records, late, finding, flushes, shares })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -9,6 +9,7 @@ use types::{Errno, Ino, Nanos, SessionId, VolumeId};
 use crate::command::Reply;
 use crate::footprint;
 use crate::keys;
+use crate::pace::{Demand, Pace};
 use crate::query::{Answer, Query};
 use crate::row::session::Session;
 use crate::tx::{Fail, Outcome, Tx};
@@ -119,6 +120,11 @@ pub enum LeaseAction {
         /// Whether the response waits until those leases are returned.
         waits: bool,
     },
+    /// What every mount asks once a second, from feature level 2: `Pace`, or `Done` if the volume is gone.
+    Pace {
+        /// Only a shared mount divides the volume's limits with others.
+        demand: Option<Demand>,
+    },
 }
 
 /// An inode that an operation reads or changes.
@@ -184,6 +190,8 @@ pub enum LeaseResponse {
     Flushed(Flushed),
     /// Another session has not returned its lease yet. The recall remains in effect.
     Busy,
+    /// The volume, and how fast the mount may work.
+    Pace(Pace),
 }
 
 /// Whether the mounts of a volume have flushed.
@@ -211,6 +219,7 @@ wire_enum!(LeaseAction {
     6 => AwaitFlush { flushed, waits },
     7 => FlushMounts,
     12 => MakeWay { uses, waits },
+    13 => Pace { demand },
 });
 wire_enum!(LeaseResponse {
     0 => Done,
@@ -223,6 +232,7 @@ wire_enum!(LeaseResponse {
     7 => Flush(number),
     8 => Flushed(result),
     12 => Busy,
+    13 => Pace(pace),
 });
 
 /// Records the highest lease that a shared session may hold.

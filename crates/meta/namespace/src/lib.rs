@@ -22,6 +22,7 @@
 //! | `attrs`, `xattrs`, `acl` | attributes, extended attributes, access control lists |
 //! | `commit`, `write`, `map`, `truncate`, `fallocate`, `copy` | file data: writes of exclusive and shared mounts, the extent map, truncation, preallocation, range copies |
 //! | `intent` | the intent log: small synced writes that no commit includes yet |
+//! | `pace` | the messages with which a mount follows its volume, and gets its share of the limits |
 //! | `lease`, `lease_scope`, `targets` | leases: their messages and commands; the durable bound on a session's leases; the inodes that commands and queries concern |
 //! | `block` | the one file of a block volume, and the commands that would endanger it |
 //! | `gateway` | the kinds of sessions that gateways have; the conditional replacement of a file |
@@ -101,6 +102,7 @@ mod opened;
 mod orphans;
 mod overlay;
 mod owners;
+mod pace;
 mod partitions;
 mod path_policies;
 mod placement;
@@ -211,6 +213,7 @@ pub use owners::rows::{
     rows_of_quota_owners,
 };
 pub use owners::{Owner, OwnerKind, OwnerLimits};
+pub use pace::{Demand, LimitShares, Pace};
 pub use partitions::combined::{Combined, combine_row, forget_partitions};
 pub use partitions::objects::{
     BUCKET_EVERYWHERE_LEVEL, lookup_floor, lookup_objects, lookup_record, postpone_death,

@@ -120,6 +120,11 @@ fn lease_messages_have_the_bytes_of_the_format() {
     let downgrades = [&[1, 0, 0, 0][..], &word(4), &[1], &word(5)].concat();
     for (action, body) in [
         (LeaseAction::Poll { after: 4, waits: true }, [&[1][..], &word(4), &[1]].concat()),
+        (LeaseAction::Pace { demand: None }, vec![13, 0]),
+        (
+            LeaseAction::Pace { demand: Some(namespace::Demand { wanted: [4, 5, 6].into(), held: None }) },
+            vec![13, 1, 4, 0, 0, 0, 5, 0, 0, 0, 6, 0, 0, 0, 0],
+        ),
         (LeaseAction::Join { leader: 4 }, [&[2][..], &word(4)].concat()),
         (
             LeaseAction::Acquire { inos: vec![Ino(4)], lease: Lease::Write, for_pages: false },
