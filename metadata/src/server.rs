@@ -1,6 +1,7 @@
 //! The metadata process (`holdfast metadata serve`): one replica. While it leads, it serves clients and places data.
 
 mod admin;
+pub mod caches;
 mod client_names;
 mod handlers;
 mod issuer;
@@ -423,6 +424,7 @@ impl StatusSource for MetadataPages {
                 AdminRequest::Access(request) => {
                     to_its_end(async move { nodes.handle_access(&call.by, request).await }).await
                 }
+                AdminRequest::DropCache(request) => self.drop_caches(&request).await,
                 AdminRequest::Replication(request) => self.replication(call.by, request).await,
                 AdminRequest::Stretch { .. } => {
                     to_its_end(stretch::handle(call, Arc::clone(&self.replica), nodes)).await

@@ -14,13 +14,14 @@ use remote::{Nodes, Replicas};
 use rpc::Limits;
 use status::admin::AdminAnswer;
 use status::api::{BackupFile, Lookup};
+use status::cache::DropRequest;
 use status::members::MemberStats;
 use status::overview::{Overview, Platform};
 use status::quota::{Page, QuotaRequest};
 use status::replication::{ReplicationChange, ReplicationRequest};
 use volumes::{quotas, sessions, unmounted};
 
-use super::MetadataPages;
+use super::{MetadataPages, caches};
 use crate::backend::{Survey, to_its_end};
 use crate::fencing::SILENT;
 use crate::last_backup::{self, LastBackup};
@@ -63,6 +64,12 @@ impl MetadataPages {
             answer
         })
         .await
+    }
+
+    /// Has the clients and gateways empty their read caches.
+    pub(super) async fn drop_caches(&self, request: &DropRequest) -> AdminAnswer {
+        let Ok((service, nodes)) = self.led().await else { return AdminAnswer::later(self.elsewhere()) };
+        caches::drop_caches(request, service.as_ref(), Some(&nodes), |_| std::future::ready(None)).await
     }
 
     /// Handles a quota request. A mount predicts commands on its cached rows, so it must make a change itself.

@@ -16,6 +16,13 @@ pub struct DropRequest {
     pub node: Option<String>,
 }
 
+impl DropRequest {
+    /// Whether the request applies to a node.
+    pub fn includes(&self, node: &str) -> bool {
+        self.node.as_deref().is_none_or(|name| name == node)
+    }
+}
+
 /// What one process has deleted from its read cache.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Dropped {
@@ -37,7 +44,7 @@ impl Dropped {
     }
 }
 
-/// The request as the leader passes it on to a client or a gateway, which replies with a [`Dropped`].
+/// The request as the leader passes it on to a client or a gateway, which replies with a [`Dropped`], or `null` if it has no cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Relayed {
