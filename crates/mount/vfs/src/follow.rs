@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use device::Bytes;
-use extents::{CurrentRow, Extents, ReadExtentError};
+use extents::{Caching, CurrentRow, Extents, ReadExtentError};
 use meta_client::{Session, WriteBackClient};
 use namespace::{Answer, ExtentRow, live_extent, row_of_extent};
 use types::{ExtentId, Ino};
@@ -28,10 +28,11 @@ impl Volume {
 /// Reads a range of an extent, wherever it is stored by now. After [`ReadExtentError::Freed`], the caller must read the file's
 /// map again, which then bypasses the outdated segment. Dropping the future is safe.
 pub(crate) async fn read_extent(
-    extents: &Extents,
+    extents: &Arc<Extents>,
     client: &WriteBackClient,
     row: &ExtentRow,
     range: Range<u32>,
+    caching: Caching,
 ) -> Result<Bytes, ReadExtentError> {
     let follow = || async move {
         let now = current_row(client.session(), row.id).await;
@@ -41,7 +42,7 @@ pub(crate) async fn read_extent(
         now
     };
     // Boxed to keep the future small, because few reads need to follow a moved extent.
-    extents.read_following(row, range, || Box::pin(follow())).await
+    extents.read_cached(row, range, caching, || Box::pin(follow())).await
 }
 
 pub(crate) async fn current_row(session: &Session, id: ExtentId) -> CurrentRow {

@@ -22,7 +22,7 @@ use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 
-use extents::ReadExtentError;
+use extents::{Caching, ReadExtentError};
 use futures_util::future::BoxFuture;
 use namespace::{Answer, Attr, Query};
 use types::{Errno, FILE_SIZE_MAX, Ino};
@@ -236,7 +236,8 @@ impl Vfs {
             };
             let shown = at..end.min(attr.size);
             let parts: Vec<Part> = segments.iter().filter_map(|segment| Part::of(segment, &shown)).collect();
-            let placed = abandon::unless_abandoned(pin!(fetch::fetch(&self.volume, parts, ahead))).await;
+            let placed =
+                abandon::unless_abandoned(pin!(fetch::fetch(&self.volume, parts, ahead, Caching::Use))).await;
             let placed = placed.ok_or(Errno::EINTR)?;
             // Bytes that no extent contains are inline at the start of the file, and zeros elsewhere.
             let pad = |chunks: &mut Chunks, until: u64| {

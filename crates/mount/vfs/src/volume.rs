@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use clock::Clock;
 use device::Bytes;
-use extents::{Extents, ReadExtentError};
+use extents::{Caching, Extents, ReadExtentError};
 use meta_client::{SessionError, WriteBackClient};
 use namespace::{Answer, Command, ExtentRow, Query, Reply};
 use tokio::sync::Notify;
@@ -96,9 +96,19 @@ impl Volume {
         }
     }
 
-    /// Reads a range of an extent; see [`read_extent`].
+    /// Reads a range of an extent, bypassing the read cache.
     pub(crate) async fn read(&self, row: &ExtentRow, range: Range<u32>) -> Result<Bytes, ReadExtentError> {
-        read_extent(&self.extents, &self.session, row, range).await
+        self.read_with(row, range, Caching::Bypass).await
+    }
+
+    /// Reads a range of an extent; see [`read_extent`].
+    pub(crate) fn read_with(
+        &self,
+        row: &ExtentRow,
+        range: Range<u32>,
+        caching: Caching,
+    ) -> impl Future<Output = Result<Bytes, ReadExtentError>> {
+        read_extent(&self.extents, &self.session, row, range, caching)
     }
 
     /// Waits until a read-only service has accepted the journaled commands. Reads use this after `ENOSPC`:

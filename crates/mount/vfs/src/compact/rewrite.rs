@@ -4,6 +4,7 @@
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
+use extents::Caching;
 use namespace::{Answer, Command, ExtentRow, FragmentedWindow, Query, Reply, Segment};
 use types::{Errno, Ino};
 
@@ -43,7 +44,7 @@ impl Compaction {
             return Ok(false);
         };
         let mut plain = Vec::with_capacity(bytes as usize);
-        match fetch(&self.volume, parts, &[]).await {
+        match fetch(&self.volume, parts, &[], Caching::Bypass).await {
             Ok(placed) => placed.iter().for_each(|(_, read)| plain.extend_from_slice(read)),
             Err(error) => {
                 // The range was overwritten since the map was read, or it is damaged. The next read

@@ -1,5 +1,5 @@
 //! Fetches the extent ranges (*parts*) of a read: from read-ahead if it has them, and otherwise from the
-//! disks or the bucket.
+//! read cache, the disks or the bucket.
 //!
 //! A part can wait for a dead disk or bucket without limit, and thousands of reads can wait at once. The
 //! parts that those reads have already fetched count against no memory budget, so they are dropped before
@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use device::Bytes;
-use extents::{Access, ReadExtentError};
+use extents::{Access, Caching, ReadExtentError};
 use futures_util::future::join_all;
 
 use super::parts::{Part, merge};
@@ -29,6 +29,7 @@ pub(crate) async fn fetch(
     volume: &Volume,
     parts: Vec<Part>,
     batches: &[Arc<Batch>],
+    caching: Caching,
 ) -> Result<Vec<Placed>, ReadExtentError> {
     let (mut hits, mut misses, mut placed) = (Vec::new(), Vec::new(), Vec::new());
     for part in &parts {
@@ -46,9 +47,9 @@ pub(crate) async fn fetch(
     let mut failed = Vec::new();
     match &misses[..] {
         [] => {}
-        [part] => placed.push((part.at, volume.read(&part.extent, part.within.clone()).await?)),
+        [part] => placed.push((part.at, volume.read_with(&part.extent, part.within.clone(), caching).await?)),
         // On the heap, so that the future of every small read stays small.
-        _ => failed = Box::pin(read_available(volume, &misses, &mut placed)).await,
+        _ => failed = Box::pin(read_available(volume, caching, &misses, &mut placed)).await,
     }
     let mut not_ahead = Vec::new();
     for (part, source) in hits {
@@ -58,19 +59,24 @@ pub(crate) async fn fetch(
         }
     }
     if !not_ahead.is_empty() {
-        failed.extend(Box::pin(read_available(volume, &not_ahead, &mut placed)).await);
+        failed.extend(Box::pin(read_available(volume, caching, &not_ahead, &mut placed)).await);
     }
     if !failed.is_empty() {
-        Box::pin(retry(volume, &parts, &failed, &mut placed)).await?;
+        Box::pin(retry(volume, caching, &parts, &failed, &mut placed)).await?;
     }
     placed.sort_unstable_by_key(|(at, _)| *at);
     Ok(placed)
 }
 
 /// Reads the parts that are available without a retry, and returns the parts that failed.
-async fn read_available(volume: &Volume, parts: &[Part], placed: &mut Vec<Placed>) -> Vec<Part> {
+async fn read_available(
+    volume: &Volume,
+    caching: Caching,
+    parts: &[Part],
+    placed: &mut Vec<Placed>,
+) -> Vec<Part> {
     let merged = merge(parts);
-    let results = volume.extents.read_ranges(&merged.reads, Access::Random).await;
+    let results = volume.extents.read_ranges_cached(&merged.reads, Access::Random, caching).await;
     let mut failed = Vec::new();
     for (part, index) in parts.iter().zip(merged.read_of) {
         match &results[index] {
@@ -84,6 +90,7 @@ async fn read_available(volume: &Volume, parts: &[Part], placed: &mut Vec<Placed
 /// Retries the `failed` pieces of `parts`, and adds them to `placed`, which holds the other pieces.
 async fn retry(
     volume: &Volume,
+    caching: Caching,
     parts: &[Part],
     failed: &[Part],
     placed: &mut Vec<Placed>,
@@ -94,16 +101,23 @@ async fn retry(
             |(at, bytes): Placed| parts.iter().find_map(|part| part.clip(&(at..at + bytes.len() as u64)));
         dropped.extend(placed.drain(..).filter_map(piece));
     }
-    read_each(volume, failed, placed).await?;
-    let failed = read_available(volume, &dropped, placed).await;
-    read_each(volume, &failed, placed).await
+    read_each(volume, caching, failed, placed).await?;
+    let failed = read_available(volume, caching, &dropped, placed).await;
+    read_each(volume, caching, &failed, placed).await
 }
 
 /// Reads each part separately, waiting if necessary. A merged read may have failed because the extent has
 /// moved, or because of a bad block in the gap between two parts.
-async fn read_each(volume: &Volume, parts: &[Part], placed: &mut Vec<Placed>) -> Result<(), ReadExtentError> {
+async fn read_each(
+    volume: &Volume,
+    caching: Caching,
+    parts: &[Part],
+    placed: &mut Vec<Placed>,
+) -> Result<(), ReadExtentError> {
     for parts in parts.chunks(RETRIES_AT_ONCE) {
-        let reads = join_all(parts.iter().map(|part| volume.read(&part.extent, part.within.clone()))).await;
+        let reads =
+            join_all(parts.iter().map(|part| volume.read_with(&part.extent, part.within.clone(), caching)))
+                .await;
         for (part, read) in parts.iter().zip(reads) {
             placed.push((part.at, read?));
         }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use device::Bytes;
-use extents::{Access, bucket_span};
+use extents::{Access, Caching, bucket_span};
 use namespace::ExtentRow;
 use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
@@ -210,7 +210,7 @@ impl PendingCall {
 
     /// Makes one attempt. The read that needs a failed range retries it, and reports the error.
     pub(super) async fn run(mut self, volume: Arc<Volume>, access: Access) {
-        let results = volume.extents.read_ranges(&self.reads, access).await;
+        let results = volume.extents.read_ranges_cached(&self.reads, access, Caching::Use).await;
         self.results = results.into_iter().map(Result::ok).collect();
     }
 }
