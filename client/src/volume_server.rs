@@ -114,7 +114,10 @@ impl<E: Engine> VolumeHandler<E> {
                     _ => done.await?,
                 };
                 if let Some(Answer::Volume(volume)) = &mut done {
-                    volume.is_fenced = guard.of(VolumeId(volume.id)).is_some_and(|one| one.mount.is_over());
+                    // A new pod must not be given a failed device, so the driver replaces its mount too.
+                    volume.is_fenced = guard
+                        .of(VolumeId(volume.id))
+                        .is_some_and(|one| one.mount.is_over() || one.mount.stats().files.device_failed);
                     if matches!(request, Request::Volume { .. }) {
                         volume.health = guard.health(VolumeId(volume.id)).await;
                     }

@@ -301,7 +301,7 @@ pub struct Volume {
     pub inodes_max: Option<u64>,
     /// Where it is mounted.
     pub dir: Option<PathBuf>,
-    /// That mount was fenced: it answers errors for as long as it is there.
+    /// That mount was fenced, or its block device has lost writes. It returns errors until it is replaced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_fenced: bool,
     /// It is a block volume. `bytes` is then the size of its device, and `used` the allocated part.

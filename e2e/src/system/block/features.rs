@@ -2,10 +2,11 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, ensure};
 use rustix::fs::FallocateFlags;
-use tooling::tree;
+use tooling::{shell, tree};
 use types::block::{FILE_NAME, SECTOR};
 
 use super::filesystem::{EXT4, Filesystem, run_on};
@@ -29,6 +30,7 @@ const TESTS: &[Test] = &[
     ("a backup under load is restored as a block volume", backup),
     ("a replica takes over with a consistent filesystem", replication),
     ("an engine is killed while the writer's memory is full of dirty pages", memory::kill_engine),
+    ("the SMB gateway refuses a block volume and its read-only clone", gateway),
 ];
 
 /// Runs the suite.
@@ -127,6 +129,26 @@ fn snapshots(dir: &Path, seed: u64) -> anyhow::Result<()> {
     up.ask("snapshot rollback disk@first")?;
     served.stop()?;
     verify_volumes(up, &[("disk", &first), ("copy", &second), ("live", &live)])
+}
+
+fn gateway(dir: &Path, _seed: u64) -> anyhow::Result<()> {
+    let mut up = Up::in_folder(dir, "512MiB");
+    let image = with_block_volume(&mut up, "disk", &format!("--size {SIZE}"))?;
+    let served = up.start()?;
+    up.ask("snapshot create disk@first")?;
+    up.ask("volume clone disk@first frozen --read-only")?;
+    served.stop()?;
+    let frozen = up.also_mount("frozen")?;
+    let served = up.start()?;
+    for mount in [image.parent().context("find the mount")?, &frozen] {
+        // Without its users file, a gateway that accepts the share fails with another error.
+        let mut smb = Command::new(&up.program);
+        smb.args(["gateway", "smb", "--listen=127.0.0.1:0", "--allow=127.0.0.0/8"]);
+        smb.arg(format!("--share=disk={}", mount.display())).arg("--users").arg(dir.join("missing.json"));
+        let printed = shell::printed(&shell::output(smb.arg("--data").arg(dir.join("smb")))?);
+        ensure!(printed.contains("is a block volume"), "{} was not refused: {printed}", mount.display());
+    }
+    served.stop().map(drop)
 }
 
 fn expansion(dir: &Path, seed: u64) -> anyhow::Result<()> {

@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use extents::Caching;
 use namespace::{Answer, Command, ExtentRow, FragmentedWindow, Query, Reply, Segment};
@@ -23,6 +24,10 @@ const PIECE_MIN: usize = 128 << 10;
 
 /// How often the unchanged parts of a window are committed before the rewrite is given up.
 pub(crate) const COMMITS: u32 = 8;
+
+/// How long a block volume's rewrite waits for data that may be in the bucket. A read waits out an outage of the bucket, and
+/// an unmount waits for the rewrite.
+const BUCKET_PATIENCE: Duration = Duration::from_secs(30);
 
 impl Compaction {
     /// Rewrites a window into new extents. Returns `false` if the window changed meanwhile, or cannot be read
