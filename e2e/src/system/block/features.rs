@@ -145,7 +145,7 @@ fn gateway(dir: &Path, _seed: u64) -> anyhow::Result<()> {
         let mut smb = Command::new(&up.program);
         smb.args(["gateway", "smb", "--listen=127.0.0.1:0", "--allow=127.0.0.0/8"]);
         smb.arg(format!("--share=disk={}", mount.display())).arg("--users").arg(dir.join("missing.json"));
-        let printed = shell::printed(&shell::output(smb.arg("--data").arg(dir.join("smb")))?);
+        let printed = shell::printed(&shell::output(smb.arg("--run").arg(dir.join("smb")))?);
         ensure!(printed.contains("is a block volume"), "{} was not refused: {printed}", mount.display());
     }
     served.stop().map(drop)
