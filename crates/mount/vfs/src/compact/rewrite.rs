@@ -49,7 +49,16 @@ impl Compaction {
             return Ok(false);
         };
         let mut plain = Vec::with_capacity(bytes as usize);
-        match fetch(&self.volume, parts, &[], Caching::Bypass).await {
+        let may_use_bucket = self.volume.is_block && self.volume.extents.offloads();
+        let fetched = tokio::select! {
+            biased;
+            fetched = fetch(&self.volume, parts, &[], Caching::Bypass) => fetched,
+            () = async { self.volume.clock.sleep(BUCKET_PATIENCE).await }, if may_use_bucket => {
+                self.failed.fetch_add(1, Ordering::Relaxed);
+                return Ok(false);
+            }
+        };
+        match fetched {
             Ok(placed) => placed.iter().for_each(|(_, read)| plain.extend_from_slice(read)),
             Err(error) => {
                 // The range was overwritten since the map was read, or it is damaged. The next read
