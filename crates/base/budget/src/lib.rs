@@ -4,12 +4,29 @@
 //! Transactions on Networking 6(2), 1998). A single user gets most of it, several users get equal parts, and some always
 //! remains for a new user, even if the others never release anything. Users never wait for each other: a user is refused
 //! only when it exceeds its guaranteed share, and can continue after releasing some of its own memory.
+//!
+//! The other modules divide time and rates among volumes.
+//!
+//! | module | has |
+//! |---|---|
+//! | `plan`, `sizing` | the parts of a process's memory; its threads |
+//! | `fair_queue`, `fair_semaphore` | a queue in which volumes take turns; a limit on requests in flight that uses it |
+//! | `contention`, `current` | whether volumes compete, and the time that they were queued; the volume that a thread works for |
+//! | `token_bucket`, `shares` | a mount's rate limit; the division of a volume's limit among its mounts |
 
+mod contention;
+mod current;
+mod fair_queue;
+mod fair_semaphore;
 mod plan;
 mod shares;
 mod sizing;
 mod token_bucket;
 
+pub use contention::{Contention, Queued, Resource, all_queued, queued};
+pub use current::{NO_VOLUME, current_volume, current_volume_or, volume_scope, with_volume};
+pub use fair_queue::FairQueue;
+pub use fair_semaphore::{FairSemaphore, Permit};
 pub use plan::{DISKS, MOUNTS, MemoryPlan};
 pub use shares::{Shares, WHOLE_SHARE};
 pub use sizing::{Sizing, sizing};
