@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use budget::{FairSemaphore, NO_VOLUME, Resource};
 use clock::Clock;
 use device::Bytes;
 use futures_util::{StreamExt, stream};
@@ -28,8 +29,8 @@ use crate::cache::Cache;
 use crate::objects::Bucket;
 
 /// The most GETs at a time.
-fn gets_max() -> usize {
-    budget::sizing().plan.scale(64, 256) as usize
+fn gets_max() -> u64 {
+    budget::sizing().plan.scale(64, 256)
 }
 
 /// The most uploads of a mover at a time. Each holds its blob in memory.
@@ -69,7 +70,7 @@ struct Inner {
     bucket: Bucket,
     cache: Option<Cache>,
     clock: Arc<dyn Clock>,
-    gets: Semaphore,
+    gets: FairSemaphore,
     uploads: Semaphore,
     /// Concurrent readers of an extent share one request.
     flights: Mutex<HashMap<(ExtentId, BlobRef, u32), Weak<Flight>>>,
@@ -118,7 +119,9 @@ impl LocalMover {
             let created = Cache::create(dir, size);
             created.inspect_err(|error| tracing::warn!(%error, "cannot create the cache of the bucket; going on without it")).ok()
         });
-        let (gets, uploads) = (Semaphore::new(gets_max()), Semaphore::new(uploads_max() * SHARES));
+        let timer = Arc::clone(&clock);
+        let gets = FairSemaphore::new(Resource::Bucket, gets_max(), move || timer.elapsed());
+        let uploads = Semaphore::new(uploads_max() * SHARES);
         LocalMover(Arc::new(Inner {
             bucket,
             cache,
@@ -135,7 +138,7 @@ impl LocalMover {
 impl Inner {
     /// Sends a GET, and notes whether the store is available.
     async fn request(&self, object: ObjectId, range: Range<u64>) -> Result<Vec<u8>, ObjectError> {
-        let _turn = self.gets.acquire().await;
+        let _turn = self.gets.acquire(budget::current_volume(), 1).await;
         let got = self.bucket.store.get(&self.bucket.name(object), Some(range)).await;
         self.seen.lock().error = match &got {
             Err(ObjectError::Unavailable(why)) => Some((self.clock.elapsed(), why.clone())),
@@ -340,7 +343,12 @@ impl BucketMover for LocalMover {
         reader: Reader,
     ) -> StoreFuture<Result<Bytes, BucketError>> {
         let inner = Arc::clone(&self.0);
-        Box::pin(async move { inner.read(extent, at, range, reader).await })
+        let volume = match reader {
+            Reader::Cluster => NO_VOLUME,
+            Reader::Application | Reader::InRun { .. } => budget::current_volume_or(extent.id.volume),
+        };
+        let read = Box::pin(async move { inner.read(extent, at, range, reader).await });
+        Box::pin(budget::volume_scope(volume, read))
     }
 
     fn upload(

@@ -134,7 +134,7 @@ impl Extents {
     }
 
     fn caller(&self, access: Access) -> Caller<'_> {
-        Caller { selector: self.placement.selector(), access }
+        Caller { selector: self.placement.selector(), access, volume: self.volume }
     }
 
     /// Asks each slot that may have the extent once.
@@ -207,7 +207,8 @@ impl Extents {
         let frames = frames_of(row, range).map_err(|error| ReadFailure { error, passes: false })?;
         let stored = frames.stored(range);
         count_bucket_read(stored.len());
-        let bytes = read_from_bucket(self.placement.as_ref(), row, stored, reader).await;
+        let read = Box::pin(read_from_bucket(self.placement.as_ref(), row, stored, reader));
+        let bytes = budget::volume_scope(self.volume, read).await;
         let bytes = bytes.map_err(|why| ReadFailure {
             passes: matches!(why, BucketError::Unavailable(_)),
             error: ReadExtentError::Bucket { extent: row.id, why },

@@ -1,13 +1,14 @@
 //! The threads that copy, encode and checksum large extents, so that one stream of writes uses many cores.
 //!
 //! All mounts of a process share them. They start under load and end when idle. They take jobs from a queue and need nothing
-//! from the caller meanwhile, so a mount that is stalled keeps no thread from the others.
+//! from the caller meanwhile, so a mount that is stalled keeps no thread from the others. Volumes take turns in the queue.
 
-use std::collections::VecDeque;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use budget::{Contention, FairQueue, Resource};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
+use types::{EXTENT_MAX, VolumeId};
 
 use super::Extents;
 
@@ -27,10 +28,30 @@ struct Pool {
 }
 
 struct State {
-    /// The queued jobs. The memory budget for extents being written bounds their number.
-    jobs: VecDeque<Job>,
+    /// The queued jobs, each with the time of its arrival. The memory budget for extents being written bounds their number.
+    jobs: FairQueue<(Duration, Job)>,
+    contention: Contention,
+    started: Option<Instant>,
     threads: usize,
     idle: usize,
+}
+
+impl State {
+    fn now(&mut self) -> Duration {
+        self.started.get_or_insert_with(Instant::now).elapsed()
+    }
+
+    fn push(&mut self, volume: VolumeId, bytes: usize, job: Job) {
+        let now = self.now();
+        self.contention.note(volume, now);
+        self.jobs.push(volume, bytes as u64, (now, job));
+    }
+
+    fn pop(&mut self) -> Option<Job> {
+        let ((volume, (since, job)), now) = (self.jobs.pop()?, self.now());
+        self.contention.count_wait(volume, since, now);
+        Some(job)
+    }
 }
 
 impl Extents {
@@ -49,14 +70,20 @@ impl Extents {
         if !self.has_threads || bytes <= INLINE_MAX {
             return work();
         }
-        POOL.run(budget::sizing().threads, work).await.expect("a seal thread panicked")
+        POOL.run(budget::sizing().threads, self.volume, bytes, work).await.expect("a seal thread panicked")
     }
 }
 
 impl Pool {
     const fn new() -> Pool {
         Pool {
-            state: Mutex::new(State { jobs: VecDeque::new(), threads: 0, idle: 0 }),
+            state: Mutex::new(State {
+                jobs: FairQueue::new(EXTENT_MAX as u32),
+                contention: Contention::new(Resource::Client),
+                started: None,
+                threads: 0,
+                idle: 0,
+            }),
             filled: Condvar::new(),
         }
     }
@@ -65,18 +92,20 @@ impl Pool {
     fn run<T: Send + 'static>(
         &'static self,
         most: usize,
+        volume: VolumeId,
+        bytes: usize,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (answer, answered) = oneshot::channel();
         let mut state = self.state.lock();
-        state.jobs.push_back(Box::new(move || drop(answer.send(work()))));
+        state.push(volume, bytes, Box::new(move || drop(answer.send(work()))));
         if state.jobs.len() > state.idle && state.threads < most {
             match std::thread::Builder::new().name("seal".into()).spawn(|| self.work()) {
                 Ok(_) => state.threads += 1,
                 Err(error) => tracing::debug!(%error, "cannot start a seal thread"),
             }
         }
-        let unattended = if state.threads == 0 { state.jobs.pop_back() } else { None };
+        let unattended = if state.threads == 0 { state.pop() } else { None };
         drop(state);
         match unattended {
             Some(job) => job(),
@@ -93,7 +122,7 @@ impl Pool {
             state.idle += 1;
             self.filled.wait_while_for(&mut state, |state| state.jobs.is_empty(), IDLE);
             state.idle -= 1;
-            let Some(job) = state.jobs.pop_front() else { break };
+            let Some(job) = state.pop() else { break };
             drop(state);
             job();
             state = self.state.lock();
@@ -105,6 +134,7 @@ impl Pool {
 #[cfg(test)]
 mod tests {
     use std::collections::HashSet;
+    use std::sync::atomic::{AtomicUsize, Ordering};
     use std::sync::{Arc, Barrier};
     use std::thread;
 
@@ -122,13 +152,27 @@ mod tests {
         let all_run = Arc::new(Barrier::new(4));
         let job = |_| {
             let all_run = Arc::clone(&all_run);
-            POOL.run(4, move || {
+            POOL.run(4, VolumeId(1), 1 << 20, move || {
                 all_run.wait();
                 thread::current().id()
             })
         };
         let threads: HashSet<_> = join_all((0..40).map(job)).await.into_iter().flatten().collect();
         assert_eq!(threads.len(), 4);
+    }
+
+    #[tokio::test]
+    async fn a_job_does_not_wait_for_the_backlog_of_another_volume() {
+        static POOL: Pool = Pool::new();
+        static BEGUN: AtomicUsize = AtomicUsize::new(0);
+        let all_queued = Arc::new(Barrier::new(2));
+        let first = Arc::clone(&all_queued);
+        drop(POOL.run(1, VolumeId(1), 1 << 20, move || first.wait()));
+        let job = |volume| POOL.run(1, VolumeId(volume), 1 << 20, || BEGUN.fetch_add(1, Ordering::Relaxed));
+        let (backlog, other): (Vec<_>, _) = ((0..40).map(|_| job(1)).collect(), job(2));
+        all_queued.wait();
+        assert!(other.await.expect("it has run") <= 1);
+        join_all(backlog).await;
     }
 
     #[tokio::test]

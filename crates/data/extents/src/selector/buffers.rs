@@ -4,36 +4,33 @@
 //! other nodes' disks need no bound here, because their buffers are taken when the answer arrives.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::time::Instant;
 
+use budget::{FairSemaphore, Resource};
 use parking_lot::Mutex;
 use store::DiskId;
-use tokio::sync::Semaphore;
 
 use super::{Call, Request};
 
 /// The limit on bytes of started reads for one disk. It exceeds what the disk itself keeps in flight, so
 /// reads stuck in a failed disk cannot block later reads from starting and failing.
-const BYTES_MAX: u32 = 64 << 20;
+const BYTES_MAX: u64 = 64 << 20;
 
 /// For each disk, one permit for each byte. A slow disk therefore delays only its own reads.
 #[derive(Default)]
-pub(super) struct Buffers(Mutex<BTreeMap<DiskId, Arc<Semaphore>>>);
+pub(super) struct Buffers(Mutex<BTreeMap<DiskId, FairSemaphore>>);
 
 impl Buffers {
     /// Delays a call until its disk has room for it. The call must not allocate before it is polled.
     pub(super) fn limit(&self, disk: DiskId, request: Request, call: Call) -> Call {
-        let room = {
-            let mut disks = self.0.lock();
-            Arc::clone(disks.entry(disk).or_insert_with(|| Arc::new(Semaphore::new(BYTES_MAX as usize))))
+        let new = || {
+            let started = Instant::now();
+            FairSemaphore::new(Resource::Disk, BYTES_MAX, move || started.elapsed())
         };
-        let bytes = request.weight().min(u64::from(BYTES_MAX)) as u32;
+        let room = self.0.lock().entry(disk).or_insert_with(new).clone();
+        let (volume, bytes) = (budget::current_volume(), request.weight());
         Box::pin(async move {
-            // Unlike `acquire_many`, the first attempt never yields to the scheduler.
-            let _permit = match room.try_acquire_many(bytes) {
-                Ok(permit) => Some(permit),
-                Err(_) => room.acquire_many(bytes).await.ok(),
-            };
+            let _permit = room.acquire(volume, bytes).await;
             call.await
         })
     }

@@ -7,7 +7,7 @@ use device::{Bytes, IoError};
 use futures_util::FutureExt;
 use namespace::{ExtentRow, SlotState};
 use store::{DiskId, ReadError, Verified};
-use types::{ExtentId, FragmentId};
+use types::{ExtentId, FragmentId, VolumeId};
 
 use crate::ReadExtentError;
 use crate::placement::Slot;
@@ -22,6 +22,8 @@ pub(in crate::extents) type Failed<'a> = Vec<(usize, &'a Slot, ReadExtentError)>
 pub(in crate::extents) struct Caller<'a> {
     pub(in crate::extents) selector: Option<&'a CopySelector>,
     pub(in crate::extents) access: Access,
+    /// The volume that reads. For a clone it may not be the one that wrote the extent.
+    pub(in crate::extents) volume: VolumeId,
 }
 
 impl Caller<'_> {
@@ -43,14 +45,14 @@ impl Caller<'_> {
                 Err(reads) => store.read_many(reads),
             }
         };
-        match self.selector {
+        budget::with_volume(self.volume, || match self.selector {
             Some(selector) if store.place().is_none() => {
                 let limited = || selector.limit_buffers(slot.disk, request, start());
                 selector.track(slot.disk, request, purpose, limited)
             }
             Some(selector) => selector.track(slot.disk, request, purpose, start),
             None => start(),
-        }
+        })
     }
 
     /// The rank of each of these disks.
