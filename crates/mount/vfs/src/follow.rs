@@ -34,15 +34,17 @@ pub(crate) async fn read_extent(
     range: Range<u32>,
     caching: Caching,
 ) -> Result<Bytes, ReadExtentError> {
-    let follow = || async move {
-        let now = current_row(client.session(), row.id).await;
-        if now != CurrentRow::Live(*row) && now != CurrentRow::Unknown {
-            client.note_outdated_extent(row);
-        }
-        now
-    };
     // Boxed to keep the future small, because few reads need to follow a moved extent.
-    extents.read_cached(row, range, caching, || Box::pin(follow())).await
+    extents.read_cached(row, range, caching, || Box::pin(follow(client, row))).await
+}
+
+/// The extent's current row. If `row` is outdated, the cached maps stop using it.
+pub(crate) async fn follow(client: &WriteBackClient, row: &ExtentRow) -> CurrentRow {
+    let now = current_row(client.session(), row.id).await;
+    if now != CurrentRow::Live(*row) && now != CurrentRow::Unknown {
+        client.note_outdated_extent(row);
+    }
+    now
 }
 
 pub(crate) async fn current_row(session: &Session, id: ExtentId) -> CurrentRow {

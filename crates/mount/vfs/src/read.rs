@@ -17,6 +17,7 @@ mod abandon;
 mod chunks;
 mod fetch;
 mod parts;
+mod warm;
 
 use std::ops::Range;
 use std::pin::pin;
@@ -51,6 +52,14 @@ const CONSISTENT_TRIES: u32 = 8;
 /// How many times a read restarts because a flush freed buffered writes under it, before it blocks flushes.
 const READ_TRIES: u32 = 3;
 
+/// Where a read may find its data before it asks the disks.
+#[derive(Clone, Copy)]
+struct Sources<'a> {
+    /// The read-ahead batches that overlap its range.
+    ahead: &'a [Arc<Batch>],
+    caching: Caching,
+}
+
 impl Vfs {
     pub(crate) async fn read(
         &self,
@@ -72,10 +81,14 @@ impl Vfs {
         };
         let range = offset..offset.saturating_add(len.into());
         let read = Read { handle, range: range.start..range.end.min(size), size, is_direct: flags.direct };
-        let ahead = self.read_ahead.note(&self.volume, ino, &read).await;
+        let (ahead, caching) = match flags.bypasses_cache {
+            true => (Vec::new(), Caching::HitsOnly),
+            false => (self.read_ahead.note(&self.volume, ino, &read).await, Caching::Use),
+        };
+        let sources = Sources { ahead: &ahead, caching };
         let mut has_flushed = false;
         let chunks = loop {
-            match self.read_shown(&node, offset, len, &ahead).await {
+            match self.read_shown(&node, offset, len, sources).await {
                 Err(Errno::ENOSPC) => Box::pin(self.volume.until_takes_changes()).await,
                 // Buffered writes may cover the unreadable bytes. After a flush, the map no longer refers to
                 // those bytes.
@@ -92,8 +105,7 @@ impl Vfs {
         Ok(if flags.vectored { Outcome::Chunks(chunks) } else { Outcome::Bytes(chunks.into_vec()) })
     }
 
-    /// Reads a range of a file, including its buffered writes. `ahead` holds the read-ahead batches that
-    /// overlap the range.
+    /// Reads a range of a file, including its buffered writes.
     ///
     /// A flush commits buffered writes and then frees them. A read that saw the map before the commit and the
     /// arena after the free would miss those writes, so it retries if any were freed meanwhile.
@@ -102,17 +114,17 @@ impl Vfs {
         node: &Node,
         offset: u64,
         len: u32,
-        ahead: &[Arc<Batch>],
+        sources: Sources<'_>,
     ) -> Result<Chunks, Errno> {
         for _ in 0..READ_TRIES {
             let before = node.state().mapped;
-            let chunks = self.read_once(node, offset, len, ahead).await?;
+            let chunks = self.read_once(node, offset, len, sources).await?;
             if node.state().mapped == before {
                 return Ok(chunks);
             }
         }
         let _no_flush = node.flush.lock().await;
-        self.read_once(node, offset, len, ahead).await
+        self.read_once(node, offset, len, sources).await
     }
 
     async fn read_once(
@@ -120,10 +132,10 @@ impl Vfs {
         node: &Node,
         offset: u64,
         len: u32,
-        ahead: &[Arc<Batch>],
+        sources: Sources<'_>,
     ) -> Result<Chunks, Errno> {
         if self.is_shared() && self.dirty(node).is_none() {
-            return self.read_committed(node, offset, len, ahead).await;
+            return self.read_committed(node, offset, len, sources).await;
         }
         let attr = self.known_attr(node).await?;
         let dirty = self.dirty(node);
@@ -140,7 +152,7 @@ impl Vfs {
                 return Ok(bytes.into());
             }
         }
-        let chunks = self.read_mapped(node.ino, &range, ahead).await?.0.resized(len as usize);
+        let chunks = self.read_mapped(node.ino, &range, sources).await?.0.resized(len as usize);
         if dirty.is_none() || !self.arena.has_any(node.ino, range) {
             return Ok(chunks);
         }
@@ -156,13 +168,13 @@ impl Vfs {
         node: &Node,
         offset: u64,
         len: u32,
-        ahead: &[Arc<Batch>],
+        sources: Sources<'_>,
     ) -> Result<Chunks, Errno> {
         if self.current_attr(node).is_some_and(|attr| offset >= attr.size) {
             return Ok(Chunks::default());
         }
         let range = offset..offset + u64::from(len).min(FILE_SIZE_MAX.saturating_sub(offset));
-        let (chunks, attr) = self.read_mapped(node.ino, &range, ahead).await?;
+        let (chunks, attr) = self.read_mapped(node.ino, &range, sources).await?;
         Ok(chunks.resized(attr.size.min(range.end).saturating_sub(offset) as usize))
     }
 
@@ -175,7 +187,8 @@ impl Vfs {
         let range = offset..offset + bytes.len() as u64;
         // The type is erased, because the compiler otherwise exceeds its recursion limit in the callers of a
         // flush.
-        let read: BoxFuture<'_, _> = Box::pin(self.read_mapped(ino, &range, &[]));
+        let sources = Sources { ahead: &[], caching: Caching::HitsOnly };
+        let read: BoxFuture<'_, _> = Box::pin(self.read_mapped(ino, &range, sources));
         let (chunks, attr) = Abandonment::scope(None, read).await?;
         let mut filled = 0;
         for slice in chunks.slices() {
@@ -191,12 +204,12 @@ impl Vfs {
         &self,
         ino: Ino,
         range: &Range<u64>,
-        ahead: &[Arc<Batch>],
+        sources: Sources<'_>,
     ) -> Result<(Chunks, Attr), Errno> {
         let mut tries = 0;
         loop {
             let may_retry = self.is_shared() && tries < CONSISTENT_TRIES;
-            match self.read_mapped_once(ino, range, ahead, may_retry).await {
+            match self.read_mapped_once(ino, range, sources, may_retry).await {
                 Err(RowsError::Changed) => tries += 1,
                 Err(RowsError::Freed(_)) if tries < MAP_TRIES => tries += 1,
                 Err(RowsError::Freed(error)) => {
@@ -213,7 +226,7 @@ impl Vfs {
         &self,
         ino: Ino,
         range: &Range<u64>,
-        ahead: &[Arc<Batch>],
+        sources: Sources<'_>,
         may_retry: bool,
     ) -> Result<(Chunks, Attr), RowsError> {
         let (mut chunks, mut version, mut at) = (Chunks::default(), None, range.start);
@@ -236,8 +249,13 @@ impl Vfs {
             };
             let shown = at..end.min(attr.size);
             let parts: Vec<Part> = segments.iter().filter_map(|segment| Part::of(segment, &shown)).collect();
-            let placed =
-                abandon::unless_abandoned(pin!(fetch::fetch(&self.volume, parts, ahead, Caching::Use))).await;
+            let placed = abandon::unless_abandoned(pin!(fetch::fetch(
+                &self.volume,
+                parts,
+                sources.ahead,
+                sources.caching
+            )))
+            .await;
             let placed = placed.ok_or(Errno::EINTR)?;
             // Bytes that no extent contains are inline at the start of the file, and zeros elsewhere.
             let pad = |chunks: &mut Chunks, until: u64| {
