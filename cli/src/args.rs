@@ -13,6 +13,7 @@ use clap::{FromArgMatches, Parser, Subcommand};
 mod admin;
 mod bench;
 mod bucket;
+mod cache;
 mod cert;
 mod cluster;
 mod conflict;
@@ -50,6 +51,7 @@ mod volume_backup;
 pub use admin::{KubeArgs, ServerArg, StatusArgs, SyncArgs, TopArgs, TopColumn};
 pub use bench::{BenchArgs, BenchCommitsArgs, BenchFloorArgs};
 pub use bucket::{BucketArgs, BucketWhat, CacheArgs, HeatArgs, OrderArgs, RecoveryArgs, StoreArgs};
+pub use cache::{CacheWhat, DropCacheArgs, ReadCacheArgs, WarmArgs};
 pub use cert::{CertArgs, CertWhat, RoleArg};
 pub use cluster::{AgentArgs, ClusterArgs, EnrollArgs};
 pub use conflict::{ConflictArgs, ConflictWhat, KeepArg};
@@ -224,6 +226,9 @@ pub enum Command {
     ///
     /// Use this command instead of sync(1) or syncfs(2), which do not reach a Holdfast mount.
     Sync(SyncArgs),
+    /// Fill or empty the read cache of nodes.
+    #[command(subcommand)]
+    Cache(CacheWhat),
     /// Run, back up, restore and manage the metadata service.
     Metadata(MetadataArgs),
     /// Benchmark a mount against a plain directory and FUSE baselines.

@@ -99,7 +99,7 @@ async fn serve(
 ) -> anyhow::Result<()> {
     let (mut signals, pages) = (Signals::take()?, Pages::start(args)?);
     let exports = tokio::select! {
-        exports = async { Exports::open(protocol, args, source.connect(args).await?).await } => exports?,
+        exports = Exports::open(protocol, args, source) => exports?,
         signal = signals.next() => bail!("stopped by {signal} before the volumes were open"),
     };
     let (gateway, (stop, stopped)) = (exports.gateway(), oneshot::channel::<()>());

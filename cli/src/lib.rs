@@ -12,6 +12,7 @@
 //! | `sizing` | `--threads` and `--memory` of all servers |
 //! | `gateway` | `holdfast gateway`: its volumes, its stop and restart, and the wiring of each protocol |
 //! | `cert`, `operator`, `status`, `top`, `volume`, `snapshot`, `locks`, `quota`, `session`, `sync`, `bench` | the commands of these names |
+//! | `cache`, `read_cache` | `holdfast cache`; the read cache of `up` and gateways |
 //! | `volume_backup` | `holdfast backup` |
 //! | `disk`, `node`, `job`, `policy`, `scrub` | the commands that move and verify data |
 //! | `location` | where the data of a volume is, by node and class |
@@ -40,6 +41,7 @@ pub mod args;
 pub mod backup;
 pub mod bench;
 pub mod bucket;
+mod cache;
 pub mod cert;
 pub mod check;
 mod commits;
@@ -69,6 +71,7 @@ mod partitions;
 pub mod policy;
 pub mod progress;
 pub mod quota;
+mod read_cache;
 pub mod rebuild;
 mod recovery;
 pub mod replicas;
@@ -142,6 +145,7 @@ pub fn run() -> ExitCode {
         Command::Dump(args) => dump::run(&args),
         Command::Quota(args) => quota::run(&args),
         Command::Lock(args) => locks::run(&args),
+        Command::Cache(what) => cache::run(&what),
         Command::Sync(args) => sync::run(&args),
         Command::Metadata(args) => match args.what {
             MetadataWhat::Backup(args) => backup::run(&args),

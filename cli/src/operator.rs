@@ -42,7 +42,10 @@ pub fn run(what: &OperatorWhat) -> anyhow::Result<ExitCode> {
             };
             print(on_workers()?.block_on(manifests)?)?;
         }
-        OperatorWhat::Erase { cluster, dir } => erase(*cluster, dir)?,
+        OperatorWhat::Erase { cluster, dir, read_cache_dir } => {
+            erase(*cluster, dir)?;
+            read_cache_dir.as_deref().map_or(Ok(()), erase_read_cache)?;
+        }
         OperatorWhat::Idle => {
             on_workers()?.block_on(async { anyhow::Ok(Signals::take()?.next().await) })?;
         }
@@ -82,6 +85,15 @@ fn erase(cluster: Uuid, dir: &Path) -> anyhow::Result<()> {
         print_line(format_args!("erased {}", path.display()))?;
     }
     Ok(())
+}
+
+/// Removes a client's read cache from `dir`, which may contain other files.
+fn erase_read_cache(dir: &Path) -> anyhow::Result<()> {
+    let path = dir.join(crate::read_cache::NAME);
+    // Without capabilities, root cannot unlink the emptied directory if `dir` belongs to another user.
+    let is_empty = || std::fs::read_dir(&path).is_ok_and(|mut entries| entries.next().is_none());
+    remove(&path).or_else(|error| if is_empty() { Ok(()) } else { Err(error) })?;
+    print_line(format_args!("erased {}", path.display()))
 }
 
 /// The names of the data directories in `dir`, including those of replaced metadata replicas.

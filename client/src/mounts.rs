@@ -13,7 +13,7 @@ use budget::MemoryPlan;
 use clock::Clock;
 use codec::MasterKeys;
 use daemon::tuning::Tuning;
-use extents::Placement;
+use extents::{ExtentCache, Placement};
 use meta_client::{MetaService, OpenSessionError, ResumeError, SessionError};
 use namespace::{Answer, Query, SessionInfo};
 use parking_lot::Mutex;
@@ -87,6 +87,8 @@ pub struct Common {
     pub key_file: Option<std::path::PathBuf>,
     /// The copies of files of read-only volumes.
     pub file_cache: Arc<FileCache>,
+    /// The read cache, if this node has one.
+    pub read_cache: Option<ExtentCache>,
     /// Whether the metadata service and the disks are in this process.
     pub is_alone: bool,
     /// The connection to a cluster's metadata service, which knows the names of nodes.
@@ -351,6 +353,7 @@ impl Mounts {
                 memory: Arc::clone(memory),
                 service: service.clone(),
                 placement: placement.clone(),
+                read_cache: self.common.read_cache.clone(),
                 reservations: Arc::clone(reservations),
                 node: *node,
                 incarnation: *incarnation,
@@ -406,6 +409,11 @@ impl Mounts {
     /// Whether files of read-only volumes may be copied to this node.
     pub(crate) fn has_file_cache(&self) -> bool {
         self.common.file_cache.is_enabled()
+    }
+
+    /// The read cache of the mounts, if they have one.
+    pub fn read_cache(&self) -> Option<&ExtentCache> {
+        self.common.read_cache.as_ref()
     }
 
     /// The metadata service of the mounts.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Clock;
-use extents::Placement;
+use extents::{ExtentCache, Placement};
 use file_cache::FileCache;
 use fuse::HeldMount;
 use meta_client::{MetaService, Session, WriteBackOptions};
@@ -45,6 +45,8 @@ pub struct SessionOptions {
     pub service: Arc<dyn MetaService>,
     /// The placement groups that file data goes to, with their stores.
     pub placement: Arc<dyn Placement>,
+    /// The read cache of this process, if it has one.
+    pub read_cache: Option<ExtentCache>,
     /// Disk space that all mounts of this process have reserved.
     pub reservations: Arc<DiskReservations>,
     /// This node.

@@ -109,6 +109,10 @@ pub struct CommonGatewayArgs {
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub metrics: Option<SocketAddr>,
 
+    /// The read cache.
+    #[command(flatten)]
+    pub reads: super::ReadCacheArgs,
+
     /// The threads and the memory.
     #[command(flatten)]
     pub sizing: super::SizingArgs,

@@ -11,7 +11,7 @@ use super::Args;
 pub(super) const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
     (
         "Daily commands",
-        &["status", "top", "console", "volume", "snapshot", "backup", "policy", "quota", "sync"],
+        &["status", "top", "console", "volume", "snapshot", "backup", "policy", "quota", "cache", "sync"],
     ),
     (
         "Administration commands",
@@ -52,8 +52,9 @@ const WITH_FLAG_GROUPS: [&str; 9] = [
 ];
 
 /// Headings and their flags. A name that ends with a hyphen is a prefix.
-const FLAG_GROUPS: [(&str, &[&str]); 6] = [
+const FLAG_GROUPS: [(&str, &[&str]); 7] = [
     ("Mount options", &["shared", "consistency", "file-cache", "key-file"]),
+    ("Read cache options", &["read-cache", "read-cache-dir"]),
     (
         "Disk options",
         &[

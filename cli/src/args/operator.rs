@@ -70,6 +70,10 @@ pub enum OperatorWhat {
         /// Directory that contains the cluster's data directories.
         #[arg(long, value_name = "DIR")]
         dir: PathBuf,
+
+        /// The --read-cache-dir of the node's client.
+        #[arg(long, value_name = "DIR")]
+        read_cache_dir: Option<PathBuf>,
     },
     /// Wait for SIGINT or SIGTERM (internal).
     #[command(hide = true)]

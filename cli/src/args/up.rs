@@ -21,6 +21,7 @@ use super::parse::{address, copies, days_up_to};
 #[command(mut_arg("metadata", |arg| arg.required(false).requires("certs").conflicts_with("join")))]
 #[command(mut_arg("certs", |arg| arg.required(false).requires("metadata")))]
 #[command(mut_arg("bucket", |arg| arg.conflicts_with("metadata").requires("recovery_key")))]
+#[command(mut_arg("read_cache", |arg| arg.conflicts_with("bucket_cache")))]
 pub struct UpArgs {
     /// Data directory; created if missing, but its parent must exist.
     #[arg(long, value_name = "DIR")]
@@ -87,6 +88,10 @@ pub struct UpArgs {
     /// [default: no file cache]
     #[arg(long, value_name = "SIZE")]
     pub file_cache: Option<ByteSize>,
+
+    /// The read cache.
+    #[command(flatten)]
+    pub reads: super::ReadCacheArgs,
 
     /// Read the master keys of encrypted volumes from FILE.
     ///

@@ -11,7 +11,7 @@ use codec::MasterKeys;
 use daemon::activity::{Activity, ActivityMeter, MountedVolume};
 use daemon::member::Member;
 use daemon::stats;
-use extents::Placement;
+use extents::{ExtentCache, Placement};
 use gateway::{Gateway, Options};
 use meta_client::{MetaService, OpenSessionError};
 use namespace::GATEWAY_INCARNATION;
@@ -19,7 +19,9 @@ use remote::Map;
 use status::members::{MemberStats, MountStats, Traffic};
 
 use super::Protocol;
+use super::source::Source;
 use crate::args::{CommonGatewayArgs, ExportArg};
+use crate::read_cache;
 
 /// How often key files are read again, and missing volumes are tried.
 const RETRY: Duration = Duration::from_secs(5);
@@ -42,6 +44,7 @@ struct Opener<'a> {
     service: Arc<dyn MetaService>,
     placement: Arc<Map>,
     memory: Arc<Memory>,
+    read_cache: Option<ExtentCache>,
     reservations: Arc<DiskReservations>,
 }
 
@@ -63,8 +66,9 @@ impl<'a> Exports<'a> {
     pub(super) async fn open(
         protocol: Protocol,
         args: &'a CommonGatewayArgs,
-        member: Member,
+        source: &Source,
     ) -> anyhow::Result<Exports<'a>> {
+        let member = source.connect(args).await?;
         let (service, placement) = (member.service(), member.placement().await?);
         require_level(&placement).await?;
         let mut gateway = Gateway::new(Options {
@@ -74,8 +78,16 @@ impl<'a> Exports<'a> {
             fails_over: protocol.fails_over,
             is_read_only: args.read_only,
         });
-        let opener =
-            Opener { args, member, service, placement, memory: Arc::default(), reservations: Arc::default() };
+        let (read_cache, memory) = read_cache::Setup {
+            args: &args.reads,
+            data: args.data.as_deref().filter(|_| source.has_own_data()),
+            name: &format!("{}.{}", read_cache::NAME, member.name().node),
+            cluster: member.name().cluster,
+            is_bucket_only: false,
+        }
+        .open();
+        let (memory, reservations) = (Arc::new(memory), Arc::default());
+        let opener = Opener { args, member, service, placement, memory, read_cache, reservations };
         // All are opened first, so that a mistyped name does not fence a running gateway.
         let open = opener.open_all().await?;
         for (export, volume) in &open {
@@ -106,7 +118,7 @@ impl<'a> Exports<'a> {
         }
     }
 
-    /// Reports to the leader and follows the key files. Resolves when a missing volume can be opened.
+    /// Reports to the leader, handles its requests and follows the key files. Resolves when a missing volume can be opened.
     pub(super) async fn maintain(&self) {
         let retrying = async {
             loop {
@@ -117,8 +129,13 @@ impl<'a> Exports<'a> {
                 }
             }
         };
+        let (uplink, cache) = (self.opener.placement.uplink(), &self.opener.read_cache);
+        let relayed = |request: Vec<u8>| async move {
+            read_cache::relayed(cache.clone(), &request).await.unwrap_or_default()
+        };
         tokio::select! {
             () = retrying => {}
+            () = uplink.serve(relayed) => {}
             () = self.keep_reporting() => {}
         }
     }
@@ -199,6 +216,7 @@ impl<'a> Opener<'a> {
             memory: Arc::clone(&self.memory),
             service: Arc::clone(&self.service),
             placement: self.placement.clone(),
+            read_cache: self.read_cache.clone(),
             reservations: Arc::clone(&self.reservations),
             node: self.member.node(),
             incarnation: GATEWAY_INCARNATION,

@@ -19,6 +19,11 @@ pub(super) enum Source {
 impl Source {
     /// Joins the cluster if that is needed. Must not run in a tokio runtime.
     pub(super) fn prepare(args: &CommonGatewayArgs, protocol: Protocol) -> anyhow::Result<Source> {
+        let has_own_data = args.join.is_some() || args.data.as_deref().is_some_and(join::is_client);
+        ensure!(
+            args.reads.bytes() == 0 || args.reads.read_cache_dir.is_some() || has_own_data,
+            "this gateway has no data directory of its own for --read-cache; add --read-cache-dir"
+        );
         if let Some(cluster) = &args.cluster {
             return Ok(Source::Cluster(cluster_options(cluster)));
         }
@@ -30,6 +35,11 @@ impl Source {
         }
         let joining = JoinArgs { join: args.join.clone(), node: (!has_joined).then_some(node) };
         Ok(Source::Cluster(ClusterOptions::Joined(join::prepare(&data, &joining, Role::Client)?)))
+    }
+
+    /// Whether `--data` belongs to the gateway, and not to a `holdfast up`.
+    pub(super) fn has_own_data(&self) -> bool {
+        matches!(self, Source::Cluster(ClusterOptions::Joined(_)))
     }
 
     /// Waits for the metadata service.

@@ -9,13 +9,17 @@ use daemon::api::{Claims, Managed, Manager};
 use daemon::http::StatusSource;
 use daemon::stats;
 use metadata::backend::{Survey, report as about};
+use metadata::server::caches;
 use status::Report;
+use status::admin::AdminAnswer;
 use status::api::Lookup;
+use status::cache::DropRequest;
 use status::members::{Member, MemberRole, MemberStats};
 use status::overview::{Overview, Platform};
 use status::quota::{Page, QuotaRequest};
 use volumes::unmounted;
 
+use crate::read_cache;
 use crate::up::pages::{ELSEWHERE, LivePages};
 use crate::up::parts::Parts;
 use crate::up::report::activity;
@@ -59,8 +63,28 @@ impl LivePages {
         }
     }
 
-    /// Changes a quota for the leader. The reply is the errno of a refusal, or an error.
+    /// Empties the read cache of this process, and those of the gateways beside a standalone one.
+    pub(super) async fn drop_caches(&self, request: &DropRequest) -> AdminAnswer {
+        let Some(parts) = self.parts().await else { return AdminAnswer::later(STOPPING) };
+        let node = parts
+            .credentials
+            .as_ref()
+            .map_or_else(|| Survey::THIS_MACHINE.to_owned(), |own| own.name().node.clone());
+        let cache = parts.read_cache().filter(|_| request.includes(&node)).cloned();
+        let gateways = parts.gateways.as_ref().map(|gateways| Arc::clone(&gateways.nodes));
+        let service = Arc::clone(&parts.service);
+        // A stop must not wait for a slow disk.
+        drop(parts);
+        let drop_own = |volume| read_cache::empty(cache, &node, volume);
+        caches::drop_caches(request, service.as_ref(), gateways.as_deref(), drop_own).await
+    }
+
+    /// Empties the read cache or changes a quota for the leader. For a quota, the reply is the errno of a refusal, or an error.
     async fn relayed(&self, request: Vec<u8>) -> Vec<u8> {
+        let cache = self.parts().await.and_then(|parts| parts.read_cache().cloned());
+        if let Some(reply) = read_cache::relayed(cache, &request).await {
+            return reply;
+        }
         let changing = async {
             let request: QuotaRequest =
                 serde_json::from_slice(&request).context("this release does not know the request")?;

@@ -71,6 +71,9 @@ impl UpArgs {
             true if self.store.bucket.is_some() || self.allow_missing_disks => {
                 "--bucket and --allow-missing-disks cannot be used on a client of a cluster\n"
             }
+            false if self.reads.bytes() > 0 && self.store.bucket.is_none() => {
+                "--read-cache requires --metadata, --join or --bucket; without them, all data is on this machine's disks\n"
+            }
             _ => return Ok(()),
         };
         Err(clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, why))

@@ -13,7 +13,7 @@ use daemon::certificate::with_certificate;
 use daemon::http::{StatusSnapshot, StatusSource};
 use daemon::metrics::VolumeUsage;
 use daemon::stream::Streamed;
-use status::admin::{AdminAnswer, AdminCall};
+use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::members::MemberStats;
 use status::quota::{Page, QuotaRequest};
 use status::{LockReport, Report, SessionReport};
@@ -130,6 +130,9 @@ impl StatusSource for LivePages {
 
     fn admin(&self, call: AdminCall) -> Pin<Box<dyn Future<Output = AdminAnswer> + Send + '_>> {
         Box::pin(async move {
+            if let AdminRequest::DropCache(request) = &call.request {
+                return self.drop_caches(request).await;
+            }
             let admin = self.parts().await.map(|parts| parts.admin());
             match admin {
                 Some(Some(admin)) => admin.call(call).await,

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use client::FileCache;
 use client::holder_link::{Link, NO_MOUNT, Name};
 use client::mounts::{self, Common, Mounts, PendingRecoveries};
-use client::{FileCache, Memory};
 use clock::{Clock, SystemClock};
 use daemon::data_dir::{DataDir, SetupState};
 use daemon::local_access::LocalAccess;
@@ -14,7 +14,7 @@ use daemon::member::Member;
 use daemon::registration::register;
 use daemon::starting::Starting;
 use daemon::tuning::Tuning;
-use extents::Placement;
+use extents::{ExtentCache, Placement};
 use meta_client::MetaService;
 use metadata::OnFailure;
 use metadata::backend::{Admin, Backend, Survey, make_service, open_service};
@@ -26,7 +26,8 @@ use store::DiskId;
 use types::{ByteSize, Redundancy, VolumeOption, VolumeOptions};
 use volumes::{FixedSizes, InstallationInfo, capacity_for, disk_rows, volume_named};
 
-use crate::args::UpArgs;
+use crate::args::{CacheArgs, UpArgs};
+use crate::read_cache;
 use crate::serve::cluster_options;
 use crate::text::count;
 use crate::up::backups::BackupWorker;
@@ -59,6 +60,8 @@ pub struct Parts {
     pub gateways: Option<GatewayServers>,
     /// The worker of volume backups, on a standalone machine.
     backup_worker: Option<BackupWorker>,
+    /// The cache of `--bucket-cache`, on a standalone machine.
+    bucket_cache: Option<ExtentCache>,
 }
 
 /// The inputs of startup.
@@ -132,6 +135,11 @@ impl Parts {
         }))
     }
 
+    /// The one cache of this process: that of its mounts, or else that of its bucket.
+    pub fn read_cache(&self) -> Option<&ExtentCache> {
+        self.mounts.read_cache().or(self.bucket_cache.as_ref())
+    }
+
     /// Looks up the names of the gateways beside a standalone process by their node numbers.
     pub fn gateway_names(&self) -> impl Fn(u64) -> Option<String> + Send + Sync + use<> {
         let nodes = self.gateways.as_ref().map(|gateways| Arc::clone(&gateways.nodes));
@@ -197,7 +205,10 @@ impl Start<'_> {
         let Start { args, tuning, link, began, .. } = self;
         let (clock, dir) = (Arc::clone(&self.clock), &mut self.dir);
         let Disks { copies, plans, named } = validate::disks(args, Some(dir))?;
-        let bucket = crate::bucket::options(&args.store, Some(&args.recovery), Some(&args.cache))?;
+        // A read cache takes the place of the bucket's cache.
+        let cache =
+            if args.reads.bytes() > 0 { &CacheArgs { bucket_cache: ByteSize(0) } } else { &args.cache };
+        let bucket = crate::bucket::options(&args.store, Some(&args.recovery), Some(cache))?;
         let is_new = dir.identity().state == SetupState::Creating;
         if is_new {
             dir.clear_unfinished()?;
@@ -281,7 +292,9 @@ impl Start<'_> {
         let new_volumes = args.new_volumes(Some(copies), None)?;
         // After the mounts, which take over the sessions of an engine that has died.
         let parts = self.serve(service, placement, Some(backend), agent, new_volumes).await?;
-        Ok(Parts { gateways, backup_worker: BackupWorker::start(&parts, args.key_file.clone()), ..parts })
+        let bucket_cache = bucket.and_then(|bucket| bucket.cache.opened().cloned());
+        let backup_worker = BackupWorker::start(&parts, args.key_file.clone());
+        Ok(Parts { gateways, backup_worker, bucket_cache, ..parts })
     }
 
     /// With the metadata and disks of a cluster.
@@ -367,6 +380,14 @@ impl Start<'_> {
         new_volumes: VolumeOptions,
     ) -> anyhow::Result<Parts> {
         let identity = self.dir.identity();
+        let setup = read_cache::Setup {
+            args: &self.args.reads,
+            data: Some(self.dir.path()),
+            name: read_cache::NAME,
+            cluster: identity.cluster,
+            is_bucket_only: backend.is_some(),
+        };
+        let (read_cache, memory) = setup.open();
         let common = Common {
             link: Arc::clone(self.link),
             tuning: self.tuning,
@@ -374,11 +395,16 @@ impl Start<'_> {
             placement: Arc::clone(&placement),
             driver: backend.as_ref().map(|backend| Arc::clone(&backend.driver)),
             reservations: Arc::default(),
-            memory: Arc::<Memory>::default(),
+            memory: Arc::new(memory),
             new_volumes,
             consistency: self.args.consistency,
             key_file: self.args.key_file.clone(),
-            file_cache: FileCache::new(self.dir.path().to_path_buf(), self.args.file_cache_bytes()),
+            file_cache: FileCache::new(
+                self.dir.path().to_path_buf(),
+                self.args.file_cache_bytes(),
+                read_cache.is_some(),
+            ),
+            read_cache,
             is_alone: backend.is_some(),
             metadata: self.metadata,
             cluster: identity.cluster,
@@ -401,6 +427,7 @@ impl Start<'_> {
             uplink: None,
             gateways: None,
             backup_worker: None,
+            bucket_cache: None,
         })
     }
 }

@@ -49,6 +49,7 @@ pub fn plan(args: &UpArgs) -> anyhow::Result<Plan> {
     // Whether a volume is read-only is not known yet.
     let features = Features { is_shared: args.shared, passthrough: args.file_cache_bytes() > 0 };
     let mounts = mounts(&args.mounts, &args.data, features)?;
+    args.reads.read_cache_dir.as_deref().map_or(Ok(()), |cache| not_in_a_mount(cache, &mounts))?;
     let disks = disks(args, dir.as_ref())?;
     let metrics = args.metrics_address().map(bind_metrics).transpose()?;
     Ok(Plan { data: args.data.clone(), dir, mounts, disks, metrics })
@@ -154,6 +155,19 @@ fn not_within(mount: &Path, data: &Path) -> anyhow::Result<()> {
             "--mount {} and --data {} overlap; choose separate directories, neither inside the other",
             mount.display(),
             data.display()
+        );
+    }
+    Ok(())
+}
+
+/// Rejects a read cache in one of the engine's own mounts. This compares only names, because the cache's disk may hang.
+fn not_in_a_mount(cache: &Path, mounts: &[holder::Plan]) -> anyhow::Result<()> {
+    let cache = std::path::absolute(cache).context("cannot resolve the path of --read-cache-dir")?;
+    if let Some(mount) = mounts.iter().find(|mount| cache.starts_with(&mount.dir)) {
+        bail!(
+            "--read-cache-dir {} is inside --mount {}; choose a directory on a local disk",
+            cache.display(),
+            mount.dir.display()
         );
     }
     Ok(())

@@ -69,6 +69,7 @@ impl World {
                 memory: Arc::default(),
                 service: self.meta.clone(),
                 placement: FixedPlacement::of(self.groups.clone()),
+                read_cache: None,
                 reservations: Arc::default(),
                 node: 1,
                 incarnation: self.starts,

@@ -88,6 +88,7 @@ fn mount_as(world: &World, dir: &Path, consistency: Option<Consistency>) -> Moun
             memory: Arc::default(),
             service: world.meta.clone(),
             placement: FixedPlacement::of(world.groups.clone()),
+            read_cache: None,
             reservations: Arc::default(),
             node: 1,
             incarnation: world.starts,

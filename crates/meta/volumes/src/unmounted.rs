@@ -28,7 +28,7 @@ pub async fn id_of(service: &dyn MetaService, name: &str) -> anyhow::Result<Volu
         .id)
 }
 
-/// The node of each mount of a volume. Gateways do not count, because they take no requests from the leader.
+/// The node of each mount of a volume. Gateways do not count, because they change no quotas for the leader.
 pub async fn mounting_nodes(service: &dyn MetaService, volume: VolumeId) -> anyhow::Result<Vec<u64>> {
     let sessions = sessions::of_volume(service, volume).await?;
     Ok(sessions
