@@ -8,6 +8,8 @@
 //! | `sites` | two clusters, and a link between them that can be cut, limited and delayed |
 //! | `gateway` | a small cluster on the loopback interface, and gateways to it |
 //! | `guest` | another Linux kernel in QEMU, with its NFS and SMB clients; a guest that migrates |
+//! | `csi` | a CSI driver without Kubernetes, and calls to it |
+//! | `files` | files whose content can be verified, and their readers and writers |
 //! | `loop_device` | a loop device with direct I/O |
 //! | `memory_group` | a cgroup with a memory limit |
 //! | `probe` | a child process that keeps files open and mapped, and makes system calls on request |
@@ -21,7 +23,9 @@
 
 pub mod child;
 pub mod cluster;
+pub mod csi;
 pub mod doctor;
+pub mod files;
 pub mod gateway;
 pub mod guest;
 pub mod installation;

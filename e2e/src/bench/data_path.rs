@@ -2,20 +2,20 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `workloads`, `threads`, `network`, `isolation`, `syncs`, `rebuild`, `bucket`, `block`, `regressions` | the groups |
+//! | `workloads`, `threads`, `network`, `isolation`, `syncs`, `rebuild`, `bucket`, `block`, `read_cache`, `neighbors`, `regressions` | the groups |
 //! | `cluster`, `subject` | a cluster on loopback; the filesystems that are compared |
 //! | `proxy`, `slow_disk` | delayed and limited connections; a throttled disk |
-//! | `files` | files whose content can be verified, and their readers and writers |
 //! | `usage` | the processor time, disk reads and memory of processes |
 //! | `table` | rounds, and the tables of their results |
 
 mod block;
 mod bucket;
 mod cluster;
-mod files;
 mod isolation;
+mod neighbors;
 mod network;
 mod proxy;
+mod read_cache;
 mod rebuild;
 mod regressions;
 mod slow_disk;
@@ -35,7 +35,7 @@ use clap::ValueEnum;
 use tooling::tree;
 
 use super::{Args, tell};
-use crate::harness::scratch;
+use crate::harness::{files, scratch};
 
 const MIB: u64 = 1 << 20;
 
@@ -60,6 +60,10 @@ pub enum Group {
     Bucket,
     /// fio on the device of a block volume.
     Block,
+    /// Epochs over a dataset through a read cache, with round trips of 1 ms.
+    ReadCache,
+    /// Synced writes on one volume while another is flooded.
+    Neighbors,
     /// Idle memory and the rows of `holdfast bench`, against the older binary.
     Regressions,
 }
@@ -108,7 +112,7 @@ pub fn run(dir: &Path, args: &Args) -> anyhow::Result<()> {
     let dir = fs::canonicalize(dir).with_context(|| format!("find {}", dir.display()))?;
     let mut failed = Vec::new();
     for group in groups {
-        let name = format!("data-path-{group:?}").to_lowercase();
+        let name = format!("data-path-{}", group.to_possible_value().context("name a group")?.get_name());
         if group == Group::Regressions && binaries.len() == 1 {
             ensure!(args.group.is_empty(), "the table {name} needs --old-binary");
             eprintln!("{name}: skipped without --old-binary");
@@ -143,6 +147,8 @@ fn measure(group: Group, run: &Run<'_>) -> anyhow::Result<String> {
         Group::Rebuild => rebuild::run(run),
         Group::Bucket => bucket::run(run),
         Group::Block => block::run(run),
+        Group::ReadCache => read_cache::run(run),
+        Group::Neighbors => neighbors::run(run),
         Group::Regressions => regressions::run(run),
     }
 }

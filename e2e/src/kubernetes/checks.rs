@@ -9,6 +9,7 @@ mod bad_input;
 mod block;
 mod ca_rotation;
 mod ca_secret;
+mod cache;
 mod churn;
 mod claim;
 mod console;
@@ -90,6 +91,7 @@ const LONG: &[(&str, Check)] = &[
     ("restore", restore::run),
     ("snapshots", snapshots::run),
     ("policies", policies::run),
+    ("cache", cache::run),
     ("preferred", locality::preferred),
     ("strict", locality::strict),
     ("gateways", gateways::run),

@@ -112,7 +112,7 @@ pub(super) fn catch_up(served: &Served) -> anyhow::Result<()> {
 }
 
 /// Waits until a figure of `holdfast heat data` has a value.
-fn await_heat(
+pub(super) fn await_heat(
     ask: impl Fn(&str) -> anyhow::Result<String>,
     figure: &str,
     bytes: usize,

@@ -9,7 +9,7 @@
 //! | module | has |
 //! |---|---|
 //! | `actions` | the table of actions, where a new feature is added |
-//! | `files`, `volumes`, `placement`, `locations`, `faults`, `outage`, `backups`, `block` | the actions |
+//! | `files`, `volumes`, `placement`, `locations`, `faults`, `outage`, `backups`, `block`, `cache` | the actions |
 //! | `world`, `model` | the cluster; what it must contain |
 //! | `audit`, `reports` | reading everything; judging the output of the tools |
 //! | `planted` | false reports that the audit must catch |
@@ -18,6 +18,7 @@ mod actions;
 mod audit;
 mod backups;
 mod block;
+mod cache;
 mod faults;
 mod files;
 mod locations;

@@ -46,6 +46,17 @@ pub struct Agent {
     _proxy: Option<Proxy>,
 }
 
+/// A client that is stopped when this is dropped. A kill would leave its engine and its mount.
+pub struct SecondClient(Daemon);
+
+impl Drop for SecondClient {
+    fn drop(&mut self) {
+        if let Err(error) = self.0.stop() {
+            eprintln!("cannot stop the second client: {error:#}");
+        }
+    }
+}
+
 /// A running cluster. Dropping it kills its processes.
 pub struct Cluster {
     client: Option<(Served, SocketAddr)>,
@@ -145,15 +156,32 @@ impl Cluster {
 
     /// Starts a new client, which has nothing cached, and returns its mount point.
     pub fn mount(&mut self) -> anyhow::Result<PathBuf> {
+        self.mount_with(&[])
+    }
+
+    /// The same with further flags for this client.
+    pub fn mount_with(&mut self, flags: &[String]) -> anyhow::Result<PathBuf> {
         self.unmount()?;
         let metadata = self.metadata_proxy.as_ref().map_or(self.metadata.address(), |proxy| proxy.address);
         let (certs, metrics) = (certs(&self.program, &self.dir, "operator", "client")?, free_address()?);
         let mut args = vec![certs, format!("--metadata={metadata}"), format!("--metrics={metrics}")];
-        args.extend(self.setup.client_flags.iter().cloned());
+        args.extend(self.setup.client_flags.iter().chain(flags).cloned());
         let (program, tuning) = (self.program.clone(), self.setup.tuning.clone());
         let up = Up { args, program, tuning, ..Up::in_folder(&self.dir, "") };
         self.client = Some((up.start()?, metrics));
         Ok(up.mount)
+    }
+
+    /// Starts a client on a second node, which creates a volume and mounts it on a directory.
+    pub fn mount_on_second_node(&self, volume: &str, dir: &Path) -> anyhow::Result<SecondClient> {
+        let args = [
+            "up",
+            &certs(&self.program, &self.dir, "operator", "second")?,
+            &format!("--data={}", self.dir.join("second").display()),
+            &format!("--metadata={}", self.metadata.address()),
+            &format!("--mount={volume}={}", dir.display()),
+        ];
+        Daemon::start_from(Command::new(&self.program), &self.dir, &args).map(SecondClient)
     }
 
     /// Stops the client if it runs.

@@ -23,7 +23,7 @@ pub enum Subject {
     Plain(PathBuf),
 }
 
-/// JuiceFS without its disk cache.
+/// JuiceFS with one mount.
 pub struct Peer {
     juicefs: JuiceFs,
     /// The directory with its data.
@@ -60,6 +60,11 @@ impl Peer {
         Ok(Peer { juicefs, objects, remote: Some((redis, s3, bucket)) })
     }
 
+    /// The directories with its data: the disk cache, and the object store.
+    pub fn dirs(&self) -> [PathBuf; 2] {
+        [self.juicefs.cache_dir(0), self.objects.clone()]
+    }
+
     /// A counter of the object store, from the mount's statistics. It is absent until its first use.
     fn object_bytes(&self, method: &str) -> anyhow::Result<f64> {
         let stats = fs::read_to_string(self.juicefs.mounts()[0].join(".stats")).context("read .stats")?;
@@ -85,17 +90,27 @@ impl Subject {
         Ok(subjects)
     }
 
-    /// Works on a new mount, with none of the subject's data in the page cache. Agents use `O_DIRECT`.
+    /// Works on a new mount without a disk cache, with none of the subject's data in the page cache. Agents use `O_DIRECT`.
     pub fn mounted<T>(
         &mut self,
         work: impl FnOnce(&Subject, &Path) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
+        self.mounted_with(&[], &["--cache-size=0"], work)
+    }
+
+    /// The same with these flags for a mount of Holdfast, and those for one of JuiceFS.
+    pub fn mounted_with<T>(
+        &mut self,
+        holdfast_flags: &[String],
+        juicefs_flags: &[&str],
+        work: impl FnOnce(&Subject, &Path) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
         let mount = match self {
-            Subject::Holdfast(cluster) => cluster.mount()?,
+            Subject::Holdfast(cluster) => cluster.mount_with(holdfast_flags)?,
             Subject::JuiceFs(peer) => {
                 files::evict(&peer.objects)?;
                 let redis = peer.remote.as_ref().map_or(peer.juicefs.redis, |(proxy, ..)| proxy.address);
-                peer.juicefs.mount(0, redis, &["--cache-size=0", "--backup-meta=0"])?
+                peer.juicefs.mount(0, redis, &[juicefs_flags, &["--backup-meta=0"]].concat())?
             }
             Subject::Plain(dir) => files::evict(dir).map(|()| dir.clone())?,
         };

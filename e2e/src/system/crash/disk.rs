@@ -80,6 +80,21 @@ impl Disk {
         self.file.lie();
     }
 
+    /// From now on the disk answers nothing. The kernel first drops its cached blocks, so that listing a directory hangs too.
+    pub fn hang(&self) -> anyhow::Result<()> {
+        let device = self.device.as_deref().context("there is no device")?;
+        rustix::fs::syncfs(File::open(&self.mount)?).context("sync the disk")?;
+        shell::read(Command::new("blockdev").args(["--flushbufs", device]))?;
+        self.file.set_hung(true);
+        Ok(())
+    }
+
+    /// Ends a hang, and returns how many requests have reached the disk during hangs.
+    pub fn end_hang(&self) -> u64 {
+        self.file.set_hung(false);
+        self.file.hung_requests()
+    }
+
     /// Takes the dead filesystem and device away, and brings them back with what the disk has kept. Nothing may use
     /// the filesystem any more.
     pub fn come_back(&mut self) -> anyhow::Result<()> {
@@ -161,6 +176,7 @@ pub fn prove(scratch: &Path) -> anyhow::Result<()> {
 
 impl Drop for Disk {
     fn drop(&mut self) {
+        self.end_hang();
         // Without power, so that unmounting does not wait for useless writes.
         let _ = self.file.cut(Loss::All, &mut Random::new(0));
         served::detach(&self.mount);

@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
@@ -30,9 +31,17 @@ const FLUSH: Duration = Duration::from_millis(1);
 /// Enough that writes go on while flushes wait.
 const THREADS: usize = 4;
 
+/// Whether the disk hangs, and how many requests have had to wait for that reason.
+#[derive(Default)]
+struct Hang {
+    is_on: AtomicBool,
+    requests: AtomicU64,
+}
+
 /// A served disk; dropped, it goes away with all that is on it.
 pub struct ImageFile {
     image: Arc<Mutex<Image>>,
+    hang: Arc<Hang>,
     path: PathBuf,
     _session: BackgroundSession,
 }
@@ -44,9 +53,10 @@ impl ImageFile {
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("forgetful".into()), MountOption::RW];
         config.n_threads = Some(THREADS);
-        let session = fuser::spawn_mount(OneFile { image: Arc::clone(&image) }, folder, &config)
-            .context("mount the simulated disk")?;
-        Ok(ImageFile { image, path: folder.join(FILE), _session: session })
+        let hang = Arc::<Hang>::default();
+        let file = OneFile { image: Arc::clone(&image), hang: Arc::clone(&hang) };
+        let session = fuser::spawn_mount(file, folder, &config).context("mount the simulated disk")?;
+        Ok(ImageFile { image, hang, path: folder.join(FILE), _session: session })
     }
 
     /// Where the file is.
@@ -69,6 +79,16 @@ impl ImageFile {
         self.image.lock().lie();
     }
 
+    /// While it hangs, it neither completes nor fails any request.
+    pub fn set_hung(&self, is_hung: bool) {
+        self.hang.is_on.store(is_hung, Relaxed);
+    }
+
+    /// How many requests have reached it while it hung.
+    pub fn hung_requests(&self) -> u64 {
+        self.hang.requests.load(Relaxed)
+    }
+
     /// How many blocks wait for a flush.
     pub fn unflushed(&self) -> usize {
         self.image.lock().unflushed()
@@ -77,10 +97,17 @@ impl ImageFile {
 
 struct OneFile {
     image: Arc<Mutex<Image>>,
+    hang: Arc<Hang>,
 }
 
 impl OneFile {
     fn with<T>(&self, act: impl FnOnce(&mut Image) -> io::Result<T>) -> Result<T, Errno> {
+        if self.hang.is_on.load(Relaxed) {
+            self.hang.requests.fetch_add(1, Relaxed);
+            while self.hang.is_on.load(Relaxed) {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+        }
         let mut image = self.image.lock();
         act(&mut image).map_err(|_| Errno::EIO)
     }

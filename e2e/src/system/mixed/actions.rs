@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use tooling::tree;
 
 use super::world::World;
-use super::{audit, backups, block, faults, files, locations, outage, placement, volumes};
+use super::{audit, backups, block, cache, faults, files, locations, outage, placement, volumes};
 use crate::system::interface::commands::subcommands;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,6 +71,10 @@ pub const ACTIONS: &[Action] = &[
     row("follow the client", 2, &["policy set"], locations::prefer_the_client),
     row("use a strict volume", 1, &["volume create", "node drain"], locations::live_on_one_node),
     row("use a block volume", 1, &["volume create", "snapshot create"], block::live),
+    row("warm the read cache", 3, &["policy set", "cache warm"], cache::warm),
+    row("drop the read cache", 1, &["cache drop"], cache::drop_everywhere),
+    row("keep a volume out of the read cache", 1, &["policy set"], cache::keep_out),
+    row("set limits", 2, &["policy set"], cache::set_limits),
     row("change a disk's class", 1, &["disk class"], locations::reclassify),
     row("set a quota", 1, &["quota set"], volumes::set_quota),
     row("set and remove a quota", 1, &["quota set", "quota remove"], volumes::pass_quota),

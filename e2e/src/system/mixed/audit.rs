@@ -122,6 +122,13 @@ pub fn audit_with(world: &mut World, mut listings: Vec<Listing>) -> Played {
 
     let views = Views::open(world)?;
     let (files, mut unreadable) = (views.files(&world.model)?, BTreeSet::new());
+    // The read cache has outlived rollbacks and restores, and may hide a loss. It must not return a wrong byte.
+    for (key, path, file) in files.iter().filter(|(.., file)| file.condition != Condition::Damaged) {
+        let name = reports::name(&world.model, key);
+        let is_whole = read(path, &file.bytes).with_context(|| format!("read {name} with the cache"))?;
+        ensure!(is_whole || file.condition != Condition::Intact, "{name} cannot be read with the cache");
+    }
+    world.empty_caches()?;
     for (key, path, file) in &files {
         let name = reports::name(&world.model, key);
         if !read(path, &file.bytes).with_context(|| format!("read {name}"))? {

@@ -51,6 +51,7 @@ pub fn read_during_outage(world: &mut World) -> Played {
     let listed = listing.resolve(&world.model, &reports::snapshots(world)?)?;
 
     let views = Views::open(world)?;
+    world.empty_caches()?;
     let mut waiting = Vec::new();
     for (key, path, file) in views.files(&world.model)? {
         let (name, is_damaged) = (reports::name(&world.model, &key), file.condition == Condition::Damaged);

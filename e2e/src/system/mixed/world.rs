@@ -293,15 +293,25 @@ impl World {
         self.lab.mount(CLIENT).join(volume)
     }
 
-    /// Mounts exactly these volumes in a new client, whose caches are empty.
+    /// Mounts exactly these volumes in a new client. Its caches are empty, except for the read cache on its disk.
     pub fn mount(&mut self, volumes: Vec<String>) -> anyhow::Result<()> {
         self.unmount()?;
         if !volumes.is_empty() {
             let key = format!("--key-file={}", self.dir.join("keys").display());
-            self.lab.start_client(CLIENT, &volumes, &[key])?;
+            self.lab.start_client(CLIENT, &volumes, &[key, "--read-cache=256MiB".into()])?;
         }
         self.mounted = volumes.into_iter().collect();
         Ok(())
+    }
+
+    /// Empties the read cache, and mounts the same volumes in a new client. All reads then need the disks.
+    pub fn empty_caches(&mut self) -> anyhow::Result<()> {
+        if self.mounted.is_empty() {
+            return Ok(());
+        }
+        let output = self.output_on(&format!("client-{CLIENT}"), "cache drop")?;
+        ensure!(output.status.success(), "`cache drop` failed: {}", shell::printed(&output));
+        self.mount(self.mounted.iter().cloned().collect())
     }
 
     /// The volumes whose files may be changed now.

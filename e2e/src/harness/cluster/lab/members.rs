@@ -11,6 +11,7 @@ use tooling::shell;
 
 use super::{BESIDE, LEADER, Lab, PORT, Part, Shape, Target, address, disk, gone, replicas};
 use crate::harness::cluster::Wan;
+use crate::harness::served;
 use crate::harness::wait::until_some;
 
 /// On a busy machine, an election can happen without a fault.
@@ -106,6 +107,30 @@ impl Lab {
         let part = self.state.parts.iter().find(|part| part.name == leader);
         let data = part.and_then(|part| part.value("--data")).context("a replica has data")?;
         shell::read(Command::new(&self.state.program).args(args).arg("--data").arg(data))
+    }
+
+    /// The bytes that all running agents have sent, as counted by the network interfaces of their namespaces.
+    pub fn bytes_sent_by_agents(&self) -> anyhow::Result<u64> {
+        let sent = |part: &Part| -> anyhow::Result<u64> {
+            let table = fs::read_to_string(format!("/proc/{}/net/dev", part.pid))?;
+            let counters = table.lines().find_map(|line| line.trim_start().strip_prefix("eth0:"));
+            // The first eight columns count what was received.
+            let bytes = counters.and_then(|counters| counters.split_whitespace().nth(8)?.parse().ok());
+            bytes.with_context(|| format!("read the network counters of {}", part.name))
+        };
+        self.state
+            .parts
+            .iter()
+            .filter(|part| part.name.starts_with("agent-") && part.pid != 0)
+            .map(sent)
+            .sum()
+    }
+
+    /// A counter of a mounted volume in a client's status, by its JSON pointer. It is 0 until the volume is listed.
+    pub fn volume_counter(&self, client: u8, volume: &str, pointer: &str) -> anyhow::Result<u64> {
+        let status = self.status(&format!("client-{client}"))?;
+        let entry = status["volumes"].as_array().into_iter().flatten().find(|entry| entry["name"] == volume);
+        entry.map_or(Ok(0), |entry| served::number(entry, pointer))
     }
 
     /// The open sessions, as `holdfast session list --json` has them.

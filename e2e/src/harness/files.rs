@@ -3,7 +3,7 @@
 //! Content is cut from one pool of random bytes. Writers and readers therefore only copy and compare, which is fast in any build.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use anyhow::{Context, ensure};
 use random::Random;
 use rustix::fs::{Advice, fadvise};
 
-use super::MIB;
+const MIB: u64 = 1 << 20;
 
 /// The size of small reads and writes.
 pub const BLOCK: u64 = 4_096;
@@ -153,6 +153,12 @@ fn in_threads(
     Ok(Moved { bytes, time: began.elapsed() })
 }
 
+/// Puts files into the random order of this seed.
+pub fn shuffle(files: &mut [TestFile], seed: u64) {
+    let mut random = Random::new(seed);
+    files.sort_by_cached_key(|_| random.draw());
+}
+
 /// Writes and syncs each file.
 pub fn write(mount: &Path, files: &[TestFile], threads: usize) -> anyhow::Result<Moved> {
     in_threads(files, threads, |file, _| Ok(file.create(mount)?.sync_all().map(|()| file.bytes)?))
@@ -190,8 +196,12 @@ pub fn evict(dir: &Path) -> anyhow::Result<()> {
             let entry = entry?;
             if entry.file_type()?.is_dir() {
                 pending.push(entry.path());
-            } else {
-                fadvise(File::open(entry.path())?, 0, None, Advice::DontNeed)?;
+                continue;
+            }
+            match File::open(entry.path()) {
+                // A running cache renames and deletes its files.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                file => fadvise(file?, 0, None, Advice::DontNeed)?,
             }
         }
     }

@@ -1,0 +1,75 @@
+# The steps of `cargo xtask e2e run cache`. The pods run on node1, whose /mnt is a directory of the lab.
+
+cache_dir=/srv/node1/mnt/nvme/read-cache
+
+upgrade() { helm upgrade holdfast charts/holdfast --namespace holdfast-system --reuse-values "$@"; }
+cached_mib() { du --summarize --block-size=1M "$cache_dir" 2> /dev/null | cut --fields=1; }
+is_empty() { [ ! -d "$cache_dir" ] || (($(cached_mib) <= 1)); }
+
+turn_on() {
+    upgrade --set cluster.client.readCache.size=256Mi,cluster.client.readCache.hostPath=/mnt/nvme
+    await test -d "$cache_dir"
+    claim data ReadWriteOnce
+    pod data
+    fill data 32
+    in_pod data 'mkdir /data/imagenet; ln /data/file /data/imagenet/file; sync /data/imagenet'
+    is_empty
+}
+
+warm() {
+    local image
+    image=$(system get daemonsets --output 'jsonpath={.items[*].spec.template.spec.containers[*].image}' |
+        tr ' ' '\n' | grep '/holdfast:' | sed -n 1p)
+    apps apply --filename - <<EOF
+apiVersion: v1
+kind: Pod
+metadata: {name: train}
+spec:
+  nodeSelector: {kubernetes.io/hostname: node1}
+  terminationGracePeriodSeconds: 1
+$(sed "s|image: .*|image: $image|; s/^/  /" init.yaml)
+  containers: [{name: app, image: "$IMAGE", command: [sleep, 1d], volumeMounts: [{name: data, mountPath: /data}]}]
+  volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]
+EOF
+    apps wait pod/train --for=condition=Ready --timeout=4m || { apps logs train --container warm >&2; return 1; }
+    (($(cached_mib) >= 32))
+    is_intact train
+    apps logs train --container warm | grep 'Cached 1 file.*fetched 32'
+}
+
+# choose NAME LIMIT: gives the claim a class with this limit, and waits for the 2 s in which it must apply.
+choose() {
+    kubectl apply --filename - <<EOF
+{apiVersion: storage.k8s.io/v1, kind: VolumeAttributesClass, metadata: {name: $NAMESPACE-$1}, driverName: csi.holdfast.io,
+ parameters: {maxBytesPerSecond: "$2"}}
+EOF
+    apps patch pvc data --patch "{\"spec\": {\"volumeAttributesClassName\": \"$NAMESPACE-$1\"}}"
+    apps wait pvc/data --for="jsonpath={.status.currentVolumeAttributesClassName}=$NAMESPACE-$1" --timeout=2m
+    sleep 2
+}
+
+# Prints how many milliseconds it takes to read the 32 MiB.
+read_ms() {
+    local began=${EPOCHREALTIME/[.,]/}
+    is_intact train >&2 || return
+    echo $(((${EPOCHREALTIME/[.,]/} - began) / 1000))
+}
+
+# At 4 MiB/s, the file takes 8 s, less one second of burst.
+limit() {
+    local slow fast
+    choose slow 4Mi
+    slow=$(read_ms)
+    choose fast none
+    fast=$(read_ms)
+    echo "32 MiB took $slow ms at 4 MiB/s, and $fast ms without a limit"
+    ((slow >= 6300 && slow <= 8800 + fast && fast < slow / 2))
+}
+
+turn_off() {
+    await kubectl holdfast cache drop "$NAMESPACE/data"
+    is_empty
+    apps delete pod/train pod/data pvc/data
+    kubectl delete volumeattributesclass "$NAMESPACE"-{slow,fast} --wait=false
+    upgrade --set cluster.client.readCache.size=,cluster.client.readCache.hostPath=
+}

@@ -1,0 +1,226 @@
+//! The cache with each kind of volume, and its commands.
+
+use std::fs::{self, File};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use random::{Random, content};
+use serde_json::Value;
+
+use super::rig::{CLIENT, CacheDisk, DEADLINE, POLL, Rig, dataset, used_bytes};
+use super::{MIB, STAGE};
+use crate::harness::cluster::Shape;
+use crate::harness::files;
+use crate::harness::s3::{self, Fault, S3};
+use crate::system::bucket::await_heat;
+use crate::system::shared::nodes::target;
+use crate::system::snapshots::cluster::ask;
+use crate::system::snapshots::has;
+use crate::system::{Run, Tally};
+
+const SERVER: Ipv4Addr = Ipv4Addr::new(10, 77, 9, 1);
+
+const CACHE_BYTES: u64 = 128 * MIB;
+
+const CHANGES: usize = 40;
+
+/// What the tests need besides the cluster.
+struct Site<'a> {
+    cache: &'a Path,
+    s3: &'a S3,
+    seed: u64,
+}
+
+type Test = (&'static str, fn(&mut Rig, &Site<'_>) -> anyhow::Result<()>);
+
+const TESTS: [Test; 6] = [
+    ("a cached file shows each change of another node", coherence),
+    ("a volume with readCache false stays out", kept_out),
+    ("cache drop frees one volume or all", dropped),
+    ("a warm-up that does not fit fails", too_large),
+    ("data in the bucket is cached", in_bucket),
+    ("erasure-coded data is cached, also from degraded reads", erasure_coded),
+];
+
+/// Runs the tests on one cluster with a bucket.
+pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    let (dir, address) = (run.scratch("read-cache")?, SocketAddr::from((SERVER, 9_000)));
+    let (store, key) = s3::flags(&dir.join("s3"), address)?;
+    // Without a cache on the agents, each miss of the client reaches the bucket.
+    let flags = [
+        [store.clone(), vec![key, "--rpo-seconds=2".into()]].concat(),
+        [store, vec!["--bucket-cache=0".into()]].concat(),
+    ];
+    let disk = CacheDisk::create(&dir, "cache", 256 * MIB)?;
+    let mut rig = Rig::start(&dir, &Shape { flags, ..Rig::shape(3, 512 * MIB) })?;
+    let s3 = S3::start_in(&dir.join("s3"), &rig.lab.add_outsider(SERVER)?, address, false)?;
+    let site = Site { cache: &disk.mount, s3: &s3, seed: run.seed };
+    let has_passed = TESTS.iter().all(|(title, test)| {
+        tally.test(STAGE, title, || {
+            test(&mut rig, &site)?;
+            rig.lab.command(CLIENT, &["cache", "drop"]).map(drop)
+        })
+    });
+    rig.end(has_passed)
+}
+
+/// Makes one random change to a file and to its model. Half of the changes are not synced.
+fn change(path: &Path, model: &mut Vec<u8>, random: &mut Random) -> anyhow::Result<()> {
+    let file = File::options().write(true).open(path)?;
+    let at = random.below(model.len() as u64) as usize;
+    match random.below(8) {
+        0 => {
+            *model = content(random.draw(), model.len());
+            let new = path.with_extension("new");
+            fs::write(&new, &*model).and_then(|()| fs::rename(&new, path))?;
+        }
+        1 => {
+            file.set_len(at as u64).and_then(|()| file.set_len(model.len() as u64))?;
+            model[at..].fill(0);
+        }
+        _ => {
+            let len = random.pick(&[1, 4_096, 100_000, 2 << 20]).min(model.len() - at);
+            model[at..at + len].copy_from_slice(&content(random.draw(), len));
+            file.write_all_at(&model[at..at + len], at as u64)?;
+        }
+    }
+    Ok(if random.percent(50) { file.sync_all() } else { Ok(()) }?)
+}
+
+/// The cache has the old content before each change, and also outlives changes made while its client is down.
+fn coherence(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
+    let shared = ["--shared".to_owned()];
+    rig.create("shared", "--redundancy replica:1 --consistency cached")?;
+    rig.mount(&["shared"], site.cache, CACHE_BYTES, &shared)?;
+    rig.lab.start_client(2, &["shared".into()], &shared)?;
+    let (reader, writer) = (rig.path("shared/file"), rig.lab.mount(2).join("shared/file"));
+    let (mut model, mut random) = (content(site.seed, 4 * MIB as usize), Random::new(site.seed));
+    fs::write(&writer, &model)?;
+    let mut hits = 0;
+    for step in 1..=CHANGES {
+        rig.warm("shared")?;
+        let is_down = step % 10 == 0;
+        if is_down {
+            hits += rig.counter("shared", "/cache_hit_bytes")?;
+            rig.lab.shut_down(&target(CLIENT)?)?;
+        }
+        change(&writer, &mut model, &mut random)?;
+        if is_down {
+            rig.resume()?;
+        }
+        let context = || format!("seed {}, change {step}", site.seed);
+        has(&reader, &model).with_context(context)?;
+        files::evict(&rig.path("shared"))?;
+        has(&reader, &model).with_context(context)?;
+    }
+    println!("{STAGE}: seed {}: {CHANGES} changes, and {} MiB of hits", site.seed, hits / MIB);
+    ensure!(hits >= model.len() as u64, "the cache has served only {hits} bytes");
+    rig.lab.remove_client(2)
+}
+
+/// The option applies to a running mount in both directions.
+fn kept_out(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
+    let set = dataset("set", 16);
+    rig.create("private", "--redundancy replica:1 --read-cache false")?;
+    rig.mount(&["private"], site.cache, CACHE_BYTES, &[])?;
+    rig.write("private", &set)?;
+    let before = used_bytes(site.cache)?;
+    (0..2).try_for_each(|_| rig.read_anew("private", &set)?.expect_agents())?;
+    let printed = rig.refused_warm("private")?;
+    ensure!(printed.contains("readCache"), "{printed}");
+    let used = used_bytes(site.cache)?;
+    ensure!(used < before + MIB, "the cache disk went from {before} to {used} bytes");
+
+    ask(&rig.lab, "policy set private --read-cache true")?;
+    POLL.until_ok(DEADLINE, || rig.warm("private"))?;
+    rig.read_anew("private", &set)?.expect_cache()?;
+    rig.restart()?;
+    ask(&rig.lab, "policy set private --read-cache false")?;
+    POLL.until_ok(DEADLINE, || rig.refused_warm("private"))?;
+    rig.read("private", &set)?.expect_agents()
+}
+
+/// Drops one volume through the leader, and then everything on the node itself.
+fn dropped(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
+    let (set, volumes) = (dataset("set", 16), ["first", "second"]);
+    volumes.iter().try_for_each(|volume| rig.create(volume, "--redundancy replica:1"))?;
+    rig.mount(&volumes, site.cache, CACHE_BYTES, &[])?;
+    let empty = used_bytes(site.cache)?;
+    for volume in volumes {
+        rig.write(volume, &set)?;
+        rig.warm(volume)?;
+    }
+    let report: Value = serde_json::from_str(&rig.lab.ask_leader(&["cache", "drop", "first", "--json"])?)?;
+    let nodes = report["nodes"].as_array().into_iter().flatten();
+    let bytes: u64 = nodes.filter_map(|node| node["bytes"].as_u64()).sum();
+    ensure!((16 * MIB..20 * MIB).contains(&bytes), "it reports {report} for 16 MiB");
+    rig.read_anew("second", &set)?.expect_cache()?;
+    rig.read("first", &set)?.expect_agents()?;
+
+    rig.restart()?;
+    rig.lab.command(CLIENT, &["cache", "drop"])?;
+    let used = used_bytes(site.cache)?;
+    ensure!(used < empty + MIB, "the cache disk has {used} bytes in use, and had {empty} when it was empty");
+    rig.read_anew("second", &set)?.expect_agents()
+}
+
+/// The failed warm-up stays within the size, and a smaller one then takes its place.
+fn too_large(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
+    let (large, small) = (dataset("large", 96), dataset("small", 32));
+    rig.create("large", "--redundancy replica:1")?;
+    rig.mount(&["large"], site.cache, 64 * MIB, &[])?;
+    let empty = used_bytes(site.cache)?;
+    rig.write("large", &[&large[..], &small[..]].concat())?;
+    let printed = rig.refused_warm("large/large")?;
+    ensure!(printed.contains("does not fit"), "{printed}");
+    let used = used_bytes(site.cache)?.saturating_sub(empty);
+    ensure!((32 * MIB..=65 * MIB).contains(&used), "a full cache of 64 MiB takes {used} bytes");
+    rig.read("large", &large)?;
+    rig.warm("large/small")?;
+    rig.read_anew("large", &small)?.expect_cache()
+}
+
+/// The bucket hangs during the second reading.
+fn in_bucket(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
+    let set = dataset("set", 32);
+    rig.create("data", "--redundancy replica:1 --tier s3-only")?;
+    rig.mount(&["data"], site.cache, CACHE_BYTES, &[])?;
+    rig.write("data", &set)?;
+    await_heat(|line| ask(&rig.lab, line), "offloaded_bytes", 32 * MIB as usize)?;
+    rig.restart()?;
+    let gets = site.s3.gets();
+    rig.warm("data")?;
+    ensure!(site.s3.gets() > gets, "the data did not come from the bucket");
+    site.s3.set_fault(Some(Fault::Hang));
+    let read = rig.read_anew("data", &set);
+    site.s3.set_fault(None);
+    read?.expect_cache()
+}
+
+/// One half is cached while all shards are there, and the other while an agent is down.
+fn erasure_coded(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
+    let (set, agent) = ([dataset("whole", 16), dataset("degraded", 16)].concat(), target("agent-1")?);
+    rig.create("coded", "--redundancy ec:2+1")?;
+    rig.mount(&["coded"], site.cache, CACHE_BYTES, &[])?;
+    let before = stored_bytes(rig)?;
+    rig.write("coded", &set)?;
+    // Three copies would take 96 MiB, and two 64 MiB.
+    POLL.until(DEADLINE, "stored as shards", || {
+        Ok((44 * MIB..60 * MIB).contains(&stored_bytes(rig)?.saturating_sub(before)))
+    })?;
+    rig.restart()?;
+    rig.warm("coded/whole")?;
+    rig.lab.stop(&agent)?;
+    rig.warm("coded/degraded")?;
+    let read = rig.read_anew("coded", &set);
+    rig.lab.resume(&agent)?;
+    read?.expect_cache()
+}
+
+/// The bytes of data on the disks of all agents.
+fn stored_bytes(rig: &Rig) -> anyhow::Result<u64> {
+    let status = rig.lab.status("metadata-1")?;
+    Ok(status["disks"].as_array().into_iter().flatten().filter_map(|disk| disk["data_bytes"].as_u64()).sum())
+}
