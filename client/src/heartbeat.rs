@@ -1,5 +1,5 @@
 //! A mount's periodic tasks: running its background work, reporting which extent IDs are settled, and following its
-//! volume's options.
+//! volume's options and its share of the limits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,11 +7,18 @@ use std::time::Duration;
 use clock::Clock;
 use extents::Extents;
 use meta_client::{Session, SessionError, WriteBackClient};
-use namespace::{Answer, Query};
+use namespace::{Answer, LeaseAction, LeaseRequest, LeaseResponse, Pace, Query};
 use tokio::task::JoinHandle;
+use vfs::Throttle;
 
 /// The interval of each task.
 const BEAT: Duration = Duration::from_secs(1);
+
+/// A shared mount whose requests are waiting reports its demand at this interval, so that shares move quickly.
+const THROTTLED_BEAT: Duration = Duration::from_millis(250);
+
+/// The feature level from which the metadata service answers [`LeaseAction::Pace`].
+const PACE_LEVEL: u32 = 2;
 
 /// Runs the tasks until the session ends. They run concurrently, because `work` may wait for a placement group that
 /// becomes available only after a change of redundancy or after garbage is freed.
@@ -20,6 +27,7 @@ const BEAT: Duration = Duration::from_secs(1);
 pub(crate) fn spawn<W: Future<Output = ()> + Send + 'static>(
     client: Arc<WriteBackClient>,
     extents: Arc<Extents>,
+    throttle: Arc<Throttle>,
     clock: Arc<dyn Clock>,
     work: impl Fn() -> W + Send + Sync + 'static,
 ) -> JoinHandle<()> {
@@ -33,7 +41,7 @@ pub(crate) fn spawn<W: Future<Output = ()> + Send + 'static>(
         };
         tokio::select! {
             () = works => {}
-            () = follow_options(session, &extents, clock.as_ref()) => {}
+            () = follow_options(&client, &extents, &throttle, clock.as_ref()) => {}
             () = settle(session, &extents, clock.as_ref()) => {}
         }
     })
@@ -62,15 +70,43 @@ async fn settle(session: &Session, extents: &Extents, clock: &dyn Clock) {
 }
 
 /// Reads the volume's options from the service, never from the mount's cached rows.
-async fn follow_options(session: &Session, extents: &Extents, clock: &dyn Clock) {
+async fn follow_options(client: &WriteBackClient, extents: &Extents, throttle: &Throttle, clock: &dyn Clock) {
+    let is_shared = client.leases().is_some();
     loop {
-        clock.sleep(BEAT).await;
-        // After an error the mount keeps its options, and `settle` notices if the session is over.
-        if let Ok(Answer::Volume(volume)) =
-            session.read(Query::Volume { volume: session.info().volume }).await
-        {
-            extents.follow(&volume.options);
-            extents.note_stored(volume.used);
+        let is_paced = extents.metadata_features().level >= PACE_LEVEL;
+        // After an error the mount keeps its options and its shares, and `settle` notices if the session is over.
+        if let Some(pace) = ask_pace(client.session(), is_paced, is_shared.then_some(throttle)).await {
+            extents.follow(&pace.volume.options);
+            extents.note_stored(pace.volume.used);
+            if let Some(shares) = pace.shares {
+                throttle.set_shares(shares);
+            }
+            throttle.follow(&pace.volume.options);
+        }
+        let throttled = async {
+            throttle.until_waiting().await;
+            clock.sleep(THROTTLED_BEAT).await;
+        };
+        tokio::select! {
+            biased;
+            () = clock.sleep(BEAT) => {}
+            () = throttled, if is_shared => {}
         }
     }
+}
+
+/// Reports the demand of a shared mount's throttle. Unless the service `is_paced`, only the volume is read.
+async fn ask_pace(session: &Session, is_paced: bool, shared: Option<&Throttle>) -> Option<Pace> {
+    let info = session.info();
+    if is_paced {
+        let action = LeaseAction::Pace { demand: shared.map(Throttle::demand) };
+        let request = LeaseRequest { volume: info.volume, session: info.session, generation: 0, action };
+        if let Ok(LeaseResponse::Pace(pace)) = session.lease(request).await {
+            return Some(pace);
+        }
+    }
+    let Ok(Answer::Volume(volume)) = session.read(Query::Volume { volume: info.volume }).await else {
+        return None;
+    };
+    Some(Pace { volume, shares: None, is_contended: false, pauses_intents: false })
 }

@@ -63,13 +63,21 @@ impl Mount {
     /// The unmount continues if the future is dropped.
     pub async fn unmount(&self) -> Result<(), UnmountError> {
         let kernel = Arc::clone(&self.kernel);
-        beside(move || kernel.unmount()).await
+        self.without_limits(beside(move || kernel.unmount())).await
     }
 
     /// Lazily unmounts the volume, even if it is in use. Open files stay usable until [`Mount::stop`].
     pub async fn detach(&self) -> Result<(), UnmountError> {
         let kernel = Arc::clone(&self.kernel);
+        self.volume.get().vfs.throttle().lift();
         beside(move || kernel.detach()).await
+    }
+
+    /// Runs work that must not wait behind throttled requests.
+    pub(crate) async fn without_limits<T>(&self, work: impl Future<Output = T>) -> T {
+        let throttle = Arc::clone(self.volume.get().vfs.throttle());
+        let _waiver = throttle.waive();
+        work.await
     }
 
     /// The processes that use the mount or a copy of it in another mount namespace, as far as can be seen.
@@ -108,6 +116,7 @@ impl Mount {
             locks: locks as u64,
             lock_waits: lock_waits as u64,
             file_cache: self.cached.upgrade().map(|cached| cached.stats()).unwrap_or_default(),
+            throttle: volume.vfs.throttle().stats(),
             arena_used: volume.arena.used(),
             arena_capacity: volume.arena.capacity(),
         }

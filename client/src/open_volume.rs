@@ -44,6 +44,7 @@ impl OpenVolume {
             Arc::new(client.map_err(|source| StartError::WriteBackClient { volume: volume(), source })?);
         let (parts, extents) = parts(options, &arena, &session, volume_options);
         let vfs = Vfs::start(parts).await.map_err(|errno| StartError::Replay { volume: volume(), errno })?;
+        vfs.throttle().follow(volume_options);
         Ok(OpenVolume {
             vfs: Arc::new(vfs),
             arena,

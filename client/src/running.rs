@@ -79,7 +79,8 @@ impl RunningVolume {
                 }
             }
         };
-        let heartbeat = heartbeat::spawn(Arc::clone(&session), extents, clock, tidy);
+        let heartbeat =
+            heartbeat::spawn(Arc::clone(&session), extents, Arc::clone(vfs.throttle()), clock, tidy);
         let (flushed, compacted) = (Arc::clone(&vfs), Arc::clone(&vfs));
         let (stop_flusher, stop) = stop_channel();
         let flusher = tokio::spawn(async move { flushed.run_flusher(stop).await });
@@ -143,6 +144,7 @@ impl RunningVolume {
     /// Aborts the tasks of a volume whose session has ended.
     pub(crate) async fn abandon(&self) {
         self.is_abandoned.store(true, Ordering::Relaxed);
+        self.vfs.throttle().lift();
         let Some(Loops { heartbeat, flusher, counting, compactor, poll, .. }) =
             self.loops.lock().await.take()
         else {
@@ -172,6 +174,7 @@ impl RunningVolume {
         };
         // Without this a write that comes between the flush and the end of the process would be acknowledged and lost.
         self.vfs.end_writes();
+        self.vfs.throttle().lift();
         self.session.only_finishes();
         // Aborting is safe at any point: the progress is in the metadata, and the next start resumes from it.
         counting.abort();

@@ -140,6 +140,7 @@ async fn resume_session(
     let (parts, extents) = parts(options, &arena, &session, &volume_options);
     let vfs = Arc::new(Vfs::resume(parts).await.map_err(StartError::Adopt)?);
     tracing::info!(volume = options.volume, records, commands, "resuming the mount from the previous engine");
+    vfs.throttle().follow(&volume_options);
     let is_read_only = volume_options.is_read_only;
     Ok(OpenVolume { vfs, arena, session, extents, is_read_only })
 }

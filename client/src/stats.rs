@@ -11,7 +11,7 @@ pub struct ClientStats {
     pub operations: Vec<OpStats>,
     /// FUSE operations in flight.
     pub running: u64,
-    /// How long the oldest of them has been waiting. Waits for file locks are not counted.
+    /// How long the oldest of them has been waiting. Waits for file locks and for limits are not counted.
     pub oldest_request: Duration,
     /// Nodes, open handles, dirty bytes, flushes.
     pub files: vfs::VfsStats,
@@ -25,6 +25,8 @@ pub struct ClientStats {
     pub resumes: u64,
     /// Its files in the file cache.
     pub file_cache: file_cache::FileCacheStats,
+    /// Its limits, and how much they have delayed it.
+    pub throttle: budget::ThrottleStats,
     /// Bytes of accepted writes in the arena.
     pub arena_used: u64,
     /// The capacity of the arena.

@@ -221,7 +221,7 @@ async fn detach(guard: MountsGuard<'_>, volume: VolumeId) -> Result<Answer, Refu
 /// Waits until the kernel has ended a mount, and then up to `limit` until the engine has stopped it. The engine does that whether
 /// or not a request waits.
 async fn released(mounts: &Mounts, one: &Mounted, limit: Duration) -> Result<(), Refusal> {
-    if tokio::time::timeout(END_WITHIN, one.mount.ended()).await.is_err() {
+    if tokio::time::timeout(END_WITHIN, one.mount.without_limits(one.mount.ended())).await.is_err() {
         let users: Vec<_> = one.mount.users().await.iter().take(USERS_MAX).map(ToString::to_string).collect();
         let users = if users.is_empty() { String::new() } else { format!(" ({})", users.join(", ")) };
         let why = format!(

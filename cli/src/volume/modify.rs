@@ -93,9 +93,9 @@ pub(super) async fn show_settings(
         let options = VOLUME_OPTIONS.iter().map(|option| (option.name, value(option))).collect();
         return print_json(&Shown { volume, options, job });
     }
-    print_line(format_args!("{:<18} {}", "size", ByteSize(volume.size_bytes)))?;
+    print_line(format_args!("{:<20} {}", "size", ByteSize(volume.size_bytes)))?;
     for option in VOLUME_OPTIONS.iter().filter(|option| option.fixed.is_none()) {
-        print_line(format_args!("{:<18} {}", option.label(), escaped(&readable(option, value(option)))))?;
+        print_line(format_args!("{:<20} {}", option.label(), escaped(&readable(option, value(option)))))?;
     }
     match job {
         Some(job) => follow(server, job, wait).await,

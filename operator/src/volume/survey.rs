@@ -104,6 +104,7 @@ mod tests {
                 "used": "1.0 MiB", "stored": "2.0 MiB", "redundancy": "replica:2", "compression": "none",
                 "dedupe": false, "tier": "local", "encryption": "none", "block": false,
                 "locality": "none", "spread": "wide", "deviceClass": "any", "coldDeviceClass": "none",
+                "readCache": true,
                 "conditions": [condition("Ready"), condition("CapacityOK")],
             },
         })

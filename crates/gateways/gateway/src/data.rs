@@ -126,6 +126,7 @@ impl Volume {
             ..WriteFlags::default()
         };
         let op = Op::Write { ino, handle: handle(), offset, data, flags };
+        self.pay_for(&op).await;
         self.finish(move |mount| async move { write_all(&mount, op, ctx).await }).await?;
         self.0.traffic.written.inc_by(len);
         self.attr_even_if_removed(ino).await

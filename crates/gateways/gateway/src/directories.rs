@@ -21,6 +21,7 @@ impl Volume {
     /// Unlike [`Volume::readdir`], it returns no attributes and neither `.` nor `..`, and it includes hidden names.
     pub async fn scan(&self, who: &Caller, dir: &Attr, after: u64, max: u32) -> Result<Listing, Errno> {
         self.require(who, dir, Access::READ).await?;
+        self.pay_for_metadata().await;
         let (volume, ino) = (self.id(), dir.ino);
         let query = Query::ReadDir { volume, ino, after, max, attrs: false };
         let answer = self.finish(move |mount| async move {

@@ -48,6 +48,7 @@ impl Volume {
 
     async fn hold(&self, who: &Caller, op: Op, access: Access) -> Result<(File, Attr), Errno> {
         let ctx = who.ctx();
+        self.pay_for_metadata().await;
         let (hold, attr) = self.finish(move |mount| mount.hold(op, ctx)).await?;
         check_regular(&attr)?;
         let open = Open { volume: self.clone(), ino: attr.ino, opener: who.clone(), access, _hold: hold };
@@ -157,6 +158,7 @@ impl File {
         }
         let publish =
             Publish { ino: self.ino(), parent: dir, name: name.to_vec(), expect, cred: opener.ctx().cred };
+        volume.pay_for_metadata().await;
         let (attr, replaced) = volume.finish(|mount| async move { mount.publish(publish).await }).await?;
         Ok((exported(attr), replaced.map(exported)))
     }

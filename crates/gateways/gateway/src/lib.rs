@@ -19,6 +19,7 @@
 //! | `lookup_many`, `directories` | lookups of many names in one round trip; listings without leases |
 //! | `data`, `file` | reads and writes; open and nameless files |
 //! | `waiting` | waiting for other mounts before an operation begins |
+//! | `limits` | waiting for the volume's limits |
 //! | `locks` | byte-range locks |
 //! | `failover`, `replies` | the session that a successor inherits; requests that a predecessor has run |
 //! | `networks`, `metrics` | the allowed client addresses; the counters of requests and bytes |
@@ -31,6 +32,7 @@ mod directories;
 mod failover;
 mod file;
 mod gateway;
+mod limits;
 mod locks;
 mod lookup_many;
 mod metrics;

@@ -55,6 +55,7 @@ impl Replies {
 impl Volume {
     /// Runs an operation on names whose permissions were checked, and makes it durable.
     pub(crate) async fn change_names(&self, who: &Caller, op: Op) -> Result<Outcome, Errno> {
+        self.pay_for_metadata().await;
         let (volume, ctx) = (self.clone(), Ctx { unique: who.request, ..who.ctx() });
         let changed = self.finish(move |mount| async move {
             let outcome = mount.serve_direct(op, ctx).await;

@@ -77,6 +77,7 @@ impl Volume {
 
     pub(crate) async fn stop(&self) {
         self.0.is_stopped.store(true, Ordering::Release);
+        self.0.mount.vfs().throttle().lift();
         self.0.replies.release_all(self.0.mount.vfs());
         if let Some(locks) = &self.0.locks
             && let Err(error) = locks.close_if_unused().await
@@ -167,7 +168,10 @@ impl Volume {
 
     /// Runs an operation whose permissions were checked.
     pub(crate) async fn run_as(&self, ctx: Ctx, op: Op) -> Result<Outcome, Errno> {
-        self.finish(move |mount| async move { mount.serve_direct(op, ctx).await }).await
+        let paid = self.pay_for(&op).await;
+        let result = self.finish(move |mount| async move { mount.serve_direct(op, ctx).await }).await;
+        paid.settle(&result);
+        result
     }
 
     /// The same for one whose effect does not depend on the caller.
@@ -177,6 +181,7 @@ impl Volume {
 
     /// Runs a query. `Answer::Failed` is an error here.
     pub(crate) async fn ask(&self, query: Query) -> Result<Answer, Errno> {
+        self.pay_for_metadata().await;
         self.finish(|mount| async move { mount.vfs().ask(query).await }).await
     }
 

@@ -3,6 +3,7 @@
 
 mod deadlines;
 mod leaders;
+mod pace;
 mod snapshots;
 
 use std::sync::Arc;

@@ -112,7 +112,16 @@ async fn ask(mount: &Arc<CachedMount>, op: Op) -> io::Result<Outcome> {
     if Arc::strong_count(mount) == 1 {
         return Err(io::Error::other("the mount has ended"));
     }
-    Arc::clone(&mount.inner).handle(op, INTERNAL).await.map_err(|errno| io::Error::from_raw_os_error(errno.0))
+    // Passthrough reads never reach the engine, so it is the copy that counts toward the volume's limits.
+    let mut ticket = mount.inner.throttle().and_then(|throttle| vfs::Ticket::of(throttle, &op));
+    if let Some(ticket) = &mut ticket {
+        ticket.pay().await;
+    }
+    let result = Arc::clone(&mount.inner).handle(op, INTERNAL).await;
+    if let Some(ticket) = &ticket {
+        ticket.settle(&result);
+    }
+    result.map_err(|errno| io::Error::from_raw_os_error(errno.0))
 }
 
 async fn blocking<T: Send + 'static>(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use types::{Errno, Ino};
-use vfs::{Ctx, Filesystem, Op, OpFuture, OpenFlags, Outcome, StaleKernelState};
+use vfs::{Ctx, Filesystem, Op, OpFuture, OpenFlags, Outcome, StaleKernelState, Throttle};
 
 use crate::files::{Backing, FileCacheStats, Files};
 use crate::fill;
@@ -88,6 +88,10 @@ impl Filesystem for CachedMount {
             _ => {}
         }
         Arc::clone(&self.inner).handle(op, ctx)
+    }
+
+    fn throttle(&self) -> Option<Arc<Throttle>> {
+        self.inner.throttle()
     }
 
     fn answered(&self, unique: u64) {

@@ -32,7 +32,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use types::{Errno, FILE_SIZE_MAX, Ino};
-use vfs::{Ctx, Filesystem, Handle, Op, OpFuture, Outcome, SeekTo, StaleKernelState};
+use vfs::{Ctx, Filesystem, Handle, Op, OpFuture, Outcome, SeekTo, StaleKernelState, Throttle};
 
 use crate::channel::{drop_pages, forget_attributes};
 
@@ -120,7 +120,15 @@ impl PageCoherence {
 
     /// Invalidates a range on behalf of a write that waits for it. Gives up after `PATIENCE`.
     async fn drop_pages(&self, ino: Ino, offset: u64, len: u64) {
-        if tokio::time::timeout(PATIENCE, self.ask(ino, offset..offset + len)).await.is_err() {
+        let dropped = async {
+            let asked = self.ask(ino, offset..offset + len);
+            match self.inner.throttle() {
+                // The invalidation may be waiting for a throttled read.
+                Some(throttle) => throttle.waive_after(PATIENCE / 4, asked).await,
+                None => asked.await,
+            }
+        };
+        if tokio::time::timeout(PATIENCE, dropped).await.is_err() {
             tracing::warn!(ino = ino.0, "timed out invalidating the page cache; completing the write anyway");
         }
     }
@@ -263,6 +271,10 @@ impl Filesystem for PageCoherence {
             _ => {}
         }
         Arc::clone(&self.inner).handle(op, ctx)
+    }
+
+    fn throttle(&self) -> Option<Arc<Throttle>> {
+        self.inner.throttle()
     }
 
     fn answered(&self, unique: u64) {

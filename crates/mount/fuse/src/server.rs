@@ -8,6 +8,8 @@
 //! is faster than waking their threads. The other readers continue meanwhile, and handle further syncs like any other
 //! operation.
 
+mod throttled;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
@@ -18,8 +20,9 @@ use namespace::Cred;
 use request_id::{RequestId, SLOW, warn_limited};
 use tokio::runtime::Handle as Runtime;
 use types::Errno;
-use vfs::{Ctx, Filesystem, Op, Outcome, StaleKernelState};
+use vfs::{Ctx, Filesystem, Op, Outcome, StaleKernelState, Ticket};
 
+use self::throttled::Throttled;
 use crate::answer::Answer;
 use crate::background::BackgroundLimit;
 use crate::listing::Estimate;
@@ -44,6 +47,7 @@ struct Shared {
     stats: Arc<FuseStats>,
     background: Arc<BackgroundLimit>,
     resent_requests: ResentRequests,
+    throttled: Throttled,
 }
 
 /// The bookkeeping of an operation in progress.
@@ -55,6 +59,8 @@ struct Running {
     is_non_idempotent: bool,
     /// Whether the metrics count this operation as waiting.
     is_waiting: bool,
+    /// What it costs, if the volume has a limit.
+    ticket: Option<Ticket>,
 }
 
 impl Server {
@@ -73,6 +79,7 @@ impl Server {
                 stats,
                 background,
                 resent_requests: ResentRequests::new(resumes),
+                throttled: Throttled::default(),
             }),
             runtime,
             // The number of 12-character names that fit in the 32 KiB buffer that C libraries use.
@@ -88,6 +95,7 @@ impl Server {
     pub(crate) fn run(&self, ctx: Ctx, op: Op, mut answer: impl Answer) {
         let shared = &self.shared;
         let request_id = RequestId::generate();
+        let (ticket, is_throttled) = shared.ticket(&op, ctx);
         let mut running = Running {
             request_id,
             kind: OpKind::from(&op),
@@ -95,9 +103,13 @@ impl Server {
             ctx,
             is_non_idempotent: ctx.unique != 0 && op.is_non_idempotent(),
             is_waiting: false,
+            ticket,
         };
         shared.stats.begin();
         shared.resent_requests.begin(shared.filesystem.as_ref(), &op, &ctx);
+        if is_throttled {
+            return self.run_throttled(running, op, answer);
+        }
         let _in_runtime = self.runtime.enter();
         let is_sync = match &op {
             Op::Write { flags, .. } => flags.sync,
@@ -156,6 +168,9 @@ impl Server {
 
     /// Tells the filesystem that a request's caller was interrupted; see [`Filesystem::interrupt`].
     pub(crate) fn interrupt(&self, unique: u64, is_killed: bool) -> Option<Result<Outcome, Errno>> {
+        if self.shared.throttled.hurry(unique) {
+            return None;
+        }
         self.shared.filesystem.interrupt(unique, is_killed)
     }
 }
@@ -179,6 +194,9 @@ impl Drop for SyncPermit<'_> {
 
 impl Shared {
     fn finish(&self, running: &Running, result: Result<Outcome, Errno>, answer: impl Answer) {
+        if let Some(ticket) = &running.ticket {
+            ticket.settle(&result);
+        }
         let told = match result {
             Ok(outcome) => answer.succeed(outcome),
             Err(error) => {

@@ -3,13 +3,17 @@
 use std::sync::Arc;
 
 use types::Errno;
-use vfs::{Ctx, Filesystem, Op, OpFuture, Outcome};
+use vfs::{Ctx, Filesystem, Op, OpFuture, Outcome, Throttle};
 
 use crate::mount::SharedMount;
 
 impl Filesystem for SharedMount {
     fn handle(self: Arc<Self>, op: Op, ctx: Ctx) -> OpFuture {
         Box::pin(async move { SharedMount::serve(&self, op, ctx).await })
+    }
+
+    fn throttle(&self) -> Option<Arc<Throttle>> {
+        self.vfs.throttle().if_limited()
     }
 
     fn answered(&self, unique: u64) {

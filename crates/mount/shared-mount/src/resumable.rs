@@ -28,7 +28,7 @@ use namespace::Answer;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use types::{Errno, Ino};
-use vfs::{Ctx, Filesystem, Loss, Op, OpFuture, Outcome};
+use vfs::{Ctx, Filesystem, Loss, Op, OpFuture, Outcome, Throttle};
 
 use self::lost_locks::LostLocks;
 use crate::mount::SharedMount;
@@ -299,6 +299,10 @@ fn refuse(mount: &SharedMount, op: &Op, ctx: Ctx) -> Errno {
 impl Filesystem for Resumable {
     fn handle(self: Arc<Self>, op: Op, ctx: Ctx) -> OpFuture {
         Box::pin(async move { self.serve(op, ctx).await })
+    }
+
+    fn throttle(&self) -> Option<Arc<Throttle>> {
+        self.current.read().mount.as_ref()?.vfs.throttle().if_limited()
     }
 
     fn answered(&self, unique: u64) {

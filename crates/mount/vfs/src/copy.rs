@@ -23,7 +23,7 @@ const COPY_MAX: u64 = 1 << 30;
 const SHARE_MIN: u64 = 16 << 10;
 
 /// The most bytes that one call copies by reading and writing.
-const BYTES_MAX: u64 = 256 << 10;
+pub(crate) const BYTES_MAX: u64 = 256 << 10;
 
 /// An offset in an open file.
 #[derive(Clone, Copy)]

@@ -8,6 +8,7 @@ use types::{Errno, Ino};
 
 use crate::op::{Ctx, Op, Outcome};
 use crate::resent::StaleKernelState;
+use crate::throttle::Throttle;
 use crate::vfs::Vfs;
 
 /// The future that produces the result of an operation.
@@ -23,6 +24,12 @@ pub trait Filesystem: Send + Sync + 'static {
     /// The returned future runs to completion even if the calling process or the mount goes away. It is dropped early
     /// only when the runtime shuts down. A read can be told to end early with an [`Abandonment`](crate::Abandonment).
     fn handle(self: Arc<Self>, op: Op, ctx: Ctx) -> OpFuture;
+
+    /// Returns the throttle, if the volume has a limit. The adapter waits for a [`Ticket`](crate::Ticket) of it before it
+    /// calls [`Self::handle`]. Must not block.
+    fn throttle(&self) -> Option<Arc<Throttle>> {
+        None
+    }
 
     /// Reports that a request was answered, or will not be resent for some other reason. Called only for
     /// [non-idempotent](Op::is_non_idempotent) operations. Must not block.
@@ -74,6 +81,10 @@ impl Filesystem for Vfs {
             Op::StatFs { ino } => Box::pin(async move { self.statfs_in_time(ino).await }),
             op => Box::pin(async move { Vfs::handle(&self, op, ctx).await }),
         }
+    }
+
+    fn throttle(&self) -> Option<Arc<Throttle>> {
+        self.throttle.if_limited()
     }
 
     fn answered(&self, unique: u64) {

@@ -16,6 +16,7 @@
 //! | `read`, `read_ahead`, `follow`, `seek`, `copy` | reads, warm-up and read-ahead, extents that have moved, holes, copy_file_range(2) |
 //! | `space`, `charge`, `quota`, `reservations`, `room`, `statfs` | space reservation: `ENOSPC` and `EDQUOT`; free space |
 //! | `owner_quota`, `allowances` | user and group quotas: setting them, and chown(2); the bytes that each owner may still write |
+//! | `throttle` | the volume's limits on bytes and operations per second |
 //! | `memory` | the memory budget of all mounts |
 //! | `compact`, `dedupe` | compaction; deduplication |
 //! | `shared` | what differs on a shared mount: buffering under leases, write-through, compaction beside other writers |
@@ -71,6 +72,7 @@ mod shared;
 mod space;
 mod statfs;
 mod table;
+mod throttle;
 mod vfs;
 mod volume;
 mod write;
@@ -98,4 +100,5 @@ pub use resent::StaleKernelState;
 
 pub use reservations::DiskReservations;
 pub use shared::{Backlog, LockLoss, Loss, LossError};
+pub use throttle::{Throttle, Ticket, Waiver};
 pub use vfs::{Parts, Vfs, VfsStats};

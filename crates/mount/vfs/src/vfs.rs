@@ -30,6 +30,7 @@ use crate::room::DiskRoom;
 use crate::shared::{Pieces, Unreported};
 use crate::space::Space;
 use crate::table::{NodeRef, Table};
+use crate::throttle::Throttle;
 use crate::volume::{Volume, succeeded};
 
 /// Each engine numbers its handles in a range of this many bits, before it runs into the next engine's range.
@@ -93,6 +94,7 @@ pub struct Vfs {
     /// Bounds the extents that warm-up is fetching, with memory of read-ahead.
     pub(crate) warming: SealBudget,
     pub(crate) changes: Changes,
+    pub(crate) throttle: Arc<Throttle>,
     pub(crate) flusher: Flusher,
     pub(crate) intents: Intents,
     /// The files of an exclusive mount whose intents are corrupt.
@@ -143,6 +145,7 @@ impl Vfs {
             seals: SealBudget::new(&memory.seals),
             warming: SealBudget::new(&memory.reads),
             changes: Changes::default(),
+            throttle: Arc::default(),
             intents: Intents::default(),
             unreplayed: RwLock::default(),
             orphans: Orphans::default(),

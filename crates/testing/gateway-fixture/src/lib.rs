@@ -82,6 +82,16 @@ impl Fixture {
         mount.vfs().call(Command::SetQuota { dir, bytes: Some(bytes), inodes: None }).await.expect("a quota");
     }
 
+    /// Another user of the first volume, which obeys the limits in these options.
+    pub async fn limited(&self, options: &types::VolumeOptions) -> Gateway {
+        let ((name, volume), node) = (&self.cluster.volumes[0], self.others.fetch_add(1, Ordering::Relaxed));
+        let mount = Box::pin(self.cluster.mount(*volume, node)).await;
+        mount.vfs().throttle().follow(options);
+        let mut gateway = self.cluster.empty_gateway(node, false);
+        gateway.export(name, mount).await.expect("an export");
+        gateway
+    }
+
     /// Makes `ino` the only inode of the first volume that has a storage policy.
     pub async fn set_policy(&self, ino: Ino) {
         let policies = vec![(ino, PathPolicy { dedupe: Some(true), ..PathPolicy::INHERIT })];
@@ -159,10 +169,13 @@ impl Cluster {
         }
     }
 
-    async fn gateway(&self, node: u64, is_read_only: bool) -> Arc<Gateway> {
+    fn empty_gateway(&self, node: u64, is_read_only: bool) -> Gateway {
         let (name, service) = (format!("test-{node}"), Arc::clone(&self.service));
-        let mut gateway =
-            Gateway::new(Options { name, cluster: [7; 16], service, fails_over: node == NODE, is_read_only });
+        Gateway::new(Options { name, cluster: [7; 16], service, fails_over: node == NODE, is_read_only })
+    }
+
+    async fn gateway(&self, node: u64, is_read_only: bool) -> Arc<Gateway> {
+        let mut gateway = self.empty_gateway(node, is_read_only);
         for (name, id) in &self.volumes {
             gateway.export(name, Box::pin(self.mount(*id, node)).await).await.expect("an export");
         }

@@ -3,6 +3,7 @@
 mod failover;
 mod files;
 mod kernel;
+mod limits;
 mod waiters;
 
 use std::time::Duration;

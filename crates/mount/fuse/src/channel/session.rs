@@ -124,6 +124,7 @@ fn serve(
     }
     thread("fuse-interrupts".to_string(), move || {
         let answer = |waiter: Waiter, told: Result<Outcome, Errno>| {
+            connection.server.cancel_if_throttled(waiter.ticket.unique);
             let body = told.and_then(|outcome| reply::encode(waiter.shape, outcome, agreed.is_shared()));
             connection
                 .reply(&waiter.ticket, body.as_ref().map(|body| &body.bytes[..]).map_err(|error| *error));

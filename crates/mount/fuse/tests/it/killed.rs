@@ -91,6 +91,31 @@ const CASES: [Case; 6] = [
 ];
 
 #[test]
+fn a_throttled_request_is_not_a_stalled_one_and_its_caller_can_be_killed() {
+    for (arguments, writes) in [(["if=f", "of=/dev/null"], 0), (["if=/dev/zero", "of=f"], 1)] {
+        let Some(mount) = fixture() else { return };
+        mount.memory.tree().put(b"f", b"some");
+        let (throttle, mut options) = (&mount.memory.throttle, types::VolumeOptions::default());
+        options.set("maxIops", "10").expect("a limit");
+        throttle.follow(&options);
+        // With this share, the debt of one request lasts for a day.
+        throttle.set_shares([1; 3].into());
+        assert!(vfs::Ticket::of(std::sync::Arc::clone(throttle), &Op::SyncFs).expect("a ticket").try_pay());
+
+        let mut command = Command::new("dd");
+        let mut waiter = Waiter(command.args(arguments).current_dir(&mount.dir).spawn().expect("dd"));
+        wait_until("its request waits", || throttle.stats().waiting > 0);
+        wait_until("nothing counts as stalled", || mount.session.stats().waiting_since().is_none());
+        // The caller of a page cache read must have been seen alive.
+        std::thread::sleep(Duration::from_millis(if writes == 0 { 500 } else { 0 }));
+        waiter.ends_at_once(arguments[0]);
+        wait_until("its request has left the queue", || throttle.stats().waiting == 0);
+        let ran = mount.memory.asked(|op, _| matches!(op, Op::Read { .. } | Op::Write { .. }).then_some(()));
+        assert_eq!(ran.len(), writes, "a read is dropped, and a write is left to the filesystem");
+    }
+}
+
+#[test]
 fn a_killed_process_is_gone_and_what_it_began_is_undone() {
     for (program, arguments, stalled, undone) in CASES {
         let Some(mount) = fixture() else { return };

@@ -9,7 +9,7 @@ use namespace::{Attr, DirEntry, FallocateMode, FileKind, NewKind, SetTime, Xattr
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use types::{Errno, Ino, Nanos};
-use vfs::{Ctx, Filesystem, Handle, Listed, Op, OpFuture, Outcome, SeekTo, StatFs, TimeToLive};
+use vfs::{Ctx, Filesystem, Handle, Listed, Op, OpFuture, Outcome, SeekTo, StatFs, Throttle, TimeToLive};
 
 /// A write whose data ends with these bytes is cut short at the first of them, as if the disk had filled up.
 pub const NO_ROOM: [u8; 8] = [b'!'; 8];
@@ -34,6 +34,7 @@ pub struct Tree {
 pub struct Memory {
     tree: Mutex<Tree>,
     pub gate: Semaphore,
+    pub throttle: Arc<Throttle>,
     stalled: Mutex<fn(&Op) -> bool>,
     /// The early reply for a killed caller of a stalled modification. If it is an error, the modification is not
     /// applied.
@@ -55,6 +56,7 @@ impl Memory {
         Arc::new(Memory {
             tree: Mutex::new(tree),
             gate: Semaphore::new(0),
+            throttle: Arc::default(),
             stalled: Mutex::new(|_| false),
             told: Mutex::new(Some(Err(Errno::EINTR))),
             unwanted: Mutex::default(),
@@ -355,6 +357,10 @@ impl Filesystem for Memory {
             }
             self.tree().answer(op, ctx)
         })
+    }
+
+    fn throttle(&self) -> Option<Arc<Throttle>> {
+        self.throttle.if_limited()
     }
 
     fn mapped(&self) -> Vec<Ino> {

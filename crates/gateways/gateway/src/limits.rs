@@ -1,0 +1,56 @@
+//! Waiting for the volume's limits.
+//!
+//! Reading attributes is free. A gateway does it around every operation, and its leases answer most of those reads, as the kernel's
+//! cache does on a mount.
+
+use budget::ThrottleStats;
+use tokio::task::JoinSet;
+use types::Errno;
+use vfs::{Op, Outcome, Ticket};
+
+use crate::volume::Volume;
+
+/// The ticket of an operation that may run now; empty if the operation is free.
+pub(crate) struct Paid(Option<Ticket>);
+
+impl Paid {
+    /// Corrects the payment to the bytes that the operation has moved.
+    pub(crate) fn settle(&self, result: &Result<Outcome, Errno>) {
+        if let Some(ticket) = &self.0 {
+            ticket.settle(result);
+        }
+    }
+}
+
+impl Volume {
+    /// The volume's limits, and how much they have delayed this gateway.
+    pub fn throttle_stats(&self) -> ThrottleStats {
+        self.0.mount.vfs().throttle().stats()
+    }
+
+    /// Waits until the limits admit an operation. Cancel safe.
+    pub(crate) fn pay_for(&self, op: &Op) -> impl Future<Output = Paid> + use<> {
+        let throttle = self.0.mount.vfs().throttle().if_limited();
+        let throttle = throttle.filter(|_| !matches!(op, Op::GetAttr { .. }));
+        pay(throttle.and_then(|throttle| Ticket::of(throttle, op)))
+    }
+
+    /// The same for one operation on names that is not an [`Op`].
+    pub(crate) async fn pay_for_metadata(&self) {
+        pay(self.0.mount.vfs().throttle().if_limited().map(Ticket::of_metadata)).await;
+    }
+}
+
+async fn pay(ticket: Option<Ticket>) -> Paid {
+    let Some(mut ticket) = ticket else { return Paid(None) };
+    if ticket.try_pay() {
+        return Paid(Some(ticket));
+    }
+    // The wait gets a task, so that a caller that stops polling does not hold up the queue. Dropping the set aborts it.
+    let mut task = JoinSet::new();
+    task.spawn(async move {
+        ticket.pay().await;
+        ticket
+    });
+    Paid(task.join_next().await.and_then(Result::ok))
+}

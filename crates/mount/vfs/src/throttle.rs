@@ -1,0 +1,215 @@
+//! Holds a mount to its share of the volume's limits.
+//!
+//! A protocol adapter gets a [`Ticket`] for each request, and waits for it before it runs the request. So a waiting request has not
+//! begun, and holds no lock of the engine. It may hold locks of the kernel, though. Work that others depend on, and that may need
+//! those locks, therefore takes a [`Waiver`].
+//!
+//! Each limit has a [`TokenBucket`] and a queue, which is a fair mutex. Only the first request of a queue has a timer.
+//!
+//! | module | has |
+//! |---|---|
+//! | `ticket` | what each operation costs, and its way through the queues |
+
+#[cfg(test)]
+mod tests;
+mod ticket;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use budget::{ThrottleStats, TokenBucket};
+use namespace::{Demand, LimitShares};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+use types::VolumeOptions;
+use types::limits::{LimitKind, Limits};
+
+pub use self::ticket::Ticket;
+use crate::vfs::Vfs;
+
+/// The limits of one mount, and the requests that wait for them.
+pub struct Throttle {
+    /// The only thing that a request reads if the volume has no limit.
+    is_limited: AtomicBool,
+    state: Mutex<State>,
+    /// The first waiting request of each limit holds its mutex.
+    queues: [tokio::sync::Mutex<()>; 3],
+    /// Held by the request that is paying in parts.
+    in_parts: tokio::sync::Mutex<()>,
+    /// Makes the first requests look at their buckets again.
+    changed: Notify,
+    /// A queue is no longer empty.
+    queued: Notify,
+    created: Instant,
+}
+
+#[derive(Default)]
+struct State {
+    /// In the order of [`LimitKind::ALL`].
+    buckets: [TokenBucket; 3],
+    /// The last shares from the leader.
+    shares: Option<LimitShares>,
+    waivers: usize,
+}
+
+impl State {
+    fn bucket(&mut self, kind: LimitKind) -> &mut TokenBucket {
+        &mut self.buckets[kind as usize]
+    }
+
+    fn waiting(&self) -> u64 {
+        self.buckets.iter().map(|bucket| u64::from(bucket.waiting())).sum()
+    }
+}
+
+/// Until this is dropped, all requests pass at once and leave a bounded debt.
+pub struct Waiver<'a>(&'a Throttle);
+
+impl Drop for Waiver<'_> {
+    fn drop(&mut self) {
+        self.0.state().waivers -= 1;
+    }
+}
+
+/// Counts a request as waiting, until this is dropped.
+struct Waiting<'a>(&'a Throttle, LimitKind);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.state().bucket(self.1).leave();
+    }
+}
+
+impl Default for Throttle {
+    fn default() -> Throttle {
+        let (is_limited, state, queues, in_parts, changed, queued) = Default::default();
+        Throttle { is_limited, state, queues, in_parts, changed, queued, created: Instant::now() }
+    }
+}
+
+impl Throttle {
+    /// The throttle, if the volume has a limit.
+    pub fn if_limited(self: &Arc<Self>) -> Option<Arc<Throttle>> {
+        self.is_limited.load(Ordering::Relaxed).then(|| Arc::clone(self))
+    }
+
+    /// Applies the limits of a volume, also to the requests that are waiting.
+    pub fn follow(&self, options: &VolumeOptions) {
+        let mut limits = options.limits();
+        // The users of a block volume see no names, so this limit would delay only the driver that attaches it.
+        limits.metadata_ops.take_if(|_| options.is_block());
+        let mut state = self.state();
+        LimitKind::ALL.into_iter().for_each(|kind| state.bucket(kind).set_limit(limits.get(kind)));
+        self.is_limited.store(!limits.is_unlimited(), Ordering::Relaxed);
+        self.changed.notify_waiters();
+    }
+
+    /// The mount's report to the leader. It covers the time since the last one.
+    pub fn demand(&self) -> Demand {
+        let mut state = self.state();
+        Demand { wanted: state.buckets.each_mut().map(TokenBucket::demand).into(), held: state.shares }
+    }
+
+    /// Applies the leader's answer. Before the first one, the mount has the whole limits.
+    pub fn set_shares(&self, shares: LimitShares) {
+        let mut state = self.state();
+        state.shares = Some(shares);
+        for (bucket, share) in state.buckets.iter_mut().zip(<[u32; 3]>::from(shares)) {
+            bucket.set_share(share);
+        }
+        self.changed.notify_waiters();
+    }
+
+    /// Resolves when a request is waiting. Cancel safe.
+    pub async fn until_waiting(&self) {
+        let queued = self.queued.notified();
+        if self.state().waiting() == 0 {
+            queued.await;
+        }
+    }
+
+    /// Lets all requests pass for a while.
+    pub fn waive(&self) -> Waiver<'_> {
+        self.state().waivers += 1;
+        self.changed.notify_waiters();
+        Waiver(self)
+    }
+
+    /// Lets all requests pass from now on, because the mount or its session is ending.
+    pub fn lift(&self) {
+        std::mem::forget(self.waive());
+    }
+
+    /// Runs work that a waiting request may be blocking. If it takes longer than `patience`, all requests pass until it is done.
+    pub async fn waive_after<T>(&self, patience: Duration, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        if self.is_limited.load(Ordering::Relaxed)
+            && let Ok(done) = timeout(patience, &mut work).await
+        {
+            return done;
+        }
+        // Also without a limit, because one may be set meanwhile.
+        let _waiver = self.waive();
+        work.await
+    }
+
+    /// The limits, and how much they have delayed this mount.
+    pub fn stats(&self) -> ThrottleStats {
+        let mut state = self.state();
+        ThrottleStats {
+            limits: Limits::from_fn(|kind| state.bucket(kind).limit()),
+            share: Limits::from_fn(|kind| state.bucket(kind).own_limit()),
+            throttled: state.buckets.each_ref().map(TokenBucket::throttled),
+            waiting: state.waiting(),
+        }
+    }
+
+    /// The state, with its buckets at the present time.
+    fn state(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        let now = self.created.elapsed();
+        state.buckets.iter_mut().for_each(|bucket| bucket.advance(now));
+        state
+    }
+
+    /// Waits in the queue of one limit, and pays. Cancel safe.
+    async fn take(&self, kind: LimitKind, cost: u64) {
+        let _waiting = {
+            let mut state = self.state();
+            if state.bucket(kind).try_take(cost) {
+                return;
+            }
+            if state.waiting() == 0 {
+                self.queued.notify_waiters();
+            }
+            state.bucket(kind).join();
+            Waiting(self, kind)
+        };
+        let _first = self.queues[kind as usize].lock().await;
+        loop {
+            // Before the state is read, so that no change is missed.
+            let changed = self.changed.notified();
+            let Err(wait) = self.take_in_turn(kind, cost) else { return };
+            let _ = timeout(wait, changed).await;
+        }
+    }
+
+    fn take_in_turn(&self, kind: LimitKind, cost: u64) -> Result<(), Duration> {
+        let mut state = self.state();
+        if state.waivers == 0 {
+            return state.bucket(kind).take(cost);
+        }
+        state.bucket(kind).force(cost);
+        Ok(())
+    }
+}
+
+impl Vfs {
+    /// The limits of this mount. [`Vfs::handle`] does not apply them.
+    pub fn throttle(&self) -> &Arc<Throttle> {
+        &self.throttle
+    }
+}

@@ -1,0 +1,137 @@
+//! What each operation costs, and its way through the queues of the limits.
+
+use std::sync::Arc;
+
+use namespace::ACCESS_ACL;
+use types::limits::LimitKind;
+use types::{Errno, Ino};
+
+use super::Throttle;
+use crate::copy;
+use crate::op::{Op, Outcome};
+
+/// A request for more bytes pays in parts of this size, and queues again for each. Its debt would otherwise stall the mount.
+const PART: u64 = 1 << 20;
+
+/// The most bytes of a valid warm-up request.
+const WARM_MAX: u64 = 64 << 20;
+
+/// The order in which a request pays.
+const ORDER: [LimitKind; 3] = [LimitKind::Metadata, LimitKind::Iops, LimitKind::Bytes];
+
+/// The kernel reads this attribute before a write.
+const CAPABILITIES: &[u8] = b"security.capability";
+
+/// What one request owes to the limits of its mount.
+pub struct Ticket {
+    throttle: Arc<Throttle>,
+    /// The part that is not paid yet, in the order of [`LimitKind::ALL`].
+    owed: [u64; 3],
+    /// The bytes that the request asks for.
+    bytes: u64,
+    is_copy: bool,
+}
+
+impl Ticket {
+    /// The ticket of an operation, or `None` if it is free.
+    pub fn of(throttle: Arc<Throttle>, op: &Op) -> Option<Ticket> {
+        let bytes = match op {
+            // These release something, and delaying them would only keep others waiting.
+            Op::Forget { .. }
+            | Op::UndoLookup { .. }
+            | Op::Flush { .. }
+            | Op::Release { .. }
+            | Op::ReleaseDir { .. }
+            | Op::Unlock { .. }
+            // Health probes send these.
+            | Op::StatFs { .. }
+            | Op::GetAttr { ino: Ino::ROOT } => return None,
+            // These are part of another call, which pays.
+            Op::GetXattr { name, .. } if name == ACCESS_ACL || name == CAPABILITIES => return None,
+            Op::Read { len, .. } => u64::from(*len),
+            Op::Write { data, .. } => data.len() as u64,
+            Op::Warm { len, .. } => WARM_MAX.min(*len),
+            // A discard moves no data, and neither does a copy that shares extents.
+            Op::Fsync { .. }
+            | Op::FsyncDir { .. }
+            | Op::SyncFs
+            | Op::Fallocate { .. }
+            | Op::CopyRange { .. } => 0,
+            _ => return Some(Ticket::of_metadata(throttle)),
+        };
+        Some(Ticket { throttle, owed: [bytes, 1, 0], bytes, is_copy: matches!(op, Op::CopyRange { .. }) })
+    }
+
+    /// The ticket of one operation on names or attributes.
+    pub fn of_metadata(throttle: Arc<Throttle>) -> Ticket {
+        Ticket { throttle, owed: [0, 0, 1], bytes: 0, is_copy: false }
+    }
+
+    /// Pays what it can without waiting. Returns whether the request may run.
+    pub fn try_pay(&mut self) -> bool {
+        let mut state = self.throttle.state();
+        let is_waived = state.waivers > 0;
+        for kind in ORDER {
+            let (owed, bucket) = (self.owed[kind as usize], state.bucket(kind));
+            if is_waived {
+                bucket.force(owed);
+            } else if owed > PART && bucket.limit().is_some()
+                || self.waits_for(kind) && !bucket.try_take(owed)
+            {
+                return false;
+            }
+            self.owed[kind as usize] = 0;
+        }
+        true
+    }
+
+    /// Waits until the request may run. Cancel safe. The future holds up later requests while it is not polled.
+    pub async fn pay(&mut self) {
+        if self.try_pay() {
+            return;
+        }
+        // If large requests took turns with each other, all of them would begin at the same late moment.
+        let is_large = self.bytes > PART;
+        let _in_parts = if is_large { Some(self.throttle.in_parts.lock().await) } else { None };
+        for kind in ORDER {
+            let mut is_due = self.waits_for(kind);
+            while is_due {
+                let part = self.owed[kind as usize].min(PART);
+                self.throttle.take(kind, part).await;
+                self.owed[kind as usize] -= part;
+                is_due = self.owed[kind as usize] > 0;
+            }
+        }
+    }
+
+    /// Pays without waiting, for a request that must run now. This leaves a bounded debt.
+    pub fn force(&mut self) {
+        let mut state = self.throttle.state();
+        for kind in ORDER {
+            state.bucket(kind).force(std::mem::take(&mut self.owed[kind as usize]));
+        }
+    }
+
+    /// Corrects the payment to the bytes that the request has moved.
+    pub fn settle(&self, result: &Result<Outcome, Errno>) {
+        let moved = match result {
+            Ok(Outcome::Bytes(bytes)) => (bytes.len() as u64).min(self.bytes),
+            Ok(Outcome::Chunks(chunks)) => chunks.len() as u64,
+            Ok(Outcome::Warmed(warmed)) => warmed.fetched,
+            // Only sharing extents copies this much in one call.
+            Ok(Outcome::Written(bytes)) if self.is_copy && u64::from(*bytes) > copy::BYTES_MAX => 0,
+            Ok(Outcome::Written(bytes)) => u64::from(*bytes),
+            _ => 0,
+        };
+        let paid = self.bytes - self.owed[LimitKind::Bytes as usize];
+        if moved != paid {
+            self.throttle.state().bucket(LimitKind::Bytes).correct(paid, moved);
+            self.throttle.changed.notify_waiters();
+        }
+    }
+
+    /// A copy pays for its bytes afterward, but must wait for the debt of earlier ones.
+    fn waits_for(&self, kind: LimitKind) -> bool {
+        self.owed[kind as usize] > 0 || self.is_copy && kind == LimitKind::Bytes
+    }
+}
