@@ -113,7 +113,8 @@ fn turn(
                 if number > 0 && !dirs.is_empty() {
                     std::thread::sleep(PAUSE);
                 }
-                dirs.iter().map(PathBuf::as_path).chain([mount]).try_for_each(files::evict)?;
+                let data = dataset.files[0].name.parent().map(|dir| mount.join(dir));
+                dirs.iter().chain(&data).try_for_each(|dir| files::evict(dir))?;
                 link.set_round_trip(ROUND_TRIP);
                 *figures = epoch(subject, mount, dataset, round * 3 + number)?;
                 link.set_round_trip(Duration::ZERO);

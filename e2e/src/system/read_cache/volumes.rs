@@ -86,7 +86,10 @@ fn change(path: &Path, model: &mut Vec<u8>, random: &mut Random) -> anyhow::Resu
             file.write_all_at(&model[at..at + len], at as u64)?;
         }
     }
-    Ok(if random.percent(50) { file.sync_all() } else { Ok(()) }?)
+    if random.percent(50) {
+        file.sync_all()?;
+    }
+    Ok(())
 }
 
 /// The cache has the old content before each change, and also outlives changes made while its client is down.
