@@ -141,8 +141,8 @@ pub(crate) fn parts(
     // are never reused.
     let first = arena.engines_before() * COUNTERS + 1;
     let placement = Arc::clone(&options.placement);
-    let extents =
-        Arc::new(Extents::new(info.volume, info.session, first, placement, None).with_seal_threads());
+    let extents = Extents::new(info.volume, info.session, first, placement, None).with_seal_threads();
+    let extents = Arc::new(extents.with_cache(options.read_cache.as_ref()));
     extents.follow(volume_options);
     if let Some(key) = options.keys.as_ref().and_then(Keys::kept) {
         extents.unlock(key);

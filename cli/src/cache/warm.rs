@@ -126,7 +126,7 @@ fn explain(path: &Path, error: WarmError) -> anyhow::Error {
              small files, the client more memory"
         }
         WarmError::Unavailable => {
-            "the disk of this node's read cache has failed or does not respond; `holdfast doctor` shows more"
+            "the disk of this node's read cache is missing, has failed or does not respond; `holdfast doctor` shows more"
         }
         WarmError::Read(error) => return anyhow!("cannot cache {}: {error}", path.display()),
     };

@@ -21,3 +21,4 @@ mod streams;
 mod stress;
 mod takeover;
 mod trouble;
+mod warm;

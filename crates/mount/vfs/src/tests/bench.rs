@@ -57,6 +57,8 @@ pub(crate) struct Service {
     features: Mutex<MetadataFeatures>,
     /// If there are any, mounts that start from now on use these groups instead of the fixture's.
     pub(crate) groups: Mutex<Vec<Group>>,
+    /// The read cache of mounts that start from now on.
+    pub(crate) cache: Mutex<Option<extents::ExtentCache>>,
     /// If set, replies arrive only on the second poll, so that other tasks run in between.
     pub(crate) slow: AtomicBool,
     /// While set, commands are applied but their replies are held back.
@@ -278,6 +280,7 @@ impl Bench {
             rigging: Mutex::default(),
             features: Mutex::default(),
             groups: Mutex::default(),
+            cache: Mutex::default(),
             slow,
             silent,
             thinks,
@@ -530,7 +533,8 @@ fn parts(
     let groups = Some(service.groups.lock().clone()).filter(|groups| !groups.is_empty());
     let placement =
         FixedPlacement::with_features(groups.unwrap_or_else(|| vec![group]), *service.features.lock());
-    let extents = Extents::new(info.volume, info.session, first, placement, None);
+    let extents = Extents::new(info.volume, info.session, first, placement, None)
+        .with_cache(service.cache.lock().as_ref());
     if let Answer::Volume(volume) = service.query(&Query::Volume { volume: info.volume })
         && (volume.options.is_encrypted() || volume.options.is_block())
     {
