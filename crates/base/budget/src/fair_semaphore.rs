@@ -192,6 +192,11 @@ impl FairSemaphore {
 }
 
 impl Permit {
+    /// The volume that holds it.
+    pub fn volume(&self) -> VolumeId {
+        self.volume
+    }
+
     /// Resolves to whether the request was granted.
     fn poll_granted(&mut self, cx: &Context<'_>) -> Poll<bool> {
         let Some(ticket) = self.ticket else { return Poll::Ready(true) };

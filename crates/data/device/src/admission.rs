@@ -9,14 +9,22 @@
 //!
 //! The window grows while it is full and operations end quickly, and shrinks when they are slow. A slow disk therefore keeps
 //! its backlog here, where urgent operations pass it and the hang watchdog does not count it.
+//!
+//! Volumes take turns within a class. While several use the disk, the window aims at a much shorter latency, because an operation
+//! cannot pass those that the device already has.
 
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
+
+use budget::{Contention, FairQueue, Resource};
+use types::VolumeId;
 
 use crate::IoClass::{self, Background, Log, Read, Write};
 
 /// The minimum cost of an operation. Larger operations cost their length in bytes.
 const COST_MIN: u64 = 128 << 10;
+
+/// A volume is charged its bytes, and this much for each operation.
+const OPERATION_CHARGE: u64 = 64 << 10;
 
 /// The bounds of the admission window, which limits the cost in flight: 32 to 256 small operations.
 const WINDOW_MIN: u64 = 4 << 20;
@@ -34,6 +42,9 @@ const BACKGROUND_MIN: u64 = 1 << 20;
 /// An operation that takes longer than this shrinks the admission window.
 const SLOW: Duration = Duration::from_millis(250);
 
+/// As [`SLOW`], while several volumes use the disk.
+const SLOW_IF_CONTENDED: Duration = Duration::from_millis(4);
+
 /// Applications count as using the disk for this long after their last operation.
 const RECENT: Duration = Duration::from_millis(100);
 
@@ -44,11 +55,20 @@ pub(crate) struct Ticket {
     began: Instant,
 }
 
+struct Waiting<T> {
+    cost: u64,
+    since: Instant,
+    operation: T,
+}
+
 /// The queues of operations that wait for one disk. The callers bound their length: the store limits puts and
 /// copies, and servers limit calls.
 pub(crate) struct Admission<T> {
-    /// One queue for each priority class. Each operation is stored with its cost.
-    queues: [VecDeque<(u64, T)>; 4],
+    /// One queue for each priority class.
+    queues: [FairQueue<Waiting<T>>; 4],
+    /// Its times count from `created`.
+    contention: Contention,
+    created: Instant,
     /// The cost in flight, by class.
     running: [u64; 4],
     window: u64,
@@ -58,26 +78,41 @@ pub(crate) struct Admission<T> {
 
 impl<T> Admission<T> {
     pub(crate) fn new() -> Admission<T> {
-        Admission { queues: Default::default(), running: [0; 4], window: WINDOW_MIN, last_foreground: None }
+        Admission {
+            queues: std::array::from_fn(|_| FairQueue::new(COST_MIN as u32)),
+            contention: Contention::new(Resource::Disk),
+            created: Instant::now(),
+            running: [0; 4],
+            window: WINDOW_MIN,
+            last_foreground: None,
+        }
     }
 
     /// Queues an operation of `len` bytes.
-    pub(crate) fn push(&mut self, class: IoClass, len: u64, operation: T) {
-        self.queues[class as usize].push_back((len.max(COST_MIN), operation));
+    pub(crate) fn push(&mut self, class: IoClass, volume: VolumeId, len: u64, now: Instant, operation: T) {
+        if matches!(class, Read | Write) {
+            self.contention.note(volume, now - self.created);
+        }
+        let waiting = Waiting { cost: len.max(COST_MIN), since: now, operation };
+        self.queues[class as usize].push(volume, len + OPERATION_CHARGE, waiting);
     }
 
     /// Returns the next operation that may start. Operations wait only while another is in flight, so the
     /// caller must call this again after each completion.
     pub(crate) fn pop(&mut self, now: Instant) -> Option<(Ticket, T)> {
         let class = self.next_class(now)?;
-        let (cost, operation) = self.queues[class as usize].pop_front()?;
+        let (volume, Waiting { cost, since, operation }) = self.queues[class as usize].pop()?;
+        if matches!(class, Read | Write) {
+            self.contention.count_wait(volume, since - self.created, now - self.created);
+        }
         self.running[class as usize] += cost;
         Some((Ticket { class, cost, began: now }, operation))
     }
 
     /// Releases a completed operation's share of the window, and resizes the window based on its latency.
     pub(crate) fn end(&mut self, ticket: Ticket, now: Instant) {
-        if now.saturating_duration_since(ticket.began) > SLOW {
+        let slow = if self.contention.is_contended(now - self.created) { SLOW_IF_CONTENDED } else { SLOW };
+        if now.saturating_duration_since(ticket.began) > slow {
             self.window = self.window.saturating_sub(ticket.cost).max(WINDOW_MIN);
         } else if self.total() >= self.window {
             self.window = (self.window + ticket.cost).min(WINDOW_MAX);
@@ -95,7 +130,7 @@ impl<T> Admission<T> {
 
     /// Removes all waiting operations.
     pub(crate) fn drain(&mut self) -> Vec<T> {
-        self.queues.iter_mut().flat_map(|queue| queue.drain(..)).map(|(_, operation)| operation).collect()
+        self.queues.iter_mut().flat_map(FairQueue::drain).map(|waiting| waiting.operation).collect()
     }
 
     fn next_class(&self, now: Instant) -> Option<IoClass> {
@@ -135,6 +170,8 @@ mod tests {
     use std::collections::VecDeque;
     use std::time::{Duration, Instant};
 
+    use types::VolumeId;
+
     use super::{Admission, IN_FLIGHT_MAX, RECENT, Ticket};
     use crate::IoClass::{self, Background, Log, Read, Write};
 
@@ -151,7 +188,7 @@ mod tests {
         }
 
         fn submit(&mut self, class: IoClass, len: u64, count: usize) {
-            (0..count).for_each(|_| self.admission.push(class, len, class));
+            (0..count).for_each(|_| self.admission.push(class, VolumeId(1), len, self.now, class));
             self.started.extend(std::iter::from_fn(|| self.admission.pop(self.now)));
         }
 
@@ -206,6 +243,21 @@ mod tests {
         assert_eq!(device.started.len(), 1);
         device.serve(1, RECENT);
         assert_eq!(device.started.len(), 2);
+    }
+
+    #[test]
+    fn a_second_volume_passes_the_backlog_and_shortens_the_queue_in_the_device() {
+        let (mut device, each) = (Device::new(), Duration::from_millis(1));
+        device.submit(Read, 1 << 20, 1000);
+        device.serve(100, each);
+        assert_eq!(device.started.len(), 32, "one volume gets a deep queue");
+        // A read that is labeled `Log`, so that it can be told from the others.
+        let place_of_other = |device: &mut Device| {
+            device.admission.push(Read, VolumeId(2), 4096, device.now, Log);
+            device.serve(100, each).iter().position(|served| *served == Log).expect("it is served")
+        };
+        assert!(place_of_other(&mut device) <= 33);
+        assert!(place_of_other(&mut device) <= 10);
     }
 
     #[test]

@@ -20,11 +20,13 @@ pub(crate) struct Backends {
 }
 
 impl Shared {
-    /// Queues reads and writes, and starts those that admission control lets through.
+    /// Queues reads and writes, and starts those that admission control lets through. They count for the current volume.
     pub(crate) fn enqueue(&self, requests: impl IntoIterator<Item = Request>) {
-        let mut admission = self.admission.lock();
-        requests.into_iter().for_each(|request| admission.push(request.class, request.len, request));
-        self.start_admitted(admission, Instant::now());
+        let (mut admission, volume, now) = (self.admission.lock(), budget::current_volume(), Instant::now());
+        requests
+            .into_iter()
+            .for_each(|request| admission.push(request.class, volume, request.len, now, request));
+        self.start_admitted(admission, now);
     }
 
     /// Releases a completed request's share of the admission window, and starts waiting requests.

@@ -404,7 +404,13 @@ mod tests {
             // Fill the whole admission window, as operations on a slow disk would.
             let occupy = || {
                 let mut admission = disk.shared.admission.lock();
-                admission.push(IoClass::Write, 32 << 20, Request::flush(Vec::new()));
+                admission.push(
+                    IoClass::Write,
+                    budget::NO_VOLUME,
+                    32 << 20,
+                    Instant::now(),
+                    Request::flush(Vec::new()),
+                );
                 admission.pop(Instant::now()).expect("an idle disk").0
             };
             let mut cx = Context::from_waker(Waker::noop());

@@ -3,7 +3,7 @@
 //! | module | has |
 //! |---|---|
 //! | `file_disk`, `open` | a disk, which fails permanently after a write error; opening, creating and growing devices and disk files |
-//! | `admission`, `dispatch`, `merge` | the queues by class; dispatch to a backend; merging neighboring reads |
+//! | `admission`, `dispatch`, `merge` | the queues by class and volume; dispatch to a backend; merging neighboring reads |
 //! | `ring`, `threads`, `call` | the io_uring backend; the thread backend; its system calls |
 //! | `request`, `later`, `oneshot` | an operation in flight; a short write that the caller performs inline; the channel for a result |
 //! | `hang` | detection of hung operations |
@@ -122,6 +122,8 @@ pub enum IoError {
 ///
 /// After a failed operation, the content of the affected range is undefined. A flush covers only the writes
 /// that had completed before it was called (see fsync(2)).
+///
+/// A read or write counts for the [volume that is current](budget::with_volume) when it is called.
 pub trait BlockDev: Send + Sync + 'static {
     /// Returns the disk's size and write characteristics, which are constant while it is open.
     fn geometry(&self) -> Geometry;

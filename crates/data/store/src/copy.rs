@@ -79,7 +79,7 @@ impl Shared {
         let payload = self.stage(&put, data, replaces).await.map_err(FetchError::Put)?;
         let stored = match replaces {
             true => self.replace_payload(&put, payload).await,
-            false => self.put_payload(&put, payload).await.map(drop),
+            false => self.put_payload(budget::NO_VOLUME, &put, payload).await.map(drop),
         };
         stored.map_err(FetchError::Put)
     }

@@ -14,6 +14,7 @@
 //! | `mover` | the interface of a process that reads and writes the bucket |
 //! | `disk`, `recovery` | formatting, opening and growing a disk; replay after a crash |
 //! | `store`, `shared`, `error` | the API of an open disk; the state shared with the driver; errors |
+//! | `admission` | the limit on puts in flight, and each volume's window |
 //! | `commit`, `record` | the driver: group commit of the journal, and its records |
 //! | `copy` | storing the fragments of rebuilds as background I/O |
 //! | `read`, `header`, `headers`, `verify` | verified reads; the fragment header; the header cache; the full scan for fsck |
@@ -22,6 +23,7 @@
 //! | `superblock`, `roots`, `layout`, `bytes` | the superblock; its four copies; the disk's regions; integer encoding |
 //! | `fetch`, `recode`, `survey`, `describe` | copying from another store; reconstructing a fragment from other stores; the IDs that a restore must skip; `dump` |
 
+mod admission;
 mod alloc;
 mod bad;
 mod bytes;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use checksum::crc32c;
 use device::{IoBuf, IoClass, IoError, IoVec};
-use types::{BLOCK, ByteOffset, FragmentId};
+use types::{BLOCK, ByteOffset, FragmentId, VolumeId};
 
 use crate::fragments::{Checked, ReadError, Verified};
 use crate::header::{Header, INLINE_AT, INLINE_MAX, header_crc};
@@ -98,12 +98,13 @@ impl Shared {
         self: Arc<Self>,
         ranges: impl IntoIterator<Item = (FragmentId, Range<u32>)>,
         class: IoClass,
+        reader: VolumeId,
     ) -> Vec<Result<Verified, ReadError>> {
         let mut batch = Batch::default();
         let planned: Vec<_> =
             ranges.into_iter().map(|(id, range)| self.plan(id, range, &mut batch)).collect();
         let mut done = Vec::with_capacity(batch.reads.len());
-        for read in self.dev.read_many(batch.reads, class) {
+        for read in budget::with_volume(reader, || self.dev.read_many(batch.reads, class)) {
             done.push(read.await);
         }
         let verify =

@@ -26,9 +26,10 @@ use clock::Clock;
 use device::{BlockDev, Durability};
 use journal::{Log, Lsn, Recovery, Room, Start};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use types::{BLOCK, FragmentId, GroupId};
 
+use crate::admission::Admission;
 use crate::alloc::Allocator;
 use crate::bad::BadBlocks;
 use crate::checkpoint::{self, CheckpointRecord, Group};
@@ -200,6 +201,7 @@ fn assemble(
     let reserve = blocks * u64::from(options.reserve_per_mille.min(1000)) / 1000;
     let batch_bytes = superblock.segment_bytes.min(1 << 20) as usize;
     Shared {
+        admission: Admission::new(options.in_flight_bytes, Arc::clone(&clock)),
         dev,
         clock,
         disk: superblock.disk,
@@ -212,7 +214,6 @@ fn assemble(
         copies: crate::copy::Copies::new(options.in_flight_bytes),
         in_flight: Mutex::default(),
         groups: Mutex::new(std::mem::take(&mut replayed.groups)),
-        admission: Arc::new(Semaphore::new((options.in_flight_bytes / BLOCK) as usize)),
         queue,
         // A delete record takes 40 bytes, plus 24 if it needs a bad-block record.
         delete_ids_max: ((batch_bytes - 64) / 64).min(1024),

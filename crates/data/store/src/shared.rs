@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use budget::Permit;
 use clock::Clock;
 use device::{BlockDev, IoError, IoFuture, IoVec};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use types::{BLOCK, Epoch, FragmentId, GroupId};
 
+use crate::admission::Admission;
 use crate::alloc::Allocator;
 use crate::bad::BadBlocks;
 use crate::checkpoint::{self, Group};
@@ -32,18 +34,18 @@ pub(crate) enum Op {
         id: FragmentId,
         entry: Entry,
         write: IoFuture<IoVec>,
-        _admitted: OwnedSemaphorePermit,
+        _admitted: Permit,
     },
     Delete {
         ids: Vec<FragmentId>,
         answer: oneshot::Sender<Result<(), IoError>>,
-        _admitted: OwnedSemaphorePermit,
+        _admitted: Permit,
     },
     Group {
         id: GroupId,
         group: Group,
         answer: oneshot::Sender<Result<(), IoError>>,
-        _admitted: OwnedSemaphorePermit,
+        _admitted: Permit,
     },
     /// The disk failed: wakes the driver.
     Poisoned,
@@ -73,7 +75,7 @@ pub(crate) struct Shared {
     pub(crate) copies: Copies,
     pub(crate) in_flight: Mutex<HashMap<FragmentId, InFlight>>,
     pub(crate) groups: Mutex<BTreeMap<GroupId, Group>>,
-    pub(crate) admission: Arc<Semaphore>,
+    pub(crate) admission: Admission,
     /// Bounded by `admission`: senders hold permits.
     pub(crate) queue: mpsc::UnboundedSender<Op>,
     /// The maximum number of IDs in one delete operation, so that it fits a journal batch. Larger deletes are

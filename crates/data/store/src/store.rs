@@ -5,10 +5,11 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use budget::{NO_VOLUME, Permit};
 use checksum::crc32c;
 use device::{Durability, IoBuf, IoClass, IoError, IoFuture, IoVec};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use types::{BLOCK, ByteOffset, Epoch, FragmentId, GroupId};
+use tokio::sync::oneshot;
+use types::{BLOCK, ByteOffset, Epoch, FragmentId, GroupId, VolumeId};
 
 use crate::checkpoint::Group;
 use crate::copy::Staged;
@@ -53,7 +54,7 @@ enum Admitted {
 type Accept = fn(&Put, IoVec) -> Result<IoVec, PutError>;
 
 /// A put's data and its admission permit.
-type PutResources = (Payload, OwnedSemaphorePermit);
+type PutResources = (Payload, Permit);
 
 /// The checked data of a put.
 pub(crate) enum Payload {
@@ -68,7 +69,8 @@ impl Store {
         id: FragmentId,
         range: Range<u32>,
     ) -> StoreFuture<Result<Verified, ReadError>> {
-        let read = Arc::clone(&self.shared).read_ranges([(id, range)], class);
+        let reader = budget::current_volume_or(id.extent.volume);
+        let read = Arc::clone(&self.shared).read_ranges([(id, range)], class, reader);
         Box::pin(async move { read.await.pop().expect("one result for each range") })
     }
 
@@ -161,8 +163,7 @@ impl Store {
     pub async fn set_group_epoch(&self, group: GroupId, epoch: Epoch, state: u32) -> Result<(), IoError> {
         self.shared.check()?;
         self.shared.check_writable()?;
-        let permit = Arc::clone(&self.shared.admission).acquire_owned().await;
-        let _admitted = permit.map_err(|_| IoError::Gone)?;
+        let _admitted = self.shared.admission.admit(1).await?;
         let (answer, answered) = oneshot::channel();
         self.shared.send(Op::Group { id: group, group: Group { epoch, state }, answer, _admitted })?;
         answered.await.unwrap_or(Err(IoError::Gone))
@@ -193,19 +194,26 @@ impl Shared {
     async fn put(self: Arc<Self>, put: Put, data: IoVec, accept: Accept) -> Result<PutAck, PutError> {
         self.check()?;
         self.check_writable()?;
-        self.put_payload(&put, Payload::Unwritten(accept(&put, data)?)).await
+        self.put_payload(put.id.extent.volume, &put, Payload::Unwritten(accept(&put, data)?)).await
     }
 
-    pub(crate) async fn put_payload(self: &Arc<Self>, put: &Put, data: Payload) -> Result<PutAck, PutError> {
-        let blocks = blocks_of(put.stored_len);
-        let permit = Arc::clone(&self.admission).acquire_many_owned(blocks).await;
-        let permit = permit.map_err(|_| IoError::Gone)?;
+    /// `writer` is the volume that the put counts for.
+    pub(crate) async fn put_payload(
+        self: &Arc<Self>,
+        writer: VolumeId,
+        put: &Put,
+        data: Payload,
+    ) -> Result<PutAck, PutError> {
+        let (permit, timing) = self.admission.admit_put(writer, blocks_of(put.stored_len)).await?;
         let mut handed = (data, permit);
         let mut damaged = None;
         loop {
             let (pinned, back) = match self.admit_or_grow(put, handed, damaged).await? {
                 Admitted::Waiting(answered, ack) => {
                     answered.await.unwrap_or(Err(IoError::Gone))?;
+                    if ack == PutAck::Stored && writer != NO_VOLUME {
+                        self.admission.note_stored(timing);
+                    }
                     return Ok(ack);
                 }
                 Admitted::Exists(pinned, back) => (pinned, back),
@@ -234,8 +242,7 @@ impl Shared {
     }
 
     pub(crate) async fn replace_payload(self: &Arc<Self>, put: &Put, data: Payload) -> Result<(), PutError> {
-        let permit = Arc::clone(&self.admission).acquire_many_owned(blocks_of(put.stored_len)).await;
-        let permit = permit.map_err(|_| IoError::Gone)?;
+        let permit = self.admission.admit(blocks_of(put.stored_len)).await?;
         let bad = self.index.get(&put.id);
         match self.admit_or_grow(put, (data, permit), bad).await? {
             Admitted::Waiting(answered, _) => Ok(answered.await.unwrap_or(Err(IoError::Gone))?),
@@ -308,10 +315,10 @@ impl Shared {
                 };
                 let (entry, header, bufs) = self.laid_out(put, run, data);
                 self.headers.keep(&entry, Arc::new(header));
-                (
-                    entry,
-                    self.dev.write(ByteOffset(run.block * BLOCK), bufs, Durability::Buffered, IoClass::Write),
-                )
+                let write = || {
+                    self.dev.write(ByteOffset(run.block * BLOCK), bufs, Durability::Buffered, IoClass::Write)
+                };
+                (entry, budget::with_volume(admitted.volume(), write))
             }
         };
         vacant.insert(InFlight {
@@ -360,8 +367,7 @@ impl Shared {
         self.check()?;
         self.check_writable()?;
         for ids in ids.chunks(self.delete_ids_max) {
-            let permit = Arc::clone(&self.admission).acquire_many_owned(ids.len() as u32).await;
-            let _admitted = permit.map_err(|_| IoError::Gone)?;
+            let _admitted = self.admission.admit(ids.len() as u32).await?;
             let (answer, answered) = oneshot::channel();
             {
                 // As for puts, check the epoch under the lock, so that an accepted delete is queued before
@@ -474,7 +480,8 @@ impl FragmentStore for Store {
         &self,
         reads: Vec<(FragmentId, Range<u32>)>,
     ) -> StoreFuture<Vec<Result<Verified, ReadError>>> {
-        Box::pin(Arc::clone(&self.shared).read_ranges(reads, IoClass::Read))
+        let reader = budget::current_volume_or(reads.first().map_or(NO_VOLUME, |(id, _)| id.extent.volume));
+        Box::pin(Arc::clone(&self.shared).read_ranges(reads, IoClass::Read, reader))
     }
 
     fn check(&self, id: FragmentId) -> StoreFuture<Result<Checked, ReadError>> {
