@@ -182,7 +182,7 @@ impl AgentLink {
             });
         };
         let copy = Message { kind: call.kind, head: call.head.clone(), bulk: call.bulk.clone() };
-        let request_id = RequestId::current_or_new();
+        let (request_id, volume) = (RequestId::current_or_new(), budget::current_volume());
         let answer = request_id.during(|| storage.transfer(copy, answer_bytes, share.clone()));
         Box::pin(async move {
             // A refusal is retried too: another agent may have answered at the storage address.
@@ -190,7 +190,8 @@ impl AgentLink {
                 Err(_) if !open.is_silent() => {}
                 answer => return answer,
             }
-            request_id.during(|| open.link.transfer(call, retry, answer_bytes, share)).await
+            let send = || request_id.during(|| open.link.transfer(call, retry, answer_bytes, share));
+            budget::with_volume(volume, send).await
         })
     }
 

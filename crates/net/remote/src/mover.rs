@@ -8,7 +8,7 @@ use device::{Bytes, IoBuf, IoVec};
 use prost::Message;
 use rpc::{BoxFuture, CallError};
 use store::{BucketError, BucketMover, Checksummed, MoverReport, Origin, Reader, STORED_MAX, StoreFuture};
-use types::{BlobRef, ExtentId, ObjectId};
+use types::{BlobRef, ExtentId, ObjectId, VolumeId};
 
 use crate::agent_link::AgentLink;
 use crate::kind;
@@ -53,6 +53,9 @@ struct ReadCall {
     /// An agent of release 0.2 ignores it, and fetches the extent alone.
     #[prost(message, optional, tag = "5")]
     run: Option<RunHead>,
+    /// The volume whose turn the read takes, or 0 for that of the extent. Release 0.2 neither sends nor reads it.
+    #[prost(uint32, tag = "6")]
+    reader: u32,
 }
 
 /// As [`Reader::InRun`].
@@ -177,7 +180,9 @@ pub(crate) fn serve(
                 Some(RunHead { start, end, reads }) => Reader::InRun { start, end, reads },
                 None => Reader::Application,
             };
-            let read = mover.read(extent, at, call.start..call.end, reader);
+            let read = budget::with_volume(VolumeId(call.reader), || {
+                mover.read(extent, at, call.start..call.end, reader)
+            });
             let len = call.end.saturating_sub(call.start) as usize;
             Box::pin(async move {
                 let bytes = rpc::with_answer_room(len, read).await?;
@@ -262,7 +267,8 @@ impl BucketMover for RemoteMover {
             Reader::InRun { start, end, reads } => Some(RunHead { start, end, reads }),
             Reader::Application | Reader::Cluster => None,
         };
-        let call = ReadCall { extent, start: range.start, end: range.end, is_for_cluster, run };
+        let reader = budget::current_volume().0;
+        let call = ReadCall { extent, start: range.start, end: range.end, is_for_cluster, run, reader };
         let call = rpc::Message { kind: kind::BUCKET_READ, head: call.encode_to_vec(), bulk: IoVec::new() };
         let asked = RemoteMover::answer(call.kind, self.0.read_bucket(call, range.len()));
         Box::pin(async move {

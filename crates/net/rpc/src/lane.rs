@@ -9,17 +9,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use budget::FairSemaphore;
 use identity::Role;
 use parking_lot::{Mutex, MutexGuard};
 use rdma::Window;
 use request_id::RequestId;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, watch};
+use types::VolumeId;
 
 use crate::calls::{Calls, Charge};
 use crate::liveness::Liveness;
 use crate::message::{CallError, Message, RetryPolicy};
 use crate::peer::{CONNECT_WITHIN, ConnectError, Peer};
-use crate::share::Admitted;
+use crate::share::{Admitted, fair_limit};
 use crate::transports::{Counters, LaneState, Transport};
 use crate::wire::Broken;
 
@@ -34,8 +36,8 @@ pub(crate) struct Lane {
     calls: Mutex<Calls>,
     /// Signals, for each transport, that a call is ready to send.
     more: [Notify; 2],
-    /// Limits the number of calls in flight.
-    places: Semaphore,
+    /// Limits the number of calls in flight. Calls wait here and not at the server, which would stop reading for all volumes.
+    places: FairSemaphore,
     /// Keepalive state of the TCP connection. RDMA is tracked separately, so that its failure does not make the peer
     /// look dead.
     pub pulse: Liveness,
@@ -62,6 +64,13 @@ pub(crate) enum Kind {
     OnDemand { idle: Duration, lasting: Arc<Lane> },
     /// The lane connects only once, to take load from the lane `first`.
     Extra { idle: Duration, first: Arc<Lane> },
+}
+
+/// What a call is made for.
+#[derive(Clone, Copy)]
+pub(crate) struct Origin {
+    pub request_id: RequestId,
+    pub volume: VolumeId,
 }
 
 /// Bytes that count as a lane's load until this is dropped.
@@ -126,7 +135,7 @@ impl Lane {
             to: peer.to.clone(),
             calls: Mutex::default(),
             more: Default::default(),
-            places: Semaphore::new(peer.limits.calls.clamp(1, Semaphore::MAX_PERMITS)),
+            places: fair_limit(peer.limits.calls),
             pulse: Liveness::default(),
             window,
             state: LaneState::default(),
@@ -175,16 +184,12 @@ impl Lane {
     pub(crate) async fn call(
         &self,
         message: Arc<Message>,
-        request_id: RequestId,
+        Origin { request_id, volume }: Origin,
         repeat: RetryPolicy,
         load: Option<Load>,
         admitted: Option<Arc<Admitted>>,
     ) -> Result<Message, CallError> {
-        // `acquire` may yield although a place is free, and `admitted` would stay here until the next poll.
-        let _place = match self.places.try_acquire() {
-            Ok(place) => place,
-            Err(_) => self.places.acquire().await.map_err(|_| CallError::NotSent)?,
-        };
+        let _place = self.places.acquire(volume, 1).await.ok_or(CallError::NotSent)?;
         let charge = Charge { _load: load, admitted };
         let (number, transport, answer) = self.calls().add(message, request_id, repeat, charge)?;
         let _waiting = Waiting { lane: self, number };

@@ -12,12 +12,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rdma::Window;
-use request_id::RequestId;
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 
-use crate::lane::{Kind, Lane, Load};
+use crate::lane::{Kind, Lane, Load, Origin};
 use crate::message::{CallError, Message, RetryPolicy, SMALL_MAX};
 use crate::patience::Task;
 use crate::peer::Peer;
@@ -114,23 +113,23 @@ impl Lanes {
     pub(crate) async fn call(
         self: Arc<Self>,
         message: Arc<Message>,
-        request_id: RequestId,
+        origin: Origin,
         repeat: RetryPolicy,
         bytes: usize,
         share: Option<Arc<Share>>,
     ) -> Result<Message, CallError> {
         let Some(share) = share else {
-            return self.call_admitted(message, request_id, repeat, bytes, None).await;
+            return self.call_admitted(message, origin, repeat, bytes, None).await;
         };
         if bytes <= SMALL_MAX
-            && let Some(admitted) = share.try_admit_small()
+            && let Some(admitted) = share.try_admit_small(origin.volume)
         {
-            return self.small.call(message, request_id, repeat, None, Some(Arc::new(admitted))).await;
+            return self.small.call(message, origin, repeat, None, Some(Arc::new(admitted))).await;
         }
         let lanes = Arc::clone(&self);
         let task = self.runtime.spawn(async move {
-            let admitted = Some(Arc::new(share.admit(bytes).await));
-            lanes.call_admitted(message, request_id, repeat, bytes, admitted).await
+            let admitted = Some(Arc::new(share.admit(origin.volume, bytes).await));
+            lanes.call_admitted(message, origin, repeat, bytes, admitted).await
         });
         let _task = Task(task.abort_handle());
         task.await.unwrap_or(Err(CallError::Lost))
@@ -140,22 +139,22 @@ impl Lanes {
     async fn call_admitted(
         &self,
         message: Arc<Message>,
-        request_id: RequestId,
+        origin: Origin,
         repeat: RetryPolicy,
         bytes: usize,
         admitted: Option<Arc<Admitted>>,
     ) -> Result<Message, CallError> {
         if bytes <= SMALL_MAX {
-            return self.small.call(message, request_id, repeat, None, admitted).await;
+            return self.small.call(message, origin, repeat, None, admitted).await;
         }
         let load =
             if repeat.survives_loss() { self.assign(bytes).await } else { Load::new(&self.large, bytes) };
         let lane = load.lane();
-        let answer = lane.call(message.clone(), request_id, repeat, Some(load), admitted.clone()).await;
+        let answer = lane.call(message.clone(), origin, repeat, Some(load), admitted.clone()).await;
         match answer {
             Err(first @ (CallError::Lost | CallError::NotSent)) if lane.is_extra() => {
                 let load = Some(Load::new(&self.large, bytes));
-                let again = self.large.call(message, request_id, repeat, load, admitted).await;
+                let again = self.large.call(message, origin, repeat, load, admitted).await;
                 // The link was closed. Only the first lane knows whether the call was sent.
                 again.map_err(|why| if why == CallError::NotSent { first } else { why })
             }

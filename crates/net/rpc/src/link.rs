@@ -11,6 +11,7 @@ use tokio::task::AbortHandle;
 
 use crate::call_log::CallLog;
 use crate::fabric;
+use crate::lane::Origin;
 use crate::lanes::Lanes;
 use crate::limits::Limits;
 use crate::message::{BULK_MAX, BoxFuture, CallError, HEAD_MAX, Message, RetryPolicy, SMALL_MAX};
@@ -69,7 +70,8 @@ impl Link {
     /// Calls the peer. The call starts when the future is first polled, on any thread. Dropping the future abandons the
     /// call, but the peer may still execute it. Calls beyond [`Limits::calls`] per connection wait.
     ///
-    /// The call carries the request ID that is current when this function is called, or a new one.
+    /// The call carries the request ID that is current when this function is called, or a new one. It waits its turn
+    /// as a call of the [current volume](budget::with_volume).
     pub fn call(&self, call: Message, repeat: RetryPolicy) -> BoxFuture<Result<Message, CallError>> {
         self.transfer(call, repeat, 0, None)
     }
@@ -94,10 +96,11 @@ impl Link {
         };
         let (lanes, timers, began) = (self.lanes.clone(), self.timers.clone(), Instant::now());
         let request_id = RequestId::current_or_new();
+        let origin = Origin { request_id, volume: budget::current_volume() };
         let log = CallLog { request_id, kind: call.kind, began };
         Box::pin(async move {
             let sent = log.sent(if bytes <= SMALL_MAX { &lanes.small } else { &lanes.large });
-            let answered = Arc::clone(&lanes).call(Arc::new(call), request_id, repeat, bytes, share);
+            let answered = Arc::clone(&lanes).call(Arc::new(call), origin, repeat, bytes, share);
             sent.end(tokio::select! {
                 biased;
                 answer = answered => answer,

@@ -1,22 +1,25 @@
 //! The part of a link that one disk, or another resource that can be slow, may use.
 
-use std::sync::Arc;
+use std::time::Instant;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use budget::{FairSemaphore, Permit, Resource};
+use types::VolumeId;
 
 use crate::message::SMALL_MAX;
 
 /// Limits the calls in flight to one resource of a peer, so that a slow resource leaves room for the others. A call counts
 /// until the peer answers it or its connection ends, even if its caller has gone: the peer is still working on it.
+///
+/// Volumes take turns, and while several are active, each may hold four fifths of the calls and of the bytes.
 pub struct Share {
-    calls: Arc<Semaphore>,
-    bytes: Arc<Semaphore>,
+    calls: FairSemaphore,
+    bytes: FairSemaphore,
 }
 
 /// A call's part of a [`Share`], returned when it is dropped.
 pub(crate) struct Admitted {
-    _call: OwnedSemaphorePermit,
-    _bytes: Option<OwnedSemaphorePermit>,
+    _call: Permit,
+    _bytes: Option<Permit>,
 }
 
 impl Share {
@@ -28,26 +31,29 @@ impl Share {
     pub const BYTES: usize = 32 << 20;
 
     /// Waits in turn until a call that moves `bytes` fits.
-    pub(crate) async fn admit(&self, bytes: usize) -> Admitted {
+    pub(crate) async fn admit(&self, volume: VolumeId, bytes: usize) -> Admitted {
         const OPEN: &str = "a share is never closed";
         let bytes = match bytes > SMALL_MAX {
-            true => {
-                let permits = bytes.min(Share::BYTES) as u32;
-                Some(Arc::clone(&self.bytes).acquire_many_owned(permits).await.expect(OPEN))
-            }
+            true => Some(self.bytes.acquire(volume, bytes as u64).await.expect(OPEN)),
             false => None,
         };
-        Admitted { _call: Arc::clone(&self.calls).acquire_owned().await.expect(OPEN), _bytes: bytes }
+        Admitted { _call: self.calls.acquire(volume, 1).await.expect(OPEN), _bytes: bytes }
     }
 
     /// Admits a small call, unless it would have to wait.
-    pub(crate) fn try_admit_small(&self) -> Option<Admitted> {
-        Some(Admitted { _call: Arc::clone(&self.calls).try_acquire_owned().ok()?, _bytes: None })
+    pub(crate) fn try_admit_small(&self, volume: VolumeId) -> Option<Admitted> {
+        Some(Admitted { _call: self.calls.try_acquire(volume, 1)?, _bytes: None })
     }
 }
 
 impl Default for Share {
     fn default() -> Share {
-        Share { calls: Arc::new(Semaphore::new(Share::CALLS)), bytes: Arc::new(Semaphore::new(Share::BYTES)) }
+        Share { calls: fair_limit(Share::CALLS), bytes: fair_limit(Share::BYTES) }
     }
+}
+
+/// A limit of a link on which volumes take turns.
+pub(crate) fn fair_limit(capacity: usize) -> FairSemaphore {
+    let started = Instant::now();
+    FairSemaphore::new(Resource::Client, capacity as u64, move || started.elapsed())
 }

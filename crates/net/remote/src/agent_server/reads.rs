@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Instant;
 
+use budget::{FairSemaphore, NO_VOLUME, Permit, Resource, with_volume};
 use device::IoVec;
 use futures_util::future::join_all;
 use identity::{Name, Role};
 use prost::Message as _;
 use request_id::{RequestId, warn_limited};
 use rpc::{Refused, Share, with_answer_room};
-use store::{FragmentStore, Verified};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use store::{FragmentStore, StoreFuture, Verified};
 use types::VolumeId;
 
 use super::{AgentServer, Done, claim};
@@ -23,36 +24,49 @@ use crate::messages::{decode, disk_id};
 const SMALL: usize = 64 << 10;
 
 /// The memory budget of one disk's reads. A read holds its buffer while it waits for the disk, so without this limit a
-/// slow disk would hold a full [`Share`] for each client. Each part of the budget is enough to keep the disk busy.
+/// slow disk would hold a full [`Share`] for each client. Each part of the budget is enough to keep the disk busy, and volumes take
+/// turns in it.
 pub(super) struct ReadRoom {
-    small: Semaphore,
-    large: Semaphore,
-    background: Semaphore,
+    small: FairSemaphore,
+    large: FairSemaphore,
+    background: FairSemaphore,
 }
 
 impl ReadRoom {
     pub(super) fn new() -> ReadRoom {
+        let started = Instant::now();
+        let part = |bytes: usize| FairSemaphore::new(Resource::Disk, bytes as u64, move || started.elapsed());
         ReadRoom {
-            small: Semaphore::new(Share::CALLS * SMALL),
-            large: Semaphore::new(Share::BYTES),
-            background: Semaphore::new(Share::BYTES / 2),
+            small: part(Share::CALLS * SMALL),
+            large: part(Share::BYTES),
+            background: part(Share::BYTES / 2),
         }
     }
 
-    /// Runs a read of `bytes`. Its buffer counts here until it counts as an answer of the server.
-    async fn run<T>(&self, bytes: usize, is_background: bool, read: impl Future<Output = T>) -> T {
-        with_answer_room(bytes, async { (self.take(bytes, is_background).await, read.await) }).await.1
+    /// Starts a read of `bytes` once it fits. Its buffer counts here until it counts as an answer of the server. `reader` is `None`
+    /// for background I/O.
+    async fn run<T>(
+        &self,
+        bytes: usize,
+        reader: Option<VolumeId>,
+        start: impl FnOnce() -> StoreFuture<T>,
+    ) -> T {
+        let read =
+            async { (self.take(bytes, reader).await, with_volume(reader.unwrap_or(NO_VOLUME), start).await) };
+        with_answer_room(bytes, read).await.1
     }
 
     /// Waits in turn until a read of `bytes` fits.
-    async fn take(&self, bytes: usize, is_background: bool) -> SemaphorePermit<'_> {
-        let part = match (is_background, bytes <= SMALL) {
+    async fn take(&self, bytes: usize, reader: Option<VolumeId>) -> Permit {
+        let part = match (reader.is_none(), bytes <= SMALL) {
             (true, _) => &self.background,
             (false, true) => &self.small,
             (false, false) => &self.large,
         };
         // A longer range is beyond the end of any fragment, and fails without a buffer.
-        part.acquire_many(bytes.min(rpc::BULK_MAX) as u32).await.expect("a room is never closed")
+        part.acquire(reader.unwrap_or(NO_VOLUME), bytes.min(rpc::BULK_MAX) as u64)
+            .await
+            .expect("a room is never closed")
     }
 }
 
@@ -61,9 +75,13 @@ impl AgentServer {
         let call: ReadCall = decode(head)?;
         let disk = &**self.disk(&call.disk)?;
         let room = &self.read_rooms[&disk_id(&call.disk)?];
+        let first = call.first()?;
+        let reader = call.reader_or(first.0.extent.volume);
+        // Agents read only for rebuilds, but those of release 0.2 do not mark their reads as background I/O.
+        let is_background = call.is_background || peer.role == Role::Agent;
         Ok(match call.more.is_empty() {
-            true => self.read_one(peer, disk, room, call.first()?, call.is_background).await,
-            false => Ok(self.read_many(peer, disk, room, call.all()?).await),
+            true => self.read_one(peer, disk, room, first, (!is_background).then_some(reader)).await,
+            false => Ok(self.read_many(peer, disk, room, call.all()?, reader).await),
         })
     }
 
@@ -80,23 +98,19 @@ impl AgentServer {
         disk: &dyn FragmentStore,
         room: &ReadRoom,
         read: Read,
-        is_background: bool,
+        reader: Option<VolumeId>,
     ) -> Done {
         let (id, range) = read;
         self.may_read(peer, id.extent.volume).await?;
         if peer.role == Role::Client {
             disk.note_read(id);
         }
-        // Agents read only for rebuilds, but those of release 0.2 do not mark their reads as background I/O.
-        let is_background = is_background || peer.role == Role::Agent;
         let bytes = answer_bytes(&range);
-        let read = async {
-            match is_background {
-                true => disk.read_background(id, range).await,
-                false => disk.read(id, range).await,
-            }
+        let start = || match reader {
+            Some(_) => disk.read(id, range),
+            None => disk.read_background(id, range),
         };
-        let Verified { blocks, range, content_crc } = room.run(bytes, is_background, read).await?;
+        let Verified { blocks, range, content_crc } = room.run(bytes, reader, start).await?;
         let done =
             ReadDone { start: range.start as u32, end: range.end as u32, content_crc, results: Vec::new() };
         Ok((done.encode_to_vec(), blocks))
@@ -108,6 +122,7 @@ impl AgentServer {
         disk: &dyn FragmentStore,
         room: &ReadRoom,
         reads: Vec<Read>,
+        reader: VolumeId,
     ) -> (Vec<u8>, IoVec) {
         let volumes: BTreeSet<_> = reads.iter().map(|(id, _)| id.extent.volume).collect();
         let verdicts = join_all(volumes.iter().map(|volume| self.may_read(peer, *volume))).await;
@@ -121,9 +136,7 @@ impl AgentServer {
             fragments.into_iter().for_each(|id| disk.note_read(id));
         }
         let bytes: usize = allowed.iter().map(|(_, range)| answer_bytes(range)).sum();
-        // In a block, so that the disk allocates nothing before there is room.
-        let read = async { disk.read_many(allowed).await };
-        let mut outcomes = room.run(bytes, false, read).await.into_iter();
+        let mut outcomes = room.run(bytes, Some(reader), || disk.read_many(allowed)).await.into_iter();
 
         let (mut results, mut bulk, mut bulk_bytes) = (Vec::with_capacity(reads.len()), IoVec::new(), 0);
         for read in &reads {

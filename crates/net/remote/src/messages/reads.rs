@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use prost::Message;
 use store::DiskId;
-use types::{BLOCK, FragmentId};
+use types::{BLOCK, FragmentId, VolumeId};
 
 use super::{Malformed, fragment_id};
 use crate::failure::Failure;
@@ -41,6 +41,9 @@ pub(crate) struct ReadCall {
     /// Whether no application waits for the read. Applies only to a single-range call.
     #[prost(bool, tag = "6")]
     pub is_background: bool,
+    /// The volume whose turn the read takes, or 0 for that of the first extent. Release 0.2 neither sends nor reads it.
+    #[prost(uint32, tag = "7")]
+    pub reader: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -54,6 +57,7 @@ pub(crate) struct RangeHead {
 }
 
 impl ReadCall {
+    /// A read for the current volume.
     pub(crate) fn new(disk: DiskId, (id, range): &Read, more: &[Read]) -> ReadCall {
         let head =
             |(id, range): &Read| RangeHead { id: id.to_bytes().to_vec(), start: range.start, end: range.end };
@@ -64,7 +68,13 @@ impl ReadCall {
             end: range.end,
             more: more.iter().map(head).collect(),
             is_background: false,
+            reader: budget::current_volume().0,
         }
+    }
+
+    /// The volume that the call counts for, if its first extent is of `owner`.
+    pub(crate) fn reader_or(&self, owner: VolumeId) -> VolumeId {
+        if self.reader == 0 { owner } else { VolumeId(self.reader) }
     }
 
     pub(crate) fn first(&self) -> Result<Read, Malformed> {

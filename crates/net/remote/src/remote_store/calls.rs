@@ -96,7 +96,8 @@ impl DiskLink {
                 attempts += 1;
                 call.retries_if_busy = attempts < BUSY_ATTEMPTS;
                 let message = Message { kind, head: call.encode_to_vec(), bulk: data.clone() };
-                let asked = request_id.during(|| to.send::<PutDone>(message, 0));
+                let send = || request_id.during(|| to.send::<PutDone>(message, 0));
+                let asked = budget::with_volume(id.extent.volume, send);
                 match asked.await.map_err(|wrong| wrong.put(id))?.0 {
                     done if !done.is_busy => return Ok(done),
                     _ if !call.retries_if_busy => return Err(Wrong::Silent.put(id)),

@@ -31,7 +31,8 @@ impl DiskLink {
 
     /// Reads at least one range, and no more than fit one call.
     fn read_batch(&self, reads: Vec<Read>) -> impl Future<Output = Vec<Outcome>> + Send + use<> {
-        let (from, request_id) = (self.clone(), RequestId::current_or_new());
+        let (from, request_id, volume) =
+            (self.clone(), RequestId::current_or_new(), budget::current_volume());
         let bytes = reads.iter().map(|(_, range)| answer_bytes(range)).sum();
         let asked = self.send::<ReadDone>(message(&ReadCall::new(self.disk, &reads[0], &reads[1..])), bytes);
         async move {
@@ -52,7 +53,7 @@ impl DiskLink {
                 // The call had one range, or the agent is of release 0.2 and saw only the first.
                 first => {
                     let others = reads[1..].iter().map(|read| from.read(read.clone(), false));
-                    let others = request_id.during(|| join_all(others));
+                    let others = request_id.during(|| budget::with_volume(volume, || join_all(others)));
                     std::iter::once(only_range(&reads[0], first)).chain(others.await).collect()
                 }
             }

@@ -187,7 +187,24 @@ async fn a_lost_connection_frees_the_share_of_abandoned_calls() {
         assert!(call.await.unwrap_err().is_cancelled());
     }
     served.end().await;
-    soon(share.admit(0)).await;
+    soon(share.admit(budget::NO_VOLUME, 0)).await;
+}
+
+#[tokio::test]
+async fn a_volume_leaves_a_fifth_of_a_share_and_of_a_connection_to_the_others() {
+    for (share, calls) in [(Some(Arc::new(Share::default())), Share::CALLS), (None, Limits::default().calls)]
+    {
+        let (cluster, service) = (Cluster::new(), Service::new());
+        let served = cluster.serve(&service, Limits::default()).await;
+        let link = cluster.link(served.address, Limits::default());
+        let echo = || link.transfer(message(ECHO, &[]), RetryPolicy::UntilAnswered, 0, share.clone());
+        soon(budget::with_volume(types::VolumeId(2), echo)).await.unwrap();
+        let before = service.begun();
+        let flood = || (0..2 * calls).map(|_| gated(&link, 0, share.as_ref())).collect();
+        let _flood: Vec<_> = budget::with_volume(types::VolumeId(1), flood);
+        until("the flood has its share", || service.begun() >= before + calls - calls / 5).await;
+        soon(budget::with_volume(types::VolumeId(2), echo)).await.unwrap();
+    }
 }
 
 #[tokio::test]
