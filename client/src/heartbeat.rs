@@ -76,6 +76,7 @@ async fn follow_options(client: &WriteBackClient, extents: &Extents, throttle: &
         let is_paced = extents.metadata_features().level >= PACE_LEVEL;
         // After an error the mount keeps its options and its shares, and `settle` notices if the session is over.
         if let Some(pace) = ask_pace(client.session(), is_paced, is_shared.then_some(throttle)).await {
+            client.follow(&pace);
             extents.follow(&pace.volume.options);
             extents.note_stored(pace.volume.used);
             if let Some(shares) = pace.shares {

@@ -83,7 +83,7 @@ impl Backend {
         let scrub = Scrubbing::start(driver.clone(), routed, clock.clone(), path, scrub_days);
         let window = tuning.rollback_ms.map_or(level::ROLLBACK_WINDOW, Duration::from_millis);
         tokio::spawn(level::watch(Arc::downgrade(&service), Arc::downgrade(&driver), clock.clone(), window));
-        let rate = tuning.intent_rate.unwrap_or(admission::RATE_PER_THREAD * budget::sizing().threads as u64);
+        let rate = tuning.intent_rate.unwrap_or_else(lease_server::intent_rate);
         tokio::spawn(admission::watch(Arc::downgrade(&service), Arc::downgrade(&driver), rate));
         Backend {
             readability: Monitoring::start(driver.clone()),

@@ -13,7 +13,9 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
+use std::time::Instant;
 
+use budget::{FairSemaphore, NO_VOLUME, Resource};
 use lease_server::Waiters;
 use meta_client::protocol::{Refusal, Request, Response, Ticket};
 use meta_client::{CallError, MetaService};
@@ -26,7 +28,6 @@ use namespace::{
 use parking_lot::Mutex;
 use remote::Use;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 use types::{SessionId, VolumeId};
 
 use self::granted::Polls;
@@ -34,7 +35,7 @@ use self::late::LastCommands;
 pub use self::rights::{Caller, Role};
 use self::rights::{Refused, Right};
 
-/// Reads at work at once, each on a thread of its own: they may wait for the disk.
+/// Reads at work at once, each on a thread of its own: they may wait for the disk. Volumes take turns.
 const READS_MAX: usize = 32;
 
 /// Sessions whose nodes are remembered.
@@ -52,7 +53,7 @@ struct Inner {
     service: Arc<dyn MetaService>,
     out_of_room: Box<dyn Fn() -> Option<String> + Send + Sync>,
     redirect: Redirect,
-    reads: Arc<Semaphore>,
+    reads: FairSemaphore,
     /// The nodes of sessions. Numbers of sessions are never used again, so what is here stays true.
     owners: Mutex<HashMap<(VolumeId, SessionId), u64>>,
     /// The session by which a node last had the right to read a volume. It may be closed by now.
@@ -84,7 +85,8 @@ impl MetaRpcService {
         redirect: impl Fn(&Request) -> Option<Response> + Send + Sync + 'static,
     ) -> MetaRpcService {
         let (out_of_room, redirect) = (Box::new(out_of_room), Box::new(redirect));
-        let (reads, refused) = (Arc::new(Semaphore::new(READS_MAX)), Default::default());
+        let (started, refused) = (Instant::now(), Default::default());
+        let reads = FairSemaphore::new(Resource::Metadata, READS_MAX as u64, move || started.elapsed());
         let (owners, readers, clone_readers, late, polls, flush_polls, waiters) = Default::default();
         MetaRpcService(Arc::new(Inner {
             service,
@@ -136,7 +138,7 @@ impl MetaRpcService {
     ) -> impl Future<Output = Option<Vec<Option<bool>>>> + Send + use<> {
         let inner = Arc::clone(&self.0);
         async move {
-            let permit = Arc::clone(&inner.reads).acquire_owned().await.ok()?;
+            let permit = inner.reads.acquire(NO_VOLUME, 1).await?;
             let runtime = Handle::current();
             let read = tokio::task::spawn_blocking(move || {
                 let _permit = permit;
@@ -174,17 +176,18 @@ impl Inner {
 
     async fn read_now(self: Arc<Inner>, caller: Caller, query: Query) -> Result<Vec<u8>, Refused> {
         let right = rights::of_query(&caller, &query)?;
-        let inner = Arc::clone(&self);
+        let (inner, volume) = (Arc::clone(&self), query.volume().unwrap_or(NO_VOLUME));
         let read = async move { inner.read_here(caller, right, query).await };
-        self.start_blocking(self.waiters.on_behalf_of(caller.node, read)).await
+        self.start_blocking(volume, self.waiters.on_behalf_of(caller.node, read)).await
     }
 
     /// Runs a read on a thread that may block, until it first waits. A read that waits for a lease must not keep one of those threads.
     async fn start_blocking(
         &self,
+        volume: VolumeId,
         read: impl Future<Output = Result<Vec<u8>, Refused>> + Send + 'static,
     ) -> Result<Vec<u8>, Refused> {
-        let permit = Arc::clone(&self.reads).acquire_owned().await.expect("it is never closed");
+        let permit = self.reads.acquire(volume, 1).await.expect("it is never closed");
         let mut read = Box::pin(read);
         let started = tokio::task::spawn_blocking(move || {
             let _permit = permit;
@@ -278,7 +281,7 @@ impl Inner {
         if known.is_some() {
             return Ok(known);
         }
-        let permit = Arc::clone(&self.reads).acquire_owned().await.expect("it is never closed");
+        let permit = self.reads.acquire(volume, 1).await.expect("it is never closed");
         let runtime = Handle::current();
         let inner = Arc::clone(&self);
         let found = tokio::task::spawn_blocking(move || {

@@ -2,6 +2,9 @@
 //!
 //! While the service is busy or short of space, mounts are told to write synced data to the disks directly. These limits never
 //! refuse an intent that is already on its way.
+//!
+//! Each leader keeps its volumes within the rate, and pauses only those above an equal share. The rate limit here pauses all volumes,
+//! and is the backstop for clients that do not follow that advice, and for the sum of several partitions.
 
 use std::sync::Weak;
 use std::time::{Duration, Instant};
@@ -10,12 +13,12 @@ use placement::Driver;
 
 use crate::{Service, ServiceStats};
 
-/// Bytes of intents per second for each thread of the service, for all volumes together.
-pub(super) const RATE_PER_THREAD: u64 = 16 << 20;
+/// The burst that pauses all volumes, in seconds of the rate. It leaves room for what a flood sends until its mounts ask for advice.
+const BURST_SECONDS: u64 = 8;
 
 const POLL: Duration = Duration::from_millis(200);
 
-/// A leaky bucket that holds one second of intents.
+/// A leaky bucket that holds [`BURST_SECONDS`] of intents.
 struct Bucket {
     rate: u64,
     filled: u64,
@@ -29,7 +32,7 @@ impl Bucket {
         let added = stats.intent_bytes - std::mem::replace(&mut self.counted, stats.intent_bytes);
         let leaked = (self.rate as f64 * elapsed.as_secs_f64()) as u64;
         self.filled = (self.filled + added).saturating_sub(leaked);
-        self.filled < self.rate && has_room(stats)
+        self.filled < self.rate.saturating_mul(BURST_SECONDS) && has_room(stats)
     }
 }
 
@@ -62,7 +65,7 @@ mod tests {
     #[test]
     fn intents_pause_after_a_burst_until_the_average_is_within_the_rate() {
         let mut bucket = Bucket { rate: 100, filled: 0, counted: 0 };
-        let admitted = [100, 290, 600, 600, 600, 600].map(|intent_bytes| {
+        let admitted = [100, 990, 1300, 1300, 1300, 1300].map(|intent_bytes| {
             bucket.admits(&ServiceStats { intent_bytes, ..ServiceStats::default() }, SECOND)
         });
         assert_eq!(admitted, [true, true, false, false, false, true]);

@@ -52,6 +52,6 @@ impl Inner {
         let response = self.waiters.on_behalf_of(caller.node, self.service.lease(request));
         let response =
             async { response.await.map_or_else(answer_none, |response| bounded(&Response::Lease(response))) };
-        if reads_files { self.start_blocking(response).await } else { response.await }
+        if reads_files { self.start_blocking(volume, response).await } else { response.await }
     }
 }

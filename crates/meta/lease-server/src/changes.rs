@@ -22,6 +22,8 @@ pub(crate) type SendBy = fn(&dyn MetaService, Envelope) -> MetaFuture<Reply>;
 
 impl Server {
     pub(crate) fn call(self: &Arc<Self>, envelope: Envelope, send: SendBy) -> MetaFuture<Reply> {
+        let now = self.common.now();
+        self.common.traffic.lock().note(&envelope, now);
         let journal = envelope.slot.filter(|_| matches!(envelope.command, Command::Journal { .. }));
         let writer = journal.and_then(|slot| {
             let volume = self.loaded(slot.volume)?;

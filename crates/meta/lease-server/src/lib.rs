@@ -16,6 +16,7 @@
 //! | `blocked` | files that wait for the replay of a lost mount's intents; which mount is asked for it |
 //! | `flushes` | has the mounts of a volume flush before a snapshot |
 //! | `pace` | the request that mounts send every second, and their shares of the volume's limits |
+//! | `traffic` | whether volumes compete for the log, and which are above their share of the intent log |
 //! | `stats` | counters, and the report of what is contended |
 
 mod blocked;
@@ -29,6 +30,7 @@ mod records;
 mod requests;
 mod server;
 mod stats;
+mod traffic;
 mod volume;
 mod waiters;
 
@@ -36,6 +38,7 @@ pub use late::{LateHolder, Outcome};
 pub use leases::{Contended, Late, Lateness};
 pub use server::LeaseServer;
 pub use stats::{LeaseStats, SessionLeases, VolumeLeases};
+pub use traffic::intent_rate;
 pub use waiters::{WAITERS_PER_NODE, Waiters};
 
 #[cfg(test)]

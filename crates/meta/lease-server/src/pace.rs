@@ -22,7 +22,10 @@ impl Volume {
             Some(demand) => Some(self.share(session, demand).await?),
             None => None,
         };
-        Ok(LeaseResponse::Pace(Pace { volume, shares, is_contended: false, pauses_intents: false }))
+        let (now, traffic) = (self.common.now(), self.common.traffic.lock());
+        let (is_contended, pauses_intents) =
+            (traffic.is_contended(self.id, now), traffic.pauses_intents(self.id));
+        Ok(LeaseResponse::Pace(Pace { volume, shares, is_contended, pauses_intents }))
     }
 
     /// Shares are kept even without a limit, so that a new limit holds from its first moment.

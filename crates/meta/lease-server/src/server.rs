@@ -19,6 +19,7 @@ use types::VolumeId;
 use crate::changes::SendBy;
 use crate::late::LateHolder;
 use crate::stats::{Counters, LeaseStats, VolumeLeases};
+use crate::traffic::{Traffic, intent_rate};
 use crate::volume::Volume;
 
 /// How often the clock is read and silent sessions are looked for.
@@ -47,6 +48,7 @@ pub(crate) struct Common {
     /// A random number that tells this leadership from others.
     pub(crate) leader: u64,
     pub(crate) counters: Counters,
+    pub(crate) traffic: Mutex<Traffic>,
     /// The feature level is known to allow scopes.
     pub(crate) has_scopes: AtomicBool,
     node_names: OnceLock<NodeNames>,
@@ -87,7 +89,8 @@ impl LeaseServer {
     pub fn start(service: Arc<dyn MetaService>) -> Arc<LeaseServer> {
         let (leader, clock) = (RandomState::new().hash_one(0), Mutex::new((Instant::now(), Duration::ZERO)));
         let (counters, has_scopes, node_names) = Default::default();
-        let common = Arc::new(Common { service, leader, counters, has_scopes, node_names, clock });
+        let traffic = Mutex::new(Traffic::new(intent_rate()));
+        let common = Arc::new(Common { service, leader, counters, traffic, has_scopes, node_names, clock });
         let server = Arc::new(Server { common, volumes: Mutex::default() });
         tokio::spawn(tick(Arc::downgrade(&server)));
         Arc::new(LeaseServer(server))
@@ -124,7 +127,8 @@ async fn tick(server: Weak<Server>) {
     for ticks in 1_u64.. {
         tokio::time::sleep(TICK).await;
         let Some(server) = server.upgrade() else { return };
-        server.common.now();
+        let now = server.common.now();
+        server.common.traffic.lock().tick(now);
         for volume in server.all() {
             volume.with(Table::tick);
             volume.watch_late();

@@ -60,7 +60,7 @@ mod view;
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arena::CommandJournal;
 use budget::Budget;
@@ -115,6 +115,7 @@ pub struct WriteBackClient {
     /// Cached file maps. Readers use them without locking `state`.
     maps: Arc<Maps>,
     map_misses: AtomicU64,
+    pauses_intents: AtomicBool,
     sender: JoinHandle<()>,
     /// The additional state of a shared mount; `None` on an exclusive mount.
     shared: Option<Shared>,
@@ -184,10 +185,22 @@ impl WriteBackClient {
             state,
             maps,
             map_misses: AtomicU64::new(0),
+            pauses_intents: AtomicBool::new(false),
             sender,
             shared: None,
             names_changed: parking_lot::Mutex::default(),
         }
+    }
+
+    /// Follows the leader's advice on sharing its log with other volumes.
+    pub fn follow(&self, pace: &namespace::Pace) {
+        self.queue.set_contended(pace.is_contended);
+        self.pauses_intents.store(pace.pauses_intents, Ordering::Relaxed);
+    }
+
+    /// Whether the volume is above its share of the intent log.
+    pub fn pauses_intents(&self) -> bool {
+        self.pauses_intents.load(Ordering::Relaxed)
     }
 
     /// Evicts cached rows if other mounts need the memory. Call it periodically, because an idle mount evicts

@@ -246,6 +246,7 @@ impl Inner {
     /// Sends a request to a partition, and retries for as long as the service responds with
     /// [`Response::Later`].
     async fn ask_in(&self, partition: u8, request: &Request) -> Result<Response, CallError> {
+        let volume = request.volume().unwrap_or(budget::NO_VOLUME);
         let (request, mut backoff) = (request.to_bytes(), new_backoff());
         let (request_id, mut retried) = (RequestId::current_or_new(), None);
         loop {
@@ -253,7 +254,7 @@ impl Inner {
                 0 => self.wire.ask(request.clone()),
                 _ => self.wire.ask_partition(partition, request.clone()),
             };
-            let response = match request_id.during(send).await {
+            let response = match budget::with_volume(volume, || request_id.during(send)).await {
                 Ok(response) => response,
                 Err(error @ WireError::Refused(_)) => return Err(CallError::Refused(error.to_string())),
                 Err(error @ WireError::Stopping) => return Err(CallError::Stopped(error.to_string())),

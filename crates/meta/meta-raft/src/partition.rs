@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `lead` | leadership: the lease within which reads need no quorum, and when a leader without a quorum steps down |
 //! | `open`, `tasks` | election timeout and heartbeat interval, recovery; the start of the background tasks, log retention |
-//! | `batcher` | group commit of commands; backpressure while the log is nearly full |
+//! | `batcher`, `turns` | group commit of commands, and backpressure while the log is nearly full; the order of commands among volumes |
 //! | `checkpointer` | checkpoints of the rows, and the log purge that follows |
 //! | `membership`, `bootstrap` | membership changes: learners, voters, removal; how a group begins, and how a replica joins it |
 //! | `level` | the feature levels that other replicas support, and the check of a replica that joins |
@@ -22,6 +22,7 @@ mod membership;
 mod open;
 mod space;
 mod tasks;
+mod turns;
 
 pub use answers::LeaveError;
 pub use checkpointer::CheckpointPolicy;
@@ -33,6 +34,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use clock::Clock;
 use namespace::{Envelope, Reply};
 use openraft_rt::WatchReceiver;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -58,6 +60,8 @@ struct Call {
     term: Option<u64>,
     envelope: Envelope,
     bytes: usize,
+    /// When it arrived, by [`Clock::elapsed`].
+    queued: Duration,
     reply: ReplySender,
 }
 
@@ -163,6 +167,7 @@ pub struct Partition<R> {
     progress: Arc<Progress>,
     counts: Arc<Counts>,
     calls: mpsc::Sender<Call>,
+    clock: Arc<dyn Clock>,
     orders: mpsc::Sender<Order>,
     command_max: usize,
     id: u64,
@@ -182,6 +187,7 @@ impl<R> Clone for Partition<R> {
             progress: self.progress.clone(),
             counts: self.counts.clone(),
             calls: self.calls.clone(),
+            clock: self.clock.clone(),
             orders: self.orders.clone(),
             command_max: self.command_max,
             id: self.id,
@@ -199,7 +205,8 @@ impl<R: RowStore> Partition<R> {
     /// command that is too large for a log entry fails with `E2BIG` and changes nothing, not even its command slot.
     ///
     /// The command is queued by the call unless the queue is full, so dropping the future does not undo it. After
-    /// `Err` it is unknown whether the command was applied.
+    /// `Err` it is unknown whether the command was applied. Commands are applied in the order in which they were queued, except
+    /// that the routine commands of different volumes take turns.
     pub fn call(
         &self,
         envelope: Envelope,
@@ -222,12 +229,13 @@ impl<R: RowStore> Partition<R> {
             let _ = reply.send(Ok(Reply::Failed(Errno::E2BIG)));
             return Answer { unsent: None, answer, stop: self.stop.clone() }.wait();
         }
-        let unsent = match self.calls.try_send(Call { term, envelope, bytes, reply }) {
-            Ok(()) => None,
-            Err(mpsc::error::TrySendError::Full(call) | mpsc::error::TrySendError::Closed(call)) => {
-                Some((self.calls.clone(), call))
-            }
-        };
+        let unsent =
+            match self.calls.try_send(Call { term, envelope, bytes, queued: self.clock.elapsed(), reply }) {
+                Ok(()) => None,
+                Err(mpsc::error::TrySendError::Full(call) | mpsc::error::TrySendError::Closed(call)) => {
+                    Some((self.calls.clone(), call))
+                }
+            };
         Answer { unsent, answer, stop: self.stop.clone() }.wait()
     }
 

@@ -178,7 +178,9 @@ impl Vfs {
     /// Whether this mount should use the intent log at the moment.
     pub(crate) fn logs_intents(&self) -> bool {
         let features = self.volume.extents.metadata_features();
-        if self.has_extended_intents() { features.extended_intents } else { features.intents }
+        let is_admitted =
+            if self.has_extended_intents() { features.extended_intents } else { features.intents };
+        is_admitted && !self.volume.session.pauses_intents()
     }
 
     /// Whether this mount's intents use a format that release 0.2 does not know.

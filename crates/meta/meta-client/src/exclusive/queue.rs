@@ -36,6 +36,10 @@ const WAITING_BYTES_MAX: usize = 4 << 20;
 /// The size limit of a batch in bytes. It must fit in a Raft log entry of 256 KiB.
 const BATCH_BYTES: usize = 192 << 10;
 
+/// The most commands in a batch while other volumes use the same log. Their commands wait while a batch is applied, and that time
+/// depends on the number of commands far more than on their bytes.
+const COMMANDS_IF_CONTENDED: usize = 64;
+
 const _: () = {
     use namespace::limits::{INLINE_MAX, NAME_MAX, SYMLINK_MAX, XATTR_NAME_MAX, XATTR_VALUE_MAX};
     assert!(XATTR_NAME_MAX + XATTR_VALUE_MAX < BATCH_BYTES, "the longest attribute fits a batch");
@@ -115,6 +119,8 @@ struct State {
     deletion: Seq,
     /// The requests that wait, oldest first, each with the command that it waits for.
     requests: Vec<(Seq, RequestId)>,
+    /// The most commands in a batch.
+    batch_max: usize,
 }
 
 impl State {
@@ -157,6 +163,7 @@ impl Queue {
             sent,
             deletion: 0,
             requests: Vec::new(),
+            batch_max: JOURNAL_COMMANDS_MAX,
         };
         Arc::new(Queue {
             state: Mutex::new(state),
@@ -180,13 +187,18 @@ impl Queue {
             state.deletion = seq;
         }
         let was_empty = state.items.is_empty();
-        let tell = was_empty || waiter.is_some() || state.items.len() + 1 == JOURNAL_COMMANDS_MAX;
+        let tell = was_empty || waiter.is_some() || state.items.len() + 1 == state.batch_max;
         state.bytes += bytes;
         state.items.push_back(Item { journaled, unique, bytes, waiter, promised: false });
         drop(state);
         if tell {
             self.work.notify_one();
         }
+    }
+
+    /// Makes batches smaller while other volumes use the same log.
+    pub(super) fn set_contended(&self, is_contended: bool) {
+        self.state.lock().batch_max = if is_contended { COMMANDS_IF_CONTENDED } else { JOURNAL_COMMANDS_MAX };
     }
 
     /// Protects the queued command of the request `unique` from being withdrawn. Returns `false` if there is
@@ -341,7 +353,7 @@ impl Queue {
     /// Whether there is something to send, and whether a caller waits for it or a batch is full.
     pub(super) fn due(&self) -> (bool, bool) {
         let state = self.state.lock();
-        let full = state.items.len() >= JOURNAL_COMMANDS_MAX || state.bytes >= BATCH_BYTES;
+        let full = state.items.len() >= state.batch_max || state.bytes >= BATCH_BYTES;
         (!state.items.is_empty(), full || state.wanted >= state.first)
     }
 
@@ -356,7 +368,7 @@ impl Queue {
             let ends = match state.sent {
                 // Repeat the previous engine's batch exactly, whatever size limits that engine used.
                 Some(sent) => seq > sent,
-                None => full || commands.len() == JOURNAL_COMMANDS_MAX,
+                None => full || commands.len() == state.batch_max,
             };
             if !commands.is_empty() && ends {
                 break;
@@ -495,6 +507,26 @@ mod tests {
     use types::Nanos;
 
     use super::{Queue, nothing};
+
+    #[test]
+    fn contention_shortens_batches_except_one_that_an_earlier_engine_has_sent() {
+        let queue = Queue::new(0, Some(100));
+        for seq in 1..=1000 {
+            queue.push(
+                seq,
+                0,
+                Journaled { time: Nanos(1), expected: Expected::Success, command: nothing() },
+                None,
+            );
+        }
+        let lengths = [true, true, false].map(|is_contended| {
+            queue.set_contended(is_contended);
+            let batch = queue.take();
+            queue.ack(batch.last, Vec::new(), None);
+            batch.commands.len()
+        });
+        assert_eq!(lengths, [100, 64, 512]);
+    }
 
     #[test]
     fn a_batch_has_the_id_of_the_first_request_that_waits_for_it() {

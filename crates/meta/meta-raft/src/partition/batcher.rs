@@ -9,9 +9,10 @@ use openraft::Raft;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft_rt::AsyncRuntime;
-use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
-use super::{Call, Counts, Deposed, ReplySender};
+use super::turns::Turns;
+use super::{Counts, Deposed, ReplySender};
 use crate::machine::{Machine, StateMachine};
 use crate::raft_types::{LogIdT, Proposal, Types};
 use crate::record::Position;
@@ -22,18 +23,12 @@ use crate::stop::Stop;
 /// The maximum number of log entries that are proposed but not yet applied.
 pub(super) const IN_FLIGHT: usize = 2;
 
-/// The maximum number of commands in one log entry.
-const COMMANDS: usize = 512;
-
-/// No more commands are added to a log entry once it has reached this size.
-const BYTES: usize = 256 * 1024;
-
 /// The task that combines queued commands into log entries and proposes them.
 pub(super) struct Batcher<R: RowStore, M: StateMachine> {
     pub(super) raft: Raft<Types, Machine<R, M>>,
     pub(super) machine: Arc<M>,
     pub(super) clock: Arc<dyn Clock>,
-    pub(super) calls: mpsc::Receiver<Call>,
+    pub(super) calls: Turns,
     /// The maximum size of a log entry in bytes.
     pub(super) entry_max: usize,
     pub(super) space: watch::Receiver<(u64, u64)>,
@@ -46,34 +41,15 @@ pub(super) struct Batcher<R: RowStore, M: StateMachine> {
 impl<R: RowStore, M: StateMachine> Batcher<R, M> {
     /// Runs until all senders of commands are gone.
     pub(super) async fn run(mut self) {
-        // A command that could not join the previous entry, because of its size or its term.
-        let mut held: Option<Call> = None;
-        loop {
-            let first = match held.take() {
-                Some(call) => call,
-                None => match self.calls.recv().await {
-                    Some(call) => call,
-                    None => return,
-                },
-            };
-            // Collect the other commands only after getting a slot, so that all commands that arrive during the wait
+        while self.calls.wait().await {
+            // Collect the commands only after getting a slot, so that all commands that arrive during the wait
             // share one entry.
             let Ok(slot) = self.slots.clone().acquire_owned().await else { return };
             self.wait_for_space().await;
-            let (mut bytes, term) = (first.bytes, first.term);
-            let mut commands = vec![first.envelope];
-            let mut replies = vec![first.reply];
-            while commands.len() < COMMANDS && bytes < BYTES {
-                let Ok(call) = self.calls.try_recv() else { break };
-                if bytes + call.bytes > self.entry_max || call.term != term {
-                    held = Some(call);
-                    break;
-                }
-                bytes += call.bytes;
-                commands.push(call.envelope);
-                replies.push(call.reply);
-            }
-            debug_assert!(bytes <= self.entry_max, "the commands of an entry fit in one log record");
+            let calls = self.calls.take_entry(self.entry_max, self.clock.elapsed());
+            let term = calls.first().and_then(|first| first.term);
+            let (commands, replies): (Vec<_>, Vec<_>) =
+                calls.into_iter().map(|call| (call.envelope, call.reply)).unzip();
             let entry = Entry { time: self.clock.now(), commands };
             let proposal = Proposal(self.machine.encode(&entry).into());
             let (responder, answered) = ProgressResponder::complete_only();

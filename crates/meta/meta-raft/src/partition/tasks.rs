@@ -13,6 +13,7 @@ use super::batcher::{Batcher, IN_FLIGHT};
 use super::checkpointer::Checkpointer;
 use super::lead::Leadership;
 use super::space::OwnSpace;
+use super::turns::Turns;
 use super::{CALLS, Call, CheckpointPolicy, Counts, Group, Order, Partition, bootstrap, lead, membership};
 use crate::log::GroupLog;
 use crate::machine::{Machine, Progress, StateMachine};
@@ -75,6 +76,7 @@ impl<R: RowStore, M: StateMachine> Tasks<R, M> {
             progress,
             counts,
             calls,
+            clock: settings.clock,
             orders,
             command_max,
             id,
@@ -99,7 +101,7 @@ impl<R: RowStore, M: StateMachine> Tasks<R, M> {
             raft: self.raft.clone(),
             machine: self.machine.clone(),
             clock: settings.clock.clone(),
-            calls: call_queue,
+            calls: Turns::new(call_queue),
             entry_max: settings.command_max,
             space: self.storage.shared.space.subscribe(),
             pressed: pressed.clone(),
