@@ -201,7 +201,7 @@ impl AgentServer {
                         Malformed("a put request contains less data than its stored_len".into()).into()
                     );
                 }
-                let Some(waiting) = backlog.admit(bytes, retries) else {
+                let Some(waiting) = backlog.admit(put.id.extent.volume, bytes, retries) else {
                     let busy = PutDone { is_busy: true, ..PutDone::default() }.encode_to_vec();
                     return Ok(Box::pin(std::future::ready(Ok((busy, IoVec::new())))));
                 };

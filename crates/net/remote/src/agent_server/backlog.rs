@@ -1,7 +1,8 @@
 //! The puts that wait for one disk. They hold the server's memory, and when that is used up, calls to all disks wait.
 //!
 //! So a slow disk gets only a part of the memory, and its further puts are answered with "busy". A disk that is merely
-//! saturated is left to backpressure, which is fair and sends nothing twice.
+//! saturated is left to backpressure, which is fair and sends nothing twice. Volumes with few waiting puts have a reserve, so that
+//! they are not turned away because of another volume's flood.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,9 +11,16 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use rpc::Limits;
 use tokio::time::Instant;
+use types::VolumeId;
 
 /// A disk is slow while its oldest put has waited this long.
 const SLOW: Duration = Duration::from_secs(1);
+
+/// The reserve is this part of a disk's limit, and comes on top of it.
+const RESERVE_PART: usize = 4;
+
+/// A volume may use the reserve while it holds less than this part of the limit.
+const FEW_PART: usize = 32;
 
 pub(super) struct Backlog {
     /// The bytes that the disk may hold while it is slow.
@@ -25,6 +33,8 @@ struct State {
     /// The bytes of the waiting puts that could have been rejected as busy. Other puts do not count, or callers that
     /// never retry, such as release 0.2, could monopolize the disk's share.
     bytes: usize,
+    /// The same bytes, for each volume that has any.
+    by_volume: BTreeMap<VolumeId, usize>,
     next: u64,
     /// When each put arrived, oldest first.
     arrivals: BTreeMap<u64, Instant>,
@@ -34,6 +44,7 @@ struct State {
 pub(super) struct Waiting {
     backlog: Arc<Backlog>,
     number: u64,
+    volume: VolumeId,
     bytes: usize,
 }
 
@@ -47,17 +58,20 @@ impl Backlog {
     }
 
     /// Adds a put. Returns `None` if the disk is slow, its share is full, and the caller `retries`.
-    pub(super) fn admit(self: &Arc<Self>, bytes: usize, retries: bool) -> Option<Waiting> {
+    pub(super) fn admit(self: &Arc<Self>, volume: VolumeId, bytes: usize, retries: bool) -> Option<Waiting> {
         let (now, mut state) = (Instant::now(), self.state());
         let is_slow = state.arrivals.values().next().is_some_and(|oldest| now - *oldest >= SLOW);
-        if retries && is_slow && state.bytes + bytes > self.limit {
+        let has_few = state.by_volume.get(&volume).is_none_or(|held| *held < self.limit / FEW_PART);
+        let reserve = if has_few { self.limit / RESERVE_PART } else { 0 };
+        if retries && is_slow && state.bytes + bytes > self.limit + reserve {
             return None;
         }
         let (number, bytes) = (state.next, if retries { bytes } else { 0 });
         state.next += 1;
         state.bytes += bytes;
+        *state.by_volume.entry(volume).or_default() += bytes;
         state.arrivals.insert(number, now);
-        Some(Waiting { backlog: Arc::clone(self), number, bytes })
+        Some(Waiting { backlog: Arc::clone(self), number, volume, bytes })
     }
 }
 
@@ -65,6 +79,10 @@ impl Drop for Waiting {
     fn drop(&mut self) {
         let mut state = self.backlog.state();
         state.bytes -= self.bytes;
+        match state.by_volume.get_mut(&self.volume) {
+            Some(held) if *held > self.bytes => *held -= self.bytes,
+            _ => drop(state.by_volume.remove(&self.volume)),
+        }
         state.arrivals.remove(&self.number);
     }
 }
@@ -72,17 +90,29 @@ impl Drop for Waiting {
 #[cfg(test)]
 mod tests {
     use rpc::Limits;
+    use types::VolumeId;
 
     use super::{Backlog, SLOW};
 
     #[test]
     fn callers_that_never_retry_do_not_take_the_part_of_those_that_do() {
         let backlog = Backlog::new(&Limits { bytes_of_all: 400, ..Limits::default() });
-        let _old = backlog.admit(1_000, false).expect("never turned away");
+        let _old = backlog.admit(VolumeId(1), 1_000, false).expect("never turned away");
         backlog.state().arrivals.values_mut().for_each(|arrival| *arrival -= SLOW);
-        let first = backlog.admit(100, true).expect("its part is free");
-        assert!(backlog.admit(1, true).is_none());
+        let first = backlog.admit(VolumeId(1), 100, true).expect("its part is free");
+        assert!(backlog.admit(VolumeId(1), 1, true).is_none());
         drop(first);
-        assert!(backlog.admit(100, true).is_some());
+        assert!(backlog.admit(VolumeId(1), 100, true).is_some());
+    }
+
+    #[test]
+    fn a_flood_leaves_a_bounded_reserve_to_other_volumes() {
+        let backlog = Backlog::new(&Limits { bytes_of_all: 400, ..Limits::default() });
+        let flood = backlog.admit(VolumeId(1), 100, true).expect("an idle disk");
+        backlog.state().arrivals.values_mut().for_each(|arrival| *arrival -= SLOW);
+        let puts = [1, 2, 2, 3, 4].map(|volume| backlog.admit(VolumeId(volume), 10, true));
+        assert_eq!(puts.each_ref().map(Option::is_some), [false, true, false, true, false]);
+        drop((flood, puts));
+        assert!(backlog.state().by_volume.is_empty());
     }
 }
