@@ -8,11 +8,13 @@
 //! | `signals`, `exec`, `core_dumps` | the signal mask; execv(2) and inherited descriptors; the ban on core dumps |
 //! | `time_slice`, `dirty_throttling` | short time slices; the exemption from dirty-page throttling |
 //! | `limits`, `open_files` | the cores and memory that the process may use; its limit of open files |
+//! | `file_table` | a private descriptor table for a thread that may block without limit |
 //! | `simulated_work` | a test setting that lets sleeping threads stand in for cores |
 
 mod core_dumps;
 mod dirty_throttling;
 mod exec;
+mod file_table;
 mod limits;
 mod open_files;
 mod signals;
@@ -22,6 +24,7 @@ mod time_slice;
 pub use core_dumps::forbid_core_dumps;
 pub use dirty_throttling::exempt_from_dirty_throttling;
 pub use exec::{close_files_on_exec, exec};
+pub use file_table::leave_file_table;
 pub use limits::Limits;
 pub use open_files::raise_open_files_limit;
 pub use signals::{block_signals, unblock_signals};

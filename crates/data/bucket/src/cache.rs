@@ -1,105 +1,98 @@
-//! Extents from the bucket, in a file on the node's disk that is written round and round.
-//!
-//! The file has no name, so it needs no cleanup, and a restart empties the cache. Readers verify what they find, so a read that races
-//! with the writer is only a miss.
+//! The mover's use of the extent cache, through which many nodes share one GET.
 
-use std::collections::{HashMap, VecDeque};
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 
 use device::Bytes;
+use extent_cache::{Config, Counting, ExtentCache, Key, VolumeCache};
 use parking_lot::Mutex;
-use tokio::task::spawn_blocking;
-use types::ExtentId;
+use store::Checksummed;
+use types::VolumeId;
+use uuid::Uuid;
 
-/// Each entry counts as at least so many bytes, which bounds the index.
-const ENTRY_MIN: u64 = 16 << 10;
+/// The cache's place in the data directory.
+const DIRECTORY: &str = "bucket-cache";
 
-pub(crate) struct Cache {
-    file: Arc<File>,
+/// The most volumes that count as mounted.
+const VOLUMES_MAX: usize = 1_024;
+
+/// The cache that a process's flags ask for. Clones share it.
+#[derive(Clone, Default)]
+pub struct BucketCache {
     size: u64,
-    index: Mutex<Index>,
+    dir: Option<PathBuf>,
+    opened: Arc<OnceLock<Option<ExtentCache>>>,
 }
 
-/// Positions count all bytes that were ever written.
-#[derive(Default)]
-struct Index {
-    positions: HashMap<ExtentId, u64>,
-    /// The oldest first.
-    order: VecDeque<(u64, ExtentId)>,
-    end: u64,
+impl BucketCache {
+    /// A cache of `size` bytes, or none for 0. Without `dir`, it lies in the data directory.
+    pub fn new(size: u64, dir: Option<PathBuf>) -> BucketCache {
+        BucketCache { size, dir, opened: Arc::default() }
+    }
+
+    /// The cache, once the process has a mover.
+    pub fn opened(&self) -> Option<&ExtentCache> {
+        self.opened.get()?.as_ref()
+    }
+
+    pub(crate) fn open(&self, cluster: Uuid, data: &Path) -> Option<ExtentCache> {
+        let open = || {
+            let dir = self.dir.clone().unwrap_or_else(|| data.join(DIRECTORY));
+            if self.size == 0 {
+                extent_cache::remove(dir);
+                return None;
+            }
+            let (config, plan) = (Config::new(dir, self.size, cluster.into_bytes()), &budget::sizing().plan);
+            let config = Config {
+                index_bytes: config.index_bytes.min(plan.scale(32 << 20, 512 << 20)),
+                counting: Counting::Requests,
+                ..config
+            };
+            let warn = |error: &std::io::Error| tracing::warn!(%error, "cannot open the bucket's cache; continuing without it");
+            ExtentCache::open(config).inspect_err(warn).ok()
+        };
+        self.opened.get_or_init(open).clone()
+    }
+}
+
+/// A mover has no mounts, so each volume that it has served counts as mounted. Otherwise every miss could evict a segment.
+pub(crate) struct Cache {
+    cache: ExtentCache,
+    volumes: Mutex<HashMap<VolumeId, Arc<VolumeCache>>>,
 }
 
 impl Cache {
-    pub(crate) fn create(dir: &Path, size: u64) -> io::Result<Cache> {
-        Ok(Cache { file: Arc::new(tempfile::tempfile_in(dir)?), size, index: Mutex::default() })
+    pub(crate) fn new(cache: ExtentCache) -> Cache {
+        Cache { cache, volumes: Mutex::default() }
     }
 
-    /// The bytes that were stored for an extent, unless they are being overwritten.
-    pub(crate) async fn get(&self, id: ExtentId, len: usize) -> Option<Vec<u8>> {
-        let (at, file) = (*self.index.lock().positions.get(&id)? % self.size, Arc::clone(&self.file));
-        let read = move || {
-            let mut bytes = vec![0; len];
-            file.read_exact_at(&mut bytes, at).ok().map(|()| bytes)
-        };
-        spawn_blocking(read).await.ok()?
-    }
-
-    /// Stores bytes in place of the oldest. A full or failing disk only causes misses.
-    pub(crate) async fn put(&self, id: ExtentId, bytes: Bytes) {
-        let len = (bytes.len() as u64).max(ENTRY_MIN);
-        if len > self.size {
-            return;
+    fn volume(&self, volume: VolumeId) -> Arc<VolumeCache> {
+        let mut volumes = self.volumes.lock();
+        if volumes.len() >= VOLUMES_MAX && !volumes.contains_key(&volume) {
+            volumes.clear();
         }
-        let position = {
-            let index = &mut *self.index.lock();
-            let position = if index.end % self.size + len > self.size {
-                index.end.next_multiple_of(self.size)
-            } else {
-                index.end
-            };
-            index.end = position + len;
-            while let Some((old, id)) = index.order.pop_front_if(|(old, _)| *old + self.size < index.end) {
-                if index.positions.get(&id) == Some(&old) {
-                    index.positions.remove(&id);
-                }
-            }
-            index.order.push_back((position, id));
-            index.positions.insert(id, position);
-            position
-        };
-        let (at, file) = (position % self.size, Arc::clone(&self.file));
-        if let Ok(Err(error)) = spawn_blocking(move || file.write_all_at(&bytes, at)).await {
-            tracing::debug!(%error, "cannot write to the cache of the bucket");
+        Arc::clone(volumes.entry(volume).or_insert_with(|| Arc::new(self.cache.mount(volume))))
+    }
+
+    /// A verified range of an extent's stored bytes.
+    pub(crate) async fn read(&self, extent: &Checksummed, range: Range<u32>) -> Option<Bytes> {
+        let volume = self.volume(extent.id.volume);
+        let read = volume.read(&key(extent), range)?;
+        read.finish().await
+    }
+
+    /// Records that a GET has brought these verified bytes of an extent.
+    pub(crate) fn fetched(&self, extent: &Checksummed, stored: &[u8], is_worth_caching: bool) {
+        let (volume, key) = (self.volume(extent.id.volume), key(extent));
+        volume.note_miss(&key, stored.len(), &(0..key.len));
+        if is_worth_caching {
+            volume.offer(&key, stored);
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use types::{SessionId, VolumeId};
-
-    use super::{Cache, ExtentId};
-
-    #[tokio::test]
-    async fn the_newest_entries_stay_and_the_file_keeps_its_size() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let cache = Cache::create(dir.path(), 1 << 20).expect("a file");
-        let id = |counter| ExtentId { volume: VolumeId(1), session: SessionId(1), counter };
-        let content = |counter: u64| random::content(counter, 1 + counter as usize * 7_919 % 200_000);
-        for newest in 1..100 {
-            cache.put(id(newest), content(newest).into()).await;
-            for counter in 1..=newest {
-                match cache.get(id(counter), content(counter).len()).await {
-                    Some(bytes) => assert!(bytes == content(counter), "{counter} after {newest}"),
-                    None => assert!(counter + 3 < newest, "{counter} after {newest}"),
-                }
-            }
-        }
-        assert!(cache.file.metadata().expect("its size").len() <= 1 << 20);
-        assert_eq!(std::fs::read_dir(dir.path()).expect("a listing").count(), 0);
-    }
+fn key(extent: &Checksummed) -> Key {
+    Key { id: extent.id, len: extent.stored_len, content_crc: extent.content_crc }
 }

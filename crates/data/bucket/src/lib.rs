@@ -19,7 +19,7 @@
 //! | `objects`, `recovery_point` | the names of objects; the roots |
 //! | `owner`, `writer` | who may write under the prefix, and whether it runs; what tells a process from its copy |
 //! | `blob`, `changes` | the formats of file data and of changed rows |
-//! | `mover`, `cache` | verified reads and uploads of extents; the cache on the node's disk |
+//! | `mover`, `cache` | verified reads and uploads of extents; the mover's use of the extent cache |
 //! | `feed` | what has changed since the last recovery point, and which extents wait for their upload |
 //! | `sync` | the leader's tasks: ownership, uploads, recovery points, garbage collection and compaction |
 //! | `presence` | whether an object is there |
@@ -54,6 +54,7 @@ use store::BucketMover;
 use uuid::Uuid;
 
 pub use blob_check::BlobCheck;
+pub use cache::BucketCache;
 pub use changes::{decode_rows, encode_rows};
 pub use check::{CheckError, Checked, Finding, check};
 pub use mover::LocalMover;
@@ -68,8 +69,8 @@ pub use writer::Writer;
 pub struct Options {
     /// The objects.
     pub store: Arc<dyn ObjectStore>,
-    /// The size of the cache of a process that has disks.
-    pub cache_bytes: u64,
+    /// The cache of a process that has disks.
+    pub cache: BucketCache,
     /// The days for which the data of deleted files stays in the bucket.
     pub keep_deleted_days: u16,
     /// The key and the recovery point objective of a process that has the metadata.
@@ -83,9 +84,9 @@ impl fmt::Debug for Options {
 }
 
 impl Options {
-    /// The mover of a process, with its cache in the data directory.
+    /// The mover of a process, whose data directory is `data`. This opens the cache.
     pub fn mover(&self, cluster: Uuid, data: &Path, clock: Arc<dyn Clock>) -> Arc<dyn BucketMover> {
         let bucket = Bucket { store: Arc::clone(&self.store), cluster };
-        Arc::new(LocalMover::new(bucket, Some((data, self.cache_bytes)), clock))
+        Arc::new(LocalMover::new(bucket, self.cache.open(cluster, data), clock))
     }
 }

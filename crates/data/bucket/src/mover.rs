@@ -6,13 +6,13 @@ mod tests;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
-use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use budget::{FairSemaphore, NO_VOLUME, Resource};
 use clock::Clock;
 use device::Bytes;
+use extent_cache::ExtentCache;
 use futures_util::{StreamExt, stream};
 use heat::{Heat, Temperature};
 use object::ObjectError;
@@ -47,7 +47,7 @@ const SHARE_BYTES: u64 = 64 << 10;
 const DISK_READS: usize = 4;
 
 /// A read of at least so many bytes is part of a stream. It is cached only when it is repeated, so that a single scan
-/// neither waits for the cache nor empties it.
+/// does not fill the cache.
 const STREAMED_MIN: usize = 512 << 10;
 
 /// The pause before a read fails as unavailable.
@@ -113,12 +113,9 @@ impl Seen {
 }
 
 impl LocalMover {
-    /// `cache` is the directory and the size of the cache.
-    pub fn new(bucket: Bucket, cache: Option<(&Path, u64)>, clock: Arc<dyn Clock>) -> LocalMover {
-        let cache = cache.filter(|(_, size)| *size > 0).and_then(|(dir, size)| {
-            let created = Cache::create(dir, size);
-            created.inspect_err(|error| tracing::warn!(%error, "cannot create the cache of the bucket; going on without it")).ok()
-        });
+    /// Creates a mover that keeps what applications read in `cache`.
+    pub fn new(bucket: Bucket, cache: Option<ExtentCache>, clock: Arc<dyn Clock>) -> LocalMover {
+        let cache = cache.map(Cache::new);
         let timer = Arc::clone(&clock);
         let gets = FairSemaphore::new(Resource::Bucket, gets_max(), move || timer.elapsed());
         let uploads = Semaphore::new(uploads_max() * SHARES);
@@ -190,28 +187,20 @@ impl Inner {
     }
 
     /// The verified entry of an extent that an application reads.
-    async fn cached_or_fetched(
+    async fn fetch_and_cache(
         &self,
         extent: &Checksummed,
         at: BlobRef,
         run: Option<&Arc<Run>>,
         is_worth_caching: bool,
     ) -> Result<Bytes, BucketError> {
-        let len = blob::entry(extent, 0).end as usize;
-        if let Some(cache) = &self.cache
-            && let Some(entry) =
-                cache.get(extent.id, len).await.filter(|entry| blob::verified(extent, entry).is_some())
-        {
-            self.seen.lock().cached += 1;
-            return Ok(entry.into());
-        }
         let entry = match run {
             Some(run) => self.fetch_in(run, extent, at).await?,
             None => self.fetch(extent, at).await?,
         };
         self.seen.lock().fetched += 1;
-        if is_worth_caching && let Some(cache) = &self.cache {
-            cache.put(extent.id, entry.clone()).await;
+        if let Some(cache) = &self.cache {
+            cache.fetched(extent, &entry[entry.len() - extent.stored_len as usize..], is_worth_caching);
         }
         Ok(entry)
     }
@@ -236,8 +225,14 @@ impl Inner {
             Reader::Application | Reader::InRun { .. } => {
                 let run = self.runs.join(at.object, &blob::entry(&extent, at.offset), reader);
                 let is_repeated = self.seen.lock().note_read(extent.id, self.clock.now().unix_secs());
+                if let Some(cache) = &self.cache
+                    && let Some(bytes) = cache.read(&extent, range.clone()).await
+                {
+                    self.seen.lock().cached += 1;
+                    return Ok(bytes);
+                }
                 let is_worth_caching = is_repeated || range.len() < STREAMED_MIN;
-                let fetch = || self.cached_or_fetched(&extent, at, run.as_ref(), is_worth_caching);
+                let fetch = || self.fetch_and_cache(&extent, at, run.as_ref(), is_worth_caching);
                 self.flight(&extent, at).get_or_init(fetch).await.clone()
             }
         };

@@ -14,6 +14,8 @@ use types::{
 };
 
 pub use self::read::CurrentRow;
+pub use self::read::cached::Caching;
+use self::read::cached::ReadCache;
 use self::space::LastSpace;
 use self::wanted::{Followed, KnownTargets, Seen};
 use crate::counters::Counters;
@@ -150,6 +152,7 @@ pub struct Extents {
     discarded: Mutex<Vec<Discarded>>,
     /// Whether large extents are encoded and checksummed on a thread pool.
     has_threads: bool,
+    cache: Option<ReadCache>,
 }
 
 impl Extents {
@@ -183,6 +186,7 @@ impl Extents {
             last,
             discarded,
             has_threads: false,
+            cache: None,
         }
     }
 

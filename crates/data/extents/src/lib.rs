@@ -6,7 +6,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `extents`, `counters`, `pieces` | sealing, reading and discarding extents; their IDs; short extents for fragmented disks |
+//! | `extents`, `counters`, `pieces` | sealing, reading, caching and discarding extents; their IDs; short extents for fragmented disks |
 //! | `placement` | placement groups, and the interface to the placement driver |
 //! | `rule` | which groups a volume's extents must and should use; jobs and the sweep follow it too |
 //! | `targets`, `packing` | which of these groups can be written; how to spread data over them, and how much fits |
@@ -31,7 +31,8 @@ mod targets;
 
 pub use bucket::{bucket_span, checksummed, read_from_bucket};
 pub use codec::VolumeKey;
-pub use extents::{CurrentRow, Extents, ReadExtentError, SealError};
+pub use extent_cache::{ExtentCache, WarmOutcome};
+pub use extents::{Caching, CurrentRow, Extents, ReadExtentError, SealError};
 pub use intents::{DecryptIntentError, decrypt_writes, encrypt_writes};
 pub use packing::capacity;
 pub use placement::{

@@ -6,9 +6,11 @@
 //! descriptor table, all files of the dead process would stay open until then, and the holder would not see its death.
 
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::thread::JoinHandle;
+
+use process::leave_file_table;
 
 /// Runs `call` on a new thread whose descriptor table contains only `device`, and waits for it. Even if `call`
 /// blocks, the files of this process are closed as soon as its other threads die.
@@ -18,7 +20,7 @@ pub fn apart<T: Send>(device: Option<BorrowedFd<'_>>, call: impl FnOnce() -> T +
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("apart".to_string());
         let run = || {
-            leave_files(device);
+            leave_file_table(device);
             call()
         };
         let ended = thread.spawn_scoped(scope, run)?.join();
@@ -34,27 +36,10 @@ pub fn stay_apart(
 ) -> io::Result<JoinHandle<Arc<OwnedFd>>> {
     let thread = std::thread::Builder::new().name("apart".to_string());
     thread.spawn(move || {
-        leave_files(Some(device.as_fd()));
+        leave_file_table(Some(device.as_fd()));
         work(device.as_fd());
         device
     })
-}
-
-/// Unshares the descriptor table of the calling thread, and closes everything but the device in it.
-fn leave_files(device: Option<BorrowedFd<'_>>) {
-    let close = |first, last, flags| {
-        // SAFETY: the table is this thread's alone from the first successful call on, and callers of `apart` promise
-        // to use nothing that is closed here; see close_range(2).
-        #[allow(unsafe_code)]
-        unsafe {
-            libc::close_range(first, last, flags) == 0
-        }
-    };
-    let after = device.map_or(0, |device| device.as_raw_fd() as libc::c_uint + 1);
-    // If it fails the table is still shared, and nothing may be closed.
-    if close(after, libc::c_uint::MAX, libc::CLOSE_RANGE_UNSHARE as libc::c_int) && after > 1 {
-        close(0, after - 2, 0);
-    }
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@
 //!
 //! A bad copy that another copy makes up for is reported to the placement driver, which repairs it.
 
+pub(super) mod cached;
 pub(super) mod call;
 mod copies;
 mod ranges;
@@ -46,6 +47,15 @@ pub enum CurrentRow {
     Unknown,
 }
 
+/// What a read does with the stored bytes that it has fetched.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    Decoded,
+    /// A whole extent is also offered to the read cache.
+    DecodedAndCached,
+    Stored,
+}
+
 /// Why no disk could serve a read.
 struct ReadFailure {
     error: ReadExtentError,
@@ -56,7 +66,7 @@ struct ReadFailure {
 
 impl Extents {
     /// Reads `range` of an extent's plaintext from the location in `row`. Mounts use
-    /// [`Extents::read_following`].
+    /// [`Extents::read_cached`].
     ///
     /// All returned bytes are verified: the store checks the block checksums, and a read of a whole extent is
     /// also checked against the row. If a copy fails, another is tried. While the only disks that may have
@@ -64,7 +74,7 @@ impl Extents {
     pub async fn read(&self, row: &ExtentRow, range: Range<u32>) -> Result<Vec<u8>, ReadExtentError> {
         loop {
             let groups = self.placement.groups();
-            match self.read_now(&groups, row, &range, Access::Random).await {
+            match self.read_now(&groups, row, &range, Access::Random, Delivery::Decoded).await {
                 Ok(bytes) => return Ok(bytes.into()),
                 Err(unread) if unread.passes && self.placement.changed(&groups).await => {}
                 Err(unread) => return Err(unread.error),
@@ -83,13 +93,23 @@ impl Extents {
         range: Range<u32>,
         current_row: impl Fn() -> F,
     ) -> Result<Bytes, ReadExtentError> {
+        self.read_following_as(row, range, Delivery::Decoded, current_row).await
+    }
+
+    async fn read_following_as<F: Future<Output = CurrentRow>>(
+        &self,
+        row: &ExtentRow,
+        range: Range<u32>,
+        delivery: Delivery,
+        current_row: impl Fn() -> F,
+    ) -> Result<Bytes, ReadExtentError> {
         let mut row = *row;
         // The slots of the extent's placement group after the last refresh, if there was one for this row.
         let mut refreshed = None;
         loop {
             let groups = self.placement.groups();
             let ReadFailure { error, passes } =
-                match self.read_now(&groups, &row, &range, Access::Random).await {
+                match self.read_now(&groups, &row, &range, Access::Random, delivery).await {
                     Ok(bytes) => return Ok(bytes),
                     Err(unread) => unread,
                 };
@@ -104,7 +124,7 @@ impl Extents {
             }
             let mut awaits_bucket = row.is_offloaded() && passes;
             if row.blob.is_some() && !row.is_offloaded() {
-                match Box::pin(self.read_instead_of_disks(&groups, &row, &range)).await {
+                match Box::pin(self.read_instead_of_disks(&groups, &row, &range, delivery)).await {
                     Ok(bytes) => return Ok(bytes),
                     Err(unread) => awaits_bucket = unread.passes,
                 }
@@ -144,9 +164,10 @@ impl Extents {
         row: &ExtentRow,
         range: &Range<u32>,
         access: Access,
+        delivery: Delivery,
     ) -> Result<Bytes, ReadFailure> {
         if row.is_offloaded() {
-            return Box::pin(self.read_blob(row, range, Reader::Application)).await;
+            return Box::pin(self.read_blob(row, range, Reader::Application, delivery)).await;
         }
         let frames = frames_of(row, range).map_err(|error| ReadFailure { error, passes: false })?;
         let Some(group) = find_group(groups, row.group) else {
@@ -162,7 +183,7 @@ impl Extents {
         } else {
             Box::pin(read_copies(caller, std::slice::from_mut(&mut wanted))).await;
         }
-        self.finish(&frames, range, wanted)
+        self.finish(&frames, range, wanted, delivery)
     }
 
     /// Finishes a read from disks. On success it decodes the data and reports bad copies; otherwise it
@@ -172,13 +193,14 @@ impl Extents {
         frames: &Frames<'_>,
         range: &Range<u32>,
         wanted: Wanted<'_>,
+        delivery: Delivery,
     ) -> Result<Bytes, ReadFailure> {
         let Wanted { group, row, mut failed, bytes, .. } = wanted;
         if let Some(bytes) = bytes {
             for (index, slot, error) in failed {
                 self.passed_over(row, index, slot, &error);
             }
-            return self.decode(row, frames, range, bytes);
+            return self.deliver(row, frames, range, bytes, delivery);
         }
         let extent = row.id;
         // An unreachable disk may return with a good copy, so that failure is transient. Unreadable blocks
@@ -203,6 +225,7 @@ impl Extents {
         row: &ExtentRow,
         range: &Range<u32>,
         reader: Reader,
+        delivery: Delivery,
     ) -> Result<Bytes, ReadFailure> {
         let frames = frames_of(row, range).map_err(|error| ReadFailure { error, passes: false })?;
         let stored = frames.stored(range);
@@ -213,7 +236,23 @@ impl Extents {
             passes: matches!(why, BucketError::Unavailable(_)),
             error: ReadExtentError::Bucket { extent: row.id, why },
         })?;
-        self.decode(row, &frames, range, bytes)
+        self.deliver(row, &frames, range, bytes, delivery)
+    }
+
+    fn deliver(
+        &self,
+        row: &ExtentRow,
+        frames: &Frames<'_>,
+        range: &Range<u32>,
+        stored: Bytes,
+        delivery: Delivery,
+    ) -> Result<Bytes, ReadFailure> {
+        match delivery {
+            Delivery::Decoded => {}
+            Delivery::DecodedAndCached => self.offer(row, &stored),
+            Delivery::Stored => return Ok(stored),
+        }
+        self.decode(row, frames, range, stored)
     }
 
     /// Decodes the stored bytes into the plaintext of `range`. Uncompressed, unencrypted data is returned
@@ -242,8 +281,9 @@ impl Extents {
         groups: &[Group],
         row: &ExtentRow,
         range: &Range<u32>,
+        delivery: Delivery,
     ) -> Result<Bytes, ReadFailure> {
-        let bytes = self.read_blob(row, range, Reader::Application).await?;
+        let bytes = self.read_blob(row, range, Reader::Application, delivery).await?;
         for (index, slot) in find_group(groups, row.group).into_iter().flat_map(Group::present) {
             self.placement.bad_copy(BadCopy { row: *row, index, disk: slot.disk });
         }

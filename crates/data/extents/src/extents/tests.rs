@@ -17,6 +17,7 @@ use super::{Extents, ReadExtentError, SealError};
 use crate::memory::{MemoryPlacement, MemoryStore};
 use crate::placement::{FixedPlacement, Group, Slot};
 
+mod cached;
 mod coded;
 mod moved;
 mod placed;

@@ -111,6 +111,7 @@ impl Extents {
             differs
         });
         if has_changed {
+            self.follow_cache_option(options);
             tracing::debug!(volume = %self.volume, ?options, "following the volume's options");
         }
     }

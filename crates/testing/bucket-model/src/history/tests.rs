@@ -221,9 +221,10 @@ fn a_stream_is_cached_only_when_it_is_repeated() -> anyhow::Result<()> {
         let row = world.mounts[S3_ONLY].seal(&world.leader, 1 << 20).await?;
         world.mounts[S3_ONLY].commit(&world.service, world.files[0], row)?;
         world.settle().await?;
-        // The cache is a file without a name.
-        let (dir, clock) = (std::env::temp_dir(), Arc::new(world.service.clock));
-        let mover = LocalMover::new(bucket(&world.objects), Some((&dir, 4 << 20)), clock);
+        let (dir, clock) = (tempfile::tempdir()?, Arc::new(world.service.clock));
+        let config = extent_cache::Config::new(dir.path().join("cache"), 4 << 20, [0; 16]);
+        let cache = extent_cache::ExtentCache::open(extent_cache::Config { free_percent: 0, ..config })?;
+        let mover = LocalMover::new(bucket(&world.objects), Some(cache), clock);
         world.leader.driver.offload().mover = Some(Arc::new(mover));
         for expected in [(1, 0), (2, 0), (2, 1)] {
             world.expect(S3_ONLY, "only in the bucket", ExtentRow::is_offloaded).await?;

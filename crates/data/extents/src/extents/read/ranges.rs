@@ -8,7 +8,7 @@ use namespace::ExtentRow;
 use store::Reader;
 
 use super::copies::{Wanted, read_copies};
-use super::frames_of;
+use super::{Delivery, frames_of};
 use crate::bucket::readers;
 use crate::placement::find_group;
 use crate::{Access, Extents, ReadExtentError};
@@ -23,6 +23,15 @@ impl Extents {
         &self,
         ranges: &[(ExtentRow, Range<u32>)],
         access: Access,
+    ) -> Vec<Result<Bytes, ReadExtentError>> {
+        self.read_ranges_as(ranges, access, Delivery::Decoded).await
+    }
+
+    pub(super) async fn read_ranges_as(
+        &self,
+        ranges: &[(ExtentRow, Range<u32>)],
+        access: Access,
+        delivery: Delivery,
     ) -> Vec<Result<Bytes, ReadExtentError>> {
         let groups = self.placement.groups();
         // Each list has positions in `ranges`.
@@ -40,8 +49,9 @@ impl Extents {
         }
         let blob_rows: Vec<&ExtentRow> = in_bucket.iter().map(|at| &ranges[*at].0).collect();
         let read_blob =
-            |(at, reader): (&usize, Reader)| self.read_blob(&ranges[*at].0, &ranges[*at].1, reader);
-        let read_other = |at: &usize| self.read_now(&groups, &ranges[*at].0, &ranges[*at].1, access);
+            |(at, reader): (&usize, Reader)| self.read_blob(&ranges[*at].0, &ranges[*at].1, reader, delivery);
+        let read_other =
+            |at: &usize| self.read_now(&groups, &ranges[*at].0, &ranges[*at].1, access, delivery);
         let (_, from_bucket, from_others) = join3(
             read_copies(self.caller(access), &mut wanted),
             join_all(in_bucket.iter().zip(readers(&blob_rows)).map(read_blob)),
@@ -51,7 +61,7 @@ impl Extents {
 
         let mut results = Vec::with_capacity(ranges.len());
         for ((at, frames), wanted) in in_copies.into_iter().zip(wanted) {
-            results.push((at, self.finish(&frames, &ranges[at].1, wanted)));
+            results.push((at, self.finish(&frames, &ranges[at].1, wanted, delivery)));
         }
         results.extend(in_bucket.into_iter().zip(from_bucket).chain(others.into_iter().zip(from_others)));
         results.sort_unstable_by_key(|(at, _)| *at);
