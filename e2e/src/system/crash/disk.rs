@@ -135,10 +135,9 @@ impl Disk {
     fn detach(&mut self) -> anyhow::Result<()> {
         let Some(device) = self.device.take() else { return Ok(()) };
         shell::read(Command::new("losetup").args(["--detach", &device]))?;
-        let name = device.trim_start_matches("/dev/");
-        let backing = PathBuf::from(format!("/sys/block/{name}/loop/backing_file"));
         let file = self.file.path().to_string_lossy();
-        let is_ours = || fs::read_to_string(&backing).is_ok_and(|found| found.trim_end() == file);
+        let is_ours =
+            || loop_device::sysfs::attribute(&device, "loop/backing_file").is_ok_and(|found| found == file);
         until(RELEASED_WITHIN, &format!("free of {device}"), || Ok(!is_ours()))
     }
 }
