@@ -29,7 +29,7 @@ use crate::limits::INLINE_MAX;
 use crate::map::MapEdit;
 use crate::query::{ExtentRow, FileKind};
 use crate::row::cluster::Group;
-use crate::row::data::{Extent, Inline, MapData};
+use crate::row::data::{Extent, Inline};
 use crate::row::inode;
 use crate::row::session::{Session, Writer};
 use crate::time::is_far_ahead;
@@ -68,12 +68,7 @@ pub(crate) fn commit(tx: &mut Tx<'_, '_>, session: SessionId, commit: &Commit) -
             let known = bring_in(tx, session, extents)?;
             check_extents(tx, &known, segments)?;
             replace_inline(tx, &mut edit, ino, segments)?;
-            for segment in segments {
-                let len = u64::from(segment.len);
-                edit.clear(tx, segment.start, segment.start + len)?;
-                let data = MapData::Extent { id: segment.extent, offset: segment.offset };
-                edit.put(tx, segment.start, len, data);
-            }
+            edit.overwrite(tx, segments)?;
         }
     }
     edit.finish_promised(tx)?;

@@ -18,6 +18,8 @@
 //!
 //! Rows that a truncate has left to reclaim still exist and still count. Readers must skip them with [`Tail::has`].
 
+mod overwrite;
+
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
@@ -54,11 +56,15 @@ pub(crate) fn touching(
             found.len() < max
         })?;
     }
-    if let Some((start, _)) = found.iter().find(|(start, row)| start.saturating_add(row.len) > FILE_SIZE_MAX)
-    {
+    found.iter().try_for_each(|(start, row)| check_end(ino, *start, row))?;
+    Ok(found)
+}
+
+fn check_end(ino: Ino, start: u64, row: &Map) -> Result<(), RowsError> {
+    if start.saturating_add(row.len) > FILE_SIZE_MAX {
         return Err(RowsError(format!("the map row of inode {ino} at {start} ends beyond the largest file")));
     }
-    Ok(found)
+    Ok(())
 }
 
 /// The map row that starts before `at` and ends after it.

@@ -12,6 +12,7 @@ mod intents;
 mod locks;
 mod model;
 mod namespace;
+mod overwrite;
 mod owners;
 mod partitions;
 mod placement;
