@@ -10,6 +10,7 @@
 //! | `background` | the kernel's limit on background requests |
 //! | `answer`, `listing`, `convert` | conversion of outcomes to replies |
 //! | `pages` | page cache invalidation for changes that the kernel does not see |
+//! | `parked` | waiting reads, which reach the runtime only when their data has come |
 //! | `users` | the processes that keep a mount busy |
 //! | `session` | the lifecycle of a mount |
 //! | `resume`, `resent_requests`, `prefault` | serving a mount that another process holds; resent requests; prefaulted memory for failover |
@@ -22,6 +23,7 @@ mod channel;
 mod convert;
 mod listing;
 mod pages;
+mod parked;
 mod prefault;
 mod resent_requests;
 mod resume;

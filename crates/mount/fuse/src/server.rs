@@ -26,6 +26,7 @@ use self::throttled::Throttled;
 use crate::answer::Answer;
 use crate::background::BackgroundLimit;
 use crate::listing::Estimate;
+use crate::parked::spawn_when_woken;
 use crate::resent_requests::ResentRequests;
 use crate::stats::{FuseStats, OpKind};
 
@@ -137,11 +138,17 @@ impl Server {
                 answer.waits();
                 running.note_wait(shared);
                 let shared = Arc::clone(shared);
-                self.runtime.spawn(async move {
+                let is_read = running.kind == OpKind::Read;
+                let rest = async move {
                     let future = vfs::Abandonment::scope(answer.abandonment(), future);
                     let result = request_id.scope(future).await;
                     shared.finish(&running, result, answer);
-                });
+                };
+                if is_read {
+                    spawn_when_woken(&self.runtime, rest);
+                } else {
+                    self.runtime.spawn(rest);
+                }
             }
         }
     }
