@@ -3,10 +3,10 @@
 //! A read that fetches a whole extent offers it to the cache. A partial read fetches only its own bytes; if the extent has missed
 //! before and the cache would admit it, the whole extent is fetched in the background.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use device::Bytes;
@@ -51,6 +51,18 @@ pub(in crate::extents) struct ReadCache {
     /// The extents that are being fetched in the background, or wait for a turn.
     fetching: Mutex<HashSet<ExtentId>>,
     turns: Arc<Semaphore>,
+    /// A lock for each extent that is being warmed, so that the files which share it fetch it once.
+    warming: Mutex<HashMap<ExtentId, Weak<Semaphore>>>,
+}
+
+impl ReadCache {
+    fn warming_lock(&self, id: ExtentId) -> Arc<Semaphore> {
+        let mut warming = self.warming.lock();
+        warming.retain(|_, lock| lock.strong_count() > 0);
+        let lock = warming.get(&id).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(Semaphore::new(1)));
+        warming.insert(id, Arc::downgrade(&lock));
+        lock
+    }
 }
 
 fn key(row: &ExtentRow) -> Key {
@@ -67,6 +79,7 @@ impl Extents {
             is_bucket_only: cache.config().is_bucket_only,
             fetching: Mutex::default(),
             turns: Arc::new(Semaphore::new(FETCHES_MAX)),
+            warming: Mutex::default(),
         });
         let extents = Extents { cache, ..self };
         extents.follow_cache_option(&extents.followed.borrow().options);
@@ -255,6 +268,7 @@ impl Extents {
             // With a cache for the bucket only, the other extents are on this node's disks.
             return Ok(if self.uses_cache() { WarmOutcome::AlreadyCached } else { WarmOutcome::Disabled });
         };
+        let _alone = cache.warming_lock(row.id).acquire_owned().await;
         if let Some(outcome) = cache.volume.check_warm(&key(row), began).await {
             return Ok(outcome);
         }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use extent_cache::Config;
+use futures_util::future::join;
 use namespace::ExtentRow;
 use random::{Random, content};
 use store::FragmentStore;
@@ -135,7 +136,7 @@ async fn warm_up_stores_an_extent_until_the_volume_is_kept_out() {
     let (rig, plain) = (Rig::new(&options).await, content(1, 300_000));
     let row = rig.extents.seal(&plain).await.expect("sealed");
     let warm = || rig.extents.warm(&row, Instant::now(), || ready(CurrentRow::Live(row)));
-    assert_eq!([warm().await, warm().await], [Ok(WarmOutcome::Stored), Ok(WarmOutcome::AlreadyCached)]);
+    assert_eq!(join(warm(), warm()).await, (Ok(WarmOutcome::Stored), Ok(WarmOutcome::AlreadyCached)));
     rig.fetched().await;
     assert!(rig.read(&row, 5..300_000, Caching::Use).await == plain[5..]);
     assert_eq!(rig.fetched().await, 0);
