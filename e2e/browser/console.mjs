@@ -220,6 +220,54 @@ test("the pages say where data is, and set the class of a disk", async (t) => {
   await inspect(page, "location");
 });
 
+test("the pages show caches and limits, and neither a full cache nor a full device looks like a fault", async (t) => {
+  const { page } = await openConsole(t, DATA);
+  const rates = {
+    read_bytes_per_second: 20 << 20,
+    cache_hit_bytes_per_second: 15 << 20,
+    cache_miss_bytes_per_second: 5 << 20,
+    throttled_microseconds_per_second: 9e5,
+    queued_microseconds_per_second: 4e4,
+  };
+  const counters = { entries: 9, rejected_entries: 0, timeouts: 0, dropped_fills: 0 };
+  const cache = { ...counters, dir: "/mnt/nvme", state: "full", error: null, size_bytes: 2e9, used_bytes: 2e9 };
+  await alterAnswers(page, (field, value) => {
+    if (field === "read_cache") return cache;
+    if (value?.constructor !== Object) return value;
+    if ("at_limits" in value) return { ...value, at_limits: ["maxIops"], cached_bytes: 2e9 };
+    if ("read_bytes_per_second" in value) return { ...value, ...rates };
+    if (value.volume !== "copy" || !value.details) return value;
+    return { ...value, used_bytes: value.requested_bytes, details: { ...value.details, block: true } };
+  });
+  await sees(page, "Waits on clients");
+  assert.doesNotMatch(await page.locator(".card", { hasText: "Fullest" }).innerText(), /copy/);
+  await inspect(page, "overview-cache");
+  const expected = {
+    claims: ["at its limit", "75% hits", "100% allocated"],
+    "claims?name=default": ["maxIops", "75%", "900 ms/s", "Queued on clients and servers: 40 ms/s"],
+    nodes: ["/mnt/nvme"],
+  };
+  for (const [path, texts] of Object.entries(expected)) {
+    await visit(page, path);
+    for (const text of texts) await sees(page, text);
+    assert.equal(await page.locator("main .bad").count(), 0, path);
+    await inspect(page, `${path.replace("s?name=default", "")}-cache`);
+  }
+  Object.assign(cache, { state: "failed", error: MARKUP });
+  await sees(page.getByRole("table", { name: "caches" }), MARKUP);
+  assert.equal(await page.locator("main .bad").count(), 1);
+});
+
+test("a server of release 0.2 reports neither caches nor limits", async (t) => {
+  const { page } = await openConsole(t, DATA);
+  const isNew = (field) => /^(read_cache|at_limits|cached_bytes)$|^(cache|throttled|queued)_.*_per_second$/.test(field);
+  await alterAnswers(page, (field, value) => (isNew(field) ? undefined : value));
+  for (const path of PAGES.slice(0, 4)) {
+    await visit(page, path);
+    assert.doesNotMatch(await page.innerText("main"), /undefined|NaN|Read caches|Throttled/);
+  }
+});
+
 test("files that lack a copy never look complete", async (t) => {
   const { page } = await openConsole(t, DATA);
   const data = { copies_now: 1, copies: 1, at_risk: true };

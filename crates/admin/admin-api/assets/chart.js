@@ -1,7 +1,7 @@
 // Graphs of the last hour. The pointer or the arrow keys select a sample in all graphs at once.
 
 import { h, redraw } from "./dom.js";
-import { NONE, bytes, clock, count, latency, rate } from "./format.js";
+import { NONE, bytes, clock, count, latency, newer, rate, waiting } from "./format.js";
 import { watch } from "./store.js";
 import { card } from "./widgets.js";
 
@@ -48,6 +48,31 @@ export const SPACE = {
   ceiling: binaryCeiling,
   series: { Files: (at) => at.used_bytes, "On disks": (at) => at.capacity_bytes - at.free_bytes },
 };
+
+export const CACHE = {
+  title: "Read cache",
+  format: rate,
+  ceiling: binaryCeiling,
+  series: {
+    Hits: (at) => newer(at, "cache_hit_bytes_per_second"),
+    Misses: (at) => newer(at, "cache_miss_bytes_per_second"),
+  },
+};
+export const WAITS = {
+  title: "Waits on clients",
+  format: waiting,
+  ceiling: decimalCeiling,
+  series: {
+    Throttled: (at) => newer(at, "throttled_microseconds_per_second"),
+    Queued: (at) => newer(at, "queued_microseconds_per_second"),
+  },
+};
+
+/** The graphs of the cache and of waits, once either shows more than a byte or a millisecond. */
+export function cacheAndWaits(samples = []) {
+  const reaches = ({ series }, least) => samples.some((at) => Object.values(series).some((of) => of(at) >= least));
+  return (reaches(CACHE, 1) || reaches(WAITS, 1000)) && [CACHE, WAITS].map((kind) => chart(kind, samples));
+}
 
 /** Draws one of the graphs above from the answer of `/history`. */
 export function chart({ title, format, ceiling, series }, samples = []) {

@@ -31,6 +31,12 @@ export function latency(microseconds) {
   return microseconds < 1e6 ? `${short(microseconds / 1e3)} ms` : `${short(microseconds / 1e6)} s`;
 }
 
+/** The waits of all requests in one second. */
+export const waiting = (microseconds) => `${latency(microseconds)}/s`;
+
+/** A field that release 0.2 does not send. */
+export const newer = (row, field, absent = 0) => (field in row ? row[field] : absent);
+
 export function duration(seconds) {
   if (seconds < 90) return `${Math.max(0, Math.round(seconds))} s`;
   if (seconds < 90 * 60) return `${Math.round(seconds / 60)} min`;

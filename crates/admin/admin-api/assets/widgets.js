@@ -24,7 +24,7 @@ const TONES = {
     "partial",
     "stopped",
   ],
-  bad: ["failed", "failure", "split-brain", "expired", "full", "damaged", "refused", "failing", "at risk"],
+  bad: ["failed", "failure", "split-brain", "expired", "full", "damaged", "refused", "failing", "at risk", "hung"],
   busy: ["running", "filling", "draining", "syncing", "demoting", "promoting", "counting", "removing"],
 };
 

@@ -1,8 +1,8 @@
 // One claim: its findings, sizes, traffic, mounts, location, settings, snapshots, backups and quotas.
 
-import { LATENCY, OPERATIONS, THROUGHPUT, chart } from "../chart.js";
+import { LATENCY, OPERATIONS, THROUGHPUT, WAITS, cacheAndWaits, chart } from "../chart.js";
 import { h } from "../dom.js";
-import { bytes, capital, count, duration, rate, sum } from "../format.js";
+import { bytes, capital, count, duration, newer, rate, sum, waiting } from "../format.js";
 import { addClaim } from "../forms/claims.js";
 import { changeOptions, optionsRoute } from "../forms/options.js";
 import { takeSnapshot } from "../forms/snapshots.js";
@@ -27,7 +27,7 @@ import {
   toneOf,
   usage,
 } from "../widgets.js";
-import { SIZES, sizeOf } from "./claims.js";
+import { SIZES, hitRate, limitsReached, sizeOf } from "./claims.js";
 import { pathPolicies, quotas } from "./limits.js";
 import { snapshotTable } from "./snapshots.js";
 import { claimBackups } from "./volume-backups.js";
@@ -43,6 +43,7 @@ export function claimPage(name) {
   const spec = claim.claim && watchIfServed(`claim-specs/${encodeURIComponent(title)}`);
   const options = claim.details && watchIfServed(optionsRoute(claim));
   const isWritable = claim.details && !claim.details.read_only;
+  const graphs = cacheAndWaits(history);
   return [
     back,
     heading(
@@ -56,6 +57,7 @@ export function claimPage(name) {
       spec?.requested_bytes > claim.requested_bytes &&
       notice("plain", `Kubernetes is expanding this claim to ${bytes(spec.requested_bytes)}.`),
     claim.why && notice(toneOf(claim.health), prose(claim.why)),
+    limitNotice(limitsReached(claim)),
     findings.length > 0 && card("Findings", null, findings.map(finding)),
     h(
       ".grid.tiles",
@@ -65,7 +67,8 @@ export function claimPage(name) {
       ".grid.thirds",
       [THROUGHPUT, OPERATIONS, LATENCY].map((kind) => chart(kind, history)),
     ),
-    card("Mounts", null, mounts(claim)),
+    graphs && h(".grid.halves", { key: "cache" }, graphs),
+    card("Mounts", queued(claim), mounts(claim)),
     claim.policy?.stored?.location && whereabouts(claim.policy.stored.location, claim.details),
     claim.details && h(".grid.halves", details(claim, claim.details, spec, options), settings(claim, options)),
     card(
@@ -79,9 +82,25 @@ export function claimPage(name) {
   ];
 }
 
+const limitNotice = (names) =>
+  names.length > 0 &&
+  notice(
+    "plain",
+    `This ${claimNoun()} is at its limit (`,
+    some(names, 3, (name) => h("code", name)),
+    "), so its requests wait.",
+  );
+
+function queued({ traffic }) {
+  const time = WAITS.series.Queued(traffic);
+  return time >= 1000 && h("small", `Queued on clients and servers: ${waiting(time)}`);
+}
+
 function mounts(claim) {
   const figure = (title, show) => ({ title, kind: "number", cell: ({ figures }) => figures && show(figures) });
   const state = (figures) => (!figures ? "unknown" : figures.session_lost ? "failed" : "connected");
+  const ifAny = (title, show) => claim.mounts.some(({ figures }) => figures && show(figures)) && figure(title, show);
+  const unlessZero = (value, format) => (value ? format(value) : null);
   return table({
     name: "mounts",
     rows: claim.mounts,
@@ -91,6 +110,9 @@ function mounts(claim) {
       { title: "State", cell: (mount) => badge(state(mount.figures)) },
       figure("Read", ({ traffic }) => rate(traffic.read_bytes_per_second)),
       figure("Write", ({ traffic }) => rate(traffic.written_bytes_per_second)),
+      ifAny("Cached", (figures) => unlessZero(newer(figures, "cached_bytes"), bytes)),
+      ifAny("Hits", hitRate),
+      ifAny("Throttled", ({ traffic }) => unlessZero(WAITS.series.Throttled(traffic), waiting)),
       figure("Not yet on disk", (figures) => bytes(figures.dirty_bytes)),
       figure("Oldest request", (figures) => duration(figures.oldest_request_seconds)),
     ],

@@ -1,7 +1,8 @@
 // The list of claims; without Kubernetes, of volumes.
 
+import { CACHE } from "../chart.js";
 import { h } from "../dom.js";
-import { NONE, bytes, capital, percent, plural, rate, share } from "../format.js";
+import { NONE, bytes, capital, newer, percent, plural, rate, share } from "../format.js";
 import { create } from "../forms/volumes.js";
 import { claimNoun, isBlock, titleOf } from "../store.js";
 import { table } from "../table.js";
@@ -20,6 +21,17 @@ export const SIZES = [
 export const sizeOf = (claim, field) => (claim.details ? bytes(claim[field]) : NONE);
 
 export const throughput = ({ traffic }) => traffic.read_bytes_per_second + traffic.written_bytes_per_second;
+
+/** The part of the bytes that the read cache has served, if it was asked. */
+export function hitRate({ traffic }) {
+  const [hits, misses] = Object.values(CACHE.series).map((of) => of(traffic));
+  return hits + misses > 0 ? percent(hits, hits + misses) : null;
+}
+
+/** The options whose limits slow the claim down now. */
+export const limitsReached = ({ mounts }) => [
+  ...new Set(mounts.flatMap(({ figures }) => (figures ? newer(figures, "at_limits", []) : []))),
+];
 
 const urgency = (claim) => ({ healthy: 0, degraded: 2, failed: 3 })[claim.health] ?? 1;
 const nodesOf = (claim) => claim.mounts.map((mount) => mount.node);
@@ -43,14 +55,14 @@ export function claimsPage({ claims, totals, errors }) {
     {
       title: "Full",
       cell: fullness,
-      sort: (claim) => share(claim.used_bytes, claim.requested_bytes),
+      sort: (claim) => (isBlock(claim) ? -1 : share(claim.used_bytes, claim.requested_bytes)),
     },
     ...sizes,
     { title: "Backup", kind: "number", cell: lastBackup, sort: (claim) => claim.details?.backups?.last_complete ?? 0 },
     {
       title: "Traffic",
       kind: "number",
-      cell: (claim) => (throughput(claim) ? rate(throughput(claim)) : null),
+      cell: traffic,
       sort: throughput,
     },
   ];
@@ -75,8 +87,17 @@ export function claimsPage({ claims, totals, errors }) {
   ];
 }
 
-const fullness = ({ details, used_bytes, requested_bytes }) =>
-  details && [h("small", percent(used_bytes, requested_bytes)), meter(used_bytes, requested_bytes)];
+function fullness(claim) {
+  const sizes = [claim.used_bytes, claim.requested_bytes];
+  // A device can be overwritten, however much of it is allocated.
+  if (isBlock(claim)) return h("small", `${percent(...sizes)} allocated`);
+  return claim.details && [h("small", percent(...sizes)), meter(...sizes)];
+}
+
+function traffic(claim) {
+  const note = limitsReached(claim).length ? "at its limit" : hitRate(claim) && `${hitRate(claim)} hits`;
+  return throughput(claim) || note ? [rate(throughput(claim)), h("small", note)] : null;
+}
 
 function lastBackup(claim) {
   const backups = claim.details?.backups;

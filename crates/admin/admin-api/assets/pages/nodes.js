@@ -2,7 +2,7 @@
 
 import { action } from "../actions.js";
 import { h } from "../dom.js";
-import { bytes, duration, plural, quote, share, sum } from "../format.js";
+import { bytes, count, duration, newer, plural, quote, share, sum } from "../format.js";
 import { icon } from "../icons.js";
 import { isKubernetes, isStale } from "../store.js";
 import { table } from "../table.js";
@@ -35,6 +35,7 @@ export function nodesPage({ nodes, report, totals, errors }) {
     h(".card", nodeTable(nodes)),
     classTiles(disks),
     card("Disks", disks.length > 1 && rebalance(), diskTable(disks, noDisks)),
+    readCaches(nodes),
   ];
 }
 
@@ -168,6 +169,32 @@ const diskTable = (rows, blank) =>
     ],
     blank,
   });
+
+function readCaches(nodes) {
+  const rows = nodes
+    .flatMap((node) => node.members.filter((member) => member.figures && !member.silent))
+    .map(({ node, role, figures }) => ({ node, role, cache: newer(figures, "read_cache", null) }))
+    .filter((row) => row.cache);
+  // A cache is meant to be full.
+  const state = ({ state, error }) => [
+    badge({ full: "ready", "disk-full": "low on space" }[state] ?? state),
+    h("small", error),
+  ];
+  const counter = (title, field) => ({ title, kind: "number", cell: ({ cache }) => count(cache[field]) });
+  const columns = [
+    {
+      title: "Node",
+      cell: ({ node, role, cache }) => [h("span.name", node), h("small", `${role} · ${cache.dir}`)],
+      sort: (row) => row.node,
+    },
+    { title: "State", kind: "text", cell: ({ cache }) => state(cache), sort: ({ cache }) => cache.state },
+    { title: "Used", kind: "text", cell: ({ cache }) => usage(cache.used_bytes, cache.size_bytes, "busy") },
+    counter("Rejected entries", "rejected_entries"),
+    counter("Timeouts", "timeouts"),
+  ];
+  const key = (row) => `${row.node} ${row.role}`;
+  return rows.length > 0 && card("Read caches", null, table({ name: "caches", rows, key, columns }));
+}
 
 function diskActions({ disk, node, drain }) {
   const { uuid } = disk;

@@ -1,10 +1,10 @@
 // The first page: whether the data is safe, what to do if not, and the last hour.
 
-import { LATENCY, OPERATIONS, SPACE, THROUGHPUT, chart } from "../chart.js";
+import { LATENCY, OPERATIONS, SPACE, THROUGHPUT, cacheAndWaits, chart } from "../chart.js";
 import { h } from "../dom.js";
 import { bytes, capital, count, duration, percent, plural, rate, share } from "../format.js";
 import { icon } from "../icons.js";
-import { claimNoun, errors, isStale, watch } from "../store.js";
+import { claimNoun, errors, isBlock, isStale, watch } from "../store.js";
 import { card, claimLink, facts, finding, meter, moment, prose, tile, toneOf } from "../widgets.js";
 import { throughput } from "./claims.js";
 
@@ -23,6 +23,7 @@ export function overviewPage(overview) {
       ".grid.halves",
       { key: "graphs" },
       [THROUGHPUT, OPERATIONS, LATENCY, SPACE].map((kind) => chart(kind, history)),
+      cacheAndWaits(history),
     ),
     hasLeader && h(".grid.thirds", busiest(overview.claims), fullest(overview.claims), protection(overview.report)),
   ];
@@ -126,7 +127,9 @@ function busiest(claims) {
 function fullest(claims) {
   const sizes = (claim) => [claim.used_bytes, claim.requested_bytes];
   const row = (claim) => ranked(claim, percent(...sizes(claim)), meter(...sizes(claim)));
-  return ranking("Fullest", leaders(claims, (claim) => share(...sizes(claim))).map(row), "No data yet");
+  // A device can be overwritten, however much of it is allocated.
+  const fullness = (claim) => !isBlock(claim) && share(...sizes(claim));
+  return ranking("Fullest", leaders(claims, fullness).map(row), "No files yet");
 }
 
 /** The files with the fewest copies may have all that they should, while others lack some. */
