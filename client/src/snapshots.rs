@@ -28,8 +28,6 @@ pub(crate) async fn flush_on_request(kernel: Arc<fuse::Session>, vfs: Arc<Vfs>) 
         match poll(session, flushed, true).await {
             Ok(LeaseResponse::Flush(request)) => {
                 let flush = async {
-                    // The kernel's write-back of mapped pages is made of ordinary requests.
-                    let _waiver = vfs.throttle().waive();
                     while kernel.sync().await.is_err() || vfs.client().sync().await.is_err() {
                         sleep(BEAT).await;
                     }

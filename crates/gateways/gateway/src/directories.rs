@@ -9,6 +9,9 @@ use crate::caller::{Access, Caller};
 use crate::names::Listing;
 use crate::volume::{Volume, unexpected};
 
+/// The cookie of `..`, after which the other entries begin.
+const LAST_DOT: u64 = 2;
+
 /// The number of changes that an inode has had. Adding a name to a directory counts as one, and so does removing a name.
 pub fn change_count(attr: &Attr) -> u64 {
     stored_change(attr)
@@ -21,7 +24,11 @@ impl Volume {
     /// Unlike [`Volume::readdir`], it returns no attributes and neither `.` nor `..`, and it includes hidden names.
     pub async fn scan(&self, who: &Caller, dir: &Attr, after: u64, max: u32) -> Result<Listing, Errno> {
         self.require(who, dir, Access::READ).await?;
-        self.pay_for_metadata().await;
+        // A caller may hold something that all volumes share while it continues a scan.
+        match after {
+            ..=LAST_DOT => self.pay_for_metadata().await,
+            _ => self.owe_for_metadata(),
+        }
         let (volume, ino) = (self.id(), dir.ino);
         let query = Query::ReadDir { volume, ino, after, max, attrs: false };
         let answer = self.finish(move |mount| async move {

@@ -39,6 +39,13 @@ impl Volume {
     pub(crate) async fn pay_for_metadata(&self) {
         pay(self.0.mount.vfs().throttle().if_limited().map(Ticket::of_metadata)).await;
     }
+
+    /// Counts such an operation without waiting. Later ones make up for it.
+    pub(crate) fn owe_for_metadata(&self) {
+        if let Some(throttle) = self.0.mount.vfs().throttle().if_limited() {
+            Ticket::of_metadata(throttle).force();
+        }
+    }
 }
 
 async fn pay(ticket: Option<Ticket>) -> Paid {

@@ -40,6 +40,11 @@ pub(crate) async fn run(mount: Weak<CachedMount>, cache: Arc<FileCache>, id: Ino
 }
 
 async fn copy(mount: &Arc<CachedMount>, id: Ino, served: u64) -> io::Result<()> {
+    // A copy at full speed would break the volume's limits, and a throttled one would hold up those of all other volumes.
+    let limits = mount.inner.throttle().map(|throttle| throttle.stats().limits).unwrap_or_default();
+    if limits.bytes_per_second.is_some() || limits.iops.is_some() {
+        return Ok(());
+    }
     let Outcome::Attr { attr, .. } = ask(mount, Op::GetAttr { ino: id }).await? else { return Ok(()) };
     let size = attr.size;
     if size < SIZE_MIN || served < size / 2 {
@@ -112,16 +117,7 @@ async fn ask(mount: &Arc<CachedMount>, op: Op) -> io::Result<Outcome> {
     if Arc::strong_count(mount) == 1 {
         return Err(io::Error::other("the mount has ended"));
     }
-    // Passthrough reads never reach the engine, so it is the copy that counts toward the volume's limits.
-    let mut ticket = mount.inner.throttle().and_then(|throttle| vfs::Ticket::of(throttle, &op));
-    if let Some(ticket) = &mut ticket {
-        ticket.pay().await;
-    }
-    let result = Arc::clone(&mount.inner).handle(op, INTERNAL).await;
-    if let Some(ticket) = &ticket {
-        ticket.settle(&result);
-    }
-    result.map_err(|errno| io::Error::from_raw_os_error(errno.0))
+    Arc::clone(&mount.inner).handle(op, INTERNAL).await.map_err(|errno| io::Error::from_raw_os_error(errno.0))
 }
 
 async fn blocking<T: Send + 'static>(

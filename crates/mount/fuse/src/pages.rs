@@ -120,16 +120,17 @@ impl PageCoherence {
 
     /// Invalidates a range on behalf of a write that waits for it. Gives up after `PATIENCE`.
     async fn drop_pages(&self, ino: Ino, offset: u64, len: u64) {
-        let dropped = async {
-            let asked = self.ask(ino, offset..offset + len);
-            match self.inner.throttle() {
-                // The invalidation may be waiting for a throttled read.
-                Some(throttle) => throttle.waive_after(PATIENCE / 4, asked).await,
-                None => asked.await,
-            }
-        };
+        let dropped = self.unblocked(ino, PATIENCE / 4, self.ask(ino, offset..offset + len));
         if tokio::time::timeout(PATIENCE, dropped).await.is_err() {
             tracing::warn!(ino = ino.0, "timed out invalidating the page cache; completing the write anyway");
+        }
+    }
+
+    /// Runs work on the pages of a file, which throttled requests may delay only for about `patience`.
+    async fn unblocked(&self, ino: Ino, patience: Duration, work: impl Future<Output = ()>) {
+        match self.inner.throttle() {
+            Some(throttle) => throttle.unblock_pages(ino, patience, work).await,
+            None => work.await,
         }
     }
 
@@ -258,7 +259,12 @@ impl Filesystem for PageCoherence {
             Op::SyncFs => {
                 return Box::pin(async move {
                     for ino in self.inner.mapped() {
-                        self.write_pages(ino, 0..FILE_SIZE_MAX).await;
+                        let written = self.write_pages(ino, 0..FILE_SIZE_MAX);
+                        // The engine's own sync is for a snapshot, which must not wait for the volume's limits.
+                        match ctx.unique {
+                            0 => self.unblocked(ino, Duration::ZERO, written).await,
+                            _ => written.await,
+                        }
                     }
                     Arc::clone(&self.inner).handle(op, ctx).await
                 });

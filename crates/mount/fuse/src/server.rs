@@ -175,7 +175,7 @@ impl Server {
 
     /// Tells the filesystem that a request's caller was interrupted; see [`Filesystem::interrupt`].
     pub(crate) fn interrupt(&self, unique: u64, is_killed: bool) -> Option<Result<Outcome, Errno>> {
-        if self.shared.throttled.hurry(unique) {
+        if self.hurry(unique) {
             return None;
         }
         self.shared.filesystem.interrupt(unique, is_killed)

@@ -36,9 +36,6 @@ const BEAT: Duration = Duration::from_secs(1);
 /// A return that takes longer is logged.
 const SLOW: Duration = Duration::from_secs(2);
 
-/// How long the volume's limits may delay the return of a lease.
-const THROTTLED_MAX: Duration = Duration::from_millis(20);
-
 /// A write lease that was not used for this long becomes a read lease, whose holder need not be fenced if it dies.
 const WRITE_IDLE: Duration = Duration::from_secs(5);
 
@@ -266,10 +263,9 @@ impl SharedMount {
             tokio::spawn(flush);
             true
         };
-        // The kernel cannot drop a page that is locked for a throttled request.
-        let pages = self.vfs.throttle().waive_after(THROTTLED_MAX, Box::pin(self.recall_pages_of(lowered)));
         let lower = async {
-            let (is_discarded, (), ()) = tokio::join!(flush_or_discard, pages, self.end_lifetimes(lowered));
+            let (is_discarded, (), ()) =
+                tokio::join!(flush_or_discard, self.recall_pages_of(lowered), self.end_lifetimes(lowered));
             if self.is_over() {
                 return Err(SessionError::Fenced);
             }

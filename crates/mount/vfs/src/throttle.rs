@@ -24,11 +24,14 @@ use namespace::{Demand, LimitShares};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
-use types::VolumeOptions;
 use types::limits::{LimitKind, Limits};
+use types::{Ino, VolumeOptions};
 
 pub use self::ticket::Ticket;
 use crate::vfs::Vfs;
+
+/// If the kernel has not dropped a file's pages this long after their requests were let through, all other requests pass too.
+const BLOCKED_MAX: Duration = Duration::from_millis(500);
 
 /// The limits of one mount, and the requests that wait for them.
 pub struct Throttle {
@@ -37,10 +40,12 @@ pub struct Throttle {
     state: Mutex<State>,
     /// The first waiting request of each limit holds its mutex.
     queues: [tokio::sync::Mutex<()>; 3],
-    /// Held by the request that is paying in parts.
-    in_parts: tokio::sync::Mutex<()>,
+    /// Held by background work while it waits, so that it has only one place in the queues.
+    background: tokio::sync::Mutex<()>,
     /// Makes the first requests look at their buckets again.
     changed: Notify,
+    /// There is a new waiver.
+    waived: Notify,
     /// A queue is no longer empty.
     queued: Notify,
     created: Instant,
@@ -52,7 +57,8 @@ struct State {
     buckets: [TokenBucket; 3],
     /// The last shares from the leader.
     shares: Option<LimitShares>,
-    waivers: usize,
+    /// The file of each [`Waiver`], or `None` if it covers all requests.
+    waivers: Vec<Option<Ino>>,
 }
 
 impl State {
@@ -60,17 +66,25 @@ impl State {
         &mut self.buckets[kind as usize]
     }
 
+    /// Whether a request may pass that has locked pages of this file, or of none.
+    fn is_waived(&self, pages_of: Option<Ino>) -> bool {
+        self.waivers.iter().any(|file| file.is_none() || *file == pages_of)
+    }
+
     fn waiting(&self) -> u64 {
         self.buckets.iter().map(|bucket| u64::from(bucket.waiting())).sum()
     }
 }
 
-/// Until this is dropped, all requests pass at once and leave a bounded debt.
-pub struct Waiver<'a>(&'a Throttle);
+/// Until this is dropped, the requests that it covers pass at once and leave a bounded debt.
+pub struct Waiver<'a>(&'a Throttle, Option<Ino>);
 
 impl Drop for Waiver<'_> {
     fn drop(&mut self) {
-        self.0.state().waivers -= 1;
+        let waivers = &mut self.0.state().waivers;
+        if let Some(position) = waivers.iter().position(|file| *file == self.1) {
+            waivers.swap_remove(position);
+        }
     }
 }
 
@@ -85,8 +99,8 @@ impl Drop for Waiting<'_> {
 
 impl Default for Throttle {
     fn default() -> Throttle {
-        let (is_limited, state, queues, in_parts, changed, queued) = Default::default();
-        Throttle { is_limited, state, queues, in_parts, changed, queued, created: Instant::now() }
+        let (is_limited, state, queues, background, changed, waived, queued) = Default::default();
+        Throttle { is_limited, state, queues, background, changed, waived, queued, created: Instant::now() }
     }
 }
 
@@ -133,9 +147,13 @@ impl Throttle {
 
     /// Lets all requests pass for a while.
     pub fn waive(&self) -> Waiver<'_> {
-        self.state().waivers += 1;
-        self.changed.notify_waiters();
-        Waiver(self)
+        self.waive_for(None)
+    }
+
+    fn waive_for(&self, file: Option<Ino>) -> Waiver<'_> {
+        self.state().waivers.push(file);
+        self.waived.notify_waiters();
+        Waiver(self, file)
     }
 
     /// Lets all requests pass from now on, because the mount or its session is ending.
@@ -143,17 +161,23 @@ impl Throttle {
         std::mem::forget(self.waive());
     }
 
-    /// Runs work that a waiting request may be blocking. If it takes longer than `patience`, all requests pass until it is done.
-    pub async fn waive_after<T>(&self, patience: Duration, work: impl Future<Output = T>) -> T {
-        let mut work = pin!(work);
-        if self.is_limited.load(Ordering::Relaxed)
-            && let Ok(done) = timeout(patience, &mut work).await
-        {
-            return done;
+    /// Runs work in which the kernel writes or drops the pages of a file, and for which somebody else waits.
+    ///
+    /// After `patience`, the requests that have locked those pages pass. Others can be in the way too, by using up the kernel's slots
+    /// for background requests. They pass only later, because a program that runs at full speed leaves a long debt.
+    pub async fn unblock_pages<T>(&self, file: Ino, patience: Duration, work: impl Future<Output = T>) -> T {
+        let (mut work, mut waivers) = (pin!(work), Vec::new());
+        if self.is_limited.load(Ordering::Relaxed) {
+            for (patience, covered) in [(patience, Some(file)), (BLOCKED_MAX, None)] {
+                if let Ok(done) = timeout(patience, &mut work).await {
+                    return done;
+                }
+                waivers.push(self.waive_for(covered));
+            }
         }
-        // Also without a limit, because one may be set meanwhile.
-        let _waiver = self.waive();
-        work.await
+        let done = work.await;
+        drop(waivers);
+        done
     }
 
     /// The limits, and how much they have delayed this mount.
@@ -192,18 +216,19 @@ impl Throttle {
         loop {
             // Before the state is read, so that no change is missed.
             let changed = self.changed.notified();
-            let Err(wait) = self.take_in_turn(kind, cost) else { return };
+            let Err(wait) = self.state().bucket(kind).take(cost) else { return };
             let _ = timeout(wait, changed).await;
         }
     }
 
-    fn take_in_turn(&self, kind: LimitKind, cost: u64) -> Result<(), Duration> {
-        let mut state = self.state();
-        if state.waivers == 0 {
-            return state.bucket(kind).take(cost);
+    async fn until_waived(&self, pages_of: Option<Ino>) {
+        loop {
+            let waived = self.waived.notified();
+            if self.state().is_waived(pages_of) {
+                return;
+            }
+            waived.await;
         }
-        state.bucket(kind).force(cost);
-        Ok(())
     }
 }
 

@@ -130,7 +130,7 @@ fn serve(
                 .reply(&waiter.ticket, body.as_ref().map(|body| &body.bytes[..]).map_err(|error| *error));
         };
         let ask = |request, is_killed| connection.server.interrupt(request, is_killed);
-        connection.waiting.watch(look, answer, ask);
+        connection.waiting.watch(look, answer, ask, |request| connection.server.hurry(request));
     })?;
     *gate = true;
     Ok(ended)

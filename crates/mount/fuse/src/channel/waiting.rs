@@ -207,12 +207,14 @@ impl Waiting {
 
     /// Runs the watcher loop until the connection ends. `look` returns the state of a caller, and `answer` sends an
     /// early reply. For modifications and lock waits, `ask` gets the request ID and whether the caller is known to be
-    /// killed, and returns the early reply if there is one.
+    /// killed, and returns the early reply if there is one. `hurry` starts a request that waits for the volume's
+    /// limits, and returns whether it was one.
     pub(super) fn watch(
         &self,
         look: impl Fn(u32) -> Caller,
         answer: impl Fn(Waiter, Result<Outcome, Errno>),
         ask: impl Fn(u64, bool) -> Option<Result<Outcome, Errno>>,
+        hurry: impl Fn(u64) -> bool,
     ) {
         let mut round = 0_u64;
         while self.pause() {
@@ -238,6 +240,12 @@ impl Waiting {
                 }
                 let has_exited = was_seen && caller == Caller::Missing;
                 if !has_exited && !is_due(waiter.mode, caller, after) {
+                    continue;
+                }
+                // The caller may have survived its signal, and a limit must not make its call fail.
+                if !has_exited && caller != Caller::Killed && hurry(request) {
+                    let now = Some(Instant::now());
+                    self.tables.of(request).waits.entry(request).and_modify(|wait| wait.interrupted = now);
                     continue;
                 }
                 let told = match waiter.mode {
@@ -342,6 +350,7 @@ mod tests {
                         ask.send(request + 1).expect("heard");
                         (request == DURABLE && is_killed).then_some(Ok(Outcome::Written(100)))
                     },
+                    |_| false,
                 )
             });
             then(&told);
@@ -449,7 +458,7 @@ mod tests {
         std::thread::sleep(LONG);
         std::thread::scope(|scope| {
             let answer = move |waiter: Waiter, _| tell.send(waiter.ticket.unique).expect("heard");
-            scope.spawn(|| waiting.watch(look, answer, |_, _| None));
+            scope.spawn(|| waiting.watch(look, answer, |_, _| None, |_| false));
             assert_eq!(told.recv(), Ok(6));
             waiting.stop();
         });

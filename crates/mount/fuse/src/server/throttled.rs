@@ -20,14 +20,6 @@ use crate::answer::Answer;
 #[derive(Default)]
 pub(super) struct Throttled(Mutex<HashMap<u64, oneshot::Sender<()>>>);
 
-impl Throttled {
-    /// Ends the wait of a request. Returns whether it was waiting.
-    pub(super) fn hurry(&self, unique: u64) -> bool {
-        let waiting = self.0.lock().remove(&unique);
-        waiting.is_some_and(|hurry| hurry.send(()).is_ok())
-    }
-}
-
 impl Shared {
     /// The ticket of a request, and whether the request has to wait for it.
     pub(super) fn ticket(&self, op: &Op, ctx: Ctx) -> (Option<Ticket>, bool) {
@@ -67,6 +59,12 @@ impl Server {
             let result = request_id.scope(Abandonment::scope(answer.abandonment(), future)).await;
             shared.finish(&running, result, answer);
         });
+    }
+
+    /// Starts a request now if it is waiting for its ticket, and returns whether it was.
+    pub(crate) fn hurry(&self, unique: u64) -> bool {
+        let waiting = self.shared.throttled.0.lock().remove(&unique);
+        waiting.is_some_and(|hurry| hurry.send(()).is_ok())
     }
 
     /// Drops a request that is being answered early, unless it has begun.

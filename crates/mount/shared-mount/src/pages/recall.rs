@@ -29,6 +29,9 @@ pub(super) const WRITE_HOLD: Duration = Duration::from_millis(10);
 /// How long a recall waits for the grant that it has overtaken.
 const GRANT_WAIT: Duration = Duration::from_millis(20);
 
+/// How long a recall waits for pages that are locked for throttled requests.
+const THROTTLED_MAX: Duration = Duration::from_millis(20);
+
 impl Pages {
     /// Waits until the pages that a lease on the inode was taken for have had their turn.
     pub(crate) async fn let_fills_finish(&self, ino: Ino) {
@@ -60,7 +63,9 @@ impl SharedMount {
         };
         let ids: Vec<NodeId> = lowered.iter().flat_map(uncovered).collect();
         for some in ids.chunks(AT_ONCE) {
-            join_all(some.iter().map(|id| self.recall_pages(*id))).await;
+            let recall =
+                |id: &NodeId| self.vfs.throttle().unblock_pages(id.0, THROTTLED_MAX, self.recall_pages(*id));
+            join_all(some.iter().map(recall)).await;
         }
     }
 

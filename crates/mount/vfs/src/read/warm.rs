@@ -13,6 +13,7 @@ use super::abandon::unless_abandoned;
 use super::{MAP_TRIES, RowsError, SEGMENTS, not_read};
 use crate::errno;
 use crate::op::{Handle, Outcome, ReadFlags, Warmed};
+use crate::throttle::Ticket;
 use crate::vfs::Vfs;
 
 /// The longest range of one request.
@@ -115,9 +116,17 @@ impl Vfs {
         began: Instant,
     ) -> Result<(WarmOutcome, u64), ReadExtentError> {
         let bytes = u64::from(row.stored_len);
+        let ticket = match self.throttle.if_limited() {
+            Some(throttle) => Some(Ticket::paid_in_background(throttle, bytes).await),
+            None => None,
+        };
         let _memory = self.warming.begin(bytes).await;
         let follow = || Box::pin(crate::follow::follow(&self.volume.session, row));
-        Ok((self.volume.extents.warm(row, began, follow).await?, bytes))
+        let outcome = self.volume.extents.warm(row, began, follow).await?;
+        if let Some(ticket) = ticket.filter(|_| matches!(outcome, WarmOutcome::AlreadyCached)) {
+            ticket.refund();
+        }
+        Ok((outcome, bytes))
     }
 
     fn why_uncached(&self) -> Errno {

@@ -63,9 +63,13 @@ async fn requests_pass_in_their_order_and_wait_only_for_their_own_limits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_request_lets_small_ones_pass_between_its_parts() {
-    let throttle = limited("maxBytesPerSecond=1Mi");
-    assert_eq!(waits(&throttle, &[read(4 * MIB), read(4 * MIB), read(1)]).await, [30, 70, 20]);
+async fn a_warm_up_has_one_place_in_the_queue_and_pays_nothing_for_cached_data() {
+    let (throttle, began) = (limited("maxBytesPerSecond=1Mi maxIops=10"), Instant::now());
+    let extent = || Ticket::paid_in_background(Arc::clone(&throttle), MIB.into());
+    join_all((0..100).map(|_| async { extent().await.refund() })).await;
+    assert_eq!(began.elapsed(), Duration::ZERO);
+    let ops = [read(1)];
+    assert_eq!(tokio::join!(biased; join_all((0..9).map(|_| extent())), waits(&throttle, &ops)).1, [20]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -123,8 +127,11 @@ async fn canceled_requests_cost_nothing() {
 #[tokio::test(start_paused = true)]
 async fn blocked_work_lets_requests_pass_and_they_leave_a_bounded_debt() {
     let (throttle, ops) = (limited("maxBytesPerSecond=1Mi"), vec![read(MIB); 20]);
-    let passed = throttle.waive_after(Duration::from_millis(200), waits(&throttle, &ops)).await;
-    assert_eq!(passed[19], 2);
+    let flags = ReadFlags { fills_pages: true, ..ReadFlags::default() };
+    let fill = |ino| Op::Read { ino: Ino(ino), handle: Handle(0), offset: 0, len: MIB, flags };
+    let all = [ops.clone(), vec![fill(8), fill(9)]].concat();
+    let passed = throttle.unblock_pages(Ino(9), Duration::from_millis(200), waits(&throttle, &all)).await;
+    assert_eq!(passed[19..], [7, 7, 2], "only the requests for the file's pages pass early");
     assert_eq!(waits(&throttle, &[read(1)]).await, [100]);
     throttle.lift();
     assert_eq!(waits(&throttle, &ops).await[19], 0);

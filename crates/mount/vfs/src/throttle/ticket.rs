@@ -10,12 +10,6 @@ use super::Throttle;
 use crate::copy;
 use crate::op::{Op, Outcome};
 
-/// A request for more bytes pays in parts of this size, and queues again for each. Its debt would otherwise stall the mount.
-const PART: u64 = 1 << 20;
-
-/// The most bytes of a valid warm-up request.
-const WARM_MAX: u64 = 64 << 20;
-
 /// The order in which a request pays.
 const ORDER: [LimitKind; 3] = [LimitKind::Metadata, LimitKind::Iops, LimitKind::Bytes];
 
@@ -30,6 +24,8 @@ pub struct Ticket {
     /// The bytes that the request asks for.
     bytes: u64,
     is_copy: bool,
+    /// The file whose pages the kernel has locked for the request.
+    pages_of: Option<Ino>,
 }
 
 impl Ticket {
@@ -43,6 +39,8 @@ impl Ticket {
             | Op::Release { .. }
             | Op::ReleaseDir { .. }
             | Op::Unlock { .. }
+            // It pays for each extent that it fetches.
+            | Op::Warm { .. }
             // Health probes send these.
             | Op::StatFs { .. }
             | Op::GetAttr { ino: Ino::ROOT } => return None,
@@ -50,7 +48,6 @@ impl Ticket {
             Op::GetXattr { name, .. } if name == ACCESS_ACL || name == CAPABILITIES => return None,
             Op::Read { len, .. } => u64::from(*len),
             Op::Write { data, .. } => data.len() as u64,
-            Op::Warm { len, .. } => WARM_MAX.min(*len),
             // A discard moves no data, and neither does a copy that shares extents.
             Op::Fsync { .. }
             | Op::FsyncDir { .. }
@@ -59,25 +56,51 @@ impl Ticket {
             | Op::CopyRange { .. } => 0,
             _ => return Some(Ticket::of_metadata(throttle)),
         };
-        Some(Ticket { throttle, owed: [bytes, 1, 0], bytes, is_copy: matches!(op, Op::CopyRange { .. }) })
+        let pages_of = match op {
+            Op::Read { ino, flags, .. } if flags.fills_pages => Some(*ino),
+            Op::Write { ino, flags, .. } if flags.write_back => Some(*ino),
+            _ => None,
+        };
+        let is_copy = matches!(op, Op::CopyRange { .. });
+        Some(Ticket { throttle, owed: [bytes, 1, 0], bytes, is_copy, pages_of })
+    }
+
+    /// Waits until one more read of a warm-up may begin. Only one at a time queues, so applications do not wait behind them all.
+    pub(crate) async fn paid_in_background(throttle: Arc<Throttle>, bytes: u64) -> Ticket {
+        let _one = throttle.background.lock().await;
+        let mut ticket = Ticket {
+            throttle: Arc::clone(&throttle),
+            owed: [bytes, 1, 0],
+            bytes,
+            is_copy: false,
+            pages_of: None,
+        };
+        ticket.pay().await;
+        ticket
+    }
+
+    /// Takes back the payment for a read that was not needed.
+    pub(crate) fn refund(self) {
+        let mut state = self.throttle.state();
+        state.bucket(LimitKind::Bytes).correct(self.bytes, 0);
+        state.bucket(LimitKind::Iops).correct(1, 0);
+        self.throttle.changed.notify_waiters();
     }
 
     /// The ticket of one operation on names or attributes.
     pub fn of_metadata(throttle: Arc<Throttle>) -> Ticket {
-        Ticket { throttle, owed: [0, 0, 1], bytes: 0, is_copy: false }
+        Ticket { throttle, owed: [0, 0, 1], bytes: 0, is_copy: false, pages_of: None }
     }
 
     /// Pays what it can without waiting. Returns whether the request may run.
     pub fn try_pay(&mut self) -> bool {
         let mut state = self.throttle.state();
-        let is_waived = state.waivers > 0;
+        let is_waived = state.is_waived(self.pages_of);
         for kind in ORDER {
             let (owed, bucket) = (self.owed[kind as usize], state.bucket(kind));
             if is_waived {
                 bucket.force(owed);
-            } else if owed > PART && bucket.limit().is_some()
-                || self.waits_for(kind) && !bucket.try_take(owed)
-            {
+            } else if self.waits_for(kind) && !bucket.try_take(owed) {
                 return false;
             }
             self.owed[kind as usize] = 0;
@@ -90,16 +113,19 @@ impl Ticket {
         if self.try_pay() {
             return;
         }
-        // If large requests took turns with each other, all of them would begin at the same late moment.
-        let is_large = self.bytes > PART;
-        let _in_parts = if is_large { Some(self.throttle.in_parts.lock().await) } else { None };
+        let (throttle, pages_of) = (Arc::clone(&self.throttle), self.pages_of);
+        tokio::select! {
+            biased;
+            () = throttle.until_waived(pages_of) => self.force(),
+            () = self.pay_in_turn() => {}
+        }
+    }
+
+    async fn pay_in_turn(&mut self) {
         for kind in ORDER {
-            let mut is_due = self.waits_for(kind);
-            while is_due {
-                let part = self.owed[kind as usize].min(PART);
-                self.throttle.take(kind, part).await;
-                self.owed[kind as usize] -= part;
-                is_due = self.owed[kind as usize] > 0;
+            if self.waits_for(kind) {
+                self.throttle.take(kind, self.owed[kind as usize]).await;
+                self.owed[kind as usize] = 0;
             }
         }
     }
@@ -117,7 +143,6 @@ impl Ticket {
         let moved = match result {
             Ok(Outcome::Bytes(bytes)) => (bytes.len() as u64).min(self.bytes),
             Ok(Outcome::Chunks(chunks)) => chunks.len() as u64,
-            Ok(Outcome::Warmed(warmed)) => warmed.fetched,
             // Only sharing extents copies this much in one call.
             Ok(Outcome::Written(bytes)) if self.is_copy && u64::from(*bytes) > copy::BYTES_MAX => 0,
             Ok(Outcome::Written(bytes)) => u64::from(*bytes),
