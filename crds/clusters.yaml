@@ -142,6 +142,20 @@ spec:
                     description: 'Priority class of the client pods. Default: `system-node-critical`.'
                     nullable: true
                     type: string
+                  readCache:
+                    description: 'A cache on each node''s own disk for the data that its pods read. Default: none.'
+                    nullable: true
+                    properties:
+                      hostPath:
+                        description: 'Directory on each node in which the cache is stored, for example `/mnt/nvme`. To free its space, remove `size` before you remove or change this field. Default: `/var/lib/holdfast/client`.'
+                        nullable: true
+                        type: string
+                      size:
+                        description: 'Size of the cache on each node, for example `200Gi`; at least `64Mi`. Default: no cache.'
+                        maxLength: 64
+                        nullable: true
+                        x-kubernetes-int-or-string: true
+                    type: object
                   resources:
                     description: 'Resource requests and limits of each client. Default: requests of 100m CPU and 256Mi of memory.'
                     properties:

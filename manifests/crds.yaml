@@ -305,6 +305,20 @@ spec:
                     description: 'Priority class of the client pods. Default: `system-node-critical`.'
                     nullable: true
                     type: string
+                  readCache:
+                    description: 'A cache on each node''s own disk for the data that its pods read. Default: none.'
+                    nullable: true
+                    properties:
+                      hostPath:
+                        description: 'Directory on each node in which the cache is stored, for example `/mnt/nvme`. To free its space, remove `size` before you remove or change this field. Default: `/var/lib/holdfast/client`.'
+                        nullable: true
+                        type: string
+                      size:
+                        description: 'Size of the cache on each node, for example `200Gi`; at least `64Mi`. Default: no cache.'
+                        maxLength: 64
+                        nullable: true
+                        x-kubernetes-int-or-string: true
+                    type: object
                   resources:
                     description: 'Resource requests and limits of each client. Default: requests of 100m CPU and 256Mi of memory.'
                     properties:
@@ -2135,11 +2149,30 @@ spec:
                 nullable: true
                 pattern: (?i)^ *(none|preferred|strict) *$
                 type: string
+              maxBytesPerSecond:
+                description: 'Limit on the bytes that are read and written per second, such as `100Mi`; or `none`. It covers all mounts and gateways of the volume together, and is at least `1M`. Calls wait; they do not fail. Default: `none`.'
+                maxLength: 256
+                nullable: true
+                x-kubernetes-int-or-string: true
+              maxIops:
+                description: 'Limit on the reads, writes and syncs per second, such as `500`; or `none`. It covers all mounts and gateways of the volume together, and is at least 10. Hits in the page cache are free. Default: `none`.'
+                maxLength: 256
+                nullable: true
+                x-kubernetes-int-or-string: true
+              maxMetadataOps:
+                description: 'Limit on the operations on names and attributes per second, such as `200`; or `none`. It covers all mounts and gateways of the volume together, and is at least 10. Closing a file is free. Default: `none`.'
+                maxLength: 256
+                nullable: true
+                x-kubernetes-int-or-string: true
               node:
                 description: 'The node that holds the data of a volume with locality, or of a narrow volume with one copy. A strict volume needs it at creation, and keeps it. For the others, the cluster chooses it. Default: `none`.'
                 maxLength: 256
                 nullable: true
                 type: string
+              readCache:
+                description: 'Whether nodes that have a read cache may keep the volume''s data in it. Default: `true`.'
+                nullable: true
+                type: boolean
               readOnly:
                 description: Set to true, with `source`, for a clone that cannot be changed. It skips the trash. Immutable.
                 type: boolean
@@ -2341,6 +2374,18 @@ spec:
                 description: The value of `locality` that is in effect.
                 nullable: true
                 type: string
+              maxBytesPerSecond:
+                description: The value of `maxBytesPerSecond` that is in effect.
+                nullable: true
+                type: string
+              maxIops:
+                description: The value of `maxIops` that is in effect.
+                nullable: true
+                type: string
+              maxMetadataOps:
+                description: The value of `maxMetadataOps` that is in effect.
+                nullable: true
+                type: string
               message:
                 description: Human-readable description of a problem. Absent if there is none.
                 nullable: true
@@ -2370,6 +2415,10 @@ spec:
                 - Ready
                 - Deleting
                 type: string
+              readCache:
+                description: The value of `readCache` that is in effect.
+                nullable: true
+                type: boolean
               redundancy:
                 description: Redundancy, as `replica:N` or `ec:K+M`. It keeps the old value until a change has finished.
                 nullable: true

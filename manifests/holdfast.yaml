@@ -1,4 +1,4 @@
-# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 8d5c71e7
+# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum ece8537c
 ---
 apiVersion: v1
 kind: Namespace

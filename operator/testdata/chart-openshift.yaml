@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 92715fc6
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum b3abf5fd
 ---
 apiVersion: v1
 kind: Namespace
