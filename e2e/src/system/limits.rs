@@ -44,13 +44,13 @@ type Test = (&'static str, fn(&mut Mounts) -> anyhow::Result<()>);
 const RATES: [Test; 5] = [
     ("two mounts share 20 MiB per second", |mounts| {
         let (calls, limit) = ([Call::Write(LARGE), Call::Read(LARGE)], (20 << 20) / LARGE);
-        mounts.expect_shared("--max-bytes-per-second 20MiB", calls, limit, "bytes")
+        mounts.expect_shared("--max-bytes-per-second 20MiB", calls, limit, "bytes_per_second")
     }),
     ("two mounts share 500 IOPS", |mounts| {
         mounts.expect_shared("--max-iops 500", [Call::Read(SMALL), Call::Write(SMALL)], 500, "iops")
     }),
     ("two mounts share 200 metadata operations per second", |mounts| {
-        mounts.expect_shared("--max-metadata-ops 200", [Call::Stat; 2], 200, "metadata")
+        mounts.expect_shared("--max-metadata-ops 200", [Call::Stat; 2], 200, "metadata_ops")
     }),
     ("one mount gets what the other does not use", alone),
     ("a change through the CSI driver applies within 2 s", changes),

@@ -50,7 +50,7 @@ fn create(path: &Path) -> anyhow::Result<()> {
 fn start_callers(mounts: &Mounts, path: &Path, direction: Direction) -> anyhow::Result<Vec<OwnedChild>> {
     mounts.set(LIMIT)?;
     std::thread::sleep(CHANGE_MAX);
-    let before = mounts.throttled(1, "bytes")?;
+    let before = mounts.throttled(1, "bytes_per_second")?;
     let start = |number: u64| {
         let operands = match direction {
             Direction::Read => [format!("if={}", path.display()), format!("skip={number}")],
@@ -61,7 +61,7 @@ fn start_callers(mounts: &Mounts, path: &Path, direction: Direction) -> anyhow::
         OwnedChild::spawn(dd.args(operands).args(["bs=1M", "count=1", "status=none"]).stdout(Stdio::null()))
     };
     let mut callers = (0..CALLERS).map(start).collect::<anyhow::Result<Vec<_>>>()?;
-    let has_waited = || Ok(mounts.throttled(1, "bytes")? > before);
+    let has_waited = || Ok(mounts.throttled(1, "bytes_per_second")? > before);
     wait::pausing(Duration::from_secs(1)).until(Duration::from_secs(30), "throttled", has_waited)?;
     let waiting = running(&mut callers)?;
     ensure!(waiting >= CALLERS / 2, "only {waiting} of {CALLERS} callers wait");
