@@ -107,7 +107,8 @@ impl Neighborhood {
         fs::remove_dir_all(data)?;
         File::open(mount)?.sync_all()?;
         self.cluster.wait_for("the flood's data freed", &["status"], |status| {
-            status["disks"][0]["data_bytes"].as_u64().is_some_and(|bytes| bytes < 4 * FILE_BYTES)
+            let [all, free] = ["data_bytes", "free_bytes"].map(|name| status["disks"][0][name].as_u64());
+            all.zip(free).is_some_and(|(all, free)| all < free + 4 * FILE_BYTES)
         })?;
         Ok(figures)
     }

@@ -36,12 +36,13 @@ struct Site<'a> {
 type Test = (&'static str, fn(&mut Rig, &Site<'_>) -> anyhow::Result<()>);
 
 const TESTS: [Test; 6] = [
+    // The first, because it measures the use of the disks.
+    ("erasure-coded data is cached, also from degraded reads", erasure_coded),
     ("a cached file shows each change of another node", coherence),
     ("a volume with readCache false stays out", kept_out),
     ("cache drop frees one volume or all", dropped),
     ("a warm-up that does not fit fails", too_large),
     ("data in the bucket is cached", in_bucket),
-    ("erasure-coded data is cached, also from degraded reads", erasure_coded),
 ];
 
 /// Runs the tests on one cluster with a bucket.
@@ -207,12 +208,9 @@ fn erasure_coded(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
     let (set, agent) = ([dataset("whole", 16), dataset("degraded", 16)].concat(), target("agent-1")?);
     rig.create("coded", "--redundancy ec:2+1")?;
     rig.mount(&["coded"], site.cache, CACHE_BYTES, &[])?;
-    let before = stored_bytes(rig)?;
     rig.write("coded", &set)?;
     // Three copies would take 96 MiB, and two 64 MiB.
-    POLL.until(DEADLINE, "stored as shards", || {
-        Ok((44 * MIB..60 * MIB).contains(&stored_bytes(rig)?.saturating_sub(before)))
-    })?;
+    POLL.until(DEADLINE, "stored as shards", || Ok((44 * MIB..60 * MIB).contains(&stored_bytes(rig)?)))?;
     rig.restart()?;
     rig.warm("coded/whole")?;
     rig.lab.stop(&agent)?;
@@ -225,5 +223,6 @@ fn erasure_coded(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
 /// The bytes of data on the disks of all agents.
 fn stored_bytes(rig: &Rig) -> anyhow::Result<u64> {
     let status = rig.lab.status("metadata-1")?;
-    Ok(status["disks"].as_array().into_iter().flatten().filter_map(|disk| disk["data_bytes"].as_u64()).sum())
+    let used = |disk: &Value| disk["data_bytes"].as_u64()?.checked_sub(disk["free_bytes"].as_u64()?);
+    Ok(status["disks"].as_array().into_iter().flatten().filter_map(used).sum())
 }
