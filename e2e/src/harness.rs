@@ -11,6 +11,7 @@
 //! | `csi` | a CSI driver without Kubernetes, and calls to it |
 //! | `files` | files whose content can be verified, and their readers and writers |
 //! | `loop_device` | a loop device with direct I/O |
+//! | `cache_disk` | a filesystem for a cache, on a loop device |
 //! | `memory_group` | a cgroup with a memory limit |
 //! | `probe` | a child process that keeps files open and mapped, and makes system calls on request |
 //! | `prometheus` | a real Prometheus server, and its linter |
@@ -21,6 +22,7 @@
 //! | `scratch` | directories for the files of tests |
 //! | `wait`, `watchdog` | conditions with a deadline; the deadline of a whole suite |
 
+pub mod cache_disk;
 pub mod child;
 pub mod cluster;
 pub mod csi;

@@ -1,25 +1,32 @@
 //! Epochs over a dataset through a disk cache, with round trips of 1 ms, beside JuiceFS with its own disk cache.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::bail;
 
 use super::files::{self, TestFile};
 use super::proxy::Link;
 use super::subject::{JUICEFS, Subject};
 use super::table::{Goal, Table, in_turns, number};
 use super::{MIB, Run};
+use crate::harness::cache_disk::CacheDisk;
 
 const ROUND_TRIP: Duration = Duration::from_millis(1);
 
 /// Both caches have 1 GiB, which is twice the larger dataset.
 const HOLDFAST_CACHE: &str = "--read-cache=1GiB";
-const JUICEFS_CACHE: &str = "--cache-size=1024";
 
-/// The time that a cache gets after an epoch to store what it has queued.
+/// A fifth of JuiceFS's buffer queues its fills, and it drops those that do not fit.
+const JUICEFS_CACHE: &[&str] = &["--cache-size=1024", "--buffer-size=1024"];
+
+/// A cache has everything once an epoch fetches at most this share, which must happen within so many epochs.
+const MISSED_MAX: f64 = 0.02;
+const EPOCHS_MAX: u64 = 12;
+
+/// The time that a cache gets after the first epoch to store what it has queued.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Mounts that promise about the same: the name of the pair, and the flags of Holdfast and of JuiceFS.
@@ -41,10 +48,10 @@ struct Dataset {
     readers: usize,
 }
 
-/// The rates of three epochs. Then, for each byte of the second, the bytes from the network and those from the disk.
+/// The rates of the first epoch, the second, and one without misses. Then, for each byte of the second, the bytes from the network and those from the disk.
 type Figures = [f64; 5];
 const SECOND: usize = 1;
-const THIRD: usize = 2;
+const WARM: usize = 2;
 
 /// Measures this build, JuiceFS and the plain directory.
 pub fn run(run: &Run<'_>) -> anyhow::Result<String> {
@@ -54,7 +61,8 @@ pub fn run(run: &Run<'_>) -> anyhow::Result<String> {
         Dataset { title: "100 KiB files", unit: "files/s", unit_bytes: 100 << 10, files: small, readers: 8 },
         Dataset { title: "large files", unit: "MB/s", unit_bytes: 1_000_000, files: large, readers: 4 },
     ];
-    let link = Arc::<Link>::default();
+    let disk = CacheDisk::create(run.dir, "caches", 2 << 30)?;
+    let (cache, link) = (disk.mount.join("cache"), Arc::<Link>::default());
     let mut subjects = Subject::all(&Run { binaries: &run.binaries[..1], ..*run }, Some(&link))?;
     for (_, subject) in &mut subjects {
         subject.mounted(|_, mount| {
@@ -63,12 +71,12 @@ pub fn run(run: &Run<'_>) -> anyhow::Result<String> {
     }
     let mut goals = Table::of_comparisons();
     let mut details =
-        Table::new(&["row", "subject", "unit", "epoch 1", "epoch 2", "epoch 3", "network", "disk"]);
+        Table::new(&["row", "subject", "unit", "epoch 1", "epoch 2", "all cached", "network", "disk"]);
     for dataset in &datasets {
         for (mode, holdfast_flags, juicefs_flags) in MODES {
             let row = format!("{}, {mode}", dataset.title);
             let rounds = in_turns(&row, run.args.rounds, &mut subjects, |subject, round| {
-                turn(run, subject, (holdfast_flags, juicefs_flags), dataset, round, &link)
+                turn(&cache, subject, (holdfast_flags, juicefs_flags), dataset, round, &link)
             })?;
             let names = subjects.iter().map(|(name, _)| *name);
             let medians: Vec<(&str, Figures)> = names.zip(rounds.iter().map(|of| of.medians())).collect();
@@ -76,60 +84,66 @@ pub fn run(run: &Run<'_>) -> anyhow::Result<String> {
                 let cells = [row.as_str(), *name, dataset.unit].map(str::to_owned);
                 details.push(&[&cells[..], &figures.map(number)[..]].concat());
             }
-            for (epoch, at, goal) in
-                [("second", SECOND, Goal::RatioAtLeast(1.0)), ("third", THIRD, Goal::None)]
-            {
+            for (epoch, at) in [("second epoch", SECOND), ("all cached", WARM)] {
                 let peer =
                     medians.iter().find(|(name, _)| *name == JUICEFS).map(|(name, of)| (*name, of[at]));
-                goals.compare(&format!("{row}, {epoch} epoch"), dataset.unit, medians[0].1[at], peer, goal);
+                goals.compare(
+                    &format!("{row}, {epoch}"),
+                    dataset.unit,
+                    medians[0].1[at],
+                    peer,
+                    Goal::RatioAtLeast(1.0),
+                );
             }
         }
     }
     Ok(format!("{}\n{}", goals.0, details.0))
 }
 
-/// Three epochs on a new mount, whose disk cache is empty at first.
+/// Two epochs on a new mount whose disk cache is empty, and another once the cache has everything.
 fn turn(
-    run: &Run<'_>,
+    cache: &Path,
     subject: &mut Subject,
     (holdfast_flags, juicefs_flags): (&[&str], &[&str]),
     dataset: &Dataset,
     round: u64,
     link: &Link,
 ) -> anyhow::Result<Figures> {
-    // The cache is the first of the directories that must leave the page cache.
-    let dirs: Vec<PathBuf> = match subject {
-        Subject::Holdfast(_) => vec![run.home("cache")],
-        Subject::JuiceFs(peer) => peer.dirs().into(),
-        Subject::Plain(_) => Vec::new(),
-    };
-    dirs.first().map(fs::create_dir_all).transpose()?;
+    fs::create_dir(cache)?;
     let mut flags = Vec::from_iter(holdfast_flags.iter().map(ToString::to_string));
-    flags.extend([HOLDFAST_CACHE.into(), format!("--read-cache-dir={}", run.home("cache").display())]);
-    let epochs =
-        subject.mounted_with(&flags, &[juicefs_flags, &[JUICEFS_CACHE]].concat(), |subject, mount| {
-            let mut epochs = [[0.0; 3]; 3];
-            for (number, figures) in (0..).zip(&mut epochs) {
-                if number > 0 && !dirs.is_empty() {
-                    std::thread::sleep(PAUSE);
-                }
-                let data = dataset.files[0].name.parent().map(|dir| mount.join(dir));
-                dirs.iter().chain(&data).try_for_each(|dir| files::evict(dir))?;
-                link.set_round_trip(ROUND_TRIP);
-                *figures = epoch(subject, mount, dataset, round * 3 + number)?;
-                link.set_round_trip(Duration::ZERO);
+    flags.extend([HOLDFAST_CACHE.into(), format!("--read-cache-dir={}", cache.display())]);
+    let peer_dir = format!("--cache-dir={}", cache.display());
+    let peer_flags = [juicefs_flags, JUICEFS_CACHE, &[peer_dir.as_str()]].concat();
+    let figures = subject.mounted_with(&flags, &peer_flags, |subject, mount| {
+        let mut dirs = Vec::from_iter(dataset.files[0].name.parent().map(|dir| mount.join(dir)));
+        dirs.push(cache.to_owned());
+        if let Subject::JuiceFs(peer) = subject {
+            dirs.push(peer.objects.clone());
+        }
+        let next = |number: u64| {
+            dirs.iter().try_for_each(|dir| files::evict(dir))?;
+            link.set_round_trip(ROUND_TRIP);
+            let figures = epoch(subject, mount, dataset, round * EPOCHS_MAX + number);
+            link.set_round_trip(Duration::ZERO);
+            figures
+        };
+        let [first, ..] = next(0)?;
+        std::thread::sleep(PAUSE);
+        let [second, network, disk] = next(1)?;
+        if matches!(subject, Subject::Plain(_)) {
+            return Ok([first, second, f64::NAN, f64::NAN, disk]);
+        }
+        // A cache drops fills while its disk is busy, and catches up in later epochs.
+        for number in 2..EPOCHS_MAX {
+            let [rate, missed, _] = next(number)?;
+            if missed <= MISSED_MAX {
+                return Ok([first, second, rate, network, disk]);
             }
-            Ok(epochs)
-        })?;
-    dirs.first().map(fs::remove_dir_all).transpose()?;
-    let [first, [second, network, disk], third] = epochs;
-    ensure!(
-        dirs.is_empty() || third[1] < 0.5,
-        "the cache is not in use: {:.2} bytes for each byte of the third epoch came over the network; a quarter of the \
-         disk should be free",
-        third[1]
-    );
-    Ok([first[0], second, third[0], if dirs.is_empty() { f64::NAN } else { network }, disk])
+        }
+        bail!("the cache still lacks data after {EPOCHS_MAX} epochs")
+    })?;
+    fs::remove_dir_all(cache)?;
+    Ok(figures)
 }
 
 /// Reads all files in a new order. Returns the rate, and for each byte the bytes from the network and those from the disk.

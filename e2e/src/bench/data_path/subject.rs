@@ -27,7 +27,7 @@ pub enum Subject {
 pub struct Peer {
     juicefs: JuiceFs,
     /// The directory with its data.
-    objects: PathBuf,
+    pub objects: PathBuf,
     /// With delay: the proxy of Redis, and the S3 server with its proxy.
     remote: Option<(Proxy, S3, Proxy)>,
 }
@@ -58,11 +58,6 @@ impl Peer {
         let juicefs = JuiceFs::format(&dir, program, Some(&format!("http://{}/{BUCKET}", bucket.address)))?;
         let redis = Proxy::start(link, juicefs.redis)?;
         Ok(Peer { juicefs, objects, remote: Some((redis, s3, bucket)) })
-    }
-
-    /// The directories with its data: the disk cache, and the object store.
-    pub fn dirs(&self) -> [PathBuf; 2] {
-        [self.juicefs.cache_dir(0), self.objects.clone()]
     }
 
     /// A counter of the object store, from the mount's statistics. It is absent until its first use.

@@ -77,15 +77,13 @@ impl JuiceFs {
         fs::create_dir_all(&mount).context("create a mount point")?;
         let mut command = Command::new(&self.program);
         command.args(["--no-agent", "mount", "--no-usage-report", "--no-syslog", "--enable-xattr"]);
-        command.args(["--metrics", "127.0.0.1:0", "--cache-dir"]).arg(self.cache_dir(index));
+        command.args(["--metrics", "127.0.0.1:0"]);
+        if !flags.iter().any(|flag| flag.starts_with("--cache-dir")) {
+            command.arg("--cache-dir").arg(self.dir.join(format!("cache-{number}")));
+        }
         command.args(flags).arg(format!("redis://{redis}/1")).arg(&mount);
         self.spawn(&format!("mount-{number}"), &mut command, || is_mounted(&mount))?;
         Ok(mount)
-    }
-
-    /// The disk cache of one of the two mounts.
-    pub fn cache_dir(&self, index: usize) -> PathBuf {
-        self.dir.join(format!("cache-{}", index + 1))
     }
 
     /// Stops the mounts.

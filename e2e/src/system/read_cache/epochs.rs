@@ -2,8 +2,9 @@
 
 use anyhow::{Context, ensure};
 
-use super::rig::{CLIENT, CacheDisk, Rig, dataset, used_bytes};
+use super::rig::{CLIENT, Rig, dataset, used_bytes};
 use super::{MIB, STAGE};
+use crate::harness::cache_disk::CacheDisk;
 use crate::harness::files;
 use crate::system::shared::nodes::target;
 use crate::system::{Run, Tally};

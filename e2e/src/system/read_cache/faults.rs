@@ -11,8 +11,9 @@ use anyhow::{Context, bail, ensure};
 use random::Random;
 use tooling::shell;
 
-use super::rig::{CLIENT, CacheDisk, DEADLINE, POLL, Rig, dataset, files_below};
+use super::rig::{CLIENT, DEADLINE, POLL, Rig, dataset, files_below};
 use super::{MIB, STAGE};
+use crate::harness::cache_disk::CacheDisk;
 use crate::harness::served::number;
 use crate::system::crash::Disk;
 use crate::system::shared::nodes::target;

@@ -12,7 +12,6 @@ use tooling::{shell, tree};
 use super::{MIB, STAGE};
 use crate::harness::cluster::{Lab, Shape};
 use crate::harness::files::{self, TestFile};
-use crate::harness::loop_device::LoopDevice;
 use crate::harness::{served, wait};
 use crate::system::shared::nodes::target;
 use crate::system::snapshots::cluster::ask;
@@ -26,31 +25,6 @@ pub const DEADLINE: Duration = Duration::from_secs(60);
 pub const POLL: wait::Schedule = wait::every(Duration::from_millis(100));
 
 const READERS: usize = 4;
-
-/// An ext4 filesystem in a sparse file. The cache's free space then does not depend on the machine.
-pub struct CacheDisk {
-    pub image: PathBuf,
-    pub mount: PathBuf,
-    _device: LoopDevice,
-}
-
-impl CacheDisk {
-    pub fn create(dir: &Path, name: &str, bytes: u64) -> anyhow::Result<CacheDisk> {
-        let (image, mount) = (dir.join(format!("{name}.img")), dir.join(name));
-        File::create(&image)?.set_len(bytes)?;
-        fs::create_dir(&mount)?;
-        let device = LoopDevice::attach(&image)?;
-        shell::read(Command::new("mkfs.ext4").args(["-q", "-b4096", "-m0"]).arg(device.path()))?;
-        shell::read(Command::new("mount").args(["-t", "ext4"]).arg(device.path()).arg(&mount))?;
-        Ok(CacheDisk { image, mount, _device: device })
-    }
-}
-
-impl Drop for CacheDisk {
-    fn drop(&mut self) {
-        served::detach(&self.mount);
-    }
-}
 
 /// The bytes that applications have read, and where they came from.
 #[derive(Clone, Copy, Debug)]

@@ -9,8 +9,9 @@ use anyhow::{Context, ensure};
 use random::{Random, content};
 use serde_json::Value;
 
-use super::rig::{CLIENT, CacheDisk, DEADLINE, POLL, Rig, dataset, used_bytes};
+use super::rig::{CLIENT, DEADLINE, POLL, Rig, dataset, used_bytes};
 use super::{MIB, STAGE};
+use crate::harness::cache_disk::CacheDisk;
 use crate::harness::cluster::Shape;
 use crate::harness::files;
 use crate::harness::s3::{self, Fault, S3};
