@@ -122,8 +122,9 @@ fn explain(path: &Path, error: WarmError) -> anyhow::Error {
             "its volume has the option readCache: false; change that with `holdfast volume set VOLUME --read-cache true`"
         }
         WarmError::NoRoom => {
-            "the data does not fit into this node's read cache; warm fewer files, or give the cache more space or, for \
-             small files, the client more memory"
+            "the data does not fit into this node's read cache, which also leaves 20% of its filesystem free; warm \
+             fewer files, delete old data with `holdfast cache drop`, or give the cache more space or, for small \
+             files, the client more memory"
         }
         WarmError::Unavailable => {
             "the disk of this node's read cache is missing, has failed or does not respond; `holdfast doctor` shows more"
