@@ -15,6 +15,10 @@ use uuid::Uuid;
 /// The cache's place in the data directory.
 const DIRECTORY: &str = "bucket-cache";
 
+/// How much of its filesystem the cache leaves free. Disk files often fill most of it, and without the cache each small read
+/// would fetch a whole extent from the bucket.
+const FREE_PERCENT: u8 = 1;
+
 /// The most volumes that count as mounted.
 const VOLUMES_MAX: usize = 1_024;
 
@@ -47,6 +51,7 @@ impl BucketCache {
             let (config, plan) = (Config::new(dir, self.size, cluster.into_bytes()), &budget::sizing().plan);
             let config = Config {
                 index_bytes: config.index_bytes.min(plan.scale(32 << 20, 512 << 20)),
+                free_percent: FREE_PERCENT,
                 counting: Counting::Requests,
                 ..config
             };
