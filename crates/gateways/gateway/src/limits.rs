@@ -4,11 +4,36 @@
 //! cache does on a mount.
 
 use budget::ThrottleStats;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
 use types::Errno;
 use vfs::{Op, Outcome, Ticket};
 
 use crate::volume::Volume;
+
+/// The most bytes that a volume's reads reserve while it has a limit.
+const READ_BYTES_MAX: usize = 16 << 20;
+
+/// The most bytes of a volume's throttled writes. One connection cannot send more.
+const WRITE_BYTES_MAX: usize = 32 << 20;
+
+/// Bounds a limited volume's part of the server's memory, which its waiting calls would otherwise keep from all other volumes.
+pub(crate) struct ThrottledMemory {
+    reads: Semaphore,
+    writes: Semaphore,
+}
+
+impl Default for ThrottledMemory {
+    fn default() -> ThrottledMemory {
+        ThrottledMemory { reads: Semaphore::new(READ_BYTES_MAX), writes: Semaphore::new(WRITE_BYTES_MAX) }
+    }
+}
+
+/// Counts the memory of one call toward its volume's bound, until it is dropped.
+#[derive(Default)]
+pub struct MemoryPermit<'a> {
+    _bytes: Option<SemaphorePermit<'a>>,
+}
 
 /// The ticket of an operation that may run now; empty if the operation is free.
 pub(crate) struct Paid(Option<Ticket>);
@@ -26,6 +51,26 @@ impl Volume {
     /// The volume's limits, and how much they have delayed this gateway.
     pub fn throttle_stats(&self) -> ThrottleStats {
         self.0.mount.vfs().throttle().stats()
+    }
+
+    /// Waits until a call may reserve memory for a result of `bytes`. It must not hold any such memory yet.
+    pub async fn memory_for_result(&self, bytes: usize) -> MemoryPermit<'_> {
+        if self.0.mount.vfs().throttle().if_limited().is_none() {
+            return MemoryPermit::default();
+        }
+        let permit = self.0.memory.reads.acquire_many(bytes.min(READ_BYTES_MAX) as u32).await;
+        MemoryPermit { _bytes: permit.ok() }
+    }
+
+    /// Admits a write whose `bytes` are in memory already. `EAGAIN` if too many are waiting for the limits.
+    pub fn memory_for_write(&self, bytes: usize) -> Result<MemoryPermit<'_>, Errno> {
+        let Some(throttle) = self.0.mount.vfs().throttle().if_limited() else {
+            return Ok(MemoryPermit::default());
+        };
+        match self.0.memory.writes.try_acquire_many(bytes.min(WRITE_BYTES_MAX) as u32) {
+            Err(_) if throttle.stats().waiting > 0 => Err(Errno::EAGAIN),
+            permit => Ok(MemoryPermit { _bytes: permit.ok() }),
+        }
     }
 
     /// Waits until the limits admit an operation. Cancel safe.

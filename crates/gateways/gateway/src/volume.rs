@@ -14,6 +14,7 @@ use crate::attrs::exported;
 use crate::caller::Caller;
 use crate::failover::{self, ExportError, LockSession};
 use crate::gateway::Gateway;
+use crate::limits::ThrottledMemory;
 use crate::metrics::Traffic;
 use crate::replies::Replies;
 use crate::waiting::UncheckedWrites;
@@ -32,6 +33,7 @@ pub(crate) struct Inner {
     pub(crate) replies: Replies,
     pub(crate) traffic: Traffic,
     pub(crate) unchecked_writes: UncheckedWrites,
+    pub(crate) memory: ThrottledMemory,
     name: String,
     secret: [u8; 32],
     boot: u64,
@@ -67,6 +69,7 @@ impl Volume {
             replies: Replies::new(replies),
             traffic: gateway.metrics().traffic(name),
             unchecked_writes: UncheckedWrites::default(),
+            memory: ThrottledMemory::default(),
             name: name.to_owned(),
             secret,
             boot: gateway.boot(),

@@ -44,15 +44,21 @@ impl Nfs {
 
     async fn execute(&self, call: &Call, caller: Caller, handle: &[u8], request: Request<'_>) -> Reply {
         let (volume, ino) = self.exports.resolve(handle)?;
-        // A call that waits for a lease holder must not keep memory from the others.
+        // A call that waits for a limit or for a lease holder must not keep memory from the others.
+        let _memory = match &request {
+            Request::Write { data, .. } => Some(volume.memory_for_write(data.len())?),
+            _ if request.results_max() > SMALL => {
+                volume.wait_until_readable(ino).await;
+                let memory = volume.memory_for_result(request.results_max()).await;
+                call.reserve_reply(request.results_max()).await;
+                Some(memory)
+            }
+            _ => None,
+        };
         let _permit = match &request {
             Request::Write { data, .. } => volume.admit_write(ino, data.len()).await?,
             _ => None,
         };
-        if request.results_max() > SMALL {
-            volume.wait_until_readable(ino).await;
-            call.reserve_reply(request.results_max()).await;
-        }
         let mut out = Encoder::new();
         Operation { exports: &self.exports, caller, volume, ino }.run(request, out.u32(Status::OK.0)).await?;
         Ok(out)

@@ -6,7 +6,7 @@
 //!
 //! The client repeats the whole COMPOUND after DELAY, so only the first operation that does any work can return it.
 
-use gateway::{InodeUse, Volume, WritePermit};
+use gateway::{InodeUse, MemoryPermit, Volume, WritePermit};
 use nfs4_state::{Channel, StateId};
 use onc_rpc::SMALL;
 
@@ -19,20 +19,31 @@ use crate::v4::wire::{Wire, component};
 const READDIR_PREFIX: usize = 20;
 
 impl<'a> Request<'a> {
-    /// Prepares the next operation. `reply_len` is the size of the results so far. The permit must be kept while the operation runs.
+    /// Prepares the next operation. `reply_len` is the size of the results so far. The permits must be kept while the operation runs.
     ///
     /// Invalid arguments are left to the operation to report.
-    pub(crate) async fn prepare(&mut self, op: Op, reply_len: usize) -> Result<Option<WritePermit<'a>>> {
+    pub(crate) async fn prepare(
+        &mut self,
+        op: Op,
+        reply_len: usize,
+    ) -> Result<(Option<WritePermit<'a>>, MemoryPermit<'a>)> {
         let is_first = !self.has_done_work;
         self.has_done_work |= !matches!(op, Op::PutFh | Op::PutPubFh | Op::PutRootFh | Op::SaveFh);
         let (mut permit, size) = (None, self.data_size(op).unwrap_or(0));
+        let mut memory = MemoryPermit::default();
         if let Ok(Node::Inode(volume, ino)) = self.current.node() {
+            if is_first && op == Op::Write {
+                memory = volume.memory_for_write(size.min(self.call.size()))?;
+            }
             if is_first && self.must_not_wait {
                 volume.check_no_wait(self.uses(op, volume).unwrap_or_default()).await?;
             } else if is_first && op == Op::Write {
                 permit = volume.admit_write(ino, size.min(self.call.size())).await?;
             } else if matches!(op, Op::Read | Op::ReadDir | Op::ReadLink) {
                 volume.wait_until_readable(ino).await;
+            }
+            if is_first && op != Op::Write && size > SMALL {
+                memory = volume.memory_for_result(size.min(Channel::MAX.reply as usize)).await;
             }
         }
         let result_size = if op == Op::Write { 0 } else { size };
@@ -42,7 +53,7 @@ impl<'a> Request<'a> {
             let bytes = if self.is_last { all.min(reply_len + result_size + 2 * SMALL) } else { all };
             self.call.reserve_reply(bytes).await;
         }
-        Ok(permit)
+        Ok((permit, memory))
     }
 
     /// The size of the data of a WRITE, or the largest variable part of another operation's result.

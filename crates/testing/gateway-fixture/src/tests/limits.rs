@@ -10,6 +10,26 @@ use super::{ALICE, create, volume_of};
 use crate::Fixture;
 
 #[tokio::test(start_paused = true)]
+async fn a_throttled_volume_has_a_bounded_part_of_the_memory() {
+    const MIB: usize = 1 << 20;
+    let (fixture, mut options) = (Fixture::new(&["data"]).await, VolumeOptions::default());
+    options.set("maxIops", "10").unwrap();
+    let (volume, unlimited) = (volume_of(&fixture.limited(&options).await), volume_of(&fixture.gateway()));
+    for (volume, waits) in [(&volume, true), (&unlimited, false)] {
+        let _all = volume.memory_for_result(16 * MIB).await;
+        assert_eq!(timeout(Duration::from_secs(1), volume.memory_for_result(1)).await.is_err(), waits);
+    }
+    let file = create(&volume, "f", 0o644).await;
+    let _all = volume.memory_for_write(32 * MIB).unwrap();
+    assert!(volume.memory_for_write(1).is_ok(), "nothing is throttled yet");
+    let mut reads = Vec::from_iter((0..20).map(|_| Box::pin(volume.read(&ALICE, file, 0, 1))));
+    for read in &mut reads {
+        let _ = timeout(Duration::from_millis(1), read).await;
+    }
+    assert_eq!(volume.memory_for_write(1).err(), Some(types::Errno::EAGAIN));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_gateway_obeys_the_limits_and_a_caller_that_stops_polling_holds_up_nobody() {
     let (fixture, mut options) = (Fixture::new(&["data"]).await, VolumeOptions::default());
     options.set("maxIops", "10").unwrap();

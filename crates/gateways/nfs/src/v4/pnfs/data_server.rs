@@ -75,15 +75,17 @@ impl DataServer {
         };
         let grant = Grant::verify(&self.key, handle).ok_or_else(|| refuse("signature", Status::BADHANDLE))?;
         let volume = self.gateway.volume_by_id(grant.file.volume).ok_or(Status::STALE)?;
-        // A call that waits for a lease holder must not keep memory from the others.
-        let _permit = match io {
+        // A call that waits for a limit or for a lease holder must not keep memory from the others.
+        let _permits = match io {
             Io::Write { data, .. } if grant.may_write => {
-                volume.admit_write(grant.file.ino, data.len()).await?
+                let memory = volume.memory_for_write(data.len())?;
+                Some((memory, volume.admit_write(grant.file.ino, data.len()).await?))
             }
             Io::Read { count, .. } => {
                 volume.wait_until_readable(grant.file.ino).await;
+                let memory = volume.memory_for_result(count as usize).await;
                 call.reserve_reply(onc_rpc::SMALL + count as usize).await;
-                None
+                Some((memory, None))
             }
             _ => None,
         };
