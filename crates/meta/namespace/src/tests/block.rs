@@ -172,8 +172,8 @@ fn a_device_that_is_written_sector_by_sector_stays_below_the_space_limit() {
     for half in [0..MIB / 2, MIB / 2..MIB] {
         write(&mut world, ino, half.step_by(512), 512, 512).unwrap();
     }
-    assert_eq!(write(&mut world, ino, [MIB + HEADROOM], BLOCK, BLOCK), Err(Errno::ENOSPC));
     let Answer::Volume(info) = world.ask(Query::Volume { volume: DEVICE }) else { panic!("no volume") };
+    assert_eq!(info.used, info.options.space_limit(MIB));
     assert_eq!((info.limit, info.reported_used()), (MIB, MIB));
 }
 

@@ -2,7 +2,7 @@
 
 use namespace::replication::{Action, Outline};
 use namespace::wire::{Reader, Wire};
-use namespace::{Attr, Command, LoggedWrite, Reply};
+use namespace::{Attr, LoggedWrite, Reply};
 use random::content;
 use site_fixture::{Mount, SIZE, names};
 use types::block::FILE_NAME;
@@ -49,10 +49,7 @@ async fn the_first_round_replaces_the_blank_file_of_the_secondary() {
 #[tokio::test]
 async fn a_promotion_grows_a_secondary_that_is_smaller_than_its_file() {
     let mut world = World::new(0, 1, [block(), block()]);
-    let (east, west) = (world.volumes[EAST][0], world.volumes[WEST][0]);
-    let resize = Command::SetLimit { volume: east, limit: 2 * SIZE };
-    assert_eq!(world.clusters[EAST].metadata().send(None, resize), Reply::Done);
-    let ino = file(&world, EAST).ino;
+    let (west, ino) = (world.volumes[WEST][0], file(&world, EAST).ino);
     world.mount(EAST).write(ino, 2 * SIZE - MIB as u64, &content(1, MIB), MIB).await;
     world.create().await;
     world.round(EAST).await;
