@@ -55,6 +55,8 @@ fn a_cycle_of_parents_fails_a_rename_and_a_path() {
 fn a_map_row_whose_end_cannot_be_computed_is_an_error() {
     let mut world = World::new();
     let (ino, id) = (world.file("file"), world.new_extent(1).id);
+    // The map of a file without allocated bytes is not read.
+    world.corrupt(keys::inode(VOLUME, ino), |inode: &mut Inode| inode.allocated = types::BLOCK);
     let mut is_read = |start: u64, len: u64, data: MapData| {
         let key = keys::map(VOLUME, ino, start);
         world.rows.0.insert(key.clone(), row::value(&Map { len, generation: 0, data }));
