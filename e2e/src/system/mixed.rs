@@ -71,6 +71,7 @@ const SHORT: &[&str] = &[
     "crash the client",
     "take a snapshot",
     "delete a volume",
+    "warm the read cache",
     "destroy the oldest disk",
 ];
 
