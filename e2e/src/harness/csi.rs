@@ -11,21 +11,34 @@ use tooling::{shell, tree};
 use super::child::OwnedChild;
 use super::wait;
 
-/// A running controller service. Dropping it kills it.
-pub struct Controller {
+/// A running driver. Dropping it kills it.
+pub struct Driver {
     dir: PathBuf,
     _driver: OwnedChild,
 }
 
-impl Controller {
-    /// Starts the driver for the engine that has this directory as `--run`. Its socket and its log go there too.
-    pub fn start(run: &Path) -> anyhow::Result<Controller> {
+impl Driver {
+    /// Starts the driver for the engine that has this directory as `--run`. Its socket, its log and kubelet's directory go there too.
+    pub fn start(run: &Path) -> anyhow::Result<Driver> {
         let socket = run.join("csi.sock");
+        fs::create_dir(run.join("kubelet"))?;
         let mut driver = Command::new(tree::holdfast());
         driver.args(["csi-driver", "--run"]).arg(run).arg("--endpoint").arg(&socket);
+        driver.args(["--node", "node-1", "--kubelet-dir"]).arg(run.join("kubelet"));
         let driver = OwnedChild::spawn_logged(&mut driver, &run.join("csi.log"))?;
         wait::until(Duration::from_secs(60), "the CSI socket", || Ok(socket.exists()))?;
-        Ok(Controller { dir: run.to_owned(), _driver: driver })
+        Ok(Driver { dir: run.to_owned(), _driver: driver })
+    }
+
+    /// Mounts a volume for one node, and returns the mount point.
+    pub fn stage(&self, handle: &str) -> anyhow::Result<PathBuf> {
+        let dir = self.dir.join("kubelet").join(handle);
+        fs::create_dir(&dir)?;
+        // A filesystem, with the access mode SINGLE_NODE_WRITER.
+        let capability = [field(2, &[]), field(3, &[1 << 3, 1])].concat();
+        let path = dir.as_os_str().as_encoded_bytes();
+        let message = [field(1, handle.as_bytes()), field(3, path), field(4, &capability)].concat();
+        self.call("Node/NodeStageVolume", &message).map(|()| dir)
     }
 
     /// Calls ControllerModifyVolume, as the resizer does with the parameters of a VolumeAttributesClass.
@@ -34,7 +47,7 @@ impl Controller {
         for (name, value) in parameters {
             message.extend(field(3, &[field(1, name.as_bytes()), field(2, value.as_bytes())].concat()));
         }
-        self.call("ControllerModifyVolume", &message)
+        self.call("Controller/ControllerModifyVolume", &message)
     }
 
     fn call(&self, method: &str, message: &[u8]) -> anyhow::Result<()> {
@@ -54,14 +67,20 @@ impl Controller {
         curl.args(["--header", "content-type: application/grpc", "--header", "te: trailers"]);
         curl.args(["--output", "/dev/null", "--dump-header", "-", "--unix-socket"]);
         curl.arg(self.dir.join("csi.sock")).arg("--data-binary").arg(format!("@{}", request.display()));
-        let headers = shell::read(curl.arg(format!("http://localhost/csi.v1.Controller/{method}")))?;
+        let headers = shell::read(curl.arg(format!("http://localhost/csi.v1.{method}")))?;
         ensure!(headers.lines().any(|line| line.trim() == "grpc-status: 0"), "{method} failed: {headers}");
         Ok(())
     }
 }
 
-/// A protobuf field with a string or a message, which must be short enough for a length of one byte.
+/// A protobuf field with a string or a message.
 fn field(number: u8, value: &[u8]) -> Vec<u8> {
-    assert!(value.len() < 128, "the field is too long");
-    [&[(number << 3) | 2, value.len() as u8][..], value].concat()
+    let (mut bytes, mut length) = (vec![(number << 3) | 2], value.len());
+    while length >= 0x80 {
+        bytes.push(length as u8 | 0x80);
+        length >>= 7;
+    }
+    bytes.push(length as u8);
+    bytes.extend(value);
+    bytes
 }

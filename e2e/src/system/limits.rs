@@ -2,27 +2,25 @@
 //!
 //! | module | has |
 //! |---|---|
+//! | `changes` | limits that change under load, by a command and through the CSI driver |
 //! | `load` | callers that count their calls |
 //! | `waiting` | callers that wait for a limit: one is killed, and another node needs their file |
 
+mod changes;
 mod load;
 pub mod waiting;
 
-use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
-use serde_json::Value;
+use anyhow::ensure;
 use tooling::tree;
 
 use self::load::{Call, FILE_BYTES, Meter, under_load};
 use super::bucket::write_synced;
-use super::shared::nodes::target;
 use super::snapshots::cluster::ask;
 use super::{Run, Tally};
 use crate::harness::cluster::{Lab, Shape};
-use crate::harness::csi::Controller;
 
 const STAGE: &str = "limits";
 const VOLUME: &str = "data";
@@ -53,15 +51,13 @@ const RATES: [Test; 5] = [
         mounts.expect_shared("--max-metadata-ops 200", [Call::Stat; 2], 200, "metadata_ops")
     }),
     ("one mount gets what the other does not use", alone),
-    ("a change through the CSI driver applies within 2 s", changes),
+    ("a change applies to two mounts within 2 s", changes::by_command),
 ];
 
 /// A shared volume on two nodes, each of which has a file of its own.
 struct Mounts {
     lab: Lab,
     files: [PathBuf; 2],
-    /// The volume's ID in CSI.
-    handle: String,
 }
 
 impl Mounts {
@@ -70,16 +66,13 @@ impl Mounts {
         let shape =
             Shape { agents: 1, clients: 0, plain_disks: true, capacity: 1 << 30, ..Shape::for_tests() };
         let mut lab = Lab::start(&run.scratch(STAGE)?.join("lab"), &tree::holdfast(), &shape)?;
-        let create = format!("volume create {VOLUME} --redundancy replica:1 --consistency cached --json");
-        let volume: Value = serde_json::from_str(&ask(&lab, &create)?)?;
-        let status = lab.status("metadata-1")?;
-        let handle = format!("v1.{}.{}", status["cluster"].as_str().context("no cluster")?, volume["id"]);
+        ask(&lab, &format!("volume create {VOLUME} --redundancy replica:1 --consistency cached"))?;
         let files = [1, 2].map(|client| lab.mount(client).join(format!("{VOLUME}/file-{client}")));
         for (client, file) in (1..).zip(&files) {
             lab.start_client(client, &[VOLUME.into()], &["--shared".into()])?;
             write_synced(file, &random::content(client.into(), FILE_BYTES as usize))?;
         }
-        let mut mounts = Mounts { lab, files, handle };
+        let mut mounts = Mounts { lab, files };
         let has_passed = tests.iter().all(|(title, test)| {
             tally.test(STAGE, title, || test(&mut mounts).and_then(|()| mounts.remove_limits()))
         });
@@ -125,6 +118,7 @@ impl Mounts {
 
 /// Checks the rates that limits allow.
 pub fn rates(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    tally.test(STAGE, "a change through the CSI driver applies within 2 s", || changes::by_driver(run));
     Mounts::run(run, tally, &RATES)
 }
 
@@ -143,32 +137,4 @@ fn alone(mounts: &mut Mounts) -> anyhow::Result<()> {
     mounts.files.iter().try_for_each(|file| {
         under_load(&[(file, Call::Read(SMALL))], |meter| expect_rate(meter, SETTLED, 500).map(drop))
     })
-}
-
-/// Sets, raises, lowers and removes a limit under load. Each window begins 2 s after the driver has answered.
-fn changes(mounts: &mut Mounts) -> anyhow::Result<()> {
-    // Without Kubernetes, the driver changes volumes through an engine that has an operator's certificate.
-    let (lab, controller) = (&mut mounts.lab, target("client-3")?);
-    let sockets = lab.home("run");
-    fs::create_dir(&sockets)?;
-    lab.add_client_as("operator", 3, "controller", "replica:1")?;
-    lab.shut_down(&controller)?;
-    lab.start_client(3, &[], &[format!("--run={}", sockets.display())])?;
-    let driver = Controller::start(&sockets)?;
-    let modify = |iops: &str| driver.modify_volume(&mounts.handle, &[("maxIops", iops)]);
-    ensure!(modify("plenty").is_err(), "the driver accepts a limit that is not a number");
-    under_load(&[(&mounts.files[0], Call::Read(SMALL)), (&mounts.files[1], Call::Read(SMALL))], |meter| {
-        for limit in [100, 500, 100] {
-            modify(&limit.to_string())?;
-            expect_rate(meter, CHANGE_MAX, limit)?;
-        }
-        modify("none")?;
-        let rates = meter.rates(CHANGE_MAX, Duration::from_millis(500));
-        ensure!(
-            rates.iter().all(|rate| *rate > 200.0),
-            "without a limit, only {rates:.1?} calls per second pass"
-        );
-        Ok(())
-    })?;
-    mounts.lab.remove_client(3)
 }
