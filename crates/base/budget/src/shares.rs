@@ -9,8 +9,8 @@
 //!
 //! The table is not stored. A new one does not know all mounts yet, so at first it lets none grow beyond the share that it has.
 
+use core::time::Duration;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 /// The share that stands for the whole limit.
 pub const WHOLE_SHARE: u32 = 1_000_000;

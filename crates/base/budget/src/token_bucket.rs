@@ -4,7 +4,7 @@
 //! negative, and then takes its whole cost. So a request that is larger than the burst needs no special case: it leaves a debt, for
 //! which the next one waits.
 
-use std::time::Duration;
+use core::time::Duration;
 
 use types::limits::Limits;
 
