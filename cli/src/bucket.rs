@@ -121,7 +121,7 @@ pub fn options(
     };
     Ok(Some(bucket::Options {
         store,
-        cache: bucket::BucketCache::new(cache.map_or(0, |cache| cache.bucket_cache.0), None),
+        cache: bucket::BucketCache::new(cache.map_or(0, |cache| cache.bucket_cache.0)),
         keep_deleted_days,
         recovery,
     }))

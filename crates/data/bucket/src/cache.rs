@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use device::Bytes;
@@ -26,14 +26,13 @@ const VOLUMES_MAX: usize = 1_024;
 #[derive(Clone, Default)]
 pub struct BucketCache {
     size: u64,
-    dir: Option<PathBuf>,
     opened: Arc<OnceLock<Option<ExtentCache>>>,
 }
 
 impl BucketCache {
-    /// A cache of `size` bytes, or none for 0. Without `dir`, it lies in the data directory.
-    pub fn new(size: u64, dir: Option<PathBuf>) -> BucketCache {
-        BucketCache { size, dir, opened: Arc::default() }
+    /// A cache of `size` bytes, or none for 0. It lies in the data directory.
+    pub fn new(size: u64) -> BucketCache {
+        BucketCache { size, opened: Arc::default() }
     }
 
     /// The cache, once the process has a mover.
@@ -43,7 +42,7 @@ impl BucketCache {
 
     pub(crate) fn open(&self, cluster: Uuid, data: &Path) -> Option<ExtentCache> {
         let open = || {
-            let dir = self.dir.clone().unwrap_or_else(|| data.join(DIRECTORY));
+            let dir = data.join(DIRECTORY);
             if self.size == 0 {
                 extent_cache::remove(dir);
                 return None;

@@ -2,9 +2,6 @@
 
 use std::path::PathBuf;
 
-/// The smallest size that is of use: a few of the largest extents.
-pub const MIN_SIZE: u64 = 4 << 20;
-
 /// Where a cache lies, and its limits.
 #[derive(Clone, Debug)]
 pub struct Config {

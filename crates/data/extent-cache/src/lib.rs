@@ -37,7 +37,7 @@ mod volume;
 mod writer;
 
 pub use cache::{CacheError, ExtentCache, remove};
-pub use config::{Config, Counting, MIN_SIZE};
+pub use config::{Config, Counting};
 pub use format::Key;
 pub use stats::{CacheStats, VolumeStats};
 pub use volume::{PendingRead, VolumeCache, WarmOutcome};
