@@ -32,6 +32,9 @@ const SUITE: &str = "--focus=External.Storage";
 /// The words in the name of each test with a block claim.
 const BLOCK: &str = "block volmode";
 
+/// This variable may hold a regular expression that selects tests by name.
+const CHOSEN: &str = "HOLDFAST_STORAGE_TESTS";
+
 /// These stop the kubelet of a node by ssh; and one that tests a volume populator, with images that the lab cannot pull.
 const SKIPPED: &str = r"--skip=\[Disruptive\]|any volume data source";
 
@@ -92,9 +95,10 @@ fn test(
     let mut ginkgo = Command::new(tools.join("ginkgo"));
     ginkgo.current_dir(folder).env("KUBE_TEST_REPO_LIST", folder.join("registries.yaml"));
     ginkgo.args([AT_ONCE, SUITE_MAX, SKIPPED, "--no-color", "--poll-progress-after=0"]);
+    let chosen = std::env::var(CHOSEN).unwrap_or_default();
     match is_block {
-        true => ginkgo.arg(format!("{SUITE}.*{BLOCK}")),
-        false => ginkgo.args([SUITE, &format!("--skip={BLOCK}")]),
+        true => ginkgo.arg(format!("{SUITE}.*{BLOCK}.*({chosen})")),
+        false => ginkgo.args([format!("{SUITE}.*({chosen})"), format!("--skip={BLOCK}")]),
     };
     ginkgo.arg(format!("--json-report={report}")).args(["./e2e.test", "--", "-provider=skeleton"]);
     ginkgo.arg(format!("-kubeconfig={}", cluster.kubeconfig().display()));
@@ -124,7 +128,8 @@ fn load_images(lab: &Lab, tools: &Path) -> anyhow::Result<()> {
     let images = [
         ("agnhost:2.63.0", vec![agnhost.as_path(), bash], Some("/bin/agnhost")),
         ("busybox:1.37.0-1", vec![bash], None),
-        ("glibc-dns-testing:2.0.0", vec![bash], None),
+        // Its pods write block devices with `oflag=nocache`, which the `dd` of busybox lacks.
+        ("glibc-dns-testing:2.0.0", vec![bash, Path::new("/bin/dd")], None),
         // Any shell will do: its pods only sleep.
         ("nginx:1.15-4", vec![bash], None),
     ];
