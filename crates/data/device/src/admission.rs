@@ -11,8 +11,9 @@
 //! its backlog here, where urgent operations pass it and the hang watchdog does not count it.
 //!
 //! Volumes take turns within a class. While several use the disk, the window aims at a much shorter latency, because an operation
-//! cannot pass those that the device already has.
+//! cannot pass those that the device already has. A volume with nothing in flight may then exceed the window a little.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use budget::{Contention, FairQueue, Resource};
@@ -29,6 +30,9 @@ const OPERATION_CHARGE: u64 = 64 << 10;
 /// The bounds of the admission window, which limits the cost in flight: 32 to 256 small operations.
 const WINDOW_MIN: u64 = 4 << 20;
 const WINDOW_MAX: u64 = 32 << 20;
+
+/// While volumes compete, those with nothing in flight may start an operation until the window is exceeded by this much.
+const HEADROOM: u64 = 2 << 20;
 
 /// The total cost in flight above which even log operations must wait.
 const LOG_WINDOW: u64 = WINDOW_MAX + (16 << 20);
@@ -51,6 +55,7 @@ const RECENT: Duration = Duration::from_millis(100);
 /// An admitted operation's share of the admission window. [`Admission::end`] releases it.
 pub(crate) struct Ticket {
     class: IoClass,
+    volume: VolumeId,
     cost: u64,
     began: Instant,
 }
@@ -71,6 +76,8 @@ pub(crate) struct Admission<T> {
     created: Instant,
     /// The cost in flight, by class.
     running: [u64; 4],
+    /// The number of operations in flight, for each volume that has any.
+    by_volume: BTreeMap<VolumeId, u32>,
     window: u64,
     /// When the last foreground read or write completed.
     last_foreground: Option<Instant>,
@@ -83,6 +90,7 @@ impl<T> Admission<T> {
             contention: Contention::new(Resource::Disk),
             created: Instant::now(),
             running: [0; 4],
+            by_volume: BTreeMap::new(),
             window: WINDOW_MIN,
             last_foreground: None,
         }
@@ -100,13 +108,17 @@ impl<T> Admission<T> {
     /// Returns the next operation that may start. Operations wait only while another is in flight, so the
     /// caller must call this again after each completion.
     pub(crate) fn pop(&mut self, now: Instant) -> Option<(Ticket, T)> {
-        let class = self.next_class(now)?;
-        let (volume, Waiting { cost, since, operation }) = self.queues[class as usize].pop()?;
+        let (class, volume) = match self.next_class(now) {
+            Some(class) => (class, self.queues[class as usize].next_turn(|_, _| true)?.0),
+            None => self.next_beyond_window(now)?,
+        };
+        let Waiting { cost, since, operation } = self.queues[class as usize].pop_of(volume)?;
+        *self.by_volume.entry(volume).or_default() += 1;
         if matches!(class, Read | Write) {
             self.contention.count_wait(volume, since - self.created, now - self.created);
         }
         self.running[class as usize] += cost;
-        Some((Ticket { class, cost, began: now }, operation))
+        Some((Ticket { class, volume, cost, began: now }, operation))
     }
 
     /// Releases a completed operation's share of the window, and resizes the window based on its latency.
@@ -126,6 +138,10 @@ impl<T> Admission<T> {
     /// Releases a ticket's share of the window without resizing it, as for an operation that never started.
     pub(crate) fn cancel(&mut self, ticket: Ticket) {
         self.running[ticket.class as usize] -= ticket.cost;
+        match self.by_volume.get_mut(&ticket.volume) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(self.by_volume.remove(&ticket.volume)),
+        }
     }
 
     /// Removes all waiting operations.
@@ -145,6 +161,18 @@ impl<T> Admission<T> {
         }
         let waiting = [Read, Write].into_iter().filter(|class| self.is_waiting(*class));
         waiting.min_by_key(|class| self.running[*class as usize])
+    }
+
+    /// A waiting volume that has nothing in flight. It should not wait for another volume's slow operations, such as reads on a
+    /// cloud disk that throttles only those.
+    fn next_beyond_window(&mut self, now: Instant) -> Option<(IoClass, VolumeId)> {
+        if self.total() >= self.window + HEADROOM || !self.contention.is_contended(now - self.created) {
+            return None;
+        }
+        let is_idle = |volume: VolumeId, _: u64| !self.by_volume.contains_key(&volume);
+        [Read, Write]
+            .into_iter()
+            .find_map(|class| Some((class, self.queues[class as usize].next_turn(is_idle)?.0)))
     }
 
     fn background_limit(&self, now: Instant) -> u64 {
@@ -258,6 +286,21 @@ mod tests {
         };
         assert!(place_of_other(&mut device) <= 33);
         assert!(place_of_other(&mut device) <= 10);
+    }
+
+    #[test]
+    fn volumes_with_nothing_in_flight_exceed_a_full_window_within_a_bound() {
+        let mut device = Device::new();
+        device.submit(Read, 1 << 20, 100);
+        assert_eq!(device.started.len(), 4);
+        for (volumes, started) in [(2..3, 5), (2..3, 5), (3..100, 20)] {
+            volumes
+                .for_each(|volume| device.admission.push(Write, VolumeId(volume), 4096, device.now, Write));
+            device.submit(Read, 0, 0);
+            assert_eq!(device.started.len(), started);
+        }
+        assert_eq!(device.serve(usize::MAX, QUICK).len(), 199);
+        assert!(device.admission.by_volume.is_empty());
     }
 
     #[test]
