@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use budget::MemoryPlan;
 use client::Memory;
 use extent_cache::{Config, ExtentCache};
+use metadata::server::caches;
 use status::cache::{Dropped, Relayed};
 use types::VolumeId;
 use uuid::Uuid;
@@ -112,7 +113,7 @@ pub(crate) async fn relayed(cache: Option<ExtentCache>, request: &[u8]) -> Optio
     let Relayed::DropCache { volume } = serde_json::from_slice(request).ok()?;
     // The leader knows whom it has asked.
     let dropped = empty(cache, "", volume.map(VolumeId)).await;
-    Some(serde_json::to_vec(&dropped).expect("a reply serializes to JSON"))
+    Some(caches::reply(dropped.as_ref()))
 }
 
 #[cfg(test)]

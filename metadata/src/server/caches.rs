@@ -43,6 +43,11 @@ pub async fn drop_caches<F: Future<Output = Option<Dropped>>>(
     }
 }
 
+/// Encodes the reply of a client or a gateway to the leader. `None` says that it has no cache.
+pub fn reply(dropped: Option<&Dropped>) -> Vec<u8> {
+    serde_json::to_vec(&dropped).expect("a reply serializes to JSON")
+}
+
 /// A process that has not reported yet may have one, unless its release is too old.
 fn may_have_cache(member: &Member) -> bool {
     matches!(member.role, MemberRole::Client | MemberRole::Gateway)
