@@ -13,7 +13,7 @@ pub(crate) const WITH_INTENTS: u32 = 3;
 /// The format version of an arena whose mount may use intents on an encrypted volume or a shared mount.
 pub(crate) const WITH_EXTENDED_INTENTS: u32 = 4;
 
-/// The page size, the unit in which memory is allocated and released.
+/// The smallest page size, and the unit in which memory is counted and released.
 pub(crate) const PAGE: u64 = 4096;
 /// The size of the arena's header in bytes.
 pub(crate) const HEADER: usize = 256;

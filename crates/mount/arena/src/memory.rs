@@ -107,8 +107,8 @@ impl Memory {
         Ok(())
     }
 
-    /// Releases the pages of `len` bytes at offset `at`, which then read as zeros. Both values must be
-    /// page-aligned.
+    /// Releases the pages of `len` bytes at offset `at`, which then read as zeros. If the kernel's pages are
+    /// larger than 4 KiB, one that lies only partly in the range is zeroed there, and stays resident.
     pub(crate) fn punch(&mut self, at: u64, len: u64) -> Result<(), MemoryFailed> {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         rustix::fs::fallocate(&self.fd, flags, at, len).map_err(MemoryFailed::of("freeing"))

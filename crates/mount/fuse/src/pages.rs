@@ -30,6 +30,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use process::page_size;
 use tokio::sync::oneshot;
 use types::{Errno, FILE_SIZE_MAX, Ino};
 use vfs::{Ctx, Filesystem, Handle, Op, OpFuture, Outcome, SeekTo, StaleKernelState, Throttle};
@@ -318,14 +319,6 @@ impl Filesystem for PageCoherence {
     fn interrupt(&self, unique: u64, is_killed: bool) -> Option<Result<Outcome, Errno>> {
         self.inner.interrupt(unique, is_killed)
     }
-}
-
-/// The size of the kernel's pages.
-fn page_size() -> u64 {
-    // SAFETY: sysconf(3) takes no pointer and changes nothing.
-    #[allow(unsafe_code)]
-    let size = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
-    u64::try_from(size).unwrap_or(PAGE)
 }
 
 /// Starts the invalidation threads, which exit when the returned sender is dropped. Returns `None` if they cannot be

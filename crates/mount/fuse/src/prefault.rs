@@ -3,6 +3,7 @@
 //! Once a process has been killed, a page fault while it reads a request or writes a reply fails the request with
 //! `EIO`. docs/design/takeover.md describes the experiments.
 
+/// The smallest page size.
 const PAGE: usize = 4096;
 
 /// Writes to every page of `bytes` without changing the content. The pages of a new zeroed allocation are not present
@@ -27,7 +28,8 @@ mod tests {
     fn present(bytes: &[u8]) -> Vec<bool> {
         use std::os::unix::fs::FileExt;
         let map = std::fs::File::open("/proc/self/pagemap").expect("the page map");
-        let (first, last) = (bytes.as_ptr().addr() / PAGE, (bytes.as_ptr().addr() + bytes.len() - 1) / PAGE);
+        let (start, page_size) = (bytes.as_ptr().addr(), process::page_size() as usize);
+        let (first, last) = (start / page_size, (start + bytes.len() - 1) / page_size);
         let entry = |page: usize| {
             let mut entry = [0; 8];
             map.read_exact_at(&mut entry, page as u64 * 8).expect("an entry");

@@ -33,9 +33,6 @@ use crate::open_files::{Fact, OpenFiles, Refusal, Slot};
 /// needs some of them.
 const ACQUIRING_MAX: u32 = 32;
 
-/// The largest page that a kernel has. Only read-ahead fills more than a page at once.
-const MAX_PAGE: u64 = if cfg!(target_arch = "x86_64") { 4 << 10 } else { 64 << 10 };
-
 /// A fill that has been refused its lease for this long checks whether the file can be read at all.
 const REFUSED_LONG: Duration = Duration::from_secs(1);
 
@@ -309,8 +306,9 @@ impl SharedMount {
                     return state.set_lease(id, Some(lease));
                 } else if acquiring.is_some() {
                     Wait::Lease(lease, Arc::clone(&file.drop_begun).notified_owned())
-                } else if state.acquiring >= ACQUIRING_MAX && range.end - range.start > MAX_PAGE {
-                    // This is read-ahead. The kernel reads the page that it needs again, as a foreground request.
+                } else if state.acquiring >= ACQUIRING_MAX && range.end - range.start > process::page_size() {
+                    // Only read-ahead fills more than a page at once. The kernel reads the page that it needs again, as a
+                    // foreground request.
                     return Err(Errno::EAGAIN);
                 } else {
                     (state.acquiring, file.acquiring) = (state.acquiring + 1, file.acquiring + 1);

@@ -22,9 +22,6 @@ use crate::open_files::OpenFiles;
 /// With this many fills waiting, read-ahead is refused. The kernel has 64 background requests, and writing pages needs some.
 const FILLS_MAX: usize = 32;
 
-/// The largest page that a kernel has.
-const MAX_PAGE: u64 = if cfg!(target_arch = "x86_64") { 4 << 10 } else { 64 << 10 };
-
 /// Files whose pages are dropped at once, each on a thread of its own.
 const AT_ONCE: usize = 16;
 
@@ -44,7 +41,7 @@ pub(super) fn admit(op: &Op, paused: &mut Paused) -> Result<Option<(NodeId, Rang
         }
         Op::Read { ino, offset, len, flags, .. } if flags.fills_pages => {
             let fills = paused.calls.values().filter(|call| call.fill.is_some());
-            if u64::from(len) > MAX_PAGE && fills.count() >= FILLS_MAX {
+            if u64::from(len) > process::page_size() && fills.count() >= FILLS_MAX {
                 // The kernel reads the page that it needs again, as a foreground request.
                 return Err(Errno::EAGAIN);
             }
