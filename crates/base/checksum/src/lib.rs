@@ -45,6 +45,18 @@ mod tests {
         assert_eq!(crc32c_of([&[0xff; 10][..], &[0xff; 22][..]]), 0x62a8_ab43);
     }
 
+    /// The processor's instructions take three streams at once, in steps that depend on length and alignment.
+    #[test]
+    fn long_and_unaligned_inputs_match_the_definition() {
+        let bit = |crc: u32, _| (crc >> 1) ^ ((crc & 1) * 0x82f6_3b78);
+        let defined =
+            |bytes: &[u8]| !bytes.iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), bit));
+        let bytes: Vec<u8> = (0..30_000_u32).map(|at| (at % 251) as u8).collect();
+        for range in [0..4096, 1..8, 3..800, 5..30_000] {
+            assert_eq!(crc32c(&bytes[range.clone()]), defined(&bytes[range.clone()]), "{range:?}");
+        }
+    }
+
     #[test]
     fn a_last_block_counts_as_padded_with_zeros() {
         let mut stored = vec![7; 5000];

@@ -47,3 +47,23 @@ pub(super) unsafe fn run<const N: usize>(rows: &[Row], inputs: &[&[u8]], outputs
     }
     len
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::kernel::{Kernel, Kind, portable};
+    use crate::matrix::SHARDS_MAX;
+
+    /// The stage `arm64` requires this test by name.
+    #[test]
+    fn the_neon_kernel_is_chosen_and_multiplies_every_byte_by_every_factor() {
+        assert_eq!(Kernel::best(), Kernel(Kind::Neon));
+        let input: Vec<u8> = (0..=255).collect();
+        for factor in 0..=255 {
+            let row = [factor; SHARDS_MAX];
+            let (mut found, mut expected) = ([0xaa; 256], [0; 256]);
+            let done = Kernel::best().vectors::<1>(&[row], &[&input], &mut [&mut found]);
+            portable(&row, &[&input], 0, &mut expected);
+            assert_eq!((done, found), (256, expected), "factor {factor}");
+        }
+    }
+}
