@@ -14,9 +14,26 @@ pub fn close_files_on_exec() {
     // SAFETY: with CLOSE_RANGE_CLOEXEC nothing is closed, only marked; see close_range(2).
     #[allow(unsafe_code)]
     let marked = unsafe { libc::close_range(3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC as libc::c_int) };
-    if marked != 0 {
-        tracing::debug!(error = %io::Error::last_os_error(), "cannot set close-on-exec; child processes will inherit open files");
+    // The flag needs Linux 5.11.
+    if marked != 0
+        && let Err(error) = mark_each_file()
+    {
+        tracing::debug!(%error, "cannot set close-on-exec; child processes will inherit open files");
     }
+}
+
+fn mark_each_file() -> io::Result<()> {
+    for entry in std::fs::read_dir("/proc/self/fd")? {
+        let number = entry?.file_name().to_str().and_then(|name| name.parse::<libc::c_int>().ok());
+        if let Some(number @ 3..) = number {
+            // SAFETY: F_SETFD changes only a flag, and fails if the descriptor has been closed meanwhile.
+            #[allow(unsafe_code)]
+            unsafe {
+                libc::fcntl(number, libc::F_SETFD, libc::FD_CLOEXEC);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Replaces this process's program, with `input` as standard input of the new one. Returns only with an error. Signals

@@ -52,7 +52,15 @@ fn set_attributes(mount: &OwnedFd, attributes: MountAttrFlags) -> io::Result<()>
             size_of::<MountAttr>(),
         )
     };
-    if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if done == 0 {
+        return Ok(());
+    }
+    let error = io::Error::last_os_error();
+    if error.raw_os_error() == Some(libc::ENOSYS) {
+        let text = "the kernel lacks mount_setattr(2); Kubernetes nodes need Linux 5.12 or later";
+        return Err(io::Error::new(io::ErrorKind::Unsupported, text));
+    }
+    Err(error)
 }
 
 #[cfg(test)]

@@ -86,7 +86,7 @@ const ABORT_ERROR: u64 = 1 << 21;
 const MAX_PAGES: u64 = 1 << 22;
 const CACHE_SYMLINKS: u64 = 1 << 23;
 /// The kernel flags the requests that must clear set-ID bits, and does not query `security.capability` before each
-/// write.
+/// write. Without it, before Linux 5.11, the kernel clears the bits itself by changing the mode.
 const HANDLE_KILLPRIV_V2: u64 = 1 << 28;
 /// A request that sets an ACL says whether the caller is in the file's group, which decides whether the set-group-ID
 /// bit is cleared.
@@ -102,7 +102,7 @@ const HAS_RESEND: u64 = 1 << 39;
 const ALLOW_IDMAP: u64 = 1 << 40;
 
 /// The flags that are required for correct behavior. A kernel that lacks one of them is refused.
-pub const NEEDED: u64 = BIG_WRITES | DONT_MASK | HANDLE_KILLPRIV_V2 | MAX_PAGES | POSIX_ACL;
+pub const NEEDED: u64 = BIG_WRITES | DONT_MASK | MAX_PAGES | POSIX_ACL;
 
 /// The optional flags, which are enabled if the kernel offers them.
 pub const WANTED: u64 = ASYNC_READ
@@ -112,6 +112,7 @@ pub const WANTED: u64 = ASYNC_READ
     | READDIRPLUS_AUTO
     | CACHE_SYMLINKS
     | EXPORT_SUPPORT
+    | HANDLE_KILLPRIV_V2
     | DIRECT_IO_ALLOW_MMAP
     | ABORT_ERROR;
 
@@ -147,6 +148,8 @@ pub fn names_of(flags: u64) -> String {
 /// The supported version of the FUSE protocol, see fuse(4).
 const MAJOR: u32 = 7;
 const MINOR: u32 = 40;
+/// The minor version of Linux 5.10. Older kernels lack system calls that a failover needs, such as close_range(2).
+const MINOR_MIN: u32 = 32;
 const OPCODE_INIT: u32 = 26;
 const IN_HEADER: usize = 40;
 #[cfg(test)]
@@ -192,8 +195,11 @@ pub enum InitError {
     #[error("unsupported FUSE protocol version {0}.{1} in the kernel (version 7 is required)")]
     Version(u32, u32),
     /// The kernel is too old: it lacks flags that are needed.
-    #[error("the kernel's FUSE lacks {}; use Linux 5.12 or later", names_of(*.0))]
+    #[error("the kernel's FUSE lacks {}; use Linux 5.10 or later", names_of(*.0))]
     Lacks(u64),
+    /// The kernel has the needed flags, but its minor version is too low.
+    #[error("the kernel is too old (FUSE protocol 7.{0}); use Linux 5.10 or later")]
+    TooOld(u32),
 }
 
 /// Reads the kernel's FUSE_INIT from the device of a new mount, and answers it.
@@ -257,6 +263,10 @@ impl Offer {
         if lacking != 0 {
             return Err(InitError::Lacks(lacking));
         }
+        // A distribution may have backported newer flags without raising the version.
+        if self.minor < MINOR_MIN && self.flags & HANDLE_KILLPRIV_V2 == 0 {
+            return Err(InitError::TooOld(self.minor));
+        }
         Ok(NegotiatedInit {
             minor: self.minor,
             max_readahead: self.max_readahead,
@@ -301,7 +311,7 @@ impl NegotiatedInit {
         self.resends() && release.is_ok_and(|release| resends_soundly(&release))
     }
 
-    /// Whether the kernel can expire a dentry without unmounting what is mounted below it (FUSE_EXPIRE_ONLY, Linux 6.3).
+    /// Whether the kernel can expire a dentry without unmounting what is mounted below it (FUSE_EXPIRE_ONLY, Linux 6.5).
     pub fn expires(&self) -> bool {
         self.offered & HAS_EXPIRE_ONLY != 0
     }
@@ -311,7 +321,7 @@ impl NegotiatedInit {
         self.minor >= 45
     }
 
-    /// Whether SETXATTR of an access control list says if the caller is in the file's group (FUSE_SETXATTR_EXT, Linux 5.12).
+    /// Whether SETXATTR of an access control list says if the caller is in the file's group (FUSE_SETXATTR_EXT, Linux 5.13).
     pub fn tells_groups(&self) -> bool {
         self.flags & SETXATTR_EXT != 0
     }
@@ -438,6 +448,20 @@ mod tests {
         assert!(matches!(Offer::read(&bytes), Err(InitError::NotInit)));
         for length in 0..56 {
             assert!(matches!(Offer::read(&request(&FULL)[..length]), Err(InitError::NotInit)), "{length}");
+        }
+    }
+
+    #[test]
+    fn linux_5_10_is_the_oldest_kernel() {
+        // Both kernels offer the flags up to FUSE_EXPLICIT_INVAL_DATA.
+        let offer = |minor| Offer { minor, max_readahead: 128 << 10, flags: (1 << 26) - 1 };
+        for is_shared in [false, true] {
+            let features = Features { is_shared, passthrough: true };
+            let agreed = offer(32).agree(features).expect("Linux 5.10");
+            assert!(agreed.is_known() && !agreed.passes_through());
+            assert_eq!(agreed.is_shared(), is_shared);
+            assert!(matches!(offer(31).agree(features), Err(InitError::TooOld(31))), "Linux 5.4");
+            assert!(Offer { flags: u64::MAX, ..offer(31) }.agree(features).is_ok(), "backported flags");
         }
     }
 

@@ -107,7 +107,12 @@ impl Engine {
 fn open(pid: u32) -> io::Result<OwnedFd> {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
     let pid = pid.ok_or_else(|| io::Error::other("the process ID is not visible in this PID namespace"))?;
-    Ok(pidfd_open(pid, PidfdFlags::empty())?)
+    pidfd_open(pid, PidfdFlags::empty()).map_err(|error| match error {
+        rustix::io::Errno::NOSYS => {
+            io::Error::other("the kernel lacks pidfd_open(2); use Linux 5.10 or later")
+        }
+        other => other.into(),
+    })
 }
 
 /// Returns the process ID of a pidfd. The kernel reports -1 for a dead process and 0 for an invisible one; both give

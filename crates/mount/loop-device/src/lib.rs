@@ -32,7 +32,7 @@ pub enum LoopError {
     NoDriver(#[source] io::Error),
     /// The kernel does not know `LOOP_CONFIGURE`.
     #[error(
-        "the kernel rejected LOOP_CONFIGURE, which it has had since Linux 5.8; upgrade to Linux 5.12 or newer"
+        "the kernel rejected LOOP_CONFIGURE, which it has had since Linux 5.8; upgrade to Linux 5.10 or newer"
     )]
     OldKernel,
     /// Another process took the number first.

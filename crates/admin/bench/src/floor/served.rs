@@ -44,7 +44,7 @@ pub(super) fn stop(place: &MountPoint) -> io::Result<()> {
 /// Fills in the same answer to FUSE_INIT as a volume's mount gives; an error if the kernel is too old.
 pub(super) fn agree(config: &mut KernelConfig) -> io::Result<()> {
     config.add_capabilities(InitFlags::from_bits_retain(fuse_mount::NEEDED)).map_err(|lacking| {
-        let text = format!("the kernel's FUSE lacks {lacking:?}; use Linux 5.12 or later");
+        let text = format!("the kernel's FUSE lacks {lacking:?}; use Linux 5.10 or later");
         io::Error::new(io::ErrorKind::Unsupported, text)
     })?;
     let offered = InitFlags::from_bits_retain(fuse_mount::WANTED) & config.capabilities();

@@ -14,8 +14,11 @@ use crate::Facts;
 /// A clock may differ from that of most processes by this many milliseconds.
 const CLOCK_OFFSET_MAX: u64 = 10_000;
 
-/// The oldest kernel that can mount a volume, and the oldest with `MAP_SHARED` on a shared volume.
-const KERNEL_MIN: (u32, u32) = (5, 12);
+/// The oldest kernel that can mount a volume.
+const KERNEL_MIN: (u32, u32) = (5, 10);
+/// The oldest kernel with mount_setattr(2), which the CSI driver needs.
+const KERNEL_MIN_KUBERNETES: (u32, u32) = (5, 12);
+/// The oldest kernel with `MAP_SHARED` on a shared volume.
 const KERNEL_SHARED_MAPS: (u32, u32) = (6, 6);
 
 /// Reports NotReady nodes and silent clients. The checks `quorum` and `disks` report the other processes.
@@ -247,13 +250,17 @@ pub(super) fn kernels(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         let nodes = kubernetes.pods.iter().flatten().filter_map(|pod| kubernetes.node(&pod.node));
         kernels.extend(nodes.map(|node| (&node.name, &node.kernel)));
     }
+    let (oldest, requirement) = match facts.kubernetes {
+        Some(_) => (KERNEL_MIN_KUBERNETES, "on Kubernetes, Holdfast needs Linux 5.12 or newer"),
+        None => (KERNEL_MIN, "Holdfast needs Linux 5.10 or newer"),
+    };
     let reported = facts.reporting().map(|(member, stats)| (&member.node, &stats.kernel));
     for (node, kernel) in kernels.into_iter().chain(reported).collect::<BTreeSet<_>>() {
         let [major, minor, ..] = numbers(kernel)[..] else { continue };
         let shared = facts
             .claims(|claim| claim.mounts.len() > 1 && claim.mounts.iter().any(|mount| mount.node == *node));
         let (cause, claims) = match (major, minor) {
-            old if old < KERNEL_MIN => ("Holdfast needs Linux 5.12 or newer", facts.claims_on(node)),
+            old if old < oldest => (requirement, facts.claims_on(node)),
             old if old < KERNEL_SHARED_MAPS && !shared.is_empty() => {
                 ("before Linux 6.6, mmap with MAP_SHARED fails on shared volumes", shared)
             }
@@ -262,7 +269,7 @@ pub(super) fn kernels(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         let has_disks = facts.overview.nodes.iter().any(|one| one.name == *node && one.storage.is_some());
         found.push(Draft {
             code: Code::OldKernel,
-            severity: failure_if((major, minor) < KERNEL_MIN),
+            severity: failure_if((major, minor) < oldest),
             summary: format!("{node} runs Linux {kernel}"),
             cause: cause.into(),
             advice: "take the node out of service, and boot it with a newer kernel".into(),
