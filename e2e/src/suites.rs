@@ -19,8 +19,8 @@ use crate::system::{
 /// Without `--long`, a suite that takes longer than this hangs.
 const SUITE_MAX: Duration = Duration::from_secs(10 * 60);
 
-/// The same for Kubernetes suites, which may have to build Kubernetes first.
-const KUBERNETES_MAX: Duration = Duration::from_secs(40 * 60);
+/// The same for suites that may have to build Kubernetes first, or that run other suites in an emulated guest.
+const SLOW_SUITE_MAX: Duration = Duration::from_secs(40 * 60);
 
 /// Runs a suite. An error ends the suite and counts as one more failure.
 type Body = fn(&Run, &mut Tally) -> anyhow::Result<()>;
@@ -195,6 +195,13 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("smb", Full, system::smb::run),
         exclusive("rdma::rpc", Full, system::rdma::unit::run),
         exclusive("rdma::cluster", Full, system::rdma::cluster::run),
+        suite("kernels::running", Full, system::kernels::running::run),
+        suite("kernels::linux-6-1", Full, |run, tally| {
+            system::kernels::run(run, tally, &system::kernels::LINUX_6_1)
+        }),
+        suite("kernels::linux-5-10", Full, |run, tally| {
+            system::kernels::run(run, tally, &system::kernels::LINUX_5_10)
+        }),
         suite("ipv6", Full, system::ipv6::run),
         suite("postgres", Full, |run, tally| postgres::run(run, tally, &ways::PLAIN[0])),
         suite("strict::postgres", Full, |run, tally| postgres::run(run, tally, &ways::STRICT[0])),
@@ -303,7 +310,7 @@ pub fn list() -> anyhow::Result<()> {
 pub fn run(args: Args) -> anyhow::Result<()> {
     let found = suites().into_iter().find(|(suite, _)| suite.name == args.name);
     let (suite, body) = found.with_context(|| format!("there is no suite {}", args.name))?;
-    let limit = if suite.stage() == "cluster" { KUBERNETES_MAX } else { SUITE_MAX };
+    let limit = if ["cluster", "kernels"].contains(&suite.stage()) { SLOW_SUITE_MAX } else { SUITE_MAX };
     let _watchdog = (!args.long).then(|| Watchdog::start(suite.name, limit));
     let scratch = tree::scratch()?;
     scratch::remove(&scratch)?;

@@ -22,6 +22,7 @@ pub mod intents;
 pub mod interface;
 pub mod ipv6;
 pub mod join;
+pub mod kernels;
 pub mod limits;
 pub mod lives;
 pub mod manual;

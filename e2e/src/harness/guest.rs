@@ -25,6 +25,7 @@ use anyhow::{Context, ensure};
 use super::child::OwnedChild;
 use super::wait;
 use image::Image;
+pub use image::Kernel;
 pub use job::Job;
 pub use migrating::MigratingGuest;
 pub use network::{GUEST, HOST, Network, OTHER_HOSTS, SUBNET, TAP};
@@ -53,10 +54,20 @@ pub struct Guest {
 impl Guest {
     /// Boots a guest, with KVM if that works. Its console is logged to `guest.log` in `scratch`.
     pub fn boot(network: &Network, scratch: &Path) -> anyhow::Result<Guest> {
-        let (image, log) = (network.outside(Image::prepare)?, scratch.join("guest.log"));
-        let mut guest = Guest::start(network, &image, &KVM, &log).or_else(|_| {
+        Guest::boot_with(network, scratch, Kernel::Newest, None)
+    }
+
+    /// Like [`Guest::boot`], with this kernel, and with the file `disk` as `/dev/vda`.
+    pub fn boot_with(
+        network: &Network,
+        scratch: &Path,
+        kernel: Kernel,
+        disk: Option<&Path>,
+    ) -> anyhow::Result<Guest> {
+        let (image, log) = (network.outside(|| Image::prepare(kernel))?, scratch.join("guest.log"));
+        let mut guest = Guest::start(network, &image, disk, &KVM, &log).or_else(|_| {
             println!("guest: KVM is not usable; emulating the processor");
-            Guest::start(network, &image, &EMULATION, &log)
+            Guest::start(network, &image, disk, &EMULATION, &log)
         })?;
         guest.wait_for(&log, "guest: ready", BOOT_TIMEOUT)?;
         Ok(guest)
@@ -80,6 +91,7 @@ impl Guest {
     fn start(
         network: &Network,
         image: &Image,
+        disk: Option<&Path>,
         accelerator: &Accelerator,
         log: &Path,
     ) -> anyhow::Result<Guest> {
@@ -101,6 +113,10 @@ impl Guest {
             qemu.arg("-virtfs").arg(format!(
                 "local,path={path},mount_tag={tag},readonly=on,security_model=none,multidevs=remap"
             ));
+        }
+        if let Some(disk) = disk {
+            let path = disk.display().to_string().replace(',', ",,");
+            qemu.arg("-drive").arg(format!("file={path},format=raw,if=virtio,cache=unsafe"));
         }
         qemu.stdin(Stdio::null()).stderr(console.try_clone()?).stdout(console);
         let mut guest = Guest {

@@ -63,6 +63,7 @@ pub const PROMETHEUS: &[Package] = &[("prometheus", &["/usr/bin/prometheus"])];
 /// What a test with a guest kernel needs.
 pub const GUEST: &[Package] = &[
     ("busybox-static", &["/usr/share/doc/busybox-static"]),
+    ("debian-archive-keyring", &["/usr/share/keyrings/debian-archive-keyring.gpg"]),
     ("kmod", &["/usr/sbin/depmod", "/sbin/depmod"]),
     ("qemu-system-x86", &["/usr/bin/qemu-system-x86_64"]),
 ];
@@ -120,6 +121,8 @@ const PROGRAMS: &[(&str, &str, &str)] = &[
     ("fsx", "0.3.0", "cached"),
     ("fsx", "0.3.0", "nfs"),
     ("fsx", "0.3.0", "rdma"),
+    ("fsx", "0.3.0", "kernels"),
+    ("pjdfstest", "0.2.2", "kernels"),
     ("pjdfstest", "0.2.2", "nfs"),
     ("pjdfstest", "0.2.2", "shared"),
     ("pjdfstest", "0.2.2", "strict"),

@@ -12,12 +12,21 @@ const BUILD: &str = include_str!("build.sh");
 const INIT: &str = include_str!("init.sh");
 const VERIFY_DISK: &str = include_str!("verify-disk.sh");
 
+/// The kernel of a guest.
+#[derive(Clone, Copy, Hash)]
+pub enum Kernel {
+    /// The newest that this machine's apt sources have. Only its image has the mount helpers of NFS and SMB.
+    Newest,
+    /// That of the Debian release with this code name.
+    OfDebian(&'static str),
+}
+
 /// A directory with a complete image.
 pub struct Image(PathBuf);
 
 impl Image {
     /// Builds the image, unless one from the same scripts exists.
-    pub fn prepare() -> anyhow::Result<Image> {
+    pub fn prepare(kernel: Kernel) -> anyhow::Result<Image> {
         ensure!(cfg!(target_arch = "x86_64"), "the guest runs this machine's programs, and needs x86-64");
         let tools = tree::target().join("tools");
         fs::create_dir_all(&tools)?;
@@ -26,13 +35,17 @@ impl Image {
         setup::packages(setup::GUEST)?;
 
         let mut hasher = DefaultHasher::new();
-        (BUILD, INIT, VERIFY_DISK).hash(&mut hasher);
+        (BUILD, INIT, VERIFY_DISK, kernel).hash(&mut hasher);
         let (complete, partial) =
             (tools.join(format!("guest-{:016x}", hasher.finish())), tools.join("guest-partial"));
         if !complete.exists() {
             println!("== build of the guest's image");
             let mut build = Command::new("bash");
-            build.envs([("INIT", INIT), ("VERIFY_DISK", VERIFY_DISK)]);
+            let release = match kernel {
+                Kernel::Newest => "",
+                Kernel::OfDebian(release) => release,
+            };
+            build.envs([("INIT", INIT), ("VERIFY_DISK", VERIFY_DISK), ("DEBIAN_RELEASE", release)]);
             shell::read(build.args(["-c", BUILD, "build.sh"]).arg(&partial))?;
             fs::rename(&partial, &complete)?;
         }

@@ -34,7 +34,7 @@ impl MigratingGuest {
 
     /// Boots the guest. The console of each QEMU process is logged to a file in `scratch`.
     pub fn boot(disk: &Path, scratch: &Path) -> anyhow::Result<MigratingGuest> {
-        let image = Image::prepare()?;
+        let image = Image::prepare(super::Kernel::Newest)?;
         let qemu = Qemu::start(&image, disk, &scratch.join("guest-0.log"), &[])?;
         Ok(MigratingGuest { image, scratch: scratch.to_owned(), qemu, migrations: 0 })
     }
