@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use namespace::{Answer, Query};
-use types::{Errno, Ino};
+use types::{BLOCK, Errno, Ino};
 
 use crate::errno;
 use crate::layout;
@@ -22,8 +22,10 @@ struct Part {
 }
 
 impl Vfs {
-    /// Finds the next data or hole. Anything that was written counts as data, which may be rounded to blocks.
-    /// Space that was only preallocated counts as a hole.
+    /// Finds the next data or hole. A block counts as data if any of its bytes was written. Space that was only
+    /// preallocated counts as a hole.
+    ///
+    /// Programs rely on whole blocks: GNU tar writes a corrupt archive if a hole begins in the middle of a sector.
     pub(crate) async fn seek(
         &self,
         ino: Ino,
@@ -49,24 +51,27 @@ impl Vfs {
         let attr = self.known_attr(&node).await?;
         let dirty = self.arena.summary(ino);
         let size = Vfs::size_shown(&attr, dirty.as_ref());
+        if offset >= size {
+            return Err(Errno::ENXIO);
+        }
         let records = dirty.map(|dirty| self.arena.records(ino, dirty.last)).unwrap_or_default();
         let written = layout::union(records.iter().map(arena::Record::range));
-        let (mut at, mut count) = (offset, FEW);
+        let (mut at, mut count) = (block_start(offset), FEW);
+        let mut search = Search { to, from: at };
         while at < size {
             let part = self.stored_data(ino, at..size, count).await?;
             count = (count * 4).min(MANY);
-            let known = at..part.end;
             let written = written.iter().map(|range| range.start.max(at)..range.end.min(part.end));
             let data = layout::union(part.data.into_iter().chain(written));
-            if let Some(found) = find(&data, &known, to) {
-                return Ok(Outcome::Offset(found));
+            if let Some(found) = search.advance(&data, part.end) {
+                return Ok(Outcome::Offset(found.clamp(offset, size)));
             }
-            at = known.end;
+            at = part.end;
         }
         match to {
             // There is an implicit hole at the end of every file.
-            SeekTo::Hole if offset < size => Ok(Outcome::Offset(size)),
-            _ => Err(Errno::ENXIO),
+            SeekTo::Hole => Ok(Outcome::Offset(search.from.clamp(offset, size))),
+            SeekTo::Data => Err(Errno::ENXIO),
         }
     }
 
@@ -94,32 +99,57 @@ impl Vfs {
     }
 }
 
-/// The first offset of data or of a hole in `within`. `data` lists all data ranges in `within`, sorted and
-/// disjoint.
-fn find(data: &[Range<u64>], within: &Range<u64>, to: SeekTo) -> Option<u64> {
-    match (to, data.first()) {
-        (SeekTo::Data, first) => first.map(|first| first.start),
-        (SeekTo::Hole, Some(first)) if first.start == within.start => {
-            (first.end < within.end).then_some(first.end)
+fn block_start(offset: u64) -> u64 {
+    offset / BLOCK * BLOCK
+}
+
+/// A search for the first block with data, or without any, through consecutive parts of a file.
+struct Search {
+    to: SeekTo,
+    /// The start of the first block that may still be a hole.
+    from: u64,
+}
+
+impl Search {
+    /// Examines the next part, which ends at `end` and has these sorted, disjoint data ranges. Returns the start
+    /// of the block if it is found.
+    fn advance(&mut self, data: &[Range<u64>], end: u64) -> Option<u64> {
+        if self.to == SeekTo::Data {
+            return data.first().map(|range| block_start(range.start));
         }
-        (SeekTo::Hole, _) => Some(within.start),
+        for range in data {
+            if block_start(range.start) > self.from {
+                return Some(self.from);
+            }
+            self.from = range.end.next_multiple_of(BLOCK);
+        }
+        // If the part ends inside the block, the next part may have data in it.
+        (end >= self.from + BLOCK).then_some(self.from)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::find;
+    use types::BLOCK;
+
+    use super::Search;
     use crate::op::SeekTo::{Data, Hole};
 
     #[test]
-    fn the_first_byte_of_a_kind_is_found() {
-        let two = [10..20, 30..40];
-        assert_eq!(find(&two, &(5..100), Data), Some(10));
-        assert_eq!(find(&two, &(5..100), Hole), Some(5));
-        assert_eq!(find(&two, &(10..100), Hole), Some(20));
-        let one = std::slice::from_ref(&two[0]);
-        assert_eq!(find(one, &(10..20), Hole), None, "it is data up to the end of what is known");
-        assert_eq!(find(&[], &(10..20), Data), None);
-        assert_eq!(find(&[], &(10..20), Hole), Some(10));
+    fn the_first_block_of_a_kind_is_found() {
+        let data = [BLOCK + 10..BLOCK + 20, 2 * BLOCK + 30..2 * BLOCK + 40, 4 * BLOCK..5 * BLOCK];
+        let find = |to, from| Search { to, from }.advance(&data, 9 * BLOCK);
+        assert_eq!(find(Data, 0), Some(BLOCK));
+        assert_eq!(find(Hole, 0), Some(0));
+        assert_eq!(find(Hole, BLOCK), Some(3 * BLOCK));
+        assert_eq!(Search { to: Data, from: 0 }.advance(&[], BLOCK), None);
+    }
+
+    #[test]
+    fn a_block_is_no_hole_until_all_of_it_is_examined() {
+        let mut search = Search { to: Hole, from: 0 };
+        assert_eq!(search.advance(&[], 100), None);
+        assert_eq!(search.advance(&[200..300, 400..500], BLOCK + 1), None);
+        assert_eq!(search.advance(&[], 2 * BLOCK), Some(BLOCK));
     }
 }

@@ -3,15 +3,18 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::{FileExt, MetadataExt};
+use std::process::Command;
 
 use anyhow::{Context, ensure};
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use rustix::io::Errno;
+use tooling::shell;
 
 use super::{Behaviour, Place, refused};
 
 pub const ALL: &[Behaviour] = &[
     ("holes_and_data_are_found_before_and_after_a_flush", holes),
+    ("tar_archives_a_sparse_file_that_was_written_at_odd_offsets", archived),
     ("space_that_is_set_aside_is_a_hole_that_is_paid_for", set_aside),
     ("a_punched_hole_reads_as_zeros_and_gives_its_space_back", punched),
     ("truncate_and_growth_read_as_zeros", grown),
@@ -25,6 +28,18 @@ const MIB: u64 = 1 << 20;
 fn create(place: &Place, name: &str) -> anyhow::Result<File> {
     let mut options = File::options();
     options.read(true).write(true).create(true).truncate(true).open(place.path(name)).context("create")
+}
+
+fn archived(place: &Place) -> anyhow::Result<()> {
+    let file = create(place, "file")?;
+    for offset in [0, 300_007, 900_003] {
+        file.write_all_at(&[1; 100], offset)?;
+        file.sync_all()?;
+    }
+    fs::write(place.path("next"), "the entry after it")?;
+    let script = "tar --sparse -cf all.tar file next && mkdir out && tar -C out -xf all.tar \
+                  && cmp file out/file && cmp next out/next";
+    shell::read(Command::new("sh").args(["-c", script]).current_dir(place.path("."))).map(drop)
 }
 
 fn holes(place: &Place) -> anyhow::Result<()> {

@@ -129,8 +129,11 @@ async fn holes_space_and_copies_are_as_on_a_volume_of_ones_own() {
         Err(errno) => Err(errno),
         other => panic!("{other:?}"),
     };
-    assert_eq!([seek(0, SeekTo::Data).await, seek(0, SeekTo::Hole).await], [Ok(0), Ok(5)]);
-    assert_eq!([seek(5, SeekTo::Data).await, seek(100_000, SeekTo::Hole).await], [Ok(100_000), Ok(150_000)]);
+    assert_eq!([seek(0, SeekTo::Data).await, seek(0, SeekTo::Hole).await], [Ok(0), Ok(4096)]);
+    assert_eq!(
+        [seek(4096, SeekTo::Data).await, seek(100_000, SeekTo::Hole).await],
+        [Ok(98_304), Ok(150_000)]
+    );
     assert_eq!(seek(150_000, SeekTo::Hole).await, Err(Errno::ENXIO));
 
     let (to, to_handle) = other.create("copy").await;

@@ -150,3 +150,22 @@ async fn data_and_holes_are_told_whether_flushed_or_not() {
     assert_eq!(seek(&bench, file, 5 * MIB, SeekTo::Data).await, Err(Errno::ENXIO));
     assert_eq!(seek(&bench, file, 5 * MIB, SeekTo::Hole).await, Ok(5 * MIB));
 }
+
+#[tokio::test]
+async fn holes_consist_of_whole_blocks() {
+    let bench = Bench::new().await;
+    let (ino, handle) = bench.create("file").await;
+    let file = (ino, handle);
+    bench.write(ino, handle, 0, &[1; 100]).await.expect("write");
+    bench.fsync(ino, handle).await.expect("fsync");
+    bench.write(ino, handle, MIB + 7, &[1; 100]).await.expect("write");
+    for flushed in [false, true] {
+        assert_eq!(seek(&bench, file, 0, SeekTo::Hole).await, Ok(4096), "{flushed}");
+        assert_eq!(seek(&bench, file, 200, SeekTo::Data).await, Ok(200));
+        assert_eq!(seek(&bench, file, 5000, SeekTo::Hole).await, Ok(5000));
+        assert_eq!(seek(&bench, file, 5000, SeekTo::Data).await, Ok(MIB), "{flushed}");
+        assert_eq!(seek(&bench, file, MIB, SeekTo::Hole).await, Ok(MIB + 107), "the end of the file");
+        assert_eq!(seek(&bench, file, MIB + 107, SeekTo::Data).await, Err(Errno::ENXIO));
+        bench.fsync(ino, handle).await.expect("fsync");
+    }
+}
