@@ -39,15 +39,11 @@ impl SharedMount {
         let mut entering = self.entering.begin();
         let mut shown = self.find_shown(ctx, place).await?;
         match place.name.as_slice() {
-            // This mount has released the file, so it may vanish at any moment. Only a file handle leads here.
-            b"." if shown.attr.nlink == 0
-                && self.before.is_none()
-                && self.references.ids_of(shown.attr.ino).is_empty() =>
-            {
-                return Err(Errno::ESTALE);
+            // Only a file handle leads to these two.
+            b"." => {
+                return Ok((self.references.add_by_handle(Some(place.parent), &shown.attr), shown, false));
             }
-            b"." => return Ok((self.references.add_as(place.parent, &shown.attr), shown, false)),
-            b".." => return Ok((self.references.add(&shown.attr, None), shown, false)),
+            b".." => return Ok((self.references.add_by_handle(None, &shown.attr), shown, false)),
             _ => {}
         }
         let mut may_move = false;

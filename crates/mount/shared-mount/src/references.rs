@@ -73,6 +73,9 @@ struct Known {
     place: Option<Place>,
     /// Whether lookups must return a different node ID.
     is_retired: bool,
+    /// Whether the kernel got it for a file handle, and has not looked up its name yet. Its dentry then has no parent,
+    /// and the kernel can put it anywhere.
+    is_disconnected: bool,
 }
 
 /// A dentry move that a reply has asked of the kernel. It succeeded if the caller's next request is for the directory's
@@ -114,6 +117,7 @@ impl Table {
 
     fn set_place(&mut self, id: NodeId, place: Option<Place>) {
         let Some(known) = self.known(id) else { return };
+        known.is_disconnected &= place.is_none();
         if let Some(before) = std::mem::replace(&mut known.place, place.clone())
             && self.places.get(&before) == Some(&id)
         {
@@ -132,7 +136,7 @@ impl Table {
         let ids = &mut self.inodes.entry(id.ino()).or_default().ids;
         let at = ids.iter().position(|known| known.id == id).unwrap_or_else(|| {
             ids.reserve_exact(1);
-            ids.push(Known { id, lookups: 0, place: None, is_retired: false });
+            ids.push(Known { id, lookups: 0, place: None, is_retired: false, is_disconnected: false });
             ids.len() - 1
         });
         &mut ids[at]
@@ -166,7 +170,9 @@ impl Table {
         };
         let is_beside = |known: &&Known| known.place.as_ref().is_some_and(|was| was.parent == place.parent);
         let there = self.places.get(place);
-        self.usable(attr.ino).filter(is_beside).map(|known| known.id).max_by_key(|id| Some(id) == there)
+        let is_attachable = |known: &&Known| known.is_disconnected && !self.is_above(known.id, place.parent);
+        let beside = self.usable(attr.ino).filter(is_beside).max_by_key(|known| Some(&known.id) == there);
+        beside.or_else(|| self.usable(attr.ino).find(is_attachable)).map(|known| known.id)
     }
 
     /// Returns a node ID that the kernel does not hold. If it holds all, returns the oldest and makes it the newest.
@@ -234,6 +240,16 @@ impl References {
         table.add(id, attr, Some(place))
     }
 
+    /// Like [`References::add`], while the kernel opens a file handle: for the node ID in the handle, or for an ancestor.
+    /// The kernel next looks up a directory by its name, and fails with `ESTALE` unless it gets the same node ID.
+    pub(crate) fn add_by_handle(&self, id: Option<NodeId>, attr: &Attr) -> NodeId {
+        let mut table = self.table();
+        let id = id.or_else(|| table.fitting(attr, None)).unwrap_or_else(|| table.unused(attr));
+        let known = table.enter(id);
+        known.is_disconnected |= known.lookups == 0;
+        table.add(id, attr, None)
+    }
+
     /// Like [`References::add`], for a listing entry, which can only carry the inode's own number. Returns `false`, and
     /// counts nothing, if the inode needs an alias.
     pub(crate) fn add_listed(&self, attr: &Attr, place: Place) -> bool {
@@ -268,11 +284,6 @@ impl References {
         let table = self.table();
         let is_known = attr.kind == FileKind::Directory && !table.ids(attr.ino).is_empty();
         is_known && table.fitting(attr, Some(place)).is_none()
-    }
-
-    /// Counts a reply with a node ID that the kernel has.
-    pub(crate) fn add_as(&self, id: NodeId, attr: &Attr) -> NodeId {
-        self.table().add(id, attr, None)
     }
 
     /// Whether the last lookup of the thread `pid` makes the kernel move a directory's dentry.

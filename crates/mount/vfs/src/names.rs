@@ -32,6 +32,9 @@ impl Vfs {
         };
         let asked = self.table.asked();
         match self.volume.ask(query).await {
+            // The kernel looks up `.` only for a file handle whose inode it has forgotten. Without a name, that
+            // inode is about to be deleted.
+            Ok(Answer::Attr(attr)) if name == b"." && attr.nlink == 0 => Err(Errno::ESTALE),
             Ok(Answer::Attr(attr)) => Ok(self.entry(asked, attr).await),
             Ok(other) => Err(errno::of_wrong_answer(&other)),
             Err(Errno::ENOENT) => Ok(Outcome::NoEntry { ttl: self.absent_ttl() }),

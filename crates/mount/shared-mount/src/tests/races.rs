@@ -187,6 +187,20 @@ async fn a_moved_directory_gets_an_alias_if_the_kernel_could_not_move_its_dentry
 }
 
 #[tokio::test]
+async fn directories_that_a_file_handle_leads_to_keep_their_node_ids() {
+    let world = World::new();
+    let ([_, other], [p, q, d]) = with_dirs(&world).await;
+    // The requests of `reconnect_path` in fs/exportfs/expfs.c.
+    assert_eq!(other.walk(T1, d, ".").await, d);
+    assert_eq!(other.walk(T1, d, "..").await, p);
+    assert_eq!(other.walk(T1, p, "d").await, d);
+    assert_eq!(other.walk(T1, p, "..").await, TOP);
+    assert_eq!(other.walk(T1, TOP, "p").await, p);
+    assert_eq!(other.walk(T1, q, ".").await, q);
+    assert_eq!(other.walk(T1, TOP, "q").await, q);
+}
+
+#[tokio::test]
 async fn a_later_look_by_a_descriptor_is_no_sign_that_a_dentry_has_moved() {
     let world = World::new();
     let ([one, other], [p, q, d]) = with_dirs(&world).await;

@@ -56,6 +56,16 @@ async fn an_absent_name_may_be_remembered() {
 }
 
 #[tokio::test]
+async fn a_file_handle_does_not_revive_a_removed_file() {
+    let bench = Bench::new().await;
+    let ino = bench.make(Ino::ROOT, "file", NewKind::File).await;
+    assert_eq!(bench.lookup(ino, ".").await.map(|attr| attr.ino), Some(ino));
+    bench.unlink(Ino::ROOT, "file").await.expect("unlink");
+    // The kernel's FORGET is still on its way.
+    assert_eq!(bench.run(Op::Lookup { parent: ino, name: b".".to_vec() }).await, Err(Errno::ESTALE));
+}
+
+#[tokio::test]
 async fn errors_of_names() {
     let bench = Bench::new().await;
     let (file, handle) = bench.create("file").await;
