@@ -7,6 +7,7 @@
 //! again, and needs no command slot while it waits.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -27,7 +28,8 @@ const POLL_MIN: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_millis(50);
 
 /// The kernel reports the last close of an open file only after close(2) has returned. A non-blocking flock(2) is
-/// therefore retried once after this time, in case such a close is in progress on another mount.
+/// therefore retried once after this time, in case such a close is in progress on any mount. Conflicts of record locks
+/// are too frequent for that, so they are retried only after a close on this mount.
 const CLOSE_MAX: Duration = Duration::from_millis(10);
 
 /// How often the service is asked who owns the awaited locks, which makes it notice dead nodes.
@@ -37,7 +39,7 @@ const TEST_EVERY: Duration = Duration::from_secs(2);
 const ORDERS: usize = 32;
 
 /// An owner that may have locks on a file.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Owned {
     /// The file handle of the owner's latest request.
     handle: u64,
@@ -46,6 +48,8 @@ struct Owned {
     /// Whether the owner may believe that it holds a lock. Before that, the service may have granted a request whose
     /// caller still waits.
     is_told: bool,
+    /// Whether a descriptor of `handle` was closed after that request. It may have been the last one.
+    is_closed: bool,
 }
 
 /// The locks that this mount may have, and the requests that wait for one.
@@ -88,6 +92,12 @@ impl Drop for Entry<'_> {
     }
 }
 
+/// The keys of all owners of a file's locks.
+fn owners_of(ino: Ino) -> RangeInclusive<(Ino, LockOwner)> {
+    let first = (ino, LockOwner { kind: LockKind::Record, id: 0 });
+    first..=(ino, LockOwner { kind: LockKind::Flock, id: u64::MAX })
+}
+
 impl Locks {
     fn owned(&self) -> MutexGuard<'_, BTreeMap<(Ino, LockOwner), Owned>> {
         self.owned.lock()
@@ -104,15 +114,29 @@ impl Locks {
     /// Records that an owner may hold locks on a file from now on.
     fn note(&self, ino: Ino, owner: LockOwner, handle: u64) {
         let mut owned = self.owned();
-        let known = owned.entry((ino, owner)).or_insert(Owned { handle, asked: 0, is_told: false });
-        *known = Owned { handle, asked: known.asked + 1, is_told: known.is_told };
+        let known = owned.entry((ino, owner)).or_default();
+        *known = Owned { handle, asked: known.asked + 1, is_told: known.is_told, is_closed: false };
     }
 
     /// Like `note`, for an owner that is being told that it holds a lock.
     fn note_told(&self, ino: Ino, owner: LockOwner, handle: u64) {
         let mut owned = self.owned();
         let asked = owned.get(&(ino, owner)).map_or(0, |known| known.asked);
-        owned.insert((ino, owner), Owned { handle, asked: asked + 1, is_told: true });
+        owned.insert((ino, owner), Owned { handle, asked: asked + 1, is_told: true, is_closed: false });
+    }
+
+    /// Records that a descriptor of an open file was closed.
+    fn note_closed(&self, ino: Ino, handle: Handle) {
+        for (_, owned) in self.owned().range_mut(owners_of(ino)) {
+            owned.is_closed |= owned.handle == handle.0;
+        }
+    }
+
+    /// Whether the release of a lock of this kind may be overdue; see [`CLOSE_MAX`].
+    fn may_be_stale(&self, ino: Ino, kind: LockKind) -> bool {
+        let is_closed =
+            |((_, owner), owned): (&(Ino, LockOwner), &Owned)| owner.kind == kind && owned.is_closed;
+        kind == LockKind::Flock || self.owned().range(owners_of(ino)).any(is_closed)
     }
 
     fn order(&self, ino: Ino, owner: LockOwner) -> &tokio::sync::Mutex<()> {
@@ -125,10 +149,8 @@ impl Locks {
 
     /// The owners whose latest request used this file handle.
     fn of_handle(&self, ino: Ino, handle: Handle) -> Vec<LockOwner> {
-        let first = (ino, LockOwner { kind: LockKind::Record, id: 0 });
-        let last = (ino, LockOwner { kind: LockKind::Flock, id: u64::MAX });
         let owned = self.owned();
-        let found = owned.range(first..=last).filter(|(_, owned)| owned.handle == handle.0);
+        let found = owned.range(owners_of(ino)).filter(|(_, owned)| owned.handle == handle.0);
         found.map(|((_, owner), _)| *owner).collect()
     }
 
@@ -200,6 +222,7 @@ impl SharedMount {
         let entry = waits.then(|| self.locks.begin(ctx.unique, ino, lock));
         let request = entry.as_ref().map_or(0, |entry| entry.request);
         self.locks.note(ino, lock.owner, lock.handle);
+        let may_be_stale = self.locks.may_be_stale(ino, lock.owner.kind);
         let mut is_retry = false;
         loop {
             let waits = entry.as_ref().is_some_and(|entry| !entry.waiting.is_interrupted());
@@ -224,7 +247,7 @@ impl SharedMount {
                 Ok(other) => return Err(errno::of_wrong_reply(&other)),
             }
             let Some(entry) = &entry else {
-                if is_retry || !self.may_be_closed(lock.owner.kind).await {
+                if is_retry || !self.may_be_closed(may_be_stale).await {
                     return Err(Errno::EAGAIN);
                 }
                 is_retry = true;
@@ -249,15 +272,16 @@ impl SharedMount {
     }
 
     /// Whether a close may have released a lock without the last attempt seeing it. Waits for such closes to finish.
-    async fn may_be_closed(&self, kind: LockKind) -> bool {
-        if kind == LockKind::Flock {
+    /// `may_be_stale` must be from before that attempt.
+    async fn may_be_closed(&self, may_be_stale: bool) -> bool {
+        if may_be_stale {
             self.clock.sleep(CLOSE_MAX).await;
         }
         let is_closing = self.locks.releasing.try_write().is_err();
         if is_closing {
             drop(self.locks.releasing.write().await);
         }
-        is_closing || kind == LockKind::Flock
+        is_closing || may_be_stale
     }
 
     /// Runs an idempotent command that belongs to no kernel request. `Reply::Failed` becomes an error.
@@ -325,12 +349,22 @@ impl SharedMount {
         }
     }
 
-    pub(crate) async fn test_lock(
+    /// Serves `F_GETLK`, which must not report the lock of a file whose last close has returned.
+    pub(crate) async fn get_lock(
         &self,
         ino: Ino,
         owner: LockOwner,
         range: LockRange,
     ) -> Result<Outcome, Errno> {
+        let may_be_stale = self.locks.may_be_stale(ino, owner.kind);
+        let found = self.test_lock(ino, owner, range).await?;
+        if matches!(found, Outcome::Lock(Some(_))) && self.may_be_closed(may_be_stale).await {
+            return self.test_lock(ino, owner, range).await;
+        }
+        Ok(found)
+    }
+
+    async fn test_lock(&self, ino: Ino, owner: LockOwner, range: LockRange) -> Result<Outcome, Errno> {
         let info = self.session().info();
         let (volume, session) = (info.volume, info.session);
         match self.ask(Query::TestLock { volume, ino, session, owner, range }).await? {
@@ -381,8 +415,9 @@ impl SharedMount {
 
     /// Handles close(2) of one descriptor, which releases all record locks of its process on the file, whichever
     /// descriptor took them.
-    pub(crate) async fn close(&self, ino: Ino, owner: u64) {
+    pub(crate) async fn close(&self, ino: Ino, handle: Handle, owner: u64) {
         self.unlock_all(ino, LockOwner { kind: LockKind::Record, id: owner }).await;
+        self.locks.note_closed(ino, handle);
     }
 
     /// Handles the last close of an open file by releasing that open file's locks, for which the kernel sends no

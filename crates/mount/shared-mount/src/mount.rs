@@ -158,8 +158,8 @@ impl SharedMount {
                 }
                 self.run(op, ctx).await
             }
-            Op::Flush { ino, owner, .. } => {
-                Box::pin(self.close(ino, owner)).await;
+            Op::Flush { ino, handle, owner } => {
+                Box::pin(self.close(ino, handle, owner)).await;
                 self.run(op, ctx).await
             }
             Op::Release { ino, handle } => {
@@ -206,7 +206,7 @@ impl SharedMount {
                 other => Ok(other),
             },
             Op::ReadDir { .. } => self.readdir(ctx, id, op).await,
-            Op::GetLock { ino, owner, range } => self.test_lock(ino, owner, range).await,
+            Op::GetLock { ino, owner, range } => self.get_lock(ino, owner, range).await,
             Op::SetLock { ino, lock, waits } => self.lock(ctx, ino, lock, waits).await,
             Op::Unlock { ino, owner, start, last } => self.unlock(ino, owner, start, last).await,
             Op::StatFs { ino } => self.statfs(ino).await,

@@ -65,6 +65,29 @@ async fn a_lock_goes_with_a_close_of_its_process_or_the_last_of_its_open_file() 
 }
 
 #[tokio::test]
+async fn the_lock_of_an_open_file_is_gone_for_a_call_that_overtakes_its_release() {
+    let world = World::new();
+    let one = world.mount().await;
+    let (ino, kept) = one.create("f").await;
+    for is_test in [true, false] {
+        let Ok(Outcome::Opened { handle, .. }) = one.run(Op::Open { ino, flags: READ_WRITE }).await else {
+            panic!("it does not open")
+        };
+        assert_eq!(one.lock(ino, owner(LockKind::Record, 5), handle).await, Ok(Outcome::Done));
+        one.run(Op::Flush { ino, handle, owner: 1 }).await.expect("close");
+        assert!(one.is_locked(ino, LockKind::Record).await, "another descriptor may be open");
+        let is_free = async {
+            match is_test {
+                true => !one.is_locked(ino, LockKind::Record).await,
+                false => one.lock(ino, owner(LockKind::Record, 6), kept).await.is_ok(),
+            }
+        };
+        let release = one.run(Op::Release { ino, handle });
+        assert_eq!(tokio::join!(is_free, release), (true, Ok(Outcome::Done)), "{is_test}");
+    }
+}
+
+#[tokio::test]
 async fn what_waits_gets_the_lock_of_another_mount_when_that_is_free() {
     let world = World::new();
     let (one, other) = (world.mount().await, world.mount().await);
