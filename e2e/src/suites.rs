@@ -19,7 +19,7 @@ use crate::system::{
 /// Without `--long`, a suite that takes longer than this hangs.
 const SUITE_MAX: Duration = Duration::from_secs(10 * 60);
 
-/// The same for suites that may have to build Kubernetes first, or that run other suites in an emulated guest.
+/// The same for suites that may have to build Kubernetes first, that run other suites in an emulated guest, or that run xfstests.
 const SLOW_SUITE_MAX: Duration = Duration::from_secs(40 * 60);
 
 /// Runs a suite. An error ends the suite and counts as one more failure.
@@ -213,6 +213,9 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("cached::fsx", Full, |run, tally| fsx::run(run, tally, ways::CACHED)),
         suite("cached::pjdfstest", Full, |run, tally| pjdfstest::run(run, tally, ways::CACHED)),
         suite("cached::alone", Full, shared::alone),
+        // Their calls of sync(2) reach all mounts of the machine.
+        exclusive("xfstests::exclusive", Full, |run, tally| system::xfstests::run(run, tally, false)),
+        exclusive("xfstests::cached", Full, |run, tally| system::xfstests::run(run, tally, true)),
         suite("space", Full, system::space::run),
         measuring("memory", system::memory::run),
         measuring("sizing::volumes", system::sizing::volumes::run),
@@ -310,7 +313,8 @@ pub fn list() -> anyhow::Result<()> {
 pub fn run(args: Args) -> anyhow::Result<()> {
     let found = suites().into_iter().find(|(suite, _)| suite.name == args.name);
     let (suite, body) = found.with_context(|| format!("there is no suite {}", args.name))?;
-    let limit = if ["cluster", "kernels"].contains(&suite.stage()) { SLOW_SUITE_MAX } else { SUITE_MAX };
+    let limit =
+        if ["cluster", "kernels", "xfstests"].contains(&suite.stage()) { SLOW_SUITE_MAX } else { SUITE_MAX };
     let _watchdog = (!args.long).then(|| Watchdog::start(suite.name, limit));
     let scratch = tree::scratch()?;
     scratch::remove(&scratch)?;

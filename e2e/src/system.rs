@@ -10,6 +10,7 @@ pub mod coherence;
 pub mod console;
 pub mod crash;
 pub mod doctor;
+mod expected;
 pub mod export;
 mod filesystem;
 pub mod fixtures;
@@ -55,6 +56,7 @@ mod tmpfile;
 pub mod volume_backups;
 pub mod volumes;
 pub mod ways;
+pub mod xfstests;
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,6 +1,5 @@
 //! The NFS 4.1 tests of pynfs, from the checkout that `HOLDFAST_PYNFS` names.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
@@ -10,6 +9,7 @@ use tooling::{setup, shell};
 
 use super::pnfs::wait_for_data_servers;
 use crate::harness::gateway::GatewaySite;
+use crate::system::expected::TestList;
 use crate::system::{Run, Tally};
 
 const EXPECTED_FAILURES: &str = include_str!("pynfs-failures.txt");
@@ -70,21 +70,17 @@ fn test(run: &Run, checkout: &Path) -> anyhow::Result<Value> {
 }
 
 fn judge(report: &Value) -> anyhow::Result<()> {
-    let expected: BTreeSet<_> = EXPECTED_FAILURES
-        .lines()
-        .filter(|line| !line.starts_with('#'))
-        .flat_map(str::split_whitespace)
-        .collect();
+    let expected = TestList::parse(EXPECTED_FAILURES)?;
     let (mut passed, mut surprises) = (0, Vec::new());
     for case in report["testcase"].as_array().context("the report has no tests")? {
         let (code, failure) =
             (case["code"].as_str().unwrap_or_default(), case["failure"]["message"].as_str());
         passed += usize::from(failure.is_none() && case["skipped"].is_null());
-        if failure.is_some() != expected.contains(code) {
-            surprises.push(format!("{code}: {}", failure.unwrap_or("did not fail; remove it from the list")));
+        if let Err(error) = expected.judge(code, failure) {
+            surprises.push(format!("{code}: {error}"));
         }
     }
-    println!("nfs: {passed} tests of pynfs passed, and {} are expected to fail", expected.len());
+    println!("nfs: {passed} tests of pynfs passed, and {} are expected to fail", expected.count());
     ensure!(surprises.is_empty(), "{}", surprises.join("\n"));
     ensure!(passed >= PASSED_MIN, "too few tests ran");
     Ok(())
