@@ -34,6 +34,10 @@ mv /srv/pid.new /srv/pid
 # Duplicate address detection would keep each IPv6 address unusable for a second or two.
 skip_dad='[ ! -d /proc/sys/net/ipv6 ] || echo 0 > /proc/sys/net/ipv6/conf/default/accept_dad'
 sh -c "$skip_dad"
+# Without a DNS server, every query must be refused at once, and not just one a second.
+for limit in /proc/sys/net/{ipv4/icmp_ratelimit,ipv6/icmp/ratelimit}; do
+  [ ! -e "$limit" ] || echo 0 > "$limit"
+done
 # A bridge without a way out. The API server has its service address from the start: pods need not wait for kube-proxy.
 echo 1 > "/proc/sys/$forwarding"
 ip -batch - <<NETWORK

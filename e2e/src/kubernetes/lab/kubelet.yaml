@@ -1,3 +1,4 @@
+# node.sh adds the address of the DNS server.
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
 containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
@@ -7,8 +8,6 @@ failCgroupV1: false
 authentication: {anonymous: {enabled: false}, webhook: {enabled: true}, x509: {clientCAFile: /srv/ca.crt}}
 authorization: {mode: Webhook}
 clusterDomain: cluster.local
-# There is no DNS: names are refused at once instead of after a while.
-clusterDNS: [127.0.0.1]
 resolvConf: ""
 volumePluginDir: /var/lib/kubelet/volumeplugins
 failSwapOn: false

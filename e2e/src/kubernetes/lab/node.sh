@@ -71,6 +71,8 @@ run kube-proxy /srv/tools/kube-proxy --config=/run/kube-proxy.yaml --hostname-ov
 until [ -S /run/containerd/containerd.sock ]; do sleep 0.05; done
 # A kubelet that does not find the API server pauses longer each time.
 until (: < "/dev/tcp/$api/443") 2> /dev/null; do sleep 0.05; done
-run kubelet /srv/tools/kubelet --config=/srv/kubelet.yaml --kubeconfig="$own/kubeconfig" \
+# Only the checks that need DNS start a server there. Otherwise queries are refused.
+echo "clusterDNS: [\"$api\"]" | cat /srv/kubelet.yaml - > /run/kubelet.yaml
+run kubelet /srv/tools/kubelet --config=/run/kubelet.yaml --kubeconfig="$own/kubeconfig" \
   --node-ip="$(address_of "$node")"
 wait
