@@ -13,7 +13,8 @@ use std::path::Path;
 pub fn close_files_on_exec() {
     // SAFETY: with CLOSE_RANGE_CLOEXEC nothing is closed, only marked; see close_range(2).
     #[allow(unsafe_code)]
-    let marked = unsafe { libc::close_range(3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC as libc::c_int) };
+    let marked =
+        unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC) };
     // The flag needs Linux 5.11.
     if marked != 0
         && let Err(error) = mark_each_file()

@@ -17,17 +17,18 @@ pub fn leave_file_table(kept: Option<BorrowedFd<'_>>) {
         libc::sigfillset(all.as_mut_ptr());
         libc::pthread_sigmask(libc::SIG_BLOCK, all.as_ptr(), std::ptr::null_mut());
     }
-    let close = |first, last, flags| {
+    // The C library has no wrapper for this call before glibc 2.34.
+    let close = |first: libc::c_uint, last: libc::c_uint, flags: libc::c_uint| {
         // SAFETY: the table is this thread's alone from the first successful call on, and callers promise to use
         // nothing that is closed here; see close_range(2).
         #[allow(unsafe_code)]
         unsafe {
-            libc::close_range(first, last, flags) == 0
+            libc::syscall(libc::SYS_close_range, first, last, flags) == 0
         }
     };
     let after = kept.map_or(0, |kept| kept.as_raw_fd() as libc::c_uint + 1);
     // If it fails the table is still shared, and nothing may be closed.
-    if close(after, libc::c_uint::MAX, libc::CLOSE_RANGE_UNSHARE as libc::c_int) && after > 1 {
+    if close(after, libc::c_uint::MAX, libc::CLOSE_RANGE_UNSHARE) && after > 1 {
         close(0, after - 2, 0);
     }
 }
