@@ -27,6 +27,12 @@ pub enum Module {
     ExternalStorage,
     /// An S3 server.
     Versitygw,
+    /// CloudNativePG, from the module `operators`.
+    Cnpg,
+    /// The Prometheus Operator, from the module `operators`.
+    PrometheusOperator,
+    /// Velero and its plugin for S3.
+    Velero,
 }
 
 impl Module {
@@ -40,12 +46,18 @@ impl Module {
             Module::EtcdPut => "etcd-put",
             Module::ExternalStorage => "external-storage",
             Module::Versitygw => "versitygw",
+            Module::Cnpg => "cnpg",
+            Module::PrometheusOperator => "prometheus-operator",
+            Module::Velero => "velero",
         }
     }
 
     fn folder(self) -> PathBuf {
-        let module = if self == Module::Sidecars { Module::Cluster } else { self };
-        tree::root().join("e2e/tools").join(module.name())
+        tree::root().join("e2e/tools").join(match self {
+            Module::Sidecars => Module::Cluster.name(),
+            Module::Cnpg | Module::PrometheusOperator => "operators",
+            _ => self.name(),
+        })
     }
 
     /// The Go packages to build.
@@ -54,6 +66,11 @@ impl Module {
             Module::Sidecars => &[
                 "github.com/kubernetes-csi/external-provisioner/v6/cmd/csi-provisioner",
                 "github.com/kubernetes-csi/external-resizer/v2/cmd/csi-resizer",
+            ],
+            Module::Cnpg => &["github.com/cloudnative-pg/cloudnative-pg/cmd/manager"],
+            Module::PrometheusOperator => &[
+                "github.com/prometheus-operator/prometheus-operator/cmd/operator",
+                "github.com/prometheus-operator/prometheus-operator/cmd/prometheus-config-reloader",
             ],
             _ => &["tool"],
         }
@@ -115,11 +132,17 @@ impl Module {
 
     /// The source directory of a Go module that this one requires. It is downloaded if it is missing.
     pub fn source_of(self, dependency: &str) -> anyhow::Result<PathBuf> {
-        let go = |args: &[&str]| {
-            shell::read(Command::new("go").current_dir(self.folder()).args(args).arg(dependency))
-        };
-        go(&["mod", "download"])?;
-        Ok(go(&["list", "-m", "-f", "{{.Dir}}"])?.trim().into())
+        self.go(&["mod", "download", dependency])?;
+        Ok(self.go(&["list", "-m", "-f", "{{.Dir}}", dependency])?.into())
+    }
+
+    /// The version of a Go module that this one requires, such as `v1.2.3`.
+    pub fn version_of(self, dependency: &str) -> anyhow::Result<String> {
+        self.go(&["list", "-m", "-f", "{{.Version}}", dependency])
+    }
+
+    fn go(self, args: &[&str]) -> anyhow::Result<String> {
+        Ok(shell::read(Command::new("go").current_dir(self.folder()).args(args))?.trim().to_owned())
     }
 
     /// What the linker writes into the programs: without its version Kubernetes takes itself for 0.0.

@@ -54,6 +54,9 @@ const POSTGRES: &[Package] = &[
     ),
 ];
 
+/// What the check of CloudNativePG needs: the files of its image, and a DNS server.
+pub const CNPG: &[Package] = &[POSTGRES[0], ("dnsmasq-base", &["/usr/sbin/dnsmasq"])];
+
 /// What the suite `console::browser` needs besides Node.js, of which Debian 12 has too old a version.
 const BROWSER: &[Package] = &[("chromium", &["/usr/bin/chromium"])];
 
