@@ -28,6 +28,7 @@ mod help;
 mod job;
 mod lock;
 mod metadata;
+mod migrate;
 mod offline;
 mod operator;
 mod options;
@@ -68,6 +69,7 @@ pub use gateway::{
 pub use job::{JobArgs, JobWhat, PolicyArgs, PolicyWhat, Rate, ScrubArgs, ScrubWhat};
 pub use lock::{LockArgs, LockWhat};
 pub use metadata::{BackupArgs, MetadataArgs, MetadataWhat, ReleaseArgs, RestoreArgs, ServeMetadataArgs};
+pub use migrate::{MigrateArgs, MigrateCopyArgs, SelectionArgs};
 pub use offline::{DumpArgs, DumpWhat, FsckArgs};
 pub use operator::{OperatorArgs, OperatorWhat};
 pub use quota::{Limit, OwnerArg, QuotaArgs, QuotaOf, QuotaWhat};
@@ -173,6 +175,14 @@ pub enum Command {
     /// With --bucket, the commands list, show, ls, extract and verify need no cluster. For backups of the metadata, see
     /// `holdfast metadata backup`.
     Backup(Box<VolumeBackupArgs>),
+    /// Move a claim of another StorageClass into Holdfast.
+    ///
+    /// The command copies the files while the application runs. Then stop the application, and repeat the command with --finish.
+    /// The claim keeps its name, and the old volume is kept unchanged. After an interruption, repeat the same command.
+    Migrate(MigrateArgs),
+    /// Copy the files of a migration, in its pod (internal).
+    #[command(hide = true)]
+    MigrateCopy(MigrateCopyArgs),
     /// Connect this cluster to other sites, for replication.
     Site(SiteArgs),
     /// Replicate volumes to another site, and fail over to it.

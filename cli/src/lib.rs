@@ -14,6 +14,7 @@
 //! | `cert`, `operator`, `status`, `top`, `volume`, `snapshot`, `locks`, `quota`, `session`, `sync`, `bench` | the commands of these names |
 //! | `cache`, `read_cache` | `holdfast cache`; the read cache of `up` and gateways |
 //! | `volume_backup` | `holdfast backup` |
+//! | `migrate` | `holdfast migrate`, and the command in its pod |
 //! | `disk`, `node`, `job`, `policy`, `scrub` | the commands that move and verify data |
 //! | `location` | where the data of a volume is, by node and class |
 //! | `links` | the table of links in `holdfast status` |
@@ -64,6 +65,7 @@ mod local;
 mod location;
 pub mod locks;
 pub mod logging;
+mod migrate;
 pub mod node;
 pub mod operator;
 pub mod output;
@@ -129,6 +131,8 @@ pub fn run() -> ExitCode {
         Command::Snapshot(args) => snapshot::run(&args),
         Command::Backup(args) => volume_backup::run(&args),
         Command::Site(args) => site::run(&args),
+        Command::Migrate(args) => migrate::run(&args),
+        Command::MigrateCopy(args) => migrate::copy::run(&args),
         Command::Replication(args) => replication::run(&args),
         Command::Conflict(args) => conflict::run(&args),
         Command::Replicator(args) => serve::replicator(args),

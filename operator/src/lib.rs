@@ -12,6 +12,7 @@
 //! | `replication` | the controller of `Site` and `Replication`, and the replicator |
 //! | `volume_backup` | the controller of `BackupPlan` and of the backup targets |
 //! | `restore` | what `holdfast backup restore` creates: claims, and Volumes with `spec.restoreFrom` |
+//! | `migration` | the steps of `holdfast migrate`, which moves a claim of another StorageClass |
 //! | `workload`, `claim` | the pods and Services of gateways and the replicator; the consent of the claims that they use |
 //! | `trash` | records of the claims whose volumes are in the trash |
 //! | `redundancy`, `progress` | changes of a volume's redundancy; the progress of jobs |
@@ -52,6 +53,7 @@ mod http;
 mod idle;
 mod leader;
 mod metadata_client;
+pub mod migration;
 #[cfg(test)]
 mod mock_api;
 #[cfg(test)]

@@ -18,6 +18,7 @@ pub(super) const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
         &[
             "doctor",
             "support-bundle",
+            "migrate",
             "disk",
             "node",
             "job",

@@ -170,6 +170,7 @@ const EXCLUDED: &[(&str, &[&str])] = &[
     ),
     ("it needs a refused bucket; the stage `bucket` tests it", &["bucket take-over", "bucket change-key"]),
     ("it replaces the whole cluster; the stage `bucket` tests it", &["rebuild"]),
+    ("it needs Kubernetes; the suite `cluster::migrate` tests it", &["migrate"]),
 ];
 
 pub fn find(title: &str) -> anyhow::Result<&'static Action> {

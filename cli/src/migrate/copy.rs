@@ -1,0 +1,76 @@
+//! `holdfast migrate-copy`: one pass, in the pod of a migration. `holdfast migrate` shows the last line of its output.
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use operator::migration::{EXIT_FULL, EXIT_XATTR, NEW_DIR, OLD_DIR, SCRATCH_DIR};
+use tree_copy::{CopyError, EntryError, Options, Progress};
+use types::ByteSize;
+
+use crate::args::MigrateCopyArgs;
+use crate::output::{note, print_line};
+use crate::text::{count, escaped, span};
+
+/// The threads mostly wait for the two volumes, so their number does not depend on the cores.
+const THREADS: usize = 16;
+
+/// The time between two lines of progress.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+pub fn run(args: &MigrateCopyArgs) -> anyhow::Result<ExitCode> {
+    let options = Options {
+        source: Path::new(OLD_DIR),
+        target: Path::new(NEW_DIR),
+        scratch: Path::new(SCRATCH_DIR),
+        is_last: args.last,
+        compare_all: args.selection.compare_all,
+        excluded: &args.selection.exclude,
+        skipped_xattrs: &args.selection.skip_xattr,
+        threads: THREADS,
+        quiet_time: tree_copy::QUIET_TIME,
+        sync: &client::sync,
+    };
+    let (progress, began) = (&Progress::default(), Instant::now());
+    let copied = std::thread::scope(|scope| {
+        let (_running, ended) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            while ended.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                // The copy matters more than its log.
+                let _ = print_line(state(progress));
+            }
+        });
+        tree_copy::copy(&options, progress)
+    });
+    let Err(error) = copied else {
+        print_line(summary(progress, began.elapsed()))?;
+        return Ok(ExitCode::SUCCESS);
+    };
+    note(escaped(&error.to_string()));
+    Ok(match error {
+        CopyError::Entry { cause: EntryError::Xattr { .. }, .. } => EXIT_XATTR.into(),
+        _ if error.is_full() => EXIT_FULL.into(),
+        _ => ExitCode::FAILURE,
+    })
+}
+
+fn state(progress: &Progress) -> String {
+    let (files, bytes) = (progress.files.get(), ByteSize(progress.bytes.get()));
+    let (all_files, all_bytes) = (progress.total_files.get(), ByteSize(progress.total_bytes.get()));
+    match (files, bytes.0, all_files) {
+        (_, _, 0) => format!("checking: {}, {bytes}", count(files, "file")),
+        (0, 0, _) => format!("counting: {}, {all_bytes}", count(all_files, "file")),
+        _ => format!("copying: {files} of {}, {bytes} of {all_bytes}", count(all_files, "file")),
+    }
+}
+
+fn summary(progress: &Progress, time: Duration) -> String {
+    let (files, time) = (count(progress.files.get(), "file"), span(time.as_secs()));
+    let [read, written] = [&progress.read_bytes, &progress.written_bytes].map(|bytes| ByteSize(bytes.get()));
+    let postponed = match progress.postponed.get() {
+        0 => String::new(),
+        files => format!("; {} changed meanwhile", count(files, "file")),
+    };
+    format!("checked {files} in {time}: read {read}, wrote and verified {written}{postponed}")
+}

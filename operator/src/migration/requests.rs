@@ -1,0 +1,290 @@
+//! The requests of a migration to the API server.
+
+use anyhow::{Context, ensure};
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::{Event, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::api::{ListParams, LogParams, Patch, PatchParams, PostParams};
+use kube::{Api, Client, ResourceExt};
+use serde_json::{Value, json};
+
+use super::objects::{CONTAINER, ending, is_bound, phase, volume_of};
+use super::record::{MIGRATION, OLD_CLAIM, RETAIN, Record, WAITING, label};
+use super::steps::Step;
+use super::{Objects, Outcome, POD_POLL, POLL, Report};
+use crate::DRIVER;
+use crate::api::{ApiError, Object, delete_observed, get};
+use crate::cache::list;
+use crate::static_pv::ClaimName;
+use crate::uninstall_check::claim_of;
+
+const MANAGER: &str = "kubectl-holdfast";
+
+pub struct Requests<'a> {
+    client: &'a Client,
+    /// Holdfast's own.
+    namespace: &'a str,
+    name: &'a ClaimName,
+    volumes: Api<PersistentVolume>,
+    claims: Api<PersistentVolumeClaim>,
+    pods: Api<Pod>,
+    /// The volume with the record, once it is known. Finding it by its label scans all volumes.
+    old_volume: Option<String>,
+}
+
+fn patch_params() -> PatchParams {
+    PatchParams { field_manager: Some(MANAGER.to_owned()), ..PatchParams::default() }
+}
+
+async fn create<K: Object>(api: &Api<K>, object: &K, dry_run: bool) -> Result<(), ApiError> {
+    let params = PostParams { dry_run, field_manager: Some(MANAGER.to_owned()) };
+    api.create(&params, object)
+        .await
+        .map(drop)
+        .map_err(|why| ApiError::new::<K>("create", &object.name_any(), why))
+}
+
+impl<'a> Requests<'a> {
+    pub fn new(client: &'a Client, namespace: &'a str, name: &'a ClaimName) -> Requests<'a> {
+        Requests {
+            client,
+            namespace,
+            name,
+            volumes: Api::all(client.clone()),
+            claims: Api::namespaced(client.clone(), &name.namespace),
+            pods: Api::namespaced(client.clone(), &name.namespace),
+            old_volume: None,
+        }
+    }
+
+    /// Reads the record first, so that no other object is older than it.
+    pub async fn read(&mut self) -> anyhow::Result<Objects> {
+        let (mut objects, is_first) = (Objects::default(), self.old_volume.is_none());
+        objects.old_volume = match &self.old_volume {
+            Some(name) => get(&self.volumes, name).await?,
+            None => {
+                let by_label = ListParams::default().labels(&format!("{MIGRATION}={}", label(self.name)));
+                let found = self.volumes.list(&by_label).await;
+                found.map_err(|why| ApiError::new::<PersistentVolume>("list", "objects", why))?.items.pop()
+            }
+        };
+        let record = objects.old_volume.as_ref().map(Record::of).transpose()?.flatten();
+        ensure!(is_first || record.is_some(), "another command has ended the migration of {}", self.name);
+        objects.claim = get(&self.claims, &self.name.name).await?;
+        if let Some(record) = &record {
+            self.old_volume = objects.old_volume.as_ref().map(ResourceExt::name_any);
+            objects.old_claim = get(&self.claims, &record.old_claim_name()).await?;
+            objects.new_claim = get(&self.claims, &record.new_claim_name()).await?;
+            objects.pod = get(&self.pods, &record.pod_name()).await?;
+            let provisioned = objects.new_claim.as_ref().filter(|claim| is_bound(claim)).and_then(volume_of);
+            if let Some(name) = record.new_volume.as_ref().map(|new| new.name.as_str()).or(provisioned) {
+                objects.new_volume = get(&self.volumes, name).await?;
+            }
+        } else if let Some(name) = objects.claim.as_ref().and_then(volume_of) {
+            objects.old_volume = get(&self.volumes, name).await?;
+        }
+        if objects.claim.is_some() && (is_first || objects.pod.is_none()) {
+            objects.users = self.users(record.map(|record| record.pod_name())).await?;
+        }
+        Ok(objects)
+    }
+
+    async fn users(&self, own_pod: Option<String>) -> Result<Vec<Pod>, ApiError> {
+        let mut users = Vec::new();
+        let keep = |pod: Pod| {
+            let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+            let claims: Vec<String> =
+                volumes.filter_map(|volume| claim_of(&pod.name_any(), volume)).collect();
+            if claims.contains(&self.name.name) && pod.metadata.name != own_pod {
+                users.push(pod);
+            }
+        };
+        let listed = list::for_each(&self.pods, ListParams::default(), keep).await;
+        listed.map(|()| users).map_err(|why| ApiError::new::<Pod>("list", "objects", why))
+    }
+
+    /// Takes a step that was derived from `objects`.
+    pub async fn take(
+        &self,
+        step: &mut Step,
+        objects: &Objects,
+        show: &mut impl FnMut(Report<'_>),
+    ) -> anyhow::Result<()> {
+        let old = || objects.old_volume.as_ref().context("the old volume does not exist");
+        let pod = || objects.pod.as_ref().context("the pod does not exist");
+        let done = match step {
+            Step::Begin(record) => {
+                self.prepare(record).await?;
+                self.save(old()?, record).await?;
+                format!(
+                    "PersistentVolume {} is kept from now on: its reclaim policy is {RETAIN}",
+                    old()?.name_any()
+                )
+            }
+            Step::BeginFinishing(record, waiting) => {
+                waiting.metadata.name = Some(format!("{}-trial", record.prefix));
+                let trial = create(&self.claims, waiting.as_ref(), true).await;
+                trial.context(
+                    "the last step needs a third claim for a moment, which the namespace does not allow",
+                )?;
+                self.check_pod(record).await?;
+                return Ok(self.save(old()?, record).await?);
+            }
+            Step::Save(record) => return Ok(self.save(old()?, record).await?),
+            Step::Close(policy, outcome) => {
+                let mut annotations = json!({MIGRATION: null});
+                if *outcome == Outcome::Abandoned && policy != RETAIN {
+                    annotations[OLD_CLAIM] = Value::Null;
+                }
+                let metadata = json!({"labels": {MIGRATION: null}, "annotations": annotations});
+                return Ok(self
+                    .edit(old()?, metadata, json!({"persistentVolumeReclaimPolicy": policy}))
+                    .await?);
+            }
+            Step::CreateClaim(claim) => {
+                create(&self.claims, claim.as_ref(), false).await?;
+                format!("created claim {}", claim.name_any())
+            }
+            Step::DeleteClaim(claim) => {
+                delete_observed(&self.claims, claim.as_ref()).await?;
+                format!("deleted claim {}", claim.name_any())
+            }
+            Step::Expand(name, size) => {
+                self.edit_claim(name, json!({"spec": {"resources": {"requests": {"storage": size}}}}))
+                    .await?;
+                format!("expanding claim {name} to {size}")
+            }
+            Step::Reserve(volume, claim) => {
+                let (namespace, name) = (&self.name.namespace, claim.name_any());
+                let holder = json!({"namespace": namespace, "name": name, "uid": claim.uid(), "resourceVersion": null});
+                self.edit(volume, json!({}), json!({"claimRef": holder})).await?;
+                // Kubernetes should have seen this change before the claim is woken.
+                tokio::time::sleep(POLL).await;
+                format!("gave PersistentVolume {} to claim {name}", volume.name_any())
+            }
+            Step::Wake(name) => {
+                return Ok(self
+                    .edit_claim(name, json!({"metadata": {"annotations": {WAITING: null}}}))
+                    .await?);
+            }
+            Step::SetPolicy(policy) => {
+                let new = objects.new_volume.as_ref().context("the new volume does not exist")?;
+                return Ok(self
+                    .edit(new, json!({}), json!({"persistentVolumeReclaimPolicy": policy}))
+                    .await?);
+            }
+            Step::CreatePod(pod) => {
+                create(&self.pods, pod.as_ref(), false).await?;
+                format!("created pod {}, which continues if this command is interrupted", pod.name_any())
+            }
+            Step::DeletePod => {
+                let summary = match ending(pod()?).filter(|ending| ending.exit_code == 0) {
+                    Some(_) => self.last_line(pod()?).await,
+                    None => None,
+                };
+                delete_observed(&self.pods, pod()?).await?;
+                summary.unwrap_or(format!("deleted pod {}", pod()?.name_any()))
+            }
+            Step::Watch => {
+                show(Report::Waiting(&self.progress(pod()?, objects).await));
+                tokio::time::sleep(POD_POLL).await;
+                return Ok(());
+            }
+            Step::Wait(what) => {
+                show(Report::Waiting(what));
+                tokio::time::sleep(POLL).await;
+                return Ok(());
+            }
+            Step::End(_) => return Ok(()),
+        };
+        show(Report::Done(&done));
+        Ok(())
+    }
+
+    /// Completes a new record, and checks all that can be checked before anything changes.
+    async fn prepare(&self, record: &mut Record) -> anyhow::Result<()> {
+        let name = &record.storage_class;
+        let class = get(&Api::<StorageClass>::all(self.client.clone()), name)
+            .await?
+            .filter(|class| class.provisioner == DRIVER);
+        let class = class.with_context(|| {
+            format!("Holdfast has no StorageClass {name}; choose one with --storage-class")
+        })?;
+        let names_claim =
+            |value: &String| value.contains("${pvc.name}") || value.contains("${pvc.annotations");
+        ensure!(
+            !class.parameters.iter().flat_map(|all| all.values()).any(names_claim),
+            "StorageClass {name} derives a Secret from each claim, and the new volume begins with a temporary one; \
+             choose a class that names the Secret"
+        );
+        if record.image.is_empty() {
+            let namespace = self.namespace;
+            let operator =
+                get(&Api::<Deployment>::namespaced(self.client.clone(), namespace), "holdfast-operator")
+                    .await?;
+            let image = operator
+                .and_then(|operator| operator.spec?.template.spec?.containers.into_iter().next()?.image);
+            record.image = image.with_context(|| {
+                format!("Holdfast is not installed in namespace {namespace}; give its --namespace")
+            })?;
+        }
+        create(&self.claims, &record.new_claim(self.name), true).await?;
+        self.check_pod(record).await
+    }
+
+    async fn check_pod(&self, record: &Record) -> anyhow::Result<()> {
+        create(&self.pods, &record.pod(self.name, false, false), true).await.context(
+            "the namespace must allow a pod that runs as root, as the Pod Security level baseline does, to keep the owners of files",
+        )
+    }
+
+    async fn save(&self, old: &PersistentVolume, record: &Record) -> Result<(), ApiError> {
+        let annotations =
+            json!({MIGRATION: json!(record).to_string(), OLD_CLAIM: json!(record.claim).to_string()});
+        let metadata = json!({"labels": {MIGRATION: label(self.name)}, "annotations": annotations});
+        self.edit(old, metadata, json!({"persistentVolumeReclaimPolicy": RETAIN})).await
+    }
+
+    /// Edits a volume unless it has changed since it was read.
+    async fn edit(
+        &self,
+        volume: &PersistentVolume,
+        mut metadata: Value,
+        spec: Value,
+    ) -> Result<(), ApiError> {
+        metadata["resourceVersion"] = json!(volume.resource_version());
+        let (name, patch) = (volume.name_any(), Patch::Merge(json!({"metadata": metadata, "spec": spec})));
+        let patched = self.volumes.patch(&name, &patch_params(), &patch).await;
+        patched.map(drop).map_err(|why| ApiError::new::<PersistentVolume>("edit", &name, why))
+    }
+
+    async fn edit_claim(&self, name: &str, patch: Value) -> Result<(), ApiError> {
+        let patched = self.claims.patch(name, &patch_params(), &Patch::Merge(patch)).await;
+        patched.map(drop).map_err(|why| ApiError::new::<PersistentVolumeClaim>("edit", name, why))
+    }
+
+    /// The last line of a running pod's log, or else the newest warning about the pod or the new claim.
+    async fn progress(&self, pod: &Pod, objects: &Objects) -> String {
+        let state = format!("pod {} is {}", pod.name_any(), phase(pod).to_lowercase());
+        if phase(pod) != "Pending" {
+            return self.last_line(pod).await.unwrap_or(state);
+        }
+        let unbound = objects.new_claim.as_ref().filter(|claim| !is_bound(claim));
+        for uid in unbound.and_then(ResourceExt::uid).into_iter().chain(pod.uid()) {
+            let about = ListParams::default().fields(&format!("involvedObject.uid={uid},type=Warning"));
+            let events =
+                Api::<Event>::namespaced(self.client.clone(), &self.name.namespace).list(&about).await;
+            if let Some(warning) = events.ok().and_then(|mut events| events.items.pop()?.message) {
+                return format!("{state}: {warning}");
+            }
+        }
+        state
+    }
+
+    async fn last_line(&self, pod: &Pod) -> Option<String> {
+        let tail =
+            LogParams { container: Some(CONTAINER.to_owned()), tail_lines: Some(1), ..LogParams::default() };
+        let log = crate::api::with_timeout(self.pods.logs(&pod.name_any(), &tail)).await.ok()?;
+        log.lines().last().map(str::to_owned)
+    }
+}

@@ -1,0 +1,497 @@
+//! Derives the next step of a migration from its objects. It makes no request.
+
+use anyhow::{Context, anyhow, bail, ensure};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use kube::{Resource, ResourceExt};
+use status::text::listed;
+
+use super::objects::{
+    SETTINGS, application, bytes, capacity, ending, has_mode, holder, is_bound, phase, policy,
+    requested_bytes, saved, volume_of,
+};
+use super::record::{MIGRATED_FROM, MIGRATION, NewVolume, Phase, RETAIN, Record, WAITING, label};
+use super::{Choices, EXIT_FULL, EXIT_XATTR, Goal, Objects, Outcome};
+use crate::DRIVER;
+use crate::admin::quantity;
+use crate::static_pv::{ClaimName, DEFAULT_CLASS};
+
+/// The finalizer that keeps a claim while a pod names it.
+const PROTECTION: &str = "kubernetes.io/pvc-protection";
+
+/// At most one change of one object.
+#[derive(Clone, Debug)]
+pub enum Step {
+    /// Checks that the new claim and the pod can be created, and then does the same as `Save`.
+    Begin(Box<Record>),
+    /// Checks that the quotas allow this claim beside the others, and then does the same as `Save`.
+    BeginFinishing(Box<Record>, Box<PersistentVolumeClaim>),
+    /// Writes the record, and sets the old volume's reclaim policy to `Retain`.
+    Save(Box<Record>),
+    /// Removes the record and gives the old volume this reclaim policy. The migration has ended.
+    Close(String, Outcome),
+    CreateClaim(Box<PersistentVolumeClaim>),
+    DeleteClaim(Box<PersistentVolumeClaim>),
+    /// Raises the request of the claim with this name to this quantity.
+    Expand(String, String),
+    /// Reserves a volume for a claim.
+    Reserve(Box<PersistentVolume>, Box<PersistentVolumeClaim>),
+    /// Removes [`WAITING`] from the claim with this name. Kubernetes then binds it at once, and not at its next periodic sync.
+    Wake(String),
+    /// Sets the reclaim policy of the new volume.
+    SetPolicy(String),
+    CreatePod(Box<Pod>),
+    DeletePod,
+    /// Waits for the pod, and shows its progress.
+    Watch,
+    /// Waits for Kubernetes.
+    Wait(String),
+    End(Outcome),
+}
+
+/// One run of the command.
+pub struct Run<'a> {
+    name: &'a ClaimName,
+    choices: &'a Choices,
+    /// Whether this run has seen a pod at work. A failure before that belongs to an earlier run, and is retried.
+    has_watched: bool,
+    /// Whether this run has seen the end of a pass.
+    has_copied: bool,
+}
+
+fn is_deleted(object: &impl Resource) -> bool {
+    object.meta().deletion_timestamp.is_some()
+}
+
+/// Deletes a claim, or waits until it is gone.
+fn delete(claim: &PersistentVolumeClaim) -> Step {
+    match is_deleted(claim) {
+        true => Step::Wait(format!(
+            "claim {} is being deleted; finalizers: {}",
+            claim.name_any(),
+            claim.finalizers().join(", ")
+        )),
+        false => Step::DeleteClaim(claim.clone().into()),
+    }
+}
+
+fn delete_pod(pod: &Pod) -> Step {
+    if is_deleted(pod) {
+        Step::Wait(format!("pod {} is being deleted", pod.name_any()))
+    } else {
+        Step::DeletePod
+    }
+}
+
+impl<'a> Run<'a> {
+    pub fn new(name: &'a ClaimName, choices: &'a Choices) -> Run<'a> {
+        Run { name, choices, has_watched: false, has_copied: false }
+    }
+
+    pub fn next(&mut self, objects: &Objects) -> anyhow::Result<Step> {
+        let recorded = objects.old_volume.as_ref().map(Record::of).transpose()?.flatten();
+        let Some((old, record)) = objects.old_volume.as_ref().zip(recorded) else {
+            return self.begin(objects);
+        };
+        let temporary = [&objects.old_claim, &objects.new_claim].into_iter().flatten().map(Resource::meta);
+        for meta in temporary.chain(objects.pod.iter().map(Resource::meta)) {
+            let is_ours =
+                meta.labels.as_ref().and_then(|labels| labels.get(MIGRATION)) == Some(&label(self.name));
+            let name = meta.name.as_deref().unwrap_or_default();
+            ensure!(
+                is_ours,
+                "{name} has a name that the migration needs, but not its label; delete that object"
+            );
+        }
+        let chosen = self.with_choices(&record, objects)?;
+        if chosen != record || policy(old) != RETAIN {
+            return Ok(Step::Save(chosen.into()));
+        }
+        match record.phase {
+            Phase::Copying => self.copy(objects, old, record),
+            Phase::Finishing => self.finish(objects, old, record),
+            Phase::Verified => self.hand_over(objects, old, &record),
+            Phase::Abandoning => self.abandon(objects, old, &record),
+        }
+    }
+
+    fn begin(&self, objects: &Objects) -> anyhow::Result<Step> {
+        let name = self.name;
+        let claim = objects.claim.as_ref().with_context(|| format!("claim {name} does not exist"))?;
+        let old = objects.old_volume.as_ref().filter(|_| is_bound(claim) && !is_deleted(claim));
+        let old =
+            old.with_context(|| format!("claim {name} is not bound to a volume, or is being deleted"))?;
+        if old.spec.as_ref().and_then(|spec| spec.csi.as_ref()).is_some_and(|csi| csi.driver == DRIVER) {
+            ensure!(
+                self.choices.goal != Goal::Abandon,
+                "claim {name} is on Holdfast, and no migration is in progress"
+            );
+            return Ok(Step::End(Outcome::Finished {
+                old_volume: claim.annotations().get(MIGRATED_FROM).cloned(),
+            }));
+        }
+        if self.choices.goal == Goal::Abandon {
+            return Ok(Step::End(Outcome::Abandoned));
+        }
+        ensure!(
+            claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) != Some("Block"),
+            "claim {name} is a block device, and only filesystems can be migrated; copy it to a new block claim with dd"
+        );
+        ensure!(
+            !claim.owner_references().iter().any(|owner| owner.kind == "Pod"),
+            "claim {name} is deleted with its pod, so it cannot be migrated; change the class in the pod's template"
+        );
+        self.check_access(objects, claim)?;
+        let start: String = name.name.replace('.', "-").chars().take(36).collect();
+        let id: String = claim.uid().unwrap_or_default().chars().take(8).collect();
+        let size = self.choices.size.unwrap_or_else(|| capacity(old).max(requested_bytes(claim)));
+        let record = Record {
+            phase: Phase::Copying,
+            prefix: format!("{start}-migrate-{id}"),
+            claim: saved(claim),
+            old_policy: policy(old).to_owned(),
+            storage_class: self.choices.storage_class.as_deref().unwrap_or(DEFAULT_CLASS).to_owned(),
+            size: quantity(size),
+            // The step looks up the default.
+            image: self.choices.image.clone().unwrap_or_default(),
+            excluded: self.choices.excluded.clone(),
+            skipped_xattrs: self.choices.skipped_xattrs.clone(),
+            application: application(&objects.users).unwrap_or_default(),
+            is_copied: false,
+            new_volume: None,
+        };
+        Ok(Step::Begin(record.into()))
+    }
+
+    /// The record after this run's choices.
+    fn with_choices(&self, record: &Record, objects: &Objects) -> anyhow::Result<Record> {
+        let (name, Choices { goal, storage_class, size, image, excluded, skipped_xattrs, .. }) =
+            (self.name, self.choices);
+        let mut record = record.clone();
+        match (goal, record.phase) {
+            (Goal::Copy, Phase::Finishing | Phase::Verified) => {
+                bail!("the last step of the migration of {name} has begun; continue it with --finish")
+            }
+            (Goal::Copy | Goal::Finish, Phase::Abandoning) => {
+                bail!("the migration of {name} is being abandoned; complete that with --abandon")
+            }
+            (Goal::Abandon, Phase::Verified) if objects.new_volume.is_some() => {
+                bail!(
+                    "the application may already use the new volume; complete the migration with --finish, and then go back"
+                )
+            }
+            (Goal::Abandon, _) => record.phase = Phase::Abandoning,
+            _ => {}
+        }
+        let class = &record.storage_class;
+        ensure!(
+            storage_class.as_ref().is_none_or(|chosen| chosen == class),
+            "the migration of {name} uses StorageClass {class}; to choose another, use --abandon and begin again"
+        );
+        if let Some(size) = *size {
+            let is_provisioned =
+                objects.new_claim.as_ref().is_some_and(|claim| requested_bytes(claim) > size);
+            ensure!(
+                !is_provisioned,
+                "the new volume has {}, and cannot shrink; use --abandon and begin again",
+                record.size
+            );
+            record.size = quantity(size);
+        }
+        record.image = image.clone().unwrap_or(record.image);
+        for (known, more) in [(&mut record.excluded, excluded), (&mut record.skipped_xattrs, skipped_xattrs)]
+        {
+            known.extend_from_slice(more);
+            known.sort();
+            known.dedup();
+        }
+        Ok(record)
+    }
+
+    /// Fails if the application keeps the goal from being reached.
+    fn check_access(&self, objects: &Objects, claim: &PersistentVolumeClaim) -> anyhow::Result<()> {
+        if self.choices.goal == Goal::Finish {
+            return self.check_unused(objects);
+        }
+        ensure!(
+            !has_mode(claim, "ReadWriteOncePod") || application(&objects.users).is_none(),
+            "claim {} is ReadWriteOncePod, so it cannot be copied while its pod runs; stop the application, and use --finish",
+            self.name
+        );
+        Ok(())
+    }
+
+    /// Pods that have ended count too: Kubernetes does not delete their claims.
+    fn check_unused(&self, objects: &Objects) -> anyhow::Result<()> {
+        let pods = listed(objects.users.iter().map(|pod| format!("{} ({})", pod.name_any(), phase(pod))));
+        ensure!(
+            objects.users.is_empty(),
+            "claim {} is in use by these pods: {pods}; stop the application, delete pods that have ended, and repeat the command",
+            self.name
+        );
+        Ok(())
+    }
+
+    fn copy(&mut self, objects: &Objects, old: &PersistentVolume, record: Record) -> anyhow::Result<Step> {
+        let (name, is_finishing) = (self.name, self.choices.goal == Goal::Finish);
+        // A StatefulSet may delete its claims when it is scaled down. The record has all that the last step needs.
+        let claim = objects.claim.as_ref().filter(|claim| !is_deleted(*claim));
+        let mut current = record.clone();
+        if let Some(claim) = claim {
+            ensure!(volume_of(claim) == Some(old.name_any().as_str()), self.intruder());
+            self.check_access(objects, claim)?;
+            current.claim = saved(claim);
+        }
+        current.application = application(&objects.users).unwrap_or(current.application);
+        current.is_copied &= objects.new_claim.is_some();
+        if current != record {
+            return Ok(Step::Save(current.into()));
+        }
+        let Some(new_claim) = &objects.new_claim else {
+            return Ok(objects
+                .pod
+                .as_ref()
+                .map_or_else(|| Step::CreateClaim(record.new_claim(name).into()), delete_pod));
+        };
+        if is_deleted(new_claim) {
+            return Ok(objects.pod.as_ref().map_or_else(|| delete(new_claim), delete_pod));
+        }
+        if objects.pod.is_none() && self.has_copied && !is_finishing {
+            return Ok(Step::End(Outcome::Copied));
+        }
+        if objects.pod.is_none()
+            && is_finishing
+            && (record.is_copied || claim.is_none() && objects.new_volume.is_some())
+        {
+            let finalizers =
+                claim.iter().flat_map(|claim| claim.finalizers()).filter(|one| *one != PROTECTION);
+            let finalizers = listed(finalizers);
+            ensure!(
+                finalizers.is_empty(),
+                "claim {name} cannot be replaced while it has these finalizers: {finalizers}"
+            );
+            let new =
+                objects.new_volume.as_ref().context("the new claim has lost its volume; use --abandon")?;
+            let waiting = record.final_claim(&old.name_any(), &new.name_any());
+            let new_volume = Some(NewVolume { name: new.name_any(), policy: policy(new).to_owned() });
+            return Ok(Step::BeginFinishing(
+                Record { phase: Phase::Finishing, new_volume, ..record }.into(),
+                waiting.into(),
+            ));
+        }
+        ensure!(
+            claim.is_some() || objects.pod.is_some(),
+            "claim {name} was deleted; its data is kept in PersistentVolume {}; use --finish or --abandon",
+            old.name_any()
+        );
+        let is_pinned = !has_mode(&record.claim, "ReadWriteMany") && application(&objects.users).is_some();
+        Ok(match self.pass(objects, &record, is_pinned)? {
+            Some(step) => step,
+            None if record.is_copied => {
+                self.has_copied = true;
+                Step::DeletePod
+            }
+            None => Step::Save(Record { is_copied: true, ..record }.into()),
+        })
+    }
+
+    /// Runs the pod. Returns `None` once it has succeeded.
+    fn pass(&mut self, objects: &Objects, record: &Record, is_pinned: bool) -> anyhow::Result<Option<Step>> {
+        let size = bytes(&record.size);
+        if let Some((claim, volume)) = objects.new_claim.as_ref().zip(objects.new_volume.as_ref()) {
+            if requested_bytes(claim) < size {
+                return Ok(Some(Step::Expand(claim.name_any(), record.size.clone())));
+            }
+            if capacity(volume) < size {
+                return Ok(Some(Step::Wait(format!("claim {} is being expanded", claim.name_any()))));
+            }
+        }
+        let wanted = record.pod(self.name, self.choices.compare_all, is_pinned);
+        let Some(pod) = &objects.pod else {
+            self.has_watched = true;
+            return Ok(Some(Step::CreatePod(wanted.into())));
+        };
+        if is_deleted(pod) || pod.annotations().get(SETTINGS) != wanted.annotations().get(SETTINGS) {
+            return Ok(Some(delete_pod(pod)));
+        }
+        let exit_code = ending(pod).map(|ending| ending.exit_code);
+        match exit_code {
+            Some(0) => Ok(None),
+            // A pod that an earlier run has left without a node may wait for one that the application has left since.
+            None if !self.has_watched && pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_none()) => {
+                Ok(Some(Step::DeletePod))
+            }
+            None if phase(pod) != "Failed" => {
+                self.has_watched = true;
+                Ok(Some(Step::Watch))
+            }
+            _ if self.has_watched => Err(failure(pod, exit_code)),
+            _ => Ok(Some(Step::DeletePod)),
+        }
+    }
+
+    fn finish(&mut self, objects: &Objects, old: &PersistentVolume, record: Record) -> anyhow::Result<Step> {
+        if let Some(claim) =
+            objects.claim.as_ref().filter(|claim| volume_of(claim) == Some(old.name_any().as_str()))
+        {
+            if let Some(pod) = &objects.pod {
+                return Ok(delete_pod(pod));
+            }
+            // A pod that has started just now may write what it likes: the last pass begins after the claim is gone.
+            if !is_deleted(claim)
+                || objects
+                    .users
+                    .iter()
+                    .any(|pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()))
+            {
+                self.check_unused(objects)?;
+            }
+            return Ok(delete(claim));
+        }
+        if let Some(step) = self.hold_name(objects, old, &record)? {
+            return Ok(step);
+        }
+        ensure!(
+            objects.new_claim.as_ref().is_some_and(|claim| {
+                !is_deleted(claim)
+                    && volume_of(claim) == record.new_volume.as_ref().map(|new| new.name.as_str())
+            }),
+            "claim {} with the copy was deleted; use --abandon and begin again",
+            record.new_claim_name()
+        );
+        let Some(old_claim) = &objects.old_claim else {
+            return Ok(Step::CreateClaim(record.old_claim(self.name).into()));
+        };
+        if let Some(step) = self.bind(old, old_claim, &record)? {
+            return Ok(step);
+        }
+        let step = self.pass(objects, &record, false)?;
+        Ok(step.unwrap_or_else(|| Step::Save(Record { phase: Phase::Verified, ..record }.into())))
+    }
+
+    /// Makes sure that the application's name belongs to a claim for the new volume.
+    fn hold_name(
+        &self,
+        objects: &Objects,
+        old: &PersistentVolume,
+        record: &Record,
+    ) -> anyhow::Result<Option<Step>> {
+        let new =
+            objects.new_volume.as_ref().context("the new volume was deleted; use --abandon")?.name_any();
+        Ok(match &objects.claim {
+            None => Some(Step::CreateClaim(record.final_claim(&old.name_any(), &new).into())),
+            Some(claim) if volume_of(claim) != Some(new.as_str()) => bail!(self.intruder()),
+            Some(claim) => is_deleted(claim).then(|| delete(claim)),
+        })
+    }
+
+    fn hand_over(&self, objects: &Objects, old: &PersistentVolume, record: &Record) -> anyhow::Result<Step> {
+        if let Some(step) = self.hold_name(objects, old, record)? {
+            return Ok(step);
+        }
+        let ((claim, new), kept) = objects
+            .claim
+            .as_ref()
+            .zip(objects.new_volume.as_ref())
+            .zip(record.new_volume.as_ref())
+            .context("the record of the migration names no new volume; use --abandon")?;
+        if let Some(pod) = &objects.pod {
+            return Ok(delete_pod(pod));
+        }
+        if let Some(new_claim) = &objects.new_claim {
+            return Ok(if policy(new) == RETAIN {
+                delete(new_claim)
+            } else {
+                Step::SetPolicy(RETAIN.to_owned())
+            });
+        }
+        if let Some(step) = self.bind(new, claim, record)?.or_else(|| objects.old_claim.as_ref().map(delete))
+        {
+            return Ok(step);
+        }
+        if policy(new) != kept.policy {
+            return Ok(Step::SetPolicy(kept.policy.clone()));
+        }
+        Ok(Step::Close(RETAIN.to_owned(), Outcome::Finished { old_volume: Some(old.name_any()) }))
+    }
+
+    fn abandon(&self, objects: &Objects, old: &PersistentVolume, record: &Record) -> anyhow::Result<Step> {
+        if let Some(pod) = &objects.pod {
+            return Ok(delete_pod(pod));
+        }
+        let is_old = |claim: &&PersistentVolumeClaim| volume_of(claim) == Some(old.name_any().as_str());
+        let restored = objects.claim.as_ref().filter(is_old).filter(|claim| !is_deleted(*claim));
+        // Only the last step takes the claim away. If somebody else has deleted it, it stays deleted.
+        if let Some(new) = &record.new_volume {
+            let step = match (&objects.claim, restored) {
+                (None, _) => Some(Step::CreateClaim(record.restored_claim().into())),
+                (_, Some(claim)) => match &objects.old_claim {
+                    Some(old_claim) => Some(delete(old_claim)),
+                    None => self.bind(old, claim, record)?,
+                },
+                (Some(claim), None) if is_old(&claim) || volume_of(claim) == Some(new.name.as_str()) => {
+                    Some(delete(claim))
+                }
+                (Some(_), None) => bail!(self.intruder()),
+            };
+            if let Some(step) = step {
+                return Ok(step);
+            }
+        }
+        if let Some(new_claim) = &objects.new_claim {
+            return Ok(delete(new_claim));
+        }
+        // Without its claim, a volume with the policy `Delete` would be deleted at once.
+        let policy = if restored.is_some_and(is_bound) { record.old_policy.as_str() } else { RETAIN };
+        Ok(Step::Close(policy.to_owned(), Outcome::Abandoned))
+    }
+
+    /// Binds a claim that names this volume. Returns `None` once it is bound.
+    fn bind(
+        &self,
+        volume: &PersistentVolume,
+        claim: &PersistentVolumeClaim,
+        record: &Record,
+    ) -> anyhow::Result<Option<Step>> {
+        let holder = holder(volume).cloned().unwrap_or_default();
+        if holder.uid != claim.uid() {
+            let ours = [self.name.name.clone(), record.old_claim_name(), record.new_claim_name()];
+            let (namespace, name) = (holder.namespace.unwrap_or_default(), holder.name.unwrap_or_default());
+            ensure!(
+                name.is_empty() || namespace == self.name.namespace && ours.contains(&name),
+                "PersistentVolume {} was given to claim {namespace}/{name} during the migration; release it, and repeat the command",
+                volume.name_any()
+            );
+            return Ok(Some(Step::Reserve(volume.clone().into(), claim.clone().into())));
+        }
+        if claim.annotations().contains_key(WAITING) {
+            return Ok(Some(Step::Wake(claim.name_any())));
+        }
+        Ok((!is_bound(claim)).then(|| Step::Wait(format!("claim {} is being bound", claim.name_any()))))
+    }
+
+    fn intruder(&self) -> String {
+        format!(
+            "something has created claim {} again, with another volume; pause the controller or GitOps tool that did, \
+             delete that claim and its pods, and repeat the command; the data is safe",
+            self.name
+        )
+    }
+}
+
+/// Why the pod has failed, and what to do.
+fn failure(pod: &Pod, exit_code: Option<i32>) -> anyhow::Error {
+    let of_pod = pod.status.as_ref().and_then(|status| status.message.as_deref());
+    let (why, remedy) = match exit_code.and_then(|code| u8::try_from(code).ok()) {
+        Some(EXIT_FULL) => (None, "repeat the command with a larger --size"),
+        Some(EXIT_XATTR) => (None, "to copy without it, repeat the command with --skip-xattr and its name"),
+        Some(1) => (None, "repeat the command to resume"),
+        Some(2) => {
+            (Some("the image has no such copy command"), "choose an image of this release with --image")
+        }
+        _ => (of_pod.or(Some("the copy was killed")), "repeat the command to resume"),
+    };
+    // The message is the end of the log.
+    let logged = ending(pod).and_then(|ending| ending.message.as_deref()?.lines().last());
+    let why = why.or(logged).unwrap_or("see its log").trim_start_matches("holdfast: ");
+    anyhow!("pod {} failed: {why}; the old volume is unchanged; {remedy}, or use --abandon", pod.name_any())
+}

@@ -1,0 +1,309 @@
+//! Plays migrations against a model of Kubernetes, and interrupts them after every step.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use kube::ResourceExt;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::objects::{holder, is_bound, policy, volume_of};
+use super::record::{MIGRATION, Phase, RETAIN, Record, WAITING};
+use super::steps::{Run, Step};
+use super::{Choices, EXIT_FULL, Goal, Objects, Outcome};
+use crate::api::quantities;
+
+fn parse<T: DeserializeOwned>(value: Value) -> T {
+    serde_json::from_value(value).expect("an object")
+}
+
+fn volume(name: &str, driver: &str, claim: &PersistentVolumeClaim) -> PersistentVolume {
+    parse(json!({"metadata": {"name": name}, "spec": {
+        "csi": {"driver": driver, "volumeHandle": name},
+        "capacity": claim.spec.clone().and_then(|spec| spec.resources?.requests),
+        "persistentVolumeReclaimPolicy": "Delete",
+        "claimRef": {"namespace": "shop", "name": claim.name_any(), "uid": claim.uid()},
+    }}))
+}
+
+fn choices(goal: Goal) -> Choices {
+    Choices { goal, ..Choices::default() }
+}
+
+/// One namespace. Each volume's content is a number, which the application raises whenever it can run.
+#[derive(Clone, Default)]
+struct Model {
+    volumes: BTreeMap<String, PersistentVolume>,
+    claims: BTreeMap<String, PersistentVolumeClaim>,
+    content: BTreeMap<String, u32>,
+    /// What the application has last written.
+    written: u32,
+    pod: Option<Pod>,
+    users: Vec<Pod>,
+    exit_code: u8,
+    created: u32,
+}
+
+impl Model {
+    fn new() -> Model {
+        let claim: PersistentVolumeClaim = parse(json!({
+            "metadata": {
+                "name": "data", "namespace": "shop", "uid": "original", "labels": {"app": "db"},
+                "annotations": {"note": "kept", "pv.kubernetes.io/bind-completed": "yes", "volume.kubernetes.io/selected-node": "n1"},
+                "ownerReferences": [{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "set"}],
+            },
+            "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": "ebs", "volumeName": "old", "resources": {"requests": {"storage": "1Gi"}}},
+        }));
+        let mut model = Model::default();
+        model.volumes.insert("old".into(), volume("old", "ebs", &claim));
+        model.claims.insert("data".into(), claim);
+        model.reconcile();
+        model
+    }
+
+    fn start_application(&mut self) {
+        let spec =
+            json!({"nodeName": "n1", "containers": [], "tolerations": [{"key": "db", "operator": "Exists"}]});
+        self.users =
+            vec![parse(json!({"metadata": {"name": "db-0"}, "spec": spec, "status": {"phase": "Running"}}))];
+    }
+
+    fn record(&self) -> Option<Record> {
+        Record::of(&self.volumes["old"]).expect("a record")
+    }
+
+    fn spec(&mut self, volume: &str) -> &mut k8s_openapi::api::core::v1::PersistentVolumeSpec {
+        self.volumes.get_mut(volume).and_then(|volume| volume.spec.as_mut()).expect("a volume")
+    }
+
+    fn read(&self) -> Objects {
+        let (record, claim) = (self.record(), self.claims.get("data").cloned());
+        let named = |name: fn(&Record) -> String| self.claims.get(&name(record.as_ref()?)).cloned();
+        let old = if record.is_some() { Some("old") } else { claim.as_ref().and_then(volume_of) };
+        Objects {
+            old_volume: old.and_then(|name| self.volumes.get(name)).cloned(),
+            new_volume: self.volumes.get("new").cloned(),
+            old_claim: named(Record::old_claim_name),
+            new_claim: named(Record::new_claim_name),
+            claim,
+            pod: self.pod.clone(),
+            users: self.users.clone(),
+        }
+    }
+
+    /// Kubernetes binds and reclaims, and the application writes if its claim is bound.
+    fn reconcile(&mut self) {
+        for claim in self.claims.values_mut() {
+            let volume = volume_of(claim).and_then(|name| self.volumes.get(name));
+            let is_reserved = volume.and_then(holder).is_some_and(|holder| holder.uid == claim.uid());
+            claim.status = Some(parse(json!({"phase": if is_reserved { "Bound" } else { "Pending" }})));
+        }
+        let is_held = |volume: &PersistentVolume| {
+            self.claims.values().any(|claim| holder(volume).is_some_and(|holder| holder.uid == claim.uid()))
+        };
+        self.volumes.retain(|_, volume| policy(volume) == RETAIN || is_held(volume));
+        assert!(self.volumes.contains_key("old"), "the old volume was deleted");
+        if let Some(volume) = self.claims.get("data").filter(|claim| is_bound(claim)).and_then(volume_of) {
+            let content = self.content.entry(volume.to_owned()).or_default();
+            assert_eq!(*content, self.written, "the application has lost data");
+            self.written += 1;
+            *content = self.written;
+        }
+    }
+
+    fn take(&mut self, step: Step) -> Option<Outcome> {
+        match step {
+            Step::Begin(record) | Step::BeginFinishing(record, _) | Step::Save(record) => {
+                let old = self.volumes.get_mut("old").expect("the old volume");
+                old.annotations_mut().insert(MIGRATION.into(), json!(record).to_string());
+                self.spec("old").persistent_volume_reclaim_policy = Some(RETAIN.into());
+            }
+            Step::Close(policy, outcome) => {
+                self.volumes.get_mut("old").expect("the old volume").annotations_mut().remove(MIGRATION);
+                self.spec("old").persistent_volume_reclaim_policy = Some(policy);
+                return Some(outcome);
+            }
+            Step::CreateClaim(mut claim) => {
+                self.created += 1;
+                claim.metadata.uid = Some(self.created.to_string());
+                if volume_of(&claim).is_none() {
+                    self.volumes.insert("new".into(), volume("new", crate::DRIVER, &claim));
+                    claim.spec.get_or_insert_default().volume_name = Some("new".into());
+                }
+                assert!(self.claims.insert(claim.name_any(), *claim).is_none());
+            }
+            Step::DeleteClaim(claim) => {
+                assert!(self.pod.is_none() && (self.users.is_empty() || claim.name_any() != "data"));
+                self.claims.remove(&claim.name_any());
+            }
+            Step::Expand(name, size) => {
+                let spec = self.claims.get_mut(&name).and_then(|claim| claim.spec.as_mut()).expect("a claim");
+                spec.resources = Some(parse(json!({"requests": {"storage": size}})));
+                self.spec("new").capacity = Some(quantities([("storage", &size)]));
+            }
+            Step::Reserve(volume, claim) => {
+                let holder = json!({"namespace": "shop", "name": claim.name_any(), "uid": claim.uid()});
+                self.spec(&volume.name_any()).claim_ref = Some(parse(holder));
+            }
+            Step::Wake(name) => {
+                drop(self.claims.get_mut(&name).expect("a claim").annotations_mut().remove(WAITING))
+            }
+            Step::SetPolicy(policy) => self.spec("new").persistent_volume_reclaim_policy = Some(policy),
+            Step::CreatePod(mut pod) => {
+                pod.spec.get_or_insert_default().node_name = Some("n1".into());
+                assert!(self.pod.replace(*pod).is_none());
+            }
+            Step::DeletePod => self.pod = None,
+            Step::Watch => self.run_pod(),
+            Step::Wait(what) => panic!("nothing is pending, but {what}"),
+            Step::End(outcome) => return Some(outcome),
+        }
+        None
+    }
+
+    fn run_pod(&mut self) {
+        let pod = self.pod.as_mut().expect("a pod");
+        let source = &json!(pod)["spec"]["volumes"][0]["persistentVolumeClaim"];
+        let claim = &self.claims[source["claimName"].as_str().expect("a name")];
+        assert!(is_bound(claim) && volume_of(claim) == Some("old") && source["readOnly"] == true);
+        let state =
+            json!({"terminated": {"exitCode": self.exit_code, "message": "10 files\nholdfast: too small\n"}});
+        let status = json!({"name": "copy", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state});
+        pod.status = Some(parse(json!({"containerStatuses": [status]})));
+        if self.exit_code == 0 {
+            self.content.insert("new".into(), self.content["old"]);
+        }
+    }
+
+    /// Runs the command, and kills it after so many steps.
+    fn run_for(&mut self, steps: usize, choices: &Choices) -> anyhow::Result<Option<Outcome>> {
+        let name = "shop/data".parse().expect("a name");
+        let mut run = Run::new(&name, choices);
+        for _ in 0..steps {
+            let outcome = self.take(run.next(&self.read())?);
+            self.reconcile();
+            if outcome.is_some() {
+                return Ok(outcome);
+            }
+        }
+        Ok(None)
+    }
+
+    fn run(&mut self, choices: &Choices) -> Outcome {
+        self.run_for(100, choices).expect("no error").expect("an end")
+    }
+
+    fn refusal(&mut self, choices: &Choices) -> String {
+        self.run_for(100, choices).expect_err("a refusal").to_string()
+    }
+
+    /// Checks that only the application's claim is left, with this volume and with its own metadata.
+    fn assert_ends_on(&self, volume: &str) {
+        let claim = &self.claims["data"];
+        assert!(self.claims.len() == 1 && self.pod.is_none() && self.record().is_none());
+        assert!(is_bound(claim) && volume_of(claim) == Some(volume));
+        assert!(claim.labels()["app"] == "db" && claim.annotations()["note"] == "kept");
+        assert!(claim.owner_references().len() == 1 && !claim.annotations().contains_key(WAITING));
+        assert_eq!(claim.annotations().contains_key("volume.kubernetes.io/selected-node"), volume == "old");
+        assert_eq!(policy(&self.volumes[volume]), "Delete");
+        assert_eq!(self.volumes.len(), if volume == "old" { 1 } else { 2 });
+    }
+}
+
+#[test]
+fn a_migration_is_finished_or_abandoned_after_an_interruption_at_any_step() {
+    let (finish, abandon) = (choices(Goal::Finish), choices(Goal::Abandon));
+    for steps in 0.. {
+        let mut killed = Model::new();
+        if killed.run_for(steps, &finish).expect("no error").is_some() {
+            assert!(steps > 15);
+            return;
+        }
+        let mut resumed = killed.clone();
+        for _ in 0..2 {
+            assert_eq!(resumed.run(&finish), Outcome::Finished { old_volume: Some("old".into()) });
+            resumed.assert_ends_on("new");
+        }
+        if killed.record().is_some_and(|record| record.phase == Phase::Verified) {
+            assert!(killed.refusal(&abandon).contains("--finish"));
+            continue;
+        }
+        // Each of these runs is killed after one step.
+        let end = (0..100).find_map(|_| killed.run_for(1, &abandon).expect("no error"));
+        assert_eq!(end, Some(Outcome::Abandoned));
+        killed.assert_ends_on("old");
+    }
+}
+
+#[test]
+fn the_copy_runs_beside_the_application_and_the_last_step_does_not() {
+    let mut model = Model::new();
+    model.start_application();
+    assert!(model.refusal(&choices(Goal::Finish)).contains("db-0 (Running)"));
+    assert!(model.record().is_none());
+    model.run_for(3, &choices(Goal::Copy)).expect("a start");
+    let spec = &json!(model.pod)["spec"];
+    assert!(
+        spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+            .to_string()
+            .contains("n1")
+    );
+    assert_eq!(spec["tolerations"][0]["key"], "db");
+    for _ in 0..2 {
+        let before = model.content.get("new").copied();
+        assert_eq!(model.run(&choices(Goal::Copy)), Outcome::Copied);
+        assert!(model.content.get("new").copied() > before);
+    }
+    assert!(model.refusal(&choices(Goal::Finish)).contains("db-0"));
+    assert_eq!(model.claims["data"].uid().as_deref(), Some("original"));
+}
+
+#[test]
+fn a_claim_that_was_deleted_or_created_again_loses_nothing() {
+    let (mut model, finish) = (Model::new(), choices(Goal::Finish));
+    model.run(&choices(Goal::Copy));
+    let mut intruder = model.claims.remove("data").expect("the claim");
+    let mut abandoned = model.clone();
+    abandoned.run(&choices(Goal::Abandon));
+    assert_eq!(policy(&abandoned.volumes["old"]), RETAIN);
+
+    model.run_for(1, &finish).expect("a start");
+    intruder.metadata.uid = Some("intruder".into());
+    intruder.spec.get_or_insert_default().volume_name = None;
+    model.claims.insert("data".into(), intruder);
+    assert!(model.refusal(&finish).contains("created claim shop/data again"));
+    model.claims.remove("data");
+    model.run(&finish);
+    model.assert_ends_on("new");
+}
+
+#[test]
+fn a_volume_that_is_too_small_is_refused_before_the_claim_is_touched() {
+    let mut model = Model { exit_code: EXIT_FULL, ..Model::new() };
+    let refusal = model.refusal(&choices(Goal::Finish));
+    assert!(refusal.contains("failed: too small;") && refusal.contains("larger --size"), "{refusal}");
+    assert_eq!(model.claims["data"].uid().as_deref(), Some("original"));
+    assert!(model.refusal(&Choices { size: Some(1 << 20), ..Choices::default() }).contains("cannot shrink"));
+    model.exit_code = 0;
+    model.run(&Choices { size: Some(2 << 30), ..choices(Goal::Finish) });
+    model.assert_ends_on("new");
+    assert_eq!(json!(model.claims["data"])["spec"]["resources"]["requests"]["storage"], "2Gi");
+}
+
+#[test]
+fn claims_that_cannot_be_copied_are_refused_before_any_change() {
+    for (field, value, reason) in [
+        ("/spec/accessModes/0", "ReadWriteOncePod", "stop the application"),
+        ("/spec/volumeMode", "Block", "block device"),
+        ("/metadata/ownerReferences/0/kind", "Pod", "deleted with its pod"),
+    ] {
+        let mut model = Model::new();
+        model.start_application();
+        let mut claim = json!(model.claims["data"]);
+        claim["spec"]["volumeMode"] = json!("Filesystem");
+        *claim.pointer_mut(field).expect("a field") = json!(value);
+        model.claims.insert("data".into(), parse(claim));
+        assert!(model.refusal(&choices(Goal::Copy)).contains(reason));
+        assert!(model.record().is_none());
+    }
+}
