@@ -8,12 +8,30 @@ use anyhow::Context;
 
 use crate::{go_tools, shell};
 
+const COSIGN: &str = "3.0.4";
 const MINIO: &str = "2025.01.20.14.49.07";
+
+/// The version of [`prometheus`].
+pub const PROMETHEUS: &str = "2.34.0";
 
 /// Returns the path of `minio`.
 pub fn minio() -> anyhow::Result<PathBuf> {
     let binaries = prebuilt(&format!("minio-{MINIO}"), &[format!("minio-server={MINIO}")])?;
     Ok(binaries.context("cannot install MinIO from conda-forge; this test needs micromamba")?.join("minio"))
+}
+
+/// Returns the path of `cosign`.
+pub fn cosign() -> anyhow::Result<PathBuf> {
+    let binaries = prebuilt(&format!("cosign-{COSIGN}"), &[format!("cosign={COSIGN}")])?;
+    Ok(binaries.context("cannot find cosign: install cosign 3, or micromamba")?.join("cosign"))
+}
+
+/// Returns the path of a `prometheus` that discovers targets in Kubernetes, which Debian leaves out.
+pub fn prometheus() -> anyhow::Result<PathBuf> {
+    let binaries = prebuilt(&format!("prometheus-{PROMETHEUS}"), &[format!("prometheus={PROMETHEUS}")])?;
+    let binaries =
+        binaries.context("cannot install Prometheus from conda-forge; this test needs micromamba")?;
+    Ok(binaries.join("prometheus"))
 }
 
 /// Installs packages into the cache once, and returns the directory of their binaries, or `None` if they are unavailable.

@@ -2,9 +2,12 @@
 
 mod architecture;
 mod archive;
-mod cross;
+pub mod cross;
+mod debian;
 mod rdma;
+mod released;
 mod samba;
+mod sysroot;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,13 +15,16 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 
+pub use architecture::Architecture;
 pub use archive::{BUSYBOX, Image, libraries, tar};
+pub use debian::{Apt, Package};
+pub use released::Released;
+pub use sysroot::Sysroot;
 
-use self::architecture::Architecture;
 use crate::{build, shell, tree};
 
 /// Where the image is called what the chart asks for.
-const REPOSITORY: &str = "holdfast.test/holdfast";
+pub const REPOSITORY: &str = "holdfast.test/holdfast";
 
 /// The architecture that the chart takes it to have.
 const OF_CHART: &str = "amd64";
@@ -51,19 +57,18 @@ pub struct Args {
 
 /// Writes the archive, and says which programs take it.
 pub fn run(args: &Args) -> anyhow::Result<()> {
-    ensure!(
-        Path::new(BUSYBOX).exists(),
-        "the image needs busybox for its shell: run `apt-get install busybox-static`"
-    );
+    check_busybox()?;
     if let Some(folder) = &args.files {
         ensure!(!folder.exists(), "{} already exists: name a new directory", folder.display());
         ensure!(
             args.arch.len() + args.binary.len() <= 1,
             "--files takes one architecture: run it once for each"
         );
-        return stripped(&programs(args)?, |programs| product(&default_name(), &programs[0]).fill(folder));
+        return stripped(&programs(&args.binary, &args.arch)?, |programs| {
+            product(&default_name(), &programs[0]).fill(folder)
+        });
     }
-    let programs = programs(args)?;
+    let programs = programs(&args.binary, &args.arch)?;
     let (name, file) = match args.samba {
         true => (samba_name(&default_name()), "holdfast-samba-image.tar"),
         false => (default_name(), "holdfast-image.tar"),
@@ -92,15 +97,25 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The binaries that the arguments ask for, one for each architecture.
-fn programs(args: &Args) -> anyhow::Result<Vec<PathBuf>> {
-    if !args.binary.is_empty() {
-        return args.binary.iter().map(|binary| program(Some(binary))).collect();
+/// Checks that this machine has busybox.
+pub fn check_busybox() -> anyhow::Result<()> {
+    ensure!(
+        Path::new(BUSYBOX).exists(),
+        "the image needs busybox for its shell: run `apt-get install busybox-static`"
+    );
+    Ok(())
+}
+
+/// The `given` binaries, or else release builds for `architectures`, or else one for this machine.
+pub fn programs(given: &[PathBuf], architectures: &[Architecture]) -> anyhow::Result<Vec<PathBuf>> {
+    if !given.is_empty() {
+        return given.iter().map(|binary| program(Some(binary))).collect();
     }
-    if args.arch.is_empty() {
+    if architectures.is_empty() {
         return Ok(vec![program(None)?]);
     }
-    let wanted = [Architecture::Amd64, Architecture::Arm64].into_iter().filter(|one| args.arch.contains(one));
+    let wanted =
+        [Architecture::Amd64, Architecture::Arm64].into_iter().filter(|one| architectures.contains(one));
     // Before the first build, which takes minutes.
     wanted.clone().filter(|one| !one.is_native()).try_for_each(cross::check_toolchain)?;
     wanted.map(|one| if one.is_native() { program(None) } else { cross::build(one) }).collect()
@@ -153,22 +168,30 @@ fn product<'a>(name: &'a str, program: &'a Path) -> Image<'a> {
     Image { name, programs: vec![program], shell: true, rdma: true, ..Image::default() }
 }
 
+/// Writes `program` without its symbols to `copy`.
+pub fn strip(program: &Path, copy: &Path) -> anyhow::Result<()> {
+    let prefix = Architecture::foreign(program).map(|foreign| format!("{}-", foreign.triplet()));
+    let tool = format!("{}strip", prefix.unwrap_or_default());
+    let stripped = shell::read(Command::new(tool).arg("-o").arg(copy).arg(program));
+    stripped
+        .map(drop)
+        .with_context(|| format!("cannot strip {}; install binutils for its architecture", program.display()))
+}
+
 /// Calls `then` with copies of `programs` that have no symbols and are named `holdfast`.
 fn stripped(programs: &[PathBuf], then: impl FnOnce(&[PathBuf]) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let folder = tree::target().join(format!("image-{}", std::process::id()));
     fs::create_dir_all(&folder).context("create a directory for the binaries")?;
-    let strip = |program: &PathBuf| {
+    let copy_of = |program: &PathBuf| {
         let architecture = architecture::of(program);
         let copy = folder.join(architecture).join("holdfast");
         ensure!(!copy.exists(), "two binaries are for {architecture}: give one for each architecture");
         fs::create_dir_all(folder.join(architecture))?;
-        let prefix = Architecture::foreign(program).map(|foreign| format!("{}-", foreign.triplet()));
-        let tool = format!("{}strip", prefix.unwrap_or_default());
-        shell::read(Command::new(tool).arg("-o").arg(&copy).arg(program))?;
+        strip(program, &copy)?;
         Ok(copy)
     };
     let done =
-        programs.iter().map(strip).collect::<anyhow::Result<Vec<_>>>().and_then(|copies| then(&copies));
+        programs.iter().map(copy_of).collect::<anyhow::Result<Vec<_>>>().and_then(|copies| then(&copies));
     fs::remove_dir_all(&folder).context("remove the stripped binaries")?;
     done
 }

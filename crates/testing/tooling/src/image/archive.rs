@@ -13,8 +13,8 @@ use anyhow::Context;
 use serde_json::{Value, json};
 
 use super::architecture::{self, Architecture};
-use super::cross::Sysroot;
 use super::rdma;
+use super::sysroot::Sysroot;
 use crate::shell;
 
 /// Where Debian puts it.
@@ -37,7 +37,7 @@ pub struct Image<'a> {
     /// The programs for /bin, all of one architecture. Those of another architecture than this machine's get libraries
     /// only together with `shell`.
     pub programs: Vec<&'a Path>,
-    /// Files of this machine that keep their paths, with the libraries that they need.
+    /// Files of this machine or of `sysroot` that keep their paths, with the libraries that they need.
     pub files: Vec<PathBuf>,
     /// Whether it has busybox too, for a shell and all that belongs to one.
     pub shell: bool,
@@ -45,6 +45,10 @@ pub struct Image<'a> {
     pub rdma: bool,
     /// What it runs, with the arguments that are given; without it, they name a program.
     pub entrypoint: Option<&'a str>,
+    /// The packages that provide the shell and the libraries, instead of this machine.
+    pub sysroot: Option<&'a Sysroot>,
+    /// A directory whose files and links are added last, at the same paths below the root.
+    pub overlay: Option<&'a Path>,
 }
 
 /// The media type of an index, which lists manifests or other indexes.
@@ -133,10 +137,14 @@ impl Image<'_> {
         fs::write(root.join("etc/group"), GROUP)?;
         let foreign = self.programs.first().copied().and_then(Architecture::foreign).filter(|_| self.shell);
         let downloads = root.with_extension(format!("sysroot-{}", std::process::id()));
-        let sysroot = foreign.map(|architecture| Sysroot::download(architecture, downloads)).transpose()?;
-        let sysroot = sysroot.as_ref();
+        let downloaded = match (self.sysroot, foreign) {
+            (None, Some(architecture)) => Some(Sysroot::download(architecture, &downloads, &[])?),
+            _ => None,
+        };
+        let sysroot = self.sysroot.or(downloaded.as_ref());
         if self.shell {
-            add(&sysroot.map_or(Ok(BUSYBOX.into()), |sysroot| sysroot.find(BUSYBOX))?, sysroot, root)?;
+            let busybox = Path::new(BUSYBOX);
+            add(&sysroot.map_or(Ok(busybox.into()), |sysroot| sysroot.find(busybox))?, sysroot, root)?;
             // Debian builds the same applets for every architecture.
             for applet in shell::read(Command::new(BUSYBOX).arg("--list"))?.lines() {
                 if applet != "busybox" {
@@ -145,9 +153,18 @@ impl Image<'_> {
             }
         }
         self.programs.iter().try_for_each(|program| add(program, sysroot, root))?;
-        self.files.iter().try_for_each(|file| copy(file, root).and_then(|()| copy_libraries(file, root)))?;
+        self.files.iter().try_for_each(|file| match sysroot {
+            Some(sysroot) => sysroot.copy(file, root),
+            None => copy(file, root).and_then(|()| copy_libraries(file, root)),
+        })?;
         if self.rdma {
             add_rdma(sysroot, root)?;
+        }
+        if let Some(sysroot) = sysroot {
+            sysroot.copy_licenses(root)?;
+        }
+        if let Some(overlay) = self.overlay {
+            shell::read(Command::new("cp").arg("--archive").arg(overlay.join(".")).arg(root))?;
         }
         // Whatever this machine's files and its umask say.
         shell::read(Command::new("chmod").args(["--recursive", "u=rwX,go=rX"]).arg(root))?;
@@ -276,10 +293,7 @@ mod tests {
         let variants = programs.each_ref().map(|program| Image {
             name: "tool:1",
             programs: vec![program],
-            files: Vec::new(),
-            shell: false,
-            rdma: false,
-            entrypoint: None,
+            ..Image::default()
         });
         let archive = folder.path().join("both.tar");
         write_variants(&variants, &archive).expect("an archive");
@@ -306,10 +320,8 @@ mod tests {
         let image = Image {
             name: "registry.example.com:5000/a/tool:1.2",
             programs: vec![Path::new("/bin/cat")],
-            files: Vec::new(),
-            shell: false,
-            rdma: false,
             entrypoint: Some("/bin/cat"),
+            ..Image::default()
         };
         let [one, two] = ["one.tar", "two.tar"].map(|name| folder.path().join(name));
         image.write(&one).expect("an archive");

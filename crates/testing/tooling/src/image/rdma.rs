@@ -3,9 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The Debian packages that contain the files and the libraries that these need. Debian 13 renamed the first one.
-pub const PACKAGES: [&str; 6] =
-    ["librdmacm1", "librdmacm1t64", "libibverbs1", "ibverbs-providers", "libnl-3-200", "libnl-route-3-200"];
+/// The Debian packages that contain the files. Debian 13 renamed the first one, which still provides this name.
+pub const PACKAGES: [&str; 2] = ["librdmacm1", "ibverbs-providers"];
 
 /// The absolute paths of librdmacm, the providers and their configuration below `root`. Empty unless all are there.
 pub fn files(root: &Path, triplet: &str) -> Vec<PathBuf> {
