@@ -240,6 +240,8 @@ fn suites() -> Vec<(Suite, Body)> {
             kubernetes::full(tally, 1, &["claim", "churn", "arenas"])
         }),
         exclusive("cluster::platforms", Full, |_, tally| kubernetes::platforms(tally)),
+        exclusive("cluster::release", Full, |_, tally| kubernetes::release(tally)),
+        exclusive("cluster::release-upgrade", Full, |_, tally| kubernetes::release_upgrade(tally)),
         exclusive("cluster::snapshots", Full, |_, tally| kubernetes::full(tally, 3, &["snapshots"])),
         exclusive("cluster::plugin", Full, |_, tally| kubernetes::full(tally, 3, &["plugin"])),
         exclusive("cluster::console", Full, |_, tally| kubernetes::full(tally, 1, &["console"])),

@@ -6,7 +6,8 @@
 //! | `verify`, `fix` | static checks of code and documentation; automatic fixes |
 //! | `dev_build` | the one dev build that all tests share |
 //! | `sim`, `e2e` | the simulator and the system tests, which are programs of their own |
-//! | `dist`, `manifests`, `docs` | the release archive; generated manifests; generated reference pages |
+//! | `release`, `dist`, `licenses` | all files of a release; its archive; the licenses of the dependencies |
+//! | `manifests`, `docs` | generated manifests; generated reference pages |
 
 mod check;
 mod dev_build;
@@ -14,7 +15,9 @@ mod dist;
 mod docs;
 mod e2e;
 mod fix;
+mod licenses;
 mod manifests;
+mod release;
 mod sim;
 mod test;
 mod verify;
@@ -62,6 +65,8 @@ enum Command {
     Image(image::Args),
     /// Write an archive of the release binary that unpacks into /usr/local.
     Dist,
+    /// Write all files of a release, and optionally sign and push them.
+    Release(release::Args),
     /// Generate the manifests from the chart and the CRDs.
     Manifests,
     /// Generate the CRDs and the references for commands, chart values and resources.
@@ -84,6 +89,7 @@ fn main() -> ExitCode {
         Command::Bench(args) => e2e::forward("bench", &args),
         Command::Image(args) => image::run(&args),
         Command::Dist => dist::run(),
+        Command::Release(args) => release::run(&args),
         Command::Manifests => manifests::run(),
         Command::Docs => docs::run(),
     };

@@ -35,6 +35,7 @@ mod partitions;
 mod platforms;
 mod plugin;
 mod policies;
+mod published;
 mod rebuild;
 mod reinstall;
 mod replication;
@@ -86,6 +87,8 @@ const CHECKS: &[(&str, Check)] = &[
 const LONG: &[(&str, Check)] = &[
     ("upgrade", upgrade::run),
     ("platforms", platforms::run),
+    ("release", published::install),
+    ("release-upgrade", published::upgrade),
     ("deleted-node", deleted_node::run),
     ("reinstall", reinstall::run),
     ("restore", restore::run),

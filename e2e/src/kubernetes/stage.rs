@@ -27,6 +27,20 @@ pub fn platforms(tally: &mut Tally) -> anyhow::Result<()> {
     run(tally, &Up { ipv6: true, empty: true, ..lab(3) }, &["platforms"])
 }
 
+/// Runs the check `release`, which installs Holdfast from a registry.
+pub fn release(tally: &mut Tally) -> anyhow::Result<()> {
+    run(tally, &Up { empty: true, ..lab(3) }, &["release"])
+}
+
+/// Runs the check `release-upgrade`, if there is a binary of the previous release.
+pub fn release_upgrade(tally: &mut Tally) -> anyhow::Result<()> {
+    if std::env::var_os("HOLDFAST_OLD_BINARY").is_none() {
+        println!("cluster: skipped the upgrade to a release: set HOLDFAST_OLD_BINARY");
+        return Ok(());
+    }
+    run(tally, &Up { empty: true, ..lab(3) }, &["release-upgrade"])
+}
+
 /// Installs Prometheus, which no other check needs, and runs the check `monitoring`.
 pub fn monitoring(tally: &mut Tally) -> anyhow::Result<()> {
     setup::packages(setup::PROMETHEUS)?;

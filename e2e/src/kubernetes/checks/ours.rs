@@ -271,11 +271,22 @@ pub fn delete_pod(cluster: &Cluster, part: Part, pod: &Pod, by_force: bool) -> a
 
 /// Upgrades the release to an image with another tag, and waits until every pod is made of it.
 pub fn upgrade(cluster: &Cluster, tag: &str) -> anyhow::Result<()> {
+    replace_all(cluster, &format!(":{tag}"), || {
+        release::upgrade(cluster, &["--reuse-values", "--set-string", &format!("image.tag={tag}")])
+    })
+}
+
+/// Starts an upgrade, and waits until the name of every pod's image ends with `suffix`.
+pub fn replace_all(
+    cluster: &Cluster,
+    suffix: &str,
+    start: impl FnOnce() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let count = |part| Ok::<_, anyhow::Error>((part, pods(cluster, part)?.len()));
     let before = Part::ALL.into_iter().map(count).collect::<anyhow::Result<Vec<_>>>()?;
-    release::upgrade(cluster, &["--reuse-values", "--set-string", &format!("image.tag={tag}")])?;
-    let is_new = |pod: &&Pod| pod.image.ends_with(&format!(":{tag}"));
-    wait::until(UPGRADED_MAX, &format!("was every pod made of the image with the tag {tag}"), || {
+    start()?;
+    let is_new = |pod: &&Pod| pod.image.ends_with(suffix);
+    wait::until(UPGRADED_MAX, &format!("was every pod made of an image named *{suffix}"), || {
         for (part, count) in &before {
             if pods(cluster, *part)?.iter().filter(is_new).count() < *count {
                 return Ok(false);
