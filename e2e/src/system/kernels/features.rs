@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use rustix::fs::{AtFlags, FallocateFlags, OFlags, StatxFlags};
 use rustix::io::Errno;
 use tooling::shell;
@@ -14,6 +14,9 @@ use crate::system::tmpfile;
 /// The major and minor version of a kernel.
 pub type Version = (u32, u32);
 
+/// The first kernel with `FALLOC_FL_ZERO_RANGE` on FUSE.
+pub const ZERO_RANGE_SINCE: Version = (5, 14);
+
 /// The first kernel with `O_TMPFILE` on FUSE.
 pub const TMPFILE_SINCE: Version = (6, 1);
 
@@ -21,10 +24,10 @@ pub const TMPFILE_SINCE: Version = (6, 1);
 pub const SHARED_MAPS_SINCE: Version = (6, 6);
 
 /// The version of the running kernel.
-pub fn running() -> anyhow::Result<Version> {
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease")?;
+pub fn running() -> Version {
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").expect("the tests need /proc");
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map_while(|number| number.parse().ok());
-    numbers.next().zip(numbers.next()).with_context(|| format!("parse the kernel release {release:?}"))
+    numbers.next().zip(numbers.next()).expect("a kernel release begins with two numbers")
 }
 
 /// Each call must work from its version on. Before, it fails with the documented error, or works through a backport.
@@ -37,9 +40,9 @@ pub fn check(dir: &Path, is_shared: bool) -> anyhow::Result<()> {
     let birth_time = if found.stx_mask & StatxFlags::BTIME.bits() == 0 { Err(Errno::NODATA) } else { Ok(()) };
     let maps_since = if is_shared { SHARED_MAPS_SINCE } else { (0, 0) };
 
-    let kernel = running()?;
+    let kernel = running();
     for (name, since, missing, result) in [
-        ("FALLOC_FL_ZERO_RANGE", (5, 14), Errno::OPNOTSUPP, zeroed),
+        ("FALLOC_FL_ZERO_RANGE", ZERO_RANGE_SINCE, Errno::OPNOTSUPP, zeroed),
         ("O_TMPFILE", TMPFILE_SINCE, Errno::OPNOTSUPP, tmpfile::create(dir, OFlags::empty()).map(drop)),
         ("birth time", (6, 6), Errno::NODATA, birth_time),
         ("MAP_SHARED", maps_since, Errno::NODEV, map(&path, "MAP_SHARED")?),

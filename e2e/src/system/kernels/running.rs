@@ -31,7 +31,7 @@ fn exclusive(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 }
 
 fn shared(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let (scratch, kernel) = (run.scratch("shared")?, features::running()?);
+    let (scratch, kernel) = (run.scratch("shared")?, features::running());
     let can_map = kernel >= features::SHARED_MAPS_SINCE;
     let mut tests = vec!["descriptors", "sendfile", "records", "replaced", "created"];
     tests.extend((kernel >= features::TMPFILE_SINCE).then_some("calls"));

@@ -10,6 +10,8 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
+use crate::system::kernels::features;
+
 /// The ordinary users and their groups of the same number; both are in [`SHARED`] too.
 pub const USERS: [u32; 2] = [61001, 61002];
 /// A group.
@@ -254,7 +256,8 @@ impl Then {
                     keep | FallocateFlags::PUNCH_HOLE,
                     FallocateFlags::ZERO_RANGE,
                 ];
-                Then::Allocate { mode: pick(random, &modes), at, len }
+                let supported = modes.len() - usize::from(features::running() < features::ZERO_RANGE_SINCE);
+                Then::Allocate { mode: pick(random, &modes[..supported]), at, len }
             }
             16..17 => Then::Chmod { mode: mode(random) },
             17..19 => Then::Chown { owner: owner(random), group: owner(random) },
