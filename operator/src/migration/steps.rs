@@ -1,19 +1,17 @@
 //! Derives the next step of a migration from its objects. It makes no request.
 
-use anyhow::{Context, anyhow, bail, ensure};
+mod choices;
+mod pass;
+
+use anyhow::{Context, bail, ensure};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::{Resource, ResourceExt};
 use status::text::listed;
 
-use super::objects::{
-    SETTINGS, application, bytes, capacity, ending, has_mode, holder, is_bound, phase, policy,
-    requested_bytes, saved, volume_of,
-};
-use super::record::{MIGRATED_FROM, MIGRATION, NewVolume, Phase, RETAIN, Record, WAITING, label};
-use super::{Choices, EXIT_FULL, EXIT_XATTR, Goal, Objects, Outcome};
-use crate::DRIVER;
-use crate::admin::quantity;
-use crate::static_pv::{ClaimName, DEFAULT_CLASS};
+use super::objects::{application, has_mode, holder, is_bound, phase, policy, saved, volume_of};
+use super::record::{MIGRATION, NewVolume, Phase, RETAIN, Record, WAITING, label};
+use super::{Choices, Goal, Objects, Outcome};
+use crate::static_pv::ClaimName;
 
 /// The finalizer that keeps a claim while a pod names it.
 const PROTECTION: &str = "kubernetes.io/pvc-protection";
@@ -114,99 +112,6 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn begin(&self, objects: &Objects) -> anyhow::Result<Step> {
-        let name = self.name;
-        let claim = objects.claim.as_ref().with_context(|| format!("claim {name} does not exist"))?;
-        let old = objects.old_volume.as_ref().filter(|_| is_bound(claim) && !is_deleted(claim));
-        let old =
-            old.with_context(|| format!("claim {name} is not bound to a volume, or is being deleted"))?;
-        if old.spec.as_ref().and_then(|spec| spec.csi.as_ref()).is_some_and(|csi| csi.driver == DRIVER) {
-            ensure!(
-                self.choices.goal != Goal::Abandon,
-                "claim {name} is on Holdfast, and no migration is in progress"
-            );
-            return Ok(Step::End(Outcome::Finished {
-                old_volume: claim.annotations().get(MIGRATED_FROM).cloned(),
-            }));
-        }
-        if self.choices.goal == Goal::Abandon {
-            return Ok(Step::End(Outcome::Abandoned));
-        }
-        ensure!(
-            claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) != Some("Block"),
-            "claim {name} is a block device, and only filesystems can be migrated; copy it to a new block claim with dd"
-        );
-        ensure!(
-            !claim.owner_references().iter().any(|owner| owner.kind == "Pod"),
-            "claim {name} is deleted with its pod, so it cannot be migrated; change the class in the pod's template"
-        );
-        self.check_access(objects, claim)?;
-        let start: String = name.name.replace('.', "-").chars().take(36).collect();
-        let id: String = claim.uid().unwrap_or_default().chars().take(8).collect();
-        let size = self.choices.size.unwrap_or_else(|| capacity(old).max(requested_bytes(claim)));
-        let record = Record {
-            phase: Phase::Copying,
-            prefix: format!("{start}-migrate-{id}"),
-            claim: saved(claim),
-            old_policy: policy(old).to_owned(),
-            storage_class: self.choices.storage_class.as_deref().unwrap_or(DEFAULT_CLASS).to_owned(),
-            size: quantity(size),
-            // The step looks up the default.
-            image: self.choices.image.clone().unwrap_or_default(),
-            excluded: self.choices.excluded.clone(),
-            skipped_xattrs: self.choices.skipped_xattrs.clone(),
-            application: application(&objects.users).unwrap_or_default(),
-            is_copied: false,
-            new_volume: None,
-        };
-        Ok(Step::Begin(record.into()))
-    }
-
-    /// The record after this run's choices.
-    fn with_choices(&self, record: &Record, objects: &Objects) -> anyhow::Result<Record> {
-        let (name, Choices { goal, storage_class, size, image, excluded, skipped_xattrs, .. }) =
-            (self.name, self.choices);
-        let mut record = record.clone();
-        match (goal, record.phase) {
-            (Goal::Copy, Phase::Finishing | Phase::Verified) => {
-                bail!("the last step of the migration of {name} has begun; continue it with --finish")
-            }
-            (Goal::Copy | Goal::Finish, Phase::Abandoning) => {
-                bail!("the migration of {name} is being abandoned; complete that with --abandon")
-            }
-            (Goal::Abandon, Phase::Verified) if objects.new_volume.is_some() => {
-                bail!(
-                    "the application may already use the new volume; complete the migration with --finish, and then go back"
-                )
-            }
-            (Goal::Abandon, _) => record.phase = Phase::Abandoning,
-            _ => {}
-        }
-        let class = &record.storage_class;
-        ensure!(
-            storage_class.as_ref().is_none_or(|chosen| chosen == class),
-            "the migration of {name} uses StorageClass {class}; to choose another, use --abandon and begin again"
-        );
-        if let Some(size) = *size {
-            let is_provisioned =
-                objects.new_claim.as_ref().is_some_and(|claim| requested_bytes(claim) > size);
-            ensure!(
-                !is_provisioned,
-                "the new volume has {}, and cannot shrink; use --abandon and begin again",
-                record.size
-            );
-            record.size = quantity(size);
-        }
-        record.image = image.clone().unwrap_or(record.image);
-        for (known, more) in [(&mut record.excluded, excluded), (&mut record.skipped_xattrs, skipped_xattrs)]
-        {
-            known.extend_from_slice(more);
-            known.sort();
-            known.dedup();
-        }
-        Ok(record)
-    }
-
     /// Fails if the application keeps the goal from being reached.
     fn check_access(&self, objects: &Objects, claim: &PersistentVolumeClaim) -> anyhow::Result<()> {
         if self.choices.goal == Goal::Finish {
@@ -292,41 +197,6 @@ impl<'a> Run<'a> {
             }
             None => Step::Save(Record { is_copied: true, ..record }.into()),
         })
-    }
-
-    /// Runs the pod. Returns `None` once it has succeeded.
-    fn pass(&mut self, objects: &Objects, record: &Record, is_pinned: bool) -> anyhow::Result<Option<Step>> {
-        let size = bytes(&record.size);
-        if let Some((claim, volume)) = objects.new_claim.as_ref().zip(objects.new_volume.as_ref()) {
-            if requested_bytes(claim) < size {
-                return Ok(Some(Step::Expand(claim.name_any(), record.size.clone())));
-            }
-            if capacity(volume) < size {
-                return Ok(Some(Step::Wait(format!("claim {} is being expanded", claim.name_any()))));
-            }
-        }
-        let wanted = record.pod(self.name, self.choices.compare_all, is_pinned);
-        let Some(pod) = &objects.pod else {
-            self.has_watched = true;
-            return Ok(Some(Step::CreatePod(wanted.into())));
-        };
-        if is_deleted(pod) || pod.annotations().get(SETTINGS) != wanted.annotations().get(SETTINGS) {
-            return Ok(Some(delete_pod(pod)));
-        }
-        let exit_code = ending(pod).map(|ending| ending.exit_code);
-        match exit_code {
-            Some(0) => Ok(None),
-            // A pod that an earlier run has left without a node may wait for one that the application has left since.
-            None if !self.has_watched && pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_none()) => {
-                Ok(Some(Step::DeletePod))
-            }
-            None if phase(pod) != "Failed" => {
-                self.has_watched = true;
-                Ok(Some(Step::Watch))
-            }
-            _ if self.has_watched => Err(failure(pod, exit_code)),
-            _ => Ok(Some(Step::DeletePod)),
-        }
     }
 
     fn finish(&mut self, objects: &Objects, old: &PersistentVolume, record: Record) -> anyhow::Result<Step> {
@@ -476,22 +346,4 @@ impl<'a> Run<'a> {
             self.name
         )
     }
-}
-
-/// Why the pod has failed, and what to do.
-fn failure(pod: &Pod, exit_code: Option<i32>) -> anyhow::Error {
-    let of_pod = pod.status.as_ref().and_then(|status| status.message.as_deref());
-    let (why, remedy) = match exit_code.and_then(|code| u8::try_from(code).ok()) {
-        Some(EXIT_FULL) => (None, "repeat the command with a larger --size"),
-        Some(EXIT_XATTR) => (None, "to copy without it, repeat the command with --skip-xattr and its name"),
-        Some(1) => (None, "repeat the command to resume"),
-        Some(2) => {
-            (Some("the image has no such copy command"), "choose an image of this release with --image")
-        }
-        _ => (of_pod.or(Some("the copy was killed")), "repeat the command to resume"),
-    };
-    // The message is the end of the log.
-    let logged = ending(pod).and_then(|ending| ending.message.as_deref()?.lines().last());
-    let why = why.or(logged).unwrap_or("see its log").trim_start_matches("holdfast: ");
-    anyhow!("pod {} failed: {why}; the old volume is unchanged; {remedy}, or use --abandon", pod.name_any())
 }
