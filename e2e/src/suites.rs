@@ -252,6 +252,9 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::gateways", Full, |_, tally| kubernetes::full(tally, 3, &["gateways"])),
         exclusive("cluster::replication", Full, |_, tally| kubernetes::full(tally, 3, &["replication"])),
         exclusive("cluster::monitoring", Full, |_, tally| kubernetes::monitoring(tally)),
+        exclusive("cluster::neighbors", Full, |_, tally| {
+            kubernetes::full(tally, 3, &["neighbor-prometheus", "neighbor-velero", "neighbor-cnpg"])
+        }),
         exclusive("cluster::rebuild", Full, |_, tally| kubernetes::full(tally, 3, &["rebuild"])),
         exclusive("cluster::backups", Full, |_, tally| kubernetes::full(tally, 1, &["backups"])),
         exclusive("cluster::block", Full, |_, tally| {

@@ -26,6 +26,7 @@ mod locality;
 mod machines;
 mod modes;
 mod monitoring;
+mod neighbors;
 mod node_pool;
 mod nodes;
 mod other_ways;
@@ -104,6 +105,9 @@ const LONG: &[(&str, Check)] = &[
     ("rebuild", rebuild::run),
     ("backups", backups::run),
     ("monitoring", monitoring::run),
+    ("neighbor-prometheus", neighbors::prometheus),
+    ("neighbor-velero", neighbors::velero),
+    ("neighbor-cnpg", neighbors::cnpg),
     ("doctor", doctor::run),
     ("kills", kills::run),
     ("leader", leader::run),
