@@ -312,6 +312,10 @@ pub const ALL: &[Fault] = &[
     }),
     ("read-cache Warning [db]", "ssh n1 dmesg", |w| read_cache(w, "hung")),
     ("read-cache Warning [db]", "ssh n1 dmesg", |w| read_cache(w, "failed")),
+    ("read-cache Warning [db]", "ssh n1 df", |w| {
+        read_cache(w, "disk-full");
+        w.client().read_cache.as_mut().expect("a cache").used_bytes = 0;
+    }),
     ("cluster Failure [db web]", "cluster.create=true", |w| w.kubernetes.clusters = Some(Vec::new())),
     ("cluster Warning []", "describe clusters", |w| {
         let cluster = &mut w.kubernetes.clusters.get_or_insert_default()[0];
@@ -335,7 +339,7 @@ fn unready(name: &str, reason: &str) -> Unready {
 pub fn read_cache(world: &mut World, state: &str) {
     world.client().mounts = parsed(json!([{"volume": "db"}]));
     world.client().read_cache = parsed(json!({
-        "dir": "/cache", "state": state, "size_bytes": 9, "used_bytes": 9, "entries": 1, "rejected_entries": 1, "timeouts": 1,
+        "dir": "/cache", "state": state, "size_bytes": 90, "used_bytes": 9, "entries": 1, "rejected_entries": 1, "timeouts": 1,
         "dropped_fills": 1,
     }));
 }

@@ -15,7 +15,7 @@
 //! | `claims` | mounts, full claims, pending claims |
 //! | `block` | nodes without loop devices; devices that a node keeps open |
 //! | `leases` | mounts of shared volumes that keep others waiting |
-//! | `read_cache` | read caches whose disks fail or hang |
+//! | `read_cache` | read caches whose disks fail, hang or have no space |
 //! | `memory` | pods that use far more memory than they request |
 //! | `workloads` | FUSE, kubelet's directory, Holdfast's pods, the Cluster resource |
 

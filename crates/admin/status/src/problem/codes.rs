@@ -82,6 +82,8 @@ codes! {
     StorageNetwork = "storage-network",
     /// The disk of a read cache fails or does not answer, so reads bypass the cache.
     ReadCacheFailed = "read-cache-failed",
+    /// A read cache holds little or nothing, because its filesystem is nearly full.
+    ReadCacheNoSpace = "read-cache-no-space",
 
     // Metadata
     /// This replica follows the leader, whose address is the subject. This is no fault.
