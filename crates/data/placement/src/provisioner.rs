@@ -7,9 +7,13 @@ use std::sync::Arc;
 
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{Answer, Command, Envelope, PolicyChange, Query, Reply, SnapshotChange, VolumeInfo};
-use types::{Errno, VolumeOptions};
+use types::limits::LimitKind;
+use types::{Errno, VolumeOption, VolumeOptions};
 
 use crate::{Driver, DriverError};
+
+/// A refusal names at most this many nodes.
+const NAMED_MAX: usize = 10;
 
 /// Wraps the metadata service so that a new volume has placement groups, and is writable at once.
 pub struct GroupProvisioner {
@@ -56,7 +60,7 @@ impl GroupProvisioner {
                 // Deleting a volume must not raise the feature level, which would prevent rolling back an upgrade.
                 SnapshotChange::Trash { .. } => driver.level() > 0,
                 SnapshotChange::Clone { options, .. } if !options.extensions().is_empty() => {
-                    options_blocker(&driver, options.level()).await.is_none()
+                    options_blocker(&driver, Levels::of_volume(options)).await.is_none()
                 }
                 _ => driver.require_level_of(change.level()).await.is_ok(),
             };
@@ -131,7 +135,7 @@ async fn admit(
     narrow.set_cluster_defaults(None);
     let is_supported = driver.presence().is_cluster() && driver.level() >= narrow.level();
     let mut reply = Reply::Failed(Errno::EOPNOTSUPP);
-    if is_supported && options_blocker(driver, narrow.level()).await.is_none() {
+    if is_supported && options_blocker(driver, Levels::of_volume(&narrow)).await.is_none() {
         driver.choose_home(&mut narrow);
         let command = with_options(envelope.command.clone(), narrow);
         reply = send(Envelope { command, ..envelope.clone() }).await?;
@@ -146,20 +150,56 @@ async fn admit(
     Ok(reply)
 }
 
-/// Why a volume cannot have options of this feature level yet. An old replica could not decode the log entry, and an old
-/// client could not mount the volume. On one machine, this raises the feature level.
-pub(crate) async fn options_blocker(driver: &Driver, level: u32) -> Option<String> {
-    if let Err(error) = driver.require_level_of(level).await {
+/// The feature levels that some options need.
+#[derive(Clone, Copy)]
+pub(crate) struct Levels {
+    /// That of the cluster. An old replica could not decode the log entry.
+    cluster: u32,
+    /// That of the clients, which do not hold back the cluster's. An old one would not follow the options.
+    clients: u32,
+}
+
+impl Levels {
+    /// The same level for the cluster and its clients.
+    pub(crate) fn all(level: u32) -> Levels {
+        Levels { cluster: level, clients: level }
+    }
+
+    /// What a change of these options needs; `None` if there are none.
+    pub(crate) fn of_change(options: &[&VolumeOption]) -> Option<Levels> {
+        let cluster = options.iter().map(|option| option.level).max()?;
+        let binding = options.iter().filter(|option| !is_optional_for_clients(option.name));
+        Some(Levels { cluster, clients: binding.map(|option| option.level).max().unwrap_or(0) })
+    }
+
+    fn of_volume(options: &VolumeOptions) -> Levels {
+        let set = options.extensions().into_iter().filter_map(|(name, _)| VolumeOption::named(name));
+        let set = Levels::of_change(&set.collect::<Vec<_>>());
+        match set {
+            Some(set) if options.paths.classes.is_empty() => Levels { cluster: options.level(), ..set },
+            _ => Levels::all(options.level()),
+        }
+    }
+}
+
+/// A client of release 0.2 has no read cache and ignores limits. One such client must not keep the others from having them.
+fn is_optional_for_clients(name: &str) -> bool {
+    name == VolumeOptions::READ_CACHE || LimitKind::ALL.iter().any(|kind| kind.option() == name)
+}
+
+/// Why a volume cannot have options that need these levels yet. On one machine, this raises the feature level.
+pub(crate) async fn options_blocker(driver: &Driver, levels: Levels) -> Option<String> {
+    if let Err(error) = driver.require_level_of(levels.cluster).await {
         return Some(error.to_string());
     }
-    let old_clients = driver.old_clients().await.join(", ");
-    if !old_clients.is_empty() {
-        return Some(format!("the clients on {old_clients} run an older release"));
+    debug_assert!(levels.clients <= 2, "the driver does not track the clients of level {}", levels.clients);
+    let mut nodes = driver.old_clients().await;
+    if nodes.is_empty() && levels.clients >= 2 {
+        nodes.clone_from(&driver.hints().clients_below_level_2);
     }
-    // Clients do not hold back the cluster's level, but they reject a volume with an option that they do not know.
-    debug_assert!(level <= 2, "the driver does not track which clients support level {level}");
-    (level >= 2 && driver.hints().has_clients_below_level_2)
-        .then(|| "some clients run an older release".to_owned())
+    let (named, others) = nodes.split_at(nodes.len().min(NAMED_MAX));
+    let others = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    (!named.is_empty()).then(|| format!("the clients on {}{others} run an older release", named.join(", ")))
 }
 
 impl MetaService for GroupProvisioner {
@@ -167,11 +207,11 @@ impl MetaService for GroupProvisioner {
         if self.lacks_bucket(&envelope.command) {
             return Box::pin(std::future::ready(Ok(Reply::Failed(Errno::ENODEV))));
         }
-        let level = match &envelope.command {
-            Command::CreateWithOptions { options, .. } => options.level(),
-            Command::CreateVolume { .. } => 0,
+        let levels = match &envelope.command {
+            Command::CreateWithOptions { options, .. } => Levels::of_volume(options),
+            Command::CreateVolume { .. } => Levels::all(0),
             Command::Snapshot(change) => return self.snapshot(change.clone(), false),
-            Command::Policy(_, _, PolicyChange::CheckOptions) => 1,
+            Command::Policy(_, _, PolicyChange::CheckOptions) => Levels::all(1),
             // The state machine would raise the generation of the policies, which restarts a running review.
             Command::Policy(volume, _, PolicyChange::ReviewPaths) => {
                 self.driver.hints().to_review.insert(*volume);
@@ -181,8 +221,8 @@ impl MetaService for GroupProvisioner {
         };
         let (service, driver) = (Arc::clone(&self.service), Arc::clone(&self.driver));
         Box::pin(async move {
-            if level > 0
-                && let Some(why) = options_blocker(&driver, level).await
+            if levels.cluster > 0
+                && let Some(why) = options_blocker(&driver, levels).await
             {
                 tracing::warn!(why, "cannot give a volume new options yet");
                 return Ok(Reply::Failed(Errno::EOPNOTSUPP));

@@ -386,7 +386,7 @@ impl Nodes {
         // Under the lock, so that an older list cannot overwrite a newer one.
         let clients = self.clients.lock();
         self.driver.set_old_clients(clients_below(&clients, 1));
-        self.driver.set_has_clients_below_level_2(!clients_below(&clients, 2).is_empty());
+        self.driver.set_clients_below_level_2(clients_below(&clients, 2));
     }
 
     /// Records contact with a node. If no node was heard for a while, this process was probably suspended or cut off,

@@ -62,7 +62,9 @@ fn upgrade(cluster: &mut Cluster) -> anyhow::Result<()> {
     // The client is still old, and would not follow the new options.
     cluster.create("early", "--redundancy replica:2")?;
     ensure!(cluster.option("early", "spread")? != "narrow", "a volume is narrow beside an old client");
-    refused(cluster.ask("policy set two --device-class ssd"), "older release")?;
+    refused(cluster.ask("policy set two --device-class ssd"), "node-1 run an older release")?;
+    // It ignores a limit, and keeps its volume.
+    cluster.ask("policy set two --max-iops 5000")?;
     cluster.unmount(1)?;
     cluster.mount(1, &["one", "two"])?;
     cluster.eventually(|| cluster.ask("policy set early --device-class ssd"))?;

@@ -12,7 +12,7 @@ use types::{Errno, OptionStorage, Redundancy, Tier, VolumeChanges, VolumeId, Vol
 use super::redundancy::Conversion;
 use super::{Answered, later, refused};
 use crate::driver::{Driver, DriverError};
-use crate::provisioner::options_blocker;
+use crate::provisioner::{Levels, options_blocker};
 use crate::records::Goal;
 
 /// The options whose values differ, except the redundancy.
@@ -46,10 +46,10 @@ impl Driver {
             Some(wanted) => self.check_conversion(&volume, wanted).await?,
             None => Conversion::Needless,
         };
-        let level = changed(&volume.options, &new).iter().map(|option| option.level).max();
-        if let Some(level) = level {
+        let levels = Levels::of_change(&changed(&volume.options, &new));
+        if let Some(levels) = levels {
             self.check_options(name, &volume, &new).await?;
-            if let Some(why) = options_blocker(self, level).await {
+            if let Some(why) = options_blocker(self, levels).await {
                 return Err(later(format!("cannot change the policy yet: {why}")));
             }
         }
@@ -59,7 +59,7 @@ impl Driver {
             self.provide_for(&new).await?;
         }
         let answer = self.convert(name, &volume, conversion, by).await?;
-        let placement = if level.is_some() { self.set_options(name, &changes, by).await? } else { None };
+        let placement = if levels.is_some() { self.set_options(name, &changes, by).await? } else { None };
         // A placement job waits for the conversion, so it ends last.
         Ok(placement.map_or(answer, AdminAnswer::Job))
     }

@@ -10,7 +10,7 @@ use types::{Ino, PathPolicy, Redundancy};
 use super::{Answered, later, refused};
 use crate::driver::Driver;
 use crate::paths::Paths;
-use crate::provisioner::options_blocker;
+use crate::provisioner::{Levels, options_blocker};
 use crate::records::Goal;
 
 /// How many times, and at what interval, a missing path is looked up. Mounts buffer new names before committing them.
@@ -87,9 +87,8 @@ impl Driver {
             self.check_redundancy(to).await?;
             bytes = self.check_space(volume.id, (own, with_policy(paths.own, ino, changed(old))), to).await?;
         }
-        if let Some(why) =
-            options_blocker(self, if asked.device_class.is_some() { Driver::CLASSES_LEVEL } else { 1 }).await
-        {
+        let level = if asked.device_class.is_some() { Driver::CLASSES_LEVEL } else { 1 };
+        if let Some(why) = options_blocker(self, Levels::all(level)).await {
             return Err(later(format!("cannot change the policy yet: {why}")));
         }
         self.provide_for(&options).await?;

@@ -14,7 +14,7 @@ use super::{Answered, later, refused};
 use crate::demand::Pool;
 use crate::driver::Driver;
 use crate::plan::can_be_written;
-use crate::provisioner::options_blocker;
+use crate::provisioner::{Levels, options_blocker};
 use crate::view::{DiskView, NodeView, View};
 
 /// The feature level from which all leaders and clients follow the rules of stretch mode.
@@ -165,7 +165,7 @@ impl Driver {
     /// Refuses to turn stretch mode on if the nodes, the clients or the volumes do not allow it. Changes nothing.
     pub async fn check_stretch_on(&self, stretch: &Stretch) -> Result<(), Problem> {
         stretch.validate()?;
-        if let Some(why) = options_blocker(self, LEVEL).await {
+        if let Some(why) = options_blocker(self, Levels::all(LEVEL)).await {
             return Err(later(format!("cannot turn on stretch mode yet: {why}")));
         }
         check_zones(&self.view(), stretch)?;

@@ -68,8 +68,8 @@ pub(crate) struct Hints {
     last_new_client: Duration,
     /// Live clients below feature level 1.
     old_clients: Vec<String>,
-    /// Whether some live client is too old to replay the intents of encrypted volumes and shared mounts, or to read newer options.
-    pub(crate) has_clients_below_level_2: bool,
+    /// The nodes whose clients are too old to replay the intents of encrypted volumes and shared mounts, or to follow newer options.
+    pub(crate) clients_below_level_2: Vec<String>,
     /// The metadata service has room for intents.
     admits_intents: bool,
     /// What each draining node is waiting for.
@@ -137,9 +137,9 @@ impl Driver {
         known_after.checked_sub(self.uptime()).filter(|left| self.patience.is_some() && !left.is_zero())
     }
 
-    /// Sets whether a live client is below feature level 2.
-    pub fn set_has_clients_below_level_2(&self, has_any: bool) {
-        self.hints().has_clients_below_level_2 = has_any;
+    /// Sets the nodes with a live client below feature level 2.
+    pub fn set_clients_below_level_2(&self, nodes: Vec<String>) {
+        self.hints().clients_below_level_2 = nodes;
     }
 
     /// Sets the source of the disk space that each volume takes. It serves for volumes that are too large to measure on request.
@@ -163,11 +163,16 @@ impl Driver {
         self.wait_for_clients().is_some() || !self.hints().old_clients.is_empty()
     }
 
-    /// The nodes with a live client below feature level 1. A new leader waits until all clients have polled its map.
-    pub async fn old_clients(&self) -> Vec<String> {
+    /// Waits until all live clients have polled the map of a new leader.
+    pub async fn until_clients_are_known(&self) {
         while let Some(left) = self.wait_for_clients() {
             self.clock.sleep(left).await;
         }
+    }
+
+    /// The nodes with a live client below feature level 1. A new leader first waits for its clients.
+    pub async fn old_clients(&self) -> Vec<String> {
+        self.until_clients_are_known().await;
         self.hints().old_clients.clone()
     }
 

@@ -116,7 +116,7 @@ impl Placement for Driver {
 
     fn metadata_features(&self) -> extents::MetadataFeatures {
         let (level, intents) = (self.level(), self.takes_intents());
-        let extended_intents = intents && level >= 2 && !self.hints().has_clients_below_level_2;
+        let extended_intents = intents && level >= 2 && self.hints().clients_below_level_2.is_empty();
         extents::MetadataFeatures { level, intents, extended_intents }
     }
 

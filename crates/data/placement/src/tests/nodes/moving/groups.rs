@@ -311,7 +311,7 @@ async fn new_volumes_are_narrow_unless_they_or_an_old_client_object() {
         ("b", "spread=wide", false, Spread::Wide),
         ("c", "", true, Spread::Wide),
     ] {
-        nodes.driver.set_has_clients_below_level_2(is_client_old);
+        nodes.driver.set_clients_below_level_2(Vec::from_iter(is_client_old.then(|| "old".into())));
         let volume = create(&nodes, name, text).await.expect("created");
         assert_eq!(options_of(&nodes, volume).await.spread(), spread, "{name}");
     }

@@ -343,12 +343,17 @@ async fn the_policy_of_a_deleted_path_stays_while_a_snapshot_or_a_clone_has_its_
 }
 
 #[tokio::test]
-async fn an_option_of_level_2_waits_for_the_clients_of_release_0_2() {
+async fn clients_of_release_0_2_are_named_and_hold_back_neither_limits_nor_the_read_cache() {
     let (nodes, _mount, _) = Nodes::with_volume(1).await;
-    let is_blocked = async |level| crate::provisioner::options_blocker(&nodes.driver, level).await.is_some();
-    assert!(!is_blocked(2).await);
-    nodes.driver.set_has_clients_below_level_2(true);
-    assert!(is_blocked(2).await && !is_blocked(1).await);
+    nodes.driver.set_clients_below_level_2((1..=12).map(|number| format!("n{number}")).collect());
+    for change in [("maxIops", "500"), ("readCache", "false"), ("compression", "lz4")] {
+        let answer = nodes.ask(modify(&[change])).await;
+        assert!(!matches!(answer, AdminAnswer::Refused { .. }), "{change:?}: {answer:?}");
+    }
+    let answer = format!("{:?}", nodes.ask(modify(&[("maxIops", "20"), ("spread", "narrow")])).await);
+    assert!(answer.contains("on n1, n2,") && answer.contains("n10 and 2 more run an older"), "{answer}");
+    assert!(super::groups::create(&nodes, "limited", "maxIops=500").await.is_ok());
+    assert_eq!(super::groups::create(&nodes, "narrow", "maxIops=500 spread=narrow").await, Err(None));
 }
 
 fn modify(changes: &[(&str, &str)]) -> AdminRequest {
