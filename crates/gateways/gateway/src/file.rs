@@ -62,6 +62,11 @@ impl File {
         self.0.ino
     }
 
+    /// The volume that it is in.
+    pub fn volume(&self) -> &Volume {
+        &self.0.volume
+    }
+
     /// The volume, or `EBADF` if the file was not opened for `access`.
     fn volume_for(&self, access: Access) -> Result<&Volume, Errno> {
         if self.0.access.contains(access) { Ok(&self.0.volume) } else { Err(Errno::EBADF) }

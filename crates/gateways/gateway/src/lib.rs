@@ -51,7 +51,7 @@ pub use directories::change_count;
 pub use failover::ExportError;
 pub use file::File;
 pub use gateway::{Ended, Gateway, Options};
-pub use limits::MemoryPermit;
+pub use limits::{MemoryPermit, TransferPermit};
 pub use locks::Conflict;
 pub use metrics::{ConnectionGuard, Metrics};
 pub use names::Listing;

@@ -3,10 +3,13 @@
 //! Reading attributes is free. A gateway does it around every operation, and its leases answer most of those reads, as the kernel's
 //! cache does on a mount.
 
+use std::sync::Arc;
+
 use budget::ThrottleStats;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
 use types::Errno;
+use types::limits::LimitKind;
 use vfs::{Op, Outcome, Ticket};
 
 use crate::volume::Volume;
@@ -17,15 +20,23 @@ const READ_BYTES_MAX: usize = 16 << 20;
 /// The most bytes of a volume's throttled writes. One connection cannot send more.
 const WRITE_BYTES_MAX: usize = 32 << 20;
 
+/// The most transfers of a limited volume that use large buffers.
+const TRANSFERS_MAX: usize = 12;
+
 /// Bounds a limited volume's part of the server's memory, which its waiting calls would otherwise keep from all other volumes.
 pub(crate) struct ThrottledMemory {
     reads: Semaphore,
     writes: Semaphore,
+    transfers: Arc<Semaphore>,
 }
 
 impl Default for ThrottledMemory {
     fn default() -> ThrottledMemory {
-        ThrottledMemory { reads: Semaphore::new(READ_BYTES_MAX), writes: Semaphore::new(WRITE_BYTES_MAX) }
+        ThrottledMemory {
+            reads: Semaphore::new(READ_BYTES_MAX),
+            writes: Semaphore::new(WRITE_BYTES_MAX),
+            transfers: Arc::new(Semaphore::new(TRANSFERS_MAX)),
+        }
     }
 }
 
@@ -33,6 +44,16 @@ impl Default for ThrottledMemory {
 #[derive(Default)]
 pub struct MemoryPermit<'a> {
     _bytes: Option<SemaphorePermit<'a>>,
+}
+
+/// Counts a transfer with large buffers toward its volume's bound, until it is dropped.
+pub struct TransferPermit(Option<OwnedSemaphorePermit>);
+
+impl TransferPermit {
+    /// Whether the volume's limits may slow the transfer.
+    pub fn is_limited(&self) -> bool {
+        self.0.is_some()
+    }
 }
 
 /// The ticket of an operation that may run now; empty if the operation is free.
@@ -71,6 +92,17 @@ impl Volume {
             Err(_) if throttle.stats().waiting > 0 => Err(Errno::EAGAIN),
             permit => Ok(MemoryPermit { _bytes: permit.ok() }),
         }
+    }
+
+    /// Lets a transfer keep large buffers until it ends. `None` if the volume's data is limited, and too many transfers have them.
+    pub fn memory_for_transfer(&self) -> Option<TransferPermit> {
+        let limits = self.0.mount.vfs().throttle().if_limited().map(|throttle| throttle.stats().limits);
+        if limits.is_none_or(|limits| limits.get(LimitKind::Bytes).or(limits.get(LimitKind::Iops)).is_none())
+        {
+            return Some(TransferPermit(None));
+        }
+        let permit = Arc::clone(&self.0.memory.transfers).try_acquire_owned().ok()?;
+        Some(TransferPermit(Some(permit)))
     }
 
     /// Waits until the limits admit an operation. Cancel safe.

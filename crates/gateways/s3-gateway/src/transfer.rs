@@ -5,7 +5,7 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use gateway::{Attr, File, Stability};
+use gateway::{Attr, File, Stability, TransferPermit, Volume};
 use s3s::{S3Error, S3Result, s3_error};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -15,15 +15,38 @@ use crate::errors::{changed, of_errno};
 const LARGE_BLOCK: usize = 1 << 20;
 const SMALL_BLOCK: usize = 64 << 10;
 
+static LARGE_TRANSFERS: LargeTransfers = LargeTransfers::new();
+
 /// The transfers that may use large blocks. Others use small blocks instead of waiting, so slow clients block nobody.
-static LARGE_TRANSFERS: Semaphore = Semaphore::const_new(32);
+struct LargeTransfers {
+    all: Semaphore,
+    /// The part of them that volumes with limits may have. Their transfers can last for hours.
+    limited: Semaphore,
+}
+
+impl LargeTransfers {
+    const fn new() -> LargeTransfers {
+        LargeTransfers { all: Semaphore::const_new(32), limited: Semaphore::const_new(20) }
+    }
+
+    fn try_join(&self, volume: &Volume) -> Option<Large<'_>> {
+        let own = volume.memory_for_transfer()?;
+        let limited = if own.is_limited() { Some(self.limited.try_acquire().ok()?) } else { None };
+        Some(Large { _permits: (own, limited, self.all.try_acquire().ok()?) })
+    }
+}
+
+/// A place among the [`LargeTransfers`].
+struct Large<'a> {
+    _permits: (TransferPermit, Option<SemaphorePermit<'a>>, SemaphorePermit<'a>),
+}
 
 /// The block size of one transfer, which holds up to three blocks at a time.
-struct BlockSize(Option<SemaphorePermit<'static>>);
+struct BlockSize(Option<Large<'static>>);
 
 impl BlockSize {
-    fn choose() -> BlockSize {
-        BlockSize(LARGE_TRANSFERS.try_acquire().ok())
+    fn choose(file: Option<&File>) -> BlockSize {
+        BlockSize(file.and_then(|file| LARGE_TRANSFERS.try_join(file.volume())))
     }
 
     /// The length of the next block, if `left` bytes remain.
@@ -32,12 +55,13 @@ impl BlockSize {
     }
 }
 
-/// Regroups a body of `len` bytes into blocks. It reads the body to its end, where signatures are checked.
+/// Regroups a body of `len` bytes into blocks for `target`. It reads the body to its end, where signatures are checked.
 pub(crate) fn blocks(
     body: impl Stream<Item = S3Result<Bytes>> + Unpin,
     len: u64,
+    target: Option<&File>,
 ) -> impl Stream<Item = S3Result<Vec<u8>>> {
-    let start = (body, Bytes::new(), len, BlockSize::choose());
+    let start = (body, Bytes::new(), len, BlockSize::choose(target));
     stream::try_unfold(start, move |(mut body, mut rest, left, size)| async move {
         let wrong_length = || s3_error!(IncompleteBody, "the body does not have the announced {len} bytes");
         if left == 0 {
@@ -64,7 +88,8 @@ pub(crate) fn blocks(
 /// Reads a range. It fails as soon as the file has changed since `seen`, so that no client takes a
 /// mixture of two versions for an object.
 pub(crate) fn read(file: File, seen: Attr, range: Range<u64>) -> impl Stream<Item = S3Result<Vec<u8>>> {
-    stream::try_unfold((file, range, BlockSize::choose()), move |(file, mut range, size)| async move {
+    let size = BlockSize::choose(Some(&file));
+    stream::try_unfold((file, range, size), move |(file, mut range, size)| async move {
         if range.is_empty() {
             return Ok(None);
         }
@@ -129,4 +154,25 @@ pub(crate) async fn share(source: &File, seen: &Attr, range: Range<u64>, target:
         return Err(changed());
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use gateway_fixture::Fixture;
+    use types::VolumeOptions;
+
+    use super::{LargeTransfers, Volume};
+
+    #[tokio::test]
+    async fn volumes_with_limits_leave_large_blocks_to_the_others() {
+        let (fixture, mut options) = (Fixture::new(&["data"]).await, VolumeOptions::default());
+        options.set("maxBytesPerSecond", "1M").unwrap();
+        let gateways = [fixture.limited(&options).await, fixture.limited(&options).await, fixture.gateway()];
+        let large = LargeTransfers::new();
+        let join_all = |volume: &Volume| Vec::from_iter((0..40).filter_map(|_| large.try_join(volume)));
+        let held = gateways.each_ref().map(|gateway| join_all(&gateway.volumes()[0]));
+        assert_eq!(held.each_ref().map(Vec::len), [12, 8, 12]);
+        drop(held);
+        assert_eq!(join_all(&gateways[2].volumes()[0]).len(), 32);
+    }
 }

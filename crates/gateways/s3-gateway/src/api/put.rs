@@ -90,7 +90,7 @@ impl Payload {
                 required.name()
             ));
         }
-        let blocks = transfer::blocks(self.body.map_err(body_error), self.len);
+        let blocks = transfer::blocks(self.body.map_err(body_error), self.len, target);
         let digest = transfer::digest(blocks, algorithm, target).await?;
         if self.etag.is_some_and(|claimed| claimed != digest.etag) {
             return Err(s3_error!(BadDigest, "the Content-MD5 does not match the data"));
