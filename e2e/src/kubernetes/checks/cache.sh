@@ -1,14 +1,17 @@
-# The steps of `cargo xtask e2e run cache`. The pods run on node1, whose /mnt is a directory of the lab.
+# The steps of `cargo xtask e2e run cache`. The pods run on node1.
 
-cache_dir=/srv/node1/mnt/nvme/read-cache
+cache_dir=/mnt/nvme/read-cache
 
+on_node() { nsenter --target "$(< /srv/node1/pid)" --mount --pid -- "$@"; }
 upgrade() { helm upgrade holdfast charts/holdfast --namespace holdfast-system --reuse-values "$@"; }
-cached_mib() { du --summarize --block-size=1M "$cache_dir" 2> /dev/null | cut --fields=1; }
-is_empty() { [ ! -d "$cache_dir" ] || (($(cached_mib) <= 1)); }
+cached_mib() { on_node du --summarize --block-size=1M "$cache_dir" 2> /dev/null | cut --fields=1; }
+is_empty() { on_node test ! -d "$cache_dir" || (($(cached_mib) <= 1)); }
 
 turn_on() {
+    # The cache leaves a fifth of its filesystem free, so on the lab's own disk it might store nothing.
+    on_node mountpoint --quiet /mnt/nvme || on_node mount --mkdir --types tmpfs --options size=512m cache /mnt/nvme
     upgrade --set cluster.client.readCache.size=256Mi,cluster.client.readCache.hostPath=/mnt/nvme
-    await test -d "$cache_dir"
+    await on_node test -d "$cache_dir"
     claim data ReadWriteOnce
     pod data
     fill data 32
@@ -72,4 +75,5 @@ turn_off() {
     apps delete pod/train pod/data pvc/data
     kubectl delete volumeattributesclass "$NAMESPACE"-{slow,fast} --wait=false
     upgrade --set cluster.client.readCache.size=,cluster.client.readCache.hostPath=
+    on_node umount --lazy /mnt/nvme
 }

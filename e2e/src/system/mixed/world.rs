@@ -18,6 +18,7 @@ use tooling::{shell, tree};
 
 use super::model::{Model, State};
 use super::reports::{Key, Reports};
+use crate::harness::cache_disk::CacheDisk;
 use crate::harness::cluster::{Lab, Shape, Target};
 use crate::harness::s3::{self, S3};
 use crate::harness::served;
@@ -57,6 +58,8 @@ pub struct Policy {
 
 pub struct World {
     pub lab: Lab,
+    /// Dropped after the lab, whose client uses it.
+    cache_disk: CacheDisk,
     pub dir: PathBuf,
     pub model: Model,
     /// The model at the time of the metadata backup, if there is one.
@@ -105,11 +108,13 @@ impl World {
             shape.flags = [[store.clone(), vec![key, "--rpo-seconds=4".into()]].concat(), store];
         }
         fs::write(dir.join("keys"), format!("1:{}", "k".repeat(32))).context("write the key file")?;
+        let cache_disk = CacheDisk::create(dir, "cache", 512 << 20)?;
         let lab = Lab::start(&dir.join("lab"), &tree::holdfast(), &shape)?;
         let mut world = World {
             s3: S3::start_in(&dir.join("s3"), &lab.add_outsider(BUCKET_SERVER)?, address, false)?,
             has_bucket,
             lab,
+            cache_disk,
             dir: dir.to_owned(),
             model: Model::default(),
             backup: None,
@@ -298,7 +303,8 @@ impl World {
         self.unmount()?;
         if !volumes.is_empty() {
             let key = format!("--key-file={}", self.dir.join("keys").display());
-            self.lab.start_client(CLIENT, &volumes, &[key, "--read-cache=256MiB".into()])?;
+            let cache = format!("--read-cache-dir={}", self.cache_disk.mount.display());
+            self.lab.start_client(CLIENT, &volumes, &[key, cache, "--read-cache=256MiB".into()])?;
         }
         self.mounted = volumes.into_iter().collect();
         Ok(())
