@@ -41,7 +41,7 @@ fn drop_caches(args: &DropCacheArgs) -> anyhow::Result<ExitCode> {
     if args.json {
         print_json(&DropReport { nodes: &nodes })?;
     } else if nodes.is_empty() {
-        print_line("There is no read cache.")?;
+        print_line("No running process has reported a read cache.")?;
     }
     for Dropped { node, bytes, error } in &nodes {
         match error {

@@ -43,7 +43,7 @@ impl Setup<'_> {
     pub(crate) fn open(&self) -> (Option<ExtentCache>, Memory) {
         let plan = budget::sizing().plan;
         let (dir, unused) = self.directories();
-        unused.into_iter().for_each(extent_cache::remove);
+        unused.into_iter().for_each(|unused| extent_cache::remove(unused, dir.clone()));
         let Some(config) = dir.map(|dir| self.config(dir, plan)) else { return (None, Memory::new(plan)) };
         let reserved = config.index_bytes + config.queue_bytes;
         match ExtentCache::open(config) {

@@ -107,7 +107,7 @@ impl Walk {
     fn run(&self, task: Task, visitor: &impl Visitor) {
         match task {
             Task::Open(path) => report(visitor, &path, self.open(&path, visitor)),
-            Task::Link(path) => self.follow(&path, visitor),
+            Task::Link(path) => report(visitor, &path, self.follow(&path, visitor)),
             Task::List(path, entries) => report(visitor, &path, self.list(&path, entries)),
             Task::Read { file, rest } => self.read(&file, rest, visitor),
         }
@@ -130,16 +130,20 @@ impl Walk {
     }
 
     /// Follows a symbolic link to a file that the walk would not reach otherwise. Model caches consist of such links.
-    fn follow(&self, link: &Path, visitor: &impl Visitor) {
-        let Ok(target) = link.canonicalize() else { return };
-        let is_wanted = target.metadata().is_ok_and(|about| about.is_file() && visitor.enters(about.dev()));
-        if is_wanted
-            && !target
-                .ancestors()
-                .any(|path| self.roots.binary_search_by(|root| root.as_path().cmp(path)).is_ok())
-        {
-            report(visitor, link, self.open(&target, visitor));
+    fn follow(&self, link: &Path, visitor: &impl Visitor) -> io::Result<()> {
+        let leads_nowhere = |error: &io::Error| {
+            matches!(Errno::from_io_error(error), Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP))
+        };
+        let target = match link.canonicalize() {
+            Err(error) if leads_nowhere(&error) => return Ok(()),
+            target => target?,
+        };
+        let about = target.metadata()?;
+        let is_root = |path: &Path| self.roots.binary_search_by(|root| root.as_path().cmp(path)).is_ok();
+        if about.is_file() && visitor.enters(about.dev()) && !target.ancestors().any(is_root) {
+            self.open(&target, visitor)?;
         }
+        Ok(())
     }
 
     fn list(&self, path: &Path, mut entries: ReadDir) -> io::Result<()> {
@@ -210,6 +214,21 @@ mod tests {
         fn failed(&self, path: &Path, error: &io::Error) {
             self.0.lock().push((format!("{}: {error}", path.display()), 0, 0));
         }
+    }
+
+    #[test]
+    fn a_link_that_cannot_be_followed_is_reported_unless_it_leads_nowhere() {
+        let scratch = tempfile::tempdir().expect("a directory");
+        let root = scratch.path().canonicalize().expect("a path");
+        // Permissions do not stop root, but a name that is too long does.
+        let too_long = "x".repeat(300);
+        for (name, target) in [("dangling", "none"), ("itself", "itself"), ("refused", too_long.as_str())] {
+            symlink(target, root.join(name)).expect("a link");
+        }
+        let pieces = Pieces::default();
+        Walk::new(vec![root]).work(&pieces);
+        let found = pieces.0.into_inner();
+        assert!(matches!(&found[..], [(error, ..)] if error.contains("/refused: ")), "{found:?}");
     }
 
     #[test]

@@ -30,6 +30,7 @@ pub async fn drop_caches<F: Future<Output = Option<Dropped>>>(
     };
     let mut dropped = Vec::from_iter(drop_own(volume).await);
     if let Some(nodes) = nodes {
+        nodes.driver().until_clients_are_known().await;
         let mut members = nodes.members().all();
         members.retain(|member| may_have_cache(member) && request.includes(&member.node));
         let asked: Vec<_> = members.iter().map(|member| ask(nodes, member, volume)).collect();

@@ -44,7 +44,7 @@ impl BucketCache {
         let open = || {
             let dir = data.join(DIRECTORY);
             if self.size == 0 {
-                extent_cache::remove(dir);
+                extent_cache::remove(dir, None);
                 return None;
             }
             let (config, plan) = (Config::new(dir, self.size, cluster.into_bytes()), &budget::sizing().plan);

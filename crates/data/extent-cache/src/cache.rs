@@ -105,9 +105,10 @@ impl ExtentCache {
     }
 }
 
-/// Deletes, in the background, what a cache that is now turned off has left in `dir`. Other files stay.
-pub fn remove(dir: PathBuf) {
+/// Deletes, in the background, what a cache that is now turned off has left in `dir`. Other files stay. So does everything if
+/// the directory in use, `live`, is the same one behind a link or a mount.
+pub fn remove(dir: PathBuf, live: Option<PathBuf>) {
     // Usually there is no such directory. After any other error, the next start tries again.
-    let work = move || drop(Directory::enter(dir).delete_all());
+    let work = move || drop(Directory::enter(dir).delete_all(live.as_deref()));
     drop(thread::Builder::new().name("cache-remove".into()).spawn(work));
 }

@@ -4,8 +4,8 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, IoSlice, Read, Seek, SeekFrom};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
-use std::path::PathBuf;
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -44,14 +44,27 @@ impl Directory {
         if !self.path.exists() {
             unless(ErrorKind::AlreadyExists, DirBuilder::new().mode(0o700).create(&self.path))?;
         }
+        self.check_owner()?;
         let stat = rustix::fs::statvfs(&self.path)?;
         let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
         let total = bytes(stat.f_blocks.saturating_sub(stat.f_bfree).saturating_add(stat.f_bavail));
         Ok((total > 0).then_some(Space { total, available: bytes(stat.f_bavail) }))
     }
 
+    /// Refuses a directory in which another user could replace segments. Checksums detect only accidents.
+    fn check_owner(&self) -> io::Result<()> {
+        let (name, target) = (fs::symlink_metadata(&self.path)?, fs::metadata(&self.path)?);
+        let user = rustix::process::geteuid().as_raw();
+        if name.uid() == user && target.uid() == user && target.mode() & 0o022 == 0 {
+            return Ok(());
+        }
+        let why = "its directory belongs to another user, or others may write to it; delete the directory";
+        Err(io::Error::new(ErrorKind::PermissionDenied, why))
+    }
+
     /// The segments that have at least one of their files.
     pub(crate) fn list(&self) -> io::Result<BTreeSet<SegmentName>> {
+        unless(ErrorKind::NotFound, self.check_owner())?;
         let mut names = BTreeSet::new();
         for entry in unless(ErrorKind::NotFound, fs::read_dir(&self.path))?.into_iter().flatten() {
             let entry = entry?;
@@ -128,8 +141,13 @@ impl Directory {
         Ok(())
     }
 
-    /// Deletes all segments, and the directory if nothing else is in it.
-    pub(crate) fn delete_all(&self) -> io::Result<()> {
+    /// Deletes all segments, and the directory if nothing else is in it. Does nothing if `live` is another path to this directory.
+    pub(crate) fn delete_all(&self, live: Option<&Path>) -> io::Result<()> {
+        let identity = |path: &Path| fs::metadata(path).map(|about| (about.dev(), about.ino()));
+        let own = identity(&self.path)?;
+        if live.is_some_and(|live| identity(live).is_ok_and(|live| live == own)) {
+            return Ok(());
+        }
         self.list()?.into_iter().try_for_each(|name| self.delete(name))?;
         fs::remove_dir(&self.path)
     }

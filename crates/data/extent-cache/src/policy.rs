@@ -4,18 +4,20 @@
 //! therefore keeps what it has, and admits an extent only by the first of these rules that applies:
 //!
 //! 1. The least recently used (LRU) segment of the volumes that are not mounted makes way.
-//! 2. A volume below an equal share takes the LRU segment of the volume furthest above it.
+//! 2. A volume takes the LRU segment of the largest one, unless it would then be the larger of the two.
 //! 3. The LRU segment makes way if the extent has missed three times since that segment was used.
 //!
 //! A segment counts as *used* once entries with an eighth of its bytes have been hit, so one hot extent does not keep dead ones.
 //! In each epoch, every segment is used and every other extent misses once. No extent misses three times between two uses of a
 //! segment, so the cached part stays, in whatever order the epochs are read.
 //!
-//! A warm-up replaces rule 3: it takes its own volume's segments that were last used before it began.
+//! A warm-up replaces rule 3: it takes its own volume's segments that were last used before it began. One command may warm
+//! several volumes, so rule 2 spares what was warmed since then.
 
 mod misses;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
@@ -24,6 +26,7 @@ use std::sync::Arc;
 use types::{EXTENT_MAX, VolumeId};
 
 use self::misses::Misses;
+use self::volumes::{LastUse, Volume, Volumes};
 use crate::config::Config;
 use crate::format::{Key, Record, SEGMENT_MAX, SegmentName};
 
@@ -78,15 +81,6 @@ struct Segment {
     hit_bytes: u64,
 }
 
-#[derive(Default)]
-struct Volume {
-    mounts: u32,
-    bytes: u64,
-    entries: u64,
-    /// Its segments, the least recently used first.
-    by_use: BTreeSet<(Millis, u64)>,
-}
-
 pub(crate) struct Policy {
     /// The bytes up to which extents are admitted.
     pub(crate) capacity: u64,
@@ -96,7 +90,7 @@ pub(crate) struct Policy {
     listed: u64,
     entries: BTreeMap<[u8; 16], Entry>,
     segments: HashMap<u64, Segment>,
-    volumes: BTreeMap<VolumeId, Volume>,
+    volumes: Volumes,
     misses: Misses,
     /// Verified CRC tables, which save a partial hit one disk read. They take the memory that the entries leave.
     tables: BTreeMap<[u8; 16], Table>,
@@ -114,7 +108,7 @@ impl Policy {
             listed: 0,
             entries: BTreeMap::new(),
             segments: HashMap::new(),
-            volumes: BTreeMap::new(),
+            volumes: Volumes::default(),
             misses: Misses::new(config.index_bytes / ENTRY_BYTES / 4, config.counting),
             tables: BTreeMap::new(),
             table_bytes: 0,
@@ -132,12 +126,12 @@ impl Policy {
 
     /// The volumes that are mounted or have segments, with their bytes.
     pub(crate) fn volumes(&self) -> impl Iterator<Item = (VolumeId, u64)> {
-        self.volumes.iter().map(|(id, volume)| (*id, volume.bytes))
+        self.volumes.iter().map(|(id, volume)| (id, volume.bytes))
     }
 
     /// The bytes of a volume; `None` if it is not mounted and has no segments.
     pub(crate) fn bytes_of(&self, volume: VolumeId) -> Option<u64> {
-        self.volumes.get(&volume).map(|volume| volume.bytes)
+        self.volumes.get(volume).map(|volume| volume.bytes)
     }
 
     pub(crate) fn segments(&self) -> impl Iterator<Item = SegmentName> {
@@ -145,18 +139,11 @@ impl Policy {
     }
 
     pub(crate) fn mount(&mut self, volume: VolumeId) {
-        self.volumes.entry(volume).or_default().mounts += 1;
+        self.volumes.change(volume, |volume| volume.mounts += 1);
     }
 
-    pub(crate) fn unmount(&mut self, id: VolumeId) {
-        self.volumes.entry(id).and_modify(|volume| volume.mounts -= 1);
-        self.forget_if_idle(id);
-    }
-
-    fn forget_if_idle(&mut self, id: VolumeId) {
-        if self.volumes.get(&id).is_some_and(|volume| volume.mounts == 0 && volume.by_use.is_empty()) {
-            self.volumes.remove(&id);
-        }
+    pub(crate) fn unmount(&mut self, volume: VolumeId) {
+        self.volumes.change(volume, |volume| volume.mounts -= 1);
     }
 
     pub(crate) fn find(&self, key: &Key) -> Option<Location> {
@@ -184,7 +171,7 @@ impl Policy {
     /// Returns whether the extent has missed before.
     pub(crate) fn note_miss(&mut self, key: &Key, range: &Range<u32>, now: Millis) -> bool {
         // Misses from before the LRU segment's use admit nothing, and neither do any while there is room.
-        let lru = if self.has_room(key.cost()) { None } else { self.lru(|_| true) };
+        let lru = if self.has_room(key.cost()) { None } else { self.volumes.lru() };
         self.misses.note(key, range, now, lru.map_or(now, |(used, _)| used))
     }
 
@@ -194,13 +181,23 @@ impl Policy {
         }
     }
 
+    /// Protects a segment from the rest of a warm-up that has stored or found an extent in it.
+    pub(crate) fn mark_warmed(&mut self, name: SegmentName, now: Millis) {
+        self.mark_used(name.number, now);
+        self.volumes.change(name.volume, |volume| volume.warmed = now);
+    }
+
     fn raise_used(&mut self, number: u64, used: Millis) -> bool {
         let Some(segment) = self.segments.get_mut(&number).filter(|segment| segment.used < used) else {
             return false;
         };
-        let by_use = &mut self.volumes.entry(segment.volume).or_default().by_use;
-        by_use.remove(&(std::mem::replace(&mut segment.used, used), number));
-        by_use.insert((used, number))
+        let name = SegmentName { number, volume: segment.volume };
+        let before = std::mem::replace(&mut segment.used, used);
+        self.volumes.change(name.volume, |volume| {
+            volume.by_use.remove(&(before, name));
+            volume.by_use.insert((used, name));
+        });
+        true
     }
 
     /// The segments that were used since the last call, and when.
@@ -221,13 +218,15 @@ impl Policy {
         if segment.volume != owner {
             return false;
         }
-        let (volume, added) = (self.volumes.entry(owner).or_default(), bytes.saturating_sub(segment.bytes));
-        volume.by_use.insert((segment.used, number));
+        let added = bytes.saturating_sub(segment.bytes);
+        self.volumes.change(owner, |volume| {
+            volume.by_use.insert((segment.used, name));
+            volume.bytes += added;
+            volume.entries += records.len() as u64;
+        });
         segment.bytes += added;
-        volume.bytes += added;
         self.bytes += added;
         segment.ids.extend(records.iter().map(|record| record.key.id.to_bytes()));
-        volume.entries += records.len() as u64;
         self.listed += records.len() as u64;
         for &Record { key, block } in records {
             // An extent is stored again if its entry was corrupt, so the later one is the better one.
@@ -265,13 +264,13 @@ impl Policy {
                 self.drop_table(id);
             }
         }
-        let volume = self.volumes.entry(name.volume).or_default();
-        volume.by_use.remove(&(segment.used, name.number));
-        volume.bytes -= segment.bytes;
-        volume.entries -= segment.ids.len() as u64;
+        self.volumes.change(name.volume, |volume| {
+            volume.by_use.remove(&(segment.used, name));
+            volume.bytes -= segment.bytes;
+            volume.entries -= segment.ids.len() as u64;
+        });
         self.bytes -= segment.bytes;
         self.listed -= segment.ids.len() as u64;
-        self.forget_if_idle(name.volume);
         segment.bytes
     }
 
@@ -331,53 +330,44 @@ impl Policy {
             return Admission::Fits;
         }
         // The warm-up of a clone may have counted on the segments of its source.
-        let predates_warm_up =
-            |(used, _): &(Millis, SegmentName)| warming_since.is_none_or(|since| *used < since);
-        let unmounted = self.lru(|volume| volume.mounts == 0).filter(predates_warm_up);
-        let victim = unmounted.or_else(|| self.above_share(volume)).or_else(|| match warming_since {
-            Some(_) => lru_of(volume, self.volumes.get(&volume)?).filter(predates_warm_up),
-            None => self.lru(|_| true).filter(|(used, _)| self.misses.has_three_since(key, *used)),
+        let predates_warm_up = |(used, _): &LastUse| warming_since.is_none_or(|since| *used < since);
+        let unmounted = self.volumes.lru_unmounted().filter(predates_warm_up);
+        let by_share = || self.above_share(volume, warming_since);
+        let victim = unmounted.or_else(by_share).or_else(|| match warming_since {
+            Some(_) => self.volumes.get(volume)?.by_use.first().copied().filter(predates_warm_up),
+            None => self.volumes.lru().filter(|(used, _)| self.misses.has_three_since(key, *used)),
         });
         victim.map_or(Admission::Refused, |(_, name)| Admission::Evict(name))
     }
 
-    /// Rule 2. The other volume keeps at least its share, so it never takes the segment back.
-    fn above_share(&self, taker: VolumeId) -> Option<(Millis, SegmentName)> {
+    /// Rule 2. The other volume stays at least as large as the taker, so it never takes the segment back.
+    fn above_share(&self, taker: VolumeId, warming_since: Option<Millis>) -> Option<LastUse> {
         // Small entries can exhaust the index before the disk, so a volume counts with its larger part of the two.
         let weight =
             |bytes: u64, entries: u64| bytes.max(entries.saturating_mul(self.capacity / self.entries_max()));
-        let users = self.volumes.iter().filter(|(id, volume)| **id == taker || volume.bytes > 0);
-        let share = self.capacity / users.count().max(1) as u64;
-        let own = self.volumes.get(&taker).map_or(0, |volume| weight(volume.bytes, volume.entries));
-        let (id, largest) =
-            self.volumes.iter().max_by_key(|(_, volume)| weight(volume.bytes, volume.entries))?;
-        let (used, name) = lru_of(*id, largest)?;
+        let is_spared = |volume: &Volume| {
+            let oldest = volume.by_use.first().map_or(0, |(used, _)| *used);
+            warming_since.is_some_and(|since| oldest.min(volume.warmed) >= since)
+        };
+        let candidates = self.volumes.largest(|volume| !is_spared(volume)).into_iter().flatten();
+        let largest = candidates.max_by_key(|volume| weight(volume.bytes, volume.entries))?;
+        let &(used, name) = largest.by_use.first().filter(|(_, name)| name.volume != taker)?;
         let segment = self.segments.get(&name.number)?;
-        let rest = weight(largest.bytes - segment.bytes, largest.entries - segment.ids.len() as u64);
-        (own < share && rest >= share).then_some((used, name))
+        let (bytes, entries) = (segment.bytes, segment.ids.len() as u64);
+        let own = self.volumes.get(taker).map_or(0, |volume| weight(volume.bytes, volume.entries));
+        let rest = weight(largest.bytes - bytes, largest.entries - entries);
+        (rest >= own.saturating_add(weight(bytes, entries))).then_some((used, name))
     }
 
     /// A segment that must go because it has expired, or because the cache has more than `limit` bytes or too many entries.
     pub(crate) fn surplus(&self, limit: u64, now: Millis) -> Option<SegmentName> {
-        let (used, oldest) = self.lru(|_| true)?;
+        let (used, oldest) = self.volumes.lru()?;
         if used + EXPIRY <= now {
             return Some(oldest);
         }
-        let victim = || self.lru(|volume| volume.mounts == 0).map_or(oldest, |(_, name)| name);
+        let victim = || self.volumes.lru_unmounted().map_or(oldest, |(_, name)| name);
         (self.bytes > limit || self.listed > self.entries_max()).then(victim)
     }
-
-    fn lru(&self, among: impl Fn(&Volume) -> bool) -> Option<(Millis, SegmentName)> {
-        self.volumes
-            .iter()
-            .filter(|(_, volume)| among(volume))
-            .filter_map(|(id, volume)| lru_of(*id, volume))
-            .min()
-    }
-}
-
-fn lru_of(id: VolumeId, volume: &Volume) -> Option<(Millis, SegmentName)> {
-    volume.by_use.first().map(|&(used, number)| (used, SegmentName { number, volume: id }))
 }
 
 fn memory_of(table: &Table) -> u64 {

@@ -17,7 +17,7 @@ use crate::{Config, VolumeStats, WarmOutcome};
 /// The disk counts as hung while one step of the writer takes longer than this.
 const WRITER_HUNG: Duration = Duration::from_secs(5);
 
-/// How long a caller waits for the writer.
+/// How long a caller waits for a writer that makes no progress. Loading or deleting terabytes can take longer as a whole.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Shared {
@@ -40,6 +40,8 @@ pub(crate) struct State {
     pub(crate) counters: BTreeMap<VolumeId, VolumeStats>,
     pub(crate) totals: VolumeStats,
     pub(crate) is_loading: bool,
+    /// When the last [`Task::Verify`] began.
+    pub(crate) verified: Option<Instant>,
     /// When the writer began its current step, unless it is idle.
     pub(crate) busy_since: Option<Instant>,
     /// The disk's last error, and when it occurred.
@@ -56,6 +58,10 @@ pub(crate) enum Task {
     Fill(Fill),
     /// Deletes the segments of one volume, or all.
     Drop(Option<VolumeId>),
+    /// Deletes the segments of a volume that are in the index, without scanning the directory for more.
+    Clear(VolumeId),
+    /// Makes sure that the directory has not been emptied by hand.
+    Verify,
     /// Does nothing, after the earlier jobs.
     Barrier,
 }
@@ -77,6 +83,7 @@ impl Shared {
             counters: BTreeMap::new(),
             totals: VolumeStats::default(),
             is_loading: true,
+            verified: None,
             busy_since: Some(Instant::now()),
             error: None,
             paused: None,
@@ -117,7 +124,7 @@ impl Shared {
         if self.state.lock().is_writer_hung() {
             return None;
         }
-        let (call, reply) = self.relay.call(WRITER_TIMEOUT);
+        let (call, reply) = self.relay.call_writer(WRITER_TIMEOUT);
         self.submit(task, Some(call));
         reply.await.ok()
     }

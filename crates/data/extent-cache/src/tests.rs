@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -12,6 +12,7 @@ use rustix::fs::{CWD, FileType, Mode};
 use tempfile::{TempDir, tempdir};
 use types::{ExtentId, SessionId, VolumeId};
 
+use crate::directory::Directory;
 use crate::{Config, ExtentCache, Key, VolumeCache, WarmOutcome};
 
 const A: VolumeId = VolumeId(1);
@@ -203,6 +204,33 @@ async fn a_warm_up_reports_what_does_not_fit() {
 }
 
 #[tokio::test]
+async fn a_warm_up_notices_that_the_directory_was_deleted() {
+    let dir = tempdir().expect("a directory");
+    let cache = open(config(&dir)).await;
+    fill(&cache, A, 0..4).await;
+    let (volume, (key, bytes)) = (cache.mount(A), extent(2));
+    assert_eq!(volume.check_warm(&key, Instant::now()).await, Some(WarmOutcome::AlreadyCached));
+    fs::remove_dir_all(dir.path().join("cache")).expect("deleted");
+    let began = Instant::now();
+    assert_eq!(volume.check_warm(&key, began).await, None);
+    assert_eq!(volume.warm(&key, &bytes, began).await, WarmOutcome::Stored);
+    assert_eq!((hits(&cache, 0..4).await, files(&dir, "data").len()), (1, 1));
+}
+
+#[tokio::test]
+async fn the_cache_in_use_is_not_removed_under_another_path() {
+    let dir = tempdir().expect("a directory");
+    fill(&open(config(&dir)).await, A, 0..4).await;
+    std::os::unix::fs::symlink(".", dir.path().join("alias")).expect("a link");
+    for (live, stays) in [("alias/cache", true), ("alias", false)] {
+        let (unused, live) = (dir.path().join("cache"), dir.path().join(live));
+        let removal = std::thread::spawn(move || Directory::enter(unused).delete_all(Some(&live)));
+        removal.join().expect("no panic").expect("no error");
+        assert_eq!(dir.path().join("cache").exists(), stays);
+    }
+}
+
+#[tokio::test]
 async fn a_drop_deletes_one_volume_and_clones_share_entries() {
     let dir = tempdir().expect("a directory");
     let cache = open(config(&dir)).await;
@@ -221,6 +249,17 @@ async fn a_directory_that_cannot_be_created_is_reported() {
     fill(&cache, A, 0..3).await;
     assert!(cache.stats().error.is_some());
     assert_eq!((hits(&cache, 0..3).await, cache.stats().totals.dropped_fills), (0, 3));
+}
+
+#[tokio::test]
+async fn a_directory_that_others_may_write_to_is_not_used() {
+    let dir = tempdir().expect("a directory");
+    fill(&open(config(&dir)).await, A, 0..3).await;
+    fs::set_permissions(dir.path().join("cache"), fs::Permissions::from_mode(0o777)).expect("a mode");
+    let cache = open(config(&dir)).await;
+    fill(&cache, A, 0..3).await;
+    assert!(cache.stats().error.is_some());
+    assert_eq!(hits(&cache, 0..3).await, 0);
 }
 
 /// Opening a FIFO blocks as a hung disk does. The runtime waits in epoll, so a wake-up from an I/O thread would be lost.

@@ -134,19 +134,22 @@ impl VolumeCache {
 
     /// Deletes the volume's segments in the background.
     pub fn clear(&self) {
-        self.shared().submit(Task::Drop(Some(self.volume)), None);
+        self.shared().submit(Task::Clear(self.volume), None);
     }
 
     /// The first step of warming an extent for a command that began at `began`. Returns `None` if the extent should be fetched and
     /// passed to [`VolumeCache::warm`]. A cached extent is protected from the rest of the command.
     pub async fn check_warm(&self, key: &Key, began: Instant) -> Option<WarmOutcome> {
-        let is_loading = self.shared().state.lock().is_loading;
-        if self.shared().is_stalled() || (is_loading && !self.cache.settle().await) {
+        // The writer replies only after it has loaded the index.
+        let is_verified = self.shared().state.lock().verified.is_some_and(|at| at >= began);
+        if self.shared().is_stalled()
+            || !(is_verified || matches!(self.shared().call(Task::Verify).await, Some(Reply::Done)))
+        {
             return Some(WarmOutcome::Unavailable);
         }
         let policy = &mut self.shared().state.lock().policy;
         if let Some(at) = policy.find(key) {
-            policy.mark_used(at.segment.number, self.shared().now());
+            policy.mark_warmed(at.segment, self.shared().now());
             return Some(WarmOutcome::AlreadyCached);
         }
         let admission = policy.admission(self.volume, key, Some(self.time_of(began)));

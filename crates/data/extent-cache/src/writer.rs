@@ -74,9 +74,17 @@ pub(crate) fn run(shared: Arc<Shared>) {
         while let Some((task, call)) = writer.next_job(until) {
             let reply = match task {
                 Task::Fill(fill) => Reply::Warmed(writer.fill(&fill)),
-                Task::Drop(volume) => Reply::Dropped(writer.drop_segments(volume).map_err(CacheError::Disk)),
+                Task::Drop(volume) => {
+                    let dropped = writer.scan().and_then(|()| writer.drop_segments(volume));
+                    Reply::Dropped(dropped.map_err(CacheError::Disk))
+                }
+                Task::Clear(volume) => {
+                    Reply::Dropped(writer.drop_segments(Some(volume)).map_err(CacheError::Disk))
+                }
+                Task::Verify => writer.verify(),
                 Task::Barrier => Reply::Done,
             };
+            writer.note_progress();
             if let Some(call) = call {
                 writer.shared.relay.reply(call, reply);
             }
@@ -105,6 +113,7 @@ impl Writer {
     /// Shows that a long job is making progress.
     fn note_progress(&self) {
         self.shared.state.lock().busy_since = Some(Instant::now());
+        self.shared.relay.note_progress();
     }
 
     fn upkeep(&mut self) {
@@ -121,7 +130,7 @@ impl Writer {
     }
 
     fn scan_and_shrink(&mut self) -> io::Result<()> {
-        if Instant::now() >= self.next_scan {
+        if Instant::now() >= self.next_scan || self.seems_emptied() {
             self.scan()?;
             self.next_scan = Instant::now() + self.scan_every;
             self.scan_every = (2 * self.scan_every).min(SCAN_EVERY_MAX);
@@ -187,7 +196,6 @@ impl Writer {
     }
 
     fn drop_segments(&mut self, volume: Option<VolumeId>) -> io::Result<u64> {
-        self.scan()?;
         let mut names: Vec<_> = self.shared.state.lock().policy.segments().collect();
         names.retain(|name| volume.is_none_or(|volume| name.volume == volume));
         names.into_iter().map(|name| self.delete(name)).sum()
@@ -218,7 +226,10 @@ impl Writer {
         loop {
             let mut state = self.shared.state.lock();
             if let Some(at) = state.policy.find(key) {
-                state.policy.mark_used(at.segment.number, self.shared.now());
+                match warming_since {
+                    Some(_) => state.policy.mark_warmed(at.segment, self.shared.now()),
+                    None => state.policy.mark_used(at.segment.number, self.shared.now()),
+                }
                 return Ok(WarmOutcome::Stored);
             }
             let admission = state.policy.admission(*volume, key, *warming_since);
@@ -260,6 +271,9 @@ impl Writer {
         open.data_len += key.cost();
         let mut state = self.shared.state.lock();
         state.policy.extend(open.name, open.data_len, &[record], self.shared.now());
+        if fill.warming_since.is_some() {
+            state.policy.mark_warmed(open.name, self.shared.now());
+        }
         state.policy.keep_table(key, crcs.into());
         state.error = None;
         drop(state);

@@ -21,7 +21,7 @@ type File = Vec<(Key, Range<u32>)>;
 struct Replay {
     policy: Policy,
     now: Millis,
-    open: [Option<(SegmentName, u64)>; 3],
+    open: [Option<(SegmentName, u64)>; 9],
     evictions: u32,
     random: Random,
 }
@@ -67,7 +67,7 @@ impl Replay {
         println!("seed {seed}");
         let mut policy = Policy::new(config);
         policy.mount(A);
-        Replay { policy, now: 1 << 40, open: [None; 3], evictions: 0, random: Random::new(seed) }
+        Replay { policy, now: 1 << 40, open: [None; 9], evictions: 0, random: Random::new(seed) }
     }
 
     fn store(&mut self, key: &Key, warming_since: Option<Millis>) -> bool {
@@ -84,6 +84,9 @@ impl Replay {
         let (name, len) = open.unwrap_or((SegmentName { number: self.now, volume }, 0));
         let record = Record { key: *key, block: (len / BLOCK) as u16 };
         assert!(self.policy.extend(name, len + key.cost(), &[record], self.now));
+        if warming_since.is_some() {
+            self.policy.mark_warmed(name, self.now);
+        }
         self.open[volume.0 as usize] = Some((name, len + key.cost()));
         assert!(self.policy.bytes <= self.policy.capacity && self.policy.listed <= self.policy.entries_max());
         true
@@ -111,6 +114,11 @@ impl Replay {
             files.swap(last, self.random.below(last as u64 + 1) as usize);
         }
         self.epoch(files)
+    }
+
+    /// Warms extents of 1 MiB until one is refused, and returns how many were stored.
+    fn warm(&mut self, volume: VolumeId, counters: Range<u64>, since: Millis) -> u64 {
+        counters.take_while(|counter| self.store(&key(volume, *counter, MIB), Some(since))).count() as u64
     }
 
     fn mib_of(&self, volume: VolumeId) -> u64 {
@@ -204,11 +212,35 @@ fn small_entries_stay_within_the_index_and_leave_others_their_share() {
 fn a_warm_up_evicts_only_what_is_older_than_itself() {
     let mut replay = Replay::new(&config(), 0);
     replay.epoch(&whole(A, 0..600, MIB));
-    let since = Some(replay.now);
-    let stored =
-        (1_000..1_600).take_while(|counter| replay.store(&key(A, *counter, MIB), since)).count() as u64;
+    let stored = replay.warm(A, 1_000..1_600, replay.now);
     assert!(stored >= 495, "{stored}");
     assert_eq!(replay.epoch(&whole(A, 1_000..1_000 + stored, MIB)), 100);
+}
+
+#[test]
+fn a_warm_up_of_two_volumes_keeps_the_first_but_takes_its_share_from_a_reader() {
+    for is_warmed in [true, false] {
+        let mut replay = Replay::new(&config(), 0);
+        replay.policy.mount(B);
+        let since = replay.now;
+        let first =
+            if is_warmed { replay.warm(A, 0..450, since) } else { replay.epoch(&whole(A, 0..450, MIB)) };
+        let second = replay.warm(B, 0..200, since);
+        assert_eq!((second < 200, replay.evictions == 0), (is_warmed, is_warmed), "{first} and {second}");
+    }
+}
+
+#[test]
+fn volumes_with_little_data_do_not_shrink_the_shares_of_the_others() {
+    let mut replay = Replay::new(&config(), 0);
+    for small in (3..9).map(VolumeId) {
+        replay.policy.mount(small);
+        replay.epoch(&whole(small, 0..1, 100 << 10));
+    }
+    replay.epoch(&whole(A, 0..600, MIB));
+    replay.policy.mount(B);
+    let stored = replay.warm(B, 0..600, replay.now);
+    assert!((236..=256).contains(&stored), "{stored}");
 }
 
 #[test]

@@ -2,10 +2,12 @@
 
 use std::cmp::Reverse;
 use std::io;
+use std::time::Instant;
 
 use super::Writer;
 use crate::format::{DATA, INDEX, RECORD, Record, SegmentName};
 use crate::policy::Millis;
+use crate::relay::Reply;
 
 /// A segment without records is deleted once it has not been written for this long. Until then, its process may be alive.
 const ABANDONED: Millis = 60_000;
@@ -20,6 +22,25 @@ pub(super) enum Known {
 }
 
 impl Writer {
+    /// Whether somebody has deleted the directory or its files. One segment tells.
+    pub(super) fn seems_emptied(&self) -> bool {
+        let is_gone =
+            |name| [DATA, INDEX].iter().all(|extension| self.directory.stat(name, extension).is_none());
+        self.known.keys().next().copied().is_some_and(is_gone)
+    }
+
+    /// Replies [`Reply::Done`] if the index can be trusted.
+    pub(super) fn verify(&mut self) -> Reply {
+        let began = Instant::now();
+        if self.seems_emptied()
+            && let Err(error) = self.scan()
+        {
+            return Reply::Warmed(self.failed(&error));
+        }
+        self.shared.state.lock().verified = Some(began);
+        Reply::Done
+    }
+
     pub(super) fn scan(&mut self) -> io::Result<()> {
         let names = self.directory.list()?;
         let gone: Vec<_> = self.known.keys().filter(|name| !names.contains(name)).copied().collect();
