@@ -48,7 +48,7 @@ pub fn crates() -> anyhow::Result<Vec<Crate>> {
 }
 
 /// A cargo command for these packages, or for the whole workspace if there are none.
-fn cargo(subcommand: &str, packages: &[&str]) -> Command {
+pub fn cargo(subcommand: &str, packages: &[&str]) -> Command {
     let mut command = shell::cargo();
     command.args([subcommand, "--quiet"]);
     if packages.is_empty() {
@@ -120,22 +120,36 @@ impl TestProgram {
 
     /// A command that starts the program in the directory of its crate, and ends it if it hangs.
     pub fn command(&self) -> Command {
+        self.command_under(&[])
+    }
+
+    /// Like [`TestProgram::command`], with the command line of an emulator before the program.
+    pub fn command_under(&self, emulator: &[&str]) -> Command {
         let mut command = Command::new("timeout");
-        command.args(["--foreground", "--kill-after=10", TIME_MAX]).arg(&self.path);
+        command.args(["--foreground", "--kill-after=10", TIME_MAX]).args(emulator).arg(&self.path);
         command.current_dir(&self.directory).env("CARGO_MANIFEST_DIR", &self.directory);
         command
     }
 
     /// The names of its tests, without [`TestProgram::prefix`].
     pub fn tests(&self) -> anyhow::Result<Vec<String>> {
-        let list = shell::read(self.command().args(["--list", "--format", "terse"]))?;
+        self.tests_under(&[])
+    }
+
+    /// Like [`TestProgram::tests`], for a program that needs an emulator.
+    pub fn tests_under(&self, emulator: &[&str]) -> anyhow::Result<Vec<String>> {
+        let list = shell::read(self.command_under(emulator).args(["--list", "--format", "terse"]))?;
         Ok(list.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
     }
 }
 
 /// Builds the binaries and test programs of these packages, or of the whole workspace, and returns the test programs.
 pub fn tests(packages: &[&str]) -> anyhow::Result<Vec<TestProgram>> {
-    let mut build = cargo("build", packages);
+    build_tests(cargo("build", packages))
+}
+
+/// Like [`tests`], for the packages that a `cargo build` command selects.
+pub fn build_tests(mut build: Command) -> anyhow::Result<Vec<TestProgram>> {
     let output =
         shell::output(build.args(["--bins", "--tests", "--message-format=json-render-diagnostics"]))?;
     ensure!(output.status.success(), "the build failed:\n{}", String::from_utf8_lossy(&output.stderr));

@@ -4,9 +4,10 @@
 //! |---|---|
 //! | `catalog`, `select` | all suites; those that the command line asks for |
 //! | `schedule` | runs two suites at a time |
-//! | `unit`, `simulation`, `system` | how each kind of suite is run |
+//! | `unit`, `simulation`, `system`, `arm64` | how each kind of suite is run |
 //! | `timings` | the time of each build and suite |
 
+mod arm64;
 pub mod catalog;
 mod schedule;
 mod select;
@@ -222,6 +223,7 @@ fn run_suite(
             None => Ok(()),
         },
         Kind::Simulation => simulation::run(run, one, tally, output),
+        Kind::Arm64 => arm64::run(run, one, tally, output),
         Kind::System => system::run(run, one, tally, output),
     }
 }

@@ -19,6 +19,8 @@ pub enum Kind {
     DocTests,
     /// A run of the simulator.
     Simulation,
+    /// The arm64 build under an emulator.
+    Arm64,
     /// A suite of the crate `e2e`.
     System,
 }
@@ -75,5 +77,6 @@ pub fn load() -> anyhow::Result<Vec<Entry>> {
     suites.push((gate("unit::documentation"), Kind::DocTests));
     suites.extend(super::simulation::SUITES.map(|(name, tier)| (Suite::new(name, tier), Kind::Simulation)));
     suites.extend(e2e::suites()?.into_iter().map(|suite| (suite, Kind::System)));
+    suites.push((super::arm64::suite(), Kind::Arm64));
     Ok((1..).zip(suites).map(|(number, (suite, kind))| Entry { suite, kind, number }).collect())
 }
