@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use budget::{Contention, FairQueue, Resource};
+use budget::{Contention, FairQueue};
 use types::VolumeId;
 
 use crate::IoClass::{self, Background, Log, Read, Write};
@@ -87,7 +87,7 @@ impl<T> Admission<T> {
     pub(crate) fn new() -> Admission<T> {
         Admission {
             queues: std::array::from_fn(|_| FairQueue::new(COST_MIN as u32)),
-            contention: Contention::new(Resource::Disk),
+            contention: Contention::new(),
             created: Instant::now(),
             running: [0; 4],
             by_volume: BTreeMap::new(),
