@@ -247,6 +247,7 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::console", Full, |_, tally| kubernetes::full(tally, 1, &["console"])),
         exclusive("cluster::policies", Full, |_, tally| kubernetes::full(tally, 3, &["policies"])),
         exclusive("cluster::cache", Full, |_, tally| kubernetes::full(tally, 1, &["cache"])),
+        exclusive("cluster::migrate", Full, |_, tally| kubernetes::full(tally, 3, &["migrate"])),
         exclusive("cluster::locality", Full, |_, tally| kubernetes::full(tally, 3, &["preferred", "strict"])),
         exclusive("cluster::partitions", Full, |_, tally| kubernetes::full(tally, 3, &["partitions"])),
         exclusive("cluster::gateways", Full, |_, tally| kubernetes::full(tally, 3, &["gateways"])),

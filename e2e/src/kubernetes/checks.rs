@@ -24,6 +24,7 @@ mod leader;
 mod loads;
 mod locality;
 mod machines;
+mod migrate;
 mod modes;
 mod monitoring;
 mod neighbors;
@@ -96,6 +97,7 @@ const LONG: &[(&str, Check)] = &[
     ("snapshots", snapshots::run),
     ("policies", policies::run),
     ("cache", cache::run),
+    ("migrate", migrate::run),
     ("preferred", locality::preferred),
     ("strict", locality::strict),
     ("gateways", gateways::run),
