@@ -253,8 +253,10 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::gateways", Full, |_, tally| kubernetes::full(tally, 3, &["gateways"])),
         exclusive("cluster::replication", Full, |_, tally| kubernetes::full(tally, 3, &["replication"])),
         exclusive("cluster::monitoring", Full, |_, tally| kubernetes::monitoring(tally)),
-        exclusive("cluster::neighbors", Full, |_, tally| {
-            kubernetes::full(tally, 3, &["neighbor-prometheus", "neighbor-velero", "neighbor-cnpg"])
+        exclusive("cluster::cnpg", Full, |_, tally| kubernetes::full(tally, 3, &["neighbor-cnpg"])),
+        exclusive("cluster::velero", Full, |_, tally| kubernetes::full(tally, 3, &["neighbor-velero"])),
+        exclusive("cluster::prometheus", Full, |_, tally| {
+            kubernetes::full(tally, 3, &["neighbor-prometheus"])
         }),
         exclusive("cluster::rebuild", Full, |_, tally| kubernetes::full(tally, 3, &["rebuild"])),
         exclusive("cluster::backups", Full, |_, tally| kubernetes::full(tally, 1, &["backups"])),
