@@ -13,9 +13,8 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
-use std::time::Instant;
 
-use budget::{FairSemaphore, NO_VOLUME, Resource};
+use budget::{FairSemaphore, NO_VOLUME};
 use lease_server::Waiters;
 use meta_client::protocol::{Refusal, Request, Response, Ticket};
 use meta_client::{CallError, MetaService};
@@ -85,9 +84,8 @@ impl MetaRpcService {
         redirect: impl Fn(&Request) -> Option<Response> + Send + Sync + 'static,
     ) -> MetaRpcService {
         let (out_of_room, redirect) = (Box::new(out_of_room), Box::new(redirect));
-        let (started, refused) = (Instant::now(), Default::default());
-        let reads = FairSemaphore::new(Resource::Metadata, READS_MAX as u64, move || started.elapsed());
-        let (owners, readers, clone_readers, late, polls, flush_polls, waiters) = Default::default();
+        let reads = FairSemaphore::new(READS_MAX as u64, clock::stopwatch());
+        let (refused, owners, readers, clone_readers, late, polls, flush_polls, waiters) = Default::default();
         MetaRpcService(Arc::new(Inner {
             service,
             out_of_room,

@@ -43,7 +43,7 @@ pub struct Activity {
 impl Activity {
     /// Reads the counters. It touches no disk, so a cache that hangs does not delay it.
     pub fn gather(cache: Option<&ExtentCache>, mounts: impl IntoIterator<Item = MountedVolume>) -> Activity {
-        let queued = budget::all_queued().into_iter().map(|(id, queued)| (id, microseconds(queued.total())));
+        let queued = budget::all_queued().into_iter().map(|(id, queued)| (id, microseconds(queued)));
         Activity::of(cache.map(ExtentCache::stats).as_ref(), mounts, queued)
     }
 

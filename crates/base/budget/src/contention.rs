@@ -14,56 +14,22 @@ const VOLUMES_MAX: usize = 1024;
 
 static WAITS: Waits = Waits::new();
 
-/// What a request waits for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Resource {
-    /// A client's threads, or its links to agents and to the metadata service.
-    Client,
-    /// A disk.
-    Disk,
-    /// A request to the bucket.
-    Bucket,
-    /// The log or the threads of the metadata leader.
-    Metadata,
-}
-
 /// The time that a volume's requests have spent in the queues of this process while other volumes used the same resource. It is
 /// the sum over all requests, so it can grow faster than the clock.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Queued {
-    /// For [`Resource::Client`].
-    pub client: Duration,
-    /// For [`Resource::Disk`].
-    pub disk: Duration,
-    /// For [`Resource::Bucket`].
-    pub bucket: Duration,
-    /// For [`Resource::Metadata`].
-    pub metadata: Duration,
-}
-
-impl Queued {
-    /// The time in all queues.
-    pub fn total(&self) -> Duration {
-        self.client + self.disk + self.bucket + self.metadata
-    }
-}
-
-/// The time that a volume's requests have been queued in this process.
-pub fn queued(volume: VolumeId) -> Queued {
+pub fn queued(volume: VolumeId) -> Duration {
     WAITS.volumes.read().get(&volume).map(Counters::read).unwrap_or_default()
 }
 
 /// As [`queued`], for the 1,024 volumes that have waited most recently, in the order of their IDs.
-pub fn all_queued() -> Vec<(VolumeId, Queued)> {
+pub fn all_queued() -> Vec<(VolumeId, Duration)> {
     WAITS.volumes.read().iter().map(|(volume, counters)| (*volume, counters.read())).collect()
 }
 
 /// Tells whether several volumes use a resource. Times are those of any monotonic clock.
 ///
 /// It needs only the last volume, and the last time that it saw a different one.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Contention {
-    resource: Resource,
     last: Option<(VolumeId, Duration)>,
     other: Option<Duration>,
 }
@@ -74,8 +40,8 @@ impl Contention {
     pub const RECENT: Duration = Duration::from_secs(5);
 
     /// A resource that nobody has used.
-    pub const fn new(resource: Resource) -> Contention {
-        Contention { resource, last: None, other: None }
+    pub const fn new() -> Contention {
+        Contention { last: None, other: None }
     }
 
     /// Notes a request.
@@ -105,7 +71,7 @@ impl Contention {
     /// Adds a wait that ends now to [`queued`], unless the volume has the resource to itself.
     pub fn count_wait(&self, volume: VolumeId, since: Duration, now: Duration) {
         if now > since && self.has_others(volume, now) {
-            WAITS.add(volume, self.resource, now - since);
+            WAITS.add(volume, now - since);
         }
     }
 }
@@ -122,17 +88,15 @@ struct Waits {
 
 #[derive(Default)]
 struct Counters {
-    /// By [`Resource`]. Nanoseconds would overflow within months under a deep backlog.
-    micros: [AtomicU64; 4],
+    /// Nanoseconds would overflow within months under a deep backlog.
+    micros: AtomicU64,
     /// The value of [`Waits::added`] at the last wait.
     used: AtomicU64,
 }
 
 impl Counters {
-    fn read(&self) -> Queued {
-        let [client, disk, bucket, metadata] =
-            self.micros.each_ref().map(|micros| Duration::from_micros(micros.load(Ordering::Relaxed)));
-        Queued { client, disk, bucket, metadata }
+    fn read(&self) -> Duration {
+        Duration::from_micros(self.micros.load(Ordering::Relaxed))
     }
 }
 
@@ -141,9 +105,9 @@ impl Waits {
         Waits { volumes: RwLock::new(BTreeMap::new()), added: AtomicU64::new(0) }
     }
 
-    fn add(&self, volume: VolumeId, resource: Resource, wait: Duration) {
+    fn add(&self, volume: VolumeId, wait: Duration) {
         let add = |counters: &Counters| {
-            counters.micros[resource as usize].fetch_add(wait.as_micros() as u64, Ordering::Relaxed);
+            counters.micros.fetch_add(wait.as_micros() as u64, Ordering::Relaxed);
             counters.used.store(self.added.load(Ordering::Relaxed), Ordering::Relaxed);
         };
         if let Some(counters) = self.volumes.read().get(&volume) {
@@ -167,24 +131,24 @@ mod tests {
     use proptest::prelude::{prop, proptest};
     use types::VolumeId;
 
-    use super::{Contention, Resource, VOLUMES_MAX, Waits};
+    use super::{Contention, VOLUMES_MAX, Waits};
 
     #[test]
     fn a_full_table_forgets_the_volume_that_waited_longest_ago() {
         let (waits, second) = (Waits::new(), Duration::from_secs(1));
         for volume in 2..2_000 {
-            waits.add(VolumeId(1), Resource::Disk, second);
-            waits.add(VolumeId(volume), Resource::Client, second);
+            waits.add(VolumeId(1), second);
+            waits.add(VolumeId(volume), second);
         }
         let volumes = waits.volumes.read();
-        assert_eq!((volumes.len(), volumes[&VolumeId(1)].read().disk), (VOLUMES_MAX, second * 1_998));
+        assert_eq!((volumes.len(), volumes[&VolumeId(1)].read()), (VOLUMES_MAX, second * 1_998));
         assert!(volumes.contains_key(&VolumeId(1_999)) && !volumes.contains_key(&VolumeId(2)));
     }
 
     proptest! {
         #[test]
         fn it_agrees_with_the_whole_history(requests in prop::collection::vec((0_u32..4, 0_u64..4), 1..40)) {
-            let (mut contention, mut history) = (Contention::new(Resource::Disk), Vec::new());
+            let (mut contention, mut history) = (Contention::new(), Vec::new());
             let mut now = Duration::ZERO;
             for (volume, pause) in requests {
                 contention.note(VolumeId(volume), now);

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::{Mutex, MutexGuard};
 use types::VolumeId;
 
-use crate::{Contention, FairQueue, Resource};
+use crate::{ByVolume, Contention, FairQueue};
 
 /// A turn lasts for this part of the capacity.
 const TURNS: u64 = 128;
@@ -47,10 +47,10 @@ struct State {
 }
 
 struct Holdings {
-    free: u64,
+    capacity: u64,
     /// The most that a volume may hold while others are active.
     share: u64,
-    by_volume: BTreeMap<VolumeId, u64>,
+    held: ByVolume,
     contention: Contention,
 }
 
@@ -62,21 +62,12 @@ struct Waiter {
 impl Holdings {
     /// A volume that holds nothing may exceed its share, or a large request would never be granted.
     fn is_within_share(&self, volume: VolumeId, units: u64, now: Duration) -> bool {
-        !self.contention.has_others(volume, now)
-            || self.by_volume.get(&volume).is_none_or(|held| held + units <= self.share)
+        let held = self.held.of(volume);
+        held == 0 || held + units <= self.share || !self.contention.has_others(volume, now)
     }
 
-    fn take(&mut self, volume: VolumeId, units: u64) {
-        self.free -= units;
-        *self.by_volume.entry(volume).or_default() += units;
-    }
-
-    fn give_back(&mut self, volume: VolumeId, units: u64) {
-        self.free += units;
-        match self.by_volume.get_mut(&volume) {
-            Some(held) if *held > units => *held -= units,
-            _ => drop(self.by_volume.remove(&volume)),
-        }
+    fn free(&self) -> u64 {
+        self.capacity - self.held.total()
     }
 }
 
@@ -86,11 +77,11 @@ impl State {
         let State { holdings, queue, .. } = self;
         holdings.contention.note(volume, now);
         let is_ahead = |other, units| other == volume || holdings.is_within_share(other, units, now);
-        let is_free = units <= holdings.free
+        let is_free = units <= holdings.free()
             && holdings.is_within_share(volume, units, now)
             && queue.next_turn(is_ahead).is_none();
         if is_free {
-            holdings.take(volume, units);
+            holdings.held.add(volume, units);
         }
         is_free
     }
@@ -106,10 +97,10 @@ impl Shared {
         let mut wakers = Vec::new();
         while let Some((volume, units)) =
             queue.next_turn(|volume, units| holdings.is_within_share(volume, units, now))
-            && units <= holdings.free
+            && units <= holdings.free()
             && let Some(waiter) = queue.pop_of(volume).and_then(|ticket| waiters.remove(&ticket))
         {
-            holdings.take(volume, units);
+            holdings.held.add(volume, units);
             holdings.contention.count_wait(volume, waiter.since, now);
             wakers.extend(waiter.waker);
         }
@@ -120,15 +111,11 @@ impl Shared {
 
 impl FairSemaphore {
     /// A semaphore of `capacity` units, at least one, with a share of four fifths. `clock` must be monotonic.
-    pub fn new(
-        resource: Resource,
-        capacity: u64,
-        clock: impl Fn() -> Duration + Send + Sync + 'static,
-    ) -> FairSemaphore {
-        let (capacity, contention) = (capacity.max(1), Contention::new(resource));
+    pub fn new(capacity: u64, clock: impl Fn() -> Duration + Send + Sync + 'static) -> FairSemaphore {
+        let (capacity, contention) = (capacity.max(1), Contention::new());
         let share = capacity - capacity / 5;
         let state = Mutex::new(State {
-            holdings: Holdings { free: capacity, share, by_volume: BTreeMap::new(), contention },
+            holdings: Holdings { capacity, share, held: ByVolume::new(), contention },
             queue: FairQueue::new(u32::try_from(capacity.div_ceil(TURNS)).unwrap_or(u32::MAX)),
             waiters: BTreeMap::new(),
             last_ticket: 0,
@@ -219,7 +206,7 @@ impl Drop for Permit {
         let withdrawn = self.ticket.and_then(|ticket| state.waiters.remove_entry(&ticket));
         match &withdrawn {
             Some((ticket, _)) => state.queue.remove(self.volume, ticket),
-            None => state.holdings.give_back(self.volume, self.units),
+            None => state.holdings.held.remove(self.volume, self.units),
         }
         self.shared.grant(state);
     }

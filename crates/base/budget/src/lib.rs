@@ -10,10 +10,11 @@
 //! | module | has |
 //! |---|---|
 //! | `plan`, `sizing` | the parts of a process's memory; its threads |
-//! | `fair_queue`, `fair_semaphore` | a queue in which volumes take turns; a limit on requests in flight that uses it |
+//! | `fair_queue`, `fair_semaphore`, `by_volume` | a queue in which volumes take turns; a limit on requests in flight that uses it; what each volume holds |
 //! | `contention`, `current` | whether volumes compete, and the time that they were queued; the volume that a thread works for |
 //! | `token_bucket`, `shares` | a mount's rate limit; the division of a volume's limit among its mounts |
 
+mod by_volume;
 mod contention;
 mod current;
 mod fair_queue;
@@ -23,7 +24,8 @@ mod shares;
 mod sizing;
 mod token_bucket;
 
-pub use contention::{Contention, Queued, Resource, all_queued, queued};
+pub use by_volume::ByVolume;
+pub use contention::{Contention, all_queued, queued};
 pub use current::{NO_VOLUME, current_volume, current_volume_or, volume_scope, with_volume};
 pub use fair_queue::FairQueue;
 pub use fair_semaphore::{FairSemaphore, Permit};

@@ -19,6 +19,12 @@ pub trait Clock: Send + Sync + 'static {
     fn sleep(&self, span: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 }
 
+/// Returns a function that tells how much time has passed since this call, by the machine's monotonic clock.
+pub fn stopwatch() -> impl Fn() -> Duration + Send + Sync + 'static {
+    let start = Instant::now();
+    move || start.elapsed()
+}
+
 /// The machine's own clocks. [`Clock::sleep`] needs a tokio runtime with its timer.
 #[derive(Clone, Copy, Debug)]
 pub struct SystemClock {

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use budget::{FairSemaphore, NO_VOLUME, Resource};
+use budget::{FairSemaphore, NO_VOLUME};
 use clock::Clock;
 use device::Bytes;
 use extent_cache::ExtentCache;
@@ -117,7 +117,7 @@ impl LocalMover {
     pub fn new(bucket: Bucket, cache: Option<ExtentCache>, clock: Arc<dyn Clock>) -> LocalMover {
         let cache = cache.map(Cache::new);
         let timer = Arc::clone(&clock);
-        let gets = FairSemaphore::new(Resource::Bucket, gets_max(), move || timer.elapsed());
+        let gets = FairSemaphore::new(gets_max(), move || timer.elapsed());
         let uploads = Semaphore::new(uploads_max() * SHARES);
         LocalMover(Arc::new(Inner {
             bucket,

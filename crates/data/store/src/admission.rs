@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use budget::{FairSemaphore, NO_VOLUME, Permit, Resource};
+use budget::{FairSemaphore, NO_VOLUME, Permit};
 use clock::Clock;
 use device::IoError;
 use types::{BLOCK, VolumeId};
@@ -43,7 +43,7 @@ pub(crate) struct Timing {
 impl Admission {
     pub(crate) fn new(in_flight_bytes: u64, clock: Arc<dyn Clock>) -> Admission {
         let (capacity, timer) = (in_flight_bytes / BLOCK, Arc::clone(&clock));
-        let blocks = FairSemaphore::new(Resource::Disk, capacity, move || timer.elapsed());
+        let blocks = FairSemaphore::new(capacity, move || timer.elapsed());
         let most = capacity - capacity / 5;
         // Two of the largest puts, so that one can be written while the other is flushed.
         let least = most.min(2 * u64::from(blocks_of(STORED_MAX)));

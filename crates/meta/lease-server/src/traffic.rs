@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use budget::{Contention, Resource};
+use budget::Contention;
 use namespace::Envelope;
 use types::VolumeId;
 
@@ -35,7 +35,7 @@ struct Debt {
 
 impl Traffic {
     pub(crate) fn new(intent_rate: u64) -> Traffic {
-        let contention = Contention::new(Resource::Metadata);
+        let contention = Contention::new();
         Traffic { contention, intent_rate, debts: BTreeMap::new(), paid: Duration::ZERO }
     }
 

@@ -1,8 +1,6 @@
 //! The part of a link that one disk, or another resource that can be slow, may use.
 
-use std::time::Instant;
-
-use budget::{FairSemaphore, Permit, Resource};
+use budget::{FairSemaphore, Permit};
 use types::VolumeId;
 
 use crate::message::SMALL_MAX;
@@ -54,6 +52,5 @@ impl Default for Share {
 
 /// A limit of a link on which volumes take turns.
 pub(crate) fn fair_limit(capacity: usize) -> FairSemaphore {
-    let started = Instant::now();
-    FairSemaphore::new(Resource::Client, capacity as u64, move || started.elapsed())
+    FairSemaphore::new(capacity as u64, clock::stopwatch())
 }

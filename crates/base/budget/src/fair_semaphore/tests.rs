@@ -8,14 +8,14 @@ use proptest::prelude::{any, prop, proptest};
 use types::VolumeId;
 
 use super::{FairSemaphore, Permit};
-use crate::{Contention, NO_VOLUME, Resource, queued};
+use crate::{Contention, NO_VOLUME, queued};
 
 /// A semaphore, and its clock in seconds.
 fn semaphore(capacity: u64) -> (FairSemaphore, Arc<AtomicU64>) {
     let seconds = Arc::new(AtomicU64::new(0));
     let clock = Arc::clone(&seconds);
     let clock = move || Duration::from_secs(clock.load(Ordering::Relaxed));
-    (FairSemaphore::new(Resource::Disk, capacity, clock), seconds)
+    (FairSemaphore::new(capacity, clock), seconds)
 }
 
 struct Woken(AtomicBool);
@@ -62,14 +62,14 @@ fn a_volume_holds_all_while_it_is_alone_and_four_fifths_while_others_are_active(
     let mut flood: Vec<Task> = (0..100).map(|_| Task::start(&semaphore, 101, 1)).collect();
     seconds.store(1, Ordering::Relaxed);
     flood.remove(0);
-    assert_eq!((granted(&mut flood), queued(VolumeId(101)).total()), (10, Duration::ZERO));
+    assert_eq!((granted(&mut flood), queued(VolumeId(101))), (10, Duration::ZERO));
 
     let mut victim = Task::start(&semaphore, 102, 1);
     seconds.store(3, Ordering::Relaxed);
     assert!(!victim.is_granted());
     flood.remove(0);
     assert!(victim.is_granted(), "it passes the backlog");
-    assert_eq!(queued(VolumeId(102)).disk, Duration::from_secs(2));
+    assert_eq!(queued(VolumeId(102)), Duration::from_secs(2));
     drop(victim);
     flood.drain(..5);
     assert_eq!(granted(&mut flood), 8);
@@ -120,14 +120,13 @@ proptest! {
                     assert!(granted(&mut tasks) > 0 || tasks.is_empty());
                 }
             }
-            let holdings = &semaphore.0.state.lock().holdings;
-            assert_eq!(holdings.free + holdings.by_volume.values().sum::<u64>(), capacity);
+            assert!(semaphore.0.state.lock().holdings.held.total() <= capacity);
         }
         while !tasks.is_empty() {
             let holder = tasks.iter_mut().position(Task::is_granted);
             tasks.remove(holder.expect("a request is granted and woken"));
         }
         let state = semaphore.0.state.lock();
-        assert!(state.waiters.is_empty() && state.queue.is_empty() && state.holdings.by_volume.is_empty());
+        assert!(state.waiters.is_empty() && state.queue.is_empty() && state.holdings.free() == capacity);
     }
 }

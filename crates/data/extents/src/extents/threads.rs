@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use budget::{Contention, FairQueue, Resource};
+use budget::{Contention, FairQueue};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 use types::{EXTENT_MAX, VolumeId};
@@ -79,7 +79,7 @@ impl Pool {
         Pool {
             state: Mutex::new(State {
                 jobs: FairQueue::new(EXTENT_MAX as u32),
-                contention: Contention::new(Resource::Client),
+                contention: Contention::new(),
                 started: None,
                 threads: 0,
                 idle: 0,

@@ -4,9 +4,8 @@
 //! other nodes' disks need no bound here, because their buffers are taken when the answer arrives.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
-use budget::{FairSemaphore, Resource};
+use budget::FairSemaphore;
 use parking_lot::Mutex;
 use store::DiskId;
 
@@ -23,10 +22,7 @@ pub(super) struct Buffers(Mutex<BTreeMap<DiskId, FairSemaphore>>);
 impl Buffers {
     /// Delays a call until its disk has room for it. The call must not allocate before it is polled.
     pub(super) fn limit(&self, disk: DiskId, request: Request, call: Call) -> Call {
-        let new = || {
-            let started = Instant::now();
-            FairSemaphore::new(Resource::Disk, BYTES_MAX, move || started.elapsed())
-        };
+        let new = || FairSemaphore::new(BYTES_MAX, clock::stopwatch());
         let room = self.0.lock().entry(disk).or_insert_with(new).clone();
         let (volume, bytes) = (budget::current_volume(), request.weight());
         Box::pin(async move {

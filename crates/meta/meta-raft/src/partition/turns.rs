@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use budget::{Contention, FairQueue, Resource};
+use budget::{Contention, FairQueue};
 use namespace::{Command, Envelope};
 use tokio::sync::mpsc;
 use types::VolumeId;
@@ -50,7 +50,7 @@ pub(super) struct Turns {
 
 impl Turns {
     pub(super) fn new(arrivals: mpsc::Receiver<Call>) -> Turns {
-        let (queue, contention) = (FairQueue::new(TURN), Contention::new(Resource::Metadata));
+        let (queue, contention) = (FairQueue::new(TURN), Contention::new());
         Turns { arrivals, queue, barrier: None, held: None, contention }
     }
 

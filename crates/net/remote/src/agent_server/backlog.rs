@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use budget::ByVolume;
 use parking_lot::{Mutex, MutexGuard};
 use rpc::Limits;
 use tokio::time::Instant;
@@ -17,14 +18,14 @@ use types::VolumeId;
 const SLOW: Duration = Duration::from_secs(1);
 
 /// The reserve is this part of a disk's limit, and comes on top of it.
-const RESERVE_PART: usize = 4;
+const RESERVE_PART: u64 = 4;
 
 /// A volume may use the reserve while it holds less than this part of the limit.
-const FEW_PART: usize = 32;
+const FEW_PART: u64 = 32;
 
 pub(super) struct Backlog {
     /// The bytes that the disk may hold while it is slow.
-    limit: usize,
+    limit: u64,
     state: Mutex<State>,
 }
 
@@ -32,9 +33,7 @@ pub(super) struct Backlog {
 struct State {
     /// The bytes of the waiting puts that could have been rejected as busy. Other puts do not count, or callers that
     /// never retry, such as release 0.2, could monopolize the disk's share.
-    bytes: usize,
-    /// The same bytes, for each volume that has any.
-    by_volume: BTreeMap<VolumeId, usize>,
+    bytes: ByVolume,
     next: u64,
     /// When each put arrived, oldest first.
     arrivals: BTreeMap<u64, Instant>,
@@ -45,12 +44,12 @@ pub(super) struct Waiting {
     backlog: Arc<Backlog>,
     number: u64,
     volume: VolumeId,
-    bytes: usize,
+    bytes: u64,
 }
 
 impl Backlog {
     pub(super) fn new(limits: &Limits) -> Arc<Backlog> {
-        Arc::new(Backlog { limit: limits.bytes_of_all / 4, state: Mutex::default() })
+        Arc::new(Backlog { limit: limits.bytes_of_all as u64 / 4, state: Mutex::default() })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -59,17 +58,16 @@ impl Backlog {
 
     /// Adds a put. Returns `None` if the disk is slow, its share is full, and the caller `retries`.
     pub(super) fn admit(self: &Arc<Self>, volume: VolumeId, bytes: usize, retries: bool) -> Option<Waiting> {
-        let (now, mut state) = (Instant::now(), self.state());
+        let (bytes, now, mut state) = (bytes as u64, Instant::now(), self.state());
         let is_slow = state.arrivals.values().next().is_some_and(|oldest| now - *oldest >= SLOW);
-        let has_few = state.by_volume.get(&volume).is_none_or(|held| *held < self.limit / FEW_PART);
+        let has_few = state.bytes.of(volume) < self.limit / FEW_PART;
         let reserve = if has_few { self.limit / RESERVE_PART } else { 0 };
-        if retries && is_slow && state.bytes + bytes > self.limit + reserve {
+        if retries && is_slow && state.bytes.total() + bytes > self.limit + reserve {
             return None;
         }
         let (number, bytes) = (state.next, if retries { bytes } else { 0 });
         state.next += 1;
-        state.bytes += bytes;
-        *state.by_volume.entry(volume).or_default() += bytes;
+        state.bytes.add(volume, bytes);
         state.arrivals.insert(number, now);
         Some(Waiting { backlog: Arc::clone(self), number, volume, bytes })
     }
@@ -78,11 +76,7 @@ impl Backlog {
 impl Drop for Waiting {
     fn drop(&mut self) {
         let mut state = self.backlog.state();
-        state.bytes -= self.bytes;
-        match state.by_volume.get_mut(&self.volume) {
-            Some(held) if *held > self.bytes => *held -= self.bytes,
-            _ => drop(state.by_volume.remove(&self.volume)),
-        }
+        state.bytes.remove(self.volume, self.bytes);
         state.arrivals.remove(&self.number);
     }
 }
@@ -113,6 +107,6 @@ mod tests {
         let puts = [1, 2, 2, 3, 4].map(|volume| backlog.admit(VolumeId(volume), 10, true));
         assert_eq!(puts.each_ref().map(Option::is_some), [false, true, false, true, false]);
         drop((flood, puts));
-        assert!(backlog.state().by_volume.is_empty());
+        assert_eq!(backlog.state().bytes.total(), 0);
     }
 }

@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Instant;
 
-use budget::{FairSemaphore, NO_VOLUME, Permit, Resource, with_volume};
+use budget::{FairSemaphore, NO_VOLUME, Permit, with_volume};
 use device::IoVec;
 use futures_util::future::join_all;
 use identity::{Name, Role};
@@ -34,8 +33,7 @@ pub(super) struct ReadRoom {
 
 impl ReadRoom {
     pub(super) fn new() -> ReadRoom {
-        let started = Instant::now();
-        let part = |bytes: usize| FairSemaphore::new(Resource::Disk, bytes as u64, move || started.elapsed());
+        let part = |bytes: usize| FairSemaphore::new(bytes as u64, clock::stopwatch());
         ReadRoom {
             small: part(Share::CALLS * SMALL),
             large: part(Share::BYTES),
