@@ -175,7 +175,18 @@ pub fn run(run: &Run<'_>) -> anyhow::Result<String> {
         let rounds = in_turns(row, run.args.rounds, &mut subjects, |subject, _| subject.measure(node, flood));
         rounds.map(|rounds| Vec::from_iter(rounds.iter().map(|of| of.medians())))
     };
-    let idle = measure("none", 0, &[])?;
+    let mut idle = measure("none", 0, &[])?;
+    let mut flooded = Vec::new();
+    for (node, place) in NODES.into_iter().enumerate() {
+        for (name, flood) in FLOODS {
+            let row = format!("{name}, {place}");
+            flooded.push((measure(&row, node, flood)?, row));
+        }
+    }
+    // A disturbed idle figure would flatter every ratio, so the lower of two counts.
+    for (first, last) in idle.iter_mut().zip(measure("none", 0, &[])?) {
+        *first = [0, 1, 2].map(|at| first[at].min(last[at]));
+    }
     let mut columns = vec!["flood".to_owned(), "append".to_owned()];
     for Binary { name, .. } in run.binaries {
         columns.extend([format!("p99 ms: {name}"), "/ idle".into(), "calls/s of the flood".into()]);
@@ -193,11 +204,8 @@ pub fn run(run: &Run<'_>) -> anyhow::Result<String> {
         }
     };
     add_rows("none", &idle);
-    for (node, place) in NODES.into_iter().enumerate() {
-        for (name, flood) in FLOODS {
-            let row = format!("{name}, {place}");
-            add_rows(&row, &measure(&row, node, flood)?);
-        }
+    for (medians, row) in &flooded {
+        add_rows(row, medians);
     }
     Ok(table.0)
 }
