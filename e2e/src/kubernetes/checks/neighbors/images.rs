@@ -91,11 +91,14 @@ pub fn prometheus(lab: &Lab, version: &str) -> anyhow::Result<()> {
 
 /// Puts an image on all nodes. `add` creates further files and links of the image below the directory that it gets.
 fn import(lab: &Lab, image: Image<'_>, add: impl FnOnce(&Path) -> std::io::Result<()>) -> anyhow::Result<()> {
-    let work = tempfile::tempdir_in(lab.images()).context("create a directory for an image")?;
-    let (overlay, archive) = (work.path().join("overlay"), work.path().join("image.tar"));
+    let (overlay, archive) = (lab.images().join("overlay"), lab.images().join("neighbor.tar"));
+    if overlay.exists() {
+        fs::remove_dir_all(&overlay).context("remove the files of the last image")?;
+    }
     fs::create_dir(&overlay)
         .and_then(|()| add(&overlay))
         .with_context(|| format!("collect the files of {}", image.name))?;
     Image { overlay: Some(&overlay), ..image }.write(&archive)?;
-    lab.import(&archive)
+    lab.import(&archive)?;
+    fs::remove_file(&archive).context("remove the image archive")
 }
