@@ -52,6 +52,11 @@ pub fn run(args: &MigrateArgs) -> anyhow::Result<ExitCode> {
                 crate::text::escaped(&old)
             )
         }
+        Outcome::Unclaimed(old) => {
+            format!(
+                "{claim} has no migration, but it was deleted or replaced. Its old data is kept in PersistentVolume {old}, which has no claim."
+            )
+        }
         Outcome::Abandoned => format!("{claim} has no migration, and its data is on its old volume."),
     })?;
     Ok(ExitCode::SUCCESS)

@@ -66,7 +66,7 @@ pub enum Goal {
     Abandon,
 }
 
-/// The user's choices. The migration remembers them, except for the goal and `compare_all`.
+/// The user's choices. The migration remembers them, except for the goal.
 #[derive(Clone, Default, Debug)]
 pub struct Choices {
     /// What to do.
@@ -97,6 +97,8 @@ pub enum Outcome {
     },
     /// No migration is left.
     Abandoned,
+    /// The same, but somebody has deleted or replaced the claim, so this PersistentVolume is left without one.
+    Unclaimed(String),
 }
 
 /// What the command shows while it works.
@@ -143,6 +145,7 @@ pub async fn run(
             let objects = requests.read().await?;
             let mut step = run.next(&objects)?;
             requests.take(&mut step, &objects, &mut show).await?;
+            run.note_taken(&step);
             anyhow::Ok(step)
         };
         match attempt.await {

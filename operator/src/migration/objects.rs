@@ -68,6 +68,18 @@ pub fn holder(volume: &PersistentVolume) -> Option<&ObjectReference> {
     volume.spec.as_ref()?.claim_ref.as_ref()
 }
 
+/// Whether the volume is a different directory on each node.
+pub fn differs_by_node(volume: &PersistentVolume) -> bool {
+    volume.spec.as_ref().is_some_and(|spec| spec.host_path.is_some() && spec.node_affinity.is_none())
+}
+
+/// The application's fsGroup, if kubelet has probably not applied it to the old volume. Holdfast will apply it.
+pub fn ignored_group(volume: &PersistentVolume, claim: &PersistentVolumeClaim, users: &[Pod]) -> Option<i64> {
+    let spec = volume.spec.as_ref()?;
+    let is_ignored = spec.host_path.is_some() || spec.nfs.is_some() || has_mode(claim, "ReadWriteMany");
+    users.iter().find_map(|pod| pod.spec.as_ref()?.security_context.as_ref()?.fs_group).filter(|_| is_ignored)
+}
+
 pub fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")
 }
@@ -93,8 +105,10 @@ pub fn application(users: &[Pod]) -> Option<Application> {
 
 /// A bound claim as it can be created again.
 pub fn saved(claim: &PersistentVolumeClaim) -> PersistentVolumeClaim {
-    let ObjectMeta { name, namespace, labels, mut annotations, owner_references, .. } =
+    let ObjectMeta { name, namespace, labels, mut annotations, mut owner_references, .. } =
         claim.metadata.clone();
+    // A StatefulSet gives a claim to its pod in order to delete both.
+    owner_references.iter_mut().for_each(|owners| owners.retain(|owner| owner.kind != "Pod"));
     annotations.get_or_insert_default().retain(|key, _| !key.starts_with(OF_BINDING) && key != WAITING);
     let mut spec = claim.spec.clone().unwrap_or_default();
     // Without a class, it would get the default one.
@@ -175,11 +189,11 @@ impl Record {
     }
 
     /// The pod of the next pass. With `is_pinned`, it runs only on the application's node.
-    pub fn pod(&self, name: &ClaimName, compare_all: bool, is_pinned: bool) -> Pod {
+    pub fn pod(&self, name: &ClaimName, is_pinned: bool) -> Pod {
         let is_last = self.phase == Phase::Finishing;
         let mut command = vec!["holdfast".to_owned(), "migrate-copy".to_owned()];
         command.extend(is_last.then(|| "--last".to_owned()));
-        command.extend(compare_all.then(|| "--compare-all".to_owned()));
+        command.extend(self.compare_all.then(|| "--compare-all".to_owned()));
         // Kubernetes expands `$(NAME)` in a command.
         let flag = |flag: &str, value: &String| format!("--{flag}={}", value.replace('$', "$$"));
         command.extend(self.excluded.iter().map(|name| flag("exclude", name)));

@@ -48,6 +48,7 @@ pub struct Record {
     pub image: String,
     pub excluded: Vec<String>,
     pub skipped_xattrs: Vec<String>,
+    pub compare_all: bool,
     pub application: Application,
     /// Whether a pass has completed.
     pub is_copied: bool,

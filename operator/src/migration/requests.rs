@@ -8,7 +8,7 @@ use kube::api::{ListParams, LogParams, Patch, PatchParams, PostParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
-use super::objects::{CONTAINER, ending, is_bound, phase, volume_of};
+use super::objects::{CONTAINER, ending, ignored_group, is_bound, phase, volume_of};
 use super::record::{MIGRATION, OLD_CLAIM, RETAIN, Record, WAITING, label};
 use super::steps::Step;
 use super::{Objects, Outcome, POD_POLL, POLL, Report};
@@ -115,6 +115,12 @@ impl<'a> Requests<'a> {
         let done = match step {
             Step::Begin(record) => {
                 self.prepare(record).await?;
+                if let Some(group) = ignored_group(old()?, &record.claim, &objects.users) {
+                    show(Report::Done(&format!(
+                        "warning: the old storage may ignore the pod's fsGroup, but Holdfast gives group {group} access to all files \
+                         unless the root has that group; see \"Pods with an fsGroup\" in the manual"
+                    )));
+                }
                 self.save(old()?, record).await?;
                 format!(
                     "PersistentVolume {} is kept from now on: its reclaim policy is {RETAIN}",
@@ -233,14 +239,17 @@ impl<'a> Requests<'a> {
     }
 
     async fn check_pod(&self, record: &Record) -> anyhow::Result<()> {
-        create(&self.pods, &record.pod(self.name, false, false), true).await.context(
+        create(&self.pods, &record.pod(self.name, false), true).await.context(
             "the namespace must allow a pod that runs as root, as the Pod Security level baseline does, to keep the owners of files",
         )
     }
 
     async fn save(&self, old: &PersistentVolume, record: &Record) -> Result<(), ApiError> {
+        // Its owners may be gone by the time it is used, and Kubernetes would then delete the claim at once.
+        let mut old_claim = record.claim.clone();
+        old_claim.metadata.owner_references = None;
         let annotations =
-            json!({MIGRATION: json!(record).to_string(), OLD_CLAIM: json!(record.claim).to_string()});
+            json!({MIGRATION: json!(record).to_string(), OLD_CLAIM: json!(old_claim).to_string()});
         let metadata = json!({"labels": {MIGRATION: label(self.name)}, "annotations": annotations});
         self.edit(old, metadata, json!({"persistentVolumeReclaimPolicy": RETAIN})).await
     }

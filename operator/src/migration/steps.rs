@@ -54,6 +54,8 @@ pub struct Run<'a> {
     has_watched: bool,
     /// Whether this run has seen the end of a pass.
     has_copied: bool,
+    /// Whether this run has created a claim with the application's name.
+    has_named: bool,
 }
 
 fn is_deleted(object: &impl Resource) -> bool {
@@ -82,7 +84,12 @@ fn delete_pod(pod: &Pod) -> Step {
 
 impl<'a> Run<'a> {
     pub fn new(name: &'a ClaimName, choices: &'a Choices) -> Run<'a> {
-        Run { name, choices, has_watched: false, has_copied: false }
+        Run { name, choices, has_watched: false, has_copied: false, has_named: false }
+    }
+
+    /// Learns that a step has succeeded.
+    pub fn note_taken(&mut self, step: &Step) {
+        self.has_named |= matches!(step, Step::CreateClaim(claim) if claim.name_any() == self.name.name);
     }
 
     pub fn next(&mut self, objects: &Objects) -> anyhow::Result<Step> {
@@ -100,7 +107,11 @@ impl<'a> Run<'a> {
                 "{name} has a name that the migration needs, but not its label; delete that object"
             );
         }
-        let chosen = self.with_choices(&record, objects)?;
+        let mut chosen = self.with_choices(&record, objects)?;
+        // If somebody else deletes the claim, its owner is probably gone. Kubernetes would delete each successor too.
+        if objects.claim.as_ref().is_none_or(is_deleted) && (record.new_volume.is_none() || self.has_named) {
+            chosen.claim.metadata.owner_references = None;
+        }
         if chosen != record || policy(old) != RETAIN {
             return Ok(Step::Save(chosen.into()));
         }
@@ -142,8 +153,10 @@ impl<'a> Run<'a> {
         let claim = objects.claim.as_ref().filter(|claim| !is_deleted(*claim));
         let mut current = record.clone();
         if let Some(claim) = claim {
-            ensure!(volume_of(claim) == Some(old.name_any().as_str()), self.intruder());
-            self.check_access(objects, claim)?;
+            ensure!(
+                volume_of(claim) == Some(old.name_any().as_str()),
+                "claim {name} was replaced after its migration began; use --abandon and begin again"
+            );
             current.claim = saved(claim);
         }
         current.application = application(&objects.users).unwrap_or(current.application);
@@ -151,6 +164,7 @@ impl<'a> Run<'a> {
         if current != record {
             return Ok(Step::Save(current.into()));
         }
+        claim.map_or(Ok(()), |claim| self.check_access(objects, claim))?;
         let Some(new_claim) = &objects.new_claim else {
             return Ok(objects
                 .pod
@@ -192,7 +206,8 @@ impl<'a> Run<'a> {
         Ok(match self.pass(objects, &record, is_pinned)? {
             Some(step) => step,
             None if record.is_copied => {
-                self.has_copied = true;
+                // A pass that ended before this run may be days old.
+                self.has_copied = self.has_watched;
                 Step::DeletePod
             }
             None => Step::Save(Record { is_copied: true, ..record }.into()),
@@ -311,8 +326,15 @@ impl<'a> Run<'a> {
             return Ok(delete(new_claim));
         }
         // Without its claim, a volume with the policy `Delete` would be deleted at once.
-        let policy = if restored.is_some_and(is_bound) { record.old_policy.as_str() } else { RETAIN };
-        Ok(Step::Close(policy.to_owned(), Outcome::Abandoned))
+        let Some(claim) = restored.filter(|claim| is_bound(claim)) else {
+            return Ok(Step::Close(RETAIN.to_owned(), Outcome::Unclaimed(old.name_any())));
+        };
+        // The same would happen soon if the claim was created again for an owner that is gone.
+        let is_safe = record.new_volume.is_none() || claim.owner_references().is_empty();
+        Ok(Step::Close(
+            if is_safe { record.old_policy.clone() } else { RETAIN.to_owned() },
+            Outcome::Abandoned,
+        ))
     }
 
     /// Binds a claim that names this volume. Returns `None` once it is bound.
@@ -342,7 +364,7 @@ impl<'a> Run<'a> {
     fn intruder(&self) -> String {
         format!(
             "something has created claim {} again, with another volume; pause the controller or GitOps tool that did, \
-             delete that claim and its pods, and repeat the command; the data is safe",
+             save any new data in that claim, delete it, and repeat the command; the old volume and the copy are kept",
             self.name
         )
     }

@@ -180,7 +180,9 @@ impl Model {
         let name = "shop/data".parse().expect("a name");
         let mut run = Run::new(&name, choices);
         for _ in 0..steps {
-            let outcome = self.take(run.next(&self.read())?);
+            let step = run.next(&self.read())?;
+            run.note_taken(&step);
+            let outcome = self.take(step);
             self.reconcile();
             if outcome.is_some() {
                 return Ok(outcome);
@@ -203,9 +205,10 @@ impl Model {
         assert!(self.claims.len() == 1 && self.pod.is_none() && self.record().is_none());
         assert!(is_bound(claim) && volume_of(claim) == Some(volume));
         assert!(claim.labels()["app"] == "db" && claim.annotations()["note"] == "kept");
-        assert!(claim.owner_references().len() == 1 && !claim.annotations().contains_key(WAITING));
+        assert!(!claim.annotations().contains_key(WAITING));
         assert_eq!(claim.annotations().contains_key("volume.kubernetes.io/selected-node"), volume == "old");
-        assert_eq!(policy(&self.volumes[volume]), "Delete");
+        let is_recreated = volume == "old" && claim.uid().as_deref() != Some("original");
+        assert_eq!(policy(&self.volumes[volume]), if is_recreated { RETAIN } else { "Delete" });
         assert_eq!(self.volumes.len(), if volume == "old" { 1 } else { 2 });
     }
 }
@@ -223,6 +226,7 @@ fn a_migration_is_finished_or_abandoned_after_an_interruption_at_any_step() {
         for _ in 0..2 {
             assert_eq!(resumed.run(&finish), Outcome::Finished { old_volume: Some("old".into()) });
             resumed.assert_ends_on("new");
+            assert_eq!(resumed.claims["data"].owner_references().len(), 1);
         }
         if killed.record().is_some_and(|record| record.phase == Phase::Verified) {
             assert!(killed.refusal(&abandon).contains("--finish"));
@@ -240,8 +244,9 @@ fn the_copy_runs_beside_the_application_and_the_last_step_does_not() {
     let mut model = Model::new();
     model.start_application();
     assert!(model.refusal(&choices(Goal::Finish)).contains("db-0 (Running)"));
-    assert!(model.record().is_none());
-    model.run_for(3, &choices(Goal::Copy)).expect("a start");
+    // The refusal tells the user to stop the application, which may delete the claim.
+    assert_eq!(policy(&model.volumes["old"]), RETAIN);
+    model.run_for(2, &choices(Goal::Copy)).expect("a start");
     let spec = &json!(model.pod)["spec"];
     assert!(
         spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
@@ -264,10 +269,10 @@ fn a_claim_that_was_deleted_or_created_again_loses_nothing() {
     model.run(&choices(Goal::Copy));
     let mut intruder = model.claims.remove("data").expect("the claim");
     let mut abandoned = model.clone();
-    abandoned.run(&choices(Goal::Abandon));
+    assert_eq!(abandoned.run(&choices(Goal::Abandon)), Outcome::Unclaimed("old".into()));
     assert_eq!(policy(&abandoned.volumes["old"]), RETAIN);
 
-    model.run_for(1, &finish).expect("a start");
+    model.run_for(2, &finish).expect("a start");
     intruder.metadata.uid = Some("intruder".into());
     intruder.spec.get_or_insert_default().volume_name = None;
     model.claims.insert("data".into(), intruder);
@@ -275,6 +280,7 @@ fn a_claim_that_was_deleted_or_created_again_loses_nothing() {
     model.claims.remove("data");
     model.run(&finish);
     model.assert_ends_on("new");
+    assert!(model.claims["data"].owner_references().is_empty());
 }
 
 #[test]
@@ -291,7 +297,7 @@ fn a_volume_that_is_too_small_is_refused_before_the_claim_is_touched() {
 }
 
 #[test]
-fn claims_that_cannot_be_copied_are_refused_before_any_change() {
+fn claims_that_cannot_be_copied_are_refused_before_anything_is_created() {
     for (field, value, reason) in [
         ("/spec/accessModes/0", "ReadWriteOncePod", "stop the application"),
         ("/spec/volumeMode", "Block", "block device"),
@@ -304,6 +310,30 @@ fn claims_that_cannot_be_copied_are_refused_before_any_change() {
         *claim.pointer_mut(field).expect("a field") = json!(value);
         model.claims.insert("data".into(), parse(claim));
         assert!(model.refusal(&choices(Goal::Copy)).contains(reason));
-        assert!(model.record().is_none());
+        assert_eq!(model.created, 0);
     }
+}
+
+#[test]
+fn a_directory_of_one_node_is_read_only_there_and_choices_are_remembered() {
+    let mut model = Model::new();
+    model.spec("old").host_path = Some(parse(json!({"path": "/data"})));
+    assert!(model.refusal(&choices(Goal::Copy)).contains("hostPath"));
+    model.start_application();
+    model.run(&Choices { compare_all: true, ..Choices::default() });
+    model.users.clear();
+    while model.pod.is_none() {
+        model.run_for(1, &choices(Goal::Finish)).expect("a step");
+    }
+    let spec = json!(model.pod)["spec"].to_string();
+    assert!(["--last", "--compare-all", "requiredDuringScheduling"].iter().all(|part| spec.contains(part)));
+}
+
+#[test]
+fn a_pass_that_ended_before_the_command_does_not_count_as_its_own() {
+    let mut model = Model::new();
+    model.run_for(4, &choices(Goal::Copy)).expect("a pass");
+    let before = model.content["new"];
+    model.run(&choices(Goal::Copy));
+    assert!(model.content["new"] > before);
 }

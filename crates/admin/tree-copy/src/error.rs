@@ -27,6 +27,11 @@ pub enum CopyError {
     /// The source's root has an entry with the name of the ledger.
     #[error("the old volume contains /.holdfast-migration, a name that the copy needs; rename or exclude it")]
     ReservedName,
+    /// The source is empty, and the target has files. The wrong directory is probably mounted.
+    #[error(
+        "the old volume appears empty, although files were copied from it before; check that its disk is mounted"
+    )]
+    EmptySource,
     /// One entry could not be copied.
     #[error("cannot copy {path}: {cause}")]
     Entry {
@@ -49,7 +54,7 @@ impl CopyError {
             CopyError::Entry { cause: EntryError::Target(cause), .. } => {
                 matches!(Errno::from_io_error(cause), Some(Errno::NOSPC | Errno::DQUOT))
             }
-            CopyError::Entry { .. } | CopyError::ReservedName => false,
+            CopyError::Entry { .. } | CopyError::ReservedName | CopyError::EmptySource => false,
         }
     }
 }

@@ -128,6 +128,12 @@ pub fn copy(options: &Options<'_>, progress: &Progress) -> Result<(), CopyError>
     if Node::Named(&source, ledger::NAME).stat().is_ok() && !options.leaves_out(&source, ledger::NAME) {
         return Err(CopyError::ReservedName);
     }
+    Node::Open(&source).fresh_stat().map_err(EntryError::source).map_err(CopyError::at_root)?;
+    let has_files = node::has_name(&source, |name| !options.leaves_out(&source, name));
+    let has_copies = node::has_name(&target, |name| name != ledger::NAME);
+    if has_files == Ok(false) && has_copies == Ok(true) {
+        return Err(CopyError::EmptySource);
+    }
     // The application waits during the last pass, so that one does not walk the source twice.
     if !options.is_last || Node::Named(&target, ledger::NAME).stat().is_err() {
         measure::check_fit(options, progress, &source, &target)?;

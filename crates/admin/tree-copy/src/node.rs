@@ -47,10 +47,19 @@ pub enum Node<'a> {
 
 impl Node<'_> {
     pub fn stat(self) -> Result<Stat> {
+        self.stat_with(AtFlags::empty())
+    }
+
+    /// Makes a network filesystem ask its server. Its cache may lack a change that another node has made.
+    pub fn fresh_stat(self) -> Result<Stat> {
+        self.stat_with(AtFlags::STATX_FORCE_SYNC)
+    }
+
+    fn stat_with(self, flags: AtFlags) -> Result<Stat> {
         let found = match self {
-            Node::Open(file) => fs::statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::BASIC_STATS),
+            Node::Open(file) => fs::statx(file, c"", flags | AtFlags::EMPTY_PATH, StatxFlags::BASIC_STATS),
             Node::Named(dir, name) => {
-                fs::statx(dir, name, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BASIC_STATS)
+                fs::statx(dir, name, flags | AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BASIC_STATS)
             }
         }?;
         let time = |time: StatxTimestamp| (time.tv_sec, time.tv_nsec);
@@ -186,4 +195,14 @@ pub fn count_names(dir: &File) -> Result<u64> {
         count += 1;
     }
     Ok(count)
+}
+
+pub fn has_name(dir: &File, is_wanted: impl Fn(&CStr) -> bool) -> Result<bool> {
+    let mut listing = Dir::read_from(dir)?;
+    while let Some(name) = next_name(&mut listing)? {
+        if is_wanted(&name) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

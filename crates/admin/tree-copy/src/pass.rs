@@ -251,7 +251,8 @@ impl Visitor for Pass<'_> {
         if !self.options.is_last && !self.visited.lock().insert(place, 0).map_err(EntryError::Scratch)? {
             return Err(EntryError::Changed);
         }
-        let original = Node::Named(&dir.source, name).stat().map_err(EntryError::source)?;
+        let stat = if self.options.is_last { Node::fresh_stat } else { Node::stat };
+        let original = stat(Node::Named(&dir.source, name)).map_err(EntryError::source)?;
         let copy = Node::Named(&dir.state.target, name).find().map_err(EntryError::target)?;
         let below = match original.kind {
             FileType::Directory => Some(Pass::directory(dir, name, copy, place)?),

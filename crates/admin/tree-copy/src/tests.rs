@@ -235,6 +235,8 @@ fn paths_may_be_longer_than_the_kernel_takes() {
     trees.first_pass();
     assert_eq!(node::Node::Named(&descend(&trees.target, false), c"b").stat().expect("a copy").links, 2);
     fs::remove_dir_all(trees.source.join("d".repeat(200))).expect("a removal");
+    assert!(matches!(run(&trees.options(true)), Err(CopyError::EmptySource)));
+    trees.write("other", "text");
     trees.finish();
 }
 

@@ -39,7 +39,7 @@ impl Run<'_> {
             !claim.owner_references().iter().any(|owner| owner.kind == "Pod"),
             "claim {name} is deleted with its pod, so it cannot be migrated; change the class in the pod's template"
         );
-        self.check_access(objects, claim)?;
+        // Whether the application is in the way is checked later: stopping it may delete the claim, so the volume must be kept first.
         let start: String = name.name.replace('.', "-").chars().take(36).collect();
         let id: String = claim.uid().unwrap_or_default().chars().take(8).collect();
         let size = self.choices.size.unwrap_or_else(|| capacity(old).max(requested_bytes(claim)));
@@ -55,6 +55,7 @@ impl Run<'_> {
             excluded: self.choices.excluded.clone(),
             skipped_xattrs: self.choices.skipped_xattrs.clone(),
             application: application(&objects.users).unwrap_or_default(),
+            compare_all: self.choices.compare_all,
             is_copied: false,
             new_volume: None,
         };
@@ -96,6 +97,7 @@ impl Run<'_> {
             );
             record.size = quantity(size);
         }
+        record.compare_all |= self.choices.compare_all;
         record.image = image.clone().unwrap_or(record.image);
         for (known, more) in [(&mut record.excluded, excluded), (&mut record.skipped_xattrs, skipped_xattrs)]
         {

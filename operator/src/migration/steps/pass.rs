@@ -1,11 +1,11 @@
 //! The steps that run the pod of one pass.
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::{Run, Step, delete_pod, is_deleted};
-use crate::migration::objects::{SETTINGS, bytes, capacity, ending, phase, requested_bytes};
+use crate::migration::objects::{SETTINGS, bytes, capacity, differs_by_node, ending, phase, requested_bytes};
 use crate::migration::record::Record;
 use crate::migration::{EXIT_FULL, EXIT_XATTR, Objects};
 
@@ -17,6 +17,13 @@ impl Run<'_> {
         record: &Record,
         is_pinned: bool,
     ) -> anyhow::Result<Option<Step>> {
+        let differs_by_node = objects.old_volume.as_ref().is_some_and(differs_by_node);
+        ensure!(
+            !differs_by_node || record.application.node.is_some(),
+            "claim {} is a hostPath without a node affinity, so only its pod shows where the data is; \
+             repeat the command while the application runs",
+            self.name
+        );
         let size = bytes(&record.size);
         if let Some((claim, volume)) = objects.new_claim.as_ref().zip(objects.new_volume.as_ref()) {
             if requested_bytes(claim) < size {
@@ -26,7 +33,7 @@ impl Run<'_> {
                 return Ok(Some(Step::Wait(format!("claim {} is being expanded", claim.name_any()))));
             }
         }
-        let wanted = record.pod(self.name, self.choices.compare_all, is_pinned);
+        let wanted = record.pod(self.name, is_pinned || differs_by_node);
         let Some(pod) = &objects.pod else {
             self.has_watched = true;
             return Ok(Some(Step::CreatePod(wanted.into())));

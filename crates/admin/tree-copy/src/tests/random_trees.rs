@@ -14,10 +14,14 @@ use test_support::settings::{by_tier, seeds};
 use super::{TICK, Trees, paths, run};
 use crate::{CopyError, EntryError, Options};
 
+/// A file that stays, because an empty source is refused.
+const ANCHOR: &str = "anchor";
+
 /// Makes one random change. Few names and sizes, and one mtime, make different files look alike. Many changes are impossible
 /// and fail.
 fn change(root: &Path, random: &mut Random) -> io::Result<()> {
-    let all = paths(root);
+    let mut all = paths(root);
+    all.retain(|path| !path.ends_with(ANCHOR));
     let mut pick = |is_wanted: fn(&fs::Metadata) -> bool| -> PathBuf {
         let wanted: Vec<_> =
             all.iter().filter(|path| path.symlink_metadata().is_ok_and(|stat| is_wanted(&stat))).collect();
@@ -59,6 +63,7 @@ fn the_last_pass_makes_the_trees_equal() {
             let mut random = random.lock();
             (0..count).for_each(|_| drop(change(&trees.source, &mut random)));
         };
+        trees.write(ANCHOR, "");
         change_some(40);
         for _ in 0..3 {
             std::thread::sleep(TICK);
