@@ -32,6 +32,9 @@ const POLL_MAX: Duration = Duration::from_millis(50);
 /// are too frequent for that, so they are retried only after a close on this mount.
 const CLOSE_MAX: Duration = Duration::from_millis(10);
 
+/// A close whose release has not arrived after this time was not the last one.
+const RECENT_CLOSE: Duration = Duration::from_secs(1);
+
 /// How often the service is asked who owns the awaited locks, which makes it notice dead nodes.
 const TEST_EVERY: Duration = Duration::from_secs(2);
 
@@ -48,8 +51,8 @@ struct Owned {
     /// Whether the owner may believe that it holds a lock. Before that, the service may have granted a request whose
     /// caller still waits.
     is_told: bool,
-    /// Whether a descriptor of `handle` was closed after that request. It may have been the last one.
-    is_closed: bool,
+    /// When a descriptor of `handle` was last closed after that request. It may have been the last one.
+    closed: Option<Duration>,
 }
 
 /// The locks that this mount may have, and the requests that wait for one.
@@ -115,27 +118,30 @@ impl Locks {
     fn note(&self, ino: Ino, owner: LockOwner, handle: u64) {
         let mut owned = self.owned();
         let known = owned.entry((ino, owner)).or_default();
-        *known = Owned { handle, asked: known.asked + 1, is_told: known.is_told, is_closed: false };
+        *known = Owned { handle, asked: known.asked + 1, is_told: known.is_told, closed: None };
     }
 
     /// Like `note`, for an owner that is being told that it holds a lock.
     fn note_told(&self, ino: Ino, owner: LockOwner, handle: u64) {
         let mut owned = self.owned();
         let asked = owned.get(&(ino, owner)).map_or(0, |known| known.asked);
-        owned.insert((ino, owner), Owned { handle, asked: asked + 1, is_told: true, is_closed: false });
+        owned.insert((ino, owner), Owned { handle, asked: asked + 1, is_told: true, closed: None });
     }
 
     /// Records that a descriptor of an open file was closed.
-    fn note_closed(&self, ino: Ino, handle: Handle) {
+    fn note_closed(&self, ino: Ino, handle: Handle, now: Duration) {
         for (_, owned) in self.owned().range_mut(owners_of(ino)) {
-            owned.is_closed |= owned.handle == handle.0;
+            if owned.handle == handle.0 {
+                owned.closed = Some(now);
+            }
         }
     }
 
     /// Whether the release of a lock of this kind may be overdue; see [`CLOSE_MAX`].
-    fn may_be_stale(&self, ino: Ino, kind: LockKind) -> bool {
-        let is_closed =
-            |((_, owner), owned): (&(Ino, LockOwner), &Owned)| owner.kind == kind && owned.is_closed;
+    fn may_be_stale(&self, ino: Ino, kind: LockKind, now: Duration) -> bool {
+        let is_closed = |((_, owner), owned): (&(Ino, LockOwner), &Owned)| {
+            owner.kind == kind && owned.closed.is_some_and(|closed| now < closed + RECENT_CLOSE)
+        };
         kind == LockKind::Flock || self.owned().range(owners_of(ino)).any(is_closed)
     }
 
@@ -222,7 +228,7 @@ impl SharedMount {
         let entry = waits.then(|| self.locks.begin(ctx.unique, ino, lock));
         let request = entry.as_ref().map_or(0, |entry| entry.request);
         self.locks.note(ino, lock.owner, lock.handle);
-        let may_be_stale = self.locks.may_be_stale(ino, lock.owner.kind);
+        let may_be_stale = self.locks.may_be_stale(ino, lock.owner.kind, self.clock.elapsed());
         let mut is_retry = false;
         loop {
             let waits = entry.as_ref().is_some_and(|entry| !entry.waiting.is_interrupted());
@@ -356,7 +362,7 @@ impl SharedMount {
         owner: LockOwner,
         range: LockRange,
     ) -> Result<Outcome, Errno> {
-        let may_be_stale = self.locks.may_be_stale(ino, owner.kind);
+        let may_be_stale = self.locks.may_be_stale(ino, owner.kind, self.clock.elapsed());
         let found = self.test_lock(ino, owner, range).await?;
         if matches!(found, Outcome::Lock(Some(_))) && self.may_be_closed(may_be_stale).await {
             return self.test_lock(ino, owner, range).await;
@@ -417,7 +423,7 @@ impl SharedMount {
     /// descriptor took them.
     pub(crate) async fn close(&self, ino: Ino, handle: Handle, owner: u64) {
         self.unlock_all(ino, LockOwner { kind: LockKind::Record, id: owner }).await;
-        self.locks.note_closed(ino, handle);
+        self.locks.note_closed(ino, handle, self.clock.elapsed());
     }
 
     /// Handles the last close of an open file by releasing that open file's locks, for which the kernel sends no
