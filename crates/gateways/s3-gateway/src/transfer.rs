@@ -158,6 +158,9 @@ pub(crate) async fn share(source: &File, seen: &Attr, range: Range<u64>, target:
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use gateway::Gateway;
     use gateway_fixture::Fixture;
     use types::VolumeOptions;
 
@@ -167,7 +170,11 @@ mod tests {
     async fn volumes_with_limits_leave_large_blocks_to_the_others() {
         let (fixture, mut options) = (Fixture::new(&["data"]).await, VolumeOptions::default());
         options.set("maxBytesPerSecond", "1M").unwrap();
-        let gateways = [fixture.limited(&options).await, fixture.limited(&options).await, fixture.gateway()];
+        let gateways: [Arc<Gateway>; 3] = [
+            fixture.limited(&options).await.into(),
+            fixture.limited(&options).await.into(),
+            fixture.gateway(),
+        ];
         let large = LargeTransfers::new();
         let join_all = |volume: &Volume| Vec::from_iter((0..40).filter_map(|_| large.try_join(volume)));
         let held = gateways.each_ref().map(|gateway| join_all(&gateway.volumes()[0]));
