@@ -106,8 +106,9 @@ impl Guest {
         qemu.arg("-kernel").arg(image.kernel()).arg("-initrd").arg(image.initrd());
         // The kernel passes the settings that it does not know to init.sh.
         let settings = format!("ADDRESS={GUEST}/24 PORT={}", job::PORT);
-        qemu.arg("-append")
-            .arg(format!("console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests {settings}"));
+        qemu.arg("-append").arg(format!(
+            "console=ttyS0 quiet panic=-1 no_timer_check mitigations=off cryptomgr.notests {settings}"
+        ));
         for (tag, path) in [("host", Path::new("/")), ("packages", &image.packages())] {
             let path = path.display().to_string().replace(',', ",,");
             qemu.arg("-virtfs").arg(format!(

@@ -86,7 +86,7 @@ impl Qemu {
             .arg(format!("if=virtio,format=raw,cache=none,aio=native,file={}", disk.display()));
         command.arg("-kernel").arg(image.kernel()).arg("-initrd").arg(image.initrd());
         command.arg("-append").arg(format!(
-            "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests rdinit=/verify-disk AREAS={} AREA_BYTES={}",
+            "console=ttyS0 quiet panic=-1 no_timer_check mitigations=off cryptomgr.notests rdinit=/verify-disk AREAS={} AREA_BYTES={}",
             MigratingGuest::AREAS,
             MigratingGuest::AREA_BYTES
         ));
