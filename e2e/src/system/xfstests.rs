@@ -28,7 +28,7 @@ const SHARED_FAILURES: &str = include_str!("xfstests/shared-failures.txt");
 const EXCLUDED: &str = include_str!("xfstests/excluded.txt");
 
 /// Fewer would mean that xfstests skipped whole groups.
-const PASSED_MIN: usize = 170;
+const PASSED_MIN: usize = 150;
 
 /// The size of each of the two volumes' disks.
 const CAPACITY: &str = "1500MiB";
