@@ -12,7 +12,7 @@ if [[ ,$options, != *,remount,* ]]; then
         # The lock waits for the process of the previous mount.
         read -ra flags </run/flags
         exec 3< <(cd / && exec flock --close --wait 60 "/run/$volume.lock" \
-            /holdfast up --data "/work/$volume" --mount "$volume=$directory" "${flags[@]}" </dev/null 2>>/work/up.log)
+            /holdfast up --data "/output/$volume" --mount "$volume=$directory" "${flags[@]}" </dev/null 2>>/output/up.log)
         grep --quiet ^ready <&3 || { echo "holdfast up did not start; see up.log" >&2; exit 32; }
     fi
     [ "$options" != rw ] || exit 0

@@ -16,7 +16,7 @@ export PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 mkdir -p "$work/root"
 mount -t tmpfs -o mode=755,size=1g root "$work/root"
 cd "$work/root"
-mkdir -p dev home proc sys work mnt/test mnt/scratch var/log
+mkdir -p dev home proc sys output mnt/test mnt/scratch var/log
 mkdir -m 1777 tmp var/tmp run dev/shm
 
 # overlay DIRECTORY NAME: shows a directory of the machine, and keeps all changes to it in memory.
@@ -32,7 +32,7 @@ for name in bin etc lib lib64 sbin usr; do
     fi
 done
 overlay "$checkout" xfstests
-mount --bind "$work" work
+mount --bind "$work" output
 touch holdfast
 mount --bind -o ro "$holdfast" holdfast
 cp "$scripts/drop_caches.py" .
@@ -63,13 +63,13 @@ python3 /drop_caches.py /run/drop_caches /mnt/test /mnt/scratch &
 printf '#!/bin/sh\n/bin/df "$@" | sed s/fuse.holdfast/fuse/\n' >/usr/local/bin/df
 chmod +x /usr/local/bin/df
 cat >local.config <<END
-export FSTYP=fuse FUSE_SUBTYP=.holdfast RESULT_BASE=/work/results
+export FSTYP=fuse FUSE_SUBTYP=.holdfast RESULT_BASE=/output/results
 export TEST_DEV=holdfast:test TEST_DIR=/mnt/test SCRATCH_DEV=holdfast:scratch SCRATCH_MNT=/mnt/scratch
 END
 echo "$UP_FLAGS" >/run/flags
 
 # With times of earlier runs, `check` would print another format.
-rm -f /work/results/check.time
+rm -f /output/results/check.time
 setpriv --bounding-set -sys_boot,-sys_module,-sys_rawio,-sys_time,-syslog env -i PATH="$PATH" HOME=/home ./check "$@" || true
 for volume in test scratch; do
     umount --quiet "/mnt/$volume" || true
