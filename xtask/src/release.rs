@@ -43,7 +43,7 @@ pub struct Args {
     #[arg(long, default_value = "https://holdfast.test", value_parser = parse_url)]
     url: String,
     /// Push the images and the chart to the registry, with the credentials of `docker login` or `cosign login`.
-    #[arg(long, requires = "registry")]
+    #[arg(long, requires_all = ["registry", "url"])]
     push: bool,
     /// Push even if the registry already has this version.
     #[arg(long, requires = "push")]

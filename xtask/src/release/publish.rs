@@ -45,9 +45,11 @@ impl Signer {
 
     /// Writes `FILE.sigstore.json`.
     pub fn sign_file(&self, file: &Path) -> anyhow::Result<()> {
-        let bundle = format!("--bundle={}.sigstore.json", file.display());
-        shell::read(Command::new(&self.cosign).arg("sign-blob").args(&self.options).arg(bundle).arg(file))
-            .map(drop)
+        let bundle = format!("{}.sigstore.json", file.display());
+        let mut sign = Command::new(&self.cosign);
+        shell::read(sign.arg("sign-blob").args(&self.options).args(["--bundle", &bundle]).arg(file))?;
+        // cosign lets only the owner read it.
+        fs::set_permissions(&bundle, fs::metadata(file)?.permissions()).context("make the signature readable")
     }
 
     fn sign_pushed(&self, reference: &str) -> anyhow::Result<()> {
@@ -59,21 +61,39 @@ impl Signer {
 pub struct Registry<'a> {
     name: &'a str,
     helm: &'a Path,
+    may_replace: bool,
 }
 
 impl<'a> Registry<'a> {
-    /// Checks that the release can be pushed. The chart is pushed last, so it marks a version as published.
+    /// Checks that the release can be pushed.
     pub fn open(name: &'a str, helm: &'a Path, may_replace: bool) -> anyhow::Result<Registry<'a>> {
         ensure!(installed("skopeo").is_some(), "--push needs skopeo: run `apt-get install skopeo`");
+        let registry = Registry { name, helm, may_replace };
+        registry.check_unpublished()?;
+        Ok(registry)
+    }
+
+    /// The chart is pushed last, so it marks a version as published.
+    fn check_unpublished(&self) -> anyhow::Result<()> {
+        let name = self.name;
         let chart = format!("docker://{name}/charts/holdfast:{VERSION}");
-        // Registries answer differently for a repository that does not exist. Other errors also stop the push.
-        let exists =
-            shell::output(Command::new("skopeo").args(["inspect", "--raw", &chart]))?.status.success();
-        ensure!(
-            may_replace || !exists,
-            "{name} already has Holdfast {VERSION}: raise the version, or pass --replace if nobody has installed it"
-        );
-        Ok(Registry { name, helm })
+        let output =
+            shell::output(Command::new("skopeo").args(["inspect", "--raw", "--retry-times=3", &chart]))?;
+        if output.status.success() {
+            ensure!(
+                self.may_replace,
+                "{name} already has Holdfast {VERSION}: raise the version, or pass --replace if nobody has installed it"
+            );
+        } else {
+            let printed = shell::printed(&output);
+            ensure!(self.may_replace || is_absent(&printed), "{}: {printed}", self.advice());
+        }
+        Ok(())
+    }
+
+    fn advice(&self) -> String {
+        let host = self.name.split('/').next().unwrap_or(self.name);
+        format!("cannot push to {}: check that it answers, and log in with `cosign login {host}`", self.name)
     }
 
     /// Pushes the images and the chart, and signs each by its digest.
@@ -84,13 +104,9 @@ impl<'a> Registry<'a> {
         signer: Option<&Signer>,
         work: &Path,
     ) -> anyhow::Result<()> {
-        let host = self.name.split('/').next().unwrap_or(self.name);
-        let advice = || {
-            format!(
-                "cannot push to {}: check that it answers, and log in with `cosign login {host}`",
-                self.name
-            )
-        };
+        // The builds may have taken an hour.
+        self.check_unpublished()?;
+        let advice = || self.advice();
         let pushed = |repository: &str, digest: &str| {
             let reference = format!("{repository}@{}", digest.trim());
             println!("pushed {reference}");
@@ -116,5 +132,25 @@ impl<'a> Registry<'a> {
             &format!("{charts}/holdfast"),
             digest.with_context(|| format!("Helm printed no digest: {printed}"))?,
         )
+    }
+}
+
+/// Whether skopeo's error means that the registry lacks a name. Its exit code does not tell. Some registries deny access to a
+/// repository that does not exist yet.
+fn is_absent(error: &str) -> bool {
+    let error = error.to_lowercase();
+    ["manifest unknown", "name unknown", "not found", "denied"].iter().any(|answer| error.contains(answer))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_absent;
+
+    #[test]
+    fn a_failing_registry_is_not_taken_for_an_empty_one() {
+        assert!(is_absent("reading manifest 1 in example.com/a: manifest unknown"));
+        for error in ["503 Service Unavailable", "i/o timeout", "unauthorized: authentication required"] {
+            assert!(!is_absent(error), "{error}");
+        }
     }
 }

@@ -23,7 +23,9 @@ fn document(crates: &[Crate], images: &[ImageFile]) -> Value {
     let mut components: BTreeMap<String, Value> = crates.iter().map(of_crate).collect();
     let mut dependencies = vec![json!({"ref": BINARY, "dependsOn": components.keys().collect::<Vec<_>>()})];
     for image in images {
-        let packages: BTreeMap<String, Value> = image.packages.iter().map(of_package).collect();
+        let distro = distro(&image.packages);
+        let packages: BTreeMap<String, Value> =
+            image.packages.iter().map(|one| of_package(one, &distro)).collect();
         let parts: Vec<&str> = packages.keys().map(String::as_str).chain([BINARY]).collect();
         let name = image.name();
         dependencies.push(json!({"ref": name, "dependsOn": parts}));
@@ -55,10 +57,18 @@ fn of_crate(one: &Crate) -> (String, Value) {
     (url, component)
 }
 
+/// The name by which scanners choose Debian's advisories. The version of `base-files` begins with Debian's release.
+fn distro(packages: &[Package]) -> String {
+    let base = packages.iter().find(|package| package.name == "base-files");
+    let release = base.and_then(|base| base.version.split(|c: char| !c.is_ascii_digit()).next());
+    release.map_or("debian".to_owned(), |release| format!("debian-{release}"))
+}
+
 /// Debian states licenses as prose, which the images have in /usr/share/doc.
-fn of_package(package: &Package) -> (String, Value) {
+fn of_package(package: &Package, distro: &str) -> (String, Value) {
     let Package { name, version, architecture, sources, .. } = package;
-    let url = format!("pkg:deb/debian/{}@{}?arch={architecture}", escaped(name), escaped(version));
+    let url =
+        format!("pkg:deb/debian/{}@{}?arch={architecture}&distro={distro}", escaped(name), escaped(version));
     let mut component = library(&url, name, version);
     component["properties"] =
         sources.iter().map(|source| json!({"name": "source", "value": source})).collect();
@@ -85,7 +95,8 @@ mod tests {
 
     #[test]
     fn a_package_of_two_images_is_listed_once() {
-        let package = Package::parse("Package: libc6\nVersion: 2\nArchitecture: arm64\n").expect("a package");
+        let package =
+            Package::parse("Package: base-files\nVersion: 12.4\nArchitecture: arm64\n").expect("a package");
         let images = ["a", "b"].map(|name| ImageFile {
             repository: name.to_owned(),
             archive: PathBuf::new(),
@@ -96,7 +107,7 @@ mod tests {
         assert_eq!(document["dependencies"][0]["dependsOn"], json!(["pkg:cargo/zstd@1.0.0%2Ba"]));
         assert_eq!(
             document["dependencies"][2]["dependsOn"],
-            json!(["pkg:deb/debian/libc6@2?arch=arm64", "holdfast"])
+            json!(["pkg:deb/debian/base-files@12.4?arch=arm64&distro=debian-12", "holdfast"])
         );
     }
 }

@@ -1,0 +1,88 @@
+# Makes a release from a tag such as v0.3.0. docs/releasing.md has the procedure and the settings.
+name: release
+
+on:
+  push:
+    tags: ["v[0-9]+.*"]
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  build:
+    strategy:
+      matrix:
+        include:
+          - {architecture: amd64, runner: ubuntu-24.04}
+          - {architecture: arm64, runner: ubuntu-24.04-arm}
+    runs-on: ${{ matrix.runner }}
+    # Binaries built on Debian 12 run with glibc 2.34.
+    container: rust:1-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - name: Check that the tag is the workspace's version
+        run: grep --fixed-strings --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - run: cargo build --locked --release --package holdfast
+      - run: target/release/holdfast --version
+      - uses: actions/upload-artifact@v4
+        with:
+          name: binary-${{ matrix.architecture }}
+          path: target/release/holdfast
+
+  release:
+    needs: build
+    runs-on: ubuntu-24.04
+    container: rust:1-bookworm
+    environment: release
+    permissions:
+      contents: read
+      packages: write
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          path: target/binaries
+      - run: apt-get update && apt-get install --yes --no-install-recommends binutils-aarch64-linux-gnu busybox-static skopeo
+      - uses: azure/setup-helm@v4
+      - uses: sigstore/cosign-installer@v4.0.0
+      # In a step of its own, so that no build script sees the key.
+      - run: cargo build --locked --package xtask
+      - name: Write, sign and push the release
+        env:
+          REGISTRY: ${{ vars.REGISTRY || format('ghcr.io/{0}', github.repository_owner) }}
+          REGISTRY_USER: ${{ vars.REGISTRY_USER || github.actor }}
+          REGISTRY_PASSWORD: ${{ vars.REGISTRY_USER && secrets.REGISTRY_PASSWORD || (!vars.REGISTRY && github.token) || '' }}
+          COSIGN_KEY: ${{ secrets.COSIGN_KEY }}
+          COSIGN_PASSWORD: ${{ secrets.COSIGN_PASSWORD }}
+        run: |
+          chmod +x target/binaries/*/holdfast
+          cosign login "${REGISTRY%%/*}" --username "$REGISTRY_USER" --password-stdin <<< "$REGISTRY_PASSWORD"
+          target/debug/xtask release --output target/files \
+            --binary target/binaries/binary-amd64/holdfast --binary target/binaries/binary-arm64/holdfast \
+            --registry "${REGISTRY,,}" --push --key env://COSIGN_KEY \
+            --url "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: files
+          path: target/files
+
+  draft:
+    needs: release
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: files
+      - name: Attach the files to a draft release
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: |
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "Holdfast ${GITHUB_REF_NAME#v}" \
+            --notes "See the [changelog]($GITHUB_SERVER_URL/$GH_REPO/blob/$GITHUB_REF_NAME/CHANGELOG.md)." ./*
