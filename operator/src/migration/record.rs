@@ -41,6 +41,8 @@ pub struct Record {
     pub prefix: String,
     /// The old claim, as it can be created again.
     pub claim: PersistentVolumeClaim,
+    /// The UID that it had at the beginning.
+    pub claim_uid: Option<String>,
     pub old_policy: String,
     pub storage_class: String,
     /// The size of the new claim, as a quantity.

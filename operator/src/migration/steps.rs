@@ -330,7 +330,7 @@ impl<'a> Run<'a> {
             return Ok(Step::Close(RETAIN.to_owned(), Outcome::Unclaimed(old.name_any())));
         };
         // The same would happen soon if the claim was created again for an owner that is gone.
-        let is_safe = record.new_volume.is_none() || claim.owner_references().is_empty();
+        let is_safe = claim.uid() == record.claim_uid || claim.owner_references().is_empty();
         Ok(Step::Close(
             if is_safe { record.old_policy.clone() } else { RETAIN.to_owned() },
             Outcome::Abandoned,

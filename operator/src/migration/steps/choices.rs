@@ -47,6 +47,7 @@ impl Run<'_> {
             phase: Phase::Copying,
             prefix: format!("{start}-migrate-{id}"),
             claim: saved(claim),
+            claim_uid: claim.uid(),
             old_policy: policy(old).to_owned(),
             storage_class: self.choices.storage_class.as_deref().unwrap_or(DEFAULT_CLASS).to_owned(),
             size: quantity(size),
