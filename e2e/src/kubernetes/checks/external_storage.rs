@@ -128,8 +128,8 @@ fn load_images(lab: &Lab, tools: &Path) -> anyhow::Result<()> {
     let images = [
         ("agnhost:2.63.0", vec![agnhost.as_path(), bash], Some("/bin/agnhost")),
         ("busybox:1.37.0-1", vec![bash], None),
-        // Its pods write block devices with `oflag=nocache`, which the `dd` of busybox lacks.
-        ("glibc-dns-testing:2.0.0", vec![bash, Path::new("/bin/dd")], None),
+        // Its pods write block devices with `oflag=nocache`, which the `dd` of busybox lacks. Its shell prefers that `dd`.
+        ("glibc-dns-testing:2.0.0", vec![bash, Path::new("/bin/dd"), Path::new("/bin/sh")], None),
         // Any shell will do: its pods only sleep.
         ("nginx:1.15-4", vec![bash], None),
     ];
