@@ -135,7 +135,7 @@ killed_copy() {
     apps delete pods --selector holdfast.io/migration
     manual Steps 1 2> resumed.log
     describe "$old_dir" ctime | cmp - before
-    echo "killed at '$reached'; then $(grep checked resumed.log)"
+    echo "killed at '$reached'; then $(grep -o -m1 'checked.*' resumed.log)"
 }
 
 # Changes the old volume as an application would, and kills the last step while it has the claim's name.
@@ -168,7 +168,7 @@ interrupted_finish() {
     [[ $(stat --file-system --format %T "$(mounted)") == fuse* ]]
     describe "$(mounted)" | diff - wanted >&2
     migrate --finish | grep 'is on Holdfast'
-    echo "equal trees after a pause of $began s; the last pass $(grep -o 'checked.*' finished.log)"
+    echo "equal trees after a pause of $began s; the last pass $(grep -o -m1 'checked.*' finished.log)"
 }
 
 go_back() {
