@@ -6,7 +6,7 @@
 //! | `features` | the calls that need a newer kernel, and their errors on an older one |
 //! | `kills` | applications that work while the engine is killed |
 
-pub(super) mod features;
+pub mod features;
 mod kills;
 pub mod running;
 
