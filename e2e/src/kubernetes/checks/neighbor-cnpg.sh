@@ -27,7 +27,7 @@ install() {
     start dns bash -c '. ./steps.sh; serve_names'
     kubectl create namespace cnpg-system
     kubectl --namespace cnpg-system create configmap cnpg-controller-manager-config --from-literal "POSTGRES_IMAGE_NAME=$1"
-    manifest | kubectl create --filename -
+    manifest | kubectl apply --server-side --filename -
     kubectl --namespace cnpg-system rollout status deployment --timeout=4m
     # Its webhook answers a little later.
     cat > probe.yaml <<EOF
