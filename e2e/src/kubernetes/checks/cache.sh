@@ -16,8 +16,8 @@ turn_on() {
     pod data
     fill data 32
     in_pod data 'mkdir /data/imagenet; ln /data/file /data/imagenet/file; sync /data/imagenet'
-    # The checksum of the new file has read it into the cache.
-    await kubectl holdfast cache drop "$NAMESPACE/data"
+    # The checksum of the new file has read it into the cache, and an earlier run may have left more.
+    await kubectl holdfast cache drop
     is_empty
 }
 
