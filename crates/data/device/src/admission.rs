@@ -13,10 +13,9 @@
 //! Volumes take turns within a class. While several use the disk, the window aims at a much shorter latency, because an operation
 //! cannot pass those that the device already has. A volume with nothing in flight may then exceed the window a little.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use budget::{Contention, FairQueue};
+use budget::{ByVolume, Contention, FairQueue};
 use types::VolumeId;
 
 use crate::IoClass::{self, Background, Log, Read, Write};
@@ -76,8 +75,8 @@ pub(crate) struct Admission<T> {
     created: Instant,
     /// The cost in flight, by class.
     running: [u64; 4],
-    /// The number of operations in flight, for each volume that has any.
-    by_volume: BTreeMap<VolumeId, u32>,
+    /// The number of operations in flight.
+    by_volume: ByVolume,
     window: u64,
     /// When the last foreground read or write completed.
     last_foreground: Option<Instant>,
@@ -90,7 +89,7 @@ impl<T> Admission<T> {
             contention: Contention::new(),
             created: Instant::now(),
             running: [0; 4],
-            by_volume: BTreeMap::new(),
+            by_volume: ByVolume::new(),
             window: WINDOW_MIN,
             last_foreground: None,
         }
@@ -113,7 +112,7 @@ impl<T> Admission<T> {
             None => self.next_beyond_window(now)?,
         };
         let Waiting { cost, since, operation } = self.queues[class as usize].pop_of(volume)?;
-        *self.by_volume.entry(volume).or_default() += 1;
+        self.by_volume.add(volume, 1);
         if matches!(class, Read | Write) {
             self.contention.count_wait(volume, since - self.created, now - self.created);
         }
@@ -138,10 +137,7 @@ impl<T> Admission<T> {
     /// Releases a ticket's share of the window without resizing it, as for an operation that never started.
     pub(crate) fn cancel(&mut self, ticket: Ticket) {
         self.running[ticket.class as usize] -= ticket.cost;
-        match self.by_volume.get_mut(&ticket.volume) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => drop(self.by_volume.remove(&ticket.volume)),
-        }
+        self.by_volume.remove(ticket.volume, 1);
     }
 
     /// Removes all waiting operations.
@@ -169,7 +165,7 @@ impl<T> Admission<T> {
         if self.total() >= self.window + HEADROOM || !self.contention.is_contended(now - self.created) {
             return None;
         }
-        let is_idle = |volume: VolumeId, _: u64| !self.by_volume.contains_key(&volume);
+        let is_idle = |volume: VolumeId, _: u64| self.by_volume.of(volume) == 0;
         [Read, Write]
             .into_iter()
             .find_map(|class| Some((class, self.queues[class as usize].next_turn(is_idle)?.0)))
@@ -300,7 +296,7 @@ mod tests {
             assert_eq!(device.started.len(), started);
         }
         assert_eq!(device.serve(usize::MAX, QUICK).len(), 199);
-        assert!(device.admission.by_volume.is_empty());
+        assert_eq!(device.admission.by_volume.total(), 0);
     }
 
     #[test]
