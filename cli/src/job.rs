@@ -135,6 +135,11 @@ impl Watch {
         }
     }
 
+    /// Whether this is what [`Watch::explain`] printed last.
+    pub fn has_just_explained(&self, why: &str) -> bool {
+        self.explained.as_ref().is_some_and(|(last, _)| last == why)
+    }
+
     /// Pauses, then asks until the server answers or has been failing for too long.
     pub async fn poll<T>(&self, ask: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
         let began = Instant::now();

@@ -34,6 +34,8 @@ pub fn run(args: &MigrateArgs) -> anyhow::Result<ExitCode> {
     let outcome = on_workers()?.block_on(async {
         let (mut watch, is_terminal) = (Watch::start(), std::io::IsTerminal::is_terminal(&std::io::stderr()));
         let show = |report: Report<'_>| match report {
+            // The last line of a pod's log is both its last state and its summary.
+            Report::Done(step) if watch.has_just_explained(step) => {}
             Report::Done(step) => watch.line.note(step),
             Report::Waiting(state) if is_terminal => watch.line.show(state),
             Report::Waiting(state) => watch.explain(Some(state.to_owned())),

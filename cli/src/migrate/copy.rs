@@ -44,7 +44,7 @@ pub fn run(args: &MigrateCopyArgs) -> anyhow::Result<ExitCode> {
         tree_copy::copy(&options, progress)
     });
     let Err(error) = copied else {
-        print_line(summary(progress, began.elapsed()))?;
+        print_line(summary(progress, began.elapsed()) + &unmatched(&options))?;
         return Ok(ExitCode::SUCCESS);
     };
     note(escaped(&error.to_string()));
@@ -73,4 +73,14 @@ fn summary(progress: &Progress, time: Duration) -> String {
         files => format!("; {} changed meanwhile", count(files, "file")),
     };
     format!("checked {files} in {time}: read {read}, wrote and verified {written}{postponed}")
+}
+
+/// A remark for each exclusion that names nothing, probably because it is meant as a pattern.
+fn unmatched(options: &Options<'_>) -> String {
+    let missing =
+        options.excluded.iter().filter(|name| options.source.join(name).symlink_metadata().is_err());
+    missing
+        .map(|name| format!("; the root has no entry {} to exclude", escaped(name)))
+        .collect::<Vec<_>>()
+        .concat()
 }

@@ -6,7 +6,7 @@ use rustix::fs::FileType;
 use rustix::io::Errno;
 
 use crate::error::EntryError;
-use crate::node::{Node, Stat};
+use crate::node::{Node, Stat, Time};
 
 /// The label belongs to the mount or to the pod that uses it, and the container runtime sets it.
 const SELINUX: &[u8] = b"security.selinux";
@@ -47,7 +47,7 @@ pub fn copy(source: Node<'_>, wanted: &Stat, target: Node<'_>, skipped: &[String
     if found.kind != FileType::Symlink {
         target.set_mode(wanted.mode).map_err(EntryError::target)?;
     }
-    target.set_times(wanted.atime, wanted.mtime).map_err(EntryError::target)?;
+    target.set_times(storable(wanted.atime), storable(wanted.mtime)).map_err(EntryError::target)?;
 
     let has_xattrs = !xattrs.is_empty() || !found_xattrs.is_empty();
     if has_xattrs && read_xattrs(target, &[]).map_err(EntryError::target)? != xattrs {
@@ -63,12 +63,18 @@ pub fn check(wanted: &Stat, found: &Stat) -> Result<(), EntryError> {
         ("size", wanted.size == found.size || wanted.kind != FileType::RegularFile),
         ("owner", wanted.owner == found.owner),
         ("mode", wanted.mode == found.mode || wanted.kind == FileType::Symlink),
-        ("modification time", wanted.mtime == found.mtime),
+        ("modification time", storable(wanted.mtime) == found.mtime),
     ];
     aspects
         .into_iter()
         .find(|(_, is_equal)| !is_equal)
         .map_or(Ok(()), |(what, _)| Err(EntryError::Differs(what)))
+}
+
+/// The nearest time that Holdfast can store. It counts nanoseconds in 64 bits, which spans the years 1677 to 2262.
+fn storable(time: Time) -> Time {
+    const SECONDS_MAX: i64 = i64::MAX / 1_000_000_000;
+    time.clamp((-SECONDS_MAX, 0), (SECONDS_MAX, 0))
 }
 
 fn read_xattrs(node: Node<'_>, skipped: &[String]) -> Result<Xattrs, Errno> {

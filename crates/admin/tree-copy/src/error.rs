@@ -9,7 +9,7 @@ use types::ByteSize;
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
     /// The source's data cannot fit. Nothing was copied.
-    #[error("the new volume is too small: the files need at least {}, and it holds {}", ByteSize(*.needed), ByteSize(*.size))]
+    #[error("the new volume is too small: the files occupy {}, and it holds {}", ByteSize(*.needed), ByteSize(*.size))]
     TooSmall {
         /// The data of the source, in bytes.
         needed: u64,
@@ -27,7 +27,7 @@ pub enum CopyError {
     /// The source's root has an entry with the name of the ledger.
     #[error("the old volume contains /.holdfast-migration, a name that the copy needs; rename or exclude it")]
     ReservedName,
-    /// The source is empty, and the target has files. The wrong directory is probably mounted.
+    /// The source has at most directories, and the target has files. The wrong directory is probably mounted.
     #[error(
         "the old volume appears empty, although files were copied from it before; check that its disk is mounted"
     )]
@@ -95,6 +95,12 @@ impl EntryError {
         let is_change = cause.kind() == io::ErrorKind::UnexpectedEof
             || Errno::from_io_error(&cause).is_some_and(|errno| changes.contains(&errno));
         if is_change { EntryError::Changed } else { EntryError::Source(cause) }
+    }
+
+    /// Classifies the failure of a hard link in the target. The copy is pruned if the name that it was made for leaves the source.
+    pub(crate) fn link(cause: io::Error) -> EntryError {
+        let is_pruned = matches!(Errno::from_io_error(&cause), Some(Errno::NOENT | Errno::NOTDIR));
+        if is_pruned { EntryError::Changed } else { EntryError::Target(cause) }
     }
 
     pub(crate) fn target(cause: impl Into<io::Error>) -> EntryError {

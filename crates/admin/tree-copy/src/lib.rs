@@ -48,6 +48,9 @@ use crate::pass::Pass;
 /// mapped page stay dirty. Further stores to such a page do not change the ctime.
 pub const QUIET_TIME: Duration = Duration::from_secs(60);
 
+/// A tree with more levels of directories than this does not count as empty.
+const SEARCH_DEPTH: usize = 32;
+
 /// The settings of a pass.
 #[derive(Clone, Copy)]
 pub struct Options<'a> {
@@ -129,8 +132,13 @@ pub fn copy(options: &Options<'_>, progress: &Progress) -> Result<(), CopyError>
         return Err(CopyError::ReservedName);
     }
     Node::Open(&source).fresh_stat().map_err(EntryError::source).map_err(CopyError::at_root)?;
-    let has_files = node::has_name(&source, |name| !options.leaves_out(&source, name));
-    let has_copies = node::has_name(&target, |name| name != ledger::NAME);
+    // Directories prove nothing: kubelet creates those of a `subPath` on a mount point whose disk is missing.
+    let has_files = node::has_name(&source, |name| {
+        !options.leaves_out(&source, name) && node::leads_to_file(&source, name, SEARCH_DEPTH)
+    });
+    let has_copies = node::has_name(&target, |name| {
+        name != ledger::NAME && node::leads_to_file(&target, name, SEARCH_DEPTH)
+    });
     if has_files == Ok(false) && has_copies == Ok(true) {
         return Err(CopyError::EmptySource);
     }

@@ -1,6 +1,7 @@
 //! Counts the source, to show progress and to refuse a target that is too small.
 //!
-//! The count is a lower bound: a source that compresses its data reports less than a copy needs.
+//! The count is an estimate. A source that compresses its data reports less than a copy needs, and preallocated space counts
+//! although it is not copied.
 
 use std::ffi::CStr;
 use std::fs::File;

@@ -197,6 +197,12 @@ pub fn count_names(dir: &File) -> Result<u64> {
     Ok(count)
 }
 
+/// Whether an entry is or contains anything but directories. It is true if the search fails, or goes deeper than `levels`.
+pub fn leads_to_file(dir: &File, name: &CStr, levels: usize) -> bool {
+    let search = |below: File| has_name(&below, |name| leads_to_file(&below, name, levels - 1));
+    levels == 0 || open_dir(dir, name).and_then(search) != Ok(false)
+}
+
 pub fn has_name(dir: &File, is_wanted: impl Fn(&CStr) -> bool) -> Result<bool> {
     let mut listing = Dir::read_from(dir)?;
     while let Some(name) = next_name(&mut listing)? {

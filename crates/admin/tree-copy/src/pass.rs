@@ -109,7 +109,7 @@ impl Pass<'_> {
             && let Some(first) = self.links.find(original).map_err(EntryError::Scratch)?
         {
             if keep_if(parent, name, copy, |copy| Ok(copy.inode == first.inode))?.is_none() {
-                first.link(self.root, parent, name).map_err(EntryError::Target)?;
+                first.link(self.root, parent, name).map_err(EntryError::link)?;
                 self.new_links.add(1);
             }
             return Ok(());

@@ -16,6 +16,7 @@ use rustix::fs::{CWD, FileType, Mode, XattrFlags, lgetxattr, llistxattr, lsetxat
 use rustix::io::Errno;
 use tempfile::TempDir;
 
+use crate::links::Links;
 use crate::{CopyError, EntryError, Options, Progress, copy, node};
 
 /// Longer than a tick of the clock that filesystems use.
@@ -241,6 +242,29 @@ fn paths_may_be_longer_than_the_kernel_takes() {
 }
 
 #[test]
+fn a_source_that_has_only_directories_left_does_not_empty_the_copy() {
+    let trees = Trees::new();
+    fs::create_dir_all(trees.source.join("sub/path")).expect("directories");
+    trees.first_pass();
+    let file = trees.write("sub/path/file", "text");
+    trees.first_pass();
+    fs::remove_file(file).expect("a removal");
+    assert!(matches!(run(&trees.options(true)), Err(CopyError::EmptySource)));
+    assert!(trees.target.join("sub/path/file").exists());
+}
+
+#[test]
+fn a_time_beyond_2262_becomes_the_latest_that_can_be_stored() {
+    let trees = Trees::new();
+    let file = File::open(trees.write("file", "text")).expect("a file");
+    node::Node::Open(&file).set_times((0, 0), (10_000_000_000, 5)).expect("a time");
+    // A filesystem with 32-bit times has clamped it already.
+    let stored = file.metadata().expect("its status").mtime();
+    run(&trees.options(true)).expect("a pass");
+    assert_eq!(fs::metadata(trees.target.join("file")).expect("a copy").mtime(), stored.min(9_223_372_036));
+}
+
+#[test]
 fn only_an_empty_lost_and_found_and_excluded_names_are_left_out() {
     let trees = Trees::new();
     fs::create_dir(trees.source.join("lost+found")).expect("a directory");
@@ -253,6 +277,22 @@ fn only_an_empty_lost_and_found_and_excluded_names_are_left_out() {
     trees.write("lost+found/#12", "recovered");
     run(&options).expect("a pass");
     assert_eq!(paths(&trees.target).len(), 3);
+}
+
+#[test]
+fn a_link_to_a_copy_that_was_pruned_counts_as_a_change_of_the_source() {
+    let trees = Trees::new();
+    let original = node::Node::Open(&File::open(trees.write("file", "text")).expect("a file"))
+        .stat()
+        .expect("its status");
+    let (links, root) =
+        (Links::new(trees.dir.path()).expect("a table"), File::open(&trees.target).expect("a root"));
+    links.remember(&original, 1, b"/pruned/file").expect("a record");
+    let first = links.find(&original).expect("a search").expect("the record");
+    assert!(matches!(
+        first.link(&root, &root, c"second").map_err(EntryError::link),
+        Err(EntryError::Changed)
+    ));
 }
 
 #[test]
