@@ -120,7 +120,7 @@ impl Fencing {
 
 impl Inner {
     async fn close(&self, volume: VolumeId, session: SessionId) -> Result<(), CallError> {
-        self.end(Command::CloseSession { volume, session }).await
+        self.end(meta_client::evict_command(self.service.as_ref(), volume, session).await?).await
     }
 
     /// Closes a session whose mount may resume when its node returns.

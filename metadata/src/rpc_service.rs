@@ -245,7 +245,10 @@ impl Inner {
                 }
                 // As the service would answer. It is not asked: before it is, another node can have this session.
                 Ok(None) => {
-                    let is_close = matches!(envelope.command, Command::CloseSession { .. });
+                    let is_close = matches!(
+                        envelope.command,
+                        Command::CloseSession { .. } | Command::FenceSession { .. }
+                    );
                     let reply = if is_close { Reply::Done } else { Reply::Fenced };
                     return Ok(Response::Reply { reply, read_only: None }.to_bytes());
                 }

@@ -87,6 +87,7 @@ fn owner_of(command: &Command) -> Owner {
         | Command::JoinShared { node, .. }
         | Command::OpenShared { node, .. } => Owner::Node(*node),
         Command::CloseSession { volume, session }
+        | Command::FenceSession { volume, session }
         | Command::Settle { volume, session, .. }
         | Command::Policy(volume, session, _)
         | Command::ReopenBeside { volume, session, .. }
@@ -108,7 +109,6 @@ fn owner_of(command: &Command) -> Owner {
         | Command::Reclaim { .. } => Owner::Operator,
         // A second one is EBUSY by the first, and ends all sessions that were opened since.
         Command::OpenSession { .. } | Command::Restored { .. } => Owner::Service,
-        Command::FenceSession { .. } => Owner::Service,
         Command::Placement(_)
         | Command::Snapshot(_)
         | Command::RecordLeases { .. }

@@ -1,5 +1,4 @@
-//! Fencing that a shared mount can recover from: the command that fences a session, and the query with which
-//! the mount finds out.
+//! The commands that close a session by force, and the query with which a shared mount finds out whether it may resume.
 
 use clock::SystemClock;
 use namespace::{Answer, Command, FenceRecord, SessionInfo};
@@ -22,6 +21,26 @@ pub async fn fence_command(
         true => Command::FenceSession { volume, session },
         false => Command::CloseSession { volume, session },
     })
+}
+
+/// The command that closes a session for good, without the help of its mount.
+///
+/// # Errors
+/// If the service does not answer.
+pub async fn evict_command(
+    service: &dyn MetaService,
+    volume: VolumeId,
+    session: SessionId,
+) -> Result<Command, CallError> {
+    let open = match service.read(namespace::sessions_of(volume)).await? {
+        Answer::Rows(rows) => namespace::open_sessions(volume, &rows).unwrap_or_default(),
+        _ => Vec::new(),
+    };
+    // An exclusive mount never resumes, and fencing it skips the inode numbers that it has used.
+    match open.iter().any(|open| open.info.session == session && !open.is_shared) {
+        true => fence_command(service, volume, session).await,
+        false => Ok(Command::CloseSession { volume, session }),
+    }
 }
 
 /// Whether the answer to [`namespace::row_of_level`] shows feature level 2 or higher.

@@ -34,7 +34,7 @@ mod slots;
 mod watch;
 
 pub use exclusive::{LogPosition, Precondition, Prefetch, ResumeError, WriteBackClient, WriteBackOptions};
-pub use fenced::{fence_command, find_fence_record};
+pub use fenced::{evict_command, fence_command, find_fence_record};
 pub use leasing::{Leases, Polled, Returning};
 pub use remote::{Remote, Wire, WireError, WireFuture};
 pub use run_to_end::RunToEnd;

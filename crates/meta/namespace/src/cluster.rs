@@ -38,15 +38,23 @@ pub(crate) fn register_node(over: &mut Overlay<'_>, node: u64, incarnation: u64)
     over.put(key, row::value(&Node { incarnation }));
     for volume in volumes(over)? {
         let prefix = keys::prefix(volume, keys::kind::SESSION);
-        let mut outdated = Vec::new();
+        let (mut outdated, mut was_exclusive) = (Vec::new(), false);
         row::scan(over, &prefix, &keys::after(&prefix), false, &mut |key, session: Session| {
             if session.node == node && session.incarnation < incarnation {
                 outdated.push(SessionId(keys::last_u64(key)));
+                was_exclusive |= !session.is_shared;
             }
             true
         })?;
         for session in outdated {
             sessions::end(over, volume, session);
+        }
+        if was_exclusive
+            && crate::feature_level(over)? >= 2
+            && let Some(mut row) = row::get::<Volume>(over, &keys::volume(volume))?
+        {
+            sessions::skip_uncommitted_inodes(&mut row);
+            over.put(keys::volume(volume), row::value(&row));
         }
         crate::fenced::forget_node(over, volume, node)?;
     }

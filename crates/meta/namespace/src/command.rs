@@ -235,7 +235,8 @@ pub enum Command {
     /// fails with `EOPNOTSUPP`. From feature level 2 on.
     #[allow(missing_docs)] // the fields are those of `Reopen`
     ReopenBeside { volume: VolumeId, session: SessionId, epoch: Epoch, nonce: u64 },
-    /// As `CloseSession`, but leaves a [record](crate::FenceRecord) with which a shared mount resumes. From feature level 2 on.
+    /// As `CloseSession`, but leaves a [record](crate::FenceRecord) with which a shared mount resumes, or skips the
+    /// inode numbers that an exclusive mount may have used. From feature level 2 on.
     #[allow(missing_docs)] // the fields are those of `CloseSession`
     FenceSession { volume: VolumeId, session: SessionId },
     /// Resumes a fenced shared mount in this session. Restores the listed `locks` of the session `fenced`, except where a

@@ -76,6 +76,9 @@ wire_struct!(LostLock { ino, owner, handle, pid, ranges });
 /// Closes a session by force. For a shared mount, it stores a fence record with which the mount can resume.
 pub(crate) fn fence(tx: &mut Tx<'_, '_>, session: SessionId) -> Outcome<Reply> {
     let open: Option<Session> = tx.get(&keys::session(tx.id, session))?;
+    if open.as_ref().is_some_and(|open| !open.is_shared) {
+        sessions::skip_uncommitted_inodes(&mut tx.volume);
+    }
     if let Some(open) = open.filter(|open| open.is_shared && open.kind() == SessionKind::Mount)
         && let Some(locks) = locks_of(tx, session)?
     {

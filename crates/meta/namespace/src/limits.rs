@@ -22,5 +22,9 @@ pub const XATTRS_MAX: u64 = 1 << 20;
 /// The most inodes that one command may unpin.
 pub const UNPINNED_MAX: usize = 1_000;
 
+/// A bound on the files that an exclusive mount has created, but not committed. Their inode numbers are skipped if the mount
+/// is lost, because a program may have kept a file handle with one of them.
+pub const UNCOMMITTED_INODES_MAX: u64 = 1 << 16;
+
 const _: () = assert!(INLINE_MAX <= types::BLOCK, "inline bytes are accounted as one block");
 const _: () = assert!((XATTR_NAME_MAX + XATTR_VALUE_MAX) as u64 <= XATTRS_MAX, "one attribute fits an inode");

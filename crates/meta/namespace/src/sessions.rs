@@ -7,7 +7,7 @@ use crate::command::Reply;
 use crate::intent;
 use crate::keys;
 use crate::lease::Lease;
-use crate::limits::UNPINNED_MAX;
+use crate::limits::{UNCOMMITTED_INODES_MAX, UNPINNED_MAX};
 use crate::locks;
 use crate::overlay::Overlay;
 use crate::query::FileKind;
@@ -16,6 +16,7 @@ use crate::row;
 use crate::row::cluster::Node;
 use crate::row::reclaim::{DeadSession, SessionPhase};
 use crate::row::session::{Pinned, Session, Writer};
+use crate::row::volume::Volume;
 use crate::rows::{Rows, RowsError};
 use crate::snapshots::rollback;
 use crate::tx::{Fail, Outcome, Tx};
@@ -198,6 +199,11 @@ pub(crate) fn end(over: &mut Overlay<'_>, volume: VolumeId, session: SessionId) 
     over.delete(crate::lease_scope::key(volume, session));
     let rest = DeadSession { phase: SessionPhase::Slots, cursor: 0 };
     over.put(keys::reclaim(volume, keys::class::SESSION, session.0), row::value(&rest));
+}
+
+/// Skips the inode numbers that a lost exclusive mount may have given to files. A shared mount reserves its numbers first.
+pub(crate) fn skip_uncommitted_inodes(volume: &mut Volume) {
+    volume.next_ino = Ino(volume.next_ino.0.saturating_add(UNCOMMITTED_INODES_MAX));
 }
 
 /// Closes a session. Closing it again is not an error.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use meta_client::MetaService;
+use meta_client::{MetaService, evict_command};
 use namespace::{
     Answer, Command, Envelope, OpenSession, Query, Reply, SessionInfo, VolumeInfo, open_sessions, sessions_of,
 };
@@ -82,7 +82,7 @@ pub async fn find(service: &dyn MetaService, id: &str) -> anyhow::Result<(Volume
 /// Closes the session with this id: nothing that its mount still sends is applied.
 pub async fn evict(service: &dyn MetaService, id: &str) -> anyhow::Result<()> {
     let (volume, session) = find(service, id).await?;
-    let command = Command::CloseSession { volume, session };
+    let command = evict_command(service, volume, session).await.context("cannot close the session")?;
     match service.call(Envelope { slot: None, command }).await.context("cannot close the session")? {
         Reply::Done => Ok(()),
         other => bail!("cannot close the session: unexpected response from the metadata service: {other:?}"),
@@ -103,7 +103,8 @@ pub async fn close_left(
     let is_left = |info: &SessionInfo| info.node == node && !ours.contains(&(info.volume, info.session));
     for left in sessions.into_iter().filter(is_left) {
         tracing::warn!(%volume, session = %left.session, "closing a stale session of a previous engine");
-        let command = Command::CloseSession { volume, session: left.session };
+        let command =
+            evict_command(service, volume, left.session).await.context("cannot close a stale session")?;
         done(service, command, "cannot close a stale session").await?;
     }
     Ok(())

@@ -46,7 +46,7 @@ fn without_slot() -> Vec<(Command, Told)> {
         (Command::JoinShared { volume, node: NODE, incarnation: 1, session, nonce: 1 }, NODES),
         (Command::Reopen { volume, session, epoch: Epoch(1), nonce: 1 }, [IF_ITS_SESSION, NONE, YES]),
         (Command::ReopenBeside { volume, session, epoch: Epoch(1), nonce: 1 }, [IF_ITS_SESSION, NONE, YES]),
-        (Command::FenceSession { volume, session }, NO_ROLE),
+        (Command::FenceSession { volume, session }, [IF_ITS_SESSION, NONE, YES]),
         (Command::OpenSession { volume, node: NODE, incarnation: 1 }, NO_ROLE),
         (Command::Placement(namespace::PlacementChange::RaiseLevel { level: 1 }), NO_ROLE),
         (

@@ -30,6 +30,9 @@ use crate::{CallError, SessionError};
 /// The most commands in the queue. Further callers wait (backpressure).
 const WAITING_MAX: usize = 8192;
 
+// The margin is for the commands in flight, and for callers that have passed the check together.
+const _: () = assert!(4 * WAITING_MAX as u64 <= namespace::limits::UNCOMMITTED_INODES_MAX);
+
 /// The most bytes of commands in the queue.
 const WAITING_BYTES_MAX: usize = 4 << 20;
 

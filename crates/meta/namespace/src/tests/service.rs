@@ -329,3 +329,24 @@ fn an_older_writer_can_commit_no_more() {
     assert_eq!(attr.applied, new.1);
     assert_eq!(world.bytes(ino), [3; 10]);
 }
+
+#[test]
+fn the_inode_numbers_that_a_lost_exclusive_mount_may_have_used_are_skipped() {
+    let volume = VolumeId(1);
+    let gap_after = |level, incarnation, end: &dyn Fn(SessionId) -> Command| {
+        let mut world = World::new();
+        for level in 1..=level {
+            world.service(Command::Placement(crate::PlacementChange::RaiseLevel { level }));
+        }
+        let before = world.file("before");
+        assert_eq!(world.service(end(world.session.session)), Reply::Done);
+        world.open(incarnation);
+        world.file("after").0 - before.0 - 1
+    };
+    let restart = |_| Command::RegisterNode { node: 7, incarnation: 2 };
+    let skipped = crate::limits::UNCOMMITTED_INODES_MAX;
+    assert_eq!(gap_after(2, 2, &restart), skipped);
+    assert_eq!(gap_after(2, 1, &|session| Command::FenceSession { volume, session }), skipped);
+    assert_eq!(gap_after(2, 1, &|session| Command::CloseSession { volume, session }), 0);
+    assert_eq!(gap_after(1, 2, &restart), 0, "replicas of release 0.2 skip none");
+}
