@@ -1,4 +1,4 @@
-//! The read cache of `up` and of a gateway: where it lies, its memory, and the requests that empty it.
+//! The read cache of `up` and of a gateway: where it lies, and its memory.
 //!
 //! Nothing here touches the cache's own disk, which may hang. `extent-cache` does that in the background.
 
@@ -9,9 +9,6 @@ use std::path::{Path, PathBuf};
 use budget::MemoryPlan;
 use client::Memory;
 use extent_cache::{Config, ExtentCache};
-use metadata::server::caches;
-use status::cache::{Dropped, Relayed};
-use types::VolumeId;
 use uuid::Uuid;
 
 use crate::args::ReadCacheArgs;
@@ -95,25 +92,6 @@ fn replace_last(data: &Path, dir: Option<&Path>) -> Option<PathBuf> {
     }
     // A torn record must not name another directory.
     last.filter(|last| last.file_name().is_some_and(|name| name.as_bytes().starts_with(NAME.as_bytes())))
-}
-
-/// Deletes the cached data of one volume or of all. `None` if there is no cache.
-pub(crate) async fn empty(
-    cache: Option<ExtentCache>,
-    node: &str,
-    volume: Option<VolumeId>,
-) -> Option<Dropped> {
-    let cache = cache?;
-    tracing::info!(?volume, "emptying the read cache on request");
-    Some(Dropped::of(node, cache.drop_volume(volume).await))
-}
-
-/// Handles a request of the leader, and returns the reply. `None` if the request is not about the cache.
-pub(crate) async fn relayed(cache: Option<ExtentCache>, request: &[u8]) -> Option<Vec<u8>> {
-    let Relayed::DropCache { volume } = serde_json::from_slice(request).ok()?;
-    // The leader knows whom it has asked.
-    let dropped = empty(cache, "", volume.map(VolumeId)).await;
-    Some(caches::reply(dropped.as_ref()))
 }
 
 #[cfg(test)]

@@ -135,7 +135,11 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let cache = options.bucket.as_ref().and_then(|bucket| bucket.cache.opened()).cloned();
     let reported_cache = cache.clone();
     let reporting = tokio::spawn(async move {
-        daemon::stats::keep_reporting_with(&reported.status().uplink, &who, reported_cache.as_ref()).await;
+        let (uplink, cache) = (&reported.status().uplink, &reported_cache);
+        let relayed = |request: Vec<u8>| async move {
+            daemon::cache::relayed(cache.clone(), &request).await.unwrap_or_default()
+        };
+        tokio::join!(daemon::stats::keep_reporting_with(uplink, &who, cache.as_ref()), uplink.serve(relayed));
     });
     let identity = dir.identity();
     let (cluster, starts, count) = (identity.cluster, identity.starts, agent.disks().len());

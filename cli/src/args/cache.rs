@@ -53,7 +53,7 @@ pub enum CacheWhat {
     /// Delete the data in read caches.
     ///
     /// With the data directory of a cluster's client, this empties the cache of that node. Otherwise it empties the
-    /// caches of all nodes and gateways. Volumes are not changed.
+    /// caches of all nodes and gateways, including what agents have cached from the bucket. Volumes are not changed.
     Drop(DropCacheArgs),
 }
 

@@ -131,7 +131,7 @@ impl<'a> Exports<'a> {
         };
         let (uplink, cache) = (self.opener.placement.uplink(), &self.opener.read_cache);
         let relayed = |request: Vec<u8>| async move {
-            read_cache::relayed(cache.clone(), &request).await.unwrap_or_default()
+            daemon::cache::relayed(cache.clone(), &request).await.unwrap_or_default()
         };
         tokio::select! {
             () = retrying => {}

@@ -19,7 +19,6 @@ use status::overview::{Overview, Platform};
 use status::quota::{Page, QuotaRequest};
 use volumes::unmounted;
 
-use crate::read_cache;
 use crate::up::pages::{ELSEWHERE, LivePages};
 use crate::up::parts::Parts;
 use crate::up::report::activity;
@@ -75,14 +74,14 @@ impl LivePages {
         let service = Arc::clone(&parts.service);
         // A stop must not wait for a slow disk.
         drop(parts);
-        let drop_own = |volume| read_cache::empty(cache, &node, volume);
+        let drop_own = |volume| daemon::cache::empty(cache, &node, volume);
         caches::drop_caches(request, service.as_ref(), gateways.as_deref(), drop_own).await
     }
 
     /// Empties the read cache or changes a quota for the leader. For a quota, the reply is the errno of a refusal, or an error.
     async fn relayed(&self, request: Vec<u8>) -> Vec<u8> {
         let cache = self.parts().await.and_then(|parts| parts.read_cache().cloned());
-        if let Some(reply) = read_cache::relayed(cache, &request).await {
+        if let Some(reply) = daemon::cache::relayed(cache, &request).await {
             return reply;
         }
         let changing = async {

@@ -27,7 +27,7 @@ use crate::fencing::SILENT;
 use crate::last_backup::{self, LastBackup};
 
 /// The node of the leader's own short sessions. It is never heard, so a mount can fence a session that a crash has left.
-const OWN_NODE: u64 = u64::MAX;
+pub(super) const OWN_NODE: u64 = u64::MAX;
 
 /// How long a mount may take to change a quota, for which it flushes its writes.
 const RELAYED_WITHIN: Duration = Duration::from_secs(30);
@@ -66,10 +66,19 @@ impl MetadataPages {
         .await
     }
 
-    /// Has the clients and gateways empty their read caches.
+    /// Has the clients, gateways and agents empty their caches.
     pub(super) async fn drop_caches(&self, request: &DropRequest) -> AdminAnswer {
         let Ok((service, nodes)) = self.led().await else { return AdminAnswer::later(self.elsewhere()) };
-        caches::drop_caches(request, service.as_ref(), Some(&nodes), |_| std::future::ready(None)).await
+        let service = service.as_ref();
+        let mut answer =
+            caches::drop_caches(request, service, Some(&nodes), |_| std::future::ready(None)).await;
+        if let (AdminAnswer::CacheDropped { nodes: outcomes }, None) = (&mut answer, &request.node) {
+            match caches::unheard_nodes(service, &nodes).await {
+                Ok(unheard) => outcomes.extend(unheard),
+                Err(error) => return AdminAnswer::later(format!("{error:#}")),
+            }
+        }
+        answer
     }
 
     /// Handles a quota request. A mount predicts commands on its cached rows, so it must make a change itself.

@@ -1,5 +1,6 @@
-//! Empties the read caches of clients and gateways for an administrator.
+//! Empties the read caches of clients and gateways, and the bucket caches of agents, for an administrator.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -9,7 +10,9 @@ use status::admin::AdminAnswer;
 use status::cache::{DropRequest, Dropped, Relayed};
 use status::members::{Member, MemberRole};
 use types::VolumeId;
-use volumes::unmounted;
+use volumes::{sessions, unmounted};
+
+use super::admin::OWN_NODE;
 
 /// How long a process may take to delete its cached data.
 const DROPPED_WITHIN: Duration = Duration::from_secs(20);
@@ -40,34 +43,70 @@ pub async fn drop_caches<F: Future<Output = Option<Dropped>>>(
         Some(node) if dropped.is_empty() => AdminAnswer::refused(format!(
             "this server knows no node or gateway {node} that has a read cache; check the name, or omit --node"
         )),
-        _ => AdminAnswer::CacheDropped { nodes: dropped },
+        _ => AdminAnswer::CacheDropped { nodes: by_node(dropped) },
     }
 }
 
-/// Encodes the reply of a client or a gateway to the leader. `None` says that it has no cache.
-pub fn reply(dropped: Option<&Dropped>) -> Vec<u8> {
-    serde_json::to_vec(&dropped).expect("a reply serializes to JSON")
+/// A failure for each node of a cluster that has a volume mounted, but is not among the members. The leader's list of members
+/// is in memory only, so it lacks a client that has been silent since the leader changed.
+pub(super) async fn unheard_nodes(service: &dyn MetaService, nodes: &Nodes) -> anyhow::Result<Vec<Dropped>> {
+    let mut mounts = BTreeMap::new();
+    for volume in sessions::volumes(service).await? {
+        for node in unmounted::mounting_nodes(service, volume.id).await? {
+            mounts.entry(node).or_insert_with(|| String::from_utf8_lossy(&volume.name).into_owned());
+        }
+    }
+    mounts.remove(&OWN_NODE);
+    let mut members = nodes.members().all();
+    members.retain(|member| !matches!(member.role, MemberRole::Agent | MemberRole::Metadata));
+    let heard: BTreeSet<String> = members.into_iter().map(|member| member.node).collect();
+    let failure = |(node, volume): (u64, String)| {
+        let name = nodes.name_of(node).unwrap_or_else(|| format!("{node:016x}"));
+        let why = format!(
+            "it has volume {volume} mounted, but is not reachable; repeat the command when it is back, or evict its \
+             sessions if it is gone"
+        );
+        (!heard.contains(&name)).then(|| Dropped::of(name, Err(why)))
+    };
+    Ok(mounts.into_iter().filter_map(failure).collect())
+}
+
+/// Adds up the outcomes of a node's client and agent.
+fn by_node(outcomes: Vec<Dropped>) -> Vec<Dropped> {
+    let mut nodes: Vec<Dropped> = Vec::new();
+    for outcome in outcomes {
+        match nodes.last_mut().filter(|last| last.node == outcome.node) {
+            Some(sum) => {
+                sum.bytes += outcome.bytes;
+                sum.error = sum.error.take().or(outcome.error);
+            }
+            None => nodes.push(outcome),
+        }
+    }
+    nodes
 }
 
 /// A process that has not reported yet may have one, unless its release is too old.
 fn may_have_cache(member: &Member) -> bool {
-    matches!(member.role, MemberRole::Client | MemberRole::Gateway)
+    matches!(member.role, MemberRole::Client | MemberRole::Gateway | MemberRole::Agent)
         && member.level >= 2
         && member.stats.as_ref().is_none_or(|stats| stats.read_cache.is_some())
 }
 
 async fn ask(nodes: &Nodes, member: &Member, volume: Option<VolumeId>) -> Option<Dropped> {
-    let failed = |why: &str| Some(Dropped::of(&member.node, Err(why)));
+    let members = nodes.members();
+    let relay = if member.role == MemberRole::Agent { members.agent_relay() } else { members.relay() };
+    let failed = |why: &str| Some(Dropped::of(&member.node, Err(format!("the {} {why}", member.role))));
     if member.silent {
-        return failed("it is not reachable; repeat the command when it is back");
+        return failed("is not reachable; repeat the command when it is back");
     }
     let request = Relayed::DropCache { volume: volume.map(|volume| volume.0) };
     let body = serde_json::to_vec(&request).expect("a request serializes to JSON");
-    let Some(reply) = nodes.members().relay().ask(&member.node, body, DROPPED_WITHIN).await else {
-        return failed("it has not answered in time, but may still delete the data; repeat the command");
+    let Some(reply) = relay.ask(&member.node, body, DROPPED_WITHIN).await else {
+        return failed("has not answered in time, but may still delete the data; repeat the command");
     };
     match serde_json::from_slice::<Option<Dropped>>(&reply) {
         Ok(dropped) => dropped.map(|dropped| Dropped { node: member.node.clone(), ..dropped }),
-        Err(_) => failed("its answer is unexpected; check that it runs the same release"),
+        Err(_) => failed("gave an unexpected answer; check that it runs the same release"),
     }
 }

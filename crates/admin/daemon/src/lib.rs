@@ -12,6 +12,7 @@
 //! | `http`, `api` | the HTTP server of the metrics port and the admin socket; the JSON API on that socket |
 //! | `stats` | what a process reports about itself to the metadata leader |
 //! | `activity` | the counters of the read cache, of limits and of fair queues, and their rates |
+//! | `cache` | empties the cache of this process on request |
 //! | `admin`, `admin_client` | administrative requests on the server; the client of the admin socket |
 //! | `metrics`, `rejections` | `/metrics`, built from the status document; counters of rejected peers |
 //! | `tuning` | sizes and timeouts that tests override |
@@ -23,6 +24,7 @@ pub mod activity;
 pub mod admin;
 pub mod admin_client;
 pub mod api;
+pub mod cache;
 pub mod certificate;
 pub mod data_dir;
 #[cfg(test)]

@@ -44,7 +44,7 @@ impl Dropped {
     }
 }
 
-/// The request as the leader passes it on to a client or a gateway, which replies with a [`Dropped`], or `null` if it has no cache.
+/// The request as the leader passes it on to a client, a gateway or an agent, which replies with a [`Dropped`], or `null` if it has no cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Relayed {

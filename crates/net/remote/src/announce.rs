@@ -13,6 +13,7 @@ use rpc::{Link, Message, RetryPolicy};
 use crate::agent_server::AgentServer;
 use crate::agent_status::StorageNetwork;
 use crate::messages::{HereCall, HereDone, decode};
+use crate::uplink::UplinkCall;
 use crate::{kind, storage_link};
 
 /// The interval of heartbeats.
@@ -28,7 +29,10 @@ async fn send_heartbeats(metadata: &Link, at: SocketAddr, stores: &AgentServer, 
     let (mut was_heard, mut connected) = (true, metadata.connected());
     // The hasher's keys are random. 0 would mean that the agent sends no number.
     let life = RandomState::new().hash_one(at) | 1;
+    let (uplink, mut reply) = (&stores.status().uplink, None);
     loop {
+        let UplinkCall { stats, received, reply: new_reply } = uplink.take_call();
+        reply = new_reply.or(reply);
         let (at, disks, served) = (at.to_string(), stores.disk_heads(), stores.served());
         let (storage, missing_network) = match stores.status().storage_network() {
             StorageNetwork::None => (None, String::new()),
@@ -44,7 +48,8 @@ async fn send_heartbeats(metadata: &Link, at: SocketAddr, stores: &AgentServer, 
             served,
             writes: Some(stores.writes()),
             counters: stores.status().counters(),
-            stats: stores.status().uplink.take_stats(),
+            stats,
+            uplink: Some(UplinkCall { stats: Vec::new(), received, reply: reply.clone() }),
             refused: refused.clone(),
             level: FEATURE_LEVEL,
             life,
@@ -58,6 +63,10 @@ async fn send_heartbeats(metadata: &Link, at: SocketAddr, stores: &AgentServer, 
                 tracing::warn!(%error, "cannot send heartbeats to the metadata service")
             }
             _ => {}
+        }
+        if let Ok(answer) = &heard {
+            reply = None;
+            uplink.note(&answer.head);
         }
         let done = heard.as_ref().ok().and_then(|answer| decode::<HereDone>(&answer.head).ok());
         if let Some(done) = &done {

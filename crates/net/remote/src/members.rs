@@ -33,12 +33,18 @@ struct Known {
 pub struct Members {
     known: Mutex<BTreeMap<(String, Role), Known>>,
     relay: Relay,
+    agent_relay: Relay,
 }
 
 impl Members {
     /// The way to send requests to clients.
     pub fn relay(&self) -> &Relay {
         &self.relay
+    }
+
+    /// The same for agents, which have the same node names.
+    pub fn agent_relay(&self) -> &Relay {
+        &self.agent_relay
     }
 
     /// Notes the figures of the leader itself.

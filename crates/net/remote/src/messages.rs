@@ -384,6 +384,9 @@ pub(crate) struct HereCall {
     /// The storage network, if it has one configured and no address in it.
     #[prost(string, tag = "11")]
     pub missing_network: String,
+    /// Its part in the leader's requests, without statistics. Releases before 0.3 take no requests.
+    #[prost(message, optional, tag = "21")]
+    pub uplink: Option<crate::uplink::UplinkCall>,
 }
 
 /// The answer to a heartbeat.

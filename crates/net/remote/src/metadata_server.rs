@@ -102,9 +102,14 @@ impl MetadataServer {
                 let (call, peer): (HereCall, _) = (decode(&head)?, Arc::clone(peer));
                 Box::pin(async move {
                     nodes.members().note(&peer, call.level, &call.stats);
-                    let known = call.position;
+                    let (known, relay) = (call.position, nodes.members().agent_relay());
+                    let request = call.uplink.as_ref().and_then(|uplink| {
+                        relay.note(&peer.node, uplink);
+                        relay.pending(&peer.node, uplink)
+                    });
                     let unused = nodes.heartbeat(&peer, call).await?;
-                    Ok(HereDone { unused, ..nodes.access_changes().since(known) }.encode_to_vec())
+                    let done = HereDone { unused, ..nodes.access_changes().since(known) };
+                    Ok([done.encode_to_vec(), UplinkDone { request }.encode_to_vec()].concat())
                 })
             }
             kind::ACCESS => {

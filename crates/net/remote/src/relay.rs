@@ -1,4 +1,4 @@
-//! The leader's requests to clients, which travel with the answers to their long polls.
+//! The leader's requests to clients and agents, which travel with the answers to their long polls and heartbeats.
 //!
 //! A client runs each request once, however often it arrives. After a failover of the engine or a change of leader the same
 //! request can arrive as a new one, so requests must be idempotent.
@@ -14,6 +14,12 @@ use crate::uplink::{Numbered, UplinkCall};
 struct Open {
     request: Numbered,
     reply: Option<Vec<u8>>,
+}
+
+impl Open {
+    fn lacked_by(&self, call: &UplinkCall) -> Option<Numbered> {
+        (self.request.number != call.received).then(|| self.request.clone())
+    }
 }
 
 /// The open request of each node. A node gets one at a time.
@@ -32,7 +38,7 @@ impl Drop for Withdraw<'_> {
 }
 
 impl Relay {
-    /// Sends a request to the client on `node`. `None` if no reply came in time; the request may still take effect then.
+    /// Sends a request to the process on `node`. `None` if no reply came in time; the request may still take effect then.
     pub async fn ask(&self, node: &str, body: Vec<u8>, patience: Duration) -> Option<Vec<u8>> {
         // The hasher's keys are random.
         let request = Numbered { number: RandomState::new().hash_one(node) | 1, body };
@@ -65,11 +71,12 @@ impl Relay {
 
     /// Waits for a request that the sender of this poll lacks. Cancel safe.
     pub(crate) async fn next(&self, node: &str, call: Option<&UplinkCall>) -> Numbered {
-        self.until(node, |open| {
-            let request = &open?.request;
-            (request.number != call?.received).then(|| request.clone())
-        })
-        .await
+        self.until(node, |open| open?.lacked_by(call?)).await
+    }
+
+    /// The request that the sender of this call lacks, if there is one now.
+    pub(crate) fn pending(&self, node: &str, call: &UplinkCall) -> Option<Numbered> {
+        self.open.borrow().get(node)?.lacked_by(call)
     }
 
     async fn until<T>(&self, node: &str, find: impl Fn(Option<&Open>) -> Option<T>) -> T {

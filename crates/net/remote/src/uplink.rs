@@ -1,8 +1,8 @@
-//! The data that a process sends to the leader with its periodic calls: its statistics, and a client's replies to the
-//! leader's requests.
+//! The data that a process sends to the leader with its periodic calls: its statistics, and its replies to the leader's
+//! requests.
 //!
 //! Clients accept no calls, so a request arrives in the response to the long poll for the map, and the reply travels
-//! with a later poll.
+//! with a later poll. Agents use their heartbeats in the same way.
 
 use std::time::SystemTime;
 
@@ -21,7 +21,7 @@ pub(crate) struct Numbered {
     pub body: Vec<u8>,
 }
 
-/// A part of the long poll for the map.
+/// A part of the long poll for the map, or of a heartbeat.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct UplinkCall {
     /// `MemberStats` as JSON, or nothing.
@@ -69,18 +69,17 @@ impl Uplink {
         }
     }
 
-    /// Takes the figures that wait, encoded.
-    pub(crate) fn take_stats(&self) -> Vec<u8> {
-        self.stats.lock().take().map(stamped).unwrap_or_default()
-    }
-
     /// Takes everything that waits. The call must be repeated until it is answered.
     pub(crate) fn take_call(&self) -> UplinkCall {
-        let reply = self.reply.lock().take();
-        UplinkCall { stats: self.take_stats(), received: self.request.borrow().number, reply }
+        let (stats, reply) = (self.stats.lock().take(), self.reply.lock().take());
+        UplinkCall {
+            stats: stats.map(stamped).unwrap_or_default(),
+            received: self.request.borrow().number,
+            reply,
+        }
     }
 
-    /// Accepts the request in the answer to a long poll, if it has one.
+    /// Accepts the request in the answer to a periodic call, if it has one.
     pub(crate) fn note(&self, answer: &[u8]) {
         if let Ok(UplinkDone { request: Some(request) }) = UplinkDone::decode(answer) {
             self.request.send_replace(request);

@@ -36,24 +36,25 @@ struct Site<'a> {
 
 type Test = (&'static str, fn(&mut Rig, &Site<'_>) -> anyhow::Result<()>);
 
-const TESTS: [Test; 6] = [
+const TESTS: [Test; 8] = [
     // The first, because it measures the use of the disks.
     ("erasure-coded data is cached, also from degraded reads", erasure_coded),
     ("a cached file shows each change of another node", coherence),
     ("a volume with readCache false stays out", kept_out),
     ("cache drop frees one volume or all", dropped),
+    ("cache drop fails for a client that a new leader has not heard", unheard),
     ("a warm-up that does not fit fails", too_large),
     ("data in the bucket is cached", in_bucket),
+    ("cache drop reaches what agents have cached from the bucket", agents_caches),
 ];
 
 /// Runs the tests on one cluster with a bucket.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let (dir, address) = (run.scratch("read-cache")?, SocketAddr::from((SERVER, 9_000)));
     let (store, key) = s3::flags(&dir.join("s3"), address)?;
-    // Without a cache on the agents, each miss of the client reaches the bucket.
     let flags = [
         [store.clone(), vec![key, "--rpo-seconds=2".into()]].concat(),
-        [store, vec!["--bucket-cache=0".into()]].concat(),
+        [store, vec!["--bucket-cache=128MiB".into()]].concat(),
     ];
     let disk = CacheDisk::create(&dir, "cache", 256 * MIB)?;
     let mut rig = Rig::start(&dir, &Shape { flags, ..Rig::shape(3, 512 * MIB) })?;
@@ -157,10 +158,8 @@ fn dropped(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
         rig.write(volume, &set)?;
         rig.warm(volume)?;
     }
-    let report: Value = serde_json::from_str(&rig.lab.ask_leader(&["cache", "drop", "first", "--json"])?)?;
-    let nodes = report["nodes"].as_array().into_iter().flatten();
-    let bytes: u64 = nodes.filter_map(|node| node["bytes"].as_u64()).sum();
-    ensure!((16 * MIB..20 * MIB).contains(&bytes), "it reports {report} for 16 MiB");
+    let bytes = dropped_bytes(rig, "first")?;
+    ensure!((16 * MIB..20 * MIB).contains(&bytes), "it reports {bytes} bytes for 16 MiB");
     rig.read_anew("second", &set)?.expect_cache()?;
     rig.read("first", &set)?.expect_agents()?;
 
@@ -169,6 +168,34 @@ fn dropped(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
     let used = used_bytes(site.cache)?;
     ensure!(used < empty + MIB, "the cache disk has {used} bytes in use, and had {empty} when it was empty");
     rig.read_anew("second", &set)?.expect_agents()
+}
+
+/// The leader restarts while the client is cut off.
+fn unheard(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
+    let (set, client) = (dataset("set", 8), target(CLIENT)?);
+    rig.create("absent", "--redundancy replica:1")?;
+    rig.mount(&["absent"], site.cache, CACHE_BYTES, &[])?;
+    rig.write("absent", &set)?;
+    rig.warm("absent")?;
+    rig.lab.cut(&client)?;
+    rig.lab.restart(&target("metadata-1")?)?;
+    let refusal = POLL.until_ok(DEADLINE, || {
+        let error = rig.lab.ask_leader(&["cache", "drop"]).err().map(|error| format!("{error:#}"));
+        ensure!(error.as_ref().is_none_or(|error| error.contains("cannot empty")), "{error:?}");
+        Ok(error)
+    });
+    rig.lab.heal(&client)?;
+    let refusal = refusal?.context("the command succeeded without the client")?;
+    ensure!(refusal.contains("has volume absent mounted"), "{refusal}");
+    let bytes = POLL.until_ok(DEADLINE, || dropped_bytes(rig, "absent"))?;
+    ensure!(bytes >= 8 * MIB, "{bytes} bytes were dropped after the client's return");
+    Ok(())
+}
+
+/// Runs `cache drop` on the leader.
+fn dropped_bytes(rig: &Rig, volume: &str) -> anyhow::Result<u64> {
+    let report: Value = serde_json::from_str(&rig.lab.ask_leader(&["cache", "drop", volume, "--json"])?)?;
+    Ok(report["nodes"].as_array().into_iter().flatten().filter_map(|node| node["bytes"].as_u64()).sum())
 }
 
 /// The failed warm-up stays within the size, and a smaller one then takes its place.
@@ -202,6 +229,24 @@ fn in_bucket(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
     let read = rig.read_anew("data", &set);
     site.s3.set_fault(None);
     read?.expect_cache()
+}
+
+/// The volume stays out of the client's cache, so only the agents can spare the bucket a read.
+fn agents_caches(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
+    let set = dataset("set", 8);
+    rig.create("cold", "--redundancy replica:1 --tier s3-only --read-cache false")?;
+    rig.mount(&["cold"], site.cache, CACHE_BYTES, &[])?;
+    rig.write("cold", &set)?;
+    let gets_of_a_pass = |rig: &mut Rig| {
+        let before = site.s3.gets();
+        rig.read_anew("cold", &set).map(|_| site.s3.gets() - before)
+    };
+    POLL.until(DEADLINE, "read from the bucket", || Ok(gets_of_a_pass(rig)? > 0))?;
+    POLL.until(DEADLINE, "cached by the agents", || Ok(gets_of_a_pass(rig)? == 0))?;
+    let bytes = dropped_bytes(rig, "cold")?;
+    ensure!(bytes >= MIB, "the agents have dropped {bytes} bytes");
+    ensure!(gets_of_a_pass(rig)? > 0, "the agents still have the data");
+    Ok(())
 }
 
 /// One half is cached while all shards are there, and the other while an agent is down.
