@@ -15,7 +15,10 @@ claims() {
     apps get pvc --output 'custom-columns=:.metadata.name,:.spec.storageClassName,:.spec.accessModes,:.spec.volumeMode,:.status.capacity'
 }
 completed() { kubectl --namespace velero get "$1" --output 'jsonpath={.items[*].status.phase}' | grep --only-matching Completed | wc -l; }
-has_no_temporary_volumes() { [[ $(system get volumes.holdfast.io --output 'jsonpath={.items[*].spec.claim}') != *velero/* ]]; }
+has_no_temporary_volumes() {
+    local claims
+    claims=$(system get volumes.holdfast.io --output 'jsonpath={.items[*].spec.claim}') && [[ " $claims" != *" velero/"* ]]
+}
 
 install() {
     mkdir -p "objects/$bucket"
