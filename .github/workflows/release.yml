@@ -43,6 +43,8 @@ jobs:
       packages: write
     steps:
       - uses: actions/checkout@v4
+      # In a container, the checkout belongs to another user.
+      - run: git config --global --add safe.directory "$PWD"
       - uses: actions/download-artifact@v4
         with:
           path: target/binaries

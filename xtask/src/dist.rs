@@ -16,9 +16,15 @@ const FILES: &[(&str, &str)] = &[
     ("SECURITY.md", "share/doc/holdfast"),
     ("README.md", "share/doc/holdfast"),
     ("CHANGELOG.md", "share/doc/holdfast"),
+    ("ARCHITECTURE.md", "share/doc/holdfast"),
+    ("CONTRIBUTING.md", "share/doc/holdfast"),
     ("docs", "share/doc/holdfast"),
+    ("charts/holdfast/monitoring", "share/doc/holdfast/charts/holdfast"),
     ("docs/holdfast.service", "lib/systemd/system"),
 ];
+
+/// The options of tar that unpack the archive into a prefix, without changing the directories that are there.
+const UNPACK: [&str; 3] = ["--strip-components=1", "--no-overwrite-dir", "--keep-directory-symlink"];
 
 /// Writes the archive of a release build, and says how to install it.
 pub fn run() -> anyhow::Result<()> {
@@ -28,7 +34,7 @@ pub fn run() -> anyhow::Result<()> {
     let archive = write(&tree::target().join("dist"), &name, &tree::holdfast(), documents.path())?;
     let size = fs::metadata(&archive).context("look at the archive")?.len() >> 20;
     println!("{size} MiB in {}", archive.display());
-    println!("install it: tar -xzf {name}.tar.gz -C /usr/local --strip-components 1");
+    println!("install it: tar -xzf {name}.tar.gz -C /usr/local {}", UNPACK.join(" "));
     Ok(())
 }
 
@@ -76,7 +82,7 @@ mod tests {
     use std::path::Path;
     use std::process::Command;
 
-    use super::write;
+    use super::{UNPACK, write};
     use tooling::shell;
 
     #[test]
@@ -88,11 +94,13 @@ mod tests {
             .expect("an archive");
         let place = folder.path().join("usr");
         std::fs::create_dir(&place).expect("a place for it");
+        std::os::unix::fs::symlink(documents.path(), place.join("lib")).expect("a linked directory");
         let mut unpack = Command::new("tar");
-        unpack.arg("-xzf").arg(archive).arg("-C").arg(&place).args(["--strip-components", "1"]);
+        unpack.arg("-xzf").arg(archive).arg("-C").arg(&place).args(UNPACK);
         shell::read(&mut unpack).expect("unpacked");
         let said = shell::read(Command::new(place.join("bin/holdfast")).arg("it runs")).expect("it starts");
         assert_eq!(said, "it runs\n");
+        assert!(place.join("lib").is_symlink());
         for file in [
             "bin/kubectl-holdfast",
             "share/doc/holdfast/LICENSE",

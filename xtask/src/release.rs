@@ -2,7 +2,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `binary` | the checks of each architecture's binary |
+//! | `source`, `binary` | the checks of the checkout, and of each architecture's binary |
 //! | `chart`, `plugin`, `sbom` | the Helm chart; the kubectl plugin with its krew manifest; the bill of materials |
 //! | `publish` | pushing and signing, with skopeo, Helm and cosign |
 
@@ -11,6 +11,7 @@ mod chart;
 mod plugin;
 mod publish;
 mod sbom;
+mod source;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,6 +23,7 @@ use tooling::{shell, tree};
 
 use self::binary::Binary;
 use self::publish::{Registry, Signer};
+use self::source::Source;
 use crate::{dist, licenses};
 
 /// The file with the checksums of all others.
@@ -54,6 +56,9 @@ pub struct Args {
     /// Leave out the source code of the images' Debian packages. You need it to give the images to others.
     #[arg(long)]
     no_sources: bool,
+    /// Sign or push even if the checkout has uncommitted files, or a binary is older than the last commit.
+    #[arg(long)]
+    trial: bool,
 }
 
 /// An image in the output directory.
@@ -68,6 +73,11 @@ struct ImageFile {
 pub fn run(args: &Args) -> anyhow::Result<()> {
     // Everything that can be refused comes before the builds, which take an hour.
     image::check_busybox()?;
+    let source = Source::of(tree::root())?;
+    if (args.push || args.key.is_some()) && !args.trial {
+        source.check(&args.binary)?;
+    }
+    let revision = source.revision();
     let helm = publish::helm()?;
     fs::create_dir_all(tree::target())?;
     let work = tempfile::Builder::new().prefix("release-").tempdir_in(fs::canonicalize(tree::target())?)?;
@@ -89,8 +99,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     plugin::write(&output, &binaries, &documents, &args.url, work)?;
     let chart = chart::package(&helm, &args.registry, &binaries, work, &output)?;
     println!("== images");
-    let images = write_images(&args.registry, &binaries, &documents, work, &output)?;
-    sbom::write(&output.join(format!("holdfast-{VERSION}.cdx.json")), &crates, &images)?;
+    let images = write_images(&args.registry, &binaries, &documents, &revision, work, &output)?;
+    sbom::write(&output.join(format!("holdfast-{VERSION}.cdx.json")), &revision, &crates, &images)?;
     if !args.no_sources {
         println!("== source code of the images' Debian packages");
         write_sources(&images, work, &output)?;
@@ -148,12 +158,13 @@ fn write_images(
     registry: &str,
     binaries: &[Binary],
     documents: &Path,
+    revision: &str,
     work: &Path,
     output: &Path,
 ) -> anyhow::Result<[ImageFile; 2]> {
     let stripped: Vec<_> =
         binaries.iter().map(|binary| (binary.architecture, binary.stripped.as_path())).collect();
-    let released = Released::download(&stripped, documents, work)?;
+    let released = Released::download(&stripped, documents, revision, work)?;
     let [mut product, mut samba] = ["holdfast", "holdfast-samba"].map(|name| ImageFile {
         repository: format!("{registry}/{name}"),
         archive: output.join(format!("{name}-{VERSION}-image.tar")),

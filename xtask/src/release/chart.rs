@@ -24,7 +24,9 @@ pub fn package(
     let architectures: Vec<&str> = binaries.iter().map(|binary| binary.architecture.name()).collect();
     let values = chart.join("values.yaml");
     fs::write(&values, released_values(&fs::read_to_string(&values)?, registry, &architectures)?)?;
-    shell::read(Command::new(helm).arg("package").arg(&chart).arg("--destination").arg(output))?;
+    let mut package = Command::new(helm);
+    package.args(["package", "--version", VERSION, "--app-version", VERSION]);
+    shell::read(package.arg(&chart).arg("--destination").arg(output))?;
     Ok(output.join(format!("holdfast-{VERSION}.tgz")))
 }
 

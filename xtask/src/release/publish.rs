@@ -22,6 +22,7 @@ fn installed(name: &str) -> Option<PathBuf> {
 /// cosign with a key. It contacts no Sigstore service, so it works offline and reveals nothing of a private release.
 pub struct Signer {
     cosign: PathBuf,
+    key: String,
     options: Vec<String>,
 }
 
@@ -40,7 +41,7 @@ impl Signer {
         shell::read(Command::new(&cosign).args(["public-key", "--key", key])).with_context(|| {
             format!("cannot sign with {key}: check it, and its password in COSIGN_PASSWORD")
         })?;
-        Ok(Signer { cosign, options })
+        Ok(Signer { cosign, key: key.to_owned(), options })
     }
 
     /// Writes `FILE.sigstore.json`.
@@ -52,8 +53,13 @@ impl Signer {
         fs::set_permissions(&bundle, fs::metadata(file)?.permissions()).context("make the signature readable")
     }
 
+    /// Signs in both formats, because some admission controllers look only for the `.sig` tag of the older one.
     fn sign_pushed(&self, reference: &str) -> anyhow::Result<()> {
-        shell::read(Command::new(&self.cosign).arg("sign").args(&self.options).arg(reference)).map(drop)
+        const OLDER_FORMAT: [&str; 4] =
+            ["--yes", "--new-bundle-format=false", "--use-signing-config=false", "--tlog-upload=false"];
+        shell::read(Command::new(&self.cosign).arg("sign").args(&self.options).arg(reference))?;
+        let mut sign = Command::new(&self.cosign);
+        shell::read(sign.args(["sign", "--key", &self.key]).args(OLDER_FORMAT).arg(reference)).map(drop)
     }
 }
 

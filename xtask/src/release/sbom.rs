@@ -15,11 +15,16 @@ use crate::licenses::Crate;
 const BINARY: &str = "holdfast";
 
 /// Writes the document into `file`.
-pub(super) fn write(file: &Path, crates: &[Crate], images: &[ImageFile]) -> anyhow::Result<()> {
-    fs::write(file, format!("{:#}\n", document(crates, images))).context("write the SBOM")
+pub(super) fn write(
+    file: &Path,
+    revision: &str,
+    crates: &[Crate],
+    images: &[ImageFile],
+) -> anyhow::Result<()> {
+    fs::write(file, format!("{:#}\n", document(revision, crates, images))).context("write the SBOM")
 }
 
-fn document(crates: &[Crate], images: &[ImageFile]) -> Value {
+fn document(revision: &str, crates: &[Crate], images: &[ImageFile]) -> Value {
     let mut components: BTreeMap<String, Value> = crates.iter().map(of_crate).collect();
     let mut dependencies = vec![json!({"ref": BINARY, "dependsOn": components.keys().collect::<Vec<_>>()})];
     for image in images {
@@ -44,6 +49,7 @@ fn document(crates: &[Crate], images: &[ImageFile]) -> Value {
             "name": "holdfast",
             "version": VERSION,
             "licenses": [{"expression": "Apache-2.0"}],
+            "pedigree": {"commits": [{"uid": revision}]},
         }},
         "components": components.values().collect::<Vec<_>>(),
         "dependencies": dependencies,
@@ -102,7 +108,7 @@ mod tests {
             archive: PathBuf::new(),
             packages: vec![package.clone()],
         });
-        let document = document(&[Crate::example("zstd", "MIT", Path::new(""))], &images);
+        let document = document("0123abc", &[Crate::example("zstd", "MIT", Path::new(""))], &images);
         assert_eq!(document["components"].as_array().expect("components").len(), 4);
         assert_eq!(document["dependencies"][0]["dependsOn"], json!(["pkg:cargo/zstd@1.0.0%2Ba"]));
         assert_eq!(

@@ -146,7 +146,7 @@ impl Publisher {
     fn release(&self) -> anyhow::Result<()> {
         let mut xtask = self.command(&std::env::current_exe()?.with_file_name("xtask"));
         xtask.args(["release", "--output=files", "--key=cosign.key", "--no-sources", "--push"]);
-        xtask.arg("--url=https://holdfast.test");
+        xtask.args(["--url=https://holdfast.test", "--trial"]);
         xtask.arg(format!("--registry={}/team", self.host));
         shell::read(xtask.arg("--binary").arg(std::path::absolute(tree::holdfast())?)).map(drop)
     }

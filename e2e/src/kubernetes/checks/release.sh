@@ -23,6 +23,7 @@ fails() { ! "$@"; }
 verify() {
     as_user "Verify the files"
     as_user "Verify the images and the chart"
+    cosign verify --key cosign.pub --insecure-ignore-tlog --new-bundle-format=false "$REGISTRY/holdfast:$VERSION"
 
     cp files/SHA256SUMS sums
     sed -i 1d files/SHA256SUMS

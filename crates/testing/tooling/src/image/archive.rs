@@ -39,6 +39,8 @@ pub struct Image<'a> {
     pub programs: Vec<&'a Path>,
     /// Files of this machine or of `sysroot` that keep their paths, with the libraries that they need.
     pub files: Vec<PathBuf>,
+    /// The keys and values of its labels.
+    pub labels: &'a [(&'a str, &'a str)],
     /// Whether it has busybox too, for a shell and all that belongs to one.
     pub shell: bool,
     /// Whether it has rdma-core too, if that is installed here or can be downloaded for another architecture.
@@ -104,6 +106,9 @@ impl Image<'_> {
         let mut run = json!({"Env": ["PATH=/bin"]});
         if let Some(entrypoint) = self.entrypoint {
             run["Entrypoint"] = json!([entrypoint]);
+        }
+        for (key, value) in self.labels {
+            run["Labels"][key] = json!(value);
         }
         let config = Blob::new(
             layout,

@@ -17,6 +17,7 @@ pub struct Released<'a> {
     variants: Vec<(&'a Path, Sysroot)>,
     /// The files that every variant gets.
     overlay: PathBuf,
+    labels: [(&'a str, &'a str); 3],
 }
 
 impl<'a> Released<'a> {
@@ -24,6 +25,7 @@ impl<'a> Released<'a> {
     pub fn download(
         binaries: &[(Architecture, &'a Path)],
         documents: &Path,
+        revision: &'a str,
         work: &Path,
     ) -> anyhow::Result<Released<'a>> {
         let overlay = work.join("overlay");
@@ -35,7 +37,12 @@ impl<'a> Released<'a> {
             let dir = work.join(format!("debian-{}", architecture.name()));
             variants.push((binary, Sysroot::download(architecture, &dir, &samba::PACKAGES)?));
         }
-        Ok(Released { variants, overlay })
+        let labels = [
+            ("org.opencontainers.image.title", "Holdfast"),
+            ("org.opencontainers.image.version", super::VERSION),
+            ("org.opencontainers.image.revision", revision),
+        ];
+        Ok(Released { variants, overlay, labels })
     }
 
     /// Writes the Holdfast image, and returns the packages in it. Call it before [`Released::write_samba`].
@@ -63,6 +70,7 @@ impl<'a> Released<'a> {
             images.push(Image {
                 sysroot: Some(sysroot),
                 overlay: Some(&self.overlay),
+                labels: &self.labels,
                 ..product(name, binary)
             });
         }
