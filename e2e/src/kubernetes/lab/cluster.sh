@@ -76,12 +76,13 @@ run etcd /srv/tools/etcd --data-dir=/run/etcd --unsafe-no-fsync --log-level=warn
   --listen-peer-urls=http://127.0.0.1:2380
 admission=()
 [ ! -e /srv/admission.yaml ] || admission=(--admission-control-config-file=/srv/admission.yaml)
+# No kube-proxy runs beside the API server, so it calls webhooks at their pods.
 run kube-apiserver /srv/tools/kube-apiserver --etcd-servers=http://127.0.0.1:2379 --secure-port=443 \
   --advertise-address="$api" --service-cluster-ip-range="$services" --allow-privileged=true \
   --authorization-mode=Node,RBAC --token-auth-file=/srv/tokens.csv \
   --tls-cert-file=/srv/server.crt --tls-private-key-file=/srv/ca.key \
   --kubelet-client-certificate=/srv/server.crt --kubelet-client-key=/srv/ca.key \
-  --kubelet-preferred-address-types=InternalIP \
+  --kubelet-preferred-address-types=InternalIP --enable-aggregator-routing \
   --service-account-issuer=https://kubernetes.default.svc.cluster.local \
   --service-account-key-file=/srv/ca.crt --service-account-signing-key-file=/srv/ca.key \
   "${admission[@]}" --audit-policy-file=/srv/audit.yaml --audit-log-path=/srv/log/audit.log
