@@ -136,7 +136,8 @@ pub async fn run(
 ) -> anyhow::Result<Outcome> {
     anyhow::ensure!(
         name.namespace != namespace,
-        "namespace {namespace} is Holdfast's own; name a claim of an application"
+        "the claim is in {namespace}, which --namespace names as Holdfast's own; name a claim of an application, and give \
+         its namespace only before the slash"
     );
     let mut requests = Requests::new(client, namespace, name);
     let (mut run, mut last_success) = (Run::new(name, choices), None);

@@ -52,6 +52,10 @@ pub struct Record {
     pub skipped_xattrs: Vec<String>,
     pub compare_all: bool,
     pub application: Application,
+    /// Whether the class ties the new volume to the node of the first pod that uses it.
+    pub is_strict: bool,
+    /// Whether the pod leaves its requests and limits to a LimitRange, which has refused its own.
+    pub has_default_resources: bool,
     /// Whether a pass has completed.
     pub is_copied: bool,
     /// From `Finishing` on.

@@ -7,6 +7,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{ListParams, LogParams, Patch, PatchParams, PostParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
+use types::VolumeOptions;
 
 use super::objects::{CONTAINER, ending, ignored_group, is_bound, phase, volume_of};
 use super::record::{MIGRATION, OLD_CLAIM, RETAIN, Record, WAITING, label};
@@ -133,6 +134,11 @@ impl<'a> Requests<'a> {
                 trial.context(
                     "the last step needs a third claim for a moment, which the namespace does not allow",
                 )?;
+                // Without such a claim, the migration could neither finish nor be abandoned.
+                let trial = create(&self.claims, &record.old_claim(self.name), true).await;
+                trial.context(
+                    "the last step needs another claim of the old StorageClass, which the namespace does not allow",
+                )?;
                 self.check_pod(record).await?;
                 return Ok(self.save(old()?, record).await?);
             }
@@ -156,6 +162,12 @@ impl<'a> Requests<'a> {
                 format!("deleted claim {}", claim.name_any())
             }
             Step::Expand(name, size) => {
+                let spec = objects.new_claim.as_ref().and_then(|claim| claim.spec.as_ref());
+                let class = spec.and_then(|spec| spec.storage_class_name.as_deref()).unwrap_or_default();
+                ensure!(
+                    self.class(class).await?.allow_volume_expansion == Some(true),
+                    "StorageClass {class} does not allow expansion; use --abandon, and begin again with this --size"
+                );
                 self.edit_claim(name, json!({"spec": {"resources": {"requests": {"storage": size}}}}))
                     .await?;
                 format!("expanding claim {name} to {size}")
@@ -207,15 +219,24 @@ impl<'a> Requests<'a> {
         Ok(())
     }
 
+    async fn class(&self, name: &str) -> anyhow::Result<StorageClass> {
+        let class = get(&Api::<StorageClass>::all(self.client.clone()), name).await?;
+        class
+            .filter(|class| class.provisioner == DRIVER)
+            .with_context(|| format!("Holdfast has no StorageClass {name}; choose one with --storage-class"))
+    }
+
     /// Completes a new record, and checks all that can be checked before anything changes.
     async fn prepare(&self, record: &mut Record) -> anyhow::Result<()> {
         let name = &record.storage_class;
-        let class = get(&Api::<StorageClass>::all(self.client.clone()), name)
-            .await?
-            .filter(|class| class.provisioner == DRIVER);
-        let class = class.with_context(|| {
-            format!("Holdfast has no StorageClass {name}; choose one with --storage-class")
-        })?;
+        let class = self.class(name).await?;
+        let locality = class.parameters.as_ref().and_then(|all| all.get(VolumeOptions::LOCALITY));
+        record.is_strict = locality.is_some_and(|locality| locality == "strict");
+        ensure!(
+            !record.is_strict || record.application.node.is_some(),
+            "StorageClass {name} ties the volume to one node, and no pod shows which that should be; repeat the command \
+             while the application runs"
+        );
         let names_claim =
             |value: &String| value.contains("${pvc.name}") || value.contains("${pvc.annotations");
         ensure!(
@@ -238,10 +259,15 @@ impl<'a> Requests<'a> {
         self.check_pod(record).await
     }
 
-    async fn check_pod(&self, record: &Record) -> anyhow::Result<()> {
-        create(&self.pods, &record.pod(self.name, false), true).await.context(
-            "the namespace must allow a pod that runs as root, as the Pod Security level baseline does, to keep the owners of files",
-        )
+    /// Checks that the pod can be created, if necessary with the namespace's default resources.
+    async fn check_pod(&self, record: &mut Record) -> anyhow::Result<()> {
+        let modest = Record { has_default_resources: true, ..record.clone() };
+        let Err(error) = create(&self.pods, &record.pod(self.name, false), true).await else { return Ok(()) };
+        if create(&self.pods, &modest.pod(self.name, false), true).await.is_err() {
+            return Err(error).context("the namespace does not allow the pod of the copy");
+        }
+        *record = modest;
+        Ok(())
     }
 
     async fn save(&self, old: &PersistentVolume, record: &Record) -> Result<(), ApiError> {

@@ -21,7 +21,7 @@ const PROTECTION: &str = "kubernetes.io/pvc-protection";
 pub enum Step {
     /// Checks that the new claim and the pod can be created, and then does the same as `Save`.
     Begin(Box<Record>),
-    /// Checks that the quotas allow this claim beside the others, and then does the same as `Save`.
+    /// Checks that the quotas allow this claim and one for the old volume, and then does the same as `Save`.
     BeginFinishing(Box<Record>, Box<PersistentVolumeClaim>),
     /// Writes the record, and sets the old volume's reclaim policy to `Retain`.
     Save(Box<Record>),
@@ -321,6 +321,13 @@ impl<'a> Run<'a> {
             if let Some(step) = step {
                 return Ok(step);
             }
+        }
+        let is_kept_copy = |new: &PersistentVolume| {
+            policy(new) == RETAIN
+                && holder(new).is_some_and(|holder| holder.name == Some(record.new_claim_name()))
+        };
+        if objects.new_volume.as_ref().is_some_and(is_kept_copy) {
+            return Ok(Step::SetPolicy("Delete".to_owned()));
         }
         if let Some(new_claim) = &objects.new_claim {
             return Ok(delete(new_claim));

@@ -330,6 +330,15 @@ fn a_directory_of_one_node_is_read_only_there_and_choices_are_remembered() {
 }
 
 #[test]
+fn an_abandoned_copy_is_deleted_although_its_class_retains_volumes() {
+    let mut model = Model::new();
+    model.run(&choices(Goal::Copy));
+    model.spec("new").persistent_volume_reclaim_policy = Some(RETAIN.into());
+    assert_eq!(model.run(&choices(Goal::Abandon)), Outcome::Abandoned);
+    model.assert_ends_on("old");
+}
+
+#[test]
 fn a_pass_that_ended_before_the_command_does_not_count_as_its_own() {
     let mut model = Model::new();
     model.run_for(4, &choices(Goal::Copy)).expect("a pass");

@@ -14,7 +14,7 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
         println!("migrate: {}", printed.lines().last().unwrap_or_default());
         anyhow::Ok(())
     };
-    let result = ["prepare", "too_small", "killed_copy", "interrupted_finish", "go_back"]
+    let result = ["prepare", "restricted", "too_small", "killed_copy", "interrupted_finish", "go_back"]
         .into_iter()
         .try_for_each(run);
     let cleaned = steps.run("clean_up");

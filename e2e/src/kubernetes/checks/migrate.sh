@@ -41,6 +41,27 @@ mounted() {
     return 1
 }
 
+# foreign_claim CLAIM VOLUME DIRECTORY
+foreign_claim() {
+    apps apply --filename - <<EOF
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: $2}
+spec:
+  storageClassName: other
+  accessModes: [ReadWriteOnce]
+  capacity: {storage: 1Gi}
+  persistentVolumeReclaimPolicy: Delete
+  local: {path: /mnt/$3}
+  nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [node1]}]}]}}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: $1, labels: {app: db}, annotations: {note: kept}}
+spec: {storageClassName: other, volumeName: $2, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+EOF
+}
+
 prepare() {
     rm -rf "$old_dir"
     mkdir -p "$old_dir"
@@ -75,23 +96,8 @@ with open("sparse", "wb") as file:
 os.chown(".", 1000, 2000)
 EOF
     kubectl label namespace "$NAMESPACE" --overwrite pod-security.kubernetes.io/enforce=baseline
+    foreign_claim data "$old_volume" "$NAMESPACE"
     apps apply --filename - <<EOF
-apiVersion: v1
-kind: PersistentVolume
-metadata: {name: $old_volume}
-spec:
-  storageClassName: other
-  accessModes: [ReadWriteOnce]
-  capacity: {storage: 1Gi}
-  persistentVolumeReclaimPolicy: Delete
-  local: {path: /mnt/$NAMESPACE}
-  nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [node1]}]}]}}
----
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {name: data, labels: {app: db}, annotations: {note: kept}}
-spec: {storageClassName: other, volumeName: $old_volume, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: db}
@@ -108,6 +114,40 @@ EOF
     describe "$old_dir" ctime > before
     await is_running
     echo "the old volume has $(wc --lines < before) entries"
+}
+
+# A small claim without a pod, in a namespace with limits, and a class that retains volumes and cannot expand them.
+restricted() {
+    local small=(kubectl holdfast migrate "$NAMESPACE/small") uid copy
+    mkdir -p "$old_dir-small"
+    echo text > "$old_dir-small/file"
+    foreign_claim small "$NAMESPACE-small" "$NAMESPACE-small"
+    apps apply --filename - <<EOF
+apiVersion: v1
+kind: LimitRange
+metadata: {name: small}
+spec: {limits: [{type: Container, max: {cpu: 500m}, defaultRequest: {cpu: 10m}}]}
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: $NAMESPACE}
+provisioner: csi.holdfast.io
+reclaimPolicy: Retain
+EOF
+    apps wait pvc/small --for='jsonpath={.status.phase}=Bound' --timeout=2m
+    uid=$(apps get pvc small --output 'jsonpath={.metadata.uid}')
+    refused 'ties the volume to one node' "${small[@]}" --storage-class holdfast-local
+    "${small[@]}" --storage-class "$NAMESPACE"
+    copy=$(apps get pvc --selector holdfast.io/migration --output 'jsonpath={.items[*].spec.volumeName}')
+    apps create quota small --hard other.storageclass.storage.k8s.io/persistentvolumeclaims=0
+    apps wait quota/small --for='jsonpath={.status.used.other\.storageclass\.storage\.k8s\.io/persistentvolumeclaims}=2' --timeout=2m
+    refused 'another claim of the old StorageClass' "${small[@]}" --finish
+    refused 'does not allow expansion' "${small[@]}" --size 2Gi
+    "${small[@]}" --abandon
+    [[ $(apps get pvc small --output 'jsonpath={.metadata.uid}') == "$uid" ]]
+    kubectl wait --for=delete "pv/$copy" --timeout=2m
+    apps delete quota/small limitrange/small pvc/small
+    echo "a LimitRange was followed; a closed class, a fixed size and an unknown node were refused"
 }
 
 too_small() {
@@ -184,6 +224,6 @@ go_back() {
 
 clean_up() {
     apps delete statefulset,pods,pvc --all
-    kubectl delete pv "$old_volume" --ignore-not-found
-    rm -rf "$old_dir"
+    kubectl delete "pv/$old_volume" "pv/$NAMESPACE-small" "storageclass/$NAMESPACE" --ignore-not-found
+    rm -rf "$old_dir" "$old_dir-small"
 }

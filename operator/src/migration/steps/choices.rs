@@ -57,6 +57,9 @@ impl Run<'_> {
             skipped_xattrs: self.choices.skipped_xattrs.clone(),
             application: application(&objects.users).unwrap_or_default(),
             compare_all: self.choices.compare_all,
+            // The step finds these out too.
+            is_strict: false,
+            has_default_resources: false,
             is_copied: false,
             new_volume: None,
         };

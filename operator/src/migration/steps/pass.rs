@@ -33,7 +33,8 @@ impl Run<'_> {
                 return Ok(Some(Step::Wait(format!("claim {} is being expanded", claim.name_any()))));
             }
         }
-        let wanted = record.pod(self.name, is_pinned || differs_by_node);
+        let chooses_node = record.is_strict && objects.new_volume.is_none();
+        let wanted = record.pod(self.name, is_pinned || differs_by_node || chooses_node);
         let Some(pod) = &objects.pod else {
             self.has_watched = true;
             return Ok(Some(Step::CreatePod(wanted.into())));
