@@ -23,7 +23,7 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
         .find(|block| block.starts_with("initContainers:"));
     fs::write(lab.dir().join("cache/init.yaml"), block.context("the page has no init container")?)?;
     steps.run("turn_on")?;
-    for step in ["warm", "limit"] {
+    for step in ["warm", "limit", "lose_disk"] {
         let printed = steps.run(step)?;
         println!("cache: {}", printed.lines().last().unwrap_or_default());
     }

@@ -71,11 +71,26 @@ limit() {
     ((slow >= 6300 && slow <= 8800 + fast && fast < slow / 2))
 }
 
-turn_off() {
+client() { system get pods --field-selector spec.nodeName=node1 --output name | grep -e -client-; }
+names_directory() { [[ $(system events --for "$(client)" --types Warning) == */mnt/nvme* ]]; }
+
+# The manual's way out when a new client pod cannot examine the cache's directory. A FUSE mount without a server stands for the disk.
+lose_disk() {
     await kubectl holdfast cache drop "$NAMESPACE/data"
     is_empty
+    on_node bash -ec 'umount --lazy /mnt/nvme; exec 8<> /dev/fuse
+        mount --internal-only --types fuse --options fd=8,rootmode=40000,user_id=0,group_id=0 failed /mnt/nvme'
+    is_intact train
+    system delete "$(client)"
+    await names_directory
+    on_node umount --lazy /mnt/nvme
+    system wait "$(client)" --for=condition=Ready --timeout=4m
+    is_intact train
+    echo "the mount has survived a client pod that could not start"
+}
+
+turn_off() {
     apps delete pod/train pod/data pvc/data
     kubectl delete volumeattributesclass "$NAMESPACE"-{slow,fast} --wait=false
     upgrade --set cluster.client.readCache.size=,cluster.client.readCache.hostPath=
-    on_node umount --lazy /mnt/nvme
 }
