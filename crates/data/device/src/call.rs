@@ -3,7 +3,7 @@
 use std::io::{IoSlice, IoSliceMut};
 use std::time::Duration;
 
-use rustix::io::{ReadWriteFlags, preadv2, pwritev2};
+use rustix::io::{ReadWriteFlags, preadv, pwritev2};
 use types::Errno;
 
 use crate::file_disk::Shared;
@@ -54,7 +54,8 @@ impl Shared {
                     request.bufs.iter_mut().map(|buf| IoSliceMut::new(buf)).collect();
                 let mut rest = &mut slices[..];
                 IoSliceMut::advance_slices(&mut rest, request.done as usize);
-                preadv2(file, rest, at, ReadWriteFlags::empty())
+                // qemu-user lacks preadv2, and runs `fsck` in the tests of arm64.
+                preadv(file, rest, at)
             }
             Waiter::Write(sync, _) => {
                 let mut slices: Vec<IoSlice<'_>> = request.bufs.iter().map(|buf| IoSlice::new(buf)).collect();

@@ -61,7 +61,7 @@ pub enum Backend {
     /// of its workers if it is synchronous (`RWF_DSYNC`) or the first to its block. It completes all others
     /// on the submitting thread, which may be busy or asleep.
     IoUring,
-    /// Eight threads with preadv2 and pwritev2.
+    /// Eight threads with preadv and pwritev2.
     Threads,
 }
 

@@ -1,4 +1,4 @@
-//! The thread pool backend, which uses preadv2 and pwritev2. It runs short writes and flushes, or all
+//! The thread pool backend, which uses preadv and pwritev2. It runs short writes and flushes, or all
 //! operations if io_uring is unavailable.
 
 use crate::IoClass;
