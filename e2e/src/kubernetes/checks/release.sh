@@ -7,7 +7,7 @@ export SSL_CERT_FILE=/srv/ca.crt
 # Serves the registry. A node has a loopback of its own, so containerd is sent to the gateway.
 serve() {
     mkdir -p "/srv/registries/127.0.0.1:$PORT"
-    printf 'server = "https://%s:%s"\nca = "/srv/ca.crt"\n' "$api" "$PORT" > "/srv/registries/127.0.0.1:$PORT/hosts.toml"
+    printf '[host."https://%s:%s"]\nca = "/srv/ca.crt"\n' "$api" "$PORT" > "/srv/registries/127.0.0.1:$PORT/hosts.toml"
     start registry docker-registry serve pull.yaml
     await curl --silent --fail --cacert /srv/ca.crt "https://127.0.0.1:$PORT/v2/"
 }
