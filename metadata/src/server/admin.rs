@@ -70,13 +70,18 @@ impl MetadataPages {
     pub(super) async fn drop_caches(&self, request: &DropRequest) -> AdminAnswer {
         let Ok((service, nodes)) = self.led().await else { return AdminAnswer::later(self.elsewhere()) };
         let service = service.as_ref();
+        // First, or a client that returns meanwhile would be neither asked nor missed.
+        let unheard = match request.node {
+            Some(_) => Vec::new(),
+            None => match caches::unheard_nodes(service, &nodes).await {
+                Ok(unheard) => unheard,
+                Err(error) => return AdminAnswer::later(format!("{error:#}")),
+            },
+        };
         let mut answer =
             caches::drop_caches(request, service, Some(&nodes), |_| std::future::ready(None)).await;
-        if let (AdminAnswer::CacheDropped { nodes: outcomes }, None) = (&mut answer, &request.node) {
-            match caches::unheard_nodes(service, &nodes).await {
-                Ok(unheard) => outcomes.extend(unheard),
-                Err(error) => return AdminAnswer::later(format!("{error:#}")),
-            }
+        if let AdminAnswer::CacheDropped { nodes: outcomes } = &mut answer {
+            outcomes.extend(unheard);
         }
         answer
     }

@@ -50,6 +50,7 @@ pub async fn drop_caches<F: Future<Output = Option<Dropped>>>(
 /// A failure for each node of a cluster that has a volume mounted, but is not among the members. The leader's list of members
 /// is in memory only, so it lacks a client that has been silent since the leader changed.
 pub(super) async fn unheard_nodes(service: &dyn MetaService, nodes: &Nodes) -> anyhow::Result<Vec<Dropped>> {
+    nodes.driver().until_clients_are_known().await;
     let mut mounts = BTreeMap::new();
     for volume in sessions::volumes(service).await? {
         for node in unmounted::mounting_nodes(service, volume.id).await? {

@@ -187,9 +187,8 @@ fn unheard(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
     rig.lab.heal(&client)?;
     let refusal = refusal?.context("the command succeeded without the client")?;
     ensure!(refusal.contains("has volume absent mounted"), "{refusal}");
-    let bytes = POLL.until_ok(DEADLINE, || dropped_bytes(rig, "absent"))?;
-    ensure!(bytes >= 8 * MIB, "{bytes} bytes were dropped after the client's return");
-    Ok(())
+    POLL.until_ok(DEADLINE, || dropped_bytes(rig, "absent"))?;
+    rig.read_anew("absent", &set)?.expect_agents()
 }
 
 /// Runs `cache drop` on the leader.

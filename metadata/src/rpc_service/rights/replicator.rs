@@ -30,6 +30,7 @@ pub(super) fn of_command(caller: &Caller, envelope: &Envelope) -> Result<Right, 
         (
             Command::RegisterNode { .. }
             | Command::CloseSession { .. }
+            | Command::FenceSession { .. }
             | Command::Settle { .. }
             | Command::Policy(..),
             _,
