@@ -55,13 +55,18 @@ struct TakenCharge<'a> {
 }
 
 impl<'a> TakenCharge<'a> {
-    fn take(vfs: &'a Vfs, node: &'a Node) -> TakenCharge<'a> {
+    /// Takes the reservation, and returns it with the writes that it is for.
+    ///
+    /// A write adds its record and its charge under the same lock. If the two were read apart, the flush could
+    /// store a write whose charge stays with the inode, and no later flush would release it.
+    fn take(vfs: &'a Vfs, node: &'a Node) -> (TakenCharge<'a>, Option<arena::Summary>) {
         let mut state = node.state();
-        // Charge later writes to the same blocks again, because this flush may not include them.
+        // Charge later writes to the same blocks again, because this flush does not include them.
         state.charged_run = (0, 0);
         let charge = std::mem::take(&mut state.charge);
         state.flushing = charge.growth;
-        TakenCharge { vfs, node, charge }
+        let dirty = vfs.arena.summary(node.ino);
+        (TakenCharge { vfs, node, charge }, dirty)
     }
 
     /// Splits off the reservation for the `stored` bytes that one commit of the flush has added, to be
@@ -108,11 +113,8 @@ impl Vfs {
 
     /// As [`Vfs::flush_node`]; the caller holds the node's `flush` lock.
     pub(crate) async fn flush_all_of(&self, node: &Node, _alone: &MutexGuard<'_, ()>) -> Result<(), Errno> {
-        // Take the reservation before listing the records. A write adds its record and its charge atomically,
-        // so everything charged so far belongs to a listed record. Releasing the charge of a later record
-        // would let the mount accept more than fits.
-        let mut charge = TakenCharge::take(self, node);
-        let Some(dirty) = self.arena.summary(node.ino) else {
+        let (mut charge, dirty) = TakenCharge::take(self, node);
+        let Some(dirty) = dirty else {
             charge.release_when_durable();
             return Ok(());
         };
