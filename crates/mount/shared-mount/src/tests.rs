@@ -12,6 +12,7 @@ mod names;
 mod pages;
 mod privileges;
 mod races;
+mod renames;
 mod resume;
 mod stale_paths;
 mod stalls;

@@ -29,7 +29,7 @@ const AGE_MAX: Duration = Duration::from_secs(1);
 const LINGER: Duration = Duration::from_millis(10);
 
 /// How many files are flushed at once. The budget for seals limits their memory.
-fn files_at_once() -> usize {
+pub(crate) fn files_at_once() -> usize {
     (2 * budget::sizing().threads).max(8)
 }
 

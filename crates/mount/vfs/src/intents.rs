@@ -244,17 +244,26 @@ impl Vfs {
     /// The records that the file's next intent would contain. `None` if a flush is required, or would be just
     /// as fast.
     fn unlogged_records(&self, node: &Node, dirty: &Summary) -> Option<Vec<Record>> {
-        let needs_flush = {
+        let (needs_flush, mtime) = {
             let state = node.state();
             // The commit of an inline file carries its data anyway, so it is as fast as an intent.
             let is_inline = state.attr().is_some_and(|attr| attr.size.max(dirty.end) <= self.inline_max());
-            // An intent cannot express that the mtime was set after a write. And after a failed flush, a sync
-            // must flush in order to report the failing disks.
-            is_inline || state.has_times_set_after(dirty.first) || state.failing.is_some()
+            // A replay would bring an mtime that was set to the future back to the present.
+            let mtime = state.attr().map(|attr| attr.mtime).filter(|mtime| *mtime <= self.volume.now());
+            let loses_mtime = mtime.is_none() && state.has_times_set_after(dirty.first);
+            // After a failed flush, a sync must flush in order to report the failing disks.
+            (is_inline || loses_mtime || state.failing.is_some(), mtime)
         };
         let after = self.intents.logged_through(node.ino).filter(|_| !needs_flush)?;
         let most = (INTENT_MAX / LOGGED_WRITE_OVERHEAD) as usize;
-        let records = self.arena.records_after(node.ino, after, most + 1);
+        let mut records = self.arena.records_after(node.ino, after, most + 1);
+        if let Some(mtime) = mtime {
+            // A replay raises the mtime to the time of each write, which must not undo a later utimes(2).
+            let state = node.state();
+            for record in records.iter_mut().filter(|record| state.has_times_set_after(record.dseq)) {
+                record.time = record.time.min(mtime);
+            }
+        }
         let cost: u64 = records.iter().map(|record| u64::from(record.len) + LOGGED_WRITE_OVERHEAD).sum();
         (cost <= INTENT_MAX && records.iter().all(|record| record.grant == dirty.grant)).then_some(records)
     }

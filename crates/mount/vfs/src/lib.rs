@@ -10,6 +10,7 @@
 //! | `op`, `vfs`, `volume` | the operations; their dispatch; access to the volume's metadata and data |
 //! | `names`, `name_locks`, `dir`, `open`, `attr`, `xattr`, `caller` | names and attributes; permission checks that the kernel does not make |
 //! | `write`, `flusher`, `flush`, `pending_commits` | buffered writes and fallocate(2); flush scheduling; flushing; commits that are not durable yet |
+//! | `before_naming` | the order of a file's content and its new name |
 //! | `seal`, `layout`, `pack` | how dirty ranges become extents |
 //! | `path_policy`, `path_space` | the storage policy of a file, and renames between policies; the space of its device class |
 //! | `intents`, `replay` | the intent log: small syncs; their recovery by the next mount |
@@ -29,6 +30,7 @@
 
 mod allowances;
 mod attr;
+mod before_naming;
 mod block;
 mod caller;
 mod charge;

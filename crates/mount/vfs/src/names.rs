@@ -182,6 +182,7 @@ impl Vfs {
         if !self.volume.has_same_labels(ino, parent).await? {
             return Err(Errno::EXDEV);
         }
+        self.journal_content(ino).await?;
         let (node, directory) = (self.node(ino), self.node(parent));
         let _name = self.lock_name(parent, &name).await;
         let changing = directory.change();
@@ -332,6 +333,10 @@ impl Vfs {
                 Box::pin(self.check_move((new_parent, &new_name), parent)).await?;
             }
         }
+        self.journal_content_at(parent, &name).await?;
+        if mode == RenameMode::Exchange {
+            self.journal_content_at(new_parent, &new_name).await?;
+        }
         let renamed = self.rename_checked(ctx, (parent, name), (new_parent, new_name), flags).await;
         if changes_policy {
             self.forget_policies();
@@ -355,39 +360,10 @@ impl Vfs {
         };
         // A whiteout is owned by the caller who creates it.
         let cred = if flags.whiteout { ctx.cred } else { CHECKED };
-        let rename = |(name, new_name)| Command::Rename {
-            parent,
-            name,
-            new_parent,
-            new_name,
-            mode,
-            pinned: true,
-            cred,
-        };
+        let command = Command::Rename { parent, name, new_parent, new_name, mode, pinned: true, cred };
         let changing = (from.change(), to.change());
         let asked = self.table.asked();
-        // Programs write a new file and rename it over the old one, and a power cut must leave one of the two
-        // intact. So a replacing rename waits until the new file is flushed: commands become durable in
-        // order.
-        let mut precondition = |reply: &Reply| match reply {
-            Reply::Renamed { moved, other: Some(_) } if mode_replaces(mode) => {
-                self.arena.summary(moved.ino).is_none()
-            }
-            _ => true,
-        };
-        let command = rename((name.clone(), new_name.clone()));
-        if let Some(reply) = self.call_if(ctx, command, &mut precondition).await? {
-            drop(changing);
-            return self.renamed(asked, &reply, parent, new_parent);
-        }
-        drop(changing);
-        if self.arena.dirty_bytes() > 0 {
-            let moved = self.named(parent, &name).await?.ok_or(Errno::ENOENT)?;
-            self.flush_node(&self.node(moved)).await?;
-        }
-        let changing = (from.change(), to.change());
-        let asked = self.table.asked();
-        let reply = self.call_for(ctx, rename((name, new_name))).await?;
+        let reply = self.call_for(ctx, command).await?;
         drop(changing);
         self.renamed(asked, &reply, parent, new_parent)
     }
@@ -416,10 +392,6 @@ impl Vfs {
     pub(crate) fn new_handle(&self, ino: Ino, flags: OpenFlags) -> Handle {
         Handle::new(flags, self.arena.late_error(ino).count, self.next_serial())
     }
-}
-
-fn mode_replaces(mode: RenameMode) -> bool {
-    matches!(mode, RenameMode::Replace | RenameMode::Whiteout)
 }
 
 /// The combinations that renameat2(2) allows.

@@ -17,6 +17,7 @@ mod owners;
 mod programs;
 mod quota;
 mod reads;
+mod renames;
 mod streams;
 mod stress;
 mod takeover;

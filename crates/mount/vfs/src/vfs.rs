@@ -331,31 +331,6 @@ impl Vfs {
         succeeded(reply.map_err(|error| self.volume.session_failed(&error))?.ok_or(Errno::EINTR)?)
     }
 
-    /// As [`Vfs::call_for`], but only if the command can be predicted and `precondition` accepts the
-    /// predicted reply. Otherwise returns `None` and changes nothing.
-    pub(crate) async fn call_if(
-        &self,
-        ctx: Ctx,
-        command: Command,
-        precondition: &mut (dyn FnMut(&Reply) -> bool + Send),
-    ) -> Result<Option<Reply>, Errno> {
-        let mut is_unwanted = false;
-        let mut begins = |reply: Option<&Reply>| {
-            let Some(reply) = reply else { return false };
-            is_unwanted = !self.changes.begin(ctx.unique);
-            let holds = !is_unwanted && precondition(reply);
-            if !holds {
-                self.changes.take_back(ctx.unique);
-            }
-            holds
-        };
-        let reply = self.volume.session.call_if(ctx.unique, command, &mut begins).await;
-        if is_unwanted {
-            return Err(Errno::EINTR);
-        }
-        reply.map_err(|error| self.volume.session_failed(&error))?.map(succeeded).transpose()
-    }
-
     /// Whether the session has ended, so that nothing can be read or stored any more.
     pub fn is_over(&self) -> bool {
         self.volume.broken().is_some()

@@ -31,7 +31,7 @@ impl Bench {
     }
 
     /// Spawns an operation, and lets it run until it is blocked.
-    async fn start_and_wait(&self, op: Op) -> (u64, Running) {
+    pub(super) async fn start_and_wait(&self, op: Op) -> (u64, Running) {
         let (unique, running) = self.start(op);
         for _ in 0..TURNS {
             tokio::task::yield_now().await;

@@ -220,9 +220,9 @@ async fn a_file_that_is_closed_while_it_gets_a_name_has_it() {
 async fn a_closed_file_goes_with_its_last_name_and_its_data() {
     let bench = Bench::new().await;
     let (ino, handle) = bench.create("file").await;
+    bench.run(Op::Link { ino, parent: Ino::ROOT, name: b"other".to_vec() }).await.expect("link");
     bench.write(ino, handle, 0, b"data").await.expect("write");
     bench.release(ino, handle).await;
-    bench.run(Op::Link { ino, parent: Ino::ROOT, name: b"other".to_vec() }).await.expect("link");
     bench.unlink(Ino::ROOT, "file").await.expect("unlink");
     assert_eq!(bench.attr(ino).await.nlink, 1);
     assert_eq!(bench.arena.record_count(), 1);
