@@ -234,7 +234,7 @@ pub enum Command {
     Lock(LockArgs),
     /// Make all earlier writes to a mount durable.
     ///
-    /// Use this command instead of sync(1) or syncfs(2), which do not reach a Holdfast mount.
+    /// Use this command instead of sync(1) or syncfs(2), which Linux 7.3 and older do not pass on.
     Sync(SyncArgs),
     /// Fill or empty the read cache of nodes.
     #[command(subcommand)]

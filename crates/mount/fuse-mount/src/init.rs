@@ -100,6 +100,9 @@ const PASSTHROUGH: u64 = 1 << 37;
 const HAS_RESEND: u64 = 1 << 39;
 /// Id-mapped mounts, for pods with user namespaces.
 const ALLOW_IDMAP: u64 = 1 << 40;
+/// The kernel passes on sync(2) and syncfs(2), if the server has `CAP_SYS_ADMIN`. The flag is sent but not recorded
+/// as negotiated: an engine of release 0.3 serves the request, and would refuse a mount with an unknown flag.
+const HAS_SYNCFS: u64 = 1 << 44;
 
 /// The flags that are required for correct behavior. A kernel that lacks one of them is refused.
 pub const NEEDED: u64 = BIG_WRITES | DONT_MASK | MAX_PAGES | POSIX_ACL;
@@ -339,8 +342,9 @@ impl NegotiatedInit {
         let pages = self.max_write.max(self.max_readahead).div_ceil(PAGE) as u16;
         reply.extend_from_slice(&pages.to_ne_bytes());
         reply.extend_from_slice(&[0; 2]);
+        let flags = self.flags | (self.offered & HAS_SYNCFS);
         // A stack depth of 1 allows backing files on ordinary filesystems, and one overlay on top of the mount.
-        push(&mut reply, &[(self.flags >> 32) as u32, self.passes_through().into()]);
+        push(&mut reply, &[(flags >> 32) as u32, self.passes_through().into()]);
         reply.resize(OUT_HEADER + INIT_OUT, 0);
         reply
     }
@@ -424,6 +428,21 @@ mod tests {
         assert_eq!(agreed(u64::MAX, true), (true, true));
         assert_eq!(agreed(u64::MAX, false), (false, false));
         assert_eq!(agreed(!PASSTHROUGH, true), (false, false));
+    }
+
+    #[test]
+    fn syncfs_is_requested_where_it_is_offered_and_older_engines_can_take_over() {
+        for is_shared in [false, true] {
+            let [with, without] = [u64::MAX, !(1 << 44)].map(|flags| {
+                let offer = Offer { minor: 47, max_readahead: 0, flags };
+                offer.agree(Features { is_shared, passthrough: false }).expect("it is optional")
+            });
+            let high = |agreed: NegotiatedInit| {
+                u32::from_ne_bytes(agreed.answer(1)[48..52].try_into().expect("four bytes"))
+            };
+            assert_eq!(high(with), high(without) + (1 << 12));
+            assert_eq!(with.flags, without.flags);
+        }
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! An ioctl that makes all changes on a mount durable. It is needed because FUSE sends no request for sync(2) and
-//! syncfs(2).
+//! An ioctl that makes all changes on a mount durable. It is needed on kernels that send no request for sync(2)
+//! and syncfs(2).
 
 use std::fs::File;
 use std::io;
