@@ -11,6 +11,7 @@ use meta_client::{SessionError, WriteBackClient};
 use shared_mount::SharedMount;
 use tokio::sync::{Mutex, oneshot};
 use tokio::task::JoinHandle;
+use types::Backoff;
 use vfs::Vfs;
 
 use crate::heartbeat;
@@ -21,6 +22,10 @@ const DEDUPE_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long an unmount waits for the deduplication of the last writes.
 const DEDUPE_AT_STOP: Duration = Duration::from_secs(5);
+
+/// The first and the longest pause before a stop repeats a failed flush.
+const RETRY_FIRST: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(5);
 
 /// An open volume. Its tasks run until [`RunningVolume::stop`], even if this is dropped.
 pub struct RunningVolume {
@@ -52,7 +57,7 @@ struct Loops {
 /// Why a mount was not stopped cleanly.
 #[derive(Debug, thiserror::Error)]
 pub enum StopError {
-    /// Accepted data could not be written; it is lost with the arena.
+    /// The session ended before all accepted data was written.
     #[error("cannot flush written data")]
     Flush(#[from] vfs::FlushAllError),
     /// The session was not closed. The next start of the node closes it.
@@ -158,9 +163,9 @@ impl RunningVolume {
 
     /// Flushes all accepted writes and closes the session. Operations on open files fail afterward.
     ///
-    /// On `Ok`, every change to the mount is durable. If unflushed writes remain, the session stays open so that
-    /// another engine can resume from the arena; the node's next start closes it. A second call waits for the first,
-    /// which gets the result. Not cancel safe.
+    /// This waits for as long as the session lasts and writes exist only here. On `Ok`, every change to the mount is
+    /// durable. A second call waits for the first, which gets the result. Dropping the future leaves the session open,
+    /// as a crash does.
     pub async fn stop(&self) -> Result<(), StopError> {
         let mut loops = self.loops.lock().await;
         let Some(Loops { heartbeat, flusher, counting, stop_flusher, compactor, stop_compactor, poll }) =
@@ -187,7 +192,7 @@ impl RunningVolume {
         if let Err(error) = compactor.await {
             tracing::error!(%error, "compaction panicked");
         }
-        let flushed = self.vfs.flush_everything().await;
+        let flushed = self.flush_until_stored().await;
         let deadline = tokio::time::Instant::now() + DEDUPE_AT_STOP;
         while flushed.is_ok()
             && tokio::time::Instant::now() < deadline
@@ -195,11 +200,7 @@ impl RunningVolume {
         {}
         heartbeat.abort();
         if let Err(error) = flushed {
-            if let Err(error) = self.session.sync().await {
-                tracing::warn!(%error, "cannot send pending metadata changes");
-            }
             if self.has_buffered_writes() {
-                // Leave the session open, so that an engine that resumes from the arena can still flush it.
                 return Err(error.into());
             }
             tracing::warn!(%error, "synced writes stay in the intent log until the volume is mounted again");
@@ -208,6 +209,19 @@ impl RunningVolume {
         // Stop polling only now: other mounts may wait for a lease until the session is closed.
         poll.abort();
         Ok(closed?)
+    }
+
+    /// Repeats a failed flush until the session ends, or the intent log has all that is left.
+    async fn flush_until_stored(&self) -> Result<(), vfs::FlushAllError> {
+        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+        loop {
+            let flushed = self.vfs.flush_everything().await;
+            let is_stored = self.session.sync().await.is_ok() && flushed.is_ok();
+            if is_stored || self.vfs.is_over() || self.session.is_over() || !self.has_buffered_writes() {
+                return flushed;
+            }
+            tokio::time::sleep(backoff.next_pause()).await;
+        }
     }
 }
 

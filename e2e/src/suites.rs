@@ -43,6 +43,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("api::one-machine", Gate, system::api::on_one_machine),
         suite("api::cluster", Full, system::api::in_cluster),
         suite("nodes::intents", Full, nodes::intents::run),
+        suite("nodes::stopping", Full, nodes::stopping::run),
         suite("nodes::reads", Full, nodes::reads::run),
         suite("nodes::copies", Gate, nodes::copies::run),
         suite("nodes::growth", Full, nodes::growth::run),

@@ -22,6 +22,7 @@ use tokio::sync::RwLockReadGuard;
 use tokio::task::JoinHandle;
 
 use crate::args::UpArgs;
+use crate::up::last_flush;
 use crate::up::pages::LivePages;
 use crate::up::parts::Parts;
 
@@ -94,25 +95,39 @@ async fn serve_until_the_end(args: &UpArgs, tuning: Tuning, link: &Arc<Link>) ->
     let metrics = link.item(NO_MOUNT, Name::of_metrics()).map(TcpListener::from);
     let pages = Arc::new(LivePages::new(parts, Arc::clone(link)));
     let listening = args.run.as_deref().map_or(Ok(()), |run| volume_server::serve(run, Arc::clone(&pages)));
-    let served = match listening.and_then(|()| http::serve_all(&socket, metrics, pages.clone())) {
+    let (served, servers) = match listening.and_then(|()| http::serve_all(&socket, metrics, pages.clone())) {
         Ok(mut servers) => {
             servers.push(tokio::spawn(Arc::clone(&pages).keep_reporting()));
-            let served = until_the_end(&pages, link, &mut signals, started).await;
-            servers.iter().for_each(JoinHandle::abort);
-            served
+            (until_the_end(&pages, link, &mut signals, started).await, servers)
         }
         // Applications are using the mounts, and the next engine may succeed.
         Err(error) if link.has_served() => return Err(error),
-        Err(error) => until_unmounted(&pages, &mut signals).await.and(Err(error)),
+        Err(error) => (until_unmounted(&pages, &mut signals).await.and(Err(error)), Vec::new()),
     };
     link.closes();
-    let stopped = match pages.take().await {
-        Some(parts) => parts.stop(|| link.has_stored()).await,
-        None => Ok(()),
+    // Commands are served meanwhile: the flush may need one, such as a deletion that frees space.
+    let mounts = running(&pages).await?.mounts.all();
+    let flushed = last_flush::stop(&mounts).await;
+    drop(mounts);
+    servers.iter().for_each(JoinHandle::abort);
+    let stopped = match flushed {
+        Ok(flushed) => stop_parts(&pages, link, flushed).await,
+        Err(abandoned) => Err(abandoned),
     };
     // The socket may not exist.
     let _ = std::fs::remove_file(&socket);
     served.and(stopped)
+}
+
+async fn stop_parts(pages: &LivePages, link: &Link, flushed: anyhow::Result<()>) -> anyhow::Result<()> {
+    let Some(parts) = pages.take().await else { return flushed };
+    let has_stored = || {
+        if flushed.is_ok() {
+            link.has_stored();
+        }
+    };
+    let stopped = parts.stop(has_stored).await;
+    flushed.and(stopped)
 }
 
 async fn until_the_end(

@@ -9,6 +9,7 @@ mod backups;
 mod engine;
 mod first;
 mod holding;
+mod last_flush;
 mod pages;
 mod parts;
 mod report;

@@ -173,24 +173,30 @@ fn a_mount_in_use_names_its_holder_and_is_detached_without_loss() {
 }
 
 #[test]
-fn a_stop_that_cannot_store_everything_leaves_the_session_to_the_next() {
+fn a_stop_waits_until_the_disks_take_its_writes() {
     let Some(mut world) = World::new() else { return };
     let mount = world.mount();
-    assert_eq!(world.sessions(), 1);
     world.store.set_broken(true);
     let mut file = File::create(world.dir.join("f")).expect("create");
     file.write_all(&pattern(300_000, 4)).expect("it is accepted");
     world.runtime.block_on(async {
         mount.detach().await.expect("detach");
-        let error = mount.stop().await.expect_err("nothing can be stored");
-        assert!(matches!(error, StopError::Flush(_)), "{error}");
+        let failures = || mount.stats().files.flush_failures;
+        let repair = async {
+            let before = failures();
+            while failures() < before + 3 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            world.store.set_broken(false);
+            Ok::<(), StopError>(())
+        };
+        tokio::try_join!(mount.stop(), repair).expect("all is stored");
     });
-    assert_eq!(world.sessions(), 1, "its accepted data belongs to it");
-    drop((file, mount));
-    world.store.set_broken(false);
-    let mount = world.mount();
-    world.stop(mount);
     assert_eq!(world.sessions(), 0);
+    drop((file, mount));
+    let mount = world.mount();
+    assert!(fs::read(world.dir.join("f")).expect("read") == pattern(300_000, 4));
+    world.stop(mount);
 }
 
 #[test]

@@ -23,6 +23,7 @@ pub mod restore;
 pub mod revoked;
 pub mod scale;
 mod single_faults;
+pub mod stopping;
 pub mod upgrade;
 mod verified;
 
