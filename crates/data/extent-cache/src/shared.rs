@@ -100,7 +100,16 @@ impl Shared {
     }
 
     pub(crate) fn now(&self) -> Millis {
-        self.opened.1 + self.opened.0.elapsed().as_millis() as Millis
+        self.time_of(Instant::now())
+    }
+
+    /// An instant by the cache's clock, rounded down.
+    pub(crate) fn time_of(&self, instant: Instant) -> Millis {
+        let (opened, millis) = self.opened;
+        match instant.checked_duration_since(opened) {
+            Some(since) => millis + since.as_millis() as Millis,
+            None => millis.saturating_sub((opened - instant).as_millis() as Millis + 1),
+        }
     }
 
     pub(crate) fn is_stalled(&self) -> bool {

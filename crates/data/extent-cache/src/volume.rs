@@ -137,14 +137,31 @@ impl VolumeCache {
         self.shared().submit(Task::Clear(self.volume), None);
     }
 
+    /// Protects those of these extents that are cached from the warm-up that began at `began`. It would otherwise evict them to make
+    /// room for the others, and fetch them again.
+    pub async fn keep_warm(&self, keys: &[Key], began: Instant) {
+        if !keys.is_empty() && self.is_ready(began).await {
+            let policy = &mut self.shared().state.lock().policy;
+            for key in keys {
+                if let Some(at) = policy.find(key) {
+                    policy.mark_warmed(at.segment, self.shared().now());
+                }
+            }
+        }
+    }
+
+    /// Whether the disk answers, and the index has been checked against the directory since `began`.
+    async fn is_ready(&self, began: Instant) -> bool {
+        // The writer replies only after it has loaded the index.
+        let is_verified = self.shared().state.lock().verified.is_some_and(|at| at >= began);
+        !self.shared().is_stalled()
+            && (is_verified || matches!(self.shared().call(Task::Verify).await, Some(Reply::Done)))
+    }
+
     /// The first step of warming an extent for a command that began at `began`. Returns `None` if the extent should be fetched and
     /// passed to [`VolumeCache::warm`]. A cached extent is protected from the rest of the command.
     pub async fn check_warm(&self, key: &Key, began: Instant) -> Option<WarmOutcome> {
-        // The writer replies only after it has loaded the index.
-        let is_verified = self.shared().state.lock().verified.is_some_and(|at| at >= began);
-        if self.shared().is_stalled()
-            || !(is_verified || matches!(self.shared().call(Task::Verify).await, Some(Reply::Done)))
-        {
+        if !self.is_ready(began).await {
             return Some(WarmOutcome::Unavailable);
         }
         let policy = &mut self.shared().state.lock().policy;
@@ -152,7 +169,7 @@ impl VolumeCache {
             policy.mark_warmed(at.segment, self.shared().now());
             return Some(WarmOutcome::AlreadyCached);
         }
-        let admission = policy.admission(self.volume, key, Some(self.time_of(began)));
+        let admission = policy.admission(self.volume, key, Some(self.shared().time_of(began)));
         (admission == Admission::Refused).then_some(WarmOutcome::NoRoom)
     }
 
@@ -162,15 +179,10 @@ impl VolumeCache {
         if stored.len() != key.len as usize {
             return WarmOutcome::Unavailable;
         }
-        match self.shared().call(self.fill(key, stored, Some(self.time_of(began)))).await {
+        match self.shared().call(self.fill(key, stored, Some(self.shared().time_of(began)))).await {
             Some(Reply::Warmed(outcome)) => outcome,
             _ => WarmOutcome::Unavailable,
         }
-    }
-
-    /// A past instant by the cache's clock, rounded down.
-    fn time_of(&self, instant: Instant) -> Millis {
-        self.shared().now().saturating_sub(instant.elapsed().as_millis() as Millis + 1)
     }
 
     fn count(&self, add: impl Fn(&mut VolumeStats)) {

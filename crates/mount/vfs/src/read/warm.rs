@@ -91,6 +91,7 @@ impl Vfs {
         let mut rows: Vec<ExtentRow> = segments.iter().filter_map(|segment| Some(segment.data?.0)).collect();
         rows.sort_unstable_by_key(|row| row.id);
         rows.dedup_by_key(|row| row.id);
+        unless_abandoned(pin!(self.volume.extents.keep_warm(&rows, began))).await.ok_or(Errno::EINTR)?;
         let fetches: Vec<_> = rows.iter().map(|row| self.warm_extent(row, began)).collect();
         let mut fetches = stream::iter(fetches).buffer_unordered(AT_ONCE);
         while let Some(outcome) = unless_abandoned(pin!(fetches.next())).await.ok_or(Errno::EINTR)? {

@@ -94,6 +94,22 @@ async fn a_warm_up_evicts_only_what_was_used_before_it_began() {
 }
 
 #[tokio::test]
+async fn a_warm_up_keeps_the_part_of_its_range_that_is_cached() {
+    let rig = Rig::new().await;
+    let (other, (ino, handle)) = (rig.file("a", 3).await, rig.file("b", 3).await);
+    let last = Op::Warm { ino, handle, offset: 2 * MIB, len: MIB, began: rig.bench.clock.now() };
+    rig.bench.run(last).await.expect("warmed");
+    assert_eq!(warm(&rig.bench, other, 60).await, Ok(3 * MIB));
+    tokio::time::sleep(Duration::from_millis(5)).await;
+    // This lets the cache's thread evict for the first extent before the warm-up comes to the last.
+    rig.bench.store.before_reads(|_| {
+        std::thread::sleep(Duration::from_millis(50));
+        Box::pin(async {})
+    });
+    assert_eq!(warm(&rig.bench, (ino, handle), 0).await, Ok(2 * MIB));
+}
+
+#[tokio::test]
 async fn a_read_that_bypasses_the_cache_uses_it_but_does_not_fill_it() {
     let (rig, flags) = (Rig::new().await, ReadFlags { bypasses_cache: true, ..ReadFlags::default() });
     let file = rig.file("a", 3).await;

@@ -275,4 +275,12 @@ impl Extents {
         let stored = self.read_following_as(row, 0..row.plain_len, Delivery::Stored, current_row).await?;
         Ok(cache.volume.warm(&key(row), &stored, began).await)
     }
+
+    /// Keeps the warm-up that began at `began` from evicting any of these extents before it comes to them.
+    pub async fn keep_warm(&self, rows: &[ExtentRow], began: Instant) {
+        if let Some(cache) = &self.cache {
+            let keys: Vec<Key> = rows.iter().filter(|row| self.cache_for(row).is_some()).map(key).collect();
+            cache.volume.keep_warm(&keys, began).await;
+        }
+    }
 }
