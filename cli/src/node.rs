@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail, ensure};
 use daemon::runtime::on_this_thread;
 use status::admin::{AdminAnswer, AdminRequest, NodeIntent, NodeReport, NodeState, NodeUpdate};
+use types::Feature;
 
 use crate::args::{NodeArgs, NodeWhat};
 use crate::job::Watch;
@@ -103,7 +104,7 @@ async fn check_client(server: &Server, node: &str) -> anyhow::Result<()> {
     );
     let level = overview.report.and_then(|report| report.metadata).map(|metadata| metadata.feature_level);
     ensure!(
-        level.is_none_or(|level| level >= placement::Driver::CLIENT_ZONES_LEVEL),
+        level.is_none_or(|level| Feature::Locality.is_in(level)),
         "cannot set the zone of a node without disks during an upgrade; finish the upgrade and try again"
     );
     Ok(())

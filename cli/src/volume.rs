@@ -12,7 +12,7 @@ use anyhow::bail;
 use daemon::runtime::on_this_thread;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::volume::{VolumeChange, VolumeReport, VolumeRequest};
-use types::{ByteSize, NewSize};
+use types::{ByteSize, Feature, NewSize};
 
 use crate::args::{CloneSource, VolumeArgs, VolumeTarget, VolumeWhat};
 use crate::output::{note, print, print_line};
@@ -101,7 +101,7 @@ pub(crate) async fn find(server: &Server, name: &str) -> anyhow::Result<Option<V
 async fn require_placement(server: &Server) -> anyhow::Result<()> {
     let level = server.report().await?.metadata.map(|metadata| metadata.supported_level);
     anyhow::ensure!(
-        level.is_none_or(|level| level >= 2),
+        level.is_none_or(|level| Feature::Locality.is_in(level)),
         "the server runs an older release, which has no placement options; finish the upgrade first"
     );
     Ok(())

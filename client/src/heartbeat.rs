@@ -9,6 +9,7 @@ use extents::Extents;
 use meta_client::{Session, SessionError, WriteBackClient};
 use namespace::{Answer, LeaseAction, LeaseRequest, LeaseResponse, Pace, Query};
 use tokio::task::JoinHandle;
+use types::Feature;
 use vfs::Throttle;
 
 /// The interval of each task.
@@ -16,9 +17,6 @@ const BEAT: Duration = Duration::from_secs(1);
 
 /// A shared mount whose requests are waiting reports its demand at this interval, so that shares move quickly.
 const THROTTLED_BEAT: Duration = Duration::from_millis(250);
-
-/// The feature level from which the metadata service answers [`LeaseAction::Pace`].
-const PACE_LEVEL: u32 = 2;
 
 /// Runs the tasks until the session ends. They run concurrently, because `work` may wait for a placement group that
 /// becomes available only after a change of redundancy or after garbage is freed.
@@ -73,7 +71,7 @@ async fn settle(session: &Session, extents: &Extents, clock: &dyn Clock) {
 async fn follow_options(client: &WriteBackClient, extents: &Extents, throttle: &Throttle, clock: &dyn Clock) {
     let is_shared = client.leases().is_some();
     loop {
-        let is_paced = extents.metadata_features().level >= PACE_LEVEL;
+        let is_paced = extents.metadata_features().has(Feature::Limits);
         // After an error the mount keeps its options and its shares, and `settle` notices if the session is over.
         if let Some(pace) = ask_pace(client.session(), is_paced, is_shared.then_some(throttle)).await {
             client.follow(&pace);

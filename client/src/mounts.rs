@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use placement::Driver;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
-use types::{Consistency, SessionId, VolumeId, VolumeOptions};
+use types::{Consistency, Feature, SessionId, VolumeId, VolumeOptions};
 use uuid::Uuid;
 use volumes::sessions::close_left;
 use volumes::{Volumes, find_volume, open_volume};
@@ -429,7 +429,7 @@ impl Mounts {
     /// The health of a volume's data, as a cluster's leader knows it.
     pub(crate) async fn health(&self, volume: VolumeId) -> volume_api::VolumeHealth {
         let number = match &self.common.metadata {
-            Some(link) if self.common.placement.metadata_features().level >= 2 => {
+            Some(link) if self.common.placement.metadata_features().has(Feature::VolumeHealth) => {
                 remote::volume_health(link, volume).await
             }
             _ => None,

@@ -22,15 +22,14 @@ use std::time::Duration;
 use clock::Clock;
 use meta_client::{CallError, MetaService};
 use namespace::{
-    BACKUP_HOLDS_LEVEL, BackupChange, BackupHolds, Command, Envelope, PROTECTED_BACKUPS_MAX, PlacementChange,
-    Reply,
+    BackupChange, BackupHolds, Command, Envelope, PROTECTED_BACKUPS_MAX, PlacementChange, Reply,
 };
 use parking_lot::Mutex;
 use status::admin::AdminAnswer;
 use status::backup::{BackupProtection, BackupRequest, ProtectedBackups};
 use status::damage::DamagedBackup;
 use tokio::sync::Notify;
-use types::Errno;
+use types::{Errno, Feature};
 
 use self::record::{DAY, Record};
 use crate::partitions::look_up;
@@ -230,7 +229,7 @@ impl Protector {
     /// The records, oldest first.
     async fn records(&self) -> Result<Vec<Record>, ProtectionError> {
         // Every change begins here, so no command reaches a replica that could not decode it.
-        if self.installation.level() < BACKUP_HOLDS_LEVEL {
+        if !Feature::BackupHolds.is_in(self.installation.level()) {
             return Err(ProtectionError::LevelTooLow);
         }
         let main = self.main();

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use meta_raft::{Applied, Executor, JournalLog, LogError, LsmRows, RowStore, RowsOpenError, SyncError};
 use namespace::{Batch, NAMESPACE_TABLE, Rows, RowsError, RowsMut, Write};
 use status::backup::PROTECTED_DAYS;
-use types::Nanos;
+use types::{Feature, Nanos};
 
 use crate::backup::{Head, ReadError, Reader};
 use crate::folder::{CreateError, Folder, OpenError, Options, sync_all};
@@ -204,7 +204,7 @@ impl Restored {
             meta_raft::seed_log(&mut log, GROUP, position, id).await
         })?;
         let to_protect = Some((*backup.head(), options.clock.now()))
-            .filter(|(head, _)| head.level >= namespace::BACKUP_HOLDS_LEVEL);
+            .filter(|(head, _)| Feature::BackupHolds.is_in(head.level));
         Ok(Restored { data: data.to_path_buf(), path, to_protect, lost_partitions })
     }
 

@@ -3,7 +3,7 @@
 use std::future::ready;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use meta_client::{CallError, MetaFuture, MetaService};
 use meta_raft::{FrozenRows, RowStore, RowView, Stopped, Unanswered};
@@ -16,6 +16,8 @@ use crate::folder::{CreateError, Folder, OpenError, Options};
 use crate::running::{Leading, Running};
 use crate::stats::ServiceStats;
 
+mod level;
+
 /// The group number in log records. Each partition has a log of its own, so it is the same in all.
 pub(crate) const GROUP: u32 = 0;
 
@@ -27,6 +29,8 @@ pub(crate) const GROUP: u32 = 0;
 pub struct Service {
     running: Arc<Running>,
     leading: Leading,
+    /// The partition has at least this feature level.
+    known_level: AtomicU32,
 }
 
 impl Service {
@@ -68,7 +72,11 @@ impl Service {
 
     /// Of a replica that leads in a term; without one it has no others.
     pub(crate) fn of(running: Arc<Running>, term: Option<u64>) -> Service {
-        Service { leading: Leading::new(running.partition.clone(), term), running }
+        Service {
+            leading: Leading::new(running.partition.clone(), term),
+            running,
+            known_level: AtomicU32::new(0),
+        }
     }
 
     /// The term in which its replica leads, if it has others.
@@ -247,14 +255,14 @@ impl MetaService for Service {
         match self.running.watch.read_only() {
             Some(_) if envelope.command.is_essential() => self.call_promised(envelope),
             Some(why) => Box::pin(ready(Err(CallError::ReadOnly(why)))),
-            None => self.running.log(&self.leading, envelope),
+            None => self.propose(envelope),
         }
     }
 
     fn call_promised(&self, envelope: Envelope) -> MetaFuture<Reply> {
         match self.out_of_room().filter(|_| !self.is_barrier(&envelope.command)) {
             Some(why) => Box::pin(ready(Err(CallError::ReadOnly(why)))),
-            None => self.running.log(&self.leading, envelope),
+            None => self.propose(envelope),
         }
     }
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use rpc::{CallError, Limits, Link, Message, RefusedCode, RetryPolicy};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use tokio::sync::watch;
-use types::DeviceClass;
+use types::{DeviceClass, Feature};
 use uuid::Uuid;
 use volume_api::{Answer, ErrorCode, Refusal, Request, Snapshot, Volume, VolumeHealth};
 
@@ -148,7 +148,7 @@ impl VolumeService for MetadataClient {
         let answer = self.send(request).await;
         // A leader of release 0.1 calls a request invalid that it does not know.
         if answer.as_ref().is_err_and(|error| error.kind() == Some(ErrorCode::Invalid))
-            && self.feature_level().await? == 0
+            && !Feature::Snapshots.is_in(self.feature_level().await?)
         {
             let why = "snapshots, clones and the trash need feature level 1; they become available when the upgrade has finished";
             return Err(Refusal::new(ErrorCode::Later, why).into());
@@ -309,7 +309,7 @@ impl MetadataClient {
             if call.path == routes::STATUS {
                 return Ok(admin_api::reply(hyper::StatusCode::OK, "application/json", status));
             }
-            if report.metadata.is_none_or(|metadata| metadata.supported_level == 0) {
+            if report.metadata.is_none_or(|metadata| !Feature::AdminApi.is_in(metadata.supported_level)) {
                 return Err(HttpError::refused(
                     "the metadata leader runs an older release; wait for the upgrade to finish",
                 ));

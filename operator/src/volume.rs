@@ -19,7 +19,7 @@ use kube::api::{ListParams, Patch, PatchParams};
 use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt};
 use serde_json::json;
-use types::{ByteSize, Consistency, DeviceClass, Redundancy, VolumeOptions, copies};
+use types::{ByteSize, Consistency, DeviceClass, Feature, Redundancy, VolumeOptions, copies};
 use volume_api::{Answer, ErrorCode, Refusal, Request};
 
 use crate::api::{ApiError, get, reason, set, set_ready, set_status};
@@ -232,7 +232,7 @@ async fn adopt(
 ) -> Result<volume_api::Volume, MetadataError> {
     let found = service.send(&Request::Volume { volume: id }).await;
     let is_missing = found.as_ref().is_err_and(|error| error.kind() == Some(ErrorCode::NotFound));
-    if !is_missing || !is_new(volume) || service.feature_level().await? == 0 {
+    if !is_missing || !is_new(volume) || !Feature::Snapshots.is_in(service.feature_level().await?) {
         return volume_in(found?);
     }
     let name = volume.name_any();
@@ -252,7 +252,7 @@ fn is_new(volume: &Volume) -> bool {
 fn require_level(level: u32) -> Result<(), Refusal> {
     let why = "cannot create a volume with these options yet: the cluster is at feature level 0; the \
                volume will be created when the upgrade has finished";
-    if level >= 1 { Ok(()) } else { Err(Refusal::new(ErrorCode::Later, why)) }
+    if Feature::Policies.is_in(level) { Ok(()) } else { Err(Refusal::new(ErrorCode::Later, why)) }
 }
 
 /// The Cluster with this ID, which has the defaults of new volumes.

@@ -11,7 +11,7 @@ use status::admin::{AdminAnswer, AdminRequest, FileFault};
 use status::backup::{BackupProtection, BackupRequest, ProtectedBackups};
 use status::text::count;
 use tokio::runtime::Runtime;
-use types::ByteSize;
+use types::{ByteSize, Feature};
 
 use super::Source;
 use crate::args::{ReleaseArgs, ServerArg};
@@ -57,7 +57,7 @@ impl Source {
     /// Returns the end of the sentence of [`Source::protect`].
     fn keep(&self, runtime: &Runtime, head: &Head, name: &str, days: u16) -> anyhow::Result<String> {
         ensure!(
-            head.level >= namespace::BACKUP_HOLDS_LEVEL,
+            Feature::BackupHolds.is_in(head.level),
             "it was taken below feature level 2; take a new one once the upgrade has finished"
         );
         match self {

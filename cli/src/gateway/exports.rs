@@ -17,6 +17,7 @@ use meta_client::{MetaService, OpenSessionError};
 use namespace::GATEWAY_INCARNATION;
 use remote::Map;
 use status::members::{MemberStats, MountStats, Traffic};
+use types::Feature;
 
 use super::Protocol;
 use super::source::Source;
@@ -261,7 +262,7 @@ async fn stop_all(open: &[(&ExportArg, RunningVolume)]) -> anyhow::Result<()> {
 
 async fn require_level(placement: &Map) -> anyhow::Result<()> {
     for _ in 0..LEVEL_CHECKS {
-        if placement.metadata_features().level >= 1 {
+        if placement.metadata_features().has(Feature::Gateways) {
             return Ok(());
         }
         tokio::time::sleep(LEVEL_PAUSE).await;

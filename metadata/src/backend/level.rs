@@ -10,6 +10,7 @@ use clock::Clock;
 use meta_client::MetaService;
 use namespace::{Answer, FEATURE_LEVEL, Query, is_far_ahead};
 use placement::Driver;
+use types::Feature;
 
 use crate::Service;
 
@@ -35,10 +36,10 @@ pub(super) async fn watch(
         {
             return;
         }
-        if driver.level() == 0
+        if !driver.has(Feature::ClockSteps)
             && let Ok(Answer::Time(stored)) = service.read(Query::Time).await
             && is_far_ahead(stored, clock.now())
-            && driver.require_level().await.is_ok()
+            && driver.require(Feature::ClockSteps).await.is_ok()
         {
             tracing::warn!(
                 seconds = stored.0.saturating_sub(clock.now().0) / 1_000_000_000,

@@ -17,6 +17,7 @@ use status::admin::AdminAnswer;
 use status::{ReplicaReport, ReplicaState};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use types::Feature;
 
 use super::contact::{self, INTERVAL};
 use super::link::{Link, Phase};
@@ -178,7 +179,7 @@ impl Coordinator {
     }
 
     async fn request(&self, count: u8) -> Result<(), String> {
-        self.driver().require_level().await.map_err(|error| error.to_string())?;
+        self.driver().require(Feature::Partitions).await.map_err(|error| error.to_string())?;
         let old = self.driver().old_clients().await;
         if !old.is_empty() {
             return Err(format!("the clients on {} run an older release", old.join(", ")));

@@ -7,11 +7,12 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use daemon::http::StatusSource;
 use identity::Credentials;
-use namespace::{Answer, BACKUP_HOLDS_LEVEL, Lookup};
+use namespace::{Answer, Lookup};
 use remote::Replicas;
 use rpc::Limits;
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::backup::{BackupRequest, ProtectedBackup};
+use types::Feature;
 
 use crate::protection::record::{self, Record};
 use crate::{Head, Replica};
@@ -30,7 +31,7 @@ pub(crate) struct Leader {
 
 /// Whether the cluster can protect backups.
 pub(super) fn has_protection(replica: &Replica) -> bool {
-    replica.stats().partition.feature_level >= BACKUP_HOLDS_LEVEL
+    Feature::BackupHolds.is_in(replica.stats().partition.feature_level)
 }
 
 /// The records of the protected backups in a replica's own rows.

@@ -19,6 +19,7 @@ use status::members::MemberStats;
 use status::overview::{Overview, Platform};
 use status::quota::{Page, QuotaRequest};
 use status::replication::{ReplicationChange, ReplicationRequest};
+use types::Feature;
 use volumes::{quotas, sessions, unmounted};
 
 use super::{MetadataPages, caches};
@@ -135,7 +136,7 @@ pub(super) async fn keep_reporting(pages: Weak<MetadataPages>) {
         };
         // A leader of release 0.1 would log each report as a refused call.
         let leader = replica.standing().borrow().leader.clone();
-        let leader = leader.filter(|_| replica.stats().partition.feature_level > 0);
+        let leader = leader.filter(|_| Feature::Reports.is_in(replica.stats().partition.feature_level));
         link.take_if(|(address, _)| Some(&*address) != leader.as_ref());
         if let Ok((_, nodes)) = pages.led().await {
             nodes.members().note_own(who.name(), own);

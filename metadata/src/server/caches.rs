@@ -9,7 +9,7 @@ use remote::Nodes;
 use status::admin::AdminAnswer;
 use status::cache::{DropRequest, Dropped, Relayed};
 use status::members::{Member, MemberRole};
-use types::VolumeId;
+use types::{Feature, VolumeId};
 use volumes::{sessions, unmounted};
 
 use super::admin::OWN_NODE;
@@ -90,7 +90,7 @@ fn by_node(outcomes: Vec<Dropped>) -> Vec<Dropped> {
 /// A process that has not reported yet may have one, unless its release is too old.
 fn may_have_cache(member: &Member) -> bool {
     matches!(member.role, MemberRole::Client | MemberRole::Gateway | MemberRole::Agent)
-        && member.level >= 2
+        && Feature::ReadCache.is_in(member.level)
         && member.stats.as_ref().is_none_or(|stats| stats.read_cache.is_some())
 }
 

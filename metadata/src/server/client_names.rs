@@ -14,6 +14,7 @@ use namespace::{Answer, Command, Envelope, PlacementAnswer, PlacementChange, Pla
 use parking_lot::Mutex;
 use placement::Driver;
 use remote::{Nodes, node_number};
+use types::Feature;
 
 /// What the key of a record begins with. The node's name follows.
 const PREFIX: &str = "client/";
@@ -52,7 +53,7 @@ impl ClientNames {
             clock.sleep(PERIOD).await;
         }
         loop {
-            if driver.level() >= 2 {
+            if driver.has(Feature::NodeRecords) {
                 let live = nodes.clients_below(u32::MAX);
                 if let Err(error) = self.update(service, live, |node| nodes.silent(node) >= KEPT).await {
                     tracing::debug!(%error, "cannot record the names of clients; retrying");

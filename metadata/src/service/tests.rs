@@ -14,6 +14,8 @@ use crate::folder::{CreateError, OpenError, Options};
 use crate::offline::Offline;
 use crate::space::FreeSpace;
 
+mod levels;
+
 fn small() -> Options {
     Options {
         log_bytes: 4 << 20,

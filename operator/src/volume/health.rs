@@ -14,6 +14,7 @@ use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
 use serde_json::json;
+use types::Feature;
 use volume_api::VolumeHealth;
 
 use crate::gateway::samba::is_alias;
@@ -93,7 +94,8 @@ pub async fn follow(operator: &Operator) {
         let Some(service) = operator.issuer.metadata_client().filter(|_| !volumes.is_empty()) else {
             continue;
         };
-        is_supported = is_supported || service.feature_level().await.is_ok_and(|level| level >= 2);
+        is_supported = is_supported
+            || service.feature_level().await.is_ok_and(|level| Feature::VolumeHealth.is_in(level));
         if !is_supported {
             continue;
         }

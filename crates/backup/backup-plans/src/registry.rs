@@ -27,6 +27,7 @@ use status::volume_backup::{
 };
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
+use types::Feature;
 use volumes::InstallationInfo;
 
 use crate::protocol::{Assignment, CheckIn};
@@ -188,7 +189,7 @@ impl Registry {
 
     /// Fails below the feature level of volume backups. One machine raises its level.
     async fn require_level(&self) -> Result<(), Problem> {
-        match self.driver.require_level_of(namespace::backup_plans::LEVEL).await {
+        match self.driver.require(Feature::VolumeBackups).await {
             Err(DriverError::LevelTooLow) => Err(Problem::new(
                 Code::UpgradeUnfinished,
                 "volume backups need feature level 2; upgrade all processes first (`holdfast status` shows what is missing)",

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `ids` | the types of identifiers |
 //! | `errno` | the errors of system calls |
+//! | `feature` | the table of feature levels |
 //! | `size`, `time` | byte counts and timestamps |
 //! | `backoff` | pauses between retries |
 //! | `volume_options`, `redundancy`, `reduction`, `consistency` | the options of a volume, and their text forms |
@@ -32,6 +33,7 @@ mod bucket;
 mod codec;
 mod consistency;
 mod errno;
+mod feature;
 mod ids;
 pub mod limits;
 mod option_kind;
@@ -54,6 +56,7 @@ pub use bucket::{BlobRef, ObjectId, Tier};
 pub use codec::{Codec, FRAMES_MAX};
 pub use consistency::{Consistency, ConsistencyError};
 pub use errno::Errno;
+pub use feature::{FEATURE_LEVEL, Feature};
 pub use ids::{
     Dseq, Epoch, ExtentId, FragmentId, FragmentKind, Grant, GroupId, Ino, LayoutId, SessionId, VolumeId,
 };

@@ -6,6 +6,7 @@
 
 use alloc::string::{String, ToString};
 
+use crate::Feature;
 use crate::bucket::Tier;
 use crate::limits::LimitKind;
 use crate::option_kind::OptionKind;
@@ -27,7 +28,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
                sets another redundancy.",
         fixed: None,
         per_path: true,
-        level: 1,
+        level: Feature::Policies.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {
@@ -39,7 +40,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
         help: "Redundancy of cold data that stays on the disks, such as `ec:4+2`, or `none` for that of all data.",
         fixed: None,
         per_path: false,
-        level: 1,
+        level: Feature::Bucket.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {
@@ -51,7 +52,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
         help: "Compression of new data: `none`, `lz4` or `zstd`.",
         fixed: None,
         per_path: true,
-        level: 1,
+        level: Feature::Policies.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {
@@ -63,7 +64,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
         help: "Deduplicate new data, so that equal data is stored only once.",
         fixed: None,
         per_path: true,
-        level: 1,
+        level: Feature::Policies.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {
@@ -77,7 +78,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
                the encryption of its source.",
         fixed: Some("copy the files to a new volume instead"),
         per_path: false,
-        level: 1,
+        level: Feature::Policies.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {
@@ -91,7 +92,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
                Except in a Volume resource, `tiered` is another spelling of `tier`.",
         fixed: None,
         per_path: false,
-        level: 1,
+        level: Feature::Bucket.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {
@@ -105,7 +106,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
                good, and can be chosen only when the volume is created.",
         fixed: None,
         per_path: false,
-        level: 2,
+        level: Feature::Locality.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {
@@ -118,7 +119,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
                A strict volume needs it at creation, and keeps it. For the others, the cluster chooses it.",
         fixed: None,
         per_path: false,
-        level: 2,
+        level: Feature::Locality.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {
@@ -131,7 +132,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
                Lost disks damage fewer volumes if these are narrow. By default, new volumes of a cluster are narrow.",
         fixed: None,
         per_path: false,
-        level: 2,
+        level: Feature::Locality.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {
@@ -145,7 +146,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
                a class.",
         fixed: None,
         per_path: true,
-        level: 2,
+        level: Feature::DeviceClasses.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {
@@ -158,7 +159,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
                Data returns when it is hot. New data also goes to this class while the volume's own class is full.",
         fixed: None,
         per_path: false,
-        level: 2,
+        level: Feature::DeviceClasses.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {
@@ -171,7 +172,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
                `holdfast up --consistency` overrides it, and its help describes the modes.",
         fixed: Some("it is chosen when the volume is created"),
         per_path: false,
-        level: 1,
+        level: Feature::Leases.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {
@@ -185,7 +186,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
                this option is not a parameter of a StorageClass.",
         fixed: Some("create a volume of the other mode, and copy the data"),
         per_path: false,
-        level: 2,
+        level: Feature::BlockVolumes.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {
@@ -197,7 +198,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
         help: "Whether nodes that have a read cache may keep the volume's data in it.",
         fixed: None,
         per_path: false,
-        level: 2,
+        level: Feature::ReadCache.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {
@@ -210,7 +211,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
                It covers all mounts and gateways of the volume together, and is at least `1M`. Calls wait; they do not fail.",
         fixed: None,
         per_path: false,
-        level: 2,
+        level: Feature::Limits.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {
@@ -223,7 +224,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
                It covers all mounts and gateways of the volume together, and is at least 10. Hits in the page cache are free.",
         fixed: None,
         per_path: false,
-        level: 2,
+        level: Feature::Limits.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {
@@ -236,7 +237,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
                It covers all mounts and gateways of the volume together, and is at least 10. Closing a file is free.",
         fixed: None,
         per_path: false,
-        level: 2,
+        level: Feature::Limits.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {
@@ -248,7 +249,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
         help: "Take snapshots at these intervals and keep this many of each, for example `1h:24,1d:7`; or `none`.",
         fixed: None,
         per_path: false,
-        level: 1,
+        level: Feature::Snapshots.level(),
         storage: OptionStorage::Retention,
     },
     VolumeOption {
@@ -260,7 +261,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
         help: "Take no snapshot while the existing ones hold more than this, for example `100Gi`; or `none`.",
         fixed: None,
         per_path: false,
-        level: 1,
+        level: Feature::Snapshots.level(),
         storage: OptionStorage::Retention,
     },
     VolumeOption {
@@ -272,7 +273,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
         help: "Keep the volume in the trash for this long after its deletion, for example `7d`; `0` for not at all, or `default`.",
         fixed: None,
         per_path: false,
-        level: 1,
+        level: Feature::Snapshots.level(),
         storage: OptionStorage::Retention,
     },
     #[cfg(test)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use namespace::{ExtentRow, GroupRow, GroupSlot, SlotState};
 use store::{BucketMover, DiskId, FragmentStore, StoreFuture};
-use types::{Epoch, ExtentId, FragmentId, FragmentKind, GroupId, LayoutId, Redundancy};
+use types::{Epoch, ExtentId, Feature, FragmentId, FragmentKind, GroupId, LayoutId, Redundancy};
 
 use crate::rule::GroupPlace;
 use crate::selector::CopySelector;
@@ -112,6 +112,13 @@ pub struct MetadataFeatures {
     /// Whether encrypted volumes and shared mounts should use the intent log too. That needs feature level 2
     /// on every running client.
     pub extended_intents: bool,
+}
+
+impl MetadataFeatures {
+    /// Whether the committed level includes a feature.
+    pub fn has(&self, feature: Feature) -> bool {
+        feature.is_in(self.level)
+    }
 }
 
 /// The groups of a process, and the way to report failures to the placement driver.

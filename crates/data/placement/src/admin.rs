@@ -14,7 +14,7 @@ use status::admin::{AdminAnswer, AdminCall, AdminRequest, ExpectedJob, JobKind, 
 use status::modify::ModifyVolume;
 use status::problem::{Code, Problem};
 use store::DiskId;
-use types::ByteSize;
+use types::{ByteSize, Feature};
 
 use crate::check::{self, Cursor};
 use crate::driver::{Driver, DriverError};
@@ -198,14 +198,14 @@ impl Driver {
                 "the rate limit must be at least {least} per second; to stop a job, pause it"
             )));
         }
-        self.require_level().await?;
+        self.require(Feature::Jobs).await?;
         self.write_record(RATE_LIMIT, bytes_per_second.map(|rate| rate.to_string().into_bytes())).await?;
         self.reset_throttle();
         Ok(AdminAnswer::Done)
     }
 
     async fn start_rebalance(&self, by: &str) -> Answered {
-        self.require_level().await?;
+        self.require(Feature::Jobs).await?;
         let _changing = self.lock_changes().await;
         Ok(AdminAnswer::Job(match self.active_jobs().into_iter().find(|job| job.goal == Goal::Rebalance) {
             Some(job) => job.report,

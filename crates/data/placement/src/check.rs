@@ -35,7 +35,7 @@ use serde::{Deserialize, Serialize};
 use status::admin::{CheckPage, FileFault};
 use status::damage::DamagedBackup;
 use store::DiskId;
-use types::{ExtentId, Ino, VolumeId};
+use types::{ExtentId, Feature, Ino, VolumeId};
 
 use self::files::Names;
 pub(crate) use self::health::is_search_unfinished;
@@ -303,7 +303,7 @@ async fn damaged_backups(
 ) -> Result<Vec<DamagedBackup>, DriverError> {
     let mut backups = Vec::new();
     // A partition whose leader runs an older release could not decode the query.
-    if driver.level() >= namespace::BACKUP_HOLDS_LEVEL {
+    if driver.has(Feature::BackupHolds) {
         let faulty = health.iter().filter_map(|(id, health)| Some((*id, health.fault()?)));
         for (fault, query) in backup_queries(volume, faulty) {
             let PlacementAnswer::Backups(ids) = driver.ask(query).await? else {

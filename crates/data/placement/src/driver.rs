@@ -28,7 +28,7 @@ use namespace::{PlacementState, SlotState};
 use parking_lot::{Mutex as Lock, MutexGuard};
 use store::{DiskId, FragmentStore};
 use tokio::sync::{Mutex, mpsc, watch};
-use types::{Redundancy, VolumeId};
+use types::{Feature, Redundancy, VolumeId};
 
 pub use error::DriverError;
 use hints::Hints;
@@ -331,7 +331,7 @@ impl Driver {
 
     /// Reconciles the groups with the state of the disks and nodes. To be called every second or so.
     pub async fn reconcile(&self) -> Result<(), DriverError> {
-        if self.patience.is_none() && self.level() == 0 {
+        if self.patience.is_none() && !self.has(Feature::Jobs) {
             let all_work = self.presence().all_work();
             let is_whole = self.snapshot().iter().all(Group::is_whole);
             // A disk that hung may work again.
@@ -343,7 +343,7 @@ impl Driver {
             self.probe(suspected).await;
         }
         let _changing = self.changing.lock().await;
-        if self.level() > 0 {
+        if self.has(Feature::Jobs) {
             self.reload_records().await?;
             self.learn_schemes().await?;
         }

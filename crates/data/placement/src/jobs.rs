@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use types::VolumeId;
+use types::{Feature, VolumeId};
 
 use crate::background::Pace;
 use crate::cleanup::SweepError;
@@ -85,7 +85,7 @@ impl Jobs {
 
     /// Takes one step of every running job. One that fails does not hold up the others.
     pub(crate) async fn step(&mut self) -> Result<JobsStep, SweepError> {
-        if self.driver.level() == 0 {
+        if !self.driver.has(Feature::Jobs) {
             return Ok(JobsStep::Idle);
         }
         let view = self.driver.view();

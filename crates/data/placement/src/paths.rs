@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use namespace::{Answer, DeletedPath, PathPolicies, Query, SnapshotAnswer, SnapshotQuery};
-use types::{Ino, PathPolicy, VolumeId};
+use types::{Feature, Ino, PathPolicy, VolumeId};
 
 use crate::driver::{Driver, DriverError};
 
@@ -100,7 +100,7 @@ impl<'a> Paths<'a> {
 impl Driver {
     /// Below feature level 2, another metadata partition may have a leader that does not know the query.
     pub(crate) fn knows_deleted_paths(&self, volume: VolumeId) -> bool {
-        self.level() >= 2 || self.service().partition_of(volume) == 0
+        self.has(Feature::SharedRedundancy) || self.service().partition_of(volume) == 0
     }
 
     /// The deleted directories and files of a volume that have a policy, as far as they are known.

@@ -22,6 +22,7 @@ pub(crate) mod targets;
 pub(crate) mod tiers;
 
 use namespace::Command;
+use types::Feature;
 
 pub(crate) use draw::{can_form_group, groups_max};
 pub(crate) use groups::can_be_written;
@@ -65,7 +66,7 @@ pub(crate) fn commands(view: &View, step: Step) -> Vec<Command> {
         Step::Retarget => slots::retarget(view),
         Step::Draw => groups::add(view),
         // A new leader that has heard from only some disks would undo its predecessor's decisions.
-        Step::Move | Step::Close if view.level == 0 || !view.is_settled => Vec::new(),
+        Step::Move | Step::Close if !Feature::Jobs.is_in(view.level) || !view.is_settled => Vec::new(),
         Step::Move => moves::commands(view),
         Step::Close => groups::close(view),
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{Answer, Command, Envelope, PolicyChange, Query, Reply, SnapshotChange, VolumeInfo};
 use types::limits::LimitKind;
-use types::{Errno, VolumeOption, VolumeOptions};
+use types::{Errno, Feature, VolumeOption, VolumeOptions};
 
 use crate::{Driver, DriverError};
 
@@ -58,7 +58,7 @@ impl GroupProvisioner {
         Box::pin(async move {
             let is_supported = match &change {
                 // Deleting a volume must not raise the feature level, which would prevent rolling back an upgrade.
-                SnapshotChange::Trash { .. } => driver.level() > 0,
+                SnapshotChange::Trash { .. } => driver.has(Feature::Snapshots),
                 SnapshotChange::Clone { options, .. } if !options.extensions().is_empty() => {
                     options_blocker(&driver, Levels::of_volume(options)).await.is_none()
                 }
@@ -211,7 +211,7 @@ impl MetaService for GroupProvisioner {
             Command::CreateWithOptions { options, .. } => Levels::of_volume(options),
             Command::CreateVolume { .. } => Levels::all(0),
             Command::Snapshot(change) => return self.snapshot(change.clone(), false),
-            Command::Policy(_, _, PolicyChange::CheckOptions) => Levels::all(1),
+            Command::Policy(_, _, PolicyChange::CheckOptions) => Levels::all(Feature::Policies.level()),
             // The state machine would raise the generation of the policies, which restarts a running review.
             Command::Policy(volume, _, PolicyChange::ReviewPaths) => {
                 self.driver.hints().to_review.insert(*volume);

@@ -13,7 +13,7 @@ use std::time::Duration;
 use namespace::{ExtentRow, PlacementAnswer, PlacementQuery, SlotState};
 use status::admin::JobState;
 use store::DiskId;
-use types::{ByteSize, GroupId, VolumeId};
+use types::{ByteSize, Feature, GroupId, VolumeId};
 
 use crate::cleanup::SweepError;
 use crate::driver::{Driver, DriverError};
@@ -54,9 +54,9 @@ impl Recovery {
         // A backup of one machine may be from before its first job, which has raised the level and moved data.
         let has_homeless = self.driver.hints().has_homeless;
         if has_homeless && self.driver.state().restored != 0 && !self.driver.presence().is_cluster() {
-            self.driver.require_level().await?;
+            self.driver.require(Feature::Jobs).await?;
         }
-        if self.driver.level() == 0 {
+        if !self.driver.has(Feature::Jobs) {
             return Ok(());
         }
         self.start_restore().await?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use store::DiskId;
-use types::{FragmentId, GroupId};
+use types::{Feature, FragmentId, GroupId};
 
 use crate::cleanup::{Cleanup, Scope, SweepError};
 use crate::driver::Driver;
@@ -69,7 +69,7 @@ impl Sweep {
             add(&self.stats.sweeps, 1);
             return Ok(true);
         };
-        if self.driver.level() > 0 && self.driver.elapsed().saturating_sub(self.saved) >= SAVE_EVERY {
+        if self.driver.has(Feature::Jobs) && self.driver.elapsed().saturating_sub(self.saved) >= SAVE_EVERY {
             self.saved = self.driver.elapsed();
             self.driver.put_record(SWEEP, &group.0).await?;
         }

@@ -9,7 +9,7 @@ use leases::ScopeChange;
 use meta_client::CallError;
 use namespace::{Command, Envelope, Lease, Reply};
 use parking_lot::Mutex;
-use types::{Ino, SessionId};
+use types::{Feature, Ino, SessionId};
 
 use crate::server::Common;
 use crate::volume::Volume;
@@ -32,7 +32,7 @@ impl Common {
         if !self.has_scopes.load(Ordering::Relaxed) {
             let level = namespace::level_in(&self.rows(namespace::row_of_level()).await?);
             let level = level.map_err(|error| CallError::Stopped(error.to_string()))?;
-            self.has_scopes.fetch_or(level >= 2, Ordering::Relaxed);
+            self.has_scopes.fetch_or(Feature::LeaseScopes.is_in(level), Ordering::Relaxed);
         }
         Ok(self.has_scopes.load(Ordering::Relaxed))
     }

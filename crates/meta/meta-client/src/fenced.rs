@@ -2,7 +2,7 @@
 
 use clock::SystemClock;
 use namespace::{Answer, Command, FenceRecord, SessionInfo};
-use types::{SessionId, VolumeId};
+use types::{Feature, SessionId, VolumeId};
 
 use crate::retry::until_answered;
 use crate::{CallError, MetaService};
@@ -17,10 +17,13 @@ pub async fn fence_command(
     volume: VolumeId,
     session: SessionId,
 ) -> Result<Command, CallError> {
-    Ok(match is_level_2(&service.read(namespace::row_of_level()).await?) {
-        true => Command::FenceSession { volume, session },
-        false => Command::CloseSession { volume, session },
-    })
+    Ok(
+        match namespace::shows_feature(&service.read(namespace::row_of_level()).await?, Feature::FenceRecords)
+        {
+            true => Command::FenceSession { volume, session },
+            false => Command::CloseSession { volume, session },
+        },
+    )
 }
 
 /// The command that closes a session for good, without the help of its mount.
@@ -41,11 +44,6 @@ pub async fn evict_command(
         true => fence_command(service, volume, session).await,
         false => Ok(Command::CloseSession { volume, session }),
     }
-}
-
-/// Whether the answer to [`namespace::row_of_level`] shows feature level 2 or higher.
-pub(crate) fn is_level_2(answer: &Answer) -> bool {
-    matches!(answer, Answer::Rows(rows) if namespace::level_in(rows).is_ok_and(|level| level >= 2))
 }
 
 /// The record of a session that has ended; `None` if its mount may not resume. Waits until the service answers.

@@ -26,9 +26,6 @@ use crate::replication::{Gap, Outline, Page};
 use crate::wire::{wire_enum, wire_struct};
 use crate::{Command, Query, SnapshotChange, SnapshotId, SnapshotQuery, VolumeInfo};
 
-/// The feature level that plans and restores need.
-pub const LEVEL: u32 = 2;
-
 /// The most plans of one volume.
 pub const PLANS_PER_VOLUME_MAX: usize = 8;
 

@@ -22,20 +22,18 @@ pub(crate) mod rows;
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use types::Errno;
+use types::{Errno, Feature};
 
 use self::rows::{BackupState, Totals, class};
 use crate::bucket::Lookup;
 use crate::command::Reply;
+use crate::level::has_feature;
 use crate::overlay::Overlay;
 use crate::query::Query;
 use crate::row::placement::Record;
 use crate::tx::Outcome;
 use crate::wire::wire_enum;
-use crate::{keys, level, row};
-
-/// The feature level that introduced backup holds.
-pub const BACKUP_HOLDS_LEVEL: u32 = 2;
+use crate::{keys, row};
 
 /// The most backups that may be protected at once: 1,000 for each of five replicas, and 1,000 manual ones.
 pub const PROTECTED_BACKUPS_MAX: usize = 6_000;
@@ -101,7 +99,7 @@ pub fn lookup_backup_records() -> Lookup<Vec<Vec<u8>>> {
 }
 
 pub(crate) fn apply(over: &mut Overlay<'_>, change: BackupChange) -> Outcome<Reply> {
-    if level::feature_level(over)? < BACKUP_HOLDS_LEVEL {
+    if !has_feature(over, Feature::BackupHolds)? {
         return Err(Errno::EOPNOTSUPP.into());
     }
     let (mut totals, mut reply) = (rows::totals(over)?, Reply::Done);

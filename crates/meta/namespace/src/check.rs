@@ -19,7 +19,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
-use types::VolumeId;
+use types::{Feature, VolumeId};
 
 use crate::deletion;
 use crate::keys::{self, kind};
@@ -303,7 +303,7 @@ impl Check<'_> {
                 check.problem(key, Fault::BadGroup("does not exist"));
             }
         })?;
-        if level == 0 {
+        if !Feature::Jobs.is_in(level) {
             // At feature level 0, groups are never removed, so the next group ID gives their number.
             let given = counters.as_ref().map_or(0, |next| u64::from(next.group.0.saturating_sub(1)));
             self.compare(&keys::counters(), "groups", given, groups.len() as u64);

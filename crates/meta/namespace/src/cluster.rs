@@ -1,11 +1,11 @@
 //! Registration of nodes, and creation and naming of volumes.
 
-use types::{Dseq, Epoch, Errno, Grant, GroupId, Ino, Nanos, SessionId, VolumeId, VolumeOptions};
+use types::{Dseq, Epoch, Errno, Feature, Grant, GroupId, Ino, Nanos, SessionId, VolumeId, VolumeOptions};
 
 use crate::command::{Cred, Reply};
 use crate::groups::SLOTS_MAX;
 use crate::keys;
-use crate::level::feature_level;
+use crate::level::{feature_level, has_feature};
 use crate::overlay::Overlay;
 use crate::query::FileKind;
 use crate::row;
@@ -50,7 +50,7 @@ pub(crate) fn register_node(over: &mut Overlay<'_>, node: u64, incarnation: u64)
             sessions::end(over, volume, session);
         }
         if was_exclusive
-            && crate::feature_level(over)? >= 2
+            && has_feature(over, Feature::FenceRecords)?
             && let Some(mut row) = row::get::<Volume>(over, &keys::volume(volume))?
         {
             sessions::skip_uncommitted_inodes(&mut row);

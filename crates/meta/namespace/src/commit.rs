@@ -19,7 +19,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use types::{EXTENT_MAX, Errno, ExtentId, FILE_SIZE_MAX, GroupId, Ino, SessionId};
+use types::{EXTENT_MAX, Errno, ExtentId, FILE_SIZE_MAX, Feature, GroupId, Ino, SessionId};
 
 use crate::attrs;
 use crate::command::{Commit, Content, Reply, Segment};
@@ -74,7 +74,7 @@ pub(crate) fn commit(tx: &mut Tx<'_, '_>, session: SessionId, commit: &Commit) -
     edit.finish_promised(tx)?;
     intent::retire(tx, ino, inode.applied, applied)?;
     let now = tx.now;
-    let resets_ctime = is_far_ahead(inode.ctime, now) && tx.has_level_1()?;
+    let resets_ctime = is_far_ahead(inode.ctime, now) && tx.has(Feature::ClockSteps)?;
     let inode = tx.edit(ino)?;
     if resets_ctime {
         // The ctime comes from a clock that was far ahead. If it stayed, no write would change it until that time.
@@ -100,7 +100,7 @@ pub(crate) fn commit(tx: &mut Tx<'_, '_>, session: SessionId, commit: &Commit) -
 /// file: the one that an earlier session logged intents under, and grant 0, which a file has when it is created.
 /// A write lease gives a shared session the same right for its file.
 fn may_commit(tx: &Tx<'_, '_>, session: SessionId, commit: &Commit) -> Outcome<bool> {
-    if (tx.is_under_lease || !tx.may_be_shared) && tx.has_level_1()? {
+    if (tx.is_under_lease || !tx.may_be_shared) && tx.has(Feature::ImplicitGrants)? {
         return Ok(true);
     }
     let writer: Option<Writer> = tx.get(&keys::of_inode(tx.id, keys::kind::WRITER, commit.ino))?;

@@ -10,13 +10,14 @@ use crate::command::{
     Command, Commit, Content, Cred, Entry, Envelope, FallocateMode, LeafCommand, NewKind, RenameMode, Reply,
     Segment, SetAttr, SetTime, SlotRef, XattrMode,
 };
+use crate::command_table::{NEWEST_VERSION, VERSION};
 use crate::journal::Journaled;
 use crate::lock::{Lock, LockInfo, LockKind, LockOwner, LockRange};
 use crate::query::{Attr, FileKind, QuotaState, SessionInfo};
 use crate::reply::Unplaceable;
 use crate::wire::{DecodeError, Reader, Wire, wire_enum, wire_struct};
 
-mod options;
+pub(crate) mod options;
 mod questions;
 mod storage;
 
@@ -24,24 +25,6 @@ pub use questions::{
     decode_answer, decode_lease_request, decode_lease_response, decode_query, encode_answer,
     encode_lease_request, encode_lease_response, encode_query,
 };
-
-/// The encoding version of everything that the first release can read.
-const VERSION: u8 = 1;
-
-/// The versions of entries and envelopes that contain newer commands. An entry gets the lowest version that has all its
-/// commands, so an earlier release rejects only the entries that it cannot apply.
-const WITH_DELETE_VOLUME: u8 = 2;
-const WITH_MANY_NODES: u8 = 3;
-const WITH_SHARED_VOLUMES: u8 = 4;
-const WITH_LOCKS: u8 = 5;
-const WITH_EXTENDED_OPTIONS: u8 = 6;
-const WITH_PLACEMENT: u8 = 7;
-const WITH_INTENTS: u8 = 8;
-const WITH_LEASES: u8 = 9;
-const WITH_SNAPSHOTS: u8 = 10;
-const WITH_POLICIES: u8 = 11;
-const WITH_OWNER_QUOTAS: u8 = 12;
-const WITH_EXTENDED_INTENTS: u8 = 13;
 
 /// The tag of [`Command::Journal`].
 pub(crate) const JOURNAL: u8 = 45;
@@ -162,55 +145,9 @@ fn versioned_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
     out
 }
 
-/// The lowest encoding version that has all these commands. Within a journal, only intents, replays and owner quotas
-/// raise it; see docs/FORMATS/rows.md.
+/// The lowest encoding version that has all these commands.
 fn version_of(commands: &[Envelope]) -> u8 {
-    let is_extended = |command: &Command| match command {
-        Command::Intent(intent) => intent.cipher.is_some(),
-        Command::FenceSession { .. } | Command::ReopenBeside { .. } | Command::RecordScope { .. } => true,
-        command => {
-            matches!(command, Command::JoinShared { .. } | Command::Replay(_) | Command::ResumeFrom { .. })
-        }
-    };
-    let version = |envelope: &Envelope| match envelope.command {
-        ref command if is_extended(command) => WITH_EXTENDED_INTENTS,
-        Command::Journal { ref commands } if commands.iter().any(|item| is_extended(&item.command)) => {
-            WITH_EXTENDED_INTENTS
-        }
-        Command::OwnerQuota(..) => WITH_OWNER_QUOTAS,
-        Command::Journal { ref commands }
-            if commands.iter().any(|item| matches!(item.command, Command::OwnerQuota(..))) =>
-        {
-            WITH_OWNER_QUOTAS
-        }
-        Command::Policy(..) => WITH_POLICIES,
-        Command::Snapshot(_) | Command::TwoWay(..) => WITH_SNAPSHOTS,
-        Command::RecordLeases { .. } | Command::ReserveInodes => WITH_LEASES,
-        Command::Publish(_) | Command::SetSessionKind(_) => WITH_LEASES,
-        Command::Intent(_) | Command::OpenAdopting { .. } => WITH_INTENTS,
-        Command::Journal { ref commands }
-            if commands.iter().any(|item| matches!(item.command, Command::Intent(_))) =>
-        {
-            WITH_INTENTS
-        }
-        Command::Placement(_) => WITH_PLACEMENT,
-        Command::CreateWithOptions { ref options, .. } if options::short_form(options).is_none() => {
-            WITH_EXTENDED_OPTIONS
-        }
-        Command::Lock { .. } | Command::Unlock { .. } => WITH_LOCKS,
-        Command::OpenShared { .. }
-        | Command::Reopen { .. }
-        | Command::Write { .. }
-        | Command::UnpinAll { .. }
-        | Command::ForRequest { .. } => WITH_SHARED_VOLUMES,
-        Command::SlotAbsent { .. }
-        | Command::TakeSlot { .. }
-        | Command::CreateWithOptions { .. }
-        | Command::OpenNumbered { .. } => WITH_MANY_NODES,
-        Command::DeleteVolume { .. } => WITH_DELETE_VOLUME,
-        _ => VERSION,
-    };
-    commands.iter().map(version).max().unwrap_or(VERSION)
+    commands.iter().map(|envelope| envelope.command.spec().version).max().unwrap_or(VERSION)
 }
 
 fn is_version_of(version: u8, commands: &[Envelope]) -> Result<(), DecodeError> {
@@ -220,7 +157,7 @@ fn is_version_of(version: u8, commands: &[Envelope]) -> Result<(), DecodeError> 
 fn versioned(bytes: &[u8]) -> Result<(u8, Reader<'_>), DecodeError> {
     let mut reader = Reader::new(bytes);
     match u8::read(&mut reader)? {
-        version @ VERSION..=WITH_EXTENDED_INTENTS => Ok((version, reader)),
+        version @ VERSION..=NEWEST_VERSION => Ok((version, reader)),
         version => Err(DecodeError::Version(version)),
     }
 }

@@ -11,7 +11,7 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
-use types::{Errno, VolumeId};
+use types::{Errno, Feature, VolumeId};
 
 use crate::keys::{self, kind};
 use crate::query::{Query, VolumeInfo};
@@ -98,13 +98,17 @@ pub(crate) fn inodes_left(volume: &Volume) -> u64 {
 pub(crate) fn check_inodes(tx: &Tx<'_, '_>) -> Outcome<()> {
     let (inodes, quota) = (tx.volume.inodes, tx.volume.quota_inodes);
     let exceeds = !tx.answered && inodes > inode_limit(tx.volume.most_bytes(), quota);
-    if exceeds && (inodes > quota || tx.has_level_1()?) { Err(Errno::ENOSPC.into()) } else { Ok(()) }
+    if exceeds && (inodes > quota || tx.has(Feature::MetadataLimits)?) {
+        Err(Errno::ENOSPC.into())
+    } else {
+        Ok(())
+    }
 }
 
 /// Stores the net change of a command's attribute bytes. `ENOSPC` if they grow beyond the volume's limit.
 pub(crate) fn store(tx: &mut Tx<'_, '_>) -> Outcome<()> {
     let (added, removed) = (tx.attributes_added, tx.attributes_removed);
-    if added == removed || !tx.has_level_1()? {
+    if added == removed || !tx.has(Feature::MetadataLimits)? {
         return Ok(());
     }
     let key = key(tx.id);

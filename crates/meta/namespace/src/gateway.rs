@@ -2,7 +2,7 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
-use types::{Errno, Ino, SessionId, VolumeId};
+use types::{Errno, Feature, Ino, SessionId, VolumeId};
 
 use crate::command::{Cred, Reply};
 use crate::query::Query;
@@ -68,7 +68,7 @@ wire_struct!(Publish { ino, parent, name, expect, cred });
 pub(crate) fn set_kind(tx: &mut Tx<'_, '_>, session: SessionId, kind: SessionKind) -> Outcome<Reply> {
     let key = keys::session(tx.id, session);
     let row: Session = tx.get(&key)?.ok_or(Fail::Fenced)?;
-    if !row.is_shared || [row.kind(), kind].contains(&SessionKind::Mount) || !tx.has_level_1()? {
+    if !row.is_shared || [row.kind(), kind].contains(&SessionKind::Mount) || !tx.has(Feature::Gateways)? {
         return Err(Errno::EINVAL.into());
     }
     tx.put(key, &Session { kind: Some(kind), ..row });
@@ -79,7 +79,7 @@ pub(crate) fn publish(tx: &mut Tx<'_, '_>, session: SessionId, publish: &Publish
     let Publish { ino, parent, ref name, expect, cred } = *publish;
     names::check(name)?;
     tx.dir(parent)?;
-    if tx.inode(ino)?.nlink > 0 || !tx.has_level_1()? {
+    if tx.inode(ino)?.nlink > 0 || !tx.has(Feature::Gateways)? {
         return Err(Errno::EINVAL.into());
     }
     let other = match names::search(tx.over, tx.id, &tx.volume, parent, name)?.found {

@@ -16,10 +16,11 @@
 //! cannot spare stays In even while its disk is away. Writes to the group then fail, so the disk misses nothing.
 
 use alloc::vec::Vec;
-use types::{Epoch, Errno, GroupId};
+use types::{Epoch, Errno, Feature, GroupId};
 
 use crate::command::Reply;
 use crate::keys::{self, kind};
+use crate::level::has_feature;
 use crate::overlay::Overlay;
 use crate::query::{GroupSlot, SlotState};
 use crate::row;
@@ -36,9 +37,6 @@ pub const GROUPS_MAX: usize = 8_192;
 
 /// The most groups at feature level 0, where no group is ever removed.
 pub const GROUPS_MAX_AT_LEVEL_0: usize = 1_024;
-
-/// The feature level that introduced pinned groups.
-const PINNED_GROUPS_LEVEL: u32 = 2;
 
 /// Most disks of a cluster, retired ones included.
 pub(crate) const DISKS_MAX: usize = 4_096;
@@ -69,7 +67,7 @@ pub(crate) fn add_group(over: &mut Overlay<'_>, disks: &[[u8; 16]], needed: u8) 
 
 /// Creates a pinned group on a disk. If the disk has one, replies with its ID.
 pub(crate) fn add_pinned_group(over: &mut Overlay<'_>, disk: &[u8; 16]) -> Outcome<Reply> {
-    if crate::level::feature_level(over)? < PINNED_GROUPS_LEVEL {
+    if !has_feature(over, Feature::Locality)? {
         return Err(Errno::EOPNOTSUPP.into());
     }
     add(over, &[*disk], Group::PINNED)
@@ -87,7 +85,7 @@ fn add(over: &mut Overlay<'_>, disks: &[[u8; 16]], data_shards: Last<u8>) -> Out
     if let Some((id, _)) = groups.iter().find(|(_, group)| same(group)) {
         return Ok(Reply::Group(*id));
     }
-    let most = if crate::level::feature_level(over)? > 0 { GROUPS_MAX } else { GROUPS_MAX_AT_LEVEL_0 };
+    let most = if has_feature(over, Feature::ManyGroups)? { GROUPS_MAX } else { GROUPS_MAX_AT_LEVEL_0 };
     if groups.len() >= most {
         return Err(Errno::ENOSPC.into());
     }

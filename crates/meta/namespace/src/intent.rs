@@ -22,10 +22,11 @@ pub(crate) mod plan;
 
 use alloc::vec::Vec;
 use planted_bugs::Bug;
-use types::{BLOCK, Dseq, Errno, FILE_SIZE_MAX, Grant, Ino, Nanos, SessionId, VolumeId};
+use types::{BLOCK, Dseq, Errno, FILE_SIZE_MAX, Feature, Grant, Ino, Nanos, SessionId, VolumeId};
 
 use crate::command::{Command, Reply};
 use crate::keys::{self, kind};
+use crate::level::has_feature;
 use crate::query::{Attr, FileKind, Query};
 use crate::row;
 use crate::row::inode::Inode;
@@ -150,13 +151,13 @@ impl Intent {
 /// Encrypted and shared intents are sent only at feature level 2. That is not checked here, because a partition learns of a new
 /// level a moment after the mounts, and a refusal would end their sessions.
 pub(crate) fn log(tx: &mut Tx<'_, '_>, logger: Option<SessionId>, intent: &Intent) -> Outcome<Reply> {
-    if !tx.has_level_1()? {
+    if !tx.has(Feature::Intents)? {
         return Err(Errno::EOPNOTSUPP.into());
     }
     let is_in_journal = tx.is_under_lease || !tx.may_be_shared;
     let Some(last) = intent.last().filter(|_| is_in_journal) else { return Err(Errno::EINVAL.into()) };
     let is_encrypted = tx.volume.options.0.as_ref().is_some_and(|options| options.is_encrypted());
-    if intent.cipher.is_some() != is_encrypted && crate::feature_level(tx.over)? >= 2 {
+    if intent.cipher.is_some() != is_encrypted && has_feature(tx.over, Feature::ExtendedIntents)? {
         return Err(Errno::EINVAL.into());
     }
     let inode = match tx.inode(intent.ino) {

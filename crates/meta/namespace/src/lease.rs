@@ -4,7 +4,7 @@
 //! knows whom to wait for. docs/design/leases.md describes the protocol.
 
 use alloc::vec::Vec;
-use types::{Errno, Ino, Nanos, SessionId, VolumeId};
+use types::{Errno, Feature, Ino, Nanos, SessionId, VolumeId};
 
 use crate::command::Reply;
 use crate::footprint;
@@ -239,7 +239,7 @@ wire_enum!(LeaseResponse {
 pub(crate) fn record(tx: &mut Tx<'_, '_>, session: SessionId, highest: Lease) -> Outcome<Reply> {
     let key = keys::session(tx.id, session);
     let row: Session = tx.get(&key)?.ok_or(Fail::Fenced)?;
-    if !row.is_shared || !tx.has_level_1()? {
+    if !row.is_shared || !tx.has(Feature::Leases)? {
         return Err(Errno::EINVAL.into());
     }
     tx.put(key, &Session { leases: highest, ..row });

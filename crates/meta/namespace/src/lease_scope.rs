@@ -6,12 +6,12 @@
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
-use types::{Errno, Ino, SessionId, VolumeId};
+use types::{Errno, Feature, Ino, SessionId, VolumeId};
 
 use crate::command::Reply;
 use crate::keys::{self, kind};
 use crate::lease::{self, Lease, WHOLE_VOLUME};
-use crate::level::feature_level;
+use crate::level::has_feature;
 use crate::query::Query;
 use crate::row;
 use crate::rows::RowsError;
@@ -155,7 +155,7 @@ pub(crate) fn record(
     highest: Lease,
     scope: &LeaseScope,
 ) -> Outcome<Reply> {
-    if feature_level(tx.over)? < 2 {
+    if !has_feature(tx.over, Feature::LeaseScopes)? {
         return Err(Errno::EINVAL.into());
     }
     let reply = lease::record(tx, session, highest)?;

@@ -1,20 +1,16 @@
 //! The feature level: the newest set of commands and rows that every member of the cluster supports.
 
 use alloc::{format, vec};
+use types::{FEATURE_LEVEL, Feature};
 
 use crate::command::Reply;
 use crate::keys;
 use crate::overlay::Overlay;
-use crate::query::Query;
+use crate::query::{Answer, Query};
 use crate::row;
 use crate::row::placement::Level;
 use crate::rows::{Rows, RowsError};
 use crate::tx::Outcome;
-
-/// The highest feature level that this release supports. Release 0.1 has level 0, and release 0.2 has level 1.
-///
-/// A feature compares the committed level with the number that introduced it, never with this constant.
-pub const FEATURE_LEVEL: u32 = 2;
 
 /// The committed feature level.
 ///
@@ -22,6 +18,11 @@ pub const FEATURE_LEVEL: u32 = 2;
 /// The row cannot be read.
 pub fn feature_level(rows: &dyn Rows) -> Result<u32, RowsError> {
     Ok(row::get::<Level>(rows, &keys::level())?.map_or(0, |row| row.level))
+}
+
+/// Whether the committed level includes a feature.
+pub(crate) fn has_feature(rows: &dyn Rows, feature: Feature) -> Result<bool, RowsError> {
+    Ok(feature.is_in(feature_level(rows)?))
 }
 
 /// The query for the row of the feature level, which exists from level 1 on.
@@ -35,6 +36,11 @@ pub fn row_of_level() -> Query {
 /// If the row is damaged.
 pub fn level_in(rows: &[(alloc::vec::Vec<u8>, alloc::vec::Vec<u8>)]) -> Result<u32, RowsError> {
     rows.first().map_or(Ok(0), |(key, value)| Ok(row::parse::<Level>(key, value)?.level))
+}
+
+/// Whether an answer to [`row_of_level`] shows a level that includes a feature.
+pub fn shows_feature(answer: &Answer, feature: Feature) -> bool {
+    matches!(answer, Answer::Rows(rows) if level_in(rows).is_ok_and(|level| feature.is_in(level)))
 }
 
 pub(crate) fn raise(over: &mut Overlay<'_>, level: u32) -> Outcome<Reply> {

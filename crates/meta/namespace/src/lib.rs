@@ -13,6 +13,7 @@
 //! | module | has |
 //! |---|---|
 //! | `command`, `wanted`, `reply` | commands, their parameters and their replies |
+//! | `command_table` | the feature level, the encoding version and the route of every command |
 //! | `apply`, `tx`, `overlay` | applying an entry: one transaction per command, rolled back if the command is refused |
 //! | `time` | timestamps of changes, also when a clock steps back |
 //! | `located`, `orphans` | queries of mounts: an extent's current location; the space of unlinked files that are still pinned |
@@ -67,6 +68,7 @@ mod check;
 mod cluster;
 mod cluster_rows;
 mod command;
+mod command_table;
 mod commit;
 mod copy;
 mod cycle;
@@ -143,8 +145,8 @@ pub use attrs::is_due_for_touch;
 pub use backups::release::forget_backups;
 pub use backups::rows::BackupState;
 pub use backups::{
-    BACKUP_HOLDS_LEVEL, BACKUP_RECORDS, BackupChange, BackupHolds, PROTECTED_BACKUPS_MAX,
-    lookup_backup_holds, lookup_backup_records,
+    BACKUP_RECORDS, BackupChange, BackupHolds, PROTECTED_BACKUPS_MAX, lookup_backup_holds,
+    lookup_backup_records,
 };
 pub use bounds::{MESSAGE_MAX, TooMany};
 pub use bucket::change::BucketChange;
@@ -195,7 +197,7 @@ pub use lease::{
     REPLAY_WANTED, WHOLE_VOLUME,
 };
 pub use lease_scope::{InoRanges, LeaseScope, lease_scopes, rows_of_lease_scopes};
-pub use level::{FEATURE_LEVEL, feature_level, level_in, row_of_level};
+pub use level::{feature_level, level_in, row_of_level, shows_feature};
 pub use located::{live_extent, row_of_extent, volume_of_extent_query};
 pub use lock::{Lock, LockInfo, LockKind, LockOwner, LockRange};
 pub use locks::answer::{
@@ -215,9 +217,7 @@ pub use owners::rows::{
 pub use owners::{Owner, OwnerKind, OwnerLimits};
 pub use pace::{Demand, LimitShares, Pace};
 pub use partitions::combined::{Combined, combine_row, forget_partitions};
-pub use partitions::objects::{
-    BUCKET_EVERYWHERE_LEVEL, lookup_floor, lookup_objects, lookup_record, postpone_death,
-};
+pub use partitions::objects::{lookup_floor, lookup_objects, lookup_record, postpone_death};
 pub use partitions::points::{KeyHome, key_in_point, merge_partitions};
 pub use partitions::{
     PARTITIONS_MAX, PartitionChange, Partitions, lookup_nodes, lookup_partitions, lookup_time, partitions,
@@ -227,7 +227,7 @@ pub use placement::answer::placement_record;
 pub use placement::uses::{ExtentUse, MapPosition};
 pub use placement::{
     FilePart, PlacementAnswer, PlacementChange, PlacementQuery, PlacementState, RECORD_KEY_MAX,
-    RECORD_VALUE_MAX, SET_OPTIONS_LEVEL, Successor,
+    RECORD_VALUE_MAX, Successor,
 };
 pub use policy::PolicyChange;
 pub use query::{
@@ -248,5 +248,6 @@ pub use snapshots::{
 };
 pub use targets::{TargetName, Targets};
 pub use time::{is_far_ahead, next_time};
+pub use types::FEATURE_LEVEL;
 pub use volume_key::{row_of_key, wrapped_key};
 pub use wire::DecodeError;

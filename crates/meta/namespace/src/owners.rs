@@ -13,7 +13,7 @@ pub(crate) mod rows;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::fmt;
-use types::{Accounting, Errno, Ino};
+use types::{Accounting, Errno, Feature, Ino};
 
 use crate::command::Reply;
 use crate::keys::{self, kind};
@@ -157,7 +157,7 @@ fn store(tx: &mut Tx<'_, '_>, owner: Owner, mut account: Account) {
 
 /// Applies [`Command::OwnerQuota`](crate::Command::OwnerQuota).
 pub(crate) fn change(tx: &mut Tx<'_, '_>, owner: Owner, limits: Option<&OwnerLimits>) -> Outcome<Reply> {
-    if !tx.has_level_1()? {
+    if !tx.has(Feature::OwnerQuotas)? {
         return Err(Errno::EOPNOTSUPP.into());
     }
     match limits {

@@ -6,9 +6,10 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
-use types::{Errno, ExtentId, Ino, PathPolicy, PathSummary, Redundancy, VolumeId};
+use types::{Errno, ExtentId, Feature, Ino, PathPolicy, PathSummary, Redundancy, VolumeId};
 
 use crate::keys::{self, kind};
+use crate::level::has_feature;
 use crate::overlay::Overlay;
 use crate::placement::change::set_options;
 use crate::query::Query;
@@ -65,7 +66,7 @@ pub(crate) fn set(over: &mut Overlay<'_>, volume: VolumeId, policies: &[(Ino, Pa
     }
     let schemes: BTreeSet<Redundancy> = policies.iter().filter_map(|(_, policy)| policy.redundancy).collect();
     let classes: BTreeSet<_> = policies.iter().filter_map(|(_, policy)| policy.device_class).collect();
-    if !classes.is_empty() && crate::level::feature_level(over)? < 2 {
+    if !classes.is_empty() && !has_feature(over, Feature::DeviceClasses)? {
         return Err(Errno::EOPNOTSUPP.into());
     }
     set_options(over, volume, |options| {
@@ -85,7 +86,7 @@ pub(crate) fn renew(over: &mut Overlay<'_>, volume: VolumeId) -> Outcome<()> {
 }
 
 pub(crate) fn relabel(over: &mut Overlay<'_>, changes: &[Relabel]) -> Outcome<()> {
-    let forgets_fingerprints = crate::level::feature_level(over)? >= 2;
+    let forgets_fingerprints = has_feature(over, Feature::SharedRedundancy)?;
     for change in changes {
         let key = keys::extent(change.extent);
         let Some(extent) = row::get::<Extent>(over, &key)? else { continue };

@@ -21,9 +21,6 @@ pub const RECORD_KEY_MAX: usize = 320;
 /// The longest value of a record, in bytes.
 pub const RECORD_VALUE_MAX: usize = 64 << 10;
 
-/// The feature level that introduced [`PlacementChange::SetOptions`].
-pub const SET_OPTIONS_LEVEL: u32 = 2;
-
 /// A change of placement. All but `RaiseLevel` fail with `EOPNOTSUPP` at feature level 0. All are idempotent, or fail with
 /// `ESTALE` when repeated.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -149,7 +146,7 @@ pub enum PlacementChange {
     Partitions(crate::PartitionChange),
     /// Protects metadata backups in this partition. Needs feature level 2.
     Backups(crate::BackupChange),
-    /// Changes any changeable options of a volume, all or none. `EOPNOTSUPP` below [`SET_OPTIONS_LEVEL`] or the level of an option,
+    /// Changes any changeable options of a volume, all or none. `EOPNOTSUPP` below feature level 2 or the level of an option,
     /// and `EINVAL` if an option is fixed or a value is invalid.
     SetOptions {
         /// The volume.

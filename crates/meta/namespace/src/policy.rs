@@ -1,14 +1,15 @@
 //! The state that mounts store in the metadata for their volume's storage policy.
 
 use alloc::vec::Vec;
-use types::{ExtentId, SessionId, VolumeId};
+use types::{ExtentId, Feature, SessionId, VolumeId};
 
 use crate::command::Reply;
+use crate::level::has_feature;
 use crate::overlay::Overlay;
 use crate::row::session::Session;
 use crate::tx::Outcome;
 use crate::wire::wire_enum;
-use crate::{Fingerprint, fingerprints, keys, level, path_policies, row, volume_key};
+use crate::{Fingerprint, fingerprints, keys, path_policies, row, volume_key};
 
 /// A change by a mount: `Done`, or `Fenced` if its session is closed. From feature level 1 on.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,7 +44,7 @@ pub(crate) fn apply(
     session: SessionId,
     change: &PolicyChange,
 ) -> Outcome<Reply> {
-    if level::feature_level(over)? < 1 {
+    if !has_feature(over, Feature::Policies)? {
         return Err(types::Errno::EOPNOTSUPP.into());
     }
     if row::get::<Session>(over, &keys::session(volume, session))?.is_none() {
@@ -53,7 +54,9 @@ pub(crate) fn apply(
         PolicyChange::SetKey { old, new } => volume_key::set(over, volume, old, new),
         PolicyChange::Index(extents) => fingerprints::index(over, volume, extents),
         PolicyChange::CheckOptions => Ok(Reply::Done),
-        PolicyChange::ReviewPaths if level::feature_level(over)? < 2 => Err(types::Errno::EOPNOTSUPP.into()),
+        PolicyChange::ReviewPaths if !has_feature(over, Feature::ArrivalPolicies)? => {
+            Err(types::Errno::EOPNOTSUPP.into())
+        }
         PolicyChange::ReviewPaths => path_policies::renew(over, volume).map(|()| Reply::Done),
     }
 }

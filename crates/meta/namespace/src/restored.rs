@@ -5,11 +5,12 @@
 //! have been used.
 
 use alloc::vec::Vec;
-use types::{Epoch, Errno, Grant, Ino, Nanos, SessionId, VolumeId};
+use types::{Epoch, Errno, Feature, Grant, Ino, Nanos, SessionId, VolumeId};
 
 use crate::cluster;
 use crate::command::Reply;
 use crate::keys::{self, kind};
+use crate::level::has_feature;
 use crate::overlay::Overlay;
 use crate::row;
 use crate::row::cluster::{Clock, Counters, Group, Restored};
@@ -61,7 +62,7 @@ pub(crate) fn restored(
     // A recovery derives its epoch from the clock. If its margin were added to the margin of a recent restore, the
     // epochs would run ahead of the clock, and the next restore would get a lower generation.
     let is_by_clock = crate::epoch_by_clock(now) == Some(epoch) && floor.0 - epoch.0 < EPOCHS;
-    if is_by_clock && crate::feature_level(over)? >= 2 {
+    if is_by_clock && has_feature(over, Feature::RestoreEpochs)? {
         floor = epoch;
     }
     let floor = Epoch(floor.0.checked_add(EPOCHS).ok_or(Errno::ENOSPC)?);

@@ -1,12 +1,13 @@
 //! The sessions of mounts: opening and closing them, their write grants, and their pins on unlinked inodes.
 
 use alloc::vec::Vec;
-use types::{Dseq, Epoch, Errno, Grant, Ino, SessionId, VolumeId};
+use types::{Dseq, Epoch, Errno, Feature, Grant, Ino, SessionId, VolumeId};
 
 use crate::command::Reply;
 use crate::intent;
 use crate::keys;
 use crate::lease::Lease;
+use crate::level::has_feature;
 use crate::limits::{UNCOMMITTED_INODES_MAX, UNPINNED_MAX};
 use crate::locks;
 use crate::overlay::Overlay;
@@ -76,7 +77,9 @@ fn check_may_join(tx: &Tx<'_, '_>, joins: bool) -> Outcome<()> {
         return Ok(());
     }
     let must_share = is_mounted(tx.over, tx.id)? || crate::two_way::is_two_way(tx.over, tx.id)?;
-    if crate::feature_level(tx.over)? < 2 || !(must_share || intent::volume_has_corrupt_intent(tx)?) {
+    if !has_feature(tx.over, Feature::ExtendedIntents)?
+        || !(must_share || intent::volume_has_corrupt_intent(tx)?)
+    {
         return Err(Errno::EUCLEAN.into());
     }
     if joins { Ok(()) } else { Err(Errno::EOPNOTSUPP.into()) }
@@ -127,7 +130,10 @@ pub(crate) fn reopen(
         return Err(Errno::EAGAIN.into());
     }
     // An engine of release 0.2 would mistake the intents of other sessions for its own.
-    if !joins && crate::feature_level(tx.over)? >= 2 && intent::abandoned::others_have_intents(tx, session)? {
+    if !joins
+        && has_feature(tx.over, Feature::ExtendedIntents)?
+        && intent::abandoned::others_have_intents(tx, session)?
+    {
         return Err(Errno::EOPNOTSUPP.into());
     }
     let row = Session { epoch: next_epoch(tx)?, nonce: Some(nonce), ..row };

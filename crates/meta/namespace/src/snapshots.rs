@@ -165,15 +165,6 @@ pub enum SnapshotChange {
 }
 
 impl SnapshotChange {
-    /// The feature level from which on every replica understands the command.
-    pub fn level(&self) -> u32 {
-        match self {
-            SnapshotChange::Replication(change) if change.is_of_restore() => crate::backup_plans::LEVEL,
-            SnapshotChange::BackupPlan(_) => crate::backup_plans::LEVEL,
-            _ => 1,
-        }
-    }
-
     /// The volumes that have work for `Reclaim` after the command. A new clone has some too, and so may the volumes of
     /// a backup plan, which its commands do not list.
     pub fn reclaims(&self) -> &[VolumeId] {

@@ -35,6 +35,7 @@ pub struct Targets<'a> {
 
 impl Command {
     /// What the command concerns. A journal has no targets, because its mount holds the leases for all of its commands.
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub fn targets(&self) -> Targets<'_> {
         let named = |parent: &Ino, name, is_unlinked| TargetName { parent: *parent, name, is_unlinked };
         let (changed, read, names) = match self {
@@ -72,7 +73,53 @@ impl Command {
             }
             // Recall all leases, so that other mounts flush and then read the new limits.
             Command::OwnerQuota(..) => (vec![WHOLE_VOLUME], None, vec![]),
-            _ => return Targets::default(),
+            // The sender holds the leases, or the file is blocked.
+            Command::Journal { .. } | Command::Intent(..) | Command::Replay(..) => return Targets::default(),
+            // No lease covers what these change.
+            Command::Unpin { .. }
+            | Command::UnpinAll { .. }
+            | Command::Lock { .. }
+            | Command::Unlock { .. }
+            | Command::ResumeFrom { .. }
+            | Command::ReserveInodes
+            | Command::SetSessionKind(..) => return Targets::default(),
+            // These are about the cluster, sessions or whole volumes, and change no file that is mounted.
+            Command::TwoWay(
+                _,
+                TwoWayChange::Snapshot(..) | TwoWayChange::DeleteSnapshot(_) | TwoWayChange::ReserveInodes(_),
+            )
+            | Command::RegisterNode { .. }
+            | Command::AddDisk { .. }
+            | Command::CreateVolume { .. }
+            | Command::SetLimit { .. }
+            | Command::OpenSession { .. }
+            | Command::CloseSession { .. }
+            | Command::Settle { .. }
+            | Command::Reclaim { .. }
+            | Command::DropExtents { .. }
+            | Command::Restored { .. }
+            | Command::OpenShared { .. }
+            | Command::Reopen { .. }
+            | Command::DeleteVolume { .. }
+            | Command::CreateWithOptions { .. }
+            | Command::OpenNumbered { .. }
+            | Command::AddGroup { .. }
+            | Command::DiskAbsent { .. }
+            | Command::DiskBack { .. }
+            | Command::SlotFilled { .. }
+            | Command::ReplaceSlot { .. }
+            | Command::RetireDisk { .. }
+            | Command::SlotAbsent { .. }
+            | Command::TakeSlot { .. }
+            | Command::Placement(..)
+            | Command::OpenAdopting { .. }
+            | Command::RecordLeases { .. }
+            | Command::Snapshot(..)
+            | Command::Policy(..)
+            | Command::JoinShared { .. }
+            | Command::FenceSession { .. }
+            | Command::ReopenBeside { .. }
+            | Command::RecordScope { .. } => return Targets::default(),
         };
         Targets { changed, read, names }
     }

@@ -5,10 +5,10 @@
 //!
 //! Only file times and the grace period after a restore depend on it. Sessions, locks, fencing and reclaim do not.
 
-use types::Nanos;
+use types::{Feature, Nanos};
 
 use crate::keys;
-use crate::level::feature_level;
+use crate::level::has_feature;
 use crate::row;
 use crate::row::cluster::Clock;
 use crate::rows::{Rows, RowsError};
@@ -33,6 +33,6 @@ fn after(last: Nanos, clock: Nanos) -> Nanos {
 /// The time of an entry that the leader proposed at `clock`. At feature level 0 it never steps back, as in release 0.1.
 pub(crate) fn of_entry(rows: &dyn Rows, clock: Nanos) -> Result<Nanos, RowsError> {
     let Some(Clock { last }) = row::get(rows, &keys::clock())? else { return Ok(clock) };
-    let steps_back = is_far_ahead(last, clock) && feature_level(rows)? >= 1;
+    let steps_back = is_far_ahead(last, clock) && has_feature(rows, Feature::ClockSteps)?;
     Ok(if steps_back { clock } else { after(last, clock) })
 }

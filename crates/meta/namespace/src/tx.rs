@@ -2,11 +2,11 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use types::{Errno, Ino, Nanos, SessionId, VolumeId};
+use types::{Errno, Feature, Ino, Nanos, SessionId, VolumeId};
 
 use crate::footprint;
 use crate::keys;
-use crate::level::feature_level;
+use crate::level::has_feature;
 use crate::overlay::Overlay;
 use crate::owners;
 use crate::projects;
@@ -110,9 +110,9 @@ impl<'o, 'r> Tx<'o, 'r> {
         })
     }
 
-    /// Whether the rules of feature level 1 apply. A prediction always follows them, because a mount does not track the level.
-    pub(crate) fn has_level_1(&self) -> Result<bool, RowsError> {
-        Ok(self.is_prediction || feature_level(self.over)? >= 1)
+    /// Whether the rules of a feature apply. A prediction always follows them, because a mount does not track the level.
+    pub(crate) fn has(&self, feature: Feature) -> Result<bool, RowsError> {
+        Ok(self.is_prediction || has_feature(self.over, feature)?)
     }
 
     /// Writes the cached inodes and the volume row to the overlay, if they have changed.

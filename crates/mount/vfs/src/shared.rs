@@ -25,7 +25,7 @@ mod write_through;
 
 use meta_client::{Leases, SessionError, WriteBackClient};
 use namespace::{Answer, Command, Query, QuotaInfo, Reply, VolumeInfo};
-use types::{Dseq, Errno, Ino};
+use types::{Dseq, Errno, Feature, Ino};
 
 pub(crate) use self::buffer::credit_for;
 pub(crate) use self::compact::Pieces;
@@ -69,7 +69,7 @@ impl Vfs {
 
     /// Whether the cluster's feature level allows leases.
     pub fn may_take_leases(&self) -> bool {
-        self.volume.extents.metadata_features().level >= 1
+        self.volume.extents.metadata_features().has(Feature::Leases)
     }
 
     /// The mount's client of the metadata service.

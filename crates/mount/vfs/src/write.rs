@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use arena::{AcceptError, RECORD_MAX};
 use namespace::{Attr, Command, Reply};
-use types::{BLOCK, Errno, FILE_SIZE_MAX, Grant, Ino};
+use types::{BLOCK, Errno, FILE_SIZE_MAX, Feature, Grant, Ino};
 
 use crate::allowances::Owners;
 use crate::errno;
@@ -313,7 +313,7 @@ impl Vfs {
     pub(crate) fn take_initial_grant(&self, node: &Node) {
         // A write that holds the lock is already asking for a grant.
         if !self.is_shared()
-            && self.volume.extents.metadata_features().level >= 1
+            && self.volume.extents.metadata_features().has(Feature::ImplicitGrants)
             && let Ok(_no_request) = node.flush.try_lock()
             && self.arena.allow_intents().is_ok()
         {

@@ -17,7 +17,7 @@ use store::{
     PutAck, PutError, ReadError, Recode, Source, Space, StoreAddress, StoreFuture, Verified, recode_through,
     through,
 };
-use types::{Epoch, FragmentId, GroupId};
+use types::{Epoch, Feature, FragmentId, GroupId};
 
 use self::calls::{DiskLink, Wrong};
 use crate::agent_link::{AgentLink, LARGE};
@@ -34,9 +34,6 @@ use crate::recode::RecodeCall;
 /// The heartbeat timeout of a node during a call; heartbeats come each second. After it the caller fails over to another copy or
 /// group. A disk that is only slow does not time out.
 pub(crate) const SILENCE: Duration = Duration::from_millis(2500);
-
-/// The feature level from which agents answer USAGE.
-const WITH_USAGE: u32 = 1;
 
 /// The last report of a disk by its node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -273,7 +270,7 @@ impl FragmentStore for RemoteStore {
     }
 
     fn usage(&self) -> StoreFuture<Result<Vec<GroupUsage>, ListError>> {
-        if self.said().level < WITH_USAGE {
+        if !Feature::Reports.is_in(self.said().level) {
             // The agent would refuse the call, and both sides would log and count every refusal.
             return Box::pin(std::future::ready(Err(ListError::Io(IoError::Gone))));
         }

@@ -20,7 +20,7 @@ use meta_client::MetaService;
 use namespace::replication::{GAPS_MAX, Gap, Record, ReplicationAnswer, ReplicationQuery, Role, Source};
 use namespace::wire::{DecodeError, Reader, Wire};
 use namespace::{Answer, Query, VolumeInfo};
-use types::{Ino, VolumeId};
+use types::{Feature, Ino, VolumeId};
 
 use crate::error::text;
 use crate::group::{self, Group};
@@ -79,7 +79,7 @@ impl Wire for SkippedFiles {
 /// Below feature level 2 there are no gaps, and the leader may not know the query.
 async fn may_have_gaps(service: &dyn MetaService) -> Result<bool, Error> {
     let answer = service.read(namespace::row_of_level()).await?;
-    Ok(matches!(answer, Answer::Rows(rows) if namespace::level_in(&rows).is_ok_and(|level| level >= 2)))
+    Ok(namespace::shows_feature(&answer, Feature::ReplicationGaps))
 }
 
 async fn list(

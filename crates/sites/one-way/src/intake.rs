@@ -16,7 +16,7 @@ use futures_util::{StreamExt, stream};
 use namespace::{
     Answer, Command, Envelope, ExtentRow, FINGERPRINTS_MAX, Fingerprint, PolicyChange, SessionInfo,
 };
-use types::{BLOCK, EXTENT_MAX, ExtentId, PathPolicy};
+use types::{BLOCK, EXTENT_MAX, ExtentId, Feature, PathPolicy};
 
 pub use self::paths::Paths;
 use crate::site::EXTENTS_AT_ONCE;
@@ -121,13 +121,13 @@ impl Intake {
 
     /// Has the leader look for files with less redundancy than their paths ask for. Each new leader does so anyway.
     pub async fn request_review(&self) {
-        if self.is_at_level_2() {
+        if self.has(Feature::ArrivalPolicies) {
             self.send(PolicyChange::ReviewPaths).await;
         }
     }
 
-    pub(crate) fn is_at_level_2(&self) -> bool {
-        self.extents.metadata_features().level >= 2
+    pub(crate) fn has(&self, feature: Feature) -> bool {
+        self.extents.metadata_features().has(feature)
     }
 
     async fn send(&self, change: PolicyChange) {

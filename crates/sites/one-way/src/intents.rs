@@ -4,6 +4,7 @@
 
 use extents::{Extents, VolumeKey, decrypt_writes, encrypt_writes};
 use namespace::replication::Record;
+use types::Feature;
 
 use crate::{Error, ErrorKind};
 
@@ -44,7 +45,7 @@ pub fn decrypt(extents: &Extents, records: &mut [Record]) -> Result<(), Error> {
 pub fn encrypt(extents: &Extents, records: &mut [Record]) -> Result<(), Error> {
     for record in records {
         if let Record::DecryptedIntent { ino, writes } = record {
-            if extents.metadata_features().level < 2 {
+            if !extents.metadata_features().has(Feature::ExtendedIntents) {
                 let why =
                     "the intents of an encrypted volume need feature level 2; finish the secondary's upgrade";
                 return Err(Error::new(ErrorKind::Mismatch, why));

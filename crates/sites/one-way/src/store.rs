@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use namespace::replication::{Action, Import, PAYLOAD_MAX, RECORDS_MAX, Record};
 use namespace::{Command, Envelope, ExtentRow, Reply, VolumeInfo};
 use parking_lot::{Mutex, MutexGuard};
-use types::Errno;
+use types::{Errno, Feature};
 
 use self::chunks::{Chunks, Recent};
 use self::moves::Moves;
@@ -68,7 +68,7 @@ impl Replicator {
             result = turn.wait(&*self.site.clock).await;
         }
         if let (Some(writer), Ok(())) = (writer.get(), &result) {
-            if writer.intake.is_at_level_2() {
+            if writer.intake.has(Feature::ArrivalPolicies) {
                 chunks.share_recent(&writer.recent());
             }
             if paths.has_labels() {
@@ -120,7 +120,7 @@ impl Replicator {
         writer.intake.extents.follow(&paths.options);
         let mut chunks = Chunks::of(records, parts, paths, &writer.intake).await?;
         paths.assume(BTreeMap::new());
-        if writer.intake.is_at_level_2() {
+        if writer.intake.has(Feature::ArrivalPolicies) {
             chunks.share_recent(&writer.recent());
             chunks.share_indexed(&writer.intake).await?;
         }

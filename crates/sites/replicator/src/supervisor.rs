@@ -13,6 +13,7 @@ use one_way::Site;
 use rpc::RetryPolicy;
 use sites::protocol::{Assignment, CheckIn, Task};
 use status::replication::{SiteIdentity, SiteSpec};
+use types::Feature;
 
 use crate::peer::Peer;
 use crate::port::{Port, Routes};
@@ -83,7 +84,7 @@ impl Supervisor {
         };
         self.port.routes.send_replace(Routes {
             standby_for,
-            runs_backups: feature_level >= namespace::backup_plans::LEVEL,
+            runs_backups: Feature::VolumeBackups.is_in(feature_level),
             peers,
             replications: tasks.into_iter().map(route).collect(),
         });

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use meta_client::{Affinity, CallError, MetaFuture};
 use namespace::replication::{Action, ReplicationQuery};
 use namespace::{BucketChange, Command, Envelope, PlacementChange, Query, Reply, SnapshotChange};
-use types::{Errno, Tier};
+use types::{Errno, Feature, Tier};
 
 use super::{Access, Router, SendBy};
 use crate::partitions::to_its_end;
@@ -97,7 +97,7 @@ impl Router {
 
     /// Release 0.2 keeps only partition 0 in the bucket, and one of its replicas may lead until the feature level has risen.
     fn needs_partition_0(&self, command: &Command) -> bool {
-        needs_bucket(command) && (self.routes.level)() < namespace::BUCKET_EVERYWHERE_LEVEL
+        needs_bucket(command) && !Feature::BucketEverywhere.is_in((self.routes.level)())
     }
 
     /// Registers a node in the other partitions. One that is down learns of it before it serves again.

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use meta_client::{CallError, MetaFuture};
 use meta_raft::{Observer, Position};
-use namespace::{Answer, BUCKET_EVERYWHERE_LEVEL, Batch, Query};
+use namespace::{Answer, Batch, Query};
 use status::{ReplicaReport, ReplicaState};
-use types::Nanos;
+use types::{Feature, Nanos};
 
 use super::{Lags, Replicas, Unified, is_behind, no_replica};
 use crate::Replica;
@@ -40,7 +40,7 @@ pub(crate) struct Observed {
 fn present(coordinator: &Coordinator) -> Result<Vec<Option<Seen>>, CallError> {
     let (main, service) = (&coordinator.around.replica, &coordinator.around.service);
     let count = service.partitions()?.count;
-    if count == 1 || main.stats().partition.feature_level < BUCKET_EVERYWHERE_LEVEL {
+    if count == 1 || !Feature::BucketEverywhere.is_in(main.stats().partition.feature_level) {
         return Ok(Vec::new());
     }
     let seen = |replica: Arc<Replica>| (Arc::downgrade(&replica), replica.installed());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use namespace::{Answer, Query, VolumeInfo};
 use status::problem::{Code, Problem};
 use tokio::time::{sleep, timeout};
-use types::{Errno, VolumeId};
+use types::{Errno, Feature, VolumeId};
 
 use super::{Registry, operations, step};
 use crate::protocol::{Finished, Subject};
@@ -207,7 +207,7 @@ impl Registry {
         loop {
             let tidied = async {
                 // A leader of another partition that runs release 0.2 cannot decode the query.
-                if self.driver.level() >= namespace::backup_plans::LEVEL {
+                if self.driver.has(Feature::VolumeBackups) {
                     self.forget_restores().await?;
                     self.match_rows().await?;
                 }

@@ -29,7 +29,7 @@ use namespace::{Answer, BucketChange, ObjectState, PlacementAnswer, PlacementQue
 use object::ObjectError;
 use parking_lot::Mutex;
 use planted_bugs::Bug;
-use types::ObjectId;
+use types::{Feature, ObjectId};
 
 use self::decision::Facts;
 pub(super) use self::names::Held;
@@ -95,7 +95,11 @@ impl Shared {
 
     async fn try_claim(&self) -> Result<(), Failure> {
         let (bucket, key) = (&self.parts.bucket, &self.parts.key);
-        self.parts.driver.require_level().await.map_err(|error| Trouble::Passing(error.to_string()))?;
+        self.parts
+            .driver
+            .require(Feature::Bucket)
+            .await
+            .map_err(|error| Trouble::Passing(error.to_string()))?;
         let restored = match self
             .parts
             .service

@@ -7,6 +7,7 @@ use std::time::Duration;
 use extents::Placement;
 use futures_util::future::join_all;
 use status::bucket::{BucketReport, BucketState};
+use types::Feature;
 
 use super::verify::Findings;
 use super::{Shared, Task};
@@ -94,8 +95,12 @@ impl Shared {
         loop {
             self.sleep(ASK_EVERY).await;
             // Agents of release 0.1 would refuse the call.
-            let movers =
-                self.parts.driver.movers().filter(|_| self.parts.driver.level() > 0).unwrap_or_default();
+            let movers = self
+                .parts
+                .driver
+                .movers()
+                .filter(|_| self.parts.driver.has(Feature::Bucket))
+                .unwrap_or_default();
             let reports = join_all(movers.iter().map(|(_, mover)| mover.report())).await;
             let (mut offload, mut stats) = (self.parts.driver.offload(), self.stats());
             stats.errors.remove(&Task::Read);

@@ -6,7 +6,7 @@ use namespace::Unplaceable;
 use status::admin::AdminAnswer;
 use status::problem::{Code, Problem};
 use store::DiskId;
-use types::{DeviceClass, OptionError, PathPolicy, Redundancy, VolumeOptions};
+use types::{DeviceClass, Feature, OptionError, PathPolicy, Redundancy, VolumeOptions};
 
 use super::{Answered, refused};
 use crate::demand::{Demand, Pool, strict_node};
@@ -64,7 +64,7 @@ impl Driver {
             ));
         }
         self.view().find_disk(id).ok_or(DriverError::NoDisk(id))?;
-        self.require_level_of(Driver::CLASSES_LEVEL).await?;
+        self.require(Feature::DeviceClasses).await?;
         let changing = self.lock_changes().await;
         self.learn_schemes().await?;
         let view = self.view();
@@ -176,7 +176,7 @@ impl Driver {
         let options = for_path(options, policy).map_err(|error| invalid(name, &error))?;
         options.check_placement().map_err(|error| invalid(name, &error))?;
         if view.is_cluster
-            && view.level < Driver::CLASSES_LEVEL
+            && !Feature::DeviceClasses.is_in(view.level)
             && options.classes().any(|class| class.is_some())
         {
             return Err(DriverError::LevelTooLow.into());

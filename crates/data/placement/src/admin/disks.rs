@@ -3,6 +3,7 @@
 use namespace::SlotState;
 use status::admin::{AdminAnswer, JobState};
 use store::DiskId;
+use types::Feature;
 
 use super::{Answered, later, refused};
 use crate::driver::{Driver, DriverError};
@@ -56,7 +57,7 @@ impl Driver {
 
     pub(super) async fn drain_disk(&self, id: DiskId, retire: bool, by: &str) -> Answered {
         find(&self.view(), id)?;
-        self.require_level().await?;
+        self.require(Feature::Jobs).await?;
         self.measure_disk(id).await;
         let _changing = self.lock_changes().await;
         let view = self.view();
@@ -117,7 +118,7 @@ impl Driver {
         if is_alone || (find(&view, id)?.works && has_data && !accept_data_loss) {
             return Err(DriverError::LastCopy(id).into());
         }
-        self.require_level()
+        self.require(Feature::Jobs)
             .await
             .map_err(|error| later(format!("{}; {error}", DriverError::LastCopy(id))))?;
         let _changing = self.lock_changes().await;

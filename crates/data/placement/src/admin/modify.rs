@@ -3,11 +3,13 @@
 //! Every check comes before the first change, so a refused request changes nothing. A new redundancy or placement starts a job that moves
 //! the data. All other options are only stored: mounts and the background tasks follow them, and a finished job records the change.
 
-use namespace::{BucketChange, PlacementChange, SET_OPTIONS_LEVEL, VolumeInfo};
+use namespace::{BucketChange, PlacementChange, VolumeInfo};
 use status::admin::{AdminAnswer, JobReport, JobState};
 use status::modify::ModifyVolume;
 use status::problem::{Code, Problem};
-use types::{Errno, OptionStorage, Redundancy, Tier, VolumeChanges, VolumeId, VolumeOption, VolumeOptions};
+use types::{
+    Errno, Feature, OptionStorage, Redundancy, Tier, VolumeChanges, VolumeId, VolumeOption, VolumeOptions,
+};
 
 use super::redundancy::Conversion;
 use super::{Answered, later, refused};
@@ -76,7 +78,7 @@ impl Driver {
             return Err(refused(format!("cannot change volume {name}: {}", Tier::NO_BUCKET)));
         }
         let is_elsewhere = self.service().partition_of(volume.id) != 0;
-        if new.tier != Tier::Local && is_elsewhere && self.level() < namespace::BUCKET_EVERYWHERE_LEVEL {
+        if new.tier != Tier::Local && is_elsewhere && !self.has(Feature::BucketEverywhere) {
             return Err(later(format!(
                 "cannot change volume {name} yet: outside metadata partition 0, the bucket needs feature level 2; complete the \
                  upgrade first"
@@ -142,7 +144,7 @@ impl Driver {
         new: &VolumeOptions,
     ) -> Result<(), DriverError> {
         let has = |goal: Goal| changed.iter().any(|option| goal_of(option, volume) == goal);
-        if self.level() >= SET_OPTIONS_LEVEL {
+        if self.has(Feature::SetOptions) {
             let changes =
                 changed.iter().map(|option| (option.name.into(), new.value(option).into())).collect();
             match self.change(PlacementChange::SetOptions { volume, changes }).await {

@@ -1,6 +1,7 @@
 //! Requests that set the zones of nodes and announce that nodes leave.
 
 use status::admin::{AdminAnswer, NodeIntent, NodeState, NodeUpdate};
+use types::Feature;
 
 use super::{Answered, refused};
 use crate::driver::{Driver, DriverError};
@@ -19,9 +20,6 @@ const CLIENT_ZONE_WRITES_MAX: usize = 256;
 const NODE_NAME_MAX: usize = 253;
 
 impl Driver {
-    /// The feature level from which nodes without disks have zones.
-    pub const CLIENT_ZONES_LEVEL: u32 = 2;
-
     /// The zone of a node, with or without disks; empty for none.
     pub fn zone_of(&self, node: &str) -> String {
         let of_disks = self.records().nodes.get(node).map(|record| record.zone.clone());
@@ -42,7 +40,7 @@ impl Driver {
 
     /// Sets the zones of nodes without disks, whose reads prefer the copies in their zone.
     async fn set_client_zones(&self, updates: &[NodeUpdate]) -> Result<(), DriverError> {
-        if self.level() < Driver::CLIENT_ZONES_LEVEL || updates.is_empty() {
+        if !self.has(Feature::Locality) || updates.is_empty() {
             return Ok(());
         }
         let changes: Vec<(&str, &str)> = {
@@ -85,7 +83,7 @@ impl Driver {
             )));
         }
         if !updates.is_empty() {
-            self.require_level().await?;
+            self.require(Feature::Jobs).await?;
         }
         let changing = self.lock_changes().await;
         let view = self.view();

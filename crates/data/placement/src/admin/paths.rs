@@ -5,7 +5,7 @@ use std::time::Duration;
 use namespace::{DeletedPath, PATH_POLICIES_MAX, PathPolicies, PlacementChange, VolumeInfo};
 use status::admin::{AdminAnswer, JobState, PathRule};
 use status::problem::Problem;
-use types::{Ino, PathPolicy, Redundancy};
+use types::{Feature, Ino, PathPolicy, Redundancy};
 
 use super::{Answered, later, refused};
 use crate::driver::Driver;
@@ -87,8 +87,8 @@ impl Driver {
             self.check_redundancy(to).await?;
             bytes = self.check_space(volume.id, (own, with_policy(paths.own, ino, changed(old))), to).await?;
         }
-        let level = if asked.device_class.is_some() { Driver::CLASSES_LEVEL } else { 1 };
-        if let Some(why) = options_blocker(self, Levels::all(level)).await {
+        let feature = if asked.device_class.is_some() { Feature::DeviceClasses } else { Feature::Policies };
+        if let Some(why) = options_blocker(self, Levels::all(feature.level())).await {
             return Err(later(format!("cannot change the policy yet: {why}")));
         }
         self.provide_for(&options).await?;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use namespace::{PlacementChange, VolumeInfo};
 use status::admin::{AdminAnswer, JobReport, JobState};
 use status::problem::Problem;
-use types::{Redundancy, VolumeOptions};
+use types::{Feature, Redundancy, VolumeOptions};
 
 use super::{Answered, later, not_found, refused};
 use crate::copies::fragments;
@@ -71,7 +71,7 @@ impl Driver {
             Conversion::Needed { wanted, bytes } => (wanted, bytes),
         };
         let from = self.redundancy_or_default(volume);
-        self.require_level().await?;
+        self.require(Feature::Jobs).await?;
         let changing = self.lock_changes().await;
         self.learn_schemes().await?;
         if let Some(job) = self.active_conversion(volume) {
@@ -97,9 +97,9 @@ impl Driver {
         from: Redundancy,
         to: Redundancy,
     ) -> Result<(), Problem> {
-        match self.level() {
-            2.. => self.check_strict_sources(volume, to).await,
-            _ => self.check_relatives(volume, from, to).await,
+        match self.has(Feature::SharedRedundancy) {
+            true => self.check_strict_sources(volume, to).await,
+            false => self.check_relatives(volume, from, to).await,
         }
     }
 

@@ -8,7 +8,7 @@ use status::admin::{AdminAnswer, NodeState};
 use status::problem::{Code, Problem};
 use status::stretch::{Stretch, StretchChange, StretchReport, ZoneReport};
 use status::text::{count, listed};
-use types::Redundancy;
+use types::{Feature, Redundancy};
 
 use super::{Answered, later, refused};
 use crate::demand::Pool;
@@ -16,9 +16,6 @@ use crate::driver::Driver;
 use crate::plan::can_be_written;
 use crate::provisioner::{Levels, options_blocker};
 use crate::view::{DiskView, NodeView, View};
-
-/// The feature level from which all leaders and clients follow the rules of stretch mode.
-const LEVEL: u32 = 2;
 
 /// The nodes that count as storage, each with its disks that are not retired.
 fn storage_nodes(view: &View) -> Vec<(&NodeView, Vec<&DiskView>)> {
@@ -165,7 +162,7 @@ impl Driver {
     /// Refuses to turn stretch mode on if the nodes, the clients or the volumes do not allow it. Changes nothing.
     pub async fn check_stretch_on(&self, stretch: &Stretch) -> Result<(), Problem> {
         stretch.validate()?;
-        if let Some(why) = options_blocker(self, Levels::all(LEVEL)).await {
+        if let Some(why) = options_blocker(self, Levels::all(Feature::Stretch.level())).await {
             return Err(later(format!("cannot turn on stretch mode yet: {why}")));
         }
         check_zones(&self.view(), stretch)?;

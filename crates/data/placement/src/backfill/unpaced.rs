@@ -4,13 +4,12 @@
 
 use std::time::Duration;
 
+use types::Feature;
+
 use super::flow::Flow;
 use super::{Backfill, BackfillError, BackfillStep, Ended, Task};
 use crate::background::Pace;
 use crate::view::View;
-
-/// The feature level from which every agent queues disk I/O by class.
-const WITH_IO_CLASSES: u32 = 2;
 
 /// Clients count as active for this long after their last I/O in this process.
 const RECENT: Duration = Duration::from_secs(1);
@@ -18,7 +17,7 @@ const RECENT: Duration = Duration::from_secs(1);
 impl Backfill {
     /// Whether to call [`Backfill::advance`] instead of [`Backfill::step`]. Feature levels only rise.
     pub(crate) fn is_unpaced(&self) -> bool {
-        self.driver.level() >= WITH_IO_CLASSES
+        self.driver.has(Feature::IoClasses)
     }
 
     /// Starts a step on each idle disk that lacks copies, and returns when some step has ended, or it is time to look for new

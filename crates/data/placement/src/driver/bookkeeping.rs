@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use namespace::PlacementChange;
 use status::admin::NodeState;
+use types::Feature;
 
 use super::{Driver, DriverError};
 use crate::plan::release::{self, Doubts, Verdict};
@@ -17,7 +18,7 @@ impl Driver {
         let view = self.view();
         self.publish_stand_ins(&view);
         self.record_classes(&view).await?;
-        if view.level == 0 || !view.is_cluster {
+        if !Feature::Jobs.is_in(view.level) || !view.is_cluster {
             return Ok(());
         }
         for disk in &view.disks {

@@ -1,7 +1,7 @@
 //! The classes of the disks: what their agents report, and what is recorded.
 
 use store::DiskId;
-use types::DeviceClass;
+use types::{DeviceClass, Feature};
 
 use super::{Driver, DriverError};
 use crate::presence::ClassReport;
@@ -9,9 +9,6 @@ use crate::records::{self, DiskRecord, disk_key};
 use crate::view::{DiskView, View};
 
 impl Driver {
-    /// The feature level from which the classes of disks are recorded.
-    pub(crate) const CLASSES_LEVEL: u32 = 2;
-
     /// Notes the class that an agent has detected for a disk, or that its configuration states. Call it before the disk
     /// [arrives](Driver::arrived), so that its first groups are of the right class.
     pub fn note_class(&self, disk: DiskId, class: DeviceClass, is_stated: bool) {
@@ -35,7 +32,7 @@ impl Driver {
     /// Records the reported classes. One machine needs that only once its volumes use classes, because its first plan runs before
     /// any class is reported. The caller holds `changing`.
     pub(super) async fn record_classes(&self, view: &View) -> Result<(), DriverError> {
-        if view.level < Driver::CLASSES_LEVEL || (!view.is_cluster && view.classes.is_empty()) {
+        if !Feature::DeviceClasses.is_in(view.level) || (!view.is_cluster && view.classes.is_empty()) {
             return Ok(());
         }
         for disk in view.disks.iter().filter(|disk| disk.works) {

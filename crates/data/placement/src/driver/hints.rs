@@ -6,7 +6,7 @@ use std::time::Duration;
 use extents::Group;
 use parking_lot::MutexGuard;
 use store::DiskId;
-use types::{GroupId, LayoutId, VolumeId};
+use types::{Feature, GroupId, LayoutId, VolumeId};
 
 use super::Driver;
 use crate::records::RATE_LIMIT;
@@ -155,7 +155,7 @@ impl Driver {
     /// Whether mounts should log intents. An old client could not take over a volume that has any.
     pub(super) fn takes_intents(&self) -> bool {
         let admits = self.hints().admits_intents;
-        admits && self.level() >= 1 && !self.has_old_clients()
+        admits && self.has(Feature::Intents) && !self.has_old_clients()
     }
 
     /// Whether a client below feature level 1 is alive, or may be because this leader is new.

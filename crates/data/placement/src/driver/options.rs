@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use meta_client::VolumeWatch;
 use namespace::{PlacementChange, VolumeInfo};
 use status::stretch::Stretch;
-use types::{DeviceClass, Errno, Redundancy, Tier, VolumeId, VolumeOptions};
+use types::{DeviceClass, Errno, Feature, Redundancy, Tier, VolumeId, VolumeOptions};
 
 use super::{Driver, DriverError, Schemes};
 use crate::demand::{Demand, Pool};
@@ -119,7 +119,7 @@ impl Driver {
         self.find_purged(followed).await;
         // In stretch mode, such a volume would prefer whole groups of one copy while a data center is away.
         let is_stretched = self.is_stretched() && self.default_copies() >= Stretch::COPIES;
-        if is_stretched || (self.patience.is_none() && self.level() > 0) {
+        if is_stretched || (self.patience.is_none() && self.has(Feature::Policies)) {
             self.set_defaults(followed).await?;
         }
         Ok(())
@@ -129,7 +129,7 @@ impl Driver {
     async fn read_ancestors(&self, followed: &mut Followed) -> Result<(), DriverError> {
         let Followed { volumes, unread, is_ahead, .. } = followed;
         // There are no clones below feature level 1.
-        unread.retain(|id| volumes.contains_key(id) && self.level() > 0);
+        unread.retain(|id| volumes.contains_key(id) && self.has(Feature::Snapshots));
         let ids: Vec<_> = unread.iter().copied().filter(|id| self.service().is_reachable(*id)).collect();
         for ids in ids.chunks(READS_AT_ONCE) {
             let answers = join_all(ids.iter().map(|id| self.ancestors(*id))).await;
@@ -183,7 +183,7 @@ impl Driver {
     /// What needs open groups: the volumes, and the jobs that are under way.
     fn demand(&self, followed: &Followed, default: Redundancy) -> Demand {
         let mut demand = followed.demand.0.clone();
-        if self.patience.is_none() && (self.level() == 0 || demand.pools.is_empty()) {
+        if self.patience.is_none() && (!self.has(Feature::Policies) || demand.pools.is_empty()) {
             demand.add_pool(Pool::any(Redundancy::of_group(self.copies, 1)));
         }
         if self.is_stretched() {

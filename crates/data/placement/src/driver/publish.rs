@@ -8,7 +8,7 @@ use std::time::Duration;
 use extents::{BadCopy, Group, GroupPlace, Placement, Slot};
 use namespace::PlacementState;
 use store::{DiskId, StoreFuture};
-use types::{Epoch, GroupId};
+use types::{Epoch, Feature, GroupId};
 
 use super::Driver;
 use crate::records::class_of;
@@ -116,7 +116,8 @@ impl Placement for Driver {
 
     fn metadata_features(&self) -> extents::MetadataFeatures {
         let (level, intents) = (self.level(), self.takes_intents());
-        let extended_intents = intents && level >= 2 && self.hints().clients_below_level_2.is_empty();
+        let extended_intents =
+            intents && Feature::ExtendedIntents.is_in(level) && self.hints().clients_below_level_2.is_empty();
         extents::MetadataFeatures { level, intents, extended_intents }
     }
 

@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use status::admin::NodeState;
 use store::DiskId;
-use types::{Errno, LayoutId, VolumeId};
+use types::{Errno, Feature, LayoutId, VolumeId};
 
 use super::{Driver, DriverError};
 use crate::records::Records;
@@ -43,9 +43,14 @@ impl Driver {
         Ok(())
     }
 
-    /// Fails unless the cluster is at feature level 1. One machine has no other members, so there it raises the level.
-    pub async fn require_level(&self) -> Result<(), DriverError> {
-        self.require_level_of(1).await
+    /// Whether the committed level includes a feature.
+    pub fn has(&self, feature: Feature) -> bool {
+        feature.is_in(self.level())
+    }
+
+    /// Fails unless the cluster has a feature. One machine has no other members, so there it raises the level.
+    pub async fn require(&self, feature: Feature) -> Result<(), DriverError> {
+        self.require_level_of(feature.level()).await
     }
 
     /// Fails unless the cluster is at this feature level or above. One machine raises its level that far and no further, so that
@@ -85,7 +90,7 @@ impl Driver {
     }
 
     pub(crate) async fn write_record(&self, key: &str, value: Option<Vec<u8>>) -> Result<(), DriverError> {
-        if self.level() == 0 {
+        if !self.has(Feature::Jobs) {
             return Err(DriverError::LevelTooLow);
         }
         let unsure = StaleRecordsGuard(self);

@@ -18,6 +18,7 @@
 use std::collections::BTreeSet;
 
 use namespace::{GROUPS_MAX, GROUPS_MAX_AT_LEVEL_0};
+use types::Feature;
 
 use crate::demand::Pool;
 use crate::view::{GroupView, View};
@@ -178,7 +179,7 @@ impl<'a> Draw<'a> {
 
 /// The most groups that the cluster can have.
 pub(crate) fn groups_max(view: &View) -> usize {
-    if view.level > 0 { GROUPS_MAX } else { GROUPS_MAX_AT_LEVEL_0 }
+    if Feature::ManyGroups.is_in(view.level) { GROUPS_MAX } else { GROUPS_MAX_AT_LEVEL_0 }
 }
 
 /// Whether the working disks of a pool suffice for a group that satisfies the node and zone rules.

@@ -7,6 +7,7 @@ use status::ScrubReport;
 use status::admin::{AdminAnswer, JobEvent};
 use status::scrub::{ScrubPhase, ScrubRequest, ScrubStatus};
 use tokio::sync::{Mutex, Notify, watch};
+use types::Feature;
 
 use super::schedule::{DAY_SECONDS, Schedule, Settings, Turn};
 use super::{ScrubState, stored};
@@ -95,7 +96,7 @@ impl ScrubControl {
             });
             settings.history.drain(..settings.history.len().saturating_sub(HISTORY_MAX));
             let stored = async {
-                shared.driver.require_level().await?;
+                shared.driver.require(Feature::Jobs).await?;
                 shared.driver.put_record(SETTINGS, &settings).await
             };
             if let Err(error) = stored.await {

@@ -12,6 +12,7 @@ use store::{DiskId, StoreFuture};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use types::Feature;
 
 use super::control::Shared;
 use super::schedule::{Schedule, Turn};
@@ -208,7 +209,7 @@ impl Task {
 
     /// Saves the progress if it has changed, or if it can now move from the file into the metadata.
     async fn save(&mut self) {
-        let (state, replicated) = (self.scrub.state().clone(), self.shared.driver.level() >= 1);
+        let (state, replicated) = (self.scrub.state().clone(), self.shared.driver.has(Feature::Jobs));
         if state == self.saved && replicated == self.is_recorded {
             return;
         }

@@ -9,10 +9,9 @@ use std::sync::Arc;
 use clock::SystemClock;
 use namespace::{Answer, Command, Envelope, LeafCommand, Query, Reply, SlotUse, slots_of, used_slots};
 use parking_lot::Mutex;
-use types::{Errno, SessionId, VolumeId};
+use types::{Errno, Feature, SessionId, VolumeId};
 
 use super::{OpenSessionError, Session, SessionError};
-use crate::fenced::is_level_2;
 use crate::retry::{draw, until_answered};
 use crate::slots::{JOURNAL_SLOT, SlotTable};
 use crate::{CallError, MetaService};
@@ -68,7 +67,8 @@ impl SharedSession {
             let Answer::Sessions(open) = until_answered(&clock, || false, ask).await? else { break };
             let Some(known) = open.into_iter().find(|info| info.session == session) else { break };
             let (epoch, ask) = (known.epoch, || service.read(namespace::row_of_level()));
-            let command = match is_level_2(&until_answered(&clock, || false, ask).await?) {
+            let level = until_answered(&clock, || false, ask).await?;
+            let command = match namespace::shows_feature(&level, Feature::ExtendedIntents) {
                 true => Command::ReopenBeside { volume, session, epoch, nonce },
                 false => Command::Reopen { volume, session, epoch, nonce },
             };

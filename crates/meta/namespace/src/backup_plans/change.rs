@@ -2,18 +2,19 @@
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use types::{Errno, Nanos, VolumeId};
+use types::{Errno, Feature, Nanos, VolumeId};
 
-use super::{Action, LEVEL, NOTE_MAX, PLANS_PER_VOLUME_MAX, Plan, PlanChange, PlanId, Point, stored};
+use super::{Action, NOTE_MAX, PLANS_PER_VOLUME_MAX, Plan, PlanChange, PlanId, Point, stored};
+use crate::level::has_feature;
 use crate::overlay::Overlay;
 use crate::rows::Rows;
 use crate::snapshots::trash;
 use crate::tx::{Fail, Outcome};
-use crate::{GROUP_VOLUMES_MAX, SnapshotId, deletion, feature_level, is_volume_name, replication};
+use crate::{GROUP_VOLUMES_MAX, SnapshotId, deletion, is_volume_name, replication};
 
 pub(crate) fn apply(over: &mut Overlay<'_>, now: Nanos, change: &PlanChange) -> Outcome<()> {
     let PlanChange { plan: id, action } = change;
-    if feature_level(over)? < LEVEL {
+    if !has_feature(over, Feature::VolumeBackups)? {
         return Err(Errno::EOPNOTSUPP.into());
     }
     if !is_volume_name(&id.name) {

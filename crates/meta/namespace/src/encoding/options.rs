@@ -13,7 +13,7 @@ use crate::wire::{DecodeError, Reader, Wire};
 const EXTENDED: [u8; 5] = [0xff; 5];
 
 /// The one byte of the short form, if the options have one.
-pub(super) fn short_form(options: &VolumeOptions) -> Option<u8> {
+pub(crate) fn short_form(options: &VolumeOptions) -> Option<u8> {
     options.copies().filter(|_| options.extensions().is_empty())
 }
 

@@ -10,18 +10,16 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
-use types::{Errno, ObjectId};
+use types::{Errno, Feature, ObjectId};
 
 use crate::bucket::{BucketCounters, Lookup, ObjectRow, ObjectState, counters_key, object_key};
 use crate::keys::{self, KeyReader, kind};
+use crate::level::has_feature;
 use crate::overlay::Overlay;
 use crate::query::Query;
 use crate::row::{self, placement::Record};
 use crate::rows::RowsError;
 use crate::tx::Outcome;
-
-/// The feature level from which all partitions can use the bucket.
-pub const BUCKET_EVERYWHERE_LEVEL: u32 = 2;
 
 impl BucketCounters {
     /// The later of two states of the counters.
@@ -89,7 +87,7 @@ pub fn postpone_death(key: &[u8], value: &mut Vec<u8>, cut: u64) -> Result<(), R
 }
 
 pub(crate) fn follow(over: &mut Overlay<'_>, known: BucketCounters, main: BucketCounters) -> Outcome<()> {
-    if crate::feature_level(over)? < BUCKET_EVERYWHERE_LEVEL {
+    if !has_feature(over, Feature::BucketEverywhere)? {
         return Err(Errno::EOPNOTSUPP.into());
     }
     let floor = row::get::<u64>(over, &floor_key())?.unwrap_or(0);

@@ -4,46 +4,13 @@ use types::VolumeId;
 
 use crate::keys::volume_of_range;
 use crate::replication::ReplicationQuery;
-use crate::{
-    BucketChange, Command, Envelope, PlacementChange, PlacementQuery, Query, SnapshotChange, SnapshotQuery,
-};
+use crate::{Envelope, PlacementQuery, Query, SnapshotChange, SnapshotQuery};
 
 impl Envelope {
     /// The volume that the command is about; the first one, if it needs several in one partition. `None` if it is about the cluster,
     /// creates a volume, or lists extents of any volumes.
     pub fn volume(&self) -> Option<VolumeId> {
-        if let Some(slot) = self.slot {
-            return Some(slot.volume);
-        }
-        match &self.command {
-            Command::SetLimit { volume, .. }
-            | Command::OpenSession { volume, .. }
-            | Command::OpenNumbered { volume, .. }
-            | Command::OpenAdopting { volume, .. }
-            | Command::OpenShared { volume, .. }
-            | Command::JoinShared { volume, .. }
-            | Command::Reopen { volume, .. }
-            | Command::ReopenBeside { volume, .. }
-            | Command::FenceSession { volume, .. }
-            | Command::Policy(volume, ..)
-            | Command::RecordLeases { volume, .. }
-            | Command::RecordScope { volume, .. }
-            | Command::CloseSession { volume, .. }
-            | Command::Settle { volume, .. }
-            | Command::Reclaim { volume, .. }
-            | Command::DeleteVolume { volume }
-            | Command::TwoWay(volume, _)
-            | Command::Placement(
-                PlacementChange::SetCopies { volume, .. }
-                | PlacementChange::SetCode { volume, .. }
-                | PlacementChange::SetReduction { volume, .. }
-                | PlacementChange::SetOptions { volume, .. }
-                | PlacementChange::SetPathPolicies { volume, .. }
-                | PlacementChange::Bucket(BucketChange::SetTier { volume, .. }),
-            ) => Some(*volume),
-            Command::Snapshot(change) => change.volumes().first().copied(),
-            _ => None,
-        }
+        self.slot.map(|slot| slot.volume).or_else(|| self.command.spec().volume)
     }
 }
 

@@ -3,15 +3,16 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 use types::{
-    Epoch, Errno, GroupId, LayoutId, OptionStorage, Redundancy, VolumeChanges, VolumeId, VolumeOption,
-    VolumeOptions,
+    Epoch, Errno, Feature, GroupId, LayoutId, OptionStorage, Redundancy, VolumeChanges, VolumeId,
+    VolumeOption, VolumeOptions,
 };
 
 use super::answer::open_layout;
-use super::{PlacementChange, RECORD_KEY_MAX, RECORD_VALUE_MAX, SET_OPTIONS_LEVEL, Successor};
+use super::{PlacementChange, RECORD_KEY_MAX, RECORD_VALUE_MAX, Successor};
 use crate::command::Reply;
 use crate::groups::{self, SLOTS_MAX};
 use crate::keys::{self, kind};
+use crate::level::has_feature;
 use crate::overlay::Overlay;
 use crate::query::{ExtentRow, GroupSlot, SlotState};
 use crate::row::cluster::{Disk, Group};
@@ -25,7 +26,7 @@ use crate::{level, partitions, path_policies, row};
 pub(crate) fn apply(over: &mut Overlay<'_>, change: &PlacementChange) -> Outcome<Reply> {
     match change {
         PlacementChange::RaiseLevel { level } => return level::raise(over, *level),
-        _ if level::feature_level(over)? < 1 => return Err(Errno::EOPNOTSUPP.into()),
+        _ if !has_feature(over, Feature::Jobs)? => return Err(Errno::EOPNOTSUPP.into()),
         PlacementChange::PutRecord { key, value } => put_record(over, key, value.as_deref())?,
         PlacementChange::CloseGroup { group, successor } => close(over, *group, *successor)?,
         PlacementChange::OpenGroup { group } => open(over, *group)?,
@@ -219,7 +220,7 @@ fn set_by_name(over: &mut Overlay<'_>, volume: VolumeId, changes: &[(Vec<u8>, Ve
         VolumeOption::stored_in(OptionStorage::Volume)
             .any(|option| option.name.as_bytes() == name && option.level <= level)
     };
-    if level < SET_OPTIONS_LEVEL || !changes.iter().all(|(name, _)| is_supported(name)) {
+    if !Feature::SetOptions.is_in(level) || !changes.iter().all(|(name, _)| is_supported(name)) {
         return Err(Errno::EOPNOTSUPP.into());
     }
     let texts = changes.iter().map(|(name, value)| (text(name), text(value))).collect();

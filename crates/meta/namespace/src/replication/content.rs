@@ -1,9 +1,10 @@
 //! Imports the file data of replicated records.
 
 use alloc::vec::Vec;
-use types::{Dseq, Errno, FILE_SIZE_MAX, Ino};
+use types::{Dseq, Errno, FILE_SIZE_MAX, Feature, Ino};
 
 use super::staging::Staging;
+use crate::level::has_feature;
 use crate::limits::INLINE_MAX;
 use crate::map::MapEdit;
 use crate::row::data::{Extent, MapData};
@@ -23,7 +24,7 @@ pub(super) struct Payload<'a>(&'a [ExtentRow]);
 impl<'a> Payload<'a> {
     /// Stores the rows of the payload's new extents. Its other extents must be alive in this volume.
     pub(super) fn bring_in(tx: &mut Tx<'_, '_>, extents: &'a [ExtentRow]) -> Outcome<Payload<'a>> {
-        let (may_share, mut new) = (crate::feature_level(tx.over)? >= 2, Vec::new());
+        let (may_share, mut new) = (has_feature(tx.over, Feature::ArrivalPolicies)?, Vec::new());
         for row in extents {
             let is_shared = may_share
                 && row.id.volume == tx.id

@@ -12,12 +12,13 @@
 
 use alloc::format;
 use alloc::vec::Vec;
-use types::{Errno, Ino, VolumeId};
+use types::{Errno, Feature, Ino, VolumeId};
 
 use super::stored::{self, snapshots_of};
 use super::{Gap, Replication};
 use crate::answer::segments;
 use crate::keys::{self, kind};
+use crate::level::has_feature;
 use crate::overlay::Overlay;
 use crate::row::inode::Inode;
 use crate::rows::{Rows, RowsError};
@@ -73,7 +74,7 @@ fn length(value: &[u8]) -> u32 {
 
 /// Enters a gap that the transfer of `point` has written.
 pub(super) fn note(tx: &mut Tx<'_, '_>, point: u64, gap: Gap) -> Outcome<()> {
-    if crate::feature_level(tx.over)? >= 2 {
+    if has_feature(tx.over, Feature::ReplicationGaps)? {
         let key = key(tx.id, gap.ino, gap.offset);
         let len = tx.get::<Vec<u8>>(&key)?.map_or(0, |known| length(&known)).max(gap.len);
         tx.put(key, &len.to_le_bytes().to_vec());

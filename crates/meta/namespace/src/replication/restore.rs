@@ -7,15 +7,15 @@
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use types::{Errno, VolumeId};
+use types::{Errno, Feature, VolumeId};
 
 use super::stored::{self, Membership};
 use super::{Replication, transfer};
-use crate::backup_plans::LEVEL;
+use crate::level::has_feature;
 use crate::overlay::Overlay;
 use crate::rows::{Rows, RowsError};
 use crate::tx::Outcome;
-use crate::{cluster, deletion, feature_level, is_volume_name, keys, row};
+use crate::{cluster, deletion, is_volume_name, keys, row};
 
 const PREFIX: &str = "restore-";
 
@@ -35,7 +35,7 @@ fn of_volume(rows: &dyn Rows, volume: VolumeId) -> Result<Option<(Vec<u8>, Repli
     let name = membership.map(|membership| membership.replication);
     let Some(name) = name.filter(|name| is_restore_name(name)) else { return Ok(None) };
     let state: Option<Replication> = row::get(rows, &stored::key(&name))?;
-    let has_level = feature_level(rows)? >= LEVEL;
+    let has_level = has_feature(rows, Feature::VolumeBackups)?;
     Ok(state.filter(|state| has_level && state.volumes == [volume]).map(|state| (name, state)))
 }
 

@@ -2,10 +2,11 @@
 
 use alloc::format;
 use alloc::vec::Vec;
-use types::{Errno, VolumeId};
+use types::{Errno, Feature, VolumeId};
 
 use super::SnapshotId;
 use super::keys::{self, entry};
+use crate::level::has_feature;
 use crate::overlay::Overlay;
 use crate::row;
 use crate::row::snapshot::{Lineage, Pruning, Snapshot};
@@ -79,7 +80,7 @@ pub(crate) fn free(over: &mut Overlay<'_>, id: SnapshotId) -> Outcome<()> {
     let Some(snapshot) = row::get::<Snapshot>(over, &keys::snapshot(id))? else { return Ok(()) };
     let is_restored =
         known_lineage(over, id.volume)?.rollback.is_some_and(|rollback| rollback.to == id.number);
-    if is_restored && crate::feature_level(over)? >= 2 {
+    if is_restored && has_feature(over, Feature::RollbackHolds)? {
         return Err(Errno::EAGAIN.into());
     }
     store(over, id, &Snapshot { is_deleted: true, ..snapshot })?;

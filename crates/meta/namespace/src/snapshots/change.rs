@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use types::{Errno, Nanos, SessionId, VolumeId, VolumeOptions};
+use types::{Errno, Feature, Nanos, SessionId, VolumeId, VolumeOptions};
 
 use super::keys::{self, entry};
 use super::{
@@ -12,7 +12,7 @@ use super::{
 use crate::cluster::{self, is_volume_name};
 use crate::command::Reply;
 use crate::keys::{class, kind, numbers_under};
-use crate::level::feature_level;
+use crate::level::{feature_level, has_feature};
 use crate::overlay::Overlay;
 use crate::replication::{restore, roles, stored};
 use crate::row::cluster::VolumeName;
@@ -25,7 +25,7 @@ use crate::wire::Last;
 use crate::{backup_plans, deletion, footprint, row};
 
 pub(crate) fn apply(over: &mut Overlay<'_>, now: Nanos, change: &SnapshotChange) -> Outcome<Reply> {
-    if feature_level(over)? < 1 {
+    if !has_feature(over, Feature::Snapshots)? {
         return Err(Errno::EOPNOTSUPP.into());
     }
     match change {

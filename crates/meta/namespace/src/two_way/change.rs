@@ -1,7 +1,7 @@
 //! Applies a [`TwoWayChange`]. The steps reuse the commands of mounts, so the tree is valid whatever they say.
 
 use alloc::vec::Vec;
-use types::{Errno, Ino, Nanos, SessionId, VolumeId};
+use types::{Errno, Feature, Ino, Nanos, SessionId, VolumeId};
 
 use super::{
     Attributes, Name, STAGING, Step, TwoWayChange, answer, fill, is_own_snapshot, is_two_way, ledger_key,
@@ -9,7 +9,7 @@ use super::{
 use crate::apply::with;
 use crate::command::{Cred, RenameMode, Reply, SetAttr, SetTime, SlotRef, XattrMode};
 use crate::keys::{self, kind};
-use crate::level::feature_level;
+use crate::level::has_feature;
 use crate::names::NewMode;
 use crate::overlay::Overlay;
 use crate::row::session::{Pinned, Session};
@@ -29,7 +29,7 @@ pub(crate) fn apply(
     slot: Option<SlotRef>,
     change: &TwoWayChange,
 ) -> Outcome<Reply> {
-    if feature_level(over)? < 1 {
+    if !has_feature(over, Feature::Replication)? {
         return Err(Errno::EOPNOTSUPP.into());
     }
     if let Some(slot) = slot

@@ -8,7 +8,7 @@ use namespace::{
     Flushed, GROUP_VOLUMES_MAX, LeaseAction, LeaseRequest, LeaseResponse, SNAPSHOTS_MAX, SnapshotChange,
     SnapshotId, SnapshotInfo,
 };
-use types::{ByteSize, Errno, SessionId};
+use types::{ByteSize, Errno, Feature, SessionId};
 use volume_api::{ErrorCode, Refusal};
 
 use super::catalog::Entry;
@@ -85,8 +85,8 @@ pub(crate) async fn take(service: &dyn MetaService, name: &str, volumes: &[Entry
 
 /// Whether the feature level allows snapshots and the trash.
 pub(crate) async fn has_level(service: &dyn MetaService) -> Done<bool> {
-    Ok(service.read(namespace::row_of_level()).await.map_err(unavailable)?
-        != namespace::Answer::Rows(Vec::new()))
+    let level = service.read(namespace::row_of_level()).await.map_err(unavailable)?;
+    Ok(namespace::shows_feature(&level, Feature::Snapshots))
 }
 
 /// Mounts answer flush requests only from feature level 1 on. On one machine, any snapshot command raises the level.

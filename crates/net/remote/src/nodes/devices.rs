@@ -10,14 +10,12 @@ use parking_lot::Mutex;
 use placement::Driver;
 use serde::{Deserialize, Serialize};
 use store::DiskId;
+use types::Feature;
 use uuid::Uuid;
 
 use super::{BEAT, Nodes};
 
 const DEVICE: &str = "device/";
-
-/// The feature level from which the records are written.
-const LEVEL: u32 = 2;
 
 /// The longest path, as `PATH_MAX`.
 const PATH_BYTES_MAX: usize = 4096;
@@ -65,7 +63,7 @@ impl Devices {
 
     /// Writes the changes. After an error, the next call continues.
     async fn save(&self, driver: &Driver) {
-        while driver.level() >= LEVEL {
+        while driver.has(Feature::NodeRecords) {
             let (disk, device) = {
                 let mut state = self.0.lock();
                 let Some(disk) = state.unsaved.pop_first() else { return };

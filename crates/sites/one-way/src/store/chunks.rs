@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use futures_util::{StreamExt, stream};
 use namespace::replication::{Gap, PAYLOAD_MAX, Record};
 use namespace::{ExtentRow, Fingerprint};
-use types::{ExtentId, Ino, PathPolicy};
+use types::{ExtentId, Feature, Ino, PathPolicy};
 
 use crate::protocol::WINDOW;
 use crate::site::EXTENTS_AT_ONCE;
@@ -99,7 +99,7 @@ impl Chunks {
         records: &[Record],
         intake: &Intake,
     ) -> Result<(), Error> {
-        if !intake.is_at_level_2() {
+        if !intake.has(Feature::ReplicationGaps) {
             let why = "the primary has a damaged file; finish the secondary's upgrade to continue without it";
             return Err(Error::new(ErrorKind::Mismatch, why));
         }

@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use namespace::two_way::{Attributes, Name, Node};
 use namespace::{Answer, Query, wire_struct};
 use one_way::SkippedFiles;
-use types::{Ino, Nanos, printable};
+use types::{Feature, Ino, Nanos, printable};
 
 pub(crate) use self::retry::{carry_over, forget_sent};
 pub(crate) use self::substitute::{are_skipped, can_skip, skip};
@@ -114,7 +114,7 @@ impl Substitute {
 /// Whether the ledger may have entries that release 0.2 cannot read.
 pub(crate) async fn has_level(volume: &Volume<'_>) -> Result<bool> {
     let answer = volume.metadata.read(namespace::row_of_level()).await?;
-    Ok(matches!(answer, Answer::Rows(rows) if namespace::level_in(&rows).is_ok_and(|level| level >= 2)))
+    Ok(namespace::shows_feature(&answer, Feature::ReplicationGaps))
 }
 
 /// The next page of the ledger's entries.
