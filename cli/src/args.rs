@@ -26,6 +26,7 @@ mod export;
 mod gateway;
 mod help;
 mod job;
+mod key;
 mod lock;
 mod metadata;
 mod migrate;
@@ -67,6 +68,7 @@ pub use gateway::{
     NfsDataArgs, S3Args, SmbArgs,
 };
 pub use job::{JobArgs, JobWhat, PolicyArgs, PolicyWhat, Rate, ScrubArgs, ScrubWhat};
+pub use key::{KeyArgs, KeyWhat};
 pub use lock::{LockArgs, LockWhat};
 pub use metadata::{BackupArgs, MetadataArgs, MetadataWhat, ReleaseArgs, RestoreArgs, ServeMetadataArgs};
 pub use migrate::{MigrateArgs, MigrateCopyArgs, SelectionArgs};
@@ -201,6 +203,8 @@ pub enum Command {
     Job(JobArgs),
     /// Show or change the storage policy of a volume.
     Policy(PolicyArgs),
+    /// List, restore or delete the earlier keys of an encrypted volume.
+    Key(KeyArgs),
     /// Show how much data of each volume is hot, warm, cold or only in the bucket.
     Heat(HeatArgs),
     /// Show or test the S3 bucket, take it over, or change its recovery key.

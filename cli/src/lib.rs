@@ -16,6 +16,7 @@
 //! | `volume_backup` | `holdfast backup` |
 //! | `migrate` | `holdfast migrate`, and the command in its pod |
 //! | `disk`, `node`, `job`, `policy`, `scrub` | the commands that move and verify data |
+//! | `key` | `holdfast key` |
 //! | `location` | where the data of a volume is, by node and class |
 //! | `links` | the table of links in `holdfast status` |
 //! | `server` | requests to an admin socket, or through the kubeconfig to the operator |
@@ -60,6 +61,7 @@ mod gateway;
 pub mod heat;
 pub mod job;
 mod join;
+mod key;
 mod links;
 mod local;
 mod location;
@@ -140,6 +142,7 @@ pub fn run() -> ExitCode {
         Command::Node(args) => node::run(&args),
         Command::Job(args) => job::run(&args),
         Command::Policy(args) => policy::run(&args),
+        Command::Key(args) => key::run(&args),
         Command::Heat(args) => heat::run(&args),
         Command::Bucket(args) => bucket::run(&args.what),
         Command::Rebuild(args) => rebuild::run(&args),

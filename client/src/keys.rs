@@ -27,7 +27,9 @@ pub enum UnlockError {
     #[error("no key was given; name a Secret in the StorageClass, or pass --key-file")]
     NoMasterKey,
     /// The master keys cannot unwrap the volume's key.
-    #[error("the Secret or key file does not fit: {0}")]
+    #[error(
+        "the Secret or key file does not fit: {0}; if it is right, look for an earlier key with `holdfast key list`"
+    )]
     Master(#[from] KeyError),
     /// The key file or the holder's memory cannot be used.
     #[error(transparent)]
@@ -118,6 +120,10 @@ pub(crate) async fn unwrap(
                 return Ok(key);
             }
             Reply::Failed(Errno::EAGAIN) => {}
+            Reply::Failed(Errno::EDQUOT) => {
+                tracing::warn!(volume = %session.info().volume, "cannot rotate the key of a volume that has too many earlier keys; see `holdfast key list`");
+                return Ok(key);
+            }
             _ => return Err(UnlockError::Service),
         }
     }

@@ -5,6 +5,7 @@ mod admission;
 mod backups;
 mod bucket;
 mod estimate;
+mod keys;
 mod leases;
 mod level;
 mod overview;
@@ -157,6 +158,7 @@ impl Backend {
             service,
             driver,
             leases: self.leases.get().map(|leases| self.route(leases.clone(), Access::Inspection)),
+            lease_server: self.leases.get().cloned(),
             scrub: self.scrub.control(),
             meter: self.meter.clone(),
             readability: self.readability.monitor.clone(),

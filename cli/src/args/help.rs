@@ -26,6 +26,7 @@ pub(super) const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
             "session",
             "lock",
             "metadata",
+            "key",
             "cert",
             "token",
             "client",

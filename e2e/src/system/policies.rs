@@ -35,6 +35,7 @@ type Test = (&'static str, fn(&Path) -> anyhow::Result<()>);
 const TESTS: &[Test] = &[
     ("compression and deduplication save space, and can be changed", reduction),
     ("an encrypted volume leaves no plaintext, and needs its key", encryption::no_plaintext),
+    ("an overwritten key is restored", encryption::earlier_key),
     ("a restore finds data that was encoded after the backup", restore::after_encoding),
     ("directories override the policy of their volume", paths::override_the_volume),
 ];

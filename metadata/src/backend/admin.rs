@@ -21,6 +21,8 @@ pub struct Admin {
     pub(super) driver: Arc<Driver>,
     /// The service as mounts use it, once they are served.
     pub(super) leases: Option<Arc<dyn MetaService>>,
+    /// It knows the names of nodes.
+    pub(super) lease_server: Option<Arc<lease_server::LeaseServer>>,
     pub(super) scrub: ScrubControl,
     pub(super) meter: Arc<volumes::Meter>,
     pub(super) protector: Option<Arc<crate::protection::Protector>>,
@@ -72,13 +74,17 @@ impl Admin {
                     Err(error) => AdminAnswer::later(format!("{error:#}")),
                 }
             }
+            AdminRequest::Keys(request) => self
+                .keys(&call.by, request)
+                .await
+                .unwrap_or_else(|error| AdminAnswer::later(format!("{error:#}"))),
             AdminRequest::DamagedFiles => AdminAnswer::Checked(self.readability.damaged_files()),
             AdminRequest::Policy { volume } => self.policy(&volume).await,
             _ => self.driver.admin(call).await,
         }
     }
 
-    async fn service(&self) -> Arc<dyn MetaService> {
+    pub(super) async fn service(&self) -> Arc<dyn MetaService> {
         match self.leases.clone() {
             Some(leases) => leases,
             None => GroupProvisioner::start(self.service.clone(), Arc::clone(&self.driver), &[]).await,

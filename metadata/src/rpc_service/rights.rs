@@ -294,6 +294,10 @@ pub(super) fn of_query(caller: &Caller, query: &Query) -> Result<Right, Refused>
         (About::Driver, _) => {
             Err(Refused(Refusal::NotAllowed, "only the metadata service itself may send this query".into()))
         }
+        // Retired master keys would unwrap them.
+        (About::Volume(volume), Role::Client) if namespace::reads_earlier_keys(query, volume) => {
+            Err(Refused(Refusal::NotAllowed, "a node may not read the earlier keys of a volume".into()))
+        }
         // A fenced node may have no session of the volume.
         (_, Role::Client) if namespace::node_of_fence_query(query) == Some(caller.node) => Ok(Right::Granted),
         (_, Role::Operator)

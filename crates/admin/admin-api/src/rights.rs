@@ -5,6 +5,7 @@ use status::access::AccessRequest;
 use status::admin::AdminRequest;
 use status::ca::CaRequest;
 use status::conflict::ConflictAction;
+use status::keys::{KeyAction, KeyRequest};
 use status::replication::ReplicationRequest;
 use status::scrub::ScrubRequest;
 use status::snapshot::SnapshotRequest;
@@ -33,6 +34,7 @@ pub(crate) fn need_of(request: &AdminRequest) -> Need {
         | AdminRequest::Stretch { change: None }
         | AdminRequest::Heat { .. }
         | AdminRequest::Policy { .. }
+        | AdminRequest::Keys(KeyRequest { action: KeyAction::List, .. })
         | AdminRequest::PathPolicies { .. }
         | AdminRequest::Access(AccessRequest::List)
         | AdminRequest::Backups(status::backup::BackupRequest::List)
@@ -77,6 +79,7 @@ pub(crate) fn volumes_in(request: &mut AdminRequest) -> Vec<&mut String> {
         | AdminRequest::PathPolicies { volume }
         | AdminRequest::SetPathPolicy { volume, .. }
         | AdminRequest::Policy { volume }
+        | AdminRequest::Keys(KeyRequest { volume, .. })
         | AdminRequest::Snapshot(
             SnapshotRequest::List { volume: Some(volume) }
             | SnapshotRequest::Delete { volume, .. }

@@ -171,6 +171,8 @@ pub enum AdminRequest {
     Replication(crate::replication::ReplicationRequest),
     /// Lists or resolves conflicts of two-way replication: [`AdminAnswer::Conflicts`].
     Conflict(crate::conflict::ConflictRequest),
+    /// Lists, restores or deletes earlier keys of an encrypted volume: [`AdminAnswer::Keys`].
+    Keys(crate::keys::KeyRequest),
     /// Lists or changes the protected metadata backups: [`AdminAnswer::Backups`].
     Backups(crate::backup::BackupRequest),
     /// Shows or changes volume backups, their targets and their plans: [`AdminAnswer::VolumeBackup`].
@@ -240,6 +242,8 @@ pub enum AdminAnswer {
     Sites(crate::replication::SitesReport),
     /// Conflicts of two-way replication.
     Conflicts(crate::conflict::ConflictPage),
+    /// The keys of a volume.
+    Keys(crate::keys::KeysReport),
     /// Protected metadata backups.
     Backups(crate::backup::ProtectedBackups),
     /// Volume backups, their targets or their plans.

@@ -32,6 +32,7 @@
 //! | `modify`, `options` | the request that modifies a volume; the table of volume options, and their values |
 //! | `snapshot` | requests about snapshots, and their reports |
 //! | `replication` | requests about other sites and replications, and their state |
+//! | `keys` | requests about the earlier keys of encrypted volumes |
 //! | `conflict` | requests about the conflicts of two-way replication |
 //! | `access` | requests that revoke and admit nodes |
 //! | `text` | durations, counts and lists in sentences |
@@ -55,6 +56,7 @@ pub mod conflict;
 pub mod damage;
 pub mod devices;
 pub mod finding;
+pub mod keys;
 pub mod kubernetes;
 mod leases;
 pub mod location;

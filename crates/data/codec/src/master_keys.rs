@@ -36,7 +36,7 @@ pub enum KeyError {
     #[error("its key {0} is not the one that protects the volume")]
     Wrong(u32),
     /// The wrapped key has another format.
-    #[error("the volume's key was stored by a newer release")]
+    #[error("the volume's key is damaged, or was stored by a newer release")]
     Format,
 }
 

@@ -101,7 +101,7 @@ impl Driver {
             AdminRequest::Stretch { change } => self.change_stretch(change, by).await,
             AdminRequest::Volume(_)
             | AdminRequest::Snapshot(_)
-            | AdminRequest::Conflict(_)
+            | AdminRequest::Conflict(_) | AdminRequest::Keys(_)
             | AdminRequest::Backups(_)
             | AdminRequest::VolumeBackup(_)
             | AdminRequest::DamagedFiles

@@ -17,13 +17,11 @@ pub async fn fence_command(
     volume: VolumeId,
     session: SessionId,
 ) -> Result<Command, CallError> {
-    Ok(
-        match namespace::shows_feature(&service.read(namespace::row_of_level()).await?, Feature::FenceRecords)
-        {
-            true => Command::FenceSession { volume, session },
-            false => Command::CloseSession { volume, session },
-        },
-    )
+    let level = service.read(namespace::row_of_level()).await?;
+    Ok(match namespace::shows_feature(&level, Feature::FenceRecords) {
+        true => Command::FenceSession { volume, session },
+        false => Command::CloseSession { volume, session },
+    })
 }
 
 /// The command that closes a session for good, without the help of its mount.

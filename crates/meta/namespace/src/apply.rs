@@ -68,7 +68,7 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
         Command::SlotAbsent { group, disk } => groups::slot_absent(over, *group, disk),
         Command::TakeSlot { group, old, new } => groups::take_slot(over, *group, old, new),
         Command::RetireDisk { disk } => groups::retire_disk(over, disk),
-        Command::Placement(change) => placement::change::apply(over, change),
+        Command::Placement(change) => placement::change::apply(over, now, change),
         Command::Snapshot(change) => snapshots::change::apply(over, now, change),
         Command::CreateVolume { name, limit, hash_key, mode, cred } => {
             let (limit, hash_key, mode, cred) = (*limit, *hash_key, *mode, *cred);
@@ -123,7 +123,9 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
         Command::FenceSession { volume, session } => {
             with(over, now, *volume, |tx| crate::fenced::fence(tx, *session))
         }
-        Command::Policy(volume, session, change) => crate::policy::apply(over, *volume, *session, change),
+        Command::Policy(volume, session, change) => {
+            crate::policy::apply(over, now, *volume, *session, change)
+        }
         Command::RecordScope { volume, session, highest, scope } => {
             with(over, now, *volume, |tx| crate::lease_scope::record(tx, *session, *highest, scope))
         }

@@ -33,6 +33,7 @@ use crate::row::placement::{Closed, Level, OpenLayout, Record};
 use crate::row::volume::Volume;
 use crate::rows::{Rows, RowsError};
 use crate::snapshots::layered::Layered;
+use crate::volume_key;
 use crate::wire::Wire;
 
 /// The most problems that one check reports. The first ones are the most useful.
@@ -332,6 +333,8 @@ impl Check<'_> {
 
     fn volume(&mut self) -> Result<(), RowsError> {
         self.unknown_kinds()?;
+        self.one::<Vec<u8>>(&volume_key::key(self.id))?;
+        self.one::<volume_key::Earlier>(&volume_key::earlier_key(self.id))?;
         self.each(kind::LEDGER, |_, _, _: Vec<u8>| {})?;
         let key = keys::volume(self.id);
         let mut volume = None;

@@ -30,6 +30,7 @@ use crate::row::volume::{AttributeBytes, Volume};
 use crate::snapshots::keys::{entry, in_volume, is_versioned, of_indexed, of_version};
 use crate::snapshots::layered::TOMBSTONE;
 use crate::snapshots::{Retention, Trashed};
+use crate::volume_key::{EARLIER, Earlier};
 use crate::wire::Wire;
 
 /// A key in hexadecimal.
@@ -92,6 +93,7 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
             )
         }),
         kind::ATTRIBUTE_BYTES => body::<AttributeBytes>(value),
+        kind::KEY if !rest.at_end() => with::<Earlier>(value, |row| format!("{} keys", row.keys.len())),
         kind::KEY | kind::LEDGER => with::<Vec<u8>>(value, |bytes| format!("{} bytes", bytes.len())),
         kind::PATH_POLICIES => {
             with::<Vec<(types::Ino, types::PathPolicy)>>(value, |policies| format!("{policies:?}"))
@@ -225,7 +227,8 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::VOLUME => "volume".to_string(),
         kind::ATTRIBUTE_BYTES => "attribute bytes".to_string(),
         kind::LEDGER => format!("replication ledger {}", key_text(rest.rest())),
-        kind::KEY => "wrapped key".to_string(),
+        kind::KEY if rest.at_end() => "wrapped key".to_string(),
+        kind::KEY => (rest.byte()? == EARLIER).then(|| "earlier keys".to_string())?,
         kind::PATH_POLICIES => "path policies".to_string(),
         kind::FINGERPRINT => format!("fingerprint {:02x?}", rest.rest()),
         kind::FINGERPRINTED => format!("fingerprint of extent {}", rest.extent()?),

@@ -249,5 +249,5 @@ pub use snapshots::{
 pub use targets::{TargetName, Targets};
 pub use time::{is_far_ahead, next_time};
 pub use types::FEATURE_LEVEL;
-pub use volume_key::{row_of_key, wrapped_key};
+pub use volume_key::{EarlierKey, KeyChange, lookup_keys, reads_earlier_keys, row_of_key, wrapped_key};
 pub use wire::DecodeError;

@@ -154,6 +154,13 @@ pub enum PlacementChange {
         /// Names from [`types::VOLUME_OPTIONS`] and their new values, as UTF-8.
         changes: Vec<(Vec<u8>, Vec<u8>)>,
     },
+    /// Restores or deletes earlier keys of an encrypted volume. Needs feature level 3.
+    Keys {
+        /// The volume.
+        volume: VolumeId,
+        /// The change.
+        change: crate::KeyChange,
+    },
     /// Adds a pinned group: `Group`. It has one slot, and holds only the data of volumes that are bound to the disk's node. Needs
     /// feature level 2. Otherwise as [`Command::AddGroup`](crate::Command).
     AddPinnedGroup {

@@ -1,7 +1,7 @@
 //! The state that mounts store in the metadata for their volume's storage policy.
 
 use alloc::vec::Vec;
-use types::{ExtentId, Feature, SessionId, VolumeId};
+use types::{ExtentId, Feature, Nanos, SessionId, VolumeId};
 
 use crate::command::Reply;
 use crate::level::has_feature;
@@ -14,7 +14,8 @@ use crate::{Fingerprint, fingerprints, keys, path_policies, row, volume_key};
 /// A change by a mount: `Done`, or `Fenced` if its session is closed. From feature level 1 on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PolicyChange {
-    /// Replaces the wrapped key of an encrypted volume. `EAGAIN` if another mount has changed it first.
+    /// Replaces the wrapped key of an encrypted volume. `EAGAIN` if another mount has changed it first, and `EDQUOT`
+    /// if the volume has too many [earlier keys](crate::EarlierKey).
     SetKey {
         /// The expected current key; empty when the first key is set.
         old: Vec<u8>,
@@ -40,6 +41,7 @@ wire_enum!(PolicyChange {
 
 pub(crate) fn apply(
     over: &mut Overlay<'_>,
+    now: Nanos,
     volume: VolumeId,
     session: SessionId,
     change: &PolicyChange,
@@ -47,11 +49,11 @@ pub(crate) fn apply(
     if !has_feature(over, Feature::Policies)? {
         return Err(types::Errno::EOPNOTSUPP.into());
     }
-    if row::get::<Session>(over, &keys::session(volume, session))?.is_none() {
+    let Some(Session { node, .. }) = row::get::<Session>(over, &keys::session(volume, session))? else {
         return Ok(Reply::Fenced);
-    }
+    };
     match change {
-        PolicyChange::SetKey { old, new } => volume_key::set(over, volume, old, new),
+        PolicyChange::SetKey { old, new } => volume_key::set(over, now, volume, node, old, new),
         PolicyChange::Index(extents) => fingerprints::index(over, volume, extents),
         PolicyChange::CheckOptions => Ok(Reply::Done),
         PolicyChange::ReviewPaths if !has_feature(over, Feature::ArrivalPolicies)? => {

@@ -25,6 +25,7 @@ mod shared;
 mod snapshots;
 mod time;
 mod uses;
+mod volume_keys;
 
 use alloc::collections::BTreeMap;
 use alloc::vec;

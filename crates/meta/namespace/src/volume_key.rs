@@ -1,24 +1,82 @@
 //! The key of an encrypted volume (row kind `K`), wrapped by a master key. The service cannot unwrap it.
 //!
 //! The row has no versions, so no snapshot keeps a key under a master key that was rotated out.
+//!
+//! The service cannot tell a rotation from a mount that stores garbage. So a second row keeps every key that was replaced,
+//! until an administrator deletes it. When that row is full, the key stays as it is: dropping the oldest would let a node
+//! push the good key out. Nodes cannot read the row, so a retired master key unlocks nothing for them.
 
 use alloc::vec;
 use alloc::vec::Vec;
-use types::{Errno, VolumeId};
+use types::{Errno, Feature, Nanos, VolumeId};
 
+use crate::Lookup;
 use crate::command::Reply;
 use crate::keys::{self, kind};
+use crate::level::has_feature;
 use crate::overlay::Overlay;
 use crate::query::Query;
 use crate::row::{self, volume::Volume};
 use crate::rows::RowsError;
-
 use crate::tx::Outcome;
+use crate::wire::{wire_enum, wire_struct};
 
 /// The longest wrapped key.
 const WRAPPED_MAX: usize = 1_024;
 
-fn key(volume: VolumeId) -> Vec<u8> {
+/// The most bytes of earlier keys that mounts can cause: about 350 rotations.
+const EARLIER_BYTES_MAX: usize = 32 << 10;
+
+/// The byte that follows the kind in the key of the row of earlier keys.
+pub(crate) const EARLIER: u8 = 1;
+
+/// A wrapped key that was replaced.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct EarlierKey {
+    /// Counts from 1 in each volume, and is not reused.
+    pub number: u32,
+    /// When it was first replaced.
+    pub replaced: Nanos,
+    /// The node that replaced it, or `None` for an administrator.
+    pub node: Option<u64>,
+    /// The wrapped key.
+    pub wrapped: Vec<u8>,
+}
+wire_struct!(EarlierKey { number, replaced, node, wrapped });
+
+/// The row of earlier keys, oldest first.
+#[derive(Default)]
+pub(crate) struct Earlier {
+    last_number: u32,
+    pub(crate) keys: Vec<EarlierKey>,
+}
+wire_struct!(Earlier { last_number, keys });
+
+impl Earlier {
+    fn keep(&mut self, wrapped: Vec<u8>, replaced: Nanos, node: Option<u64>) -> Outcome<()> {
+        if !wrapped.is_empty() && !self.keys.iter().any(|key| key.wrapped == wrapped) {
+            self.last_number = self.last_number.checked_add(1).ok_or(Errno::EOVERFLOW)?;
+            self.keys.push(EarlierKey { number: self.last_number, replaced, node, wrapped });
+        }
+        Ok(())
+    }
+}
+
+/// An administrator's change of a volume's keys. `ENOENT` if the volume has never had an earlier key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum KeyChange {
+    /// Makes the earlier key with this number current, and keeps the one that it replaces. `ENOENT` if there is none.
+    Restore(u32),
+    /// Deletes the earlier keys with these numbers.
+    Delete(Vec<u32>),
+}
+wire_enum!(KeyChange { 1 => Restore(number), 2 => Delete(numbers) });
+
+pub(crate) fn earlier_key(volume: VolumeId) -> Vec<u8> {
+    keys::with(volume, kind::KEY, &[&[EARLIER]])
+}
+
+pub(crate) fn key(volume: VolumeId) -> Vec<u8> {
     keys::prefix(volume, kind::KEY)
 }
 
@@ -35,24 +93,89 @@ pub fn wrapped_key(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<u8>, RowsError> {
     rows.first().map_or(Ok(Vec::new()), |(key, value)| row::parse(key, value))
 }
 
-/// Replaces the wrapped key `old` by `new`. `EAGAIN` if the stored key is neither of the two.
-pub(crate) fn set(over: &mut Overlay<'_>, volume: VolumeId, old: &[u8], new: &[u8]) -> Outcome<Reply> {
+/// Looks up a volume's current wrapped key and its earlier ones.
+pub fn lookup_keys(volume: VolumeId) -> Lookup<(Vec<u8>, Vec<EarlierKey>)> {
+    (Query::RowsAt { keys: vec![key(volume), earlier_key(volume)] }, |rows| {
+        let (mut current, mut earlier) = (Vec::new(), Earlier::default());
+        for (key, value) in rows {
+            match key.len() == keys::PREFIX {
+                true => current = row::parse(key, value)?,
+                false => earlier = row::parse(key, value)?,
+            }
+        }
+        Ok((current, earlier.keys))
+    })
+}
+
+/// Whether a query for rows includes the earlier keys of a volume.
+pub fn reads_earlier_keys(query: &Query, volume: VolumeId) -> bool {
+    match query {
+        Query::Rows { from, to, .. } => (from..to).contains(&&earlier_key(volume)),
+        Query::RowsAt { keys } => keys.contains(&earlier_key(volume)),
+        _ => false,
+    }
+}
+
+/// Replaces the wrapped key `old` by `new`. `EAGAIN` if the stored key is neither of the two, and `EDQUOT` if
+/// there is no room to keep it.
+pub(crate) fn set(
+    over: &mut Overlay<'_>,
+    now: Nanos,
+    volume: VolumeId,
+    node: u64,
+    old: &[u8],
+    new: &[u8],
+) -> Outcome<Reply> {
     let options = row::get::<Volume>(over, &keys::volume(volume))?.and_then(|volume| volume.options.0);
     if !options.is_some_and(|options| options.is_encrypted()) || !(1..=WRAPPED_MAX).contains(&new.len()) {
         return Err(Errno::EINVAL.into());
     }
-    let now: Vec<u8> = row::get(over, &key(volume))?.unwrap_or_default();
-    if now != old && now != new {
+    let current: Vec<u8> = row::get(over, &key(volume))?.unwrap_or_default();
+    if current != old && current != new {
         return Err(Errno::EAGAIN.into());
+    }
+    if !current.is_empty() && current != new && has_feature(over, Feature::EarlierKeys)? {
+        let mut earlier: Earlier = row::get(over, &earlier_key(volume))?.unwrap_or_default();
+        earlier.keep(current, now, Some(node))?;
+        let value = row::value(&earlier);
+        if value.len() > EARLIER_BYTES_MAX {
+            return Err(Errno::EDQUOT.into());
+        }
+        over.put(earlier_key(volume), value);
     }
     over.put(key(volume), row::value(&new.to_vec()));
     Ok(Reply::Done)
 }
 
-/// Copies the source's wrapped key to a clone, which needs it to read the extents that they share.
+/// Applies a [`KeyChange`]. A restore works also when the row is full.
+pub(crate) fn change(
+    over: &mut Overlay<'_>,
+    now: Nanos,
+    volume: VolumeId,
+    change: &KeyChange,
+) -> Outcome<()> {
+    let mut earlier: Earlier = row::get(over, &earlier_key(volume))?.ok_or(Errno::ENOENT)?;
+    match change {
+        KeyChange::Restore(number) => {
+            // Without this row, the volume's deletion has passed it, and would leave a new one behind.
+            let current = row::get(over, &key(volume))?.ok_or(Errno::ENOENT)?;
+            let found = earlier.keys.iter().find(|key| key.number == *number).ok_or(Errno::ENOENT)?;
+            over.put(key(volume), row::value(&found.wrapped));
+            earlier.keep(current, now, None)?;
+        }
+        KeyChange::Delete(numbers) => earlier.keys.retain(|key| !numbers.contains(&key.number)),
+    }
+    over.put(earlier_key(volume), row::value(&earlier));
+    Ok(())
+}
+
+/// Copies the source's wrapped keys to a clone, which needs one of them to read the extents that they share.
 pub(crate) fn inherit(over: &mut Overlay<'_>, source: VolumeId, clone: VolumeId) -> Result<(), RowsError> {
     if let Some(wrapped) = row::get::<Vec<u8>>(over, &key(source))? {
         over.put(key(clone), row::value(&wrapped));
+    }
+    if let Some(earlier) = row::get::<Earlier>(over, &earlier_key(source))? {
+        over.put(earlier_key(clone), row::value(&earlier));
     }
     Ok(())
 }

@@ -73,14 +73,18 @@ impl LocalStorage {
             let Some(session) = writer.filter(|_| codec::version_of(&old) != Some(master.current())) else {
                 return Ok(key);
             };
-            let change =
-                PolicyChange::SetKey { old, new: master.wrap(&key.unwrap_or_else(VolumeKey::generate)) };
+            let key = key.unwrap_or_else(VolumeKey::generate);
+            let change = PolicyChange::SetKey { old, new: master.wrap(&key) };
             match self
                 .service
                 .call(Envelope { slot: None, command: Command::Policy(volume, session, change) })
                 .await?
             {
                 Reply::Done | Reply::Failed(Errno::EAGAIN) => {}
+                Reply::Failed(Errno::EDQUOT) => {
+                    tracing::warn!(%volume, "cannot rotate the key of a volume that has too many earlier keys; see `holdfast key list`");
+                    return Ok(Some(key));
+                }
                 other => bail!("cannot store its key: {other:?}"),
             }
         }

@@ -159,6 +159,7 @@ const EXCLUDED: &[(&str, &[&str])] = &[
     ),
     ("it changes who may connect, and no data", &["cert", "token", "node revoke", "node admit"]),
     ("it is another spelling of `node zone` or `job limit`", &["node set", "job set"]),
+    ("it needs a replaced key; the stage `policies` tests it", &["key"]),
     ("it changes only when the scrub runs", &["scrub pause", "scrub resume"]),
     ("it acts on a mount, and not on stored data", &["client", "sync", "bench"]),
     ("it needs several metadata replicas; the stage `nodes` tests it", &["metadata remove"]),

@@ -104,3 +104,42 @@ pub fn no_plaintext(dir: &Path) -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+/// A mount wraps the key with a master key that nobody keeps.
+pub fn earlier_key(dir: &Path) -> anyhow::Result<()> {
+    let (mut up, key_file) = (Up::in_folder(dir, "256MiB"), dir.join("keys"));
+    let (unmounted, good) = (up.clone(), format!("1:{}\n", "a".repeat(32)));
+    let mount = with_volume(&mut up, "secret", "--encryption aes-256-gcm")?;
+    up.args.push(format!("--key-file={}", key_file.display()));
+    fs::write(&key_file, &good)?;
+    let served = up.start()?;
+    write_synced(&mount.join("file"), SECRET.as_bytes())?;
+    up.ask("snapshot create first secret")?;
+    served.stop()?;
+    fs::write(&key_file, format!("{good}2:{}", "b".repeat(32)))?;
+    let (served, backup) = (up.start()?, dir.join("backup"));
+    up.ask(&format!("metadata backup {}", backup.display()))?;
+    served.stop()?;
+    fs::write(&key_file, &good)?;
+    refused(up.start().map(|_| String::new()), "holdfast key list")?;
+    up.ask(&format!("metadata restore {}", backup.display()))?;
+
+    let served = unmounted.start()?;
+    up.ask("volume clone secret@first copy")?;
+    refused(up.ask("key list default"), "not encrypted")?;
+    refused(up.ask("key restore secret 2"), "no such key")?;
+    refused(up.ask("key delete secret 1 2 --yes"), "no key 2")?;
+    for volume in ["secret", "copy"] {
+        up.ask(&format!("key restore {volume} 1"))?;
+    }
+    up.ask("key delete secret 2 --yes")?;
+    let keys: status::keys::KeysReport = serde_json::from_str(&up.ask("key list secret --json")?)?;
+    ensure!(matches!(&keys.earlier[..], [only] if only.current && only.replaced_by.is_some()), "{keys:?}");
+    served.stop()?;
+
+    let copy = up.also_mount("copy")?;
+    let served = up.start()?;
+    [mount, copy].iter().try_for_each(|mount| has(&mount.join("file"), SECRET.as_bytes()))?;
+    served.stop()?;
+    up.fsck()
+}

@@ -374,3 +374,18 @@ fn only_a_replicator_takes_backups_and_it_changes_no_plan() {
         assert_eq!(told(of_query(&callers[0], &query)), Ok(Right::OfExported(VOLUME)));
     }
 }
+
+#[test]
+fn no_node_reads_or_changes_earlier_keys() {
+    let from = [&[1][..], &VOLUME.0.to_be_bytes(), b"K"].concat();
+    let range = Query::Rows { to: [&from[..], &[9]].concat(), from, max: 9 };
+    let change = namespace::KeyChange::Delete(vec![1]);
+    let delete = Command::Placement(namespace::PlacementChange::Keys { volume: VOLUME, change });
+    for role in [Role::Client, Role::Agent, Role::Replicator] {
+        let caller = Caller { role, node: NODE };
+        assert_eq!(told(of_command(&caller, &sent(&delete, false))), NONE);
+        for query in [&range, &namespace::lookup_keys(VOLUME).0] {
+            assert_eq!(told(of_query(&caller, query)), NONE);
+        }
+    }
+}

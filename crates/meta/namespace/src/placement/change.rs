@@ -3,7 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 use types::{
-    Epoch, Errno, Feature, GroupId, LayoutId, OptionStorage, Redundancy, VolumeChanges, VolumeId,
+    Epoch, Errno, Feature, GroupId, LayoutId, Nanos, OptionStorage, Redundancy, VolumeChanges, VolumeId,
     VolumeOption, VolumeOptions,
 };
 
@@ -23,7 +23,7 @@ use crate::tx::Outcome;
 use crate::wire::Last;
 use crate::{level, partitions, path_policies, row};
 
-pub(crate) fn apply(over: &mut Overlay<'_>, change: &PlacementChange) -> Outcome<Reply> {
+pub(crate) fn apply(over: &mut Overlay<'_>, now: Nanos, change: &PlacementChange) -> Outcome<Reply> {
     match change {
         PlacementChange::RaiseLevel { level } => return level::raise(over, *level),
         _ if !has_feature(over, Feature::Jobs)? => return Err(Errno::EOPNOTSUPP.into()),
@@ -67,6 +67,7 @@ pub(crate) fn apply(over: &mut Overlay<'_>, change: &PlacementChange) -> Outcome
         }
         PlacementChange::SetOptions { volume, changes } => set_by_name(over, *volume, changes)?,
         PlacementChange::SetPathPolicies { volume, policies } => path_policies::set(over, *volume, policies)?,
+        PlacementChange::Keys { volume, change } => crate::volume_key::change(over, now, *volume, change)?,
         PlacementChange::Relabel { extents } => path_policies::relabel(over, extents)?,
         PlacementChange::Bucket(change) => crate::bucket::change::apply(over, change)?,
         PlacementChange::Partitions(change) => partitions::apply(over, *change)?,

@@ -55,6 +55,7 @@ wire_enum!(PlacementChange {
     18 => Partitions(change),
     32 => Backups(change),
     33 => SetOptions { volume, changes },
+    34 => Keys { volume, change },
     40 => AddPinnedGroup { disk },
 });
 

@@ -1,0 +1,67 @@
+//! Lists, restores and deletes the earlier keys of encrypted volumes.
+
+use anyhow::bail;
+use namespace::{Answer, Command, EarlierKey, Envelope, KeyChange, PlacementChange, Reply};
+use status::admin::AdminAnswer;
+use status::keys::{EarlierKeyReport, KeyAction, KeyRequest, KeysReport};
+use status::problem::Code;
+use types::Errno;
+
+use super::admin::Admin;
+
+impl Admin {
+    /// Carries out a request. An error means that it may be repeated.
+    pub(super) async fn keys(&self, by: &str, request: KeyRequest) -> anyhow::Result<AdminAnswer> {
+        let (service, name) = (self.service().await, &request.volume);
+        let volume =
+            match volumes::volume_named(service.as_ref(), name).await?.filter(|volume| volume.holds_data()) {
+                Some(volume) if volume.options.is_encrypted() => volume.id,
+                Some(_) => {
+                    return Ok(AdminAnswer::coded(Code::Invalid, format!("volume {name} is not encrypted")));
+                }
+                None => {
+                    let why =
+                        format!("volume {name} does not exist; `holdfast volume list` shows the volumes");
+                    return Ok(AdminAnswer::coded(Code::NotFound, why));
+                }
+            };
+        let change = match &request.action {
+            KeyAction::List => None,
+            KeyAction::Restore(number) => Some(KeyChange::Restore(*number)),
+            KeyAction::Delete(numbers) => Some(KeyChange::Delete(numbers.clone())),
+        };
+        if let Some(change) = change {
+            let command = Command::Placement(PlacementChange::Keys { volume, change });
+            match service.call(Envelope { slot: None, command }).await? {
+                Reply::Done => tracing::info!(by, ?request, "changed the keys of a volume"),
+                // Below their feature level, there are no earlier keys.
+                Reply::Failed(Errno::ENOENT | Errno::EOPNOTSUPP) => {
+                    let why = format!("volume {name} has no such key; `holdfast key list` shows its keys");
+                    return Ok(AdminAnswer::coded(Code::NotFound, why));
+                }
+                other => bail!("cannot change the keys of volume {name}: {other:?}"),
+            }
+        }
+        let (query, parse) = namespace::lookup_keys(volume);
+        let Answer::Rows(rows) = service.read(query).await? else {
+            bail!("cannot read the keys of volume {name}")
+        };
+        let (current, earlier) = parse(&rows)?;
+        let earlier = earlier.iter().map(|key| self.key_report(key, &current)).collect();
+        Ok(AdminAnswer::Keys(KeysReport { key_version: codec::version_of(&current), earlier }))
+    }
+
+    fn key_report(&self, key: &EarlierKey, current: &[u8]) -> EarlierKeyReport {
+        let name_of = |node| match &self.lease_server {
+            Some(server) => server.node_name(node),
+            None => format!("{node:016x}"),
+        };
+        EarlierKeyReport {
+            number: key.number,
+            key_version: codec::version_of(&key.wrapped),
+            replaced_at: u64::try_from(key.replaced.0 / 1_000_000_000).unwrap_or(0),
+            replaced_by: key.node.map(name_of),
+            current: key.wrapped == current,
+        }
+    }
+}
