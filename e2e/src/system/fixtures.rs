@@ -7,12 +7,12 @@ use anyhow::{Context, ensure};
 use tooling::tree;
 
 use super::interface::{self, Version};
-use super::released::{features, replicated, stored};
+use super::released::{backed_up, features, replicated, stored};
 use crate::harness::installation::Layout;
 use crate::harness::scratch;
 
 /// The releases that were recorded with `record-release`. The stages `released` and `interface` test against each.
-pub const RELEASES: [&str; 2] = ["9b5ba43", "9d007024"];
+pub const RELEASES: [&str; 3] = ["9b5ba43", "9d007024", "9211baad"];
 
 /// Writes a fixture. Its arguments are a scratch directory, the release's binary and the directory of its fixtures.
 type Recorder = fn(&Path, &Path, &Path) -> anyhow::Result<()>;
@@ -46,7 +46,11 @@ pub fn record(Args { release, xtask, source }: Args) -> anyhow::Result<()> {
         stored::record(&scratch, layout, &binary, &fixture).with_context(|| format!("record {layout:?}"))?;
         scratch::remove(&scratch)?;
     }
-    for (name, record) in [("features", features::record as Recorder), ("sites", replicated::record)] {
+    for (name, record) in [
+        ("backups", backed_up::record as Recorder),
+        ("features", features::record),
+        ("sites", replicated::record),
+    ] {
         let scratch = scratch::empty("record")?;
         record(&scratch, &binary, &fixture).with_context(|| format!("record the {name}"))?;
         scratch::remove(&scratch)?;

@@ -31,8 +31,8 @@ use crate::harness::installation::Layout;
 use crate::harness::scratch;
 
 /// Commands that `holdfast --help` leaves out. The chart, the operator and Holdfast itself run them.
-const HIDDEN: [&str; 6] =
-    ["holder", "engine", "bench-floor", "bench-commits", "operator erase", "operator idle"];
+const HIDDEN: [&str; 7] =
+    ["migrate-copy", "holder", "engine", "bench-floor", "bench-commits", "operator erase", "operator idle"];
 
 /// A version of Holdfast whose interface is collected.
 pub struct Version {

@@ -1,10 +1,11 @@
 //! Stage `released`: data that released versions wrote can still be read and changed.
 //!
-//! `stored`, `features` and `replicated` open the recorded installations of each release.
+//! `stored`, `features`, `backed_up` and `replicated` open the recorded installations of each release.
 //! This file tests the older fixtures of [`RELEASED`]: a stopped and a
 //! killed data directory with disk files of 256 MiB, opened on one machine and as a cluster. A long run also upgrades a running `up`
 //! of that version.
 
+pub mod backed_up;
 pub mod features;
 mod listing;
 mod moved;
@@ -53,6 +54,16 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
             let scratch = run.scratch("bucket")?;
             tally
                 .test("released", &format!("bucket of {release}"), || features::rebuilds(&scratch, &fixture));
+        }
+        if fixture.join(backed_up::ARCHIVE).exists() {
+            let scratch = run.scratch("plan")?;
+            tally.test("released", &format!("block volume and plan of {release}"), || {
+                backed_up::opens(&scratch, &fixture)
+            });
+            let scratch = run.scratch("volume-backups")?;
+            tally.test("released", &format!("volume backups of {release}"), || {
+                backed_up::restores(&scratch, &fixture)
+            });
         }
         if run.full && fixture.join(features::ARCHIVE).exists() {
             let scratch = run.scratch("prefix")?;

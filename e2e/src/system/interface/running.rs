@@ -43,6 +43,13 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("GET", "/api/v1/snapshots", ""),
     ("GET", "/api/v1/sessions", ""),
     ("GET", "/api/v1/locks", ""),
+    ("GET", "/api/v1/volume-options", ""),
+    ("GET", "/api/v1/quotas?volume=source", ""),
+    ("GET", "/api/v1/backups", ""),
+    ("GET", "/api/v1/backup-targets", ""),
+    ("GET", "/api/v1/backup-plans", ""),
+    ("GET", "/api/v1/restores", ""),
+    ("GET", "/api/v1/volume-backups", ""),
     ("POST", "/api/v1/admin", r#"{"type":"volume","action":"find","name":"source"}"#),
     ("POST", "/api/v1/sessions/evict", r#"{"id":"ID/1"}"#),
 ];
@@ -58,11 +65,15 @@ const PREPARATIONS: [&str; 6] = [
 ];
 
 /// Commands with `--json` that only the metadata leader answers, and their arguments.
-const LEADER_COMMANDS: [(&str, &str); 14] = [
+const LEADER_COMMANDS: [(&str, &str); 18] = [
     ("volume list", ""),
     ("volume describe", "clone"),
     ("volume set", "source"),
     ("snapshot list", ""),
+    ("snapshot show", "source@first"),
+    ("backup target list", ""),
+    ("backup plan list", ""),
+    ("backup restores", ""),
     ("node list", ""),
     ("node revoked", ""),
     ("job list", ""),

@@ -14,9 +14,27 @@ const PRODUCT: [&str; 7] = ["cli", "client", "crates", "csi-driver", "metadata",
 /// Crates in those directories that are not part of the product.
 const TOOLS: [&str; 2] = ["sim", "tooling"];
 
-/// The parameters of a StorageClass that are volume options. Each must be the value of a constant.
-const PARAMETERS: [&str; 7] =
-    ["redundancy", "consistency", "compression", "encryption", "dedupe", "tier", "coldRedundancy"];
+/// The parameters of a StorageClass for volume options and backups. Each must be the value of a constant.
+const PARAMETERS: [&str; 18] = [
+    "redundancy",
+    "consistency",
+    "compression",
+    "encryption",
+    "dedupe",
+    "tier",
+    "coldRedundancy",
+    "locality",
+    "node",
+    "spread",
+    "deviceClass",
+    "coldDeviceClass",
+    "readCache",
+    "maxBytesPerSecond",
+    "maxIops",
+    "maxMetadataOps",
+    "backupTarget",
+    "backupSchedule",
+];
 
 /// The other parameters. Each must be in the constant `NAMES` of the settings.
 const SETTINGS: [&str; 3] = ["snapshotSchedule", "snapshotLimit", "trashRetention"];

@@ -20,20 +20,29 @@ use crate::system::released::released_program;
 const OLD_BINARY: &str = "HOLDFAST_OLD_BINARY";
 
 /// The commit of the latest release.
-const RELEASE: &str = "9d007024";
+const RELEASE: &str = "9211baad";
 
 /// The leader tries to raise the level every second, so it has tried several times within this.
 const STAYS_FOR: Duration = Duration::from_secs(4);
 
 /// The binary of the latest release. Without one, it prints that `stage` skips its upgrade.
 pub fn old_binary(run: &Run, stage: &str) -> anyhow::Result<Option<PathBuf>> {
-    match std::env::var_os(OLD_BINARY) {
-        Some(path) => std::fs::canonicalize(path).map(Some).with_context(|| format!("find {OLD_BINARY}")),
+    binary_of(run, stage, RELEASE, OLD_BINARY)
+}
+
+/// As [`old_binary`], for release 0.2, the last one without placement options.
+pub fn binary_of_0_2(run: &Run, stage: &str) -> anyhow::Result<Option<PathBuf>> {
+    binary_of(run, stage, "9d007024", "HOLDFAST_0_2_BINARY")
+}
+
+fn binary_of(run: &Run, stage: &str, commit: &str, variable: &str) -> anyhow::Result<Option<PathBuf>> {
+    match std::env::var_os(variable) {
+        Some(path) => std::fs::canonicalize(path).map(Some).with_context(|| format!("find {variable}")),
         // The build takes longer than a suite of the full tier may.
-        None if run.long => released_program(RELEASE, "holdfast").map(Some),
+        None if run.long => released_program(commit, "holdfast").map(Some),
         None => {
             println!(
-                "{stage}: skipped the rolling upgrade: set {OLD_BINARY} to a binary of {RELEASE}, or use --long"
+                "{stage}: skipped the rolling upgrade: set {variable} to a binary of {commit}, or use --long"
             );
             Ok(None)
         }

@@ -17,7 +17,7 @@ use self::ledger::Ledger;
 use super::upgrade::is_refused_mount;
 use crate::harness::cluster::{Lab, Shape, Wan};
 use crate::harness::wait::{Schedule, every, until_some};
-use crate::system::nodes::upgrade::old_binary;
+use crate::system::nodes::upgrade::binary_of_0_2;
 use crate::system::shared::nodes::target;
 use crate::system::{Run, Tally};
 
@@ -61,7 +61,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     if !tally.prerequisite("placement", title, || turn_on(&mut lab).with_context(logs)) {
         return Ok(());
     }
-    if let Some(old) = old_binary(run, "placement")? {
+    if let Some(old) = binary_of_0_2(run, "placement")? {
         tally.test("placement", "stretch mode refuses the mounts of an old client", || {
             old_client(&mut lab, &old)
         });

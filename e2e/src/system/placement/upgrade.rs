@@ -9,7 +9,7 @@ use tooling::tree;
 
 use super::cluster::{Cluster, METADATA, MIB, Marked};
 use crate::harness::cluster::{Lab, Shape};
-use crate::system::nodes::upgrade::old_binary;
+use crate::system::nodes::upgrade::binary_of_0_2;
 use crate::system::shared::nodes::target;
 use crate::system::volumes::refused;
 use crate::system::{Run, Tally};
@@ -25,7 +25,7 @@ const FILES: [Marked; 2] = [
 
 /// Runs the test, if there is a binary of the earlier release.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let Some(old) = old_binary(run, "placement")? else { return Ok(()) };
+    let Some(old) = binary_of_0_2(run, "placement")? else { return Ok(()) };
     let mut cluster = Cluster::start(&run.scratch("upgrade")?, &old, &[], Shape::for_tests())?;
     let titles = [
         "an upgrade moves no data, and only new volumes are narrow",
