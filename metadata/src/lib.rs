@@ -20,6 +20,7 @@
 //! | `session_ends` | reports closed sessions, so that agents stop serving their nodes |
 //! | `reclaim` | garbage collection: deleted files and volumes, spent sessions |
 //! | `space` | a nearly full filesystem: the reserve, read-only mode, and the transfer of leadership to a replica with room |
+//! | `disk` | a slow or hung disk: its latency, and the end of a leadership because of it |
 //! | `backup`, `restore`, `recover` | backups, restores, and recovery from the loss of a quorum |
 //! | `last_backup` | the record of the last backup |
 //! | `scheduled` | scheduled backups: when they are due, and which are kept |
@@ -34,6 +35,7 @@ pub mod backend;
 mod backup;
 mod changed;
 mod changed_keys;
+mod disk;
 mod fencing;
 mod folder;
 pub mod last_backup;

@@ -1,5 +1,6 @@
 //! A replica of the metadata service: each has all rows, and the leader serves them.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,10 +10,12 @@ use meta_raft::{
     Group, LeaderInfo, LeaveError, LsmView, Member, Members, Position, RowStore, Space, Stopped,
 };
 use namespace::RowsError;
+use status::metadata_disk::MetadataDisk;
 use tokio::sync::watch;
 use types::{Epoch, Nanos};
 
 use crate::backup::Backup;
+use crate::disk::group::{self, Disks};
 use crate::folder::{CreateError, Folder, OpenError, Options};
 use crate::partitions::local::Siblings;
 use crate::running::Running;
@@ -37,7 +40,18 @@ impl Replica {
     /// # Errors
     /// As [`Service::open`].
     pub fn open(data: &Path, options: Options, group: Group) -> Result<Replica, OpenError> {
-        Running::open(data, options, Some(group)).map(|running| Replica(Arc::new(running)))
+        Running::open(data, options, Some(group), None).map(|running| Replica(Arc::new(running)))
+    }
+
+    /// As [`Replica::open`], for another partition on the disk of this one.
+    pub(crate) fn open_sibling(
+        &self,
+        data: &Path,
+        options: Options,
+        group: Group,
+    ) -> Result<Replica, OpenError> {
+        let running = Running::open(data, options, Some(group), Some(Arc::clone(&self.disks().own)))?;
+        Ok(Replica(Arc::new(running)))
     }
 
     /// Its number in the group.
@@ -50,6 +64,9 @@ impl Replica {
     /// # Errors
     /// If it has stopped.
     pub async fn answer(&self, request: Vec<u8>) -> Result<Vec<u8>, Stopped> {
+        if request == group::QUESTION {
+            return Ok(self.disks().answer());
+        }
         self.0.partition.answer(request).await
     }
 
@@ -96,6 +113,25 @@ impl Replica {
         let watch = &self.0.watch;
         let space = if id == self.id() { Some(watch.space()) } else { watch.space_of(id) };
         space.is_some_and(|space| space != Space::Enough)
+    }
+
+    /// The watch on the disks of its group.
+    pub(crate) fn disks(&self) -> &Disks {
+        &self.0.disks
+    }
+
+    /// The disks of the members, by their IDs. Only the leader knows those of others.
+    pub(crate) fn known_disks(&self) -> BTreeMap<u64, MetadataDisk> {
+        let mut all = self.disks().all(self.id());
+        if self.standing().borrow().leads.is_none() {
+            all.retain(|id, _| *id == self.id());
+        }
+        all
+    }
+
+    /// See [`remote::Replica::stalled`].
+    pub(crate) fn stalled(&self) -> watch::Receiver<bool> {
+        self.0.watchdog.stalled.clone()
     }
 
     /// Removes replicas from the group, wherever its leader is.
@@ -214,4 +250,4 @@ impl Replica {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -1,4 +1,4 @@
-//! The thread on which a partition runs, with its background tasks: reclaim and the watch on free space.
+//! The thread on which a partition runs, with its background tasks: reclaim, and the watches on free space and on the disk.
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
@@ -17,6 +17,9 @@ use parking_lot::Mutex;
 
 use crate::changed::ChangedVolumes;
 use crate::changed_keys::{ChangedKeys, ChangedRows};
+use crate::disk::group::Disks;
+use crate::disk::watchdog::Watchdog;
+use crate::disk::{Disk, TimedLog};
 use crate::folder::{Folder, OpenError, Options};
 use crate::partitions::local::Siblings;
 use crate::reclaim::{Deleted, reclaim};
@@ -30,6 +33,8 @@ pub(crate) struct Running {
     pub(crate) rows: Arc<LsmRows>,
     changed_keys: Arc<ChangedKeys>,
     pub(crate) watch: Arc<Watch>,
+    pub(crate) disks: Arc<Disks>,
+    pub(crate) watchdog: Watchdog,
     /// In partition 0, the replicas of the other partitions in this process.
     pub(crate) siblings: Siblings,
     latency: Arc<LatencyCounts>,
@@ -92,13 +97,21 @@ impl Leading {
 }
 
 impl Running {
-    pub(crate) fn open(data: &Path, options: Options, others: Option<Group>) -> Result<Running, OpenError> {
+    /// `shared` is the disk of partition 0, if this is another partition.
+    pub(crate) fn open(
+        data: &Path,
+        options: Options,
+        others: Option<Group>,
+        shared: Option<Arc<Disk>>,
+    ) -> Result<Running, OpenError> {
         let folder = Folder::of(data);
         let (disk, shape, id) = folder.open_log(options.backend)?;
         folder.mend_log(&disk)?;
         let rows = Arc::new(LsmRows::open(&folder.rows(), shape.uuid)?);
         folder.guard_level(&disk, &rows)?;
         let watch = Arc::new(Watch::new(&folder, &options));
+        let disks = Arc::new(Disks::new(shared.unwrap_or_else(|| Arc::new(Disk::of(&folder.path)))));
+        let peers = others.as_ref().map(|group| Arc::clone(&group.peers));
         let next = rows.applied().position.map_or(0, |last| last.index + 1);
         let changed_keys = Arc::new(ChangedKeys::open(&folder.path, &rows.view(), next));
         let (guard, recorded, synced) = (watch.clone(), changed_keys.clone(), changed_keys.clone());
@@ -112,7 +125,7 @@ impl Running {
         let (opened, ready) = mpsc::channel();
         let thread = std::thread::Builder::new().name("metadata".into());
         let body = {
-            let (deleted, changed) = (deleted.clone(), changed.clone());
+            let (deleted, changed, disks) = (deleted.clone(), changed.clone(), disks.clone());
             move || {
                 // The group has one log: a call that waits for this thread waits for the log.
                 inline_poll::wait_here();
@@ -145,7 +158,7 @@ impl Running {
                                 others,
                                 rows,
                                 machine,
-                                log,
+                                log: TimedLog { log, disk: Arc::clone(&disks.own) },
                                 records,
                                 clock,
                                 checkpoint_policy,
@@ -169,8 +182,9 @@ impl Running {
                     *running.lock() = Some(partition.clone());
                     watch.look(&partition, &quiet);
                     meta_raft::spawn(watch.clone().run(partition.clone(), quiet.clone()));
-                    if has_others {
-                        meta_raft::spawn(watch.clone().run_in_group(partition.clone()));
+                    if let Some(peers) = peers {
+                        meta_raft::spawn(watch.clone().run_in_group(partition.clone(), disks.clone()));
+                        meta_raft::spawn(disks.run(partition.clone(), peers, watch.clone()));
                     }
                     if options.reclaim {
                         meta_raft::spawn(reclaim_when_leading(
@@ -207,7 +221,13 @@ impl Running {
                 return Err(OpenError::Stopped(Stopped { reason: reason.into(), closed: false }));
             }
         };
+        let watchdog = Watchdog::start(partition.clone(), Arc::clone(&disks.own)).map_err(|error| {
+            partition.fail("its watchdog could not be started");
+            OpenError::Thread(error)
+        })?;
         Ok(Running {
+            disks,
+            watchdog,
             partition,
             rows: kept,
             changed_keys,

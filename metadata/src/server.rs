@@ -114,6 +114,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let replica = peers::open(&mut dir, &places, has_begun, &who, clock.clone(), &tuning);
     let replica = Arc::new(replica.await?);
+    replica.disks().own.set_node(&name.node);
     owner::mark_replica(dir.path())?;
     let guard = Guard::new(&dir, &places, &who, Arc::clone(&replica));
     let refusals = Arc::new(Refusals::default());
@@ -311,17 +312,19 @@ impl StatusSource for MetadataPages {
             let (dir, leading) = (self.dir.read().await, self.leading.read().await);
             let identity = dir.identity();
             let process = Report::of_process(identity.cluster, identity.starts, self.since);
-            let metadata = about::metadata(&dir, &self.replica.stats(), Some(&self.replica));
+            let metadata = about::metadata(&dir, &self.replica.unconfirmed(), Some(&self.replica));
             let metadata = self.backups.report(metadata);
             let Some(led @ Leading { backend, nodes, answers, partitions, level, issuer, .. }) = &*leading
             else {
                 let (state, standing) = replicas::state_of_follower(&self.replica);
+                // With a hung disk it hears no leader, even if there is one.
+                let standing = Some(standing).filter(|_| !metadata.disks().iter().any(|disk| disk.is_hung()));
                 let (data, warning) = about::seen_by_follower(&self.replica);
                 let refused = self.common.refusals.counts();
                 let report = Report { state, data, metadata: Some(metadata), refused, ..process }
-                    .with_problems([standing].into_iter().chain(warning));
+                    .with_problems(standing.into_iter().chain(warning));
                 return Some(StatusSnapshot {
-                    report: with_certificate(report, &self.common.who),
+                    report: with_certificate(about::with_hung_disks(report), &self.common.who),
                     operations: Vec::new(),
                 });
             };
@@ -367,7 +370,7 @@ impl StatusSource for MetadataPages {
             .with_problems(problems);
             let report = Activity::gather(None, []).add_to(report);
             Some(StatusSnapshot {
-                report: with_certificate(report, &self.common.who),
+                report: with_certificate(about::with_hung_disks(report), &self.common.who),
                 operations: Vec::new(),
             })
         })
@@ -389,6 +392,10 @@ impl StatusSource for MetadataPages {
         request: QuotaRequest,
     ) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>> {
         Box::pin(async move { Some(self.quota(request).await) })
+    }
+
+    fn metadata_disk(&self) -> Option<status::metadata_disk::MetadataDisk> {
+        Some(self.replica.disks().own.report())
     }
 
     fn manager(&self) -> Option<&dyn daemon::api::Manager> {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use meta_client::{CallError, MetaFuture, MetaService};
 use meta_raft::{FrozenRows, RowStore, RowView, Stopped, Unanswered};
 use namespace::{Answer, Command, Envelope, Partitions, PlacementChange, Query, Reply, VolumeInfo};
+use status::metadata_disk::MetadataDisk;
 use types::Nanos;
 
 use crate::backup::{Backup, Head};
@@ -66,7 +67,7 @@ impl Service {
     /// If the folder is not there, in use, damaged, from a later release, or that of a replica with others. Damage is never cut
     /// away.
     pub fn open(data: &Path, options: Options) -> Result<Service, OpenError> {
-        let running = Arc::new(Running::open(data, options, None)?);
+        let running = Arc::new(Running::open(data, options, None, None)?);
         Ok(Service::of(running, None))
     }
 
@@ -166,6 +167,11 @@ impl Service {
     /// Why it refuses even essential and promised commands, if it does.
     pub(crate) fn out_of_room(&self) -> Option<String> {
         self.running.watch.out_of_room(&self.running.rows)
+    }
+
+    /// The state of its disk. Never waits for that disk.
+    pub fn disk(&self) -> MetadataDisk {
+        self.running.disks.own.report()
     }
 
     /// Figures of this moment.
@@ -316,13 +322,18 @@ impl Leading {
     }
 
     async fn confirm(&self) -> Result<(), CallError> {
-        match self.term {
-            Some(term) if !self.partition.confirm(term).await => {
-                self.was_unconfirmed.store(true, Ordering::Relaxed);
-                Err(CallError::Stopped(meta_raft::Deposed.to_string()))
-            }
-            _ => Ok(()),
+        let Some(term) = self.term else { return Ok(()) };
+        // Raft's thread answers nothing while it is blocked. Dropping either wait loses nothing.
+        let is_confirmed = tokio::select! {
+            biased;
+            is_confirmed = self.partition.confirm(term) => is_confirmed,
+            () = self.ends() => false,
+        };
+        if !is_confirmed {
+            self.was_unconfirmed.store(true, Ordering::Relaxed);
+            return Err(CallError::Stopped(meta_raft::Deposed.to_string()));
         }
+        Ok(())
     }
 }
 

@@ -70,6 +70,7 @@ struct Peer {
     address: String,
     has_caught_up: bool,
     is_short_of_space: bool,
+    has_bad_disk: bool,
 }
 
 /// Which partition a replica leads, and what it knows beyond that partition.
@@ -109,7 +110,21 @@ impl Layout {
         let is_able = |peer: &&Peer| peer.has_caught_up && !peer.is_short_of_space;
         let zone = self.zone_to_lead(own, peers, leadership);
         let there = peers.iter().filter(|peer| Some(self.zone_of(&peer.address)) == zone);
-        there.filter(is_able).map(|peer| peer.address.as_str()).collect()
+        let has_good_disk = there.clone().filter(is_able).any(|peer| !peer.has_bad_disk);
+        let best = there.filter(is_able).filter(|peer| !(has_good_disk && peer.has_bad_disk));
+        best.map(|peer| peer.address.as_str()).collect()
+    }
+
+    /// The replicas that would keep a partition if its leader at `own` passed it on for another reason.
+    fn lasting_successors(&self, own: &str, partition: u8) -> Vec<String> {
+        let keeps =
+            |zone: &str| self.stretch.is_data_zone(zone) && (partition == 0 || zone == self.zone_of(own));
+        self.replicas
+            .zones
+            .iter()
+            .filter(|(_, zone)| keeps(zone))
+            .map(|(address, _)| address.clone())
+            .collect()
     }
 
     /// The zone that should lead next, unless it is that of the leader at `own`.
@@ -143,15 +158,25 @@ impl Layout {
 
 /// The other voters that answer this replica, which leads.
 fn peers(replica: &Replica) -> Vec<Peer> {
-    let members = replica.replicas().1;
+    let (members, disks) = (replica.replicas().1, replica.known_disks());
     let newest = members.iter().filter_map(|member| member.has).max().unwrap_or(0);
-    let answers = |member: &Member| member.votes && member.silent.is_some_and(|silent| silent <= SILENT);
+    let answers = |member: &Member| {
+        member.votes
+            && member.silent.is_some_and(|silent| silent <= SILENT)
+            && !replica.disks().is_stalled(member.id)
+    };
     let peer = |member: Member| Peer {
         has_caught_up: member.has.is_some_and(|has| newest - has <= LAG_MAX),
         is_short_of_space: replica.is_short_of_space(member.id),
+        has_bad_disk: disks.get(&member.id).is_some_and(|disk| disk.is_avoided()),
         address: member.address,
     };
     members.into_iter().filter(answers).map(peer).collect()
+}
+
+/// The replicas of this process, each with its partition.
+fn partitions(main: &Arc<Replica>) -> Vec<(u8, Arc<Replica>)> {
+    [(0, Arc::clone(main))].into_iter().chain(main.siblings().all()).collect()
 }
 
 /// When this process may next hand over each partition that it leads.
@@ -183,7 +208,13 @@ impl Timers {
 pub(crate) async fn steer(main: Weak<Replica>, own: String, witness_reaches: watch::Receiver<Vec<String>>) {
     let (mut timers, mut main_heard) = (Timers::default(), Instant::now());
     while let Some(main) = main.upgrade() {
-        let Some(layout) = Layout::read(&main) else {
+        let layout = Layout::read(&main);
+        for (partition, replica) in partitions(&main) {
+            replica
+                .disks()
+                .allow_successors(layout.as_ref().map(|layout| layout.lasting_successors(&own, partition)));
+        }
+        let Some(layout) = layout else {
             drop(main);
             tokio::time::sleep(IDLE_INTERVAL).await;
             main_heard = Instant::now();
@@ -195,7 +226,7 @@ pub(crate) async fn steer(main: Weak<Replica>, own: String, witness_reaches: wat
             main_heard = Instant::now();
         }
         let mut transfers = Vec::new();
-        for (partition, replica) in [(0, Arc::clone(&main))].into_iter().chain(main.siblings().all()) {
+        for (partition, replica) in partitions(&main) {
             if !timers.is_due(partition, &replica) {
                 continue;
             }

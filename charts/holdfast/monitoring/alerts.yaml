@@ -71,6 +71,28 @@ groups:
             Run `holdfast doctor --data DIR --check space`.
           runbook_url: docs/operate/runbooks.md#holdfastmetadatanearfull
 
+      - alert: HoldfastMetadataDiskHung
+        expr: max by (job, disk_node, device) (holdfast_metadata_disk_state{state="hung"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The disk of a metadata replica hangs.
+          description: >-
+            The metadata disk {{ $labels.device }} on {{ or $labels.disk_node "the server" }} hangs.
+            Run `holdfast doctor --data DIR --check metadata-disks`.
+          runbook_url: docs/operate/runbooks.md#holdfastmetadatadiskhung
+
+      - alert: HoldfastMetadataDiskSlow
+        expr: max by (job, disk_node, device) (holdfast_metadata_disk_state{state="slow"}) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of a metadata replica is slow.
+          description: >-
+            The metadata disk {{ $labels.device }} on {{ or $labels.disk_node "the server" }} is slow.
+            Run `holdfast doctor --data DIR --check metadata-disks`.
+          runbook_url: docs/operate/runbooks.md#holdfastmetadatadiskslow
+
       - alert: HoldfastProcessDown
         expr: max by (job, instance, pod, pod_node) (up{job=~"holdfast.*"} == 0 or holdfast_ready == 0)
         for: 10m

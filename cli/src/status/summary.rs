@@ -49,7 +49,10 @@ fn metadata_text(metadata: &MetadataReport) -> String {
         format!("{logical} of file data takes {stored} on the disks\n")
     });
     let kept = Some(kept_text(&metadata.snapshots));
-    [level_text(metadata), blocked_text(metadata), protection, size, kept].into_iter().flatten().collect()
+    [level_text(metadata), Some(slow_disks_text(metadata)), blocked_text(metadata), protection, size, kept]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// The threads, memory, certificate and holder of the process.
@@ -112,6 +115,13 @@ fn level_text(metadata: &MetadataReport) -> Option<String> {
     };
     (feature_level < supported_level && !replicas.is_empty())
         .then(|| format!("feature level {feature_level} of {supported_level}: {why}\n"))
+}
+
+/// The slow disks under the metadata. Those that hang are among the problems of the report.
+fn slow_disks_text(metadata: &MetadataReport) -> String {
+    let slow =
+        metadata.disks().into_iter().filter(|disk| !disk.is_hung()).filter_map(|disk| disk.to_problem());
+    slow.map(|problem| crate::text::escaped(&problem.message) + "\n").collect()
 }
 
 /// The files of shared volumes that wait for the replay of a lost mount's intents.

@@ -111,6 +111,10 @@ impl StatusSource for LivePages {
         })
     }
 
+    fn metadata_disk(&self) -> Option<status::metadata_disk::MetadataDisk> {
+        Some(self.parts.try_read().ok()?.as_ref()?.backend.as_ref()?.service.disk())
+    }
+
     fn manager(&self) -> Option<&dyn daemon::api::Manager> {
         Some(self)
     }

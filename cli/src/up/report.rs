@@ -78,12 +78,11 @@ pub async fn report(parts: &Parts, since: Instant) -> Report {
     let report = Report {
         mounts,
         memory: Some(parts.mounts.memory().into()),
-        metadata: backend.map(|backend| {
-            about::with_volumes(about::metadata(&parts.dir, &backend.service.stats(), None), backend)
-        }),
+        metadata: backend
+            .map(|backend| about::with_volumes(about::metadata(&parts.dir, &backend.service, None), backend)),
         ..report
     };
-    activity(parts).add_to(report.with_problems(lost.chain(failed).chain(problems)))
+    activity(parts).add_to(about::with_hung_disks(report).with_problems(lost.chain(failed).chain(problems)))
 }
 
 /// The counters of the read cache, and of the volumes' limits and waits.

@@ -27,6 +27,7 @@ pub fn is_meant(one: &Member, meant: &str) -> bool {
 /// All replicas, as one of them knows them.
 pub fn all(replica: &Replica) -> Vec<ReplicaReport> {
     let (_, all) = replica.replicas();
+    let disks = replica.known_disks();
     let newest = all.iter().filter_map(|one| one.has).max();
     let one = |one: &Member| ReplicaReport {
         id: id(one),
@@ -34,11 +35,13 @@ pub fn all(replica: &Replica) -> Vec<ReplicaReport> {
         state: match one {
             Member { leads: true, .. } => ReplicaState::Leads,
             Member { silent: Some(silent), .. } if *silent > SILENT => ReplicaState::Away,
+            Member { id, .. } if disks.get(id).is_some_and(|disk| disk.is_hung()) => ReplicaState::Away,
             Member { votes: true, .. } => ReplicaState::Follows,
             Member { .. } => ReplicaState::Learns,
         },
         behind: newest.zip(one.has).map(|(newest, has)| newest - has),
         short_of_space: replica.is_short_of_space(one.id),
+        disk: disks.get(&one.id).cloned(),
     };
     all.iter().map(one).collect()
 }
@@ -53,7 +56,7 @@ pub fn lacking(replicas: &[ReplicaReport]) -> Vec<Problem> {
         (!names.is_empty()).then(|| names.join(" and "))
     };
     let say = "restart it, or start an empty replica at the same address";
-    let away = those(|one| one.state == ReplicaState::Away).map(|at| {
+    let away = those(|one| one.state == ReplicaState::Away && !one.has_hung_disk()).map(|at| {
         Problem::new(Code::ReplicaAway, format!("metadata: no response from the replica at {at}; {say}"))
     });
     let short = those(|one| one.short_of_space).map(|at| {
@@ -99,6 +102,7 @@ mod tests {
             state,
             behind: None,
             short_of_space: false,
+            disk: None,
         };
         let mut all = vec![one("a:1", ReplicaState::Leads), one("b:1", ReplicaState::Follows)];
         assert_eq!(lacking(&all), []);

@@ -10,13 +10,13 @@ use extents::{Group, Slot};
 use meta_client::MetaService;
 use namespace::{Answer, DiskRow, Query, SlotState};
 use remote::DiskCounters;
-use status::{DataReport, DiskReport, DiskState, MetadataReport, ReplicaState, Report};
+use status::{DataReport, DiskReport, DiskState, MetadataReport, ReplicaState, Report, UpState};
 use store::DiskId;
 use uuid::Uuid;
 
 use crate::backend::safety::{self, Demand};
 use crate::backend::{Backend, replicas};
-use crate::{Replica, ServiceStats, last_backup};
+use crate::{Replica, Service, last_backup};
 
 pub use crate::backend::estimate::{seen_by_client, seen_by_follower};
 
@@ -195,8 +195,8 @@ pub fn usage(backend: &Backend) -> Vec<VolumeUsage> {
 }
 
 /// The status of the metadata service, with its replicas if it is replicated.
-pub fn metadata(dir: &DataDir, stats: &ServiceStats, replica: Option<&Replica>) -> MetadataReport {
-    let stats = &stats.partition;
+pub fn metadata(dir: &DataDir, service: &Service, replica: Option<&Replica>) -> MetadataReport {
+    let stats = service.stats().partition;
     let last = last_backup::read(dir.path());
     let now = SystemClock::new().now();
     let replicas = replica.map(replicas::all).unwrap_or_default();
@@ -213,6 +213,7 @@ pub fn metadata(dir: &DataDir, stats: &ServiceStats, replica: Option<&Replica>) 
         log_used_bytes: stats.log_used,
         log_bytes: stats.log_capacity,
         purges: stats.purges,
+        disk: Some(service.disk()),
         replicas,
         volumes: 0,
         volumes_deleted: 0,
@@ -227,7 +228,16 @@ pub fn metadata(dir: &DataDir, stats: &ServiceStats, replica: Option<&Replica>) 
     }
 }
 
-/// The same with the volumes that there are.
+/// Adds the problems of metadata disks that hang. A slow one is no reason to call a cluster degraded.
+pub fn with_hung_disks(report: Report) -> Report {
+    let Some(metadata) = &report.metadata else { return report };
+    let hung = metadata.disks().into_iter().filter(|disk| disk.is_hung());
+    let problems: Vec<_> = hung.filter_map(|disk| disk.to_problem()).collect();
+    let is_own = metadata.disk.as_ref().is_some_and(|disk| disk.is_hung());
+    Report { state: if is_own { UpState::Failed } else { report.state }, ..report }.with_problems(problems)
+}
+
+/// The status of the metadata service with the volumes that there are.
 pub fn with_volumes(report: MetadataReport, backend: &Backend) -> MetadataReport {
     let (mut volumes, mut volumes_deleted) = (0, 0);
     // A service that has stopped has none to report.

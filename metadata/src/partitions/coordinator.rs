@@ -296,7 +296,7 @@ fn next_transfer(groups: &[(u8, Vec<ReplicaReport>)]) -> Option<(u8, String)> {
     let load = |at: &str| loads.get(at).copied().unwrap_or(0);
     let can_lead = |one: &&ReplicaReport| {
         one.state == ReplicaState::Follows
-            && !one.short_of_space
+            && one.is_fit_to_lead()
             && one.behind.is_some_and(|lag| lag <= LAG_MAX)
     };
     let moves = groups.iter().filter(|(number, _)| *number != 0).filter_map(|(number, replicas)| {
@@ -308,11 +308,13 @@ fn next_transfer(groups: &[(u8, Vec<ReplicaReport>)]) -> Option<(u8, String)> {
 
 #[cfg(test)]
 mod tests {
+    use status::metadata_disk::MetadataDisk;
     use status::{ReplicaReport, ReplicaState};
 
     use super::next_transfer;
 
-    /// The leaders of the partitions after all transfers, on the replicas `a`, `b` and `c`.
+    /// The leaders of the partitions after all transfers, on the replicas `a`, `b` and `c`. If `away` is a capital,
+    /// that replica follows, but its disk is on probation.
     fn balanced(leaders: &str, away: char) -> String {
         let mut leaders: Vec<char> = leaders.chars().collect();
         for _ in 0..=leaders.len() {
@@ -326,6 +328,10 @@ mod tests {
                 },
                 behind: Some(0),
                 short_of_space: false,
+                disk: Some(MetadataDisk {
+                    on_probation: at.to_ascii_uppercase() == away,
+                    ..Default::default()
+                }),
             };
             let group = |leader: &char| "abc".chars().map(|at| replica(at, *leader)).collect();
             match next_transfer(&(0..).zip(leaders.iter().map(group)).collect::<Vec<_>>()) {
@@ -340,6 +346,7 @@ mod tests {
     fn leaders_spread_over_the_working_replicas_and_then_stay() {
         assert_eq!(balanced("aaaa", '-'), "aacb");
         assert_eq!(balanced("aaaa", 'b'), "aacc");
+        assert_eq!(balanced("aaaa", 'B'), "aacc");
         assert_eq!(balanced("abcc", '-'), "abcc");
         assert_eq!(balanced("a", '-'), "a");
         let many = balanced(&"b".repeat(16), '-');

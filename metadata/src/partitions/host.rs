@@ -92,15 +92,19 @@ impl Host {
         }
         // Duplicates of commands that were sent to an earlier leader come over earlier connections.
         let leader = self.leaders.lock().get(&call.partition).cloned();
-        if let Some(leader) = leader.filter(|leader| leader.began() <= connected) {
-            return leader.answer(peer, call);
+        if let Some((leader, replica)) =
+            leader.filter(|leader| leader.began() <= connected).zip(replica.as_ref())
+        {
+            return remote::unless_stalled(replica.stalled(), || leader.answer(peer, call));
         }
         let elsewhere = |standing: crate::LeaderInfo| Refused {
             code: RefusedCode::Elsewhere,
             why: standing.leader.unwrap_or_default(),
         };
         let main = self.main.standing().borrow().clone();
-        let answer = match (replica, self.main.partitions()) {
+        // A redirect must not wait for the disk.
+        let row = if replica.is_none() { self.main.partitions() } else { None };
+        let answer = match (replica, row) {
             (Some(replica), _) => Err(elsewhere(replica.standing().borrow().clone())),
             // The partition does not exist, as after a restore. Only the main leader can be sure of that.
             (None, Some(row)) if call.channel == Channel::Client && call.partition >= row.wanted => {
@@ -174,12 +178,13 @@ impl Host {
         let Founding { others, may_begin } = founding.clone();
         let group = Group { peers, address: self.address.clone(), others, may_begin };
         let (path, options) = (local::directory(&self.data, partition), self.options.clone());
+        let main = Arc::clone(&self.main);
         let open = move || {
             if !Service::exists(&path) {
                 create(&path, &options, is_new)
                     .with_context(|| format!("cannot create {}", path.display()))?;
             }
-            anyhow::Ok(Arc::new(Replica::open(&path, options, group)?))
+            anyhow::Ok(Arc::new(main.open_sibling(&path, options, group)?))
         };
         let replica = tokio::task::spawn_blocking(open).await??;
         self.main.siblings().insert(partition, Arc::clone(&replica));

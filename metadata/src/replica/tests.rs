@@ -15,6 +15,7 @@ use crate::folder::Options;
 use crate::recover::{RecoverError, recover};
 use crate::service::Service;
 
+pub(crate) mod disk;
 mod space;
 
 /// The replicas that run, by address.

@@ -161,6 +161,10 @@ impl remote::Replica for PeerHandlers {
         self.replica.standing().borrow().leader.clone()
     }
 
+    fn stalled(&self) -> tokio::sync::watch::Receiver<bool> {
+        self.replica.stalled()
+    }
+
     fn is_stretched(&self) -> bool {
         Layout::read(&self.replica).is_some()
     }

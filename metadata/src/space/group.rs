@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use meta_raft::{LsmRows, Member, Partition, Space};
 
 use super::{LOOK, Watch};
+use crate::disk::group::Disks;
 
 /// A replica that has been silent for this long is not counted on.
 const SILENT: Duration = Duration::from_secs(3);
@@ -36,10 +37,10 @@ impl Watch {
     }
 
     /// Runs until the partition stops.
-    pub(crate) async fn run_in_group(self: Arc<Watch>, partition: Partition<LsmRows>) {
+    pub(crate) async fn run_in_group(self: Arc<Watch>, partition: Partition<LsmRows>, disks: Arc<Disks>) {
         let mut hand_over_at = Instant::now();
         while partition.stopped().is_none() {
-            let successors = self.look_at_others(&partition).await;
+            let successors = self.look_at_others(&partition, &disks).await;
             if !successors.is_empty() && Instant::now() >= hand_over_at {
                 tracing::warn!(
                     "this replica is short of space; transferring leadership to one with more room"
@@ -52,7 +53,7 @@ impl Watch {
     }
 
     /// Asks the others if this replica leads. Returns those that should lead instead.
-    async fn look_at_others(&self, partition: &Partition<LsmRows>) -> Vec<u64> {
+    async fn look_at_others(&self, partition: &Partition<LsmRows>, disks: &Disks) -> Vec<u64> {
         let (id, (_, members)) = (partition.id(), partition.replicas());
         let leads = partition.standing().borrow().leads.is_some();
         if !leads {
@@ -61,7 +62,7 @@ impl Watch {
             return Vec::new();
         }
         let mut spaces = BTreeMap::new();
-        for one in members.iter().filter(|one| one.id != id) {
+        for one in members.iter().filter(|one| one.id != id && !disks.is_stalled(one.id)) {
             // A replica that is only slow keeps its last answer.
             let last = self.space_of(one.id).filter(|_| one.silent.is_some_and(|silent| silent <= SILENT));
             let space = partition.space_of(one).await.or(last);

@@ -2,21 +2,25 @@ use status::stretch::Stretch;
 
 use super::{Layout, Leadership, Peer, ReplicaZones};
 
-/// The successors of the leader `own`, among the replicas a1, a2, b1, b2 and the witness w. `peers` lists those that answer; one
-/// with `~` lags, and one with `!` is short of space.
-fn successors(own: &str, peers: &str, behind: Option<&str>, leadership: Leadership<'_>) -> String {
+fn layout(behind: Option<&str>) -> Layout {
     let zones = ["a1", "a2", "b1", "b2", "w"].map(|address| (address.to_owned(), address[..1].to_owned()));
-    let layout = Layout {
+    Layout {
         stretch: Stretch { zones: ["a".into(), "b".into()], witness_zone: "w".into() },
         replicas: ReplicaZones { zones: zones.into(), behind: behind.map(str::to_owned) },
-    };
+    }
+}
+
+/// The successors of the leader `own`, among the replicas a1, a2, b1, b2 and the witness w. `peers` lists those that answer; one
+/// with `~` lags, one with `!` is short of space, and one with `?` has a slow disk.
+fn successors(own: &str, peers: &str, behind: Option<&str>, leadership: Leadership<'_>) -> String {
     let peer = |word: &str| Peer {
-        address: word.trim_end_matches(['~', '!']).to_owned(),
+        address: word.trim_end_matches(['~', '!', '?']).to_owned(),
         has_caught_up: !word.ends_with('~'),
         is_short_of_space: word.ends_with('!'),
+        has_bad_disk: word.ends_with('?'),
     };
     let peers: Vec<Peer> = peers.split(' ').map(peer).collect();
-    layout.successors(own, &peers, leadership).join(" ")
+    layout(behind).successors(own, &peers, leadership).join(" ")
 }
 
 const MAIN: Leadership<'_> = Leadership::Main { witness_reaches: &[] };
@@ -53,4 +57,12 @@ fn other_partitions_follow_the_main_leader_even_across_a_cut_link() {
     assert_eq!(successors("b1", "b2 w", None, Leadership::OtherAlone), "w");
     assert_eq!(successors("w", "a1 a2 b1 b2", None, Leadership::OtherAlone), "");
     assert_eq!(successors("w", "a1 a2 b1 b2", None, main("a2")), "a1 a2");
+}
+
+#[test]
+fn the_rules_for_zones_and_for_slow_disks_do_not_undo_each_other() {
+    assert_eq!(successors("w", "a1? a2", None, MAIN), "a2");
+    assert_eq!(successors("w", "a1? a2?", None, MAIN), "a1 a2");
+    assert_eq!(layout(None).lasting_successors("a1", 0), ["a1", "a2", "b1", "b2"]);
+    assert_eq!(layout(None).lasting_successors("a1", 1), ["a1", "a2"]);
 }

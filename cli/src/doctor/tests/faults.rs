@@ -99,6 +99,12 @@ pub const ALL: &[Fault] = &[
     ("space Warning [db web]", "disk rebalance", |w| {
         fill_ssd(w, json!({"locality": "preferred", "node": "n0", "deviceClass": "any"}))
     }),
+    ("metadata-disks Warning [db web]", "ssh n1 iostat", |w| {
+        w.metadata().replicas[1].disk = parsed(json!({"node": "n1", "state": "slow"}))
+    }),
+    ("metadata-disks Failure [db web]", "ssh n1 dmesg", |w| {
+        w.metadata().replicas[1].disk = parsed(json!({"node": "n1", "state": "hung"}))
+    }),
     ("space Warning [db web]", "ssh n1 df", |w| w.metadata().replicas[1].short_of_space = true),
     ("space Failure [db web]", "df", |w| {
         (w.report().state, w.report().why) = (UpState::ReadOnly, Some("full".into()))

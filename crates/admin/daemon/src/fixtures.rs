@@ -30,6 +30,10 @@ pub fn blank_report() -> Report {
         backup_error: None,
         backup_protection: Some(status::backup::BackupProtection::default()),
         applied: 7,
+        disk: Some(status::metadata_disk::MetadataDisk {
+            latency_microseconds: Some(500),
+            ..Default::default()
+        }),
         synced: 5,
         log_used_bytes: 4096,
         log_bytes: 8192,

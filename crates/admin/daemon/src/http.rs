@@ -15,6 +15,7 @@ use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use status::admin::{AdminAnswer, AdminCall};
+use status::metadata_disk::MetadataDisk;
 use status::quota::{Page, QuotaRequest};
 use status::{LockReport, Report, SessionReport};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -52,6 +53,11 @@ pub struct StatusSnapshot {
 pub trait StatusSource: Send + Sync + 'static {
     /// What they show now; `None` while everything stops.
     fn gather(&self) -> Pin<Box<dyn Future<Output = Option<StatusSnapshot>> + Send + '_>>;
+
+    /// The disk of this process's metadata, if it has any. Unlike [`StatusSource::gather`], it never waits for that disk.
+    fn metadata_disk(&self) -> Option<MetadataDisk> {
+        None
+    }
 
     /// The further routes of a process that manages volumes.
     fn manager(&self) -> Option<&dyn Manager> {
@@ -247,6 +253,12 @@ pub async fn answer(call: Call, pages: &dyn StatusSource, admin: bool) -> Reply 
         return reply.unwrap_or_else(HttpError::into_reply);
     }
     let text = "text/plain; charset=utf-8";
+    if matches!((&call.method, call.path.as_str()), (&Method::GET, HEALTHZ | READYZ))
+        && let Some(hung) =
+            pages.metadata_disk().filter(MetadataDisk::is_hung).and_then(|disk| disk.to_problem())
+    {
+        return admin_api::reply(StatusCode::SERVICE_UNAVAILABLE, text, format!("{}\n", hung.message));
+    }
     let stopping = (StatusCode::SERVICE_UNAVAILABLE, text, "stopping\n".to_string());
     let (status, kind, body) = match (&call.method, call.path.as_str()) {
         (&Method::GET, HEALTHZ) => (StatusCode::OK, text, "ok\n".to_string()),

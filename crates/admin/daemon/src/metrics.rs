@@ -8,6 +8,7 @@ mod counters;
 mod data_size;
 mod health;
 mod leases;
+mod metadata_disks;
 mod mounts;
 mod network;
 mod owner_quotas;
@@ -157,6 +158,7 @@ fn registry(report: &Report) -> Registry {
     raft::register(&mut gauges, report);
     placement::register(&mut gauges, report);
     health::register(&mut gauges, report);
+    report.metadata.iter().for_each(|metadata| metadata_disks::register(&mut gauges, metadata));
     volumes::register_mounts(&mut gauges, &report.mounts);
     raft::register_backup_age(&mut gauges, report);
     register_certificate(&mut gauges, report);

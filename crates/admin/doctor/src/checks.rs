@@ -3,6 +3,7 @@
 //! | module | has |
 //! |---|---|
 //! | `metadata` | whether the facts are complete, the quorum, backups |
+//! | `metadata_disks` | slow and hung disks under the metadata |
 //! | `data` | copies, disks, space, corruption |
 //! | `readability` | files and snapshots that cannot be read; data below its policy |
 //! | `placement` | data on the wrong node or class; classes and nodes that are too full for their volumes |
@@ -27,6 +28,7 @@ mod gateways;
 mod leases;
 mod memory;
 mod metadata;
+mod metadata_disks;
 mod nodes;
 mod placement;
 mod read_cache;
@@ -72,6 +74,7 @@ const fn on_kubernetes(name: &'static str, run: fn(&Facts<'_>, &mut Vec<Draft>))
 pub const CHECKS: &[Check] = &[
     everywhere("quorum", metadata::quorum),
     everywhere(INCOMPLETE, metadata::api),
+    everywhere("metadata-disks", metadata_disks::disks),
     everywhere("stretch", stretch::stretch),
     everywhere("copies", data::copies),
     everywhere("readability", readability::readability),

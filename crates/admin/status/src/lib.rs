@@ -24,6 +24,7 @@
 //! | `sizing` | the threads and the memory budget of a process |
 //! | `sessions`, `locks` | entries of the session and lock listings |
 //! | `leases` | the leases of shared mounts, and the files that are contended |
+//! | `metadata_disk` | the disk under a metadata replica: its latency, and whether it hangs |
 //! | `partitions` | the partitions of the metadata |
 //! | `stretch` | two data centers with a witness: the setting, its state and its weaknesses |
 //! | `quota` | the quota request and its response |
@@ -62,6 +63,7 @@ mod leases;
 pub mod location;
 mod locks;
 pub mod members;
+pub mod metadata_disk;
 pub mod modify;
 pub mod network;
 pub mod options;

@@ -433,6 +433,9 @@ pub struct MetadataReport {
     pub log_bytes: u64,
     /// How often the log was purged since the start.
     pub purges: u64,
+    /// The disk of this process's logs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<crate::metadata_disk::MetadataDisk>,
     /// Its replicas, if it has a group of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replicas: Vec<ReplicaReport>,
@@ -483,6 +486,9 @@ pub struct ReplicaReport {
     /// Its filesystem is nearly full. Only the leader knows that of others.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub short_of_space: bool,
+    /// Its disk. Only the leader knows those of others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<crate::metadata_disk::MetadataDisk>,
 }
 
 impl Report {

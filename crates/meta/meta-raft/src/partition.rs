@@ -256,6 +256,13 @@ impl<R: RowStore> Partition<R> {
         self.leads.standing()
     }
 
+    /// Returns whether the executor's thread is blocked, as by a hung disk. If so, [`Partition::standing`] names no
+    /// leader until it runs again. Call this regularly from another thread. It has no effect on a sole voter.
+    pub fn step_down_if_blocked(&self) -> bool {
+        self.leads.withdraw_if_blocked();
+        self.leads.is_blocked()
+    }
+
     /// Whether this replica is the leader of `term` and its lease is valid. If so, reads from a view taken before
     /// this call are linearizable, because the view contains every command that any leader had acknowledged by then.
     /// Otherwise use [`Partition::confirm`], which asks a quorum.
@@ -344,7 +351,7 @@ impl<R: RowStore> Partition<R> {
             id: *id,
             address: address.clone(),
             votes: members.votes(*id),
-            leads: told.current_leader == Some(*id),
+            leads: told.current_leader == Some(*id) && !self.leads.is_blocked(),
             has: match (&told.replication, *id == self.id) {
                 (_, true) => told.last_log_index,
                 (Some(all), false) => all.get(id).and_then(|has| has.map(|has| has.index())),

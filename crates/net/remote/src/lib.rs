@@ -71,7 +71,7 @@ pub use nodes::liveness::ClientLiveness;
 pub use nodes::{NodeStatus, Nodes};
 pub use partition_calls::{Channel, PartitionCall, PartitionLinks};
 pub use places::{changing_places, places};
-pub use redirect::{Redirect, Replica};
+pub use redirect::{Redirect, Replica, unless_stalled};
 pub use relay::Relay;
 pub use replicas::Replicas;
 pub use storage_link::unreachable_storage_addresses;

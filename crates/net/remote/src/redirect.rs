@@ -7,6 +7,7 @@ use device::IoVec;
 use identity::{Name, Role};
 use parking_lot::Mutex;
 use rpc::{BoxFuture, Message, Refused, RefusedCode, Rejection, Serve};
+use tokio::sync::watch;
 
 use crate::agent_server::unknown;
 use crate::metadata_server::MetadataServer;
@@ -29,11 +30,37 @@ pub trait Replica: Send + Sync + 'static {
     /// The address of the leader as `HOST:PORT`, if it is known.
     fn leader(&self) -> Option<String>;
 
+    /// True while it does not lead and cannot finish the calls that it has begun, because its disk hangs.
+    fn stalled(&self) -> watch::Receiver<bool>;
+
     /// Whether stretch mode is on, by this replica's own rows.
     fn is_stretched(&self) -> bool;
 
     /// Counts a connection or call that was refused.
     fn rejected(&self, why: Rejection);
+}
+
+/// Begins a call to a leader, but sends the caller to another replica as soon as `stalled` is true; see [`Replica::stalled`]. The call
+/// may still take effect, as after a lost connection.
+pub fn unless_stalled<T: Send + 'static>(
+    mut stalled: watch::Receiver<bool>,
+    begin: impl FnOnce() -> BoxFuture<Result<T, Refused>>,
+) -> BoxFuture<Result<T, Refused>> {
+    let elsewhere = || Err(Refused { code: RefusedCode::Elsewhere, why: String::new() });
+    if *stalled.borrow() {
+        return Box::pin(std::future::ready(elsewhere()));
+    }
+    let mut call = begin();
+    Box::pin(async move {
+        tokio::select! {
+            biased;
+            answer = &mut call => return answer,
+            true = async { stalled.wait_for(|is| *is).await.is_ok() } => {}
+        }
+        // Its command may be queued, so it keeps what it holds until that is decided.
+        tokio::spawn(call);
+        elsewhere()
+    })
 }
 
 /// The entry: dispatches calls by the role of the peer, and by whether this replica leads.
@@ -130,7 +157,9 @@ impl Serve for Connection {
             return match call.kind {
                 kind::REPLICA => self.redirect.replica(call),
                 kind::ADMIN => match self.redirect.server() {
-                    Some(server) => server.call(peer, call),
+                    Some(server) => {
+                        unless_stalled(self.redirect.replica.stalled(), || server.call(peer, call))
+                    }
                     None => self.redirect.call(peer, call),
                 },
                 kind::MEMBER => {
@@ -142,7 +171,7 @@ impl Serve for Connection {
         }
         let now = self.redirect.server();
         match self.server.as_ref().filter(|server| now.as_ref().is_some_and(|now| Arc::ptr_eq(now, server))) {
-            Some(server) => server.call(peer, call),
+            Some(server) => unless_stalled(self.redirect.replica.stalled(), || server.call(peer, call)),
             None => {
                 let refused = self.redirect.elsewhere();
                 Box::pin(std::future::ready(Err(refused)))
@@ -157,5 +186,23 @@ impl Serve for Connection {
 
     fn rejected(&self, why: Rejection) {
         self.redirect.replica.rejected(why);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::{RefusedCode, unless_stalled, watch};
+
+    #[tokio::test]
+    async fn a_stalled_replica_sends_waiting_and_new_callers_elsewhere() {
+        let (tell, stalled) = watch::channel(false);
+        assert_eq!(unless_stalled(stalled.clone(), || Box::pin(ready(Ok(7)))).await.ok(), Some(7));
+        let waiting = unless_stalled::<()>(stalled.clone(), || Box::pin(pending()));
+        tell.send_replace(true);
+        for call in [waiting, unless_stalled(stalled, || panic!("a new call was begun"))] {
+            assert_eq!(call.await.map_err(|refused| refused.code), Err(RefusedCode::Elsewhere));
+        }
     }
 }

@@ -74,6 +74,20 @@ tests:
       - {expr: *firing, eval_time: 7m, exp_samples: [{labels: '{alertname="HoldfastMetadataNearFull"}', value: 1}]}
       - {expr: *firing, eval_time: 10m}
 
+  - name: the disk of a replica is slow, and then hangs
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_metadata_disk_state{job="holdfast", instance="m0", disk_node="n2", device="sda", state="slow"}', values: 0x4 1x11 0x4}
+      - {series: 'holdfast_metadata_disk_state{job="holdfast", instance="m0", disk_node="n2", device="sda", state="hung"}', values: 0x16 1x2 0}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 14m}
+      - {expr: *firing, eval_time: 15m, exp_samples: [{labels: '{alertname="HoldfastMetadataDiskSlow"}', value: 1}]}
+      - {expr: *firing, eval_time: 17m}
+      - {expr: *firing, eval_time: 18m, exp_samples: [{labels: '{alertname="HoldfastMetadataDiskHung"}', value: 1}]}
+      - {expr: *firing, eval_time: 20m}
+
   - name: a client is down, and then not ready
     interval: 1m
     input_series:

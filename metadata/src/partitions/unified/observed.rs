@@ -170,7 +170,7 @@ fn complete_follower(groups: &[Vec<ReplicaReport>]) -> Option<&str> {
         group.iter().any(|one| one.address == address && is_up(one))
     };
     let followers =
-        groups.first()?.iter().filter(|one| one.state == ReplicaState::Follows && !one.short_of_space);
+        groups.first()?.iter().filter(|one| one.state == ReplicaState::Follows && one.is_fit_to_lead());
     followers.map(|one| one.address.as_str()).find(|address| groups.iter().all(|group| works(group, address)))
 }
 

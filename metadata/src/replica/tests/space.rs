@@ -25,8 +25,8 @@ impl FreeSpace for Free {
     }
 }
 
-struct Three {
-    replicas: [Arc<Replica>; 3],
+pub(super) struct Three {
+    pub(super) replicas: [Arc<Replica>; 3],
     free: [Arc<Free>; 3],
     wire: Wire,
     _folder: tempfile::TempDir,
@@ -35,7 +35,7 @@ struct Three {
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
 impl Three {
-    async fn start() -> Three {
+    pub(super) async fn start() -> Three {
         let (folder, wire) = (tempfile::tempdir().unwrap(), Wire::default());
         let free = NAMES.map(|_| Arc::new(Free(AtomicU64::new(PLENTY))));
         let replicas = [0, 1, 2].map(|at| {
@@ -53,12 +53,12 @@ impl Three {
         three
     }
 
-    fn all(&self) -> [&Replica; 3] {
+    pub(super) fn all(&self) -> [&Replica; 3] {
         self.replicas.each_ref().map(Arc::as_ref)
     }
 
     /// Which one leads, and in which term.
-    fn leader(&self) -> Option<(usize, u64)> {
+    pub(super) fn leader(&self) -> Option<(usize, u64)> {
         (0..3).find_map(|at| Some((at, self.replicas[at].standing().borrow().leads?)))
     }
 

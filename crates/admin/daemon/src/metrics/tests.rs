@@ -171,6 +171,7 @@ fn full() -> Report {
         state: status::ReplicaState::Away,
         behind: Some(12),
         short_of_space: false,
+        disk: None,
     };
     let partition = status::partitions::PartitionReport {
         number: 1,

@@ -84,7 +84,12 @@ pub(super) fn quorum(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             (None, None) => facts.restart("metadata", host_of(replica)),
         };
         let cause = format!("the replica on {} does not answer the leader", node.unwrap_or(&replica.address));
-        found.push(missing_votes(facts, voters - away().count(), voters, cause, command));
+        let mut draft = missing_votes(facts, voters - away().count(), voters, cause, command);
+        if replica.has_hung_disk() {
+            draft.advice = "its disk hangs; repair that first".into();
+            draft.command = facts.holdfast("doctor --check metadata-disks");
+        }
+        found.push(draft);
     }
     // A replica that is away is missing from every partition.
     let is_explained = |one: &&PartitionReport| one.state == PartitionState::Serving && away().count() > 0;
@@ -163,7 +168,10 @@ fn by_pods(facts: &Facts<'_>) -> Option<Draft> {
 /// The quorum as a replica without a leader sees it. It does not know which of the others are down.
 fn leaderless(facts: &Facts<'_>) -> Option<Draft> {
     let report = facts.overview.report.as_ref().filter(|report| report.state == UpState::Failed)?;
-    let hosts = listed(report.metadata.as_ref()?.replicas.iter().map(host_of));
+    // With a hung disk it hears no leader, even if there is one.
+    let metadata =
+        report.metadata.as_ref().filter(|own| !own.disk.as_ref().is_some_and(|disk| disk.is_hung()))?;
+    let hosts = listed(metadata.replicas.iter().map(host_of));
     Some(Draft {
         code: Code::NoLeader,
         severity: Failure,

@@ -102,6 +102,10 @@ codes! {
     ReplicaLeads = "replica-leads",
     /// The filesystem of a metadata replica is nearly full.
     ReplicaShortOfSpace = "replica-short-of-space",
+    /// The disk of a metadata replica does not finish a write.
+    MetadataDiskHung = "metadata-disk-hung",
+    /// The disk of a metadata replica is slow.
+    MetadataDiskSlow = "metadata-disk-slow",
     /// The metadata service accepts only reads and deletions.
     MetadataReadOnly = "metadata-read-only",
     /// A metadata partition lacks a replica, or cannot be added yet.

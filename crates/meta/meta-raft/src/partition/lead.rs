@@ -19,8 +19,10 @@
 //!   during a membership change, which may add voters.
 //! - A leader without a quorum for `ALONE_MAX` stops reporting itself as the leader, so that clients try other
 //!   replicas.
+//! - A hung disk can block the thread that keeps this state. Another thread then withdraws it after the same time.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::RaftMetrics;
@@ -77,11 +79,18 @@ pub(crate) struct Leadership {
     id: u64,
     lease: Mutex<Lease>,
     standing: watch::Sender<LeaderInfo>,
+    /// The time in milliseconds at which `standing` is outdated, unless it is updated. That of a sole voter never is.
+    outdated_at: AtomicU64,
 }
 
 impl Leadership {
     pub(crate) fn new(id: u64) -> Arc<Leadership> {
-        Arc::new(Leadership { id, lease: Mutex::default(), standing: watch::Sender::default() })
+        Arc::new(Leadership {
+            id,
+            lease: Mutex::default(),
+            standing: watch::Sender::default(),
+            outdated_at: u64::MAX.into(),
+        })
     }
 
     /// Creates the state of a standalone replica, whose lease never expires.
@@ -105,6 +114,17 @@ impl Leadership {
     pub(crate) fn is_certain(&self, term: u64) -> bool {
         let lease = self.lock();
         lease.term == term && now() < lease.until
+    }
+
+    /// Whether Raft's thread has not run for so long that the others may have elected a leader.
+    pub(crate) fn is_blocked(&self) -> bool {
+        now().as_millis() as u64 >= self.outdated_at.load(Ordering::Relaxed)
+    }
+
+    /// Withdraws what is known about the leader, if Raft's thread is blocked.
+    pub(crate) fn withdraw_if_blocked(&self) {
+        // Checked under the channel's lock, so that it cannot undo a newer update.
+        self.standing.send_if_modified(|standing| self.is_blocked() && std::mem::take(standing) != *standing);
     }
 
     /// Records that a message from the current leader has just arrived.
@@ -162,6 +182,8 @@ impl Leadership {
             leads: leads.then_some(told.current_term),
             leader: leader.and_then(|leader| membership.get_node(&leader)).cloned(),
         };
+        let outdated_at = if votes_alone { u64::MAX } else { (now() + ALONE_MAX).as_millis() as u64 };
+        self.outdated_at.store(outdated_at, Ordering::Relaxed);
         self.standing.send_if_modified(|now| {
             let is_new = *now != standing;
             *now = standing;
