@@ -13,7 +13,7 @@ use store::{ClusterId, DiskId, FragmentStore, RecoveryReport, Store};
 
 use crate::devices::overwritten_by;
 use crate::driving::Driving;
-use crate::hang::{Watchdog, Watched};
+use crate::hang::{Health, Watchdog, Watched};
 
 /// How the disks of a node are opened.
 #[derive(Clone, Copy, Debug)]
@@ -217,8 +217,17 @@ impl NodeAgent {
 
     /// Returns each disk's ID and fragment store.
     pub fn stores(&self) -> Vec<(DiskId, Arc<dyn FragmentStore>)> {
+        self.watched_stores(|watchdog| &watchdog.health)
+    }
+
+    /// The same for callers on other nodes, which continue without a stalled disk after a few seconds.
+    pub(crate) fn stores_in_cluster(&self) -> Vec<(DiskId, Arc<dyn FragmentStore>)> {
+        self.watched_stores(|watchdog| &watchdog.health_in_cluster)
+    }
+
+    fn watched_stores(&self, health: fn(&Watchdog) -> &Health) -> Vec<(DiskId, Arc<dyn FragmentStore>)> {
         let store = |disk: &Disk| {
-            let (store, health) = (Arc::new(disk.store.clone()), disk.watchdog.health.clone());
+            let (store, health) = (Arc::new(disk.store.clone()), health(&disk.watchdog).clone());
             (disk.store.disk(), Arc::new(Watched { store, health }) as Arc<dyn FragmentStore>)
         };
         self.disks.iter().map(store).collect()

@@ -3,6 +3,9 @@
 //! Callers of a hung disk get [`IoError::Gone`], as for an unreachable node, and writers continue with other
 //! copies. A disk that resumes is likely to hang again, so it counts as failed for a while longer, and serves
 //! only data that no other disk has.
+//!
+//! Callers on other nodes get that error much sooner, when the disk *stalls*. They wait for a disk that they
+//! need, so a false alarm costs little, and the disk is trusted as soon as it resumes.
 
 use std::future::Future;
 use std::ops::Range;
@@ -10,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 use std::{io, thread};
 
 use device::{FileDisk, IoError, IoVec};
@@ -22,7 +26,10 @@ use types::{Epoch, FragmentId, GroupId};
 
 /// A disk is trusted again after this many watchdog ticks (five minutes) without a hang. That is sooner than
 /// its slots are reassigned to other disks.
-const TRUSTED_AFTER: u32 = 60;
+const TRUSTED_AFTER: u32 = 300;
+
+/// A disk stalls once an operation has waited for this long, which is a little more than a node may be silent.
+const STALLED_AFTER: Duration = Duration::from_secs(7);
 
 /// A disk's hang state, as determined by its watchdog.
 #[derive(Clone)]
@@ -35,6 +42,8 @@ pub(crate) struct Health {
 /// The thread that checks a disk for hung I/O. It exits when this is dropped.
 pub(crate) struct Watchdog {
     pub(crate) health: Health,
+    /// The same, but a stall counts as a hang while it lasts.
+    pub(crate) health_in_cluster: Health,
     _stop: Sender<()>,
 }
 
@@ -45,13 +54,23 @@ impl Watchdog {
         let (stop, stopped) = channel::<()>();
         let (tell, health) = Health::new();
         let has_hung = Arc::clone(&health.has_hung);
+        let (tell_cluster, health_in_cluster) = Health::new();
+        let is_avoided = Arc::clone(&health_in_cluster.has_hung);
         let body = move || {
             let mut ticks_since = 0;
             while stopped.recv_timeout(FileDisk::TICK) == Err(RecvTimeoutError::Timeout) {
-                let Some(is_hung) = disk.upgrade().map(|disk| disk.tick()) else { return };
+                let Some((is_hung, waited)) = disk.upgrade().map(|disk| (disk.tick(), disk.longest_wait()))
+                else {
+                    return;
+                };
                 ticks_since = if is_hung { 0 } else { ticks_since + 1 };
                 if is_hung || ticks_since == TRUSTED_AFTER {
                     has_hung.store(is_hung, Ordering::Relaxed);
+                }
+                let stalls = waited >= STALLED_AFTER;
+                is_avoided.store(stalls || has_hung.load(Ordering::Relaxed), Ordering::Relaxed);
+                if tell_cluster.send_if_modified(|now| std::mem::replace(now, stalls) != stalls) && stalls {
+                    tracing::warn!(path = %path.display(), ?waited, "disk I/O has stalled");
                 }
                 let is_new = tell.send_if_modified(|now| std::mem::replace(now, is_hung) != is_hung);
                 match (is_new, is_hung) {
@@ -66,7 +85,7 @@ impl Watchdog {
             }
         };
         thread::Builder::new().name("disk-watch".into()).spawn(body)?;
-        Ok(Watchdog { health, _stop: stop })
+        Ok(Watchdog { health, health_in_cluster, _stop: stop })
     }
 }
 

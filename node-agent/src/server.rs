@@ -109,7 +109,9 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let counted = Arc::clone(&refusals);
     let who = Arc::clone(member.credentials());
     let stores =
-        AgentServer::new(agent.stores(), Arc::clone(&who), Limits::default(), move |why| counted.count(why));
+        AgentServer::new(agent.stores_in_cluster(), Arc::clone(&who), Limits::default(), move |why| {
+            counted.count(why)
+        });
     if let Some(bucket) = &options.bucket {
         stores.set_mover(bucket.mover(dir.identity().cluster, dir.path(), Arc::clone(&clock)));
     }

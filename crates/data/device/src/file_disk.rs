@@ -208,13 +208,18 @@ impl FileDisk {
     }
 
     /// The time between two calls of [`FileDisk::tick`].
-    pub const TICK: Duration = Duration::from_secs(5);
+    pub const TICK: Duration = Duration::from_secs(1);
 
     /// Advances the hang watchdog, and returns whether an operation has been in the kernel for more than 30
     /// s. Time in the disk's own queues does not count. A hung operation keeps its buffers and may still take
     /// effect.
     pub fn tick(&self) -> bool {
         self.shared.hangs.tick()
+    }
+
+    /// Returns how long the oldest operation has been in the kernel, rounded up to ticks and at most 30 s.
+    pub fn longest_wait(&self) -> Duration {
+        FileDisk::TICK * self.shared.hangs.oldest() as u32
     }
 
     /// Returns the backend in use, which is never [`Backend::Auto`].

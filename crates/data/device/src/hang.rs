@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 /// An operation counts as hung once it has been in the kernel for more than this many ticks.
-const TICKS: usize = 6;
+const TICKS: usize = 30;
 
 /// Counts a disk's operations in the kernel, grouped by the watchdog tick at which they started.
 #[derive(Default)]
@@ -45,6 +45,12 @@ impl Hangs {
         is_hung
     }
 
+    /// Returns the number of ticks since the oldest unfinished operation began, up to `TICKS`.
+    pub(crate) fn oldest(&self) -> usize {
+        let (now, len) = (self.now.load(Ordering::Relaxed), self.begun.len());
+        (0..len).rfind(|age| self.begun[(now + len - age) % len].load(Ordering::Relaxed) > 0).unwrap_or(0)
+    }
+
     /// Returns whether the last tick found a hung operation.
     pub(crate) fn is_hung(&self) -> bool {
         self.is_hung.load(Ordering::Relaxed)
@@ -71,8 +77,9 @@ mod tests {
             assert!(!hangs.tick());
         }
         let lost = hangs.begin();
-        for _ in 0..TICKS {
+        for age in 0..TICKS {
             let _others_go_on = hangs.begin();
+            assert_eq!(hangs.oldest(), age);
             assert!(!hangs.tick());
         }
         let behind_it = hangs.begin();
