@@ -10,6 +10,7 @@
 //! | `guest` | another Linux kernel in QEMU, with its NFS and SMB clients; a guest that migrates |
 //! | `csi` | a CSI driver without Kubernetes, and calls to it |
 //! | `files` | files whose content can be verified, and their readers and writers |
+//! | `ledger` | a writer that counts its synced files |
 //! | `loop_device` | a loop device with direct I/O |
 //! | `cache_disk` | a filesystem for a cache, on a loop device |
 //! | `memory_group` | a cgroup with a memory limit |
@@ -31,6 +32,7 @@ pub mod files;
 pub mod gateway;
 pub mod guest;
 pub mod installation;
+pub mod ledger;
 pub mod loop_device;
 pub mod machines;
 pub mod memory_group;

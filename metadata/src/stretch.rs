@@ -7,6 +7,9 @@
 //!   as soon as a successor has caught up, preferably to a data center that has both its replicas and all the data.
 //! - All partitions must be led from the data center of the main leader, or no client would reach all leaders.
 //! - The leader's data center must have the data. One that was cut off for a while lacks some, and can still win a later election.
+//!   If both have it, the one with enough disks to write must lead.
+//! - The leader's data center must have both its replicas. A leader without a majority goes on sending heartbeats to the witness, which
+//!   then votes for no other.
 //!
 //! A leader on the wrong side of the cut cannot reach the right one, and no order of the main leader reaches it. So each process decides
 //! for the partitions that it leads, from its own rows, and leadership crosses the cut in two steps, by way of the witness.
@@ -46,6 +49,11 @@ const LAG_MAX: u64 = 1_000;
 /// A main leader that has not been heard for this long is out of reach, and not just being elected.
 const MAIN_LOST_AFTER: Duration = Duration::from_secs(3);
 
+/// A leader that has stopped serving for lack of a majority releases the witness after this long. If the other data center is behind,
+/// it first gives its neighbor the time to restart.
+const OUTVOTED_MAX: Duration = Duration::from_secs(1);
+const OUTVOTED_MAX_IF_AHEAD: Duration = Duration::from_secs(30);
+
 /// The pause after a transfer that has failed, which costs an election.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
@@ -55,7 +63,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10);
 pub(crate) struct ReplicaZones {
     /// The zone of each replica's node, by the replica's address.
     pub(crate) zones: BTreeMap<String, String>,
-    /// The data center that lacks more data than the other, if one does.
+    /// The data center that lacks more data than the other, or else can write less on its own, if one does.
     pub(crate) behind: Option<String>,
 }
 
@@ -82,6 +90,8 @@ enum Leadership<'a> {
     Other { main: &'a str },
     /// Another partition, while no main leader can be heard.
     OtherAlone,
+    /// Any partition, in which no majority has answered for this long.
+    Outvoted(Duration),
 }
 
 impl Layout {
@@ -151,6 +161,11 @@ impl Layout {
                 Some(self.zone_of(main)).filter(|zone| self.stretch.is_data_zone(zone))?
             }
             Leadership::OtherAlone => witness,
+            Leadership::Outvoted(since) => {
+                let is_ahead = self.replicas.behind.is_some() && !is_behind(own_zone);
+                let patience = if is_ahead { OUTVOTED_MAX_IF_AHEAD } else { OUTVOTED_MAX };
+                (since >= patience && peers.len() < Stretch::REPLICAS / 2).then_some(witness)?
+            }
         };
         (zone != own_zone).then_some(zone)
     }
@@ -186,6 +201,8 @@ struct Timers {
     led_since: BTreeMap<u8, Instant>,
     /// The last transfer of each partition, until another replica is seen to lead.
     tried: BTreeMap<u8, Instant>,
+    /// Since when it has been elected in each partition without being able to serve.
+    outvoted_since: BTreeMap<u8, Instant>,
 }
 
 impl Timers {
@@ -196,9 +213,14 @@ impl Timers {
         }
         if standing.leads.is_none() {
             self.led_since.remove(&partition);
-            return false;
         }
-        self.led_since.entry(partition).or_insert_with(Instant::now).elapsed() >= SETTLE
+        let is_elected = replica.replicas().1.iter().any(|member| member.leads && member.id == replica.id());
+        if standing.leads.is_some() || !is_elected {
+            self.outvoted_since.remove(&partition);
+        }
+        let since = if standing.leads.is_some() { &mut self.led_since } else { &mut self.outvoted_since };
+        is_elected
+            && since.entry(partition).or_insert_with(Instant::now).elapsed() >= SETTLE
             && self.tried.get(&partition).is_none_or(|tried| tried.elapsed() >= RETRY_PAUSE)
     }
 }
@@ -230,11 +252,12 @@ pub(crate) async fn steer(main: Weak<Replica>, own: String, witness_reaches: wat
             if !timers.is_due(partition, &replica) {
                 continue;
             }
-            let leadership = match &main_leader {
+            let leadership = match (timers.outvoted_since.get(&partition), &main_leader) {
+                (Some(since), _) => Leadership::Outvoted(since.elapsed()),
                 _ if partition == 0 => Leadership::Main { witness_reaches: &reached },
-                Some(main) => Leadership::Other { main },
-                None if main_heard.elapsed() >= MAIN_LOST_AFTER => Leadership::OtherAlone,
-                None => continue,
+                (_, Some(main)) => Leadership::Other { main },
+                _ if main_heard.elapsed() >= MAIN_LOST_AFTER => Leadership::OtherAlone,
+                _ => continue,
             };
             let peers = peers(&replica);
             let successors: Vec<String> =

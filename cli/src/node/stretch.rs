@@ -91,7 +91,9 @@ fn notes(report: &StretchReport) -> Vec<String> {
     let mut lines: Vec<String> =
         report.weaknesses().iter().map(|weakness| weakness.to_problem().message).collect();
     if lines.is_empty() {
-        lines.push("the cluster survives the loss of any one zone, or of the link".into());
+        let but =
+            if report.volumes_with_fewer_copies > 0 { ", but a volume with one copy does not" } else { "" };
+        lines.push(format!("the cluster survives the loss of any one zone, or of the link{but}"));
     }
     if report.volumes_with_fewer_copies > 0 {
         lines.push(format!(

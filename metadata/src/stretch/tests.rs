@@ -66,3 +66,12 @@ fn the_rules_for_zones_and_for_slow_disks_do_not_undo_each_other() {
     assert_eq!(layout(None).lasting_successors("a1", 0), ["a1", "a2", "b1", "b2"]);
     assert_eq!(layout(None).lasting_successors("a1", 1), ["a1", "a2"]);
 }
+
+#[test]
+fn a_leader_without_a_majority_releases_the_witness() {
+    let outvoted = |seconds| Leadership::Outvoted(std::time::Duration::from_secs(seconds));
+    assert_eq!(successors("a1", "w", None, outvoted(1)), "w");
+    assert_eq!(successors("a1", "a2 w", None, outvoted(1)), "", "its majority is back");
+    assert_eq!(successors("a1", "w", Some("b"), outvoted(1)), "", "a2 may be restarting");
+    assert_eq!(successors("a1", "w", Some("b"), outvoted(30)), "w");
+}

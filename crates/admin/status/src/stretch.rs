@@ -81,12 +81,29 @@ pub struct ZoneReport {
     pub leads: bool,
     /// Whether it has no complete copy of some data that it should have.
     pub is_behind: bool,
+    /// Whether too few of its disks are in use for it to write some redundancy without the other data center.
+    pub cannot_write_alone: bool,
 }
 
 impl ZoneReport {
     /// Whether nothing in it responds.
     pub fn is_down(&self) -> bool {
         self.nodes_online + self.replicas_online == 0
+    }
+
+    /// What this data center lacks to continue without the other. Nodes that it never had are a fault of the layout.
+    pub fn shortage(&self) -> Option<String> {
+        let ZoneReport { nodes, nodes_online, replicas, replicas_online, .. } = *self;
+        let mut lacks = Vec::new();
+        if nodes_online < nodes.min(Stretch::COPIES_PER_ZONE) {
+            lacks.push(format!("{nodes_online} of {nodes} storage nodes online"));
+        } else if self.cannot_write_alone && nodes >= Stretch::COPIES_PER_ZONE {
+            lacks.push("too few disks in use to write on its own".to_owned());
+        }
+        if replicas_online < replicas.min(Stretch::REPLICAS / 2) {
+            lacks.push(format!("{replicas_online} of {replicas} metadata replicas online"));
+        }
+        (!lacks.is_empty()).then(|| lacks.join(" and "))
     }
 }
 
@@ -167,6 +184,12 @@ impl StretchReport {
                 let summary = format!("zone {name} lacks some data");
                 let advice = format!("stop no node in zone {} until the copies are complete", other.name);
                 add(Code::ZoneBehind, summary, alone, &advice, "the-data-center-returns");
+            } else if let Some(shortage) = zone.shortage().filter(|_| !other.is_down()) {
+                let link = if other.shortage().is_some() { " or of the link" } else { "" };
+                let effect = format!("the loss of zone {}{link} would stop writes", other.name);
+                let (summary, advice) =
+                    (format!("zone {name} has {shortage}"), "restart or replace what is missing");
+                add(Code::ZoneDegraded, summary, effect, advice, "a-node-is-lost");
             }
         }
         if self.witness.replicas > 0 && self.witness.replicas_online == 0 {
@@ -228,7 +251,7 @@ mod tests {
     use serde_json::json;
 
     use super::{Stretch, StretchChange, StretchReport, ZoneReport};
-    use crate::problem::Code::{self, StretchLayout, ZoneBehind, ZoneDown};
+    use crate::problem::Code::{self, StretchLayout, ZoneBehind, ZoneDegraded, ZoneDown};
 
     fn stretch([a, b, witness]: [&str; 3]) -> Stretch {
         Stretch { zones: [a.into(), b.into()], witness_zone: witness.into() }
@@ -282,6 +305,9 @@ mod tests {
         };
         check(&cut, ZoneDown, "link between zones a and b");
         check(&|report| report.zones[0].is_behind = true, ZoneBehind, "zone a");
+        check(&|report| report.zones[0].nodes_online = 1, ZoneDegraded, "a has 1 of 2 storage nodes");
+        check(&|report| report.zones[1].replicas_online = 1, ZoneDegraded, "b has 1 of 2 metadata replicas");
+        check(&|report| report.zones[1].cannot_write_alone = true, ZoneDegraded, "b has too few disks");
         check(&|report| report.witness.replicas_online = 0, ZoneDown, "witness in zone c");
         check(
             &|report| report.zones[0].replicas = 3,

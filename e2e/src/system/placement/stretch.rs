@@ -3,8 +3,6 @@
 //! Each data center has two nodes with a metadata replica and an agent, and a client that writes to a volume of its own. The volumes
 //! are in different metadata partitions. After a fault, a client in the witness's zone takes over the volume of the lost side.
 
-mod ledger;
-
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -13,9 +11,9 @@ use serde_json::Value;
 use status::stretch::StretchReport;
 use tooling::tree;
 
-use self::ledger::Ledger;
 use super::upgrade::is_refused_mount;
 use crate::harness::cluster::{Lab, Shape, Wan};
+use crate::harness::ledger::Ledger;
 use crate::harness::wait::{Schedule, every, until_some};
 use crate::system::nodes::upgrade::binary_of_0_2;
 use crate::system::shared::nodes::target;
@@ -40,11 +38,17 @@ type Case = fn(&mut Cluster) -> anyhow::Result<()>;
 
 /// Runs the suite.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let cases: [(&str, Case); 4] = [
+    let cases: [(&str, Case); 6] = [
         (
             "writes go on when the link between the data centers is cut, and the other side is fenced",
             cut_link,
         ),
+        ("the whole side writes when the link is cut while the leading one lacks an agent", |cluster| {
+            cut_weak_side(cluster, "agent")
+        }),
+        ("the whole side writes when the link is cut while the leading one lacks a replica", |cluster| {
+            cut_weak_side(cluster, "metadata")
+        }),
         ("writes go on when the leading data center is lost", |cluster| {
             lose_zone(cluster, cluster.leading_zone()?)
         }),
@@ -262,6 +266,27 @@ fn cut_link(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.wan.heal();
     ensure!(cluster.ledgers[loser].fails(DEADLINE), "the fenced mount still takes writes");
     cluster.lab.kill(&client)?;
+    cluster.finish()
+}
+
+fn cut_weak_side(cluster: &mut Cluster, role: &str) -> anyhow::Result<()> {
+    cluster.write()?;
+    let (weak, leader) = (cluster.leading_zone()?, cluster.lab.leader()?);
+    let lost = processes(weak).into_iter().find(|name| name.starts_with(role) && *name != leader);
+    let lost = target(&lost.context("no such process")?)?;
+    cluster.lab.stop(&lost)?;
+    cluster.write()?;
+    cluster.wait_for("a shortage", |report| report.zones[weak].shortage().is_some())?;
+    let told = LOOK.until_ok(DEADLINE, || cluster.lab.ask_leader(&["node", "stretch"]))?;
+    ensure!(!told.contains("survives"), "the promise stands: {told}");
+    cluster.wan.cut(0, 1);
+    cluster.resumes(
+        1 - weak,
+        Instant::now(),
+        &format!("a cut, with one {role} process less in the other"),
+    )?;
+    cluster.wan.heal();
+    cluster.lab.resume(&lost)?;
     cluster.finish()
 }
 

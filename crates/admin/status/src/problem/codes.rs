@@ -134,6 +134,8 @@ codes! {
     ZoneDown = "zone-down",
     /// In stretch mode, a data center has no complete copy of some data.
     ZoneBehind = "zone-behind",
+    /// In stretch mode, a data center could not continue without the other.
+    ZoneDegraded = "zone-degraded",
     /// In stretch mode, the nodes, the metadata replicas or the copies are not divided as they should be.
     StretchLayout = "stretch-layout",
     /// Some data is not on the node or the device class that its volume asks for.

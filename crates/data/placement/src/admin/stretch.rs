@@ -35,6 +35,7 @@ fn zone_report(view: &View, name: &str) -> ZoneReport {
         nodes: nodes.len(),
         nodes_online: nodes.iter().filter(|(_, disks)| disks.iter().any(|disk| disk.works)).count(),
         is_behind: view.groups_missing_in(name) > 0,
+        cannot_write_alone: view.schemes_unwritable_in(name) > 0,
         ..ZoneReport::default()
     }
 }
@@ -93,9 +94,12 @@ impl Driver {
 
     /// In stretch mode, the data center that lacks more groups than the other. Both can lack some after the leadership has changed
     /// sides. A leader only completes slots on its own side, so it never makes that side the answer.
+    ///
+    /// If they lack equally many, it is the one that can write less on its own.
     pub fn zone_further_behind(&self) -> Option<String> {
         let (zones, view) = (self.stretch()?.zones, self.view());
-        let [a, b] = zones.map(|zone| (view.groups_missing_in(&zone), zone));
+        let [a, b] =
+            zones.map(|zone| ((view.groups_missing_in(&zone), view.schemes_unwritable_in(&zone)), zone));
         (a.0 != b.0).then(|| a.max(b).1)
     }
 

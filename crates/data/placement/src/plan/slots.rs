@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::{Command, SlotState};
+use types::Redundancy;
 
+use super::groups::is_writable;
 use super::targets::{Purpose, Targets};
 use crate::presence::Successors;
 use crate::view::{GroupView, View};
@@ -14,13 +16,22 @@ use crate::view::{GroupView, View};
 pub(super) fn give_up(view: &View) -> Vec<Command> {
     // For each disk: the groups that can continue without it, and whether any other group must wait for it.
     let mut disks: BTreeMap<usize, (Vec<&GroupView>, bool)> = BTreeMap::new();
+    let awaited = awaited_zone(view);
     for group in &view.groups {
         for slot in group.slots.iter().filter(|slot| slot.state != SlotState::Absent) {
             if !view.disks[slot.disk].is_given_up {
                 continue;
             }
             let (without, waits) = disks.entry(slot.disk).or_default();
-            if !view.is_stranded(group) {
+            let is_awaited = awaited.as_ref().is_some_and(|(zone, served)| {
+                let disk = &view.disks[slot.disk];
+                view.zone_name(disk) == *zone
+                    && !(disk.is_leaving() || disk.is_retired)
+                    && !served.contains(&group.redundancy())
+            });
+            if is_awaited {
+                *waits = true;
+            } else if !view.is_stranded(group) {
                 without.push(group);
             } else if group.complete_besides(slot.disk) >= group.needed.into() {
                 *waits = true;
@@ -37,6 +48,22 @@ pub(super) fn give_up(view: &View) -> Vec<Command> {
         }
     }
     commands
+}
+
+/// In stretch mode, a data center in which no disk works, if the other cannot write some redundancy; and the redundancies that it can
+/// write. Only their slots are given up there. For the others that would gain nothing, and if only the link is cut, it would keep that
+/// data center from taking over.
+fn awaited_zone(view: &View) -> Option<(&str, BTreeSet<Redundancy>)> {
+    let is_down = |zone: &&String| !view.disks.iter().any(|disk| disk.works && view.zone_name(disk) == *zone);
+    let zone = view.stretch.as_ref()?.zones.iter().find(is_down)?;
+    let writable = view.groups.iter().filter(|group| is_writable(view, group)).map(GroupView::redundancy);
+    let served: BTreeSet<Redundancy> = writable.filter(|scheme| view.schemes.contains(scheme)).collect();
+    let writes_wait = view
+        .groups
+        .iter()
+        .map(GroupView::redundancy)
+        .any(|scheme| scheme.width() > 1 && view.schemes.contains(&scheme) && !served.contains(&scheme));
+    writes_wait.then_some((zone, served))
 }
 
 /// Returns Absent slots to their own disks, once those work again.

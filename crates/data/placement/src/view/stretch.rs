@@ -58,6 +58,20 @@ impl View {
         self.is_in_data_zone(&self.disks[disk]) && (self.zone(disk) == self.zone(old) || may_cross())
     }
 
+    /// The number of redundancies in use that this zone could not write without the other. It too depends on the rows alone.
+    pub(crate) fn schemes_unwritable_in(&self, zone: &str) -> usize {
+        let is_enough = |group: &GroupView| {
+            let present = group.slots.iter().filter(|slot| slot.state != SlotState::Absent);
+            let here = present.filter(|slot| self.zone_name(&self.disks[slot.disk]) == zone);
+            here.count() >= self.min_present(group.redundancy())
+        };
+        let is_unwritable = |scheme: &&Redundancy| {
+            let mut groups = self.groups.iter().filter(|group| group.redundancy() == **scheme).peekable();
+            scheme.width() > 1 && groups.peek().is_some() && !groups.any(is_enough)
+        };
+        self.schemes.iter().filter(is_unwritable).count()
+    }
+
     /// The number of groups that have slots in this zone, none of them complete. It depends on the rows alone, so all leaders agree.
     pub(crate) fn groups_missing_in(&self, zone: &str) -> usize {
         let is_missing = |group: &&GroupView| {

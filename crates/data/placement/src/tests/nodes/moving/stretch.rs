@@ -107,6 +107,30 @@ async fn one_data_center_takes_writes_and_does_not_rebuild_the_other() {
 }
 
 #[tokio::test]
+async fn a_data_center_that_cannot_write_alone_is_behind_and_does_not_give_up_the_other() {
+    let (nodes, mount, rows) = Nodes::with_files(4, &[10, 20, 50, 60], 1).await;
+    nodes.stretch().await;
+    assert_eq!(nodes.driver.zone_further_behind(), None);
+    for lost in [vec![id(20)], vec![id(50), id(60)]] {
+        nodes.driver.left_all(&lost);
+        nodes.outlast_timeouts().await;
+        assert_eq!(nodes.driver.zone_further_behind().as_deref(), Some("a"));
+        let zones = nodes.stretch_report().zones;
+        assert_eq!(
+            zones.map(|zone| (zone.cannot_write_alone, zone.is_behind)),
+            [(true, false), (false, false)]
+        );
+    }
+    // With its second node, it goes on without the other data center.
+    nodes.arrive(20).await;
+    nodes.run(3 * SECOND).await;
+    assert_eq!(nodes.driver.zone_further_behind().as_deref(), Some("b"));
+    nodes.arrive_all().await;
+    nodes.run(3 * SECOND).await;
+    nodes.assert_intact(&mount, &rows, 4).await;
+}
+
+#[tokio::test]
 async fn a_redundancy_without_groups_is_refused_while_a_data_center_is_away() {
     let (nodes, _, _) = Nodes::with_files(4, &[10, 20, 50, 60], 1).await;
     nodes.stretch().await;
