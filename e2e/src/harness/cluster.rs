@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use tooling::tree;
 
-pub use disk::end_disks;
+pub use disk::{end_disks, while_disks_hang};
 pub use lab::{Lab, SHARED_VOLUME, Shape, Target, faketime};
 pub use wan::Wan;
 

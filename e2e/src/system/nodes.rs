@@ -9,6 +9,7 @@ mod fenced;
 mod file_sets;
 pub mod growth;
 pub mod heal;
+pub mod hung_disks;
 pub mod intents;
 pub mod leases;
 mod lost;

@@ -35,10 +35,13 @@ pub fn serve(dir: &Path, bytes: u64) -> anyhow::Result<()> {
         let done = match line.trim() {
             "cut" => disk.cut(Loss::All, &mut Random::new(0)).map(|cut| cut.lost),
             "back" => disk.come_back().map(|()| 0),
+            "hang" => disk.hang().map(|()| 0),
+            "resume" => Ok(disk.end_hang()),
             _ => break stream,
         };
         tell(&stream, done);
     };
+    disk.end_hang();
     drop(disk);
     tell(&last, Ok(0));
     Ok(())
@@ -58,7 +61,7 @@ pub fn wait(dir: &Path) -> anyhow::Result<()> {
     wait::until(MADE_WITHIN, "a disk", || Ok(socket(dir).exists()))
 }
 
-/// Sends an order; answers how many blocks were lost.
+/// Sends an order; answers how many blocks were lost, or how many requests have hung.
 fn order(dir: &Path, word: &str) -> anyhow::Result<u64> {
     let mut stream = UnixStream::connect(socket(dir)).context("reach the disk")?;
     stream.write_all(format!("{word}\n").as_bytes()).context("ask the disk")?;
@@ -77,6 +80,17 @@ pub fn cut(dir: &Path) -> anyhow::Result<u64> {
 /// Turns the power on again: the disk has what it kept.
 pub fn back(dir: &Path) -> anyhow::Result<()> {
     order(dir, "back").map(|_| ())
+}
+
+/// Does something while the disks in these directories answer nothing. Fails if one of them was never asked.
+pub fn while_disks_hang<T>(dirs: &[PathBuf], what: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let done = dirs.iter().try_for_each(|dir| order(dir, "hang").map(drop)).and_then(|()| what());
+    let requests: Vec<_> = dirs.iter().map(|dir| order(dir, "resume")).collect();
+    let done = done?;
+    for count in requests {
+        ensure!(count? > 0, "no request has reached a hung disk");
+    }
+    Ok(done)
 }
 
 /// Ends the disks of the clusters in a directory, which an interrupted or failed test may have left.
