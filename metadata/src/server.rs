@@ -301,6 +301,9 @@ impl MetadataPages {
             Some(leader) => {
                 format!("this replica is not the leader; run the command on the leader at {leader}")
             }
+            None if self.replica.disks().own.report().is_hung() => {
+                "the disk of this replica hangs; run the command on another replica".to_string()
+            }
             None => replicas::NO_LEADER.to_string(),
         }
     }
