@@ -6,6 +6,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use meta_raft::{LsmRows, Partition};
@@ -19,7 +20,8 @@ const INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Watchdog {
     /// True while the replica does not lead, and cannot finish the calls that it has begun.
     pub(crate) stalled: watch::Receiver<bool>,
-    _stop: Sender<()>,
+    stop: Sender<()>,
+    thread: Option<JoinHandle<()>>,
 }
 
 impl Watchdog {
@@ -47,7 +49,16 @@ impl Watchdog {
                 }
             }
         };
-        std::thread::Builder::new().name("metadata-watch".into()).spawn(body)?;
-        Ok(Watchdog { stalled, _stop: stop })
+        let thread = std::thread::Builder::new().name("metadata-watch".into()).spawn(body)?;
+        Ok(Watchdog { stalled, stop, thread: Some(thread) })
+    }
+}
+
+impl Drop for Watchdog {
+    /// Waits for the thread. It holds the rows, which delete their obsolete files when they are dropped.
+    fn drop(&mut self) {
+        // Both fail only if the thread has panicked.
+        let _ = self.stop.send(());
+        let _ = self.thread.take().map(JoinHandle::join);
     }
 }

@@ -187,6 +187,8 @@ fn full() -> Report {
     Report {
         metadata: blank_report().metadata.map(|rest| status::MetadataReport {
             replicas: vec![replica],
+            disk: serde_json::from_str(r#"{"state": "slow", "latency_microseconds": 50000}"#)
+                .expect("a disk"),
             partitions,
             ..rest
         }),
