@@ -250,6 +250,31 @@ impl FileDisk {
         (Some(Request::new(Waiter::Read(vec![promise]), at.0, vec![buf], class)), answer)
     }
 
+    /// Preallocates or punches. That is rare and may block on the filesystem's journal, so it gets its own thread instead
+    /// of occupying an I/O thread. The thread shares the lock, so that a late hole cannot hit the next owner's data.
+    fn change_room(
+        &self,
+        change: impl FnOnce(&Shared) -> Result<bool, IoError> + Send + 'static,
+    ) -> IoFuture<bool> {
+        let (promise, answer) = promise();
+        let shared = Arc::clone(&self.shared);
+        let started = self.claim.as_ref().map(File::try_clone).transpose().and_then(|claim| {
+            std::thread::Builder::new().name("disk-room".into()).spawn(move || {
+                let in_kernel = shared.hangs.begin();
+                let changed = change(&shared);
+                drop((in_kernel, claim));
+                promise.answer(changed);
+            })
+        });
+        match started {
+            Ok(_) => answer,
+            Err(error) => {
+                tracing::warn!(%error, "cannot start a thread to resize a disk file");
+                ready(Ok(false))
+            }
+        }
+    }
+
     /// Performs an operation synchronously on the calling thread.
     fn serve_here(&self, request: Request) {
         inline_poll::before_waiting();
@@ -347,23 +372,25 @@ impl BlockDev for FileDisk {
     }
 
     fn reserve(&self, part: Range<u64>) -> IoFuture<bool> {
-        let (promise, answer) = promise();
-        let shared = Arc::clone(&self.shared);
-        // Preallocation is rare and may block on the filesystem's journal, so it gets its own thread instead
-        // of occupying an I/O thread.
-        let reserving = std::thread::Builder::new().name("disk-room".into()).spawn(move || {
-            let in_kernel = shared.hangs.begin();
-            let reserved = shared.reserve(part);
-            drop(in_kernel);
-            promise.answer(reserved);
-        });
-        match reserving {
-            Ok(_) => answer,
-            Err(error) => {
-                tracing::warn!(%error, "cannot start a thread to preallocate disk space");
-                ready(Ok(false))
-            }
+        self.change_room(move |shared| shared.reserve(part))
+    }
+
+    fn hole_end(&self, part: Range<u64>) -> Result<u64, IoError> {
+        if !self.shared.is_file {
+            return Ok(part.start);
         }
+        room::hole_end(&self.shared.file, &part).map_err(|error| cannot_reserve(&part, &error))
+    }
+
+    fn punch(&self, part: Range<u64>) -> IoFuture<bool> {
+        self.change_room(move |shared| {
+            Ok(shared.is_file
+                && room::punch(&shared.file, &part).map_err(|error| cannot_reserve(&part, &error))?)
+        })
+    }
+
+    fn free_above(&self, percent: u8) -> i64 {
+        if self.shared.is_file { room::free_above(&self.shared.file, percent) } else { i64::MAX }
     }
 
     fn unreserved(&self) -> u64 {

@@ -8,7 +8,8 @@
 //! | `request`, `later`, `oneshot` | an operation in flight; a short write that the caller performs inline; the channel for a result |
 //! | `hang` | detection of hung operations |
 //! | `buf` | buffers aligned for O_DIRECT, and their pool |
-//! | `room` | preallocation of disk files that grow |
+//! | `room` | preallocation of disk files that grow and shrink |
+//! | `volatile` | whether a path is in memory |
 //! | `sim` | a simulated disk: power cuts, torn writes, bit rot, I/O errors |
 
 mod admission;
@@ -26,6 +27,7 @@ mod ring;
 mod room;
 mod sim;
 mod threads;
+mod volatile;
 
 pub use buf::IoBuf;
 pub use bytes::Bytes;
@@ -36,6 +38,7 @@ pub use open::{
 };
 pub use room::KEPT_FREE;
 pub use sim::{Fault, Keep, OpKind, OpRecord, SimDisk, SimImage};
+pub use volatile::is_volatile;
 
 use std::future::Future;
 use std::ops::Range;
@@ -150,7 +153,7 @@ pub trait BlockDev: Send + Sync + 'static {
         Ok(part.end)
     }
 
-    /// Permanently preallocates a byte range, so that writes to it cannot fail for lack of space. Returns
+    /// Preallocates a byte range, so that writes to it cannot fail for lack of space. Returns
     /// `false` if the filesystem is too full, in which case the range may be partly preallocated.
     fn reserve(&self, _part: Range<u64>) -> IoFuture<bool> {
         Box::pin(std::future::ready(Ok(true)))
@@ -159,5 +162,22 @@ pub trait BlockDev: Send + Sync + 'static {
     /// Returns how many more bytes [`BlockDev::reserve`] could preallocate.
     fn unreserved(&self) -> u64 {
         0
+    }
+
+    /// Returns the offset of the first preallocated byte in a range that is not empty, or the end of the range.
+    fn hole_end(&self, part: Range<u64>) -> Result<u64, IoError> {
+        Ok(part.start)
+    }
+
+    /// Returns a byte range to the filesystem, and destroys its content. Returns `false`, and changes nothing, if
+    /// that is not supported.
+    fn punch(&self, _part: Range<u64>) -> IoFuture<bool> {
+        Box::pin(std::future::ready(Ok(false)))
+    }
+
+    /// Returns by how many bytes the free space of the filesystem exceeds `percent` of its size. It is negative if
+    /// less is free.
+    fn free_above(&self, _percent: u8) -> i64 {
+        i64::MAX
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the holes in a disk file and preallocates them.
+//! Finds the holes in a disk file, preallocates them, and punches new ones.
 //!
 //! A write to a hole in a sparse file can fail with `ENOSPC`, so a disk that grows on demand preallocates
 //! each range before it writes there.
@@ -74,6 +74,36 @@ pub(crate) fn reserved_end(file: &File, part: &Range<u64>) -> std::io::Result<u6
     Ok(part.end)
 }
 
+/// Returns the offset of the first preallocated byte in a range, or the end of the range if it has none.
+pub(crate) fn hole_end(file: &File, part: &Range<u64>) -> std::io::Result<u64> {
+    let next = match extents(file, part.clone()) {
+        Ok((extents, mapped)) => Ok(extents[..mapped].first().map_or(part.end, |extent| extent.logical)),
+        Err(Errno::OPNOTSUPP | Errno::NOTTY) => {
+            rustix::fs::seek(file, rustix::fs::SeekFrom::Data(part.start))
+        }
+        Err(errno) => Err(errno),
+    };
+    match next {
+        Err(Errno::NXIO) => Ok(part.end),
+        next => Ok(next?.clamp(part.start, part.end)),
+    }
+}
+
+/// Whether the file's filesystem lacks FIEMAP.
+pub(crate) fn lacks_extents(file: &File) -> bool {
+    matches!(extents(file, 0..1), Err(Errno::OPNOTSUPP))
+}
+
+/// Turns a range into a hole. Returns `false` if the filesystem cannot do that.
+pub(crate) fn punch(file: &File, part: &Range<u64>) -> std::io::Result<bool> {
+    let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    match rustix::fs::fallocate(file, flags, part.start, part.end - part.start) {
+        Ok(()) => Ok(true),
+        Err(Errno::OPNOTSUPP) => Ok(false),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
 /// Calls FIEMAP, and returns the first extents of a range and their count.
 #[allow(unsafe_code)]
 fn extents(file: &File, part: Range<u64>) -> Result<([Extent; BATCH], usize), Errno> {
@@ -137,6 +167,15 @@ fn rewrite(file: &File, part: Range<u64>) -> std::io::Result<()> {
 pub(crate) fn left_for(file: &File) -> u64 {
     let free = rustix::fs::fstatvfs(file).map_or(0, |stat| stat.f_bavail.saturating_mul(stat.f_frsize));
     free.saturating_sub(KEPT_FREE)
+}
+
+/// Returns by how many bytes the free space of the file's filesystem exceeds `percent` of it, or falls short of that.
+/// As in df(1), blocks that only root may use do not count.
+pub(crate) fn free_above(file: &File, percent: u8) -> i64 {
+    let Ok(stat) = rustix::fs::fstatvfs(file) else { return 0 };
+    let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX);
+    let total = bytes(stat.f_blocks.saturating_sub(stat.f_bfree).saturating_add(stat.f_bavail));
+    bytes(stat.f_bavail) - total / 100 * i64::from(percent.min(100))
 }
 
 /// Returns whether an error means that the filesystem or a quota is full.

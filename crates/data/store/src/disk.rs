@@ -33,6 +33,8 @@ pub struct OpenOptions {
     /// How many bytes a growing disk file preallocates at a time. The area for small fragments uses a quarter
     /// of this.
     pub step_bytes: u64,
+    /// The share of its filesystem that a disk file leaves free. With 0, the file never shrinks.
+    pub keep_free_percent: u8,
     /// The limit on bytes of puts and deletes in flight. It bounds memory and the data that recovery must
     /// verify. It must be at least 4 MiB, which one batch of deletes needs.
     pub in_flight_bytes: u64,
@@ -49,6 +51,7 @@ impl Default for OpenOptions {
             reserve_per_mille: 50,
             allocation_shard_bytes: 1 << 30,
             step_bytes: 256 << 20,
+            keep_free_percent: 0,
             in_flight_bytes: 64 << 20,
             header_cache_bytes: 5 << 20,
         }

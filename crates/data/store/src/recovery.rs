@@ -208,7 +208,7 @@ fn assemble(
         layout: superblock.layout,
         index,
         alloc: Allocator::new(blocks, options.allocation_shard_bytes / BLOCK, reserve),
-        room: crate::room::Room::new(options.step_bytes, &superblock.layout),
+        room: crate::room::Room::new(&options, &superblock.layout),
         bad: BadBlocks::of(std::mem::take(&mut replayed.bad).into_values()),
         headers: HeaderCache::new(options.header_cache_bytes),
         copies: crate::copy::Copies::new(options.in_flight_bytes),

@@ -120,6 +120,17 @@ impl Store {
         self.shared.free_when_grown() * BLOCK
     }
 
+    /// Returns some free space to the filesystem, if that has less than [`crate::OpenOptions::keep_free_percent`] free.
+    /// The result is in bytes; repeat the call until it is 0.
+    pub async fn shrink(&self) -> Result<u64, IoError> {
+        self.shared.shrink().await
+    }
+
+    /// Whether the disk is nearly full only because of [`crate::OpenOptions::keep_free_percent`].
+    pub fn is_cramped(&self) -> bool {
+        self.shared.is_cramped()
+    }
+
     /// Returns the bytes that were retired as bad after failed or corrupt reads.
     pub fn withheld(&self) -> u64 {
         self.shared.bad.bytes()
@@ -264,7 +275,8 @@ impl Shared {
                 Admitted::Full(back) => back,
                 admitted => return Ok(admitted),
             };
-            if !self.grow(held).await {
+            // Another put may have taken the last blocks back meanwhile.
+            if !(self.grow(held).await || self.take_back().await || self.alloc.held() < held) {
                 return Ok(Admitted::Full(handed));
             }
         }

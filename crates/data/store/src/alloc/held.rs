@@ -1,4 +1,4 @@
-//! Keeps blocks out of allocation until a growing disk file has preallocated them on its filesystem.
+//! Keeps blocks out of allocation while they are holes of a growing disk file.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -32,17 +32,16 @@ impl Allocator {
         [0..border, border..self.blocks]
     }
 
-    /// Returns the block after the last allocated block in `part`, or the start of `part` if none is
-    /// allocated.
-    pub(crate) fn taken_end(&self, part: &Range<u64>) -> u64 {
-        let words = (part.start / 64..part.end.div_ceil(64)).rev();
-        let taken = words.map(|word| {
-            // Ignore the bits past the end of the region, which are always set.
-            let inside = if part.end - word * 64 < 64 { (1 << (part.end - word * 64)) - 1 } else { !0 };
-            (word, self.words[word as usize].load(Ordering::Relaxed) & inside)
-        });
-        let mut last = taken.filter(|(_, bits)| *bits != 0);
-        last.next().map_or(part.start, |(word, bits)| word * 64 + 64 - u64::from(bits.leading_zeros()))
+    /// Returns the first run of free blocks in `range`, cut off at the range's end.
+    pub(crate) fn next_free(&self, range: Range<u64>) -> Option<Range<u64>> {
+        let first = |from: u64, inverted: u64| {
+            pieces(from, range.end - from).find_map(|(word, mask)| {
+                let bits = (self.words[word].load(Ordering::Relaxed) ^ inverted) & mask;
+                (bits != 0).then(|| word as u64 * 64 + u64::from(bits.trailing_zeros()))
+            })
+        };
+        let start = first(range.start, !0)?;
+        Some(start..first(start + 1, 0).unwrap_or(range.end))
     }
 
     /// Returns the number of free blocks in one of the ranges from [`Allocator::parts`].
@@ -52,20 +51,24 @@ impl Allocator {
         }
         let shard_blocks = self.shard_words as u64 * 64;
         let shards = (part.start / shard_blocks) as usize..part.end.div_ceil(shard_blocks) as usize;
-        self.shards[shards].iter().map(|shard| shard.blocks - shard.used.load(Ordering::Relaxed)).sum()
+        self.shards[shards]
+            .iter()
+            .map(|shard| shard.blocks.saturating_sub(shard.used.load(Ordering::Relaxed)))
+            .sum()
     }
 
-    /// Makes free blocks unavailable because they are not preallocated. Call it before the first allocation.
-    pub(crate) fn hold_back(&self, run: &Range<u64>) {
+    /// Makes free blocks unavailable. Returns `false`, and changes nothing, if any of them is allocated.
+    pub(crate) fn hold_back(&self, run: &Range<u64>) -> bool {
         let blocks = run.end - run.start;
-        for (word, mask) in pieces(run.start, blocks) {
-            let old = self.words[word].fetch_or(mask, Ordering::Relaxed);
-            assert!(old & mask == 0, "blocks are held back that were taken");
+        if !self.take(run.start, blocks) {
+            return false;
         }
-        self.count(run.start, blocks, |used, n| {
-            used.fetch_add(n, Ordering::Relaxed);
-        });
+        // They need pre-zeroing when they return.
+        for (word, _) in pieces(run.start, blocks) {
+            self.touched[word / 64].fetch_and(!(1 << (word % 64)), Ordering::Relaxed);
+        }
         self.held.fetch_add(blocks, Ordering::AcqRel);
+        true
     }
 
     /// Makes newly preallocated blocks available for allocation.

@@ -52,8 +52,19 @@ impl Growing {
     }
 
     async fn open(&self) -> (Store, JoinHandle<Result<(), store::CloseError>>) {
-        let options =
-            OpenOptions { step_bytes: 4 * MIB, allocation_shard_bytes: 8 * MIB, ..OpenOptions::default() };
+        self.open_keeping(0).await
+    }
+
+    async fn open_keeping(
+        &self,
+        keep_free_percent: u8,
+    ) -> (Store, JoinHandle<Result<(), store::CloseError>>) {
+        let options = OpenOptions {
+            keep_free_percent,
+            step_bytes: 4 * MIB,
+            allocation_shard_bytes: 8 * MIB,
+            ..OpenOptions::default()
+        };
         let clock = Arc::new(SimClock::new(Nanos(0)));
         let (store, driver, _) = store::open(Arc::new(self.clone()), clock, options).await.expect("open");
         (store, tokio::spawn(driver.run()))
@@ -102,6 +113,29 @@ impl BlockDev for Growing {
             fits
         });
         Box::pin(std::future::ready(Ok(reserved)))
+    }
+
+    fn hole_end(&self, part: Range<u64>) -> Result<u64, device::IoError> {
+        let end = self.with(|fs| fs.reserved[blocks(&part)].iter().position(|reserved| *reserved));
+        Ok(end.map_or(part.end, |end| part.start + end as u64 * BLOCK))
+    }
+
+    fn punch(&self, part: Range<u64>) -> IoFuture<bool> {
+        let dev = self.clone();
+        Box::pin(async move {
+            for block in blocks(&part) {
+                let (at, zeros) = (ByteOffset(block as u64 * BLOCK), vec![IoBuf::zeroed(BLOCK as usize)]);
+                dev.write(at, zeros, Durability::Buffered, IoClass::Write).await?;
+                dev.with(|fs| (fs.reserved[block], fs.free) = (false, fs.free + 1));
+                tokio::task::yield_now().await;
+            }
+            Ok(true)
+        })
+    }
+
+    /// The filesystem has 100 MiB.
+    fn free_above(&self, percent: u8) -> i64 {
+        self.unreserved() as i64 - i64::from(percent) * MIB as i64
     }
 
     fn unreserved(&self) -> u64 {
@@ -179,4 +213,58 @@ async fn a_disk_without_room_for_its_journal_is_not_formatted() {
     let dev = Growing::new(64 * MIB, MIB);
     let error = store::format(&dev, &small()).await.expect_err("no room").to_string();
     assert!(error.starts_with("reserve of") && error.contains("ENOSPC"), "{error}");
+}
+
+async fn shrink_fully(store: &Store) {
+    while store.shrink().await.expect("shrink") > 0 {}
+}
+
+#[tokio::test]
+async fn a_disk_leaves_a_share_free_and_returns_the_gaps_between_its_fragments() {
+    let dev = Growing::formatted(64 * MIB, 60 * MIB).await;
+    let (store, driver) = dev.open_keeping(30).await;
+    let there = fill(&store, 0, 200_000).await;
+    assert!((30 * MIB..32 * MIB).contains(&dev.unreserved()), "{} bytes are free", dev.unreserved());
+    assert!(store.is_cramped() && !store.has_failed() && !store.grow().await);
+    store.delete((0..there).filter(|n| n % 8 != 0).map(id).collect()).await.expect("delete");
+    assert_eq!(store.shrink().await, Ok(0), "the space is not needed");
+
+    dev.with(|fs| fs.free = 20 * MIB / BLOCK);
+    shrink_fully(&store).await;
+    assert!((29 * MIB..=30 * MIB).contains(&dev.unreserved()), "{} bytes are free", dev.unreserved());
+
+    driver.abort();
+    let _ = driver.await;
+    let before = (dev.takes(), store.space().free);
+    let (store, _driver) = dev.open_keeping(30).await;
+    assert_eq!((dev.takes(), store.space().free), before, "the holes are found, and stay");
+    dev.with(|fs| fs.free = 100 * MIB / BLOCK);
+    let end = fill(&store, there, 200_000).await;
+    assert_eq!(dev.takes(), 64 * MIB - store.superblock().layout.intents.len, "only that region is unused");
+    for n in (0..there).step_by(8).chain(there..end) {
+        assert_eq!(get(&store, n).await, Ok(content(n, 0, 200_000)));
+    }
+    assert_clean(&store).await;
+}
+
+#[tokio::test]
+async fn space_that_was_reported_before_a_disk_shrank_can_still_be_written() {
+    let dev = Growing::formatted(64 * MIB, 60 * MIB).await;
+    let (store, _driver) = dev.open_keeping(30).await;
+    let there = fill(&store, 0, 200_000).await;
+    store.delete((0..there).map(id).collect()).await.expect("delete");
+    let (reported, took) = (store.space().free, dev.takes());
+    dev.with(|fs| fs.free = 5 * MIB / BLOCK);
+    shrink_fully(&store).await;
+    assert!(store.grown_space().free < 2 * MIB && !store.grow().await, "no more is promised");
+    let (end, ()) = tokio::join!(fill(&store, there, 200_000), async {
+        for _ in 0..200 {
+            shrink_fully(&store).await;
+            tokio::task::yield_now().await;
+        }
+    });
+    assert!((end - there) * 204_800 + MIB > reported && dev.takes() <= took + 2 * MIB);
+    for n in there..end {
+        assert_eq!(get(&store, n).await, Ok(content(n, 0, 200_000)));
+    }
 }
