@@ -47,6 +47,10 @@ spec:
           spec:
             description: The desired state of a cluster. All fields are optional.
             properties:
+              allowVolatile:
+                description: 'Accept directories that are in memory, although a reboot erases them. Default: false.'
+                nullable: true
+                type: boolean
               backupTargets:
                 description: The buckets for volume backups. With at least one, the replicator runs. Removing a target deletes no backup.
                 items:
@@ -147,7 +151,7 @@ spec:
                     nullable: true
                     properties:
                       hostPath:
-                        description: 'Directory on each node in which the cache is stored, for example `/mnt/nvme`. To free its space, remove `size` before you remove or change this field. Default: `/var/lib/holdfast/client`.'
+                        description: 'Directory on each node in which the cache is stored, for example `/mnt/nvme`. To free its space, remove `size` before you remove or change this field. Default: `client` in `dataDir`.'
                         nullable: true
                         type: string
                       size:
@@ -215,6 +219,11 @@ spec:
                 nullable: true
                 pattern: ^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$
                 type: string
+              dataDir:
+                description: 'Directory on each node for the disk file, certificates and caches. It cannot change once the cluster has started. Default: `/var/lib/holdfast`.'
+                nullable: true
+                pattern: ^(/\.?[^/.:][^/:]*)+/?$
+                type: string
               deviceClass:
                 description: 'Class of the disks for new volumes that set no `deviceClass`: `nvme`, `ssd` or `hdd`. Existing volumes keep theirs. Default: any disks.'
                 nullable: true
@@ -225,7 +234,7 @@ spec:
                 nullable: true
                 type: string
               image:
-                description: 'Container image of the metadata, agent and client pods. Default: the operator''s image.'
+                description: 'Container image of the metadata, agent and client pods. Default: the operator''s image. When an upgrade can no longer be rolled back, the operator enters its image here, so that an older operator keeps it.'
                 nullable: true
                 type: string
               ioFlusher:
@@ -350,6 +359,11 @@ spec:
                     nullable: true
                     type: array
                 type: object
+              metadataDir:
+                description: 'Directory on each node for new metadata replicas. Existing replicas stay where they are. Default: `dataDir`.'
+                nullable: true
+                pattern: ^(/\.?[^/.:][^/:]*)+/?$
+                type: string
               network:
                 description: 'A separate network for file data. Default: the pod network.'
                 nullable: true
@@ -591,6 +605,11 @@ spec:
                     maxItems: 32
                     type: array
                 type: object
+              rollbackWindow:
+                description: 'How long the feature level stays after an upgrade, so that it can be rolled back: for example `0s`, `30min`, `12h` or `2d`. Default: `1h`.'
+                nullable: true
+                pattern: ^[0-9]{1,4}(s|min|h|d)$
+                type: string
               scrub:
                 description: Settings of the scrub, which reads all data regularly to find and repair bad copies.
                 nullable: true
@@ -667,9 +686,14 @@ spec:
                     maxItems: 64
                     type: array
                   directory:
-                    description: The disk file under `/var/lib/holdfast` on each storage node. It is used when `devices` and `deviceSets` are empty.
+                    description: The disk file under `dataDir` on each storage node. It is used when `devices` and `deviceSets` are empty.
                     nullable: true
                     properties:
+                      keepFree:
+                        description: 'Share of its filesystem that a file without a `size` leaves free. Keep it above kubelet''s eviction thresholds. Default: `18%`.'
+                        nullable: true
+                        pattern: ^[0-9]{1,2}%$
+                        type: string
                       size:
                         description: 'Size of the file, for example `100Gi`; allocated immediately. Default: grow on demand, up to half of the space that was free when the file was created.'
                         maxLength: 64
@@ -794,7 +818,7 @@ spec:
                 nullable: true
                 type: string
               conditions:
-                description: Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves all data, including in the `Degraded` and `Updating` phases. `DrainWaiting` is true while a drain has to wait.
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves all data, including in the `Degraded` and `Updating` phases. `DrainWaiting` is true while a drain has to wait. `RollbackPossible` is true from the start of an upgrade until its feature level is raised.
                 items:
                   properties:
                     lastTransitionTime:

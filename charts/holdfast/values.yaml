@@ -158,6 +158,16 @@ cluster:
   # Give metadata pods and agents the capability SYS_RESOURCE, so that they never wait for the dirty pages of a block volume.
   # Set it to false if a policy or the container runtime forbids that capability.
   ioFlusher: true
+  # Directory on each node for the disk file, certificates and caches. It cannot change once the cluster has started.
+  # If empty, `/var/lib/holdfast`.
+  dataDir: ""
+  # Directory on each node for new metadata replicas. Existing replicas stay where they are. If empty, `dataDir`.
+  metadataDir: ""
+  # Accept directories that are in memory, although a reboot erases them.
+  allowVolatile: false
+  # How long the feature level stays after an upgrade, so that it can be rolled back: for example `0s`, `30min`, `12h` or `2d`.
+  # If empty, `1h`.
+  rollbackWindow: ""
   # The metadata service.
   metadata:
     # Number of replicas, each on a different node. Three replicas tolerate one node failure, and five tolerate two.
@@ -195,11 +205,14 @@ cluster:
   storage:
     # Nodes that store data. If empty, all nodes do.
     nodeSelector: {}
-    # The disk file under `/var/lib/holdfast` on each storage node. It is used when there are no devices or device sets.
+    # The disk file under `dataDir` on each storage node. It is used when there are no devices or device sets.
     directory:
       # Size of the file, for example `100Gi`; allocated immediately. If empty, the file grows on demand, up to half of
       # the space that was free when it was created.
       size: ""
+      # Share of its filesystem that a file without a `size` leaves free. Keep it above kubelet's eviction thresholds.
+      # If empty, `18%`.
+      keepFree: ""
     # Block devices to use instead of a disk file, for example `[/dev/disk/by-id/...]`. Each node uses the listed devices
     # that it has and that are blank.
     devices: []
@@ -285,7 +298,7 @@ cluster:
       # Size of the cache on each node, for example 200Gi; at least 64Mi. If empty, there is no cache.
       size: ""
       # Directory on each node in which the cache is stored, for example /mnt/nvme. To free its space, clear `size` before you
-      # clear or change this value. If empty, /var/lib/holdfast/client.
+      # clear or change this value. If empty, `client` in `dataDir`.
       hostPath: ""
     # Worker threads of each client, from 2 to 256. If empty, the cores that it may use, from 2 to 32.
     threads: ""

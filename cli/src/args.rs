@@ -34,6 +34,7 @@ mod offline;
 mod operator;
 mod options;
 mod parse;
+pub mod platform;
 mod quota;
 mod rebuild;
 #[cfg(test)]

@@ -9,13 +9,18 @@ use anyhow::{Context, ensure};
 use daemon::member::{ClusterOptions, EnrollOptions};
 use identity::Role;
 use status::replication::REPLICATOR_PORT;
+use status::variables::{KEEP_FREE, ROLLBACK_WINDOW};
 
+use crate::args::platform::{self, allows_volatile, or_variable};
 use crate::args::{AgentArgs, ClusterArgs, EnrollArgs, ReplicatorArgs, ServeMetadataArgs};
 use crate::join;
 
 /// The default ports of processes that join by token.
 const METADATA_PORT: u16 = 7400;
 const AGENT_PORT: u16 = 7401;
+
+/// The default rollback window on Kubernetes. Helm and Flux give up after five minutes by default.
+const POD_ROLLBACK_WINDOW: Duration = Duration::from_secs(3600);
 
 /// Runs a metadata replica until SIGINT or SIGTERM.
 pub fn metadata(args: ServeMetadataArgs) -> anyhow::Result<ExitCode> {
@@ -29,6 +34,8 @@ pub fn agent(args: AgentArgs) -> anyhow::Result<ExitCode> {
         disks,
         devices,
         capacity,
+        keep_free,
+        allow_volatile,
         cluster,
         joining,
         listen,
@@ -57,6 +64,8 @@ pub fn agent(args: AgentArgs) -> anyhow::Result<ExitCode> {
         disks,
         devices,
         capacity,
+        keep_free_percent: or_variable(keep_free, KEEP_FREE, platform::percent)?,
+        allow_volatile: allows_volatile(allow_volatile)?,
         cluster,
         listen,
         advertise,
@@ -103,6 +112,8 @@ fn metadata_options(args: ServeMetadataArgs) -> anyhow::Result<metadata::server:
         enroll,
         run,
         scrub_days,
+        rollback_window,
+        allow_volatile,
         metrics,
         backup_dir,
         backup_minutes,
@@ -111,6 +122,9 @@ fn metadata_options(args: ServeMetadataArgs) -> anyhow::Result<metadata::server:
         recovery,
         sizing: _,
     } = args;
+    let allow_volatile = allows_volatile(allow_volatile)?;
+    let default = if enroll.enroll.is_some() { POD_ROLLBACK_WINDOW } else { Duration::ZERO };
+    let rollback_window = or_variable(rollback_window, ROLLBACK_WINDOW, platform::window)?.unwrap_or(default);
     if init {
         join::init(&data, &joining, ca.as_deref())?;
     }
@@ -141,6 +155,8 @@ fn metadata_options(args: ServeMetadataArgs) -> anyhow::Result<metadata::server:
         enroll,
         run,
         scrub_days,
+        rollback_window,
+        allow_volatile,
         metrics,
         backups,
         bucket: crate::bucket::options(&store, Some(&recovery), None)?,
@@ -183,6 +199,18 @@ mod tests {
         assert_eq!((by_index.replica, by_index.advertise), (Some(1), None));
         let by_address = options(["--replicas=a:7,b:7,c:7", "--advertise=c:7"]);
         assert_eq!((by_address.replica, by_address.advertise.as_deref()), (None, Some("c:7")));
+    }
+
+    #[test]
+    fn a_pod_has_a_rollback_window_by_default() {
+        let window = |flags: &str| {
+            let words = format!("serve --data=/d --certs=/c --listen=0.0.0.0:1 {flags}");
+            let args = ServeMetadataArgs::try_parse_from(words.split_whitespace()).ok()?;
+            Some(metadata_options(args).expect("options").rollback_window.as_secs())
+        };
+        assert_eq!(["", "--enroll=a:1 --proof=/p"].map(window), [Some(0), Some(3600)]);
+        assert_eq!(window("--enroll=a:1 --proof=/p --rollback-window=0s"), Some(0));
+        assert_eq!(["--rollback-window=2h", "--rollback-window=2"].map(window), [Some(7200), None]);
     }
 
     #[test]

@@ -141,6 +141,8 @@ fn suites() -> Vec<(Suite, Body)> {
         // Its callers must be able to reach their limits.
         exclusive("limits::rates", Full, system::limits::rates),
         suite("limits::waiting", Full, system::limits::waiting::run),
+        suite("host::filesystems", Gate, system::host::filesystems),
+        suite("host::rollback", Full, system::host::rollback),
         suite("export::sources", Gate, system::export::run),
         suite("export::duckdb", Full, system::export::queries::run),
         suite("bucket::one-machine", Gate, |run, tally| system::bucket::run(run, tally, false)),

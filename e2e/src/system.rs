@@ -18,6 +18,7 @@ pub mod flips;
 pub mod fsx;
 pub mod full;
 pub mod gateways;
+pub mod host;
 pub mod identifiers;
 pub mod intents;
 pub mod interface;

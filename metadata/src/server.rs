@@ -12,6 +12,7 @@ mod peers;
 pub mod standalone;
 mod stretch;
 mod superseded;
+mod volatile;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -85,6 +86,10 @@ pub struct ServerOptions {
     pub run: Option<PathBuf>,
     /// The duration of one scrub pass.
     pub scrub_days: u16,
+    /// How long the feature level stays after an upgrade.
+    pub rollback_window: std::time::Duration,
+    /// Whether the metadata may be in memory.
+    pub allow_volatile: bool,
     /// The address of `/metrics`, `/healthz` and `/readyz`.
     pub metrics: Option<SocketAddr>,
     /// Where and when to write backups.
@@ -105,10 +110,12 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     must_have_role(&name, Role::Metadata)?;
     let (listener, at) = listen(options.listen)?;
     let mut places = ReplicaAddresses::new(options, at)?;
-    let has_begun = joining::add_known_replicas(&mut places, options)? || has_begun(options.enroll.as_ref());
+    let has_begun = joining::add_known_replicas(&mut places, options)?
+        || options.enroll.as_ref().is_some_and(EnrollOptions::has_begun);
     let metrics = options.metrics.map(bind_metrics).transpose()?;
     let mut dir = open_data_dir(&options.data, &name, node_number(&name))?;
     superseded::refuse(&dir)?;
+    volatile::check(options, &dir, has_begun)?;
     let starting = Starting::announce(&dir, "opening the metadata");
     let cluster = dir.identity().cluster;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
@@ -141,6 +148,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         loopback: peers::loopback(at),
         ca_files: options.membership.as_ref().map(|membership| membership.certs().to_owned()),
         scrub_days: options.scrub_days,
+        rollback_window: options.rollback_window,
         bucket: options.bucket.clone(),
         since: began,
         refusals,
@@ -207,11 +215,6 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         Err(anyhow!("the metadata service failed before shutdown: {stopped}"))
     };
     ended.and(led).and(closed)
-}
-
-/// Whether the operator reports the cluster as initialized. Initializing it again would reuse existing volume IDs.
-fn has_begun(enroll: Option<&EnrollOptions>) -> bool {
-    enroll.is_some_and(|enroll| enroll.proof.join("begun").exists())
 }
 
 struct MetadataPages {
@@ -325,7 +328,9 @@ impl StatusSource for MetadataPages {
                 let (data, warning) = about::seen_by_follower(&self.replica);
                 let refused = self.common.refusals.counts();
                 let report = Report { state, data, metadata: Some(metadata), refused, ..process }
-                    .with_problems(standing.into_iter().chain(warning));
+                    .with_problems(
+                        standing.into_iter().chain(warning).chain(daemon::filesystems::problems()),
+                    );
                 return Some(StatusSnapshot {
                     report: with_certificate(about::with_hung_disks(report), &self.common.who),
                     operations: Vec::new(),
@@ -352,12 +357,14 @@ impl StatusSource for MetadataPages {
             let metadata = MetadataReport {
                 fenced_sessions: led.fenced(),
                 level_blockers: level.blockers(),
+                rollback_seconds: level.window_left().map(|left| left.as_secs()),
                 ..metadata
             };
             let metadata = partitions.complete(about::with_volumes(metadata, backend));
             let all_partitions = metadata.partitions.iter().flat_map(|all| &all.partitions);
             problems.extend(all_partitions.filter_map(PartitionReport::to_problem));
             problems.extend(nodes.storage_network_problems());
+            problems.extend(volatile::of_members(&nodes.members().all()));
             for agent in &agents {
                 problems.extend(agent.refused.iter().map(|why| {
                     let message = format!("a disk of {} is not used: {why}", agent.name);

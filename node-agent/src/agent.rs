@@ -110,6 +110,7 @@ pub struct CloseError {
 #[derive(Debug, Default)]
 pub struct NodeAgent {
     disks: Vec<Disk>,
+    keep_free_percent: u8,
 }
 
 /// One open disk.
@@ -159,6 +160,11 @@ pub async fn format(
 }
 
 impl NodeAgent {
+    /// An agent without disks. The disk files that are added leave this share of their filesystems free.
+    pub fn keeping_free(keep_free_percent: u8) -> NodeAgent {
+        NodeAgent { disks: Vec::new(), keep_free_percent }
+    }
+
     /// Opens the disks at `paths`, runs crash recovery, and starts serving them. Call it within a tokio
     /// runtime. All previously acknowledged data is present.
     pub async fn open(
@@ -198,7 +204,7 @@ impl NodeAgent {
         disks: usize,
     ) -> Result<(), OpenError> {
         let in_flight_bytes = budget::sizing().plan.puts_of_disk(disks as u64);
-        self.disks.push(Disk::open(path, clock, options, in_flight_bytes).await?);
+        self.disks.push(Disk::open(path, clock, options, in_flight_bytes, self.keep_free_percent).await?);
         Ok(())
     }
 
@@ -207,7 +213,7 @@ impl NodeAgent {
         let (gone, kept) =
             std::mem::take(&mut self.disks).into_iter().partition(|disk| ids.contains(&disk.store.disk()));
         self.disks = kept;
-        NodeAgent { disks: gone }.close().await
+        NodeAgent { disks: gone, ..NodeAgent::default() }.close().await
     }
 
     /// The disks, in the order in which they were opened.
@@ -256,6 +262,7 @@ impl Disk {
         clock: &Arc<dyn Clock>,
         options: Options,
         in_flight_bytes: u64,
+        keep_free_percent: u8,
     ) -> Result<Disk, OpenError> {
         let device = Arc::new(open_device(path.clone(), options.device).await?);
         let defaults = store::OpenOptions::default();
@@ -263,6 +270,7 @@ impl Disk {
             cluster: Some(options.cluster),
             read_only: options.read_only,
             in_flight_bytes,
+            keep_free_percent,
             header_cache_bytes: budget::sizing().plan.scale(defaults.header_cache_bytes, 1 << 30),
             ..defaults
         };

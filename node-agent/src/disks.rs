@@ -82,6 +82,7 @@ pub async fn open(
     dir: &mut DataDir,
     copies: u8,
     plans: &[DiskPlan],
+    keep_free_percent: u8,
     clock: &Arc<dyn Clock>,
     tuning: &Tuning,
 ) -> anyhow::Result<NodeAgent> {
@@ -135,7 +136,7 @@ pub async fn open(
     }
     note(dir, copies, &records)?;
     let options = crate::Options { cluster, read_only: false, device };
-    let mut agent = NodeAgent::default();
+    let mut agent = NodeAgent::keeping_free(keep_free_percent);
     for (path, _) in &records {
         match agent.add(path.clone(), clock, options).await {
             Ok(()) => {}

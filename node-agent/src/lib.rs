@@ -11,6 +11,7 @@
 //! | `storage_network` | the agent's second address |
 //! | `disks` | creates, formats, grows and opens the planned disks |
 //! | `agent`, `driving`, `hang` | the open disks, their I/O threads, and detection of hung I/O |
+//! | `keep_free` | shrinks disk files whose filesystems run short |
 //! | `report` | the disks in the status document |
 //! | `offline` | read-only access to the disks of a stopped data directory |
 
@@ -19,6 +20,7 @@ pub mod devices;
 pub mod disks;
 mod driving;
 mod hang;
+mod keep_free;
 pub mod offline;
 pub mod plan;
 mod report;

@@ -12,8 +12,9 @@ use clock::{Clock, SystemClock};
 use daemon::activity::Activity;
 use daemon::certificate::with_certificate;
 use daemon::data_dir::{DataDir, SetupState, admin_socket, socket_path};
+use daemon::filesystems;
 use daemon::http::{self, QUOTAS_ELSEWHERE, StatusSnapshot, StatusSource};
-use daemon::member::{ClusterOptions, Member};
+use daemon::member::{ClusterOptions, EnrollOptions, Member};
 use daemon::rejections::Refusals;
 use daemon::signals::Signals;
 use daemon::starting::Starting;
@@ -36,7 +37,7 @@ use uuid::Uuid;
 
 use crate::devices::{self, Device, DeviceOptions};
 use crate::plan::{self, DiskOptions, DiskPlan};
-use crate::{NodeAgent, disks, storage_network};
+use crate::{NodeAgent, disks, keep_free, storage_network};
 
 /// A replica count above 1, which makes the agent skip disks that cannot be opened. The placement driver
 /// restores their data's redundancy.
@@ -59,6 +60,10 @@ pub struct ServerOptions {
     pub devices: DeviceOptions,
     /// The size of each disk file.
     pub capacity: Option<ByteSize>,
+    /// The share of their filesystems that disk files without a `capacity` leave free.
+    pub keep_free_percent: Option<u8>,
+    /// Whether the disks may be in memory.
+    pub allow_volatile: bool,
     /// The cluster to join.
     pub cluster: ClusterOptions,
     /// The address on which the disks are served.
@@ -71,6 +76,28 @@ pub struct ServerOptions {
     pub metrics: Option<SocketAddr>,
     /// The bucket that this agent uploads to and reads from, if any.
     pub bucket: Option<bucket::Options>,
+}
+
+impl ServerOptions {
+    /// A file that `--disk` has put elsewhere probably has its filesystem to itself.
+    fn kept_free(&self, dir: &DataDir) -> u8 {
+        let is_default =
+            self.disks.is_empty() && dir.identity().disks.iter().all(|disk| disk.path.is_relative());
+        let percent = self.keep_free_percent.or(is_default.then_some(keep_free::DEFAULT_PERCENT));
+        percent.filter(|_| self.capacity.is_none()).unwrap_or(0)
+    }
+
+    fn refuse_volatile(&self) -> anyhow::Result<()> {
+        let enroll = match &self.cluster {
+            ClusterOptions::Given { enroll, .. } => enroll.as_ref(),
+            ClusterOptions::Joined(_) => None,
+        };
+        if enroll.is_some_and(EnrollOptions::has_begun) {
+            return Ok(());
+        }
+        let default = (self.disks.is_empty() && !self.devices.has_sets()).then_some(&self.data);
+        filesystems::refuse_volatile(self.disks.iter().chain(default).map(PathBuf::as_path), enroll.is_some())
+    }
 }
 
 /// Serves until SIGINT or SIGTERM.
@@ -97,8 +124,17 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let starting = Starting::announce(&dir, "opening the disks");
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let sets = options.devices.sets()?;
+    if !options.allow_volatile && dir.identity().state == SetupState::Creating {
+        options.refuse_volatile()?;
+    }
     let (plans, devices) = plans(options, &sets, &mut dir, &tuning).await?;
-    let agent = disks::open(&mut dir, OTHERS_HAVE_COPIES, &plans, &clock, &tuning).await?;
+    let percent = options.kept_free(&dir);
+    let agent = disks::open(&mut dir, OTHERS_HAVE_COPIES, &plans, percent, &clock, &tuning).await?;
+    if !options.allow_volatile {
+        filesystems::warn_if_volatile(agent.disks().iter().map(crate::Disk::path));
+    }
+    let files = agent.disks().iter().map(|disk| (disk.path().to_owned(), disk.store().clone()));
+    let shrinking = (percent > 0).then(|| tokio::spawn(keep_free::run(files.collect(), percent)));
     if dir.identity().state == SetupState::Creating {
         dir.update(|identity| identity.state = SetupState::Ready)?;
     }
@@ -172,7 +208,8 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
             tracing::info!("the device sets of this node have changed; stopping, so that the next start uses them");
         }
     }
-    for task in servers.iter().chain([&announcing, &reporting, &serving]).chain(&attaching) {
+    for task in servers.iter().chain([&announcing, &reporting, &serving]).chain(&attaching).chain(&shrinking)
+    {
         task.abort();
     }
     let closed = match pages.agent.write().await.take() {
@@ -276,6 +313,7 @@ impl StatusSource for AgentPages {
             }
             let skipped = self.skipped.iter().map(|why| format!("a device is not used: {why}"));
             problems.extend(skipped.map(|message| Problem::new(Code::DiskUnused, message)));
+            problems.extend(filesystems::problems());
             let report = Report {
                 state,
                 disks,

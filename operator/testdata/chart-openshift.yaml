@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum b3abf5fd
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum f201ad3b
 ---
 apiVersion: v1
 kind: Namespace

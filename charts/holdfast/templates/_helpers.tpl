@@ -137,7 +137,7 @@ paused: {{ $value }}
 {{- if eq (toString $value) "false" }}
 ioFlusher: false
 {{- end }}
-{{- else if has $key (list "virtualHosted" "privateCA" "webIdentity" "proxyCredentials" "enabled") }}
+{{- else if has $key (list "virtualHosted" "privateCA" "webIdentity" "proxyCredentials" "enabled" "allowVolatile") }}
 {{- if $value }}
 {{ $key }}: true
 {{- end }}

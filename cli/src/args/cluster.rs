@@ -89,6 +89,20 @@ pub struct AgentArgs {
     #[arg(long, value_name = "SIZE")]
     pub capacity: Option<ByteSize>,
 
+    /// Share of its filesystem that a disk file leaves free, for example 10%.
+    ///
+    /// The file does not grow into it, and returns unused space when other programs do.
+    ///
+    /// [default: HOLDFAST_KEEP_FREE, or 18%; with --disk, 0%]
+    #[arg(long, value_name = "PERCENT", value_parser = super::platform::percent, conflicts_with = "capacity")]
+    pub keep_free: Option<u8>,
+
+    /// Accept disks in memory, as on tmpfs, although a reboot erases them.
+    ///
+    /// HOLDFAST_ALLOW_VOLATILE=true does the same.
+    #[arg(long)]
+    pub allow_volatile: bool,
+
     /// The cluster, unless the agent joins by token.
     #[command(flatten)]
     pub cluster: Option<ClusterArgs>,

@@ -207,6 +207,18 @@ pub struct ServeMetadataArgs {
     #[arg(long, visible_alias = "scrub-period", value_name = "DAYS", default_value_t = 7, value_parser = days_up_to(365))]
     pub scrub_days: u16,
 
+    /// Keep the feature level for this long after an upgrade, so that it can be rolled back.
+    ///
+    /// [default: HOLDFAST_ROLLBACK_WINDOW, or 1h on Kubernetes and 0s elsewhere]
+    #[arg(long, value_name = "DURATION", value_parser = super::platform::window)]
+    pub rollback_window: Option<std::time::Duration>,
+
+    /// Accept a data directory in memory, as on tmpfs, although a reboot erases it.
+    ///
+    /// HOLDFAST_ALLOW_VOLATILE=true does the same.
+    #[arg(long)]
+    pub allow_volatile: bool,
+
     /// Serve /metrics, /healthz and /readyz on this address, for example 127.0.0.1:7490.
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub metrics: Option<SocketAddr>,

@@ -109,9 +109,12 @@ fn zones(placement: &PlacementReport) -> Option<String> {
 /// Says why a cluster is below the feature level that its process supports. One machine raises its level on demand.
 fn level_text(metadata: &MetadataReport) -> Option<String> {
     let MetadataReport { feature_level, supported_level, level_blockers, replicas, .. } = metadata;
-    let why = match level_blockers.is_empty() {
-        true => "the leader raises it once all metadata replicas and agents support it".to_string(),
-        false => level_blockers.join("; "),
+    let why = match metadata.rollback_seconds {
+        Some(left) => format!("a rollback stays possible for {}", ::status::text::span(left)),
+        None if level_blockers.is_empty() => {
+            "the leader raises it once all metadata replicas and agents support it".to_string()
+        }
+        None => level_blockers.join("; "),
     };
     (feature_level < supported_level && !replicas.is_empty())
         .then(|| format!("feature level {feature_level} of {supported_level}: {why}\n"))

@@ -229,13 +229,15 @@ impl Start<'_> {
             // The first engine has made the disks as large as was asked for.
             true => plans.into_iter().map(DiskPlan::unchanged).collect(),
         };
-        let agent = disks::open(dir, copies, &plans, &clock, &tuning).await;
+        let agent = disks::open(dir, copies, &plans, 0, &clock, &tuning).await;
         let disks_open = began.elapsed();
         let service = match opening {
             Some(opening) => opening.await.context("cannot open the metadata service")??,
             None => make_service(dir, clock.clone(), &tuning, on_failure).await?,
         };
         let (mut agent, service) = (agent?, Arc::new(service));
+        let disk_paths = agent.disks().iter().map(node_agent::Disk::path);
+        daemon::filesystems::warn_if_volatile(disk_paths.chain([dir.path()]));
         let metadata_open = began.elapsed();
         let retired = retired_disks(service.as_ref()).await?;
         disks::forget(dir, &mut agent, &retired, &named).await?;

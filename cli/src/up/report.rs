@@ -82,7 +82,10 @@ pub async fn report(parts: &Parts, since: Instant) -> Report {
             .map(|backend| about::with_volumes(about::metadata(&parts.dir, &backend.service, None), backend)),
         ..report
     };
-    activity(parts).add_to(about::with_hung_disks(report).with_problems(lost.chain(failed).chain(problems)))
+    activity(parts).add_to(
+        about::with_hung_disks(report)
+            .with_problems(lost.chain(failed).chain(problems).chain(daemon::filesystems::problems())),
+    )
 }
 
 /// The counters of the read cache, and of the volumes' limits and waits.

@@ -113,10 +113,11 @@ async fn agents_refuse_a_client_before_it_opens_a_volume_and_after_it_is_fenced(
     for role in ["metadata", "agent", "operator", "client"] {
         run(dir, &format!("cert create {role} --ca ca --role {role} --node {role}-node"))?;
     }
-    let (_metadata, at) = Server::start(dir, "metadata serve --data metadata-data --certs metadata")?;
+    let (_metadata, at) =
+        Server::start(dir, "metadata serve --allow-volatile --data metadata-data --certs metadata")?;
     let _agent = Server::start(
         dir,
-        &format!("agent --data agent-data --certs agent --metadata {at} --capacity 256MiB"),
+        &format!("agent --allow-volatile --data agent-data --certs agent --metadata {at} --capacity 256MiB"),
     )?;
     tokio::time::timeout(Duration::from_secs(60), check(dir, &at))
         .await

@@ -190,6 +190,8 @@ impl Machine {
         command.args(["bash", "-eu", "-o", "pipefail", "-c"]);
         command.arg(format!("echo $$ > /run/{number}.pid; cd\n{script}"));
         command.env_clear().env("PATH", "/run/bin:/usr/sbin:/usr/bin:/sbin:/bin");
+        // The tests must not depend on how full the real machine is.
+        command.env(status::variables::KEEP_FREE, "0%");
         command.env("HOME", format!("{TEST_DIR}/{}/login", self.name)).stdin(Stdio::null());
         // Files instead of pipes, which a background process would keep open.
         command.stdout(File::create(output.with_extension("out"))?);

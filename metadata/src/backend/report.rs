@@ -224,6 +224,7 @@ pub fn metadata(dir: &DataDir, service: &Service, replica: Option<&Replica>) -> 
         feature_level: stats.feature_level,
         supported_level: namespace::FEATURE_LEVEL,
         level_blockers: Vec::new(),
+        rollback_seconds: None,
         partitions: None,
     }
 }

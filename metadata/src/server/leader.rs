@@ -71,6 +71,8 @@ pub struct Common {
     pub tuning: Tuning,
     /// How long a pass of the scrub takes.
     pub scrub_days: u16,
+    /// How long the feature level stays after an upgrade.
+    pub rollback_window: Duration,
     /// The bucket, if there is one.
     pub bucket: Option<bucket::Options>,
     /// When this process started.
@@ -114,7 +116,7 @@ impl Leading {
             service: service.clone(),
             nodes: nodes.clone(),
         });
-        let level = LevelRaiser::start(replica, Arc::clone(&nodes)).await;
+        let level = LevelRaiser::start(replica, Arc::clone(&nodes), common.rollback_window).await;
         let store = Arc::clone(&service);
         let backend = Backend::start(dir, service, driver, clock, *scrub_days, tuning)
             .with_partitions(Arc::clone(&partitions))

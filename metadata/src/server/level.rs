@@ -3,8 +3,11 @@
 //! A replica that does not answer blocks the raise until it returns or is removed, because it could not apply the log
 //! afterwards. A silent agent blocks it only for a while: old agents keep working at every level, so waiting for them only keeps a
 //! rollback possible, while the commands that remove a dead node need the level.
+//!
+//! When nothing blocks it any more, the raise waits for the rollback window, because the tool that upgrades may still give up and
+//! install the older release. A new leader begins the window again.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use namespace::FEATURE_LEVEL;
@@ -36,15 +39,23 @@ struct Raise {
     nodes: Arc<Nodes>,
     began: Instant,
     blockers: Mutex<Vec<String>>,
+    window: Duration,
+    /// When nothing blocked the raise for the first time.
+    unblocked: OnceLock<Instant>,
 }
 
 impl LevelRaiser {
     /// Starts the task. In a cluster without disks it makes the first attempt before it returns, so that the first disk of a new
     /// cluster joins at the new level.
-    pub async fn start(replica: Arc<Replica>, nodes: Arc<Nodes>) -> LevelRaiser {
-        let raise = Arc::new(Raise { replica, nodes, began: Instant::now(), blockers: Mutex::default() });
-        let driver = raise.nodes.driver();
-        if driver.level() < FEATURE_LEVEL && driver.disk_nodes().await.is_ok_and(|disks| disks.is_empty()) {
+    pub async fn start(replica: Arc<Replica>, nodes: Arc<Nodes>, window: Duration) -> LevelRaiser {
+        let driver = nodes.driver();
+        let is_new =
+            driver.level() < FEATURE_LEVEL && driver.disk_nodes().await.is_ok_and(|disks| disks.is_empty());
+        // At level 0, the cluster may be new although a disk has joined.
+        let window = if is_new || driver.level() == 0 { Duration::ZERO } else { window };
+        let (blockers, unblocked) = Default::default();
+        let raise = Arc::new(Raise { replica, nodes, began: Instant::now(), blockers, window, unblocked });
+        if is_new {
             raise.attempt().await;
         }
         let running = Arc::clone(&raise);
@@ -55,6 +66,12 @@ impl LevelRaiser {
             }
         });
         LevelRaiser { raise, task }
+    }
+
+    /// The rest of the rollback window, if nothing else holds the level back.
+    pub fn window_left(&self) -> Option<Duration> {
+        let left = self.raise.window.checked_sub(self.raise.unblocked.get()?.elapsed());
+        left.filter(|_| self.raise.blockers.lock().is_empty())
     }
 
     /// What blocked the last attempt, in a sentence each.
@@ -77,6 +94,10 @@ impl Raise {
         while blockers.is_empty() && driver.level() < FEATURE_LEVEL {
             let next = driver.level() + 1;
             blockers = self.find_blockers(next).await;
+            if blockers.is_empty() && self.unblocked.get_or_init(Instant::now).elapsed() < self.window {
+                self.blockers.lock().clear();
+                return false;
+            }
             if blockers.is_empty()
                 && let Err(error) = driver.raise_level(next).await
             {

@@ -193,6 +193,8 @@ mod tests {
                 enroll: None,
                 run: None,
                 scrub_days: 7,
+                rollback_window: std::time::Duration::ZERO,
+                allow_volatile: false,
                 metrics: None,
                 backups: None,
                 bucket: None,

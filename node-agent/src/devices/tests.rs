@@ -63,7 +63,7 @@ impl Node {
     async fn open(&mut self, copies: u8, plan: &DiskPlan) -> anyhow::Result<usize> {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let plans = std::slice::from_ref(plan);
-        let agent = disks::open(&mut self.dir, copies, plans, &clock, &Tuning::default()).await?;
+        let agent = disks::open(&mut self.dir, copies, plans, 0, &clock, &Tuning::default()).await?;
         let count = agent.disks().len();
         agent.close().await?;
         Ok(count)
@@ -77,7 +77,7 @@ impl Node {
         let options = DiskOptions { data, disks, capacity: None, redundancy: None, allow_missing: false };
         let plans = plan::agent_disks(&options, &self.dir).expect("plans");
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-        let agent = disks::open(&mut self.dir, 2, &plans, &clock, &tuning).await.expect("disks");
+        let agent = disks::open(&mut self.dir, 2, &plans, 0, &clock, &tuning).await.expect("disks");
         assert_eq!(agent.disks().len(), devices.iter().filter(|device| device.is_used()).count());
         agent.close().await.expect("closed");
         self.dir.update(|identity| identity.state = SetupState::Ready).expect("ready");

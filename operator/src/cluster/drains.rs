@@ -4,7 +4,9 @@
 //! A node that is being drained and has no effective guard is *released*: it may vanish at any moment, and no later
 //! decision relies on it. The guards thus record the earlier decisions, and a new operator continues from them.
 
-use k8s_api::{Cluster, DrainStatus};
+use std::sync::Arc;
+
+use k8s_api::{Cluster, DrainStatus, Volume};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
@@ -44,6 +46,8 @@ pub struct Host {
     pub hostname: String,
     /// Always [`Departure::Stays`] if drain protection is off.
     pub departure: Departure,
+    /// The Node itself says that it will be terminated. After a long cordon, that is only a guess.
+    pub is_terminating: bool,
     /// The user allows its drain with an annotation.
     pub is_overridden: bool,
     /// It matches the node selector of the agents.
@@ -83,6 +87,7 @@ impl Host {
             hostname: node.labels().get(HOSTNAME).unwrap_or(&name).clone(),
             name,
             departure,
+            is_terminating: Departure::of(node) == Departure::Removal,
             is_overridden: departure::is_overridden(node),
             is_storage: validate::fits(node, &selector, settings) && super::stretch::may_store(cluster, node),
             is_new: created.iter().flatten().any(|time| age(time.0) < FIRST_DISK_SECONDS),
@@ -105,6 +110,8 @@ pub struct Data<'a> {
     pub listing: &'a Listing,
     /// The leader's status report.
     pub report: Option<&'a Report>,
+    /// All Volume resources. Volumes in the trash have none.
+    pub volumes: &'a [Arc<Volume>],
 }
 
 /// What to do about the nodes.
@@ -191,14 +198,16 @@ fn is_unaccounted(host: &Host, data: Data<'_>) -> bool {
 
 fn verdict(host: &Host, data: Data<'_>, group: &Group) -> Verdict {
     // An election says nothing new about a drain that was allowed.
+    let of_removal = about_removal(host, data, group);
     if let Some(before) = &host.before
+        && of_removal.is_none()
         && before.allowed
         && host.guard.is_none()
         && *data.listing == Listing::Unavailable
     {
         return Verdict::Allow(before.message.clone());
     }
-    let (mut waits, mut warnings) = (Vec::new(), Vec::new());
+    let (mut waits, mut warnings) = (Vec::from_iter(of_removal), Vec::new());
     for verdict in [about_data(host, data), about_metadata(host, group)] {
         match verdict {
             Verdict::Wait(why) => waits.push(why),
@@ -216,6 +225,30 @@ fn verdict(host: &Host, data: Data<'_>, group: &Group) -> Verdict {
 }
 
 const NO_LEADER: &str = "the metadata service is unavailable";
+
+/// Why the node must not be terminated, although it could be rebooted.
+fn about_removal(host: &Host, data: Data<'_>, group: &Group) -> Option<String> {
+    if !host.is_terminating || data.volumes.is_empty() {
+        return None;
+    }
+    let is_here = |volume: &&Arc<Volume>| {
+        volume.status.as_ref().and_then(|status| status.strict_node()) == Some(&host.name)
+    };
+    let title = |volume: &Arc<Volume>| volume.spec.claim.clone().unwrap_or_else(|| volume.name_any());
+    let mut local: Vec<String> = data.volumes.iter().filter(is_here).map(title).collect();
+    if !local.is_empty() {
+        local.sort();
+        let local = status::text::listed(local);
+        return Some(format!(
+            "its removal would destroy the only copy of {local}; delete these claims once their data is elsewhere"
+        ));
+    }
+    let has_only_copy = matches!(data.listing, Listing::Nodes(nodes) if nodes.iter().any(|node| node.name == host.name && node.has_only_copy));
+    let has_only_replica = group.replicas.len() == 1 && !group.on_node(&host.hostname).is_empty();
+    (has_only_copy || has_only_replica).then(|| {
+        "its removal would destroy the only copy of some data, which must move to another node".to_owned()
+    })
+}
 
 fn about_data(host: &Host, data: Data<'_>) -> Verdict {
     let nodes = match data.listing {

@@ -21,6 +21,7 @@ struct World {
     listing: Listing,
     report: Option<Report>,
     group: Group,
+    volumes: Vec<std::sync::Arc<k8s_api::Volume>>,
 }
 
 impl World {
@@ -37,7 +38,7 @@ impl World {
             Listing::Nodes(hosts.iter().map(|host| report(&host.name, NodeState::Active)).collect());
         let group =
             Group { has_spare: nodes > replicas, has_other_node: nodes > replicas, ..healthy(replicas) };
-        World { hosts, listing, report: None, group }
+        World { hosts, listing, report: None, group, volumes: Vec::new() }
     }
 
     fn node(&mut self, number: usize) -> &mut NodeReport {
@@ -51,6 +52,30 @@ impl World {
         self.node(number).state = state;
     }
 
+    /// Taints a node as Karpenter does before it terminates it.
+    fn expire(&mut self, number: usize) {
+        let (old, settings) =
+            (self.hosts[number].clone(), Settings { drain_protection: true, ..Settings::default() });
+        let taints = json!([{"key": "karpenter.sh/disrupted", "effect": "NoSchedule"}]);
+        let node =
+            serde_json::from_value(json!({"metadata": {"name": old.name}, "spec": {"taints": taints}}));
+        let host = Host::of(
+            &node.expect("a node"),
+            old.guard,
+            &Cluster::default(),
+            &settings,
+            Timestamp::UNIX_EPOCH,
+        );
+        self.hosts[number] = Host { before: old.before, ..host };
+    }
+
+    fn add_claim(&mut self, claim: &str, locality: &str, node: &str) {
+        let (spec, status) =
+            (json!({"capacity": "1Gi", "claim": claim}), json!({"locality": locality, "node": node}));
+        let volume = serde_json::from_value(json!({"metadata": {}, "spec": spec, "status": status}));
+        self.volumes.push(std::sync::Arc::new(volume.expect("a volume")));
+    }
+
     /// Observes, decides and updates the guards, as a reconcile does.
     fn reconcile(&mut self) -> Decision {
         for replica in &mut self.group.replicas {
@@ -58,7 +83,7 @@ impl World {
             replica.departure = host.map(|host| host.departure).unwrap_or_default();
             replica.is_released = host.is_some_and(Host::is_released);
         }
-        let data = Data { listing: &self.listing, report: self.report.as_ref() };
+        let data = Data { listing: &self.listing, report: self.report.as_ref(), volumes: &self.volumes };
         let decision = decide(&self.hosts, data, &mut self.group, Timestamp::UNIX_EPOCH);
         for host in &mut self.hosts {
             let guard = decision.guards.iter().find(|(node, _)| *node == host.name);
@@ -291,4 +316,37 @@ fn a_long_cordon_counts_as_a_removal() {
     assert_eq!(at("2026-01-01T00:09:59Z", true), Departure::Cordoned);
     assert_eq!(at("2026-01-01T00:10:00Z", true), Departure::Removal);
     assert_eq!(at("2026-01-01T00:10:00Z", false), Departure::Stays);
+}
+
+#[test]
+fn a_node_with_a_local_claim_is_released_for_a_reboot_but_not_for_its_removal() {
+    let mut world = World::new(4, 3);
+    world.add_claim("apps/other", "strict", "node-0");
+    world.add_claim("apps/web", "preferred", "node-3");
+    world.add_claim("apps/db", "strict", "node-3");
+    world.cordon(3, NodeState::Drained);
+    assert_eq!(world.unguarded(), [3]);
+    world.expire(3);
+    for listing in [Listing::Unavailable, world.listing.clone()] {
+        world.listing = listing;
+        assert_eq!(world.unguarded(), NONE);
+        assert!(world.message(3).contains("the only copy of apps/db;"), "{}", world.message(3));
+    }
+    world.hosts[3].is_overridden = true;
+    assert_eq!(world.unguarded(), [3]);
+    world.hosts[3].is_overridden = false;
+    world.volumes.pop();
+    assert_eq!(world.unguarded(), [3]);
+}
+
+#[test]
+fn the_only_node_with_data_or_metadata_is_not_released_for_its_removal() {
+    for (mut world, number) in [(World::new(1, 1), 0), (World::new(2, 1), 1)] {
+        world.cordon(number, NodeState::Drained);
+        world.node(number).has_only_copy = number == 1;
+        world.expire(number);
+        assert_eq!(world.unguarded(), [number], "there is nothing to lose");
+        world.add_claim("apps/web", "none", "");
+        assert_eq!(world.unguarded(), NONE);
+    }
 }

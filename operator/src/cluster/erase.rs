@@ -10,8 +10,9 @@ use uuid::Uuid;
 use crate::Operator;
 use crate::api::{ApiError, delete};
 use crate::cache::list;
+use crate::cluster::metadata_volumes::ReplicaVolumes;
 use crate::cluster::status::Observed;
-use crate::cluster::{ReconcileError, apply_owned, build, guards, metadata_volumes, observe};
+use crate::cluster::{ReconcileError, apply_owned, build, directories, guards, metadata_volumes, observe};
 
 /// The maximum number of metadata replicas.
 const REPLICAS_MAX: usize = 5;
@@ -76,7 +77,7 @@ pub async fn reconcile_step(
         return Ok(observed(0, 0));
     }
     apply_owned(operator, cluster, build::service_account(cluster, build::Component::Agent)).await?;
-    apply_owned(operator, cluster, build::erase_daemon_set(cluster, id, &operator.settings)).await?;
+    apply_owned(operator, cluster, eraser(cluster.clone(), id, operator).await?).await?;
     let set = daemons.get(&name).await.map_err(|why| ApiError::new::<DaemonSet>("get", &name, why))?;
     let (generation, status) = (set.metadata.generation, set.status.unwrap_or_default());
     let (done, all) = (status.number_ready, status.desired_number_scheduled);
@@ -101,6 +102,17 @@ pub async fn reconcile_step(
     delete(&secrets, &authority).await?;
     tracing::warn!(cluster = %id, "erased all cluster data as requested by spec.erase");
     Ok(observed(all, all))
+}
+
+/// The DaemonSet that erases the directories in use, which the spec may no longer name.
+async fn eraser(mut cluster: Cluster, id: Uuid, operator: &Operator) -> Result<DaemonSet, ApiError> {
+    let pvs = ReplicaVolumes::among(&metadata_volumes::of_cluster(operator, id).await?, id, false);
+    cluster.spec.data_dir = pvs.data_dir.or(cluster.spec.data_dir);
+    let mut dirs: Vec<&str> = pvs.all.values().map(|pv| pv.parent()).filter(|dir| !dir.is_empty()).collect();
+    dirs.push(directories::metadata_dir(&cluster));
+    dirs.sort_unstable();
+    dirs.dedup();
+    Ok(build::erase_daemon_set(&cluster, id, &dirs, &operator.settings))
 }
 
 /// Deletes all Snapshot resources. Their CRD is missing if the CRDs are outdated.

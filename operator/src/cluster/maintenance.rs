@@ -1,6 +1,8 @@
 //! The part of a reconcile that deals with node drains, disk drains, the scrub and partitions, and its entries in the status.
 
-use k8s_api::{Cluster, DiskDrainStatus, DrainStatus, JobStatus};
+use std::sync::Arc;
+
+use k8s_api::{Cluster, DiskDrainStatus, DrainStatus, JobStatus, Volume};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 use kube::Resource;
@@ -42,6 +44,8 @@ pub struct Inputs<'a> {
     pub hosts: &'a [Host],
     /// The guard pods.
     pub guards: &'a Guards,
+    /// All Volume resources.
+    pub volumes: &'a [Arc<Volume>],
     /// The leader's status report.
     pub report: Option<&'a Report>,
     /// Whether all other pods run the current image.
@@ -55,14 +59,15 @@ pub async fn run(
     service: &MetadataClient,
     operator: &Operator,
 ) -> Maintenance {
-    let Inputs { cluster, nodes, hosts, guards, report, is_rolled_out } = inputs;
+    let Inputs { cluster, nodes, hosts, guards, volumes, report, is_rolled_out } = inputs;
     let listing = match report {
         Some(_) => storage_nodes::sync(service, nodes, operator).await,
         None => Listing::Unavailable,
     };
     // Before the first start of the metadata service there is nothing to lose.
     let (decision, budget) = if operator.settings.drain_protection && group.is_initialized {
-        let decision = drains::decide(hosts, Data { listing: &listing, report }, group, Timestamp::now());
+        let decision =
+            drains::decide(hosts, Data { listing: &listing, report, volumes }, group, Timestamp::now());
         let budget = build::guarded_metadata_budget(cluster, &decision.evictable);
         (decision, budget)
     } else {

@@ -18,7 +18,7 @@ use crate::api::{ApiError, apply, delete, get, quantities, string_map};
 use crate::cache::{barrier, list};
 use crate::cluster::nodes::{self, HOSTNAME};
 use crate::cluster::status::Blocked;
-use crate::cluster::{ReconcileError, build};
+use crate::cluster::{ReconcileError, build, directories};
 
 /// The size of a replica's claim. It is not enforced, because the volumes are host paths.
 pub const VOLUME_SIZE: &str = "20Gi";
@@ -35,8 +35,8 @@ const INITIALIZED: &str = "holdfast.io/begun";
 /// The PV annotation of a replica that exists only while the single replica moves to another node.
 const TEMPORARY: &str = "holdfast.io/temporary";
 
-/// The host directory of a replica in a new cluster.
-const PATH: &str = "/var/lib/holdfast/metadata";
+/// The PV annotation with the cluster's `dataDir`, unless that is the default.
+const DATA_DIR: &str = "holdfast.io/data-dir";
 
 /// The node and the PersistentVolume of a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -71,6 +71,10 @@ pub struct ReplicaVolumes {
     pub is_relocating: bool,
     /// The zone of each node by its hostname, which stretch mode needs.
     pub zones: BTreeMap<String, String>,
+    /// The data directory of the cluster; `None` if no PV tells.
+    pub data_dir: Option<String>,
+    /// The directory that contains those of new replicas.
+    pub metadata_dir: String,
     /// Whether `all` comes from the cache, which may lack a PV that was created a moment ago.
     is_cached: bool,
 }
@@ -157,15 +161,17 @@ impl ReplicaVolumes {
     }
 
     /// `is_adopted` means that `spec.clusterID` names an existing cluster, whose metadata must exist somewhere.
-    fn among(volumes: &[PersistentVolume], id: Uuid, is_adopted: bool) -> ReplicaVolumes {
+    pub fn among(volumes: &[PersistentVolume], id: Uuid, is_adopted: bool) -> ReplicaVolumes {
         let (mut all, mut initialized, mut has_claims) =
             (BTreeMap::<usize, ReplicaVolume>::new(), false, false);
+        let mut data_dir = None;
         for volume in volumes.iter().filter(|volume| cluster_of(volume) == Some(id)) {
             let Some(pv) = ReplicaVolume::of(volume) else {
                 has_claims |= !is_deleted(volume);
                 continue;
             };
             initialized |= volume.annotations().contains_key(INITIALIZED);
+            data_dir = data_dir.or(volume.annotations().get(DATA_DIR).cloned());
             let number = volume.labels().get(REPLICA).and_then(|number| number.parse().ok()).unwrap_or(0);
             // The old PV still exists while a replica is being replaced.
             if all.get(&number).is_none_or(|other| other.is_volume_deleted) {
@@ -175,6 +181,8 @@ impl ReplicaVolumes {
         initialized |= all.is_empty() && (is_adopted || has_claims);
         ReplicaVolumes {
             id,
+            data_dir: data_dir.or((!all.is_empty()).then(|| directories::DEFAULT.to_owned())),
+            metadata_dir: directories::DEFAULT.to_owned(),
             all,
             initialized,
             is_relocating: false,
@@ -270,6 +278,24 @@ impl ReplicaVolumes {
         self.bind(cluster, number, operator).await
     }
 
+    /// Gives new PVs to the replicas outside `metadata_dir`, because a PV's path cannot change. They must have no metadata yet.
+    pub async fn follow_metadata_dir(&mut self, operator: &Operator) -> Result<(), ApiError> {
+        for (number, old) in self.all.clone() {
+            if old.parent() != self.metadata_dir {
+                delete(&volumes(operator), &old.volume).await?;
+                let pv =
+                    ReplicaVolume { path: self.first_path(), ..self.new_volume(number, old.node, false) };
+                self.all.insert(number, pv);
+            }
+        }
+        Ok(())
+    }
+
+    /// The directory of a replica in a new cluster.
+    fn first_path(&self) -> String {
+        format!("{}/metadata", self.metadata_dir)
+    }
+
     /// Deletes the PVs and claims of removed replicas. Their directories remain on the nodes.
     pub async fn clear(
         &mut self,
@@ -303,11 +329,11 @@ impl ReplicaVolumes {
     fn new_volume(&self, number: usize, node: String, is_first: bool) -> ReplicaVolume {
         let first = format!("holdfast-metadata-{}", self.id);
         let (volume, path) = match (is_first, number) {
-            (true, 0) => (first, PATH.to_owned()),
-            (true, number) => (format!("{first}-{number}"), PATH.to_owned()),
+            (true, 0) => (first, self.first_path()),
+            (true, number) => (format!("{first}-{number}"), self.first_path()),
             (false, number) => {
                 let token = &Uuid::new_v4().simple().to_string()[..8];
-                (format!("{first}-{number}-{token}"), format!("{PATH}-{token}"))
+                (format!("{first}-{number}-{token}"), format!("{}-{token}", self.first_path()))
             }
         };
         ReplicaVolume {
@@ -353,12 +379,20 @@ impl ReplicaVolumes {
             let reserved = volumes(operator).patch(&pv.volume, &PatchParams::default(), &patch).await;
             reserved.map_err(|why| ApiError::new::<PersistentVolume>("reserve", &pv.volume, why))?;
         }
-        apply(&volumes(operator), &pv.build(id, initialized, number, namespace, &name)).await?;
+        let mut volume = pv.build(id, initialized, number, namespace, &name);
+        let data_dir = self.data_dir.clone().filter(|dir| dir != directories::DEFAULT);
+        volume.annotations_mut().extend(data_dir.map(|dir| (DATA_DIR.to_owned(), dir)));
+        apply(&volumes(operator), &volume).await?;
         Ok(())
     }
 }
 
 impl ReplicaVolume {
+    /// The directory that contains the replica's.
+    pub fn parent(&self) -> &str {
+        self.path.rsplit_once('/').map_or("", |(parent, _)| parent)
+    }
+
     /// Parses a replica's PV. Returns `None` for the PV of a user's claim.
     fn of(volume: &PersistentVolume) -> Option<ReplicaVolume> {
         let spec = volume.spec.as_ref()?;

@@ -3,6 +3,9 @@ use serde_json::json;
 use uuid::Uuid;
 
 use super::{ReplicaVolume, ReplicaVolumes, cluster_of};
+use crate::cluster::build::Component;
+use crate::cluster::directories;
+use crate::cluster::observe::Rollout;
 use crate::golden::read;
 use crate::mock_api::{MockApi, until};
 
@@ -20,14 +23,7 @@ fn as_volume(pv: &ReplicaVolume, initialized: bool, number: usize) -> Persistent
 }
 
 fn new(initialized: bool) -> ReplicaVolumes {
-    ReplicaVolumes {
-        id: ID,
-        all: [].into(),
-        initialized,
-        is_relocating: false,
-        zones: [].into(),
-        is_cached: false,
-    }
+    ReplicaVolumes { initialized, ..ReplicaVolumes::among(&[], ID, false) }
 }
 
 #[test]
@@ -158,4 +154,47 @@ fn persistent_volumes_match_the_release() {
         as_volume(&new(initialized).new_volume(number, "node-a".into(), true), initialized, number)
     });
     assert_eq!(json!(built), read("metadata-volumes")["objects"]);
+}
+
+/// Reconciles a replica's PV beside agents that run in a directory. Returns whether the spec is refused, the number of
+/// deletions, and the new PV.
+async fn with_spec(
+    spec: serde_json::Value,
+    volume: &PersistentVolume,
+    agents: Option<&str>,
+) -> (bool, usize, PersistentVolume) {
+    let (api, operator) = MockApi::start().await;
+    let mut cluster = k8s_api::Cluster::new("hf", serde_json::from_value(spec).expect("a spec"));
+    let mut pvs = ReplicaVolumes::among(std::slice::from_ref(volume), ID, false);
+    let set = Rollout { name: "hf-agent".into(), data_dir: agents.map(str::to_owned), ..Rollout::default() };
+    let blocked =
+        directories::settle(&mut cluster, &mut [(Component::Agent, set)], &mut pvs, &operator).await;
+    pvs.assign(&cluster, 1, &[], &operator).await.expect("assigned");
+    let mut changes = api.changes();
+    let applied = serde_json::from_value(changes.pop().expect("an apply").body).expect("a volume");
+    let deleted = changes.iter().filter(|change| change.what.starts_with("DELETE")).count();
+    (blocked.expect("settled").is_some(), deleted, applied)
+}
+
+#[tokio::test]
+async fn the_directories_change_only_until_there_is_metadata() {
+    let (moved, default) = (|| json!({"dataDir": "/data"}), Some(directories::DEFAULT));
+    let [empty, begun] = [false, true].map(|is| as_volume(&new(is).new_volume(0, "a".into(), true), is, 0));
+    for agents in [default, None] {
+        assert_eq!(with_spec(moved(), &begun, agents).await, (true, 0, begun.clone()));
+        assert_eq!(
+            with_spec(json!({"metadataDir": "/fast"}), &begun, agents).await,
+            (false, 0, begun.clone())
+        );
+    }
+    assert!(!with_spec(moved(), &begun, Some("/data")).await.0, "the PV of a restore has no annotation");
+
+    let (is_refused, deleted, mut volume) = with_spec(moved(), &empty, default).await;
+    assert_eq!((is_refused, deleted), (false, 2));
+    assert_eq!(ReplicaVolume::of(&volume).expect("a replica").path, "/data/metadata");
+    assert_ne!(volume.metadata.name, empty.metadata.name);
+    // A reinstallation that forgets the value.
+    volume.metadata.annotations.get_or_insert_default().insert(super::INITIALIZED.into(), "true".into());
+    assert_eq!(with_spec(json!({}), &volume, None).await, (true, 0, volume.clone()));
+    assert_eq!(with_spec(moved(), &volume, None).await, (false, 0, volume.clone()));
 }

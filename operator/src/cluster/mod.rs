@@ -12,6 +12,7 @@ mod build;
 pub mod ca_rotation;
 mod daemons;
 mod departure;
+mod directories;
 mod disk_drains;
 mod drains;
 mod erase;
@@ -27,6 +28,7 @@ mod partitions;
 mod quorum;
 mod replicas;
 mod report;
+mod rollback;
 mod rollout;
 mod scrub;
 mod status;
@@ -144,7 +146,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     }
     let nodes = node_list::all(operator).await?;
     operator.nodes.set_data_centers(stretch::data_centers(cluster, &nodes));
-    let found = owned_rollouts(cluster, &nodes, operator).await?;
+    let mut found = owned_rollouts(cluster, &nodes, operator).await?;
     let settings = &operator.settings;
     let authority = authority::find_or_create(cluster, operator.issuer.authority(), operator).await?;
     let (id, certificate) = (authority.cluster(), authority.certificate().to_owned());
@@ -153,6 +155,9 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     let hosts = nodes.iter().map(|node| Host::of(node, guards.of(&node.name_any()), cluster, settings, now));
     let hosts: Vec<Host> = hosts.collect();
     let mut pvs = ReplicaVolumes::find(cluster, id, operator).await?;
+    let (stored, mut effective) = (cluster, rollback::without_pin(cluster));
+    let elsewhere = directories::settle(&mut effective, &mut found, &mut pvs, operator).await?;
+    let cluster = &effective;
     // Count the PersistentVolumes too: a member is still a voter after someone scales down or deletes the StatefulSet.
     let pods = metadata::pods(cluster, pvs.initialized, operator).await?.max(pvs.pods());
     pvs.complete(pods, operator).await?;
@@ -203,7 +208,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         apply_owned(operator, cluster, sets).await?;
     }
     let mut blocked = validate::selectors(cluster, &nodes, settings).or_else(|| validate::memory(cluster));
-    blocked = blocked.or(invalid_devices).or_else(|| validate::network(cluster));
+    blocked = elsewhere.or(blocked).or(invalid_devices).or_else(|| validate::network(cluster));
     blocked = blocked.or_else(|| validate::read_cache(cluster));
     if blocked.is_none() {
         blocked = backup_claim::check(cluster, pods.max(wanted), operator).await?;
@@ -232,6 +237,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     };
     if let Ok(report) = &report {
         service.set_free_bytes(report);
+        rollback::pin(stored, report, operator).await;
     }
     if report.is_ok() && !pvs.initialized {
         pvs.mark_initialized(operator).await?;
@@ -244,11 +250,13 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     if is_rolled_out && blocked.is_none() {
         bucket::clean_up(cluster, operator).await?;
     }
+    let volumes = operator.caches.volumes.all().await?;
     let inputs = Inputs {
         cluster,
         nodes: &nodes,
         hosts: &hosts,
         guards: &guards,
+        volumes: &volumes,
         report: report.as_ref().ok(),
         is_rolled_out,
     };
@@ -260,7 +268,6 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     {
         tracing::warn!(%error, "cannot change the metadata replicas; will retry");
     }
-    let volumes = operator.caches.volumes.all().await?;
     let unmanaged = adopt::sync(&volumes, report.is_ok().then_some(&service), operator).await?;
     let problems = observe::problems(operator, &rollouts, &nodes).await?;
     Ok(Observed {

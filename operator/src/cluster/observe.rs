@@ -66,6 +66,8 @@ pub struct Rollout {
     pub away: BTreeSet<String>,
     /// The pod of this DaemonSet that the operator has to replace next, because Kubernetes will not.
     pub next: Option<Outdated>,
+    /// The `dataDir` of this DaemonSet.
+    pub data_dir: Option<String>,
 }
 
 impl Rollout {
@@ -192,6 +194,7 @@ async fn daemon_rollout(operator: &Operator, name: String, nodes: &[Node]) -> Re
         updated: status.updated_number_scheduled.unwrap_or(0),
         ready: status.number_ready,
         is_observed: status.observed_generation == set.metadata.generation,
+        data_dir: super::directories::of_pods(&spec.template),
         is_on_delete: spec
             .update_strategy
             .is_some_and(|strategy| strategy.type_.as_deref() == Some(ON_DELETE)),

@@ -331,8 +331,8 @@ impl Group {
         // Skip pods on NotReady nodes: they may still be serving, and a replacement could not start.
         let outdated =
             || pods().filter(|(_, pod)| !pod.is_updated && !pod.is_terminating && !pod.is_node_unready);
-        // Restarting a pod that is not running costs nothing, and the new template may fix it.
-        if let Some((replica, _)) = outdated().find(|(_, pod)| !pod.is_running) {
+        // Restarting a pod that is not running or has no metadata costs nothing, and the new template may fix it.
+        if let Some((replica, _)) = outdated().find(|(_, pod)| !pod.is_running || !self.is_initialized) {
             return Some(Step::Recreate(replica.number));
         }
         let (next, _) = outdated()

@@ -69,6 +69,12 @@ pub struct Metadata {
     /// The committed feature level. Release 0.1 reports none, which means 0.
     #[serde(default)]
     pub feature_level: u32,
+    /// The highest feature level that the leader supports.
+    #[serde(default)]
+    pub supported_level: u32,
+    /// The rest of the rollback window, if nothing else holds the level back.
+    #[serde(default)]
+    pub rollback_seconds: Option<u64>,
     /// The partitions, if there is more than one. `replicas` describes partition 0.
     #[serde(default)]
     pub partitions: Option<PartitionsReport>,

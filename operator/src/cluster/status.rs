@@ -120,6 +120,7 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
     set_ready(&mut conditions, is_ready, assessment.reason, assessment.message.clone());
     if let Some(report) = &observed.report {
         super::bucket::set_conditions(&mut conditions, report.bucket.as_ref());
+        super::rollback::set_condition(&mut conditions, report);
     }
     if let Some((message, _)) = waiting {
         set(&mut conditions, DRAIN_WAITING, true, "NotSafeYet".to_owned(), message);
@@ -272,6 +273,9 @@ fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
         );
         return assessment(phase, "MetadataAway", message, next);
     };
+    if let Some(volatile) = new_in_memory(cluster, observed, report) {
+        return volatile;
+    }
     if let Some(unavailable) = partitions::unavailable(report) {
         return unavailable;
     }
@@ -307,6 +311,16 @@ fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
         return assessment(ClusterPhase::Creating, "NoDisk", message, about_disks(report, cluster));
     }
     assess_serving(cluster, observed, report, (here, all))
+}
+
+/// A new cluster whose metadata is on disks can start, although its other nodes store data in memory.
+fn new_in_memory(cluster: &Cluster, observed: &Observed, report: &Report) -> Option<Assessment> {
+    const REASON: &str = "VolatileStorage";
+    let problem = report.problems.iter().find(|one| one.code == ::status::problem::Code::VolatileStorage)?;
+    let mut before = cluster.status.iter().flat_map(|status| &status.conditions);
+    let is_new = !observed.has_volumes || before.any(|condition| condition.reason == REASON);
+    let next = "mount a disk at spec.dataDir on these nodes, or set the chart value cluster.allowVolatile=true for a trial";
+    is_new.then(|| assessment(ClusterPhase::Pending, REASON, problem.message.clone(), Some(next.to_owned())))
 }
 
 /// Assesses a cluster whose metadata service and disks are working.

@@ -426,3 +426,18 @@ fn drains_and_jobs_are_shown() {
     assert_eq!(status.message.as_deref(), Some("the drain of b is allowed with a warning: why"));
     assert_eq!(states(&status), ["Ready True", "DrainWaiting False"]);
 }
+
+#[test]
+fn data_in_memory_keeps_only_a_new_cluster_from_being_ready() {
+    use status::problem::{Code, Problem};
+    for (has_volumes, phase, ready) in
+        [(false, ClusterPhase::Pending, "False"), (true, ClusterPhase::Degraded, "True")]
+    {
+        let mut observed = Observed { has_volumes, ..serving() };
+        let report = observed.report.as_mut().expect("a report");
+        (report.why, report.problems) =
+            (Some("in memory".into()), vec![Problem::new(Code::VolatileStorage, "in memory")]);
+        let status = of(&cluster(), &observed);
+        assert_eq!((status.phase, status.conditions[0].status.as_str()), (phase, ready));
+    }
+}

@@ -117,6 +117,7 @@ pub mod tests {
             online: true,
             disks: vec![Uuid::from_u128(name.as_bytes()[0].into())],
             has_data: true,
+            has_only_copy: false,
             message: None,
         }
     }

@@ -25,6 +25,8 @@ pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut St
         .args(run.args.full.then_some("--full"))
         .args(run.args.long.then_some("--long"));
     command.env(tree::BINARY_VARIABLE, &run.binary).env(tree::SCRATCH_VARIABLE, &scratch);
+    // The tests must not depend on how full the machine is.
+    command.env("HOLDFAST_KEEP_FREE", "0%");
     let mut command = isolated(command);
     // A file instead of a pipe, which a process that outlives the suite would keep open.
     let file = File::create(&log).context("create the log")?;

@@ -252,6 +252,12 @@ pub const ALL: &[Fault] = &[
     ("clocks Warning []", "ssh n0 timedatectl", |w| {
         w.overview.nodes[1].members[0].clock_offset_ms = Some(20_000)
     }),
+    ("filesystems Warning [db web]", "ssh n1 df", |w| {
+        w.client().filesystem_problems = vec![Problem::new(Code::VolatileStorage, "in memory")]
+    }),
+    ("filesystems Warning []", "ssh n1 df", |w| {
+        w.client().filesystem_problems = vec![Problem::new(Code::DiskCannotGrow, "18% stay free")]
+    }),
     ("kernels Failure [db]", "kubectl drain n1", |w| w.client().kernel = "5.4.0-42-generic".into()),
     ("kernels Failure []", "kubectl drain n0", |w| w.kubernetes.nodes[0].kernel = "4.18.0".into()),
     ("kernels Warning [db]", "kubectl drain n2", |w| {

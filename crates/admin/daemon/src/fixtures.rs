@@ -72,6 +72,7 @@ pub fn blank_report() -> Report {
         feature_level: 0,
         supported_level: 1,
         level_blockers: Vec::new(),
+        rollback_seconds: None,
         partitions: None,
     };
     Report {

@@ -6,6 +6,7 @@
 //! | `sizing` | the number of threads and the memory budget |
 //! | `starting` | the status of a process that is not serving yet |
 //! | `data_dir` | the layout of a data directory, and its lock |
+//! | `filesystems` | directories that are in memory, and disk files that cannot grow |
 //! | `member`, `registration` | cluster membership: the certificate, the metadata connection, the node's incarnation |
 //! | `local_access` | how a gateway reaches a standalone `holdfast up` |
 //! | `certificate`, `network` | the parts of the status document about the certificate and the connections |
@@ -27,6 +28,7 @@ pub mod api;
 pub mod cache;
 pub mod certificate;
 pub mod data_dir;
+pub mod filesystems;
 #[cfg(test)]
 mod fixtures;
 pub mod http;

@@ -40,6 +40,13 @@ pub struct EnrollOptions {
     pub proof: PathBuf,
 }
 
+impl EnrollOptions {
+    /// Whether the operator reports the cluster as initialized. Initializing it again would reuse existing volume IDs.
+    pub fn has_begun(&self) -> bool {
+        self.proof.join("begun").exists()
+    }
+}
+
 /// A process of a cluster that is not its metadata service.
 pub struct Member {
     who: Arc<Credentials>,

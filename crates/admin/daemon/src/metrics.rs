@@ -31,6 +31,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
+use status::problem::Code;
 use status::{Report, UpState};
 
 pub use self::volumes::VolumeUsage;
@@ -177,6 +178,13 @@ fn registry(report: &Report) -> Registry {
         "starts",
         "Number of starts with this data directory",
         ConstCounter::new(report.starts),
+    );
+    let volatile = Gauge::<i64>::default();
+    volatile.set(report.problems.iter().any(|problem| problem.code == Code::VolatileStorage).into());
+    registry.register(
+        "volatile_storage",
+        "1 if the status warns that data or metadata is stored in memory",
+        volatile,
     );
     let ready = Gauge::<i64>::default();
     ready.set(i64::from(report.state == UpState::Ready));

@@ -26,6 +26,7 @@ pub fn of_process(credentials: Option<&Credentials>) -> MemberStats {
         certificate: credentials.map(crate::certificate::describe),
         sizing: Some(crate::sizing::describe()),
         unreachable_storage_addresses: remote::unreachable_storage_addresses(),
+        filesystem_problems: crate::filesystems::problems(),
         ..MemberStats::default()
     }
 }

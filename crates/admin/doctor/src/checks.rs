@@ -13,6 +13,7 @@
 //! | `replication` | other sites, recovery points, conflicts |
 //! | `gateways` | Gateway resources that are not ready |
 //! | `nodes` | silent nodes, the storage network, certificates, versions, clocks, kernels |
+//! | `filesystems` | directories in memory; disk files that cannot grow |
 //! | `claims` | mounts, full claims, pending claims |
 //! | `block` | nodes without loop devices; devices that a node keeps open |
 //! | `leases` | mounts of shared volumes that keep others waiting |
@@ -24,6 +25,7 @@ mod background;
 mod block;
 mod claims;
 mod data;
+mod filesystems;
 mod gateways;
 mod leases;
 mod memory;
@@ -82,6 +84,7 @@ pub const CHECKS: &[Check] = &[
     everywhere("nodes", nodes::silent),
     everywhere("storage-network", nodes::storage_network),
     everywhere("space", data::space),
+    everywhere("filesystems", filesystems::filesystems),
     everywhere("placement", placement::placement),
     everywhere("corruption", data::corruption),
     everywhere(leases::NAME, leases::holders),

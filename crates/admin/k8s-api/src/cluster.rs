@@ -44,7 +44,8 @@ use crate::{Backup, DiskDrainStatus, DrainStatus, JobStatus, Quantity, Resources
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterSpec {
-    /// Container image of the metadata, agent and client pods. Default: the operator's image.
+    /// Container image of the metadata, agent and client pods. Default: the operator's image. When an upgrade can no longer be
+    /// rolled back, the operator enters its image here, so that an older operator keeps it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
 
@@ -65,6 +66,27 @@ pub struct ClusterSpec {
     #[serde(rename = "clusterID", default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$"))]
     pub cluster_id: Option<String>,
+
+    /// Directory on each node for the disk file, certificates and caches. It cannot change once the cluster has started.
+    /// Default: `/var/lib/holdfast`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = r"^(/\.?[^/.:][^/:]*)+/?$"))]
+    pub data_dir: Option<String>,
+
+    /// Directory on each node for new metadata replicas. Existing replicas stay where they are. Default: `dataDir`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = r"^(/\.?[^/.:][^/:]*)+/?$"))]
+    pub metadata_dir: Option<String>,
+
+    /// Accept directories that are in memory, although a reboot erases them. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allow_volatile: Option<bool>,
+
+    /// How long the feature level stays after an upgrade, so that it can be rolled back: for example `0s`, `30min`, `12h`
+    /// or `2d`. Default: `1h`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = "^[0-9]{1,4}(s|min|h|d)$"))]
+    pub rollback_window: Option<String>,
 
     /// Settings of the metadata service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -176,7 +198,7 @@ pub struct Storage {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub device_sets: Vec<crate::DeviceSet>,
-    /// The disk file under `/var/lib/holdfast` on each storage node. It is used when `devices` and `deviceSets` are empty.
+    /// The disk file under `dataDir` on each storage node. It is used when `devices` and `deviceSets` are empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<Directory>,
     /// Disks to move all data off and keep empty: disk IDs, or node names for all disks of a node. A disk
@@ -203,7 +225,7 @@ pub struct Storage {
     pub resources: Resources,
 }
 
-/// The disk file under `/var/lib/holdfast` on each storage node.
+/// The disk file under `dataDir` on each storage node.
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Directory {
@@ -211,6 +233,11 @@ pub struct Directory {
     /// the space that was free when the file was created.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "spelling::optional_size")]
     pub size: Option<Quantity>,
+    /// Share of its filesystem that a file without a `size` leaves free. Keep it above kubelet's eviction thresholds.
+    /// Default: `18%`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = "^[0-9]{1,2}%$"))]
+    pub keep_free: Option<String>,
 }
 
 /// Settings of the clients, which serve mounts.
@@ -255,7 +282,7 @@ pub struct ReadCache {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "spelling::optional_size")]
     pub size: Option<Quantity>,
     /// Directory on each node in which the cache is stored, for example `/mnt/nvme`. To free its space, remove `size` before
-    /// you remove or change this field. Default: `/var/lib/holdfast/client`.
+    /// you remove or change this field. Default: `client` in `dataDir`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_path: Option<String>,
 }
@@ -322,6 +349,7 @@ pub struct ClusterStatus {
     pub jobs: Vec<JobStatus>,
     /// Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves all data,
     /// including in the `Degraded` and `Updating` phases. `DrainWaiting` is true while a drain has to wait.
+    /// `RollbackPossible` is true from the start of an upgrade until its feature level is raised.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "condition_list")]
     pub conditions: Vec<Condition>,

@@ -468,6 +468,9 @@ pub struct NodeReport {
     pub disks: Vec<Uuid>,
     /// Whether any placement group has a slot on it.
     pub has_data: bool,
+    /// Whether it has the only complete copy of some data, not counting volumes with strict locality.
+    #[serde(default)]
+    pub has_only_copy: bool,
     /// What a draining node is waiting for, or the warning with which it was declared drained.
     pub message: Option<String>,
 }

@@ -22,6 +22,7 @@
 //! | `devices` | the device sets that the operator passes to agents; the rules for patterns of devices |
 //! | `network` | the connections of a process, and their transports |
 //! | `sizing` | the threads and the memory budget of a process |
+//! | `variables` | environment variables that the operator sets for servers |
 //! | `sessions`, `locks` | entries of the session and lock listings |
 //! | `leases` | the leases of shared mounts, and the files that are contended |
 //! | `metadata_disk` | the disk under a metadata replica: its latency, and whether it hangs |
@@ -81,6 +82,7 @@ pub mod snapshot;
 pub mod stretch;
 pub mod text;
 pub mod token;
+pub mod variables;
 pub mod volume;
 pub mod volume_backup;
 

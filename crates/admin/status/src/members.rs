@@ -71,6 +71,9 @@ pub struct MemberStats {
     /// The agents' addresses on the storage network that it cannot reach.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unreachable_storage_addresses: Vec<String>,
+    /// What is wrong with the filesystems that it stores data on.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub filesystem_problems: Vec<crate::problem::Problem>,
     /// One entry for each volume that it has mounted.
     pub mounts: Vec<MountStats>,
     /// Its read cache, if it has one.

@@ -42,6 +42,17 @@ EOF
     done
 }
 
+drains() { kubectl -n holdfast-system get clusters.holdfast.io holdfast --output 'jsonpath={.status.drains[*].message}'; }
+waits_for_claims() { [[ $(drains) = *"only copy of "*data-db-*"data is elsewhere" ]]; }
+
+removal_waits() {
+    kubectl taint node "$1" karpenter.sh/disrupted:NoSchedule
+    await waits_for_claims
+    has "pod/holdfast-guard-$1" .status.phase Running
+    kubectl taint node "$1" karpenter.sh/disrupted-
+    await has clusters.holdfast.io/holdfast .status.drains ''
+}
+
 only_these_fail() {
     local began=$SECONDS
     [ "$(members_on "$1" | wc -l)" = 2 ]

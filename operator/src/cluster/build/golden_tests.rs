@@ -37,7 +37,7 @@ fn build(golden: &Value) -> Vec<Value> {
         json!(owned_by(&cluster, stateful_set(&plan))),
         json!(owned_by(&cluster, daemon_set(&plan, Component::Agent))),
         json!(owned_by(&cluster, daemon_set(&plan, Component::Client))),
-        json!(owned_by(&cluster, erase_daemon_set(&cluster, plan.id, &settings))),
+        json!(owned_by(&cluster, erase_daemon_set(&cluster, plan.id, &[], &settings))),
         json!(owned_by(&cluster, trust_bundle(&plan))),
         json!(owned_by(&cluster, disruption_budget(&cluster))),
     ];

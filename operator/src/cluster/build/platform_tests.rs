@@ -111,7 +111,7 @@ fn build(cluster: &Cluster, settings: &Settings) -> Vec<Value> {
         json!(stateful_set(&plan)),
         json!(daemon_set(&plan, Component::Agent)),
         json!(daemon_set(&plan, Component::Client)),
-        json!(erase_daemon_set(cluster, plan.id, settings)),
+        json!(erase_daemon_set(cluster, plan.id, &[], settings)),
         json!(guard(cluster, "node", false, settings).0),
         json!(trust_bundle(&plan)),
         json!(disruption_budget(cluster)),

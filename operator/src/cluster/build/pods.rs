@@ -11,14 +11,16 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use status::variables;
 use uuid::Uuid;
 
 use super::scheduling::{pod_options, priority_class, schedule, schedule_everywhere};
 use super::{Component, METADATA_PORT, Plan, SEED_REPLICAS, name};
 use crate::api::quantities;
+use crate::cluster::directories::data_dir;
 use crate::settings::Settings;
 
-/// The host directory that contains all of Holdfast's data on a node.
+/// Where containers see the node's directory, whatever `spec.dataDir` is.
 const DATA_DIR: &str = "/var/lib/holdfast";
 
 /// The host directory that contains the client's sockets.
@@ -52,7 +54,7 @@ pub fn pod(plan: &Plan<'_>, component: Component) -> PodSpec {
     let options = pod_options(&cluster.spec, component);
     let mut container = Container {
         command: Some(command(plan, component)),
-        env: Some(environment(cluster, component)),
+        env: Some([environment(cluster, component), platform_variables(cluster, component)].concat()),
         ports: Some(vec![metrics_port()]),
         resources: Some(resources(options.resources, component)),
         security_context: Some(match component {
@@ -90,8 +92,8 @@ pub fn pod(plan: &Plan<'_>, component: Component) -> PodSpec {
     pod
 }
 
-/// The pod that erases a node. An init container does the work; the main container then idles to report readiness.
-pub fn erase_pod(cluster: &Cluster, id: Uuid, settings: &Settings) -> PodSpec {
+/// The pod that erases a node. An init container erases each directory; the main container then idles to report readiness.
+pub fn erase_pod(cluster: &Cluster, id: Uuid, metadata_dirs: &[&str], settings: &Settings) -> PodSpec {
     let erase = Container {
         command: Some(words(&format!("holdfast operator erase --cluster={id} --dir={DATA_DIR}"))),
         security_context: Some(host_writer("RuntimeDefault", settings)),
@@ -109,12 +111,18 @@ pub fn erase_pod(cluster: &Cluster, id: Uuid, settings: &Settings) -> PodSpec {
         // OpenShift grants host access by account. The pod gets no token.
         service_account_name: Some(name(cluster, Component::Agent.as_str())),
         termination_grace_period_seconds: Some(1),
-        init_containers: Some(vec![erase]),
+        init_containers: Some(vec![erase.clone()]),
         containers: vec![done],
-        volumes: Some(vec![host_directory("data", DATA_DIR)]),
+        volumes: Some(vec![host_directory("data", data_dir(cluster))]),
         ..base_pod(settings)
     };
     super::read_cache::add_to_erase(&mut pod, cluster);
+    for (number, dir) in metadata_dirs.iter().filter(|dir| **dir != data_dir(cluster)).enumerate() {
+        let name = format!("erase-{number}");
+        pod.volumes.get_or_insert_default().push(host_directory(&name, dir));
+        let volume_mounts = Some(vec![mount(&name, DATA_DIR)]);
+        pod.init_containers.get_or_insert_default().push(Container { name, volume_mounts, ..erase.clone() });
+    }
     schedule_everywhere(&mut pod, settings);
     pod
 }
@@ -171,8 +179,9 @@ pub(super) fn base_container(name: &str, cluster: &Cluster, settings: &Settings)
 fn volumes(plan: &Plan<'_>, component: Component, has_devices: bool) -> (Vec<Volume>, Vec<VolumeMount>) {
     let data = format!("{DATA_DIR}/{}", component.as_str());
     let certs = format!("{DATA_DIR}/certs/{}", component.as_str());
+    let on_host = |path: &str| path.replacen(DATA_DIR, data_dir(plan.cluster), 1);
     let mut volumes = vec![
-        host_directory("certs", &certs),
+        host_directory("certs", &on_host(&certs)),
         proof_volume(plan.cluster, plan.id),
         Volume { name: "tmp".into(), empty_dir: Some(EmptyDirVolumeSource::default()), ..Volume::default() },
     ];
@@ -184,7 +193,7 @@ fn volumes(plan: &Plan<'_>, component: Component, has_devices: bool) -> (Vec<Vol
     ];
     // A metadata replica gets its data volume from the StatefulSet's claim template.
     if component != Component::Metadata {
-        volumes.push(host_directory("data", &data));
+        volumes.push(host_directory("data", &on_host(&data)));
     }
     if has_devices {
         let host_path = Some(HostPathVolumeSource { path: "/dev".into(), type_: None });
@@ -245,6 +254,21 @@ fn environment(cluster: &Cluster, component: Component) -> Vec<EnvVar> {
             ]
         }
     }
+}
+
+fn platform_variables(cluster: &Cluster, component: Component) -> Vec<EnvVar> {
+    let spec = &cluster.spec;
+    let own = match component {
+        Component::Metadata => (variables::ROLLBACK_WINDOW, spec.rollback_window.clone()),
+        Component::Agent => (
+            variables::KEEP_FREE,
+            spec.storage.as_ref().and_then(|storage| storage.directory.clone()?.keep_free),
+        ),
+        Component::Client => return Vec::new(),
+    };
+    let all = [own, (variables::ALLOW_VOLATILE, spec.allow_volatile.map(|allows| allows.to_string()))];
+    let given = all.into_iter().filter(|(_, value)| value.is_some());
+    given.map(|(name, value)| EnvVar { name: name.into(), value, value_from: None }).collect()
 }
 
 pub(super) fn words(text: &str) -> Vec<String> {

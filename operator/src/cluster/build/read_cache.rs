@@ -93,7 +93,7 @@ mod tests {
     fn an_erasure_reaches_a_valid_host_path() {
         let erased = |path: &str| {
             let pod =
-                erase_pod(&cluster(&json!({"hostPath": path})), uuid::Uuid::nil(), &Settings::default());
+                erase_pod(&cluster(&json!({"hostPath": path})), uuid::Uuid::nil(), &[], &Settings::default());
             summary(&pod, &pod.init_containers.as_ref().expect("an init container")[0])
         };
         assert_eq!(erased("/mnt/nvme"), (format!("--read-cache-dir={DIR}"), Some("/mnt/nvme".into())));

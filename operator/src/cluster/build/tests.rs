@@ -124,7 +124,7 @@ fn threads_and_memory_reach_the_pods_as_variables_and_raise_the_default_request(
 fn what_the_resource_says_reaches_the_pods() {
     let storage = Storage {
         node_selector: [("disks".to_owned(), "many".to_owned())].into(),
-        directory: Some(Directory { size: Some("1.5Gi".into()) }),
+        directory: Some(Directory { size: Some("1.5Gi".into()), keep_free: None }),
         ..Storage::default()
     };
     let spec = ClusterSpec { image: Some("mine:2".into()), storage: Some(storage), ..ClusterSpec::default() };
@@ -180,7 +180,9 @@ fn pods_are_asked_only_where_the_image_runs() {
     with_plan(ClusterSpec::default(), |plan| {
         let sets =
             [Component::Metadata, Component::Agent, Component::Client].map(|part| workload(plan, part));
-        for set in sets.into_iter().chain([json!(erase_daemon_set(plan.cluster, plan.id, plan.settings))]) {
+        for set in
+            sets.into_iter().chain([json!(erase_daemon_set(plan.cluster, plan.id, &[], plan.settings))])
+        {
             let affinity = set["spec"]["template"]["spec"]["affinity"].to_string();
             assert!(
                 affinity.contains(r#""kubernetes.io/arch","operator":"In","values":["amd64"]"#),
@@ -250,4 +252,28 @@ fn each_replica_has_an_address_of_its_own() {
 fn addresses_of_both_families_take_a_port() {
     assert_eq!(host_and_port("10.0.0.1", 7400), "10.0.0.1:7400");
     assert_eq!(host_and_port("fd00::1", 7400), "[fd00::1]:7400");
+}
+
+#[test]
+fn the_directories_and_the_settings_for_the_platform_reach_the_pods() {
+    let spec = json!({
+        "dataDir": "/data/hf/", "metadataDir": "/fast", "allowVolatile": true, "rollbackWindow": "2d",
+        "storage": {"directory": {"keepFree": "5%"}},
+    });
+    with_plan(serde_json::from_value(spec).expect("a spec"), |plan| {
+        let erase = json!(erase_daemon_set(plan.cluster, plan.id, &["/fast"], plan.settings));
+        for (object, values) in [
+            (
+                workload(plan, Component::Metadata),
+                &["/data/hf/certs/metadata", "2d", "HOLDFAST_ALLOW_VOLATILE"][..],
+            ),
+            (workload(plan, Component::Agent), &["/data/hf/agent", "5%", "HOLDFAST_ALLOW_VOLATILE"]),
+            (workload(plan, Component::Client), &["/data/hf/client", "--data=/var/lib/holdfast/client"]),
+            (erase, &["/data/hf", "/fast", "erase-0"]),
+        ] {
+            let text = object.to_string();
+            assert!(values.iter().all(|value| text.contains(&format!("{value:?}"))), "{text}");
+            assert!(!text.contains(r#""path":"/var/lib"#), "{text}");
+        }
+    });
 }

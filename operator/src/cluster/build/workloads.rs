@@ -63,10 +63,15 @@ pub fn daemon_set(plan: &Plan<'_>, component: Component) -> DaemonSet {
 }
 
 /// The DaemonSet that erases a cluster's data. Each pod becomes ready once its node is erased.
-pub fn erase_daemon_set(cluster: &Cluster, id: Uuid, settings: &Settings) -> DaemonSet {
+pub fn erase_daemon_set(
+    cluster: &Cluster,
+    id: Uuid,
+    metadata_dirs: &[&str],
+    settings: &Settings,
+) -> DaemonSet {
     let template = PodTemplateSpec {
         metadata: Some(ObjectMeta { labels: Some(labels(cluster, "erase")), ..ObjectMeta::default() }),
-        spec: Some(erase_pod(cluster, id, settings)),
+        spec: Some(erase_pod(cluster, id, metadata_dirs, settings)),
     };
     let spec = DaemonSetSpec { selector: selector(cluster, "erase"), template, ..DaemonSetSpec::default() };
     DaemonSet { metadata: component_meta(cluster, "erase"), spec: Some(spec), status: None }

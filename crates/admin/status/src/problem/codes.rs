@@ -84,6 +84,10 @@ codes! {
     ReadCacheFailed = "read-cache-failed",
     /// A read cache holds little or nothing, because its filesystem is nearly full.
     ReadCacheNoSpace = "read-cache-no-space",
+    /// Data or metadata is stored in memory, so a reboot erases it.
+    VolatileStorage = "volatile-storage",
+    /// A disk file cannot grow, because it leaves the rest of its filesystem to other programs.
+    DiskCannotGrow = "disk-cannot-grow",
 
     // Metadata
     /// This replica follows the leader, whose address is the subject. This is no fault.

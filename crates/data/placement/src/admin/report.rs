@@ -47,6 +47,14 @@ impl Driver {
 
     pub(super) fn node_reports(&self, view: &View) -> Vec<NodeReport> {
         let (waiting_for, disks) = (self.hints().waiting_for.clone(), view.disks_by_node());
+        let only_node = |group: &GroupView| {
+            let complete = group.slots.iter().filter(|slot| slot.state == SlotState::In);
+            let mut nodes = complete.map(|slot| view.disks[slot.disk].node);
+            nodes.next()?.filter(|first| nodes.all(|node| node == Some(*first)))
+        };
+        let counts = |group: &&GroupView| !group.place.is_pinned && (!group.is_measured || group.bytes > 0);
+        let with_only_copy: BTreeSet<usize> =
+            view.groups.iter().filter(counts).filter_map(only_node).collect();
         let nodes = view.nodes.iter().enumerate().filter(|_| view.is_cluster).map(|(at, node)| {
             let disks = || disks[at].iter().filter(|disk| !disk.is_retired);
             NodeReport {
@@ -56,6 +64,7 @@ impl Driver {
                 online: disks().any(|disk| disk.works),
                 disks: disks().map(|disk| uuid(disk.id)).collect(),
                 has_data: disks().any(|disk| disk.slots > 0),
+                has_only_copy: with_only_copy.contains(&at),
                 message: match node.record.state {
                     NodeState::Draining => waiting_for.get(&node.name).cloned(),
                     _ => node.record.warning.clone(),

@@ -1,0 +1,37 @@
+//! Directories that are in memory, and disk files that cannot grow.
+
+use status::finding::Severity::Warning;
+use status::problem::Code;
+
+use super::Draft;
+use crate::Facts;
+
+pub(super) fn filesystems(facts: &Facts<'_>, found: &mut Vec<Draft>) {
+    for (member, stats) in facts.reporting() {
+        let node = &member.node;
+        for problem in &stats.filesystem_problems {
+            let (summary, advice, claims) = match problem.code {
+                Code::VolatileStorage => (
+                    format!("a reboot of {node} erases what Holdfast stores there"),
+                    "move the directory to a disk; see docs/install/directories.md#move-a-directory",
+                    facts.all_claims(),
+                ),
+                Code::DiskCannotGrow => (
+                    format!("the disk file on {node} cannot grow"),
+                    "free space on its filesystem, or keep less free; see docs/install/directories.md#the-disk-file",
+                    Vec::new(),
+                ),
+                _ => continue,
+            };
+            found.push(Draft {
+                code: problem.code,
+                severity: Warning,
+                summary,
+                cause: problem.message.clone(),
+                advice: advice.into(),
+                command: facts.on_node(node, "df -hT"),
+                claims,
+            });
+        }
+    }
+}
