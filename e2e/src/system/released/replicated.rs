@@ -63,6 +63,8 @@ pub fn resumes(scratch: &Path, fixture: &Path) -> anyhow::Result<()> {
     west.holdfast("replication sync team")?;
     east.holdfast("replication demote shop")?;
     west.holdfast("replication promote shop")?;
+    // This mount is a new member, and the recorded token has expired.
+    west.holdfast("token create --role client > /etc/holdfast/token")?;
     west.mount("db", "")?;
     east.mount("docs", "--shared")?;
     for (site, volume) in [(west, "db"), (east, "docs")] {
