@@ -9,10 +9,13 @@ use std::time::Duration;
 use ::doctor::kubernetes::Kubernetes;
 use ::doctor::{CHECKS, Facts, INCOMPLETE, examine};
 use clock::{Clock, SystemClock};
+use daemon::routes::SESSIONS;
 use daemon::runtime::on_this_thread;
+use status::SessionReport;
 use status::api::List;
 use status::finding::{Finding, Severity};
 use status::overview::{Overview, Platform};
+use status::problem::Code;
 use status::text::{count, listed, shell_word};
 
 use crate::advice::{keep_context, keep_context_in_text};
@@ -27,6 +30,9 @@ const PATIENCE: Duration = Duration::from_secs(25);
 
 /// The exit code for failures. An error gets it too, because 1 stands for mere warnings.
 const FAILURES: u8 = 2;
+
+/// The most stalled files that a finding names. `session list` has more.
+const STALLED_MAX: usize = 5;
 
 /// The result of all checks.
 pub(crate) struct Diagnosis {
@@ -60,6 +66,7 @@ fn report(args: &DoctorArgs) -> anyhow::Result<Option<Severity>> {
     let runtime = on_this_thread()?;
     let Diagnosis { overview, mut findings, .. } = runtime.block_on(diagnose(&server));
     runtime.block_on(name_files(&server, &overview, &mut findings));
+    runtime.block_on(name_stalled_files(&server, &mut findings));
     let not_checked = checks.contains(&"readability").then(|| readability_gap(&overview)).flatten();
     findings.retain(|found| {
         args.check.is_empty() || args.check.contains(&found.check) || found.check == INCOMPLETE
@@ -92,6 +99,22 @@ async fn name_files(server: &Server, overview: &Overview, findings: &mut [Findin
             findings.iter_mut().find(|finding| finding.summary == summary && !paths.is_empty())
         {
             finding.cause = format!("{}; among the files: {paths}", finding.cause);
+        }
+    }
+}
+
+/// Adds the first few stalled files to each finding about their mount.
+async fn name_stalled_files(server: &Server, findings: &mut [Finding]) {
+    if findings.iter().all(|finding| finding.code != Code::LateLeaseHolder) {
+        return;
+    }
+    let sessions: Vec<SessionReport> = answer(server.fetch(SESSIONS)).await.unwrap_or_default();
+    for holder in crate::session::late_holders(&sessions) {
+        let paths: Vec<&str> =
+            holder.stalled.iter().filter_map(|file| file.path.as_deref()).take(STALLED_MAX).collect();
+        let finding = findings.iter_mut().find(|finding| ::doctor::is_about_holder(finding, holder));
+        if let Some(finding) = finding.filter(|_| !paths.is_empty()) {
+            finding.cause = format!("{}; among the files: {}", finding.cause, paths.join(", "));
         }
     }
 }

@@ -8,8 +8,8 @@ use daemon::routes::{EVICT, SESSIONS, V1};
 use daemon::runtime::on_this_thread;
 use status::admin::AdminAnswer;
 use status::api::Eviction;
-use status::text::span;
-use status::{LateCause, SessionReport};
+use status::text::{count, span};
+use status::{LateCause, LateHolderReport, SessionReport};
 
 use crate::args::{SessionArgs, SessionWhat};
 use crate::confirm::Question;
@@ -34,6 +34,10 @@ pub fn run(args: &SessionArgs) -> anyhow::Result<ExitCode> {
             if sessions.iter().any(|session| !session.late.is_empty()) {
                 print_line("\nMounts that have kept others waiting in the last 10 minutes:")?;
                 print(late(&sessions))?;
+            }
+            if late_holders(&sessions).any(|holder| !holder.stalled.is_empty()) {
+                print_line("\nFiles whose last writes those mounts have not stored:")?;
+                print(stalled(&sessions))?;
             }
             if sessions.iter().any(|session| !session.contended.is_empty()) {
                 print_line("\nContended in the last seconds, and therefore not cached:")?;
@@ -93,20 +97,41 @@ fn table(sessions: &[SessionReport]) -> Table {
     table
 }
 
+/// The late holders of all volumes. Each session repeats those of its volume.
+pub(crate) fn late_holders(sessions: &[SessionReport]) -> impl Iterator<Item = &LateHolderReport> {
+    sessions.chunk_by(|a, b| a.volume == b.volume).flat_map(|of_volume| &of_volume[0].late)
+}
+
+fn file_name(path: Option<&String>, ino: u64) -> String {
+    match (path, ino) {
+        (Some(path), _) => path.clone(),
+        (None, 0) => "(any)".to_string(),
+        (None, ino) => format!("(removed, inode {ino})"),
+    }
+}
+
+fn stalled(sessions: &[SessionReport]) -> Table {
+    let mut table = Table::new(&["SESSION", "NODE", "STATE", "FILE"]);
+    for holder in late_holders(sessions).filter(|holder| !holder.stalled.is_empty()) {
+        let more = holder.stalled_files.saturating_sub(holder.stalled.len() as u64);
+        let named = holder.stalled.iter().map(|file| file_name(file.path.as_ref(), file.ino));
+        for file in named.chain((more > 0).then(|| format!("(and {more} more)"))) {
+            table.row([holder.session.clone(), holder.node.clone(), holder.state().to_string(), file]);
+        }
+    }
+    table
+}
+
 fn late(sessions: &[SessionReport]) -> Table {
     let mut table = Table::new(&["SESSION", "NODE", "WAITED", "CAUSE", "STATE", "FILE"]);
-    for holder in sessions.chunk_by(|a, b| a.volume == b.volume).flat_map(|of_volume| &of_volume[0].late) {
+    for holder in late_holders(sessions) {
         let cause = match holder.cause {
             LateCause::Silent => "no response",
             LateCause::Stuck => "cannot flush",
             LateCause::Flushing => "slow flush",
         };
         let ago = holder.ended_seconds_ago.map(|seconds| format!(" {} ago", span(seconds)));
-        let file = match (&holder.path, holder.ino) {
-            (Some(path), _) => path.clone(),
-            (None, 0) => "(any)".to_string(),
-            (None, ino) => format!("(removed, inode {ino})"),
-        };
+        let file = file_name(holder.path.as_ref(), holder.ino);
         table.row([
             holder.session.clone(),
             holder.node.clone(),
@@ -123,8 +148,7 @@ fn contended(sessions: &[SessionReport]) -> Table {
     let mut table = Table::new(&["VOLUME", "RECALLS", "FILE"]);
     for of_volume in sessions.chunk_by(|a, b| a.volume == b.volume) {
         for file in &of_volume[0].contended {
-            let path =
-                file.path.as_ref().map_or_else(|| format!("(removed, inode {})", file.ino), String::clone);
+            let path = file_name(file.path.as_ref(), file.ino);
             table.row([of_volume[0].volume.clone(), file.recalls.to_string(), path]);
         }
     }
@@ -132,9 +156,15 @@ fn contended(sessions: &[SessionReport]) -> Table {
 }
 
 /// The question before an eviction.
-fn question(SessionReport { id, volume, node, silent_seconds, .. }: &SessionReport) -> Question {
+fn question(SessionReport { id, volume, node, silent_seconds, late, .. }: &SessionReport) -> Question {
     let heard = silent_seconds.map_or(String::new(), |seconds| format!(" (last seen {seconds} s ago)"));
     let effect = "Applications on that node will get errors and lose unsynced writes.";
-    Question::new(format!("Evict {node}{heard} from volume {volume}? {effect}"))
+    let stalled = late
+        .iter()
+        .find(|holder| holder.session == *id && holder.outcome.is_none() && holder.stalled_files > 0);
+    let stalled = stalled.map_or(String::new(), |holder| {
+        format!(" It has such writes to {}.", count(holder.stalled_files, "file"))
+    });
+    Question::new(format!("Evict {node}{heard} from volume {volume}? {effect}{stalled}"))
         .required(&format!("evict session {id}"))
 }

@@ -73,6 +73,8 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("shared::refused", Full, |run, tally| shared::nodes::run(run, tally, shared::nodes::REFUSED)),
         suite("shared::moving", Full, shared::moving::run),
         suite("shared::holders", Full, shared::holders::run),
+        suite("shared::stall", Gate, shared::stalls::short),
+        suite("shared::stalls", Full, shared::stalls::all),
         suite("shared::outages", Full, shared::outages::run),
         suite("shared::mounts", Gate, shared::on_one_machine),
         suite("mixed", Gate, system::mixed::run),

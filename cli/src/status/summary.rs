@@ -127,13 +127,23 @@ fn slow_disks_text(metadata: &MetadataReport) -> String {
     slow.map(|problem| crate::text::escaped(&problem.message) + "\n").collect()
 }
 
-/// The files of shared volumes that wait for the replay of a lost mount's intents.
+/// The files of shared volumes that wait for the replay of a lost mount's intents, or for a mount to store its writes.
 fn blocked_text(metadata: &MetadataReport) -> Option<String> {
     let files = metadata.leases.blocked_files;
     let advice =
         "a shared mount of release 0.3 or later must replay them, and needs working disks with free space";
-    (files > 0)
-        .then(|| format!("{} blocked by the synced writes of a lost mount: {advice}\n", count(files, "file")))
+    let lost = (files > 0)
+        .then(|| format!("{} blocked by the synced writes of a lost mount: {advice}", count(files, "file")));
+    let stalled = metadata
+        .leases
+        .late_holders
+        .iter()
+        .filter(|holder| holder.outcome.is_none() && holder.stalled_files > 0);
+    let stalled = stalled.map(|holder| {
+        let (files, volume, node) = (count(holder.stalled_files, "file"), &holder.volume, &holder.node);
+        format!("{files} of {volume} blocked until {node} has stored its writes; `holdfast doctor` says more")
+    });
+    lost.into_iter().chain(stalled).map(|line| escaped(&line) + "\n").reduce(|all, line| all + &line)
 }
 
 /// The files and snapshots that cannot be read, misplaced data, and what the leader has not checked.

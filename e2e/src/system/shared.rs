@@ -6,8 +6,10 @@ mod locks;
 mod mappings;
 
 pub mod moving;
+mod nfs;
 pub mod nodes;
 pub mod outages;
+pub mod stalls;
 mod storms;
 mod suites;
 

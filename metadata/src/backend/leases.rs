@@ -6,7 +6,9 @@ use std::sync::Arc;
 use lease_server::{Contended, LateHolder, Lateness, LeaseServer, Outcome};
 use meta_client::MetaService;
 use namespace::{Answer, Query, WHOLE_VOLUME};
-use status::{ContendedReport, LateCause, LateHolderReport, LateOutcome, LeaseReport, SessionReport};
+use status::{
+    ContendedReport, LateCause, LateHolderReport, LateOutcome, LeaseReport, SessionReport, StalledReport,
+};
 use types::{Ino, VolumeId};
 
 use super::Backend;
@@ -37,7 +39,7 @@ pub(crate) fn lease_report(server: &LeaseServer) -> (LeaseReport, u64) {
     (report, stats.fenced)
 }
 
-fn late_report(LateHolder { volume, node, late, ended }: LateHolder) -> LateHolderReport {
+fn late_report(LateHolder { volume, node, late, stalled, ended }: LateHolder) -> LateHolderReport {
     LateHolderReport {
         session: late.session.0.to_string(),
         volume: volume.0.to_string(),
@@ -49,6 +51,12 @@ fn late_report(LateHolder { volume, node, late, ended }: LateHolder) -> LateHold
             Lateness::Silent => LateCause::Silent,
             Lateness::Stuck => LateCause::Stuck,
             Lateness::Flushing => LateCause::Flushing,
+        },
+        stalled_files: late.stalled_files as u64,
+        // Files that were stored in the end are of no interest.
+        stalled: match ended {
+            Some((Outcome::Returned | Outcome::Expired, _)) => Vec::new(),
+            _ => stalled.iter().map(|ino| StalledReport { ino: ino.0, path: None }).collect(),
         },
         outcome: ended.map(|(outcome, _)| match outcome {
             Outcome::Returned => LateOutcome::Returned,
@@ -135,6 +143,9 @@ impl Backend {
                 late_holders.iter().filter(|holder| holder.volume == of_volume[0].volume).cloned().collect();
             for holder in late.iter_mut().filter(|holder| holder.ino != WHOLE_VOLUME.0) {
                 holder.path = self.path_of(volumes[at].id, Ino(holder.ino)).await;
+            }
+            for file in late.iter_mut().flat_map(|holder| &mut holder.stalled) {
+                file.path = self.path_of(volumes[at].id, Ino(file.ino)).await;
             }
             for report in of_volume {
                 report.late.clone_from(&late);

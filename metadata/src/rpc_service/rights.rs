@@ -202,6 +202,7 @@ pub(super) fn check_lease(caller: &Caller, request: &LeaseRequest) -> Result<(),
         LeaseAction::Acquire { inos, .. } => inos.len(),
         LeaseAction::Release(returned) => returned.len(),
         LeaseAction::MakeWay { uses, .. } => uses.len(),
+        LeaseAction::Mark { stalled, ended, .. } => stalled.len() + ended.len(),
         LeaseAction::FlushMounts => {
             return Err(Refused(
                 Refusal::NotAllowed,

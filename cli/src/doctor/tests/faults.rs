@@ -186,6 +186,7 @@ pub const ALL: &[Fault] = &[
     }),
     ("lease-holders Warning [db]", "session list", |w| late_holder(w, 3, None)),
     ("lease-holders Warning [db]", "session list", |w| late_holder(w, 11, Some("fenced"))),
+    ("lease-holders Failure [db]", "session list", |w| late_holder(w, 30, None)),
     ("mounts Failure [db], lease-holders Warning [db]", "--check lease-holders", |w| {
         late_holder(w, 11, None);
         w.mount().oldest_request_seconds = 30;

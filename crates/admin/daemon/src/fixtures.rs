@@ -63,6 +63,8 @@ pub fn blank_report() -> Report {
                 path: None,
                 seconds: 11,
                 cause: status::LateCause::Stuck,
+                stalled_files: 0,
+                stalled: Vec::new(),
                 outcome: Some(status::LateOutcome::Fenced),
                 ended_seconds_ago: Some(40),
             }],

@@ -27,7 +27,7 @@ mod claims;
 mod data;
 mod filesystems;
 mod gateways;
-mod leases;
+pub(crate) mod leases;
 mod memory;
 mod metadata;
 mod metadata_disks;

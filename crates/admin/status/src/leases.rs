@@ -63,7 +63,7 @@ pub struct ContendedReport {
     pub recalls: u64,
 }
 
-/// A mount that has not returned a lease in time.
+/// A mount that has not returned a lease in time, or has stalled files.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct LateHolderReport {
     /// Its session, as in the session list. It may have ended.
@@ -81,12 +81,28 @@ pub struct LateHolderReport {
     pub seconds: u64,
     /// Why the mount is late.
     pub cause: LateCause,
+    /// The number of files whose buffered writes it has not stored. Other mounts wait for their content.
+    #[serde(default)]
+    pub stalled_files: u64,
+    /// The first of those files.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stalled: Vec<StalledReport>,
     /// How the wait ended; `None` while it lasts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<LateOutcome>,
     /// Seconds since then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_seconds_ago: Option<u64>,
+}
+
+/// A file whose buffered writes a mount has not stored.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct StalledReport {
+    /// Its inode number.
+    pub ino: u64,
+    /// Its path in the volume, if it has a name. Only the session list has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
 }
 
 /// Why a mount has not returned a lease.

@@ -87,7 +87,7 @@ pub mod volume;
 pub mod volume_backup;
 
 pub use certificate::CertificateReport;
-pub use leases::{ContendedReport, LateCause, LateHolderReport, LateOutcome, LeaseReport};
+pub use leases::{ContendedReport, LateCause, LateHolderReport, LateOutcome, LeaseReport, StalledReport};
 pub use locks::LockReport;
 pub use report::{
     BadCopyReport, DataReport, DiskReport, DiskState, MemoryReport, MetadataReport, MountReport, QuotaReport,

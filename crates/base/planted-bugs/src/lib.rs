@@ -130,11 +130,15 @@ pub enum Bug {
     ResolutionsDestroyVersion = 60,
     /// A restored loser brings back the permissions that it had at the time of the conflict.
     ResolutionWidensAccess = 61,
+    /// A mount that cannot store the writes of a recalled file discards them.
+    StalledWritesDiscarded = 62,
+    /// A mount does not tell a new leader of its stalled files.
+    MarksNotRepeated = 63,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 61] = [
+    pub const ALL: [Bug; 63] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -196,6 +200,8 @@ impl Bug {
         Bug::TouchConflicts,
         Bug::ResolutionsDestroyVersion,
         Bug::ResolutionWidensAccess,
+        Bug::StalledWritesDiscarded,
+        Bug::MarksNotRepeated,
     ];
 
     /// Whether the bug shows only with several Raft replicas.
@@ -217,6 +223,7 @@ impl Bug {
     pub fn is_in_leases(self) -> bool {
         self.is_in_lease_protocol()
             || (Bug::MapOutlivesLease as u8..=Bug::WakeUpAssumed as u8).contains(&(self as u8))
+            || matches!(self, Bug::StalledWritesDiscarded | Bug::MarksNotRepeated)
     }
 
     /// Whether the bug is in the lease protocol itself. The crate `protocol-models` also catches these bugs.

@@ -83,8 +83,6 @@ pub enum Feature {
     ArrivalPolicies,
     /// Replication continues past a file that cannot be transferred.
     ReplicationGaps,
-    /// A shared mount that cannot store data marks its dirty files as blocked, and returns its leases.
-    BlockedFiles,
     /// A volume keeps the wrapped keys that mounts have replaced.
     EarlierKeys,
 }
@@ -130,7 +128,7 @@ impl Feature {
             | Feature::RollbackHolds
             | Feature::ArrivalPolicies
             | Feature::ReplicationGaps => 2,
-            Feature::BlockedFiles | Feature::EarlierKeys => 3,
+            Feature::EarlierKeys => 3,
         }
     }
 

@@ -12,7 +12,7 @@ use crate::volume::{Volume, attr_of, bytes_of, unexpected};
 /// Attributes as clients see them. The change counter moves only with a commit, and the ctime with each buffered write. Their
 /// sum moves with both, and does not repeat after buffered writes were lost.
 pub(crate) fn exported(attr: Attr) -> Attr {
-    Attr { change: attr.change.wrapping_add_signed(attr.ctime.0), ..attr }
+    Attr { change: attr.version(), ..attr }
 }
 
 /// The stored change counter of [`exported`] attributes.

@@ -69,7 +69,7 @@ impl Drop for WritePermit<'_> {
 impl Volume {
     /// Waits until no other mount delays a read of `ino`.
     pub async fn wait_until_readable(&self, ino: Ino) {
-        self.make_way(vec![InodeUse::read(ino)], true).await;
+        self.make_way(vec![InodeUse::read(ino), InodeUse::content(ino)], true).await;
     }
 
     /// Starts the recalls that an operation needs. `EAGAIN` if it would have to wait for them.
@@ -103,6 +103,7 @@ impl Volume {
     fn has_lease(&self, inode_use: &InodeUse) -> bool {
         let lease = if inode_use.changes { Lease::Write } else { Lease::Read };
         let leases = self.0.mount.vfs().leases();
-        inode_use.name.is_empty() && leases.is_none_or(|leases| leases.holds(inode_use.ino, lease))
+        (inode_use.name.is_empty() || inode_use.is_of_content())
+            && leases.is_none_or(|leases| leases.holds(inode_use.ino, lease))
     }
 }

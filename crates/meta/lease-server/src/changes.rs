@@ -15,6 +15,7 @@ use namespace::{
 use types::{Ino, SessionId, VolumeId};
 
 use crate::server::Server;
+use crate::stalled::{Unstored, needed_contents};
 use crate::volume::{Admission, Volume};
 
 /// How a command is sent to the wrapped service.
@@ -109,12 +110,13 @@ impl Server {
         let passes_blocked = !matches!(envelope.command, Command::TwoWay(..))
             && (!targets.names.is_empty()
                 || targets.changed.iter().chain(&targets.read).any(|ino| volume.is_overdue(*ino)));
-        let admissions = claim(&volume, session, targets, passes_blocked).await?;
+        let (admissions, unstored) =
+            claim(&volume, session, &envelope.command, targets, passes_blocked).await?;
         let reply = send(self.common.service.as_ref(), envelope);
         // The inodes stay marked until the command is applied, even if its caller goes away.
         RunToEnd::new(async move {
             let _admissions = admissions;
-            reply.await
+            reply.await.map(|reply| unstored.foresee_in(reply))
         })
         .await
     }
@@ -195,29 +197,32 @@ enum Effect {
 async fn claim(
     volume: &Arc<Volume>,
     session: Option<SessionId>,
+    command: &Command,
     targets: Targets<'_>,
     passes_blocked: bool,
-) -> Result<Vec<Admission>, CallError> {
+) -> Result<(Vec<Admission>, Unstored), CallError> {
+    let mut claimed = Vec::new();
+    let mut request = |inodes: Vec<(Ino, Access)>| {
+        let first = claimed.len();
+        claimed.extend(inodes.iter().map(|(ino, _)| *ino));
+        let contents = needed_contents(command, &claimed[first..]).to_vec();
+        Request { session, inodes, passes_blocked, contents, ..Request::default() }
+    };
     let changed = targets.changed.iter().map(|ino| (*ino, Access::Change));
     let inodes = changed.chain(targets.read.map(|ino| (ino, Access::Read))).collect();
     let names = targets.names.iter().map(hash).collect();
-    let mut admissions = vec![
-        volume.admit(Request { session, inodes, names, is_continuation: false, passes_blocked }).await?.1,
-    ];
+    let mut admissions = vec![volume.admit(Request { names, ..request(inodes) }).await?.1];
 
     let mut inodes = Vec::new();
     for name in targets.names.iter().filter(|name| name.is_unlinked) {
         inodes.extend(unlinked_by(volume, name).await?);
     }
     if !inodes.is_empty() {
-        admissions.push(
-            volume
-                .admit(Request { session, inodes, names: Vec::new(), is_continuation: true, passes_blocked })
-                .await?
-                .1,
-        );
+        admissions.push(volume.admit(Request { is_continuation: true, ..request(inodes) }).await?.1);
     }
-    Ok(admissions)
+    let mut unstored = Unstored::default();
+    unstored.collect(volume, session, &claimed);
+    Ok((admissions, unstored))
 }
 
 async fn unlinked_by(volume: &Volume, name: &TargetName<'_>) -> Result<Option<(Ino, Access)>, CallError> {

@@ -1,5 +1,6 @@
 //! Before a snapshot, the mounts of its volume flush. A shared mount returns its write leases; an exclusive one polls for requests.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -76,11 +77,17 @@ impl Volume {
     /// must not cost a node its writes.
     async fn flush_shared(self: &Arc<Self>, deadline: Instant) -> Flushed {
         let (fenced, mut pause) = (self.fenced(), Duration::from_millis(1));
-        let mut writers = self.with(|table, now| table.recall_writes(now));
+        let (mut recalled, mut returned_at) = self.with(|table, now| (table.recall_writes(now), now));
         loop {
-            let mut late = self.with(|table, now| {
-                writers.retain(|session| !table.has_flushed(*session));
-                table.late(now)
+            // A writer may answer the recall with marks. Later marks are for later writes.
+            let (writers, mut late) = self.with(|table, now| {
+                if !recalled.is_empty() {
+                    returned_at = now;
+                }
+                recalled.retain(|session| !table.has_flushed(*session));
+                let writers: BTreeSet<_> =
+                    table.stalled_since(returned_at).into_iter().chain(recalled.clone()).collect();
+                (writers, table.late(now))
             });
             if writers.is_empty() {
                 return if self.fenced() == fenced { Flushed::All } else { Flushed::Unresponsive };

@@ -7,13 +7,14 @@
 //! | module | has |
 //! |---|---|
 //! | `server` | the wrapper, and the volumes that it has seen |
-//! | `volume` | one volume's lease table with the tasks that wait on it; fencing of late writers |
+//! | `volume` | one volume's lease table with the tasks that wait on it; fencing of silent writers |
 //! | `changes`, `reads` | commands and queries, with the recalls that precede them |
 //! | `requests` | the lease requests of mounts: polls, joins, grants and releases |
 //! | `waiters`, `make_way` | the limit on the waiting requests of one node; recalls ahead of an operation |
 //! | `records` | what the next leader must know about each session's leases |
 //! | `late` | the names of the sessions that keep others waiting |
 //! | `blocked` | files that wait for the replay of a lost mount's intents; which mount is asked for it |
+//! | `stalled` | files whose writes a live mount cannot store: their attributes, and the commands that wait for them |
 //! | `flushes` | has the mounts of a volume flush before a snapshot |
 //! | `pace` | the request that mounts send every second, and their shares of the volume's limits |
 //! | `traffic` | whether volumes compete for the log, and which are above their share of the intent log |
@@ -29,6 +30,7 @@ mod reads;
 mod records;
 mod requests;
 mod server;
+mod stalled;
 mod stats;
 mod traffic;
 mod volume;

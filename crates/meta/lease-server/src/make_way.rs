@@ -19,12 +19,14 @@ impl Volume {
         waits: bool,
     ) -> Result<LeaseResponse, CallError> {
         for inode_use in uses {
+            let is_of_content = inode_use.is_of_content();
             let Some(access) = self.resolve(inode_use).await? else { continue };
             let passes_blocked = access.1 != Access::Change || self.is_overdue(access.0);
             let request = Request {
                 session: Some(session),
                 inodes: vec![access],
                 passes_blocked,
+                contents: Vec::from_iter((is_of_content || access.1 == Access::Change).then_some(access.0)),
                 ..Request::default()
             };
             if waits {
@@ -38,8 +40,9 @@ impl Volume {
 
     /// `None` for a name that does not exist.
     async fn resolve(&self, inode_use: InodeUse) -> Result<Option<(Ino, Access)>, CallError> {
+        let is_of_content = inode_use.is_of_content();
         let InodeUse { ino, name, changes } = inode_use;
-        if name.is_empty() {
+        if name.is_empty() || is_of_content {
             return Ok(Some((ino, if changes { Access::Change } else { Access::Read })));
         }
         Ok(match self.common.service.read(Query::Lookup { volume: self.id, parent: ino, name }).await? {

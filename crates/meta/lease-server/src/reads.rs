@@ -9,6 +9,7 @@ use namespace::{Answer, Attr, Intent, Query};
 use types::{Errno, Ino, SessionId, VolumeId};
 
 use crate::server::Server;
+use crate::stalled::Unstored;
 
 impl Server {
     /// Answers a query with every change that any mount has acknowledged, except those that `session` has not sent yet.
@@ -36,9 +37,12 @@ impl Server {
             return Ok(Answer::Failed(Errno::EIO));
         }
         let (mut cleared, mut next, mut abandoned) = (BTreeSet::new(), vec![ino], Vec::new());
+        let mut unstored = Unstored::default();
         loop {
             let inodes = next.iter().map(|ino| (*ino, Access::Read)).collect();
-            volume.admit(Request { session, inodes, passes_blocked, ..Request::default() }).await?;
+            let contents = if passes_blocked { Vec::new() } else { vec![ino] };
+            volume.admit(Request { session, inodes, passes_blocked, contents, ..Request::default() }).await?;
+            unstored.collect(&volume, session, &next);
             // Read the intents before the query, because a replay moves them into the inode.
             abandoned.extend(volume.abandoned_intents(&next).await?);
             cleared.extend(next);
@@ -47,16 +51,19 @@ impl Server {
             next = answer.inodes();
             next.retain(|ino| has_writers && !cleared.contains(ino));
             if next.is_empty() {
-                foresee_replays(&mut answer, &abandoned);
+                foresee_commits(&mut answer, &abandoned, &unstored);
                 return Ok(answer);
             }
         }
     }
 }
 
-/// Gives the blocked files in an answer the attributes that they will have after their replay.
-fn foresee_replays(answer: &mut Answer, abandoned: &[Intent]) {
-    let foresee = |attr: &mut Attr| abandoned.iter().for_each(|intent| intent.foresee_commit(attr));
+/// Gives the blocked and stalled files in an answer the attributes that they will have after their commit.
+fn foresee_commits(answer: &mut Answer, abandoned: &[Intent], unstored: &Unstored) {
+    let foresee = |attr: &mut Attr| {
+        abandoned.iter().for_each(|intent| intent.foresee_commit(attr));
+        unstored.foresee(attr);
+    };
     match answer {
         Answer::Attr(attr) => foresee(attr),
         Answer::Found(found) => found.iter_mut().flatten().for_each(|(attr, _)| foresee(attr)),

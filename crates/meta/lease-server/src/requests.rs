@@ -42,6 +42,10 @@ impl Server {
                 }
                 Ok(LeaseResponse::Done)
             }
+            LeaseAction::Mark { number, stalled, ended } => {
+                volume.with(|table, now| table.mark(session, (generation, number), &stalled, &ended, now));
+                Ok(if volume.is_open(session).await? { LeaseResponse::Done } else { LeaseResponse::Fenced })
+            }
             LeaseAction::AwaitFlush { flushed, waits } => match volume.is_open(session).await? {
                 true => Ok(volume.flushes.poll(flushed, waits).await),
                 false => Ok(LeaseResponse::Fenced),
@@ -50,6 +54,10 @@ impl Server {
             LeaseAction::Pace { demand } => volume.pace(session, demand).await,
             LeaseAction::FlushMounts => volume.flush_mounts().await.map(LeaseResponse::Flushed),
             LeaseAction::Read { query, is_leased } => {
+                // The lease may have expired, and a read of the attributes does not wait for a stalled file.
+                let is_stalled =
+                    |(_, ino)| volume.with(|table, _| table.mark_on(ino, Some(session)).is_some());
+                let is_leased = is_leased && !query.target().is_some_and(is_stalled);
                 // After a leader change the lease holders are unknown, and they need these reads in order to flush.
                 let answer =
                     if is_leased { self.common.service.read(query) } else { self.read(Some(session), query) };
@@ -214,6 +222,7 @@ impl Volume {
         // A request for a contended file is repeated every 100 ms, and must not cost a commit.
         let is_wanted = for_pages && !self.is_overdue(first)
             || self.with(|table, now| table.is_worth_leasing(first, lease, now));
+        let is_wanted = is_wanted && self.with(|table, _| table.mark_on(first, Some(session)).is_none());
         if !self.record(session, if is_wanted { inos } else { others }, lease).await? {
             return Ok((Vec::new(), 0));
         }

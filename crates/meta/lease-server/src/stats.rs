@@ -27,7 +27,7 @@ pub struct LeaseStats {
     pub scope_writes: u64,
     /// How often the read leases of a silent or late session ran out.
     pub expired: u64,
-    /// Silent or late sessions that were fenced because of a write lease.
+    /// Silent sessions that were fenced because of a write lease or a stalled file.
     pub fenced: u64,
     /// Leases that are held, other than write leases.
     pub read_leases: u64,

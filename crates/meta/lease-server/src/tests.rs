@@ -3,6 +3,7 @@
 
 mod deadlines;
 mod leaders;
+mod marks;
 mod pace;
 mod snapshots;
 
@@ -111,11 +112,15 @@ struct World {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Health {
     Well,
-    /// The mount polls, but neither returns leases nor joins, as if it could not reach the agents.
+    /// The mount polls, but neither returns leases nor joins.
     Stuck,
     /// The mount sends nothing.
     Away,
 }
+
+/// The holders whose leases end without their help.
+const SICK: [(Health, Lease); 3] =
+    [(Health::Stuck, Lease::Read), (Health::Away, Lease::Read), (Health::Away, Lease::Write)];
 
 struct Mount {
     world: Arc<World>,

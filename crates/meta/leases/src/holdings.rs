@@ -39,6 +39,8 @@ pub struct Holdings {
     /// The highest serial number of any grant that has arrived.
     serial: u64,
     held: BTreeMap<Ino, Holding>,
+    /// The stalled files that the service knows of. Their marks outlast generations.
+    marked: BTreeSet<Ino>,
     /// How many returns of each lease are under way.
     returning: BTreeMap<Ino, u32>,
     /// For each request in flight, the leases returned since it was sent. Its response may predate those returns.
@@ -123,10 +125,24 @@ impl Holdings {
         reads.map(|holding| holding.read_since).min().filter(|_| !self.remaining(now).is_zero())
     }
 
-    /// The stamp since which the mount has had a valid write lease on an inode.
+    /// The stamp since which the mount has had a valid write lease on an inode, unless that is marked.
     pub fn write_since(&self, ino: Ino, now: Duration) -> Option<u64> {
-        let writes = self.covering(ino).filter(|holding| holding.lease == Lease::Write);
+        let writes =
+            self.covering(ino).filter(|holding| holding.lease == Lease::Write && !self.marked.contains(&ino));
         writes.map(|holding| holding.write_since).min().filter(|_| !self.remaining(now).is_zero())
+    }
+
+    /// The files that are marked as stalled. Their commits may be journaled without a lease, but not predicted.
+    pub fn marked(&self) -> &BTreeSet<Ino> {
+        &self.marked
+    }
+
+    /// Notes that the service has accepted a mark, or that the mount is about to end it.
+    pub fn set_marked(&mut self, ino: Ino, is_marked: bool) {
+        match is_marked {
+            true => self.marked.insert(ino),
+            false => self.marked.remove(&ino),
+        };
     }
 
     /// Whether a lease on the inode is being returned.

@@ -6,7 +6,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `table` | the sessions of a volume and their leases: joining, renewal, grants and releases; the order of waiting requests; deadlines; durable scopes |
+//! | `table` | the sessions of a volume and their leases: joining, renewal, grants and releases; the order of waiting requests; deadlines; marks on stalled files; durable scopes |
 //! | `contention` | inodes whose leases are recalled so often that caching them costs more than it saves |
 //! | `holdings` | the leases that one mount holds |
 

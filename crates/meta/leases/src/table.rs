@@ -2,7 +2,8 @@
 //!
 //! A read lease lets a mount cache an inode, and a write lease lets it buffer changes. A lease on `WHOLE_VOLUME` covers
 //! many inodes at once. A request that conflicts with another session's lease recalls that lease and waits
-//! (`admission`) until the lease is returned, or until its holder has timed out (`deadlines`).
+//! (`admission`) until the lease is returned, or until its holder has timed out (`deadlines`). A holder that cannot
+//! store its writes keeps only their files' content (`marks`).
 //!
 //! Messages can be delayed or repeated, so two counters order them:
 //!
@@ -19,6 +20,7 @@
 
 mod admission;
 mod deadlines;
+mod marks;
 mod scopes;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -32,6 +34,7 @@ use types::{Ino, SessionId};
 pub use self::admission::{Access, Request, Ticket, Verdict};
 use self::deadlines::{Demand, Recall};
 pub use self::deadlines::{Late, Lateness, Renewal};
+use self::marks::Marked;
 pub use self::scopes::ScopeChange;
 use self::scopes::Scoping;
 use crate::SERVICE_TERM;
@@ -52,7 +55,7 @@ pub enum Event {
     Recalled(SessionId),
     /// The read leases of a silent or late session were dropped.
     Expired(SessionId),
-    /// A silent or late session holds a write lease that blocks a request. Close the session, then call
+    /// A silent session holds a write lease or a mark that blocks a request. Close the session, then call
     /// [`Table::remove`].
     Fence(SessionId),
 }
@@ -91,6 +94,9 @@ struct Holder {
     written: BTreeSet<Ino>,
     /// Recalls that it has not acknowledged.
     recalls: BTreeMap<Ino, Recall>,
+    marks: BTreeMap<Ino, Marked>,
+    /// The generation and the number of its last request about marks.
+    last_marking: (u64, u64),
     is_being_fenced: bool,
 }
 
@@ -108,6 +114,8 @@ pub struct Table {
     /// Files that nobody may use or lease, because the rows lack synced writes of a session that is closed.
     /// Each has the time since which it is blocked.
     blocked: BTreeMap<Ino, Duration>,
+    /// The session that has marked each stalled file.
+    stalled: BTreeMap<Ino, SessionId>,
     waiting: VecDeque<(Ticket, Request)>,
     /// Changes that were admitted and may not be applied yet.
     running: BTreeMap<Ticket, Request>,
@@ -157,13 +165,14 @@ impl Table {
         core::mem::take(&mut self.events)
     }
 
-    /// Begins a generation of a session that holds nothing. Returns whether that generation is the current one.
+    /// Begins a generation of a session that holds no leases. Returns whether that generation is the current one.
     pub fn join(&mut self, session: SessionId, generation: u64, now: Duration) -> bool {
         let holder = self.holders.entry(session).or_default();
         if generation > holder.generation && !holder.is_being_fenced && !holder.is_counting_down() {
             (holder.generation, holder.is_joined, holder.has_inherited_countdown) = (generation, true, false);
             (holder.valid_until, holder.heard) = (now + SERVICE_TERM, Some(now));
             holder.recalls.clear();
+            self.end_marks_before(session, Some(generation));
             self.lower_all(session, Lease::None, |_| true);
             self.advance(now);
         }
@@ -220,7 +229,7 @@ impl Table {
         if self.lease(session, WHOLE_VOLUME) < Lease::Write {
             for ino in inos {
                 // A late copy of the journal must not undo a recall.
-                if !self.holdings.contains_key(ino) {
+                if !self.holdings.contains_key(ino) && !self.stalled.contains_key(ino) {
                     self.set(session, *ino, Lease::Write, 0);
                 }
             }
@@ -231,6 +240,7 @@ impl Table {
     /// Forgets a session that is closed.
     pub fn remove(&mut self, session: SessionId, now: Duration) {
         self.lower_all(session, Lease::None, |_| true);
+        self.end_marks_before(session, None);
         self.holders.remove(&session);
         self.advance(now);
     }
@@ -251,7 +261,7 @@ impl Table {
     /// on, and the caller should record that: a new leader then need not fence it.
     pub fn demote_idle_writer(&mut self, session: SessionId, now: Duration) -> bool {
         let Some(holder) = self.holders.get_mut(&session) else { return false };
-        if !holder.written.is_empty() {
+        if holder.is_writer() {
             holder.wrote = now;
         }
         let is_idle = holder.recorded == Lease::Write && now >= holder.wrote + WRITER_LINGER;
@@ -263,7 +273,7 @@ impl Table {
 
     /// Whether any file may have changes that the rows lack.
     pub fn has_writers(&self) -> bool {
-        self.writes > 0 || !self.blocked.is_empty()
+        self.writes > 0 || !self.blocked.is_empty() || !self.stalled.is_empty()
     }
 
     /// Sets the files that wait for the replay of their intents. Call it before [`Table::remove`] drops their logger's leases.

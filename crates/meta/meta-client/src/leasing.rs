@@ -7,7 +7,7 @@
 //! The mount handles a recall in these steps:
 //!
 //! 1. [`Leases::begin_return`] stops new uses of the lease.
-//! 2. The mount flushes its buffered writes and invalidates the kernel's caches.
+//! 2. The mount flushes its buffered writes, or marks their files as stalled, and invalidates the kernel's caches.
 //! 3. [`WriteBackClient::lower_leases`](crate::WriteBackClient::lower_leases) updates the metadata cache and
 //!    waits until the journaled changes are durable.
 //! 4. [`Leases::release`] tells the service.
@@ -16,13 +16,15 @@
 //! and checks afterwards that the lease has been held since that stamp. A *direct* command, which bypasses
 //! the journal, suspends caching of its inodes while it runs.
 
+mod marks;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leases::{Acquisition, Holdings};
 use namespace::{
-    Answer, Downgrade, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest, LeaseResponse, Query,
+    Answer, Downgrade, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest, LeaseResponse, Mark, Query,
     WHOLE_VOLUME,
 };
 use parking_lot::{Mutex, MutexGuard};
@@ -60,6 +62,8 @@ pub struct Leases {
     state: Mutex<State>,
     /// Signals that the mount has joined the lease service, or has finished returning a lease.
     changed: Notify,
+    /// Counts the requests about marks.
+    markings: tokio::sync::Mutex<u64>,
 }
 
 struct State {
@@ -161,7 +165,10 @@ impl State {
     fn wants(&self, ino: Ino, lease: Lease, now: Duration) -> bool {
         let refused = self.recent.get(&ino).and_then(|recent| recent.refused);
         let is_refused = refused.is_some_and(|(refused, at)| lease >= refused && now < at + REFUSED_PAUSE);
-        let is_of_use = lease == Lease::Write || !self.is_changing(ino, now);
+        let is_of_use = match lease {
+            Lease::Write => !self.holdings.marked().contains(&ino),
+            _ => !self.is_changing(ino, now),
+        };
         self.holdings.lease(ino) < lease && !self.holdings.is_returning(ino) && !is_refused && is_of_use
     }
 }
@@ -171,7 +178,14 @@ impl Leases {
         // Each engine that resumes the session has a higher epoch.
         let holdings = Holdings::new(u64::from(session.info().epoch.0) << u32::BITS);
         let state = Mutex::new(State { holdings, is_supported: false, recent: FxHashMap::default() });
-        Leases { session, consistency, began: Instant::now(), state, changed: Notify::new() }
+        Leases {
+            session,
+            consistency,
+            began: Instant::now(),
+            state,
+            changed: Notify::new(),
+            markings: 0.into(),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -317,12 +331,17 @@ impl Leases {
     }
 
     /// Tells the service that the mount holds no leases, which must be true. Returns whether it can now acquire some.
+    /// Its marks are sent again first, as `mark_of` describes them.
     ///
     /// # Errors
     /// If the session is over.
-    pub async fn join(&self, leader: u64) -> Result<bool, SessionError> {
+    pub async fn join(&self, leader: u64, mark_of: impl Fn(Ino) -> Mark) -> Result<bool, SessionError> {
+        let mut marking = self.marking().await;
         let (generation, sent) = (self.state().holdings.next_generation(), self.now());
-        let has_joined = self.ask(generation, LeaseAction::Join { leader }).await? == LeaseResponse::Done;
+        let marks: Vec<Mark> = self.marked().into_iter().map(mark_of).collect();
+        let has_joined = (planted_bugs::is(planted_bugs::Bug::MarksNotRepeated)
+            || marking.set(&marks).await?)
+            && self.ask(generation, LeaseAction::Join { leader }).await? == LeaseResponse::Done;
         if has_joined {
             let holdings = &mut self.state().holdings;
             holdings.joined(generation);
@@ -475,7 +494,7 @@ impl Leases {
         // which need the map. All other readers request the attributes first.
         let is_leased = match query {
             Query::Lookup { .. } | Query::LookupMany { .. } | Query::ReadDir { attrs: true, .. } => false,
-            Query::Map { .. } => lease >= Lease::Read,
+            Query::Map { .. } => lease >= Lease::Read || self.is_marked(ino),
             _ => lease == Lease::Write,
         };
         if !is_supported && lease == Lease::None {
@@ -508,7 +527,8 @@ impl Leases {
 
     /// Whether commands on an inode may enter the journal.
     pub(crate) fn may_journal(&self, ino: Ino) -> bool {
-        self.state().holdings.lease(ino) == Lease::Write
+        let holdings = &self.state().holdings;
+        holdings.lease(ino) == Lease::Write || holdings.marked().contains(&ino)
     }
 
     pub(crate) fn note_journaled(&self, changed: &[Ino], created: Option<Ino>) {

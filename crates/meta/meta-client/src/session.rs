@@ -25,6 +25,7 @@ use tokio::sync::Semaphore;
 use types::{Errno, VolumeId};
 
 use self::make_way::MakeWay;
+use self::withdrawal::{WITHDRAWN, Withdrawal};
 use crate::retry::{draw, until_answered};
 use crate::run_to_end::RunToEnd;
 use crate::slots::{JOURNAL_SLOT, SLOTS, SlotTable};
@@ -249,7 +250,7 @@ impl Session {
     /// slot does nothing. After that the command is still applied, and a task on the current tokio runtime
     /// waits for its reply, because the slot must not be reused earlier.
     pub async fn call(&self, command: Command) -> Result<Reply, SessionError> {
-        self.call_and_keep(command, |_| false, false).await.map(|(reply, _)| reply)
+        self.call_and_keep(command, |_| false, false, Withdrawal::default()).await.map(|(reply, _)| reply)
     }
 
     /// As [`Session::call`], for a journal batch; only one may be in flight. If `is_promised`, the batch is
@@ -260,12 +261,23 @@ impl Session {
         is_promised: bool,
     ) -> Result<Reply, SessionError> {
         if !self.inner.is_shared {
-            return self.call_and_keep(command, |_| false, is_promised).await.map(|(reply, _)| reply);
+            return self
+                .call_and_keep(command, |_| false, is_promised, Withdrawal::default())
+                .await
+                .map(|(reply, _)| reply);
         }
         if let Some(over) = self.inner.over().clone() {
             return Err(over);
         }
-        self.call_in(JOURNAL_SLOT, self.next_sequence(), command, |_| false, is_promised).await
+        self.call_in(
+            JOURNAL_SLOT,
+            self.next_sequence(),
+            command,
+            |_| false,
+            is_promised,
+            Withdrawal::default(),
+        )
+        .await
     }
 
     /// Sends a request about the session's leases until it is answered. Dropping it is safe.
@@ -302,13 +314,17 @@ impl Session {
         command: Command,
         kept: fn(&Reply) -> bool,
         is_promised: bool,
-    ) -> Result<(Reply, u8), SessionError> {
+        withdrawal: Withdrawal,
+    ) -> Result<(Reply, Option<u8>), SessionError> {
         let inner = &self.inner;
-        let _admitted = self.admit_command(&command).await?;
+        let Some(_admitted) = withdrawal.unless_requested(self.admit_command(&command)).await.transpose()?
+        else {
+            return Ok((WITHDRAWN, None));
+        };
         let permit = inner.permits.acquire().await.map_err(|_closed| inner.why_over())?;
         let (slot, seq) = inner.slots().take().expect("a permit is a free slot");
         permit.forget();
-        self.call_in(slot, seq, command, kept, is_promised).await.map(|reply| (reply, slot))
+        self.call_in(slot, seq, command, kept, is_promised, withdrawal).await.map(|reply| (reply, Some(slot)))
     }
 
     async fn call_in(
@@ -318,11 +334,12 @@ impl Session {
         command: Command,
         kept: fn(&Reply) -> bool,
         is_promised: bool,
+        withdrawal: Withdrawal,
     ) -> Result<Reply, SessionError> {
         let (inner, info) = (&self.inner, self.inner.info);
         let slot_ref = SlotRef { volume: info.volume, session: info.session, epoch: info.epoch, slot, seq };
         let envelope = Envelope { slot: Some(slot_ref), command };
-        let slot_use = Arc::clone(inner).use_slot(slot, envelope, kept, is_promised);
+        let slot_use = Arc::clone(inner).use_slot(slot, envelope, kept, is_promised, withdrawal);
         RunToEnd::new(slot_use).await
     }
 
@@ -356,7 +373,7 @@ impl Session {
         if let Some(over) = self.inner.over().clone() {
             return Err(over);
         }
-        match self.inner.send(Envelope { slot: None, command }, false).await? {
+        match self.inner.send(&Envelope { slot: None, command }, false).await? {
             Reply::Done => Ok(()),
             _ => Err(self.inner.end(SessionError::Fenced)),
         }
@@ -371,7 +388,7 @@ impl Session {
         }
         match self
             .inner
-            .send(Envelope { slot: None, command: Command::Policy(volume, session, change) }, false)
+            .send(&Envelope { slot: None, command: Command::Policy(volume, session, change) }, false)
             .await?
         {
             Reply::Fenced => Err(self.inner.end(SessionError::Fenced)),
@@ -391,7 +408,7 @@ impl Session {
 
         let SessionInfo { volume, session, .. } = inner.info;
         let command = Command::CloseSession { volume, session };
-        let reply = inner.send(Envelope { slot: None, command }, false).await;
+        let reply = inner.send(&Envelope { slot: None, command }, false).await;
         inner.end(SessionError::Closed);
         match reply? {
             Reply::Done => Ok(()),
@@ -408,8 +425,13 @@ impl Inner {
         envelope: Envelope,
         kept: fn(&Reply) -> bool,
         is_promised: bool,
+        withdrawal: Withdrawal,
     ) -> Result<Reply, SessionError> {
-        match self.send(envelope, is_promised).await {
+        let sent = match withdrawal.unless_requested(self.send(&envelope, is_promised)).await {
+            Some(sent) => sent,
+            None => Box::pin(self.withdraw(&envelope)).await,
+        };
+        match sent {
             Ok(Reply::Fenced) => Err(self.end(SessionError::Fenced)),
             // `ReplyGone` is a bug too: a slot is reused only after its reply, so no caller waits for an
             // older sequence number.
@@ -440,7 +462,7 @@ impl Inner {
 
     /// Sends the same envelope until there is a reply or a permanent error. The service recognizes a
     /// duplicate by its slot, and the commands that a session sends without a slot are idempotent.
-    async fn send(&self, envelope: Envelope, is_promised: bool) -> Result<Reply, CallError> {
+    async fn send(&self, envelope: &Envelope, is_promised: bool) -> Result<Reply, CallError> {
         // Releasing a lock, or leaving a lock's wait queue, must work even on a read-only service, because
         // other mounts may be waiting.
         let is_unlock = matches!(
@@ -488,3 +510,4 @@ mod once;
 pub(crate) mod shared;
 #[cfg(test)]
 mod tests;
+mod withdrawal;

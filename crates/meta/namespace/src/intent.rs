@@ -22,7 +22,7 @@ pub(crate) mod plan;
 
 use alloc::vec::Vec;
 use planted_bugs::Bug;
-use types::{BLOCK, Dseq, Errno, FILE_SIZE_MAX, Feature, Grant, Ino, Nanos, SessionId, VolumeId};
+use types::{Dseq, Errno, FILE_SIZE_MAX, Feature, Grant, Ino, Nanos, SessionId, VolumeId};
 
 use crate::command::{Command, Reply};
 use crate::keys::{self, kind};
@@ -31,6 +31,7 @@ use crate::query::{Attr, FileKind, Query};
 use crate::row;
 use crate::row::inode::Inode;
 use crate::rows::{Rows, RowsError};
+use crate::stalled::BufferedWrites;
 use crate::tx::{Fail, Outcome, Tx};
 use crate::wire::{DecodeError, Last, Reader, Wire, wire_struct};
 
@@ -117,19 +118,14 @@ impl Intent {
 
     /// Changes a file's attributes as the commit of these writes will. The allocated bytes are an estimate.
     pub fn foresee_commit(&self, attr: &mut Attr) {
-        let applied = attr.applied;
-        if (self.ino, self.grant) != (attr.ino, attr.grant) {
+        if self.ino != attr.ino {
             return;
         }
-        for write in self.writes.iter().filter(|write| write.dseq > applied) {
-            let len = write.data.len() as u64;
-            attr.size = attr.size.max(write.offset.saturating_add(len));
-            let allocated = attr.allocated.saturating_add(len).min(attr.size);
-            attr.allocated = allocated.div_ceil(BLOCK).saturating_mul(BLOCK).max(attr.allocated);
-            (attr.mtime, attr.ctime) = (attr.mtime.max(write.time), attr.ctime.max(write.time));
-            if write.kill_priv {
-                attr.mode = crate::attrs::without_set_id(attr.mode);
-            }
+        for &LoggedWrite { dseq: last, offset, time, kill_priv, ref data } in &self.writes {
+            let (grant, bytes) = (self.grant, data.len() as u64);
+            let end = offset.saturating_add(bytes);
+            BufferedWrites { grant, last, end, bytes, time, keeps_mtime: false, kill_priv }
+                .foresee_commit(attr);
         }
     }
 

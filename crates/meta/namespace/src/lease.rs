@@ -12,6 +12,7 @@ use crate::keys;
 use crate::pace::{Demand, Pace};
 use crate::query::{Answer, Query};
 use crate::row::session::Session;
+use crate::stalled::Mark;
 use crate::tx::{Fail, Outcome, Tx};
 use crate::wire::{wire_enum, wire_struct};
 
@@ -24,6 +25,9 @@ pub const REPLAY_WANTED: Ino = Ino(u64::MAX);
 
 /// The most inodes in one message.
 pub const LEASES_PER_MESSAGE: usize = 4_096;
+
+/// The name in an [`InodeUse`] of a file's content. No directory entry can have it.
+const CONTENT: &[u8] = b"/";
 
 /// The most inode numbers in one reservation.
 const RESERVED_MAX: u64 = 1_024;
@@ -125,6 +129,15 @@ pub enum LeaseAction {
         /// Only a shared mount divides the volume's limits with others.
         demand: Option<Demand>,
     },
+    /// Sets and ends marks on stalled files: `Done`. Release 0.3 refuses this request.
+    Mark {
+        /// Grows with each such request of a generation, so that a late copy is ignored.
+        number: u64,
+        /// The session must have a write lease or a mark on each of these files.
+        stalled: Vec<Mark>,
+        /// The files whose writes are durable by now, or that are deleted.
+        ended: Vec<Ino>,
+    },
 }
 
 /// An inode that an operation reads or changes.
@@ -142,6 +155,16 @@ impl InodeUse {
     /// A read of an inode.
     pub fn read(ino: Ino) -> InodeUse {
         InodeUse { ino, name: Vec::new(), changes: false }
+    }
+
+    /// A read of a file's content, which also waits while the file is stalled. Release 0.3 ignores it.
+    pub fn content(ino: Ino) -> InodeUse {
+        InodeUse::read(ino).of_entry(CONTENT)
+    }
+
+    /// Whether this is [`InodeUse::content`].
+    pub fn is_of_content(&self) -> bool {
+        self.name == CONTENT
     }
 
     /// A change of an inode.
@@ -220,6 +243,7 @@ wire_enum!(LeaseAction {
     7 => FlushMounts,
     12 => MakeWay { uses, waits },
     13 => Pace { demand },
+    14 => Mark { number, stalled, ended },
 });
 wire_enum!(LeaseResponse {
     0 => Done,

@@ -24,6 +24,7 @@
 //! | `commit`, `write`, `map`, `truncate`, `fallocate`, `copy` | file data: writes of exclusive and shared mounts, the extent map, truncation, preallocation, range copies |
 //! | `intent` | the intent log: small synced writes that no commit includes yet |
 //! | `pace` | the messages with which a mount follows its volume, and gets its share of the limits |
+//! | `stalled` | the marks on files whose writes a live mount cannot store |
 //! | `lease`, `lease_scope`, `targets` | leases: their messages and commands; the durable bound on a session's leases; the inodes that commands and queries concern |
 //! | `block` | the one file of a block volume, and the commands that would endanger it |
 //! | `gateway` | the kinds of sessions that gateways have; the conditional replacement of a file |
@@ -125,6 +126,7 @@ mod sessions;
 mod skipped;
 mod slots;
 mod snapshots;
+mod stalled;
 mod targets;
 #[cfg(test)]
 mod tests;
@@ -246,6 +248,7 @@ pub use snapshots::{
     HeldTally, OldReference, Retention, SNAPSHOTS_MAX, SnapshotAnswer, SnapshotChange, SnapshotId,
     SnapshotInfo, SnapshotQuery, Trashed,
 };
+pub use stalled::{BufferedWrites, Mark};
 pub use targets::{TargetName, Targets};
 pub use time::{is_far_ahead, next_time};
 pub use types::FEATURE_LEVEL;

@@ -86,7 +86,7 @@ impl SharedMount {
         let is_covered = match leases.consistency() {
             Consistency::Strict | Consistency::Cached => leases.holds(ino, Lease::Read),
             Consistency::CloseToOpen => {
-                if self.references.last_change(ino) != Some(shown.attr.change) {
+                if self.references.last_version(ino) != Some(shown.attr.version()) {
                     self.invalidate_attributes(vec![ino]).await;
                 }
                 true

@@ -10,7 +10,7 @@
 //! | `names`, `create` | lookup, listings, links and renames; new inodes, and files that two mounts create at once |
 //! | `files` | opening, reading and writing files |
 //! | `direct` | the use of a mount without a kernel, by gateways |
-//! | `recalls` | the poll that renews the leases, and their return |
+//! | `recalls`, `stalls` | the poll that renews the leases, and their return; files whose writes cannot be stored by then |
 //! | `resumable` | a mount that continues in a new session after a fence |
 //! | `turns` | how long a recall waits for a file that one mount writes while others read it |
 //! | `lifetimes` | how long the kernel caches attributes and names, and their invalidation |
@@ -45,6 +45,7 @@ mod retries;
 mod rollback;
 mod room;
 mod stale_paths;
+mod stalls;
 mod statfs;
 #[cfg(test)]
 mod tests;

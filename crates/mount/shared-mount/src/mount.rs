@@ -23,6 +23,7 @@ use crate::retries::{Retries, has_two_paths};
 use crate::rollback::Rollbacks;
 use crate::room::Removed;
 use crate::stale_paths::is_retried;
+use crate::stalls::Stalls;
 use crate::statfs::Released;
 use crate::turns::Turns;
 
@@ -67,6 +68,7 @@ pub struct SharedMount {
     pub(crate) retries: Retries,
     pub(crate) pages: Option<Pages>,
     pub(crate) turns: Turns,
+    pub(crate) stalls: Stalls,
     /// Signals that another mount is reading many files that this one has written.
     pub(crate) is_scanned: tokio::sync::Notify,
     /// Operations in flight that may give the kernel a reference.
@@ -95,6 +97,7 @@ impl SharedMount {
             retries: Retries::new(refusals),
             pages,
             turns: Turns::default(),
+            stalls: Stalls::default(),
             is_scanned: tokio::sync::Notify::new(),
             vfs,
             clock,
@@ -263,6 +266,7 @@ impl SharedMount {
     async fn release_unused(&self) -> Result<(), Errno> {
         self.vfs.trim().await;
         self.check_session().await;
+        Box::pin(self.free_deleted_stalls()).await;
         Box::pin(self.give_up_forgotten()).await.map(drop)
     }
 

@@ -74,7 +74,7 @@ impl SharedMount {
     /// the name's lifetime, and would wrongly appear to have finished with the reply.
     fn may_drop_pages_slowly(&self, attr: &Attr) -> bool {
         attr.kind == FileKind::File
-            && self.references.last_change(attr.ino).is_some_and(|told| told != attr.change)
+            && self.references.last_version(attr.ino).is_some_and(|told| told != attr.version())
             && (attr.size > SMALL_FILE
                 || self.pages.as_ref().is_some_and(|pages| pages.is_open(NodeId(attr.ino))))
     }

@@ -108,8 +108,7 @@ impl SharedMount {
             if !inos.is_empty() {
                 given_up += inos.len();
                 self.released.note(&inos, self.clock.elapsed());
-                // The files may be open on another mount, which needs the data written here.
-                self.vfs.flush_files(&inos).await?;
+                self.store_or_mark_orphans(&inos).await.map_err(|error| self.vfs.session_failed(&error))?;
                 self.vfs.call(Command::UnpinAll { inos }).await?;
             }
             if is_end {

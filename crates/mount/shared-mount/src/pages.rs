@@ -57,7 +57,7 @@ struct File {
     leased_at: Option<Instant>,
     /// The kernel may have pages from before the file was opened, which no lease covers.
     has_old_pages: bool,
-    /// The file's change counter when it was opened. No page is older.
+    /// The file's version when it was opened. No page is older.
     version: Option<u64>,
     /// The file size that the kernel is certain to know.
     size: u64,
@@ -254,7 +254,7 @@ impl SharedMount {
         is_cached: bool,
     ) -> Result<bool, Errno> {
         let Some(pages) = &self.pages else { return Ok(false) };
-        let (leases, ino, version) = (self.leases(), id.ino(), Some(shown.attr.change));
+        let (leases, ino, version) = (self.leases(), id.ino(), Some(shown.attr.version()));
         let (keeps, lacks_write_lease) = {
             let mut state = pages.state();
             let is_first = state.open(id, handle, self.references.take_certain_size(ino))?;

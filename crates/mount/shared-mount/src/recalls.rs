@@ -2,9 +2,7 @@
 //!
 //! Returning a lease never waits for another mount. Its steps are a flush through the journal, which the service does not hold
 //! back, and invalidations of the kernel's caches, whose waits are bounded. A flush may wait for the disks, so each file with buffered
-//! writes is returned by itself, and `stall` gives those writes up if they cannot be stored.
-
-mod stall;
+//! writes is returned by itself, and `stalls` bounds that wait too.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,10 +16,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use types::{Consistency, Ino};
 
-use self::stall::Stall;
 use crate::mount::SharedMount;
 
-/// The pause between checks whether the service has begun to grant leases, and between tries of a flush that has failed.
+/// The pause between checks whether the service has begun to grant leases, and between tries of a replay that has failed.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// The shortest time between two polls that bring nothing. The service answers at once if many polls of this node are waiting.
@@ -53,11 +50,11 @@ const LEASES_MAX: usize = 1 << 16;
 impl SharedMount {
     /// Keeps the mount's leases, and returns them when they are recalled, until the session is over.
     pub async fn run_leases(self: Arc<Self>) {
-        let (replay_wanted, stall) = (Notify::new(), Arc::new(Stall::default()));
+        let (replay_wanted, flushing) = (Notify::new(), self.stalls.begin());
         let error = tokio::select! {
             biased;
-            error = self.poll_leases(&replay_wanted, &stall) => error,
-            error = self.watch_write_back(&stall) => error,
+            error = self.poll_leases(&replay_wanted) => error,
+            error = self.end_marks() => error,
             error = self.return_idle_leases() => error,
             error = self.replay_when(&replay_wanted) => error,
         };
@@ -66,6 +63,7 @@ impl SharedMount {
         }
         // From now on the kernel caches nothing, so each call learns that the session has ended.
         let _ = self.return_all(false).await;
+        flushing.finish().await;
     }
 
     /// Replays the intents of lost mounts whenever the service asks for it. Never returns.
@@ -79,7 +77,7 @@ impl SharedMount {
         }
     }
 
-    async fn poll_leases(self: &Arc<Self>, replay_wanted: &Notify, stall: &Arc<Stall>) -> SessionError {
+    async fn poll_leases(self: &Arc<Self>, replay_wanted: &Notify) -> SessionError {
         let (leases, mut returns) = (self.leases(), JoinSet::new());
         let (mut after, mut last_leader) = (0, 0);
         let mut read_by_others = (Instant::now(), 0);
@@ -120,11 +118,9 @@ impl SharedMount {
                     };
                     let (slow, quick): (Vec<_>, Vec<_>) = recalls.into_iter().partition(has_names);
                     for recalls in [quick, slow].into_iter().filter(|recalls| !recalls.is_empty()) {
-                        let (mount, stall) = (Arc::clone(self), Arc::clone(stall));
+                        let mount = Arc::clone(self);
                         // An error ends the next poll too.
-                        returns.spawn(async move {
-                            mount.answer_recalls(generation, recalls, &stall).await.is_ok()
-                        });
+                        returns.spawn(async move { mount.answer_recalls(generation, recalls).await.is_ok() });
                     }
                 }
                 Ok(Polled::Reset { leader, had_leases }) => {
@@ -153,7 +149,7 @@ impl SharedMount {
     }
 
     /// Drops all leases and begins a new generation. Returns whether the service has accepted that.
-    async fn rejoin(&self, leader: u64, had_leases: bool) -> Result<bool, SessionError> {
+    async fn rejoin(self: &Arc<Self>, leader: u64, had_leases: bool) -> Result<bool, SessionError> {
         self.leases().set_supported(true);
         let stay_alive = async {
             loop {
@@ -169,14 +165,14 @@ impl SharedMount {
             returned = self.return_all(had_leases) => returned?,
             error = stay_alive => return Err(error),
         }
-        self.leases().join(leader).await
+        self.leases().join(leader, |ino| self.vfs.mark_of(ino)).await
     }
 
     /// `had_leases`: an earlier engine may have let the kernel cache names and attributes.
-    async fn return_all(&self, had_leases: bool) -> Result<(), SessionError> {
+    async fn return_all(self: &Arc<Self>, had_leases: bool) -> Result<(), SessionError> {
         self.leases().invalidate();
         let _returning = self.leases().begin_return(vec![WHOLE_VOLUME]);
-        self.lower(&[(WHOLE_VOLUME, Lease::None)], None).await?;
+        self.lower(&[(WHOLE_VOLUME, Lease::None)]).await?;
         if had_leases {
             self.lifetimes.outlast_inherited().await;
         }
@@ -184,10 +180,9 @@ impl SharedMount {
     }
 
     async fn answer_recalls(
-        &self,
+        self: &Arc<Self>,
         generation: u64,
         recalls: Vec<Downgrade>,
-        stall: &Stall,
     ) -> Result<(), SessionError> {
         let _handovers = join_all(recalls.iter().map(|recall| self.let_turn_end(*recall))).await;
         // Begin returning the leases before sorting the files, so that a clean file stays clean.
@@ -201,17 +196,15 @@ impl SharedMount {
         let groups = [clean].into_iter().chain(dirty).filter(|group| !group.is_empty());
         let returns = groups.map(|group| async move {
             let (recalls, _returning): (Vec<_>, Vec<_>) = group.into_iter().unzip();
-            self.return_leases(generation, recalls, Some(stall)).await
+            self.return_leases(generation, recalls).await
         });
         join_all(returns).await.into_iter().collect()
     }
 
-    /// `stall` is given if the leases were recalled.
     async fn return_leases(
-        &self,
+        self: &Arc<Self>,
         generation: u64,
         mut returned: Vec<Downgrade>,
-        stall: Option<&Stall>,
     ) -> Result<(), SessionError> {
         let leases = self.leases();
         let _returning = leases.begin_return(returned.iter().map(|one| one.ino).collect());
@@ -225,51 +218,24 @@ impl SharedMount {
             }
         }
         let lowered: Vec<_> = returned.iter().map(|one| (one.ino, one.keeps)).collect();
-        if self.lower(&lowered, stall).await? {
-            // The kernel may have the size and the pages of the discarded writes.
-            returned[0].keeps = Lease::None;
-            self.lower(&[(returned[0].ino, Lease::None)], None).await?;
-        }
+        self.lower(&lowered).await?;
         leases.release(generation, &returned).await
     }
 
     /// Gives up everything that the lowered leases do not cover. Their return must have begun.
-    ///
-    /// With `stall`, the writes of a single file may be discarded instead of flushed. Returns whether they were.
-    async fn lower(&self, lowered: &[(Ino, Lease)], stall: Option<&Stall>) -> Result<bool, SessionError> {
-        let (vfs, inos) = (Arc::clone(&self.vfs), lowered.iter().map(|(ino, _)| *ino).collect::<Vec<_>>());
-        // Other mounts wait meanwhile: they must not see the file without its acknowledged writes.
-        let mut flush = Box::pin(async move {
-            while vfs.flush_for_recall(&inos).await.is_err() && !vfs.is_over() {
-                sleep(RETRY).await;
-            }
-        });
-        let discard = async {
-            match (stall, lowered) {
-                // A recall of the whole volume may be for a snapshot, which is no reason to lose data.
-                (Some(stall), [(ino, _)]) if *ino != WHOLE_VOLUME => {
-                    self.discard_when_stalled(stall, *ino).await
-                }
-                _ => std::future::pending().await,
-            }
-        };
-        let flush_or_discard = async {
-            tokio::select! {
-                biased;
-                () = &mut flush => return false,
-                () = discard => {}
-            }
-            // Let the flush finish in the background, so that it discards the extents that it has begun to store.
-            tokio::spawn(flush);
-            true
-        };
+    async fn lower(self: &Arc<Self>, lowered: &[(Ino, Lease)]) -> Result<(), SessionError> {
+        let inos: Vec<Ino> = lowered.iter().map(|(ino, _)| *ino).collect();
         let lower = async {
-            let (is_discarded, (), ()) =
-                tokio::join!(flush_or_discard, self.recall_pages_of(lowered), self.end_lifetimes(lowered));
+            tokio::join!(
+                self.store_or_mark(&inos),
+                self.recall_clean_pages(lowered),
+                self.end_lifetimes(lowered)
+            )
+            .0?;
             if self.is_over() {
                 return Err(SessionError::Fenced);
             }
-            self.vfs.client().lower_leases(lowered).await.map(|()| is_discarded)
+            self.vfs.client().lower_leases(lowered).await
         };
         self.log_if_slow(lowered, lower).await
     }
@@ -281,13 +247,13 @@ impl SharedMount {
         }
         let (info, ino) = (self.session().info(), lowered.first().map(|(ino, _)| ino.0));
         let (volume, session, ino) = (info.volume, info.session, ino.filter(|ino| *ino != WHOLE_VOLUME.0));
-        tracing::warn!(%volume, %session, ino, "this mount is slow to return a lease; check its connections to the agents");
+        tracing::warn!(%volume, %session, ino, "this mount is slow to return a lease");
         let done = work.await;
         tracing::info!(%volume, %session, ino, took = ?began.elapsed(), "the slow return of a lease has ended");
         done
     }
 
-    async fn return_idle_leases(&self) -> SessionError {
+    async fn return_idle_leases(self: &Arc<Self>) -> SessionError {
         loop {
             let write_idle = match timeout(BEAT, self.is_scanned.notified()).await {
                 Ok(()) => SCAN_WINDOW,
@@ -300,7 +266,7 @@ impl SharedMount {
                 self.idle_leases(write_idle).into_iter().map(|(ino, keeps)| Downgrade { ino, keeps, serial });
             let idle: Vec<_> = idle.collect();
             if !idle.is_empty()
-                && let Err(error) = self.return_leases(generation, idle, None).await
+                && let Err(error) = self.return_leases(generation, idle).await
             {
                 return error;
             }

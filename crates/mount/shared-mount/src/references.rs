@@ -53,9 +53,9 @@ pub(crate) struct Lookup {
 /// An inode that the kernel refers to.
 #[derive(Default)]
 struct Reference {
-    /// The size and the change counter in the last reply.
+    /// The size and the version in the last reply.
     size: u64,
-    change: u64,
+    version: u64,
     /// Whether a reply has reported growth since the file was last opened. The kernel may have discarded that reply.
     has_grown: bool,
     /// Whether any reply has given the kernel this inode's attributes.
@@ -145,7 +145,7 @@ impl Table {
     fn note_attr(&mut self, attr: &Attr) {
         if let Some(reference) = self.inodes.get_mut(&attr.ino) {
             reference.has_grown |= reference.is_told && attr.size > reference.size;
-            (reference.size, reference.change, reference.is_told) = (attr.size, attr.change, true);
+            (reference.size, reference.version, reference.is_told) = (attr.size, attr.version(), true);
         }
     }
 
@@ -355,9 +355,9 @@ impl References {
         }
     }
 
-    /// The change counter that the kernel was last told of an inode.
-    pub(crate) fn last_change(&self, ino: Ino) -> Option<u64> {
-        self.table().inodes.get(&ino).map(|reference| reference.change)
+    /// The version that the kernel was last told of an inode.
+    pub(crate) fn last_version(&self, ino: Ino) -> Option<u64> {
+        self.table().inodes.get(&ino).map(|reference| reference.version)
     }
 
     /// The size that the kernel has for certain of a file that is being opened.

@@ -147,7 +147,7 @@ impl Vfs {
         // Read the buffered writes first. In the other order, a write that is committed between the two reads
         // would be counted in neither.
         let dirty = self.dirty(node);
-        let newest = node.state().attr().filter(|known| known.change >= attr.change).unwrap_or(attr);
+        let newest = node.state().attr().filter(|known| known.change > attr.change).unwrap_or(attr);
         Vfs::size_shown(&newest, dirty.as_ref())
     }
 
@@ -234,7 +234,11 @@ impl Vfs {
         // Likewise, a replay of writes from the intent log would overwrite an mtime that is set now.
         let sets_time =
             matches!(set.mtime, Some(SetTime::To(_))) && !planted_bugs::is(Bug::TimesOvertakeIntents);
-        let order_matters = cut.is_some() || kills_priv || (sets_time && self.intents.has(node.ino));
+        // Likewise, other mounts take the mtime of a stalled file from its mark.
+        let outdates_mark =
+            set.mtime.is_some() && self.leases().is_some_and(|leases| leases.write_term(node.ino).is_none());
+        let order_matters =
+            cut.is_some() || kills_priv || outdates_mark || (sets_time && self.intents.has(node.ino));
         if dirty.is_some() && !emptied && order_matters {
             self.flush_all_of(node, &no_flush).await?;
         }

@@ -122,8 +122,7 @@ impl Vfs {
             Some(errno) => Err(errno),
             None => self.flush_through(node, dirty.last, &mut charge).await,
         };
-        let is_discarded = node.state().leased.discarded >= Some(dirty.last);
-        match if is_discarded { Ok(()) } else { result } {
+        match result {
             Ok(()) => {
                 charge.release_when_durable();
                 node.state().flushed(dirty.last);
@@ -266,19 +265,13 @@ impl Vfs {
             let state = node.state();
             (state.kill_priv.is_some(), (!state.has_times_set_after(last.dseq)).then_some(last.time))
         };
-        let submitted = self.pending_commits.submit();
-        if node.state().leased.discarded >= Some(last.dseq) {
-            drop(submitted);
-            self.discard(&content).await;
-            return Err(Errno::EIO);
-        }
+        let _submitted = self.pending_commits.submit();
         let commit =
             Commit { ino: node.ino, grant: last.grant, applied: last.dseq, content, size, mtime, kill_priv };
         let asked = self.table.asked();
         match self.volume.session.call(Command::Commit(commit)).await {
             Ok(Reply::Attr(attr)) => {
                 let (ino, moved) = (node.ino, Some((before.attr.allocated, attr)));
-                self.flusher.stored.fetch_add(u64::from(!ids.is_empty()), Ordering::Relaxed);
                 let stored = attr.allocated.saturating_sub(before.attr.allocated);
                 self.complete_when_durable(PendingCommit {
                     ino,

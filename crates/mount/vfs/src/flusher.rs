@@ -88,8 +88,6 @@ pub(crate) struct Flusher {
     stuck: Mutex<Option<Errno>>,
     /// The number of successful file flushes.
     pub(crate) flushes: Arc<AtomicU64>,
-    /// The number of commits that added extents.
-    pub(crate) stored: AtomicU64,
     /// The number of failed file flushes.
     pub(crate) failures: AtomicU64,
     /// The number of files that have lost buffered writes.

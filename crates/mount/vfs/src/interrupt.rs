@@ -2,7 +2,8 @@
 //!
 //! Until the change begins, it can be canceled whatever it is waiting for, and the caller gets `EINTR` at
 //! once. After it has begun, its outcome may be known before the service confirms it. A killed caller then
-//! gets an *early reply*, and later requests for the inode wait for the change instead.
+//! gets an *early reply*, and later requests for the inode wait for the change instead. A command that waits
+//! for another mount is withdrawn.
 
 use std::collections::BTreeMap;
 
@@ -108,6 +109,7 @@ impl Vfs {
     pub fn interrupt(&self, unique: u64, is_killed: bool) -> Option<Result<Outcome, Errno>> {
         let mut changes = self.changes.map();
         let change = changes.get_mut(&unique)?;
+        self.volume.session.withdraw(unique);
         if change.begun
             && is_killed
             && let Some(promise) = &change.promise

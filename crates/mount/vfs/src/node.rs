@@ -143,6 +143,12 @@ impl NodeState {
             None => self.unsure <= asked && self.changing == 0,
         };
         if newest {
+            // One of the two includes the writes of another mount's stalled file, and their order is unknown.
+            if self.attr.is_some_and(|known| {
+                known.change == attr.change && (known.size, known.mtime) != (attr.size, attr.mtime)
+            }) {
+                self.leased.attr_stamp = None;
+            }
             self.attr = Some(attr);
         }
         self.attr.is_some()

@@ -152,6 +152,9 @@ impl Vfs {
     }
 
     pub(crate) async fn sync_node(&self, node: &Node, handle: Handle) -> Result<(), Errno> {
+        if self.is_shared() {
+            self.wait_for_other_writers(node).await?;
+        }
         // fsync also covers the file's name and attributes, even if it was not written.
         let before = self.volume.session.mark();
         let stored = self.log_or_flush(node).await?;

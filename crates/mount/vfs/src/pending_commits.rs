@@ -72,11 +72,6 @@ impl PendingCommits {
         Submitted(self)
     }
 
-    /// Whether a commit is submitted and not pending yet.
-    pub(crate) fn is_any_submitted(&self) -> bool {
-        *self.submitted.borrow() > 0
-    }
-
     /// Whether no commit is submitted or pending.
     pub(crate) fn is_empty(&self) -> bool {
         *self.submitted.borrow() == 0 && self.all().is_empty()

@@ -8,28 +8,28 @@
 //! | `buffer` | buffering under a write lease, and its credit of space |
 //! | `write_through` | writes that are durable when they return |
 //! | `replay` | replay of the intents that another shared mount has left behind |
-//! | `loss`, `discard`, `unreported` | changes lost with a fenced session; discarding one file's writes; losses that no call has reported |
+//! | `stalled` | the writes of files whose leases are returned without a flush |
+//! | `loss`, `unreported` | changes lost with a fenced session; losses that no call has reported |
 //! | `inherited` | the replies of fenced sessions, which the arena keeps |
 //! | `privileges` | removal of file capabilities when data changes |
 //! | `compact` | compaction of small writes beside other writers |
 
 mod buffer;
 mod compact;
-mod discard;
 mod inherited;
 mod loss;
 mod privileges;
 mod replay;
+mod stalled;
 mod unreported;
 mod write_through;
 
 use meta_client::{Leases, SessionError, WriteBackClient};
 use namespace::{Answer, Command, Query, QuotaInfo, Reply, VolumeInfo};
-use types::{Dseq, Errno, Feature, Ino};
+use types::{Errno, Feature, Ino};
 
 pub(crate) use self::buffer::credit_for;
 pub(crate) use self::compact::Pieces;
-pub use self::discard::Backlog;
 pub(crate) use self::inherited::inherited_replies;
 pub(crate) use self::loss::LOCKS_LOST;
 pub use self::loss::{LockLoss, Loss, LossError};
@@ -53,8 +53,8 @@ pub(crate) struct Leased {
     pub(crate) is_pinned: bool,
     /// The number of write-through writes in progress. No write is buffered meanwhile.
     pub(crate) writing_through: u32,
-    /// The buffered writes up to this one were discarded, and must not be committed.
-    pub(crate) discarded: Option<Dseq>,
+    /// The file's version after the last of them, which has waited for all earlier writes of any mount.
+    pub(crate) written_through: Option<u64>,
 }
 
 impl Vfs {

@@ -2,7 +2,7 @@
 //!
 //! Each seed is one world: the real lease server and state machine, and up to four real mounts under simulated kernels, in virtual
 //! time. Every call must see every change that completed before it began, and must end. Nothing synced may be lost, and a lost
-//! write must be reported. No mount may diverge from the service, or be fenced unless it was sick. Every mount must serve again
+//! write must be reported. No mount may diverge from the service, or be fenced unless it was silent. Every mount must serve again
 //! after its faults.
 //!
 //! | module | has |
@@ -57,12 +57,14 @@ const RECOVERY: Duration = Duration::from_secs(3);
 const CALLS_PER_POINT: u64 = 10;
 
 /// The events that a run of many worlds must include, or it proves little.
-pub const EVENTS: [&str; 22] = [
+pub const EVENTS: [&str; 24] = [
     "leader changes",
     "pauses",
     "partitions",
     "partitions from the agents",
     "calls to unreachable agents",
+    "outages of all agents",
+    "waits for stalled data",
     "waits for a sick holder",
     "writers in an outage of all",
     "waits through an outage of all",
@@ -121,7 +123,7 @@ pub fn one(seed: u64) -> Seen {
         let ended = world.live().await;
         let ended = world.failure.lock().take().map_or(ended, Err);
         // A stale read explains more than the errors that follow from it.
-        let checked = world.history.lock().check(&world.losses());
+        let checked = world.history.lock().check(&world.fences());
         let waits = world.check_waits(&world.history.lock());
         let wrong =
             checked.and(ended).and(waits).err().map(|error| format!("{:?}: {error:#}", world.scenario));
@@ -182,8 +184,6 @@ struct World {
     events: Mutex<BTreeMap<&'static str, u64>>,
     /// Each session with its mount and the time at which it began to serve, in that order.
     sessions: Mutex<Vec<(SessionId, u64, Instant)>>,
-    /// The times in which mounts could not flush.
-    stalls: Mutex<Vec<Loss>>,
     /// The first error of a background task.
     failure: Mutex<Option<anyhow::Error>>,
 }
@@ -200,7 +200,6 @@ impl World {
             history: Mutex::new(History::new()),
             events: Mutex::default(),
             sessions: Mutex::default(),
-            stalls: Mutex::default(),
             failure: Mutex::default(),
             dice,
         })
@@ -224,16 +223,12 @@ impl World {
         sessions.iter().enumerate().filter_map(fence).collect()
     }
 
-    fn losses(&self) -> Vec<Loss> {
-        [self.fences(), self.stalls.lock().clone()].concat()
-    }
-
     async fn live(self: &Arc<Self>) -> anyhow::Result<()> {
         let mut tasks = JoinSet::new();
         tokio::spawn(Arc::clone(&self.service).keep_reclaiming());
         // A mount that begins alone gets the volume lease, and the others take it away.
         let begins_alone = self.scenario.is_random() && self.dice.percent(30);
-        let has_bystander = matches!(self.scenario, Scenario::SickHolder { .. });
+        let has_bystander = self.scenario.has_bystander();
         for node in 0..if has_bystander { 4 } else { 3 + self.dice.below(2) } {
             let mode = match node {
                 0 => Consistency::Cached,
@@ -272,15 +267,15 @@ impl World {
         let mount = Mount::start(&self, node, mode).await.context("mount")?;
         let application = |thread| Application::new(&self, &mount, thread);
         let (first, second, third) = (application(0).run(), application(1).run(), application(2).watch());
-        let stands_by = node == BYSTANDER && matches!(self.scenario, Scenario::SickHolder { .. });
+        let stands_by = node == BYSTANDER && self.scenario.has_bystander();
         let ordinary = async {
             if stands_by { Ok(()) } else { tokio::try_join!(biased; first, second, third).map(drop) }
         };
-        let (.., was_sick) =
+        let (.., was_silent) =
             tokio::try_join!(biased; ordinary, application(3).play_part(), self.disturb(&mount))?;
         sleep(RECOVERY).await;
         let is_fenced = self.fences().iter().any(|fence| fence.mount == node);
-        ensure!(was_sick || !is_fenced, "{mount} was fenced although it was not sick");
+        ensure!(was_silent || !is_fenced, "{mount} was fenced although it was not silent");
         application(4).serve_again().await.with_context(|| format!("{mount} does not serve again"))?;
         mount.finish().await.with_context(|| format!("{mount} at its end"))?;
         Ok(())

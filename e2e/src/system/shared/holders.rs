@@ -1,7 +1,6 @@
-//! A client falls sick while it holds a write lease. The others wait for a bounded time, and only for that client's files.
+//! A client falls silent while it holds a write lease. The others wait for a bounded time, and only for that client's files.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{ScopedJoinHandle, sleep};
 use std::time::{Duration, Instant};
@@ -9,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, ensure};
 use random::content;
 use rustix::io::Errno;
-use tooling::{shell, tree};
+use tooling::tree;
 
 use super::nodes::target;
 use crate::harness::cluster::{Lab, SHARED_VOLUME, Shape};
@@ -41,15 +40,12 @@ const LEN: usize = 100 << 10;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fault {
     Frozen,
-    /// It still reaches the metadata service.
-    WithoutAgents,
     Killed,
 }
 
 /// Runs each fault without a change of leader, with one at the same time, and with one in the middle of the wait.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let faults =
-        [("frozen", Fault::Frozen), ("without agents", Fault::WithoutAgents), ("killed", Fault::Killed)];
+    let faults = [("frozen", Fault::Frozen), ("killed", Fault::Killed)];
     let leaders =
         [("", None), (", new leader", Some(Duration::ZERO)), (", late leader", Some(Duration::from_secs(4)))];
     for (number, ((name, fault), (suffix, leader_dies))) in
@@ -82,15 +78,6 @@ fn write_synced(probe: &mut Probe, path: &Path, bytes: &[u8]) -> anyhow::Result<
     [Call::Write(file, 0, bytes), Call::Fsync(file), Call::Close(file)]
         .into_iter()
         .try_for_each(|call| probe.call(call).map(drop))
-}
-
-/// Drops, or passes again, all that the agents send to the holder.
-fn route_from_agents(lab: &Lab, verb: &str) -> anyhow::Result<()> {
-    let holder = lab.address(&format!("client-{HOLDER}"))?.ip().to_string();
-    (1..=AGENTS).try_for_each(|agent| {
-        let route = || shell::read(Command::new("ip").args(["route", verb, "blackhole", &holder]));
-        lab.in_network(&format!("agent-{agent}"), route).map(drop)
-    })
 }
 
 /// An application that keeps using files which the holder has not written.
@@ -181,14 +168,10 @@ fn case(dir: &Path, lab: &mut Lab, fault: Fault, leader_dies: Option<Duration>) 
     let leader = lab.name(&target("leader")?)?;
     let file = prepare(lab, &mut holder)?;
 
-    if fault == Fault::WithoutAgents {
-        route_from_agents(lab, "add")?;
-    }
     holder.call(Call::Write(file, 0, &content(2, LEN)))?;
     match fault {
         Fault::Frozen => lab.freeze(&sick)?,
         Fault::Killed => lab.stop(&sick)?,
-        Fault::WithoutAgents => {}
     }
     let (began, is_over) = (Instant::now(), AtomicBool::new(false));
     let (found, names, others) = std::thread::scope(|scope| {
@@ -234,13 +217,11 @@ fn case(dir: &Path, lab: &mut Lab, fault: Fault, leader_dies: Option<Duration>) 
     );
     let is_lost = found == content(1, LEN);
     ensure!(is_lost || found == content(2, LEN), "the file has neither the synced nor the last write");
-    ensure!(is_lost || fault != Fault::WithoutAgents, "void: the holder has reached an agent");
 
     write_synced(&mut waiter, &held, &content(3, LEN))?;
     match fault {
         Fault::Frozen => lab.thaw(&sick)?,
         Fault::Killed => lab.resume(&sick)?,
-        Fault::WithoutAgents => route_from_agents(lab, "del")?,
     }
     if is_lost && fault != Fault::Killed {
         holder.begin(Call::Fsync(file))?;

@@ -1,7 +1,5 @@
 //! All clients lose the network at once. Afterwards each one serves again without a restart, and nothing synced is lost.
 
-mod nfs;
-
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -12,6 +10,7 @@ use random::content;
 use rustix::io::Errno;
 use tooling::tree;
 
+use super::nfs;
 use super::nodes::target;
 use crate::harness::cluster::{Lab, SHARED_VOLUME, Shape};
 use crate::harness::probe::{Access, Call, Handle, Probe, TO_THE_END};
@@ -175,7 +174,7 @@ impl Applications {
     }
 }
 
-fn session_ids(lab: &Lab) -> anyhow::Result<Vec<String>> {
+pub(super) fn session_ids(lab: &Lab) -> anyhow::Result<Vec<String>> {
     Ok(lab.sessions()?.iter().map(|session| format!("{} of {}", session["id"], session["node"])).collect())
 }
 

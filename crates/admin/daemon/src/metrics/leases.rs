@@ -20,7 +20,7 @@ pub(super) fn register(registry: &mut Registry, report: &Report) {
         (Family::<Labels, Gauge>::default(), Family::<Labels, Counter<f64, AtomicU64>>::default());
     let [grants, recalls, waits, expired, reads, scope_writes, late] =
         std::array::from_fn(|_| Family::<Labels, Counter>::default());
-    let [blocked, late_holders] = std::array::from_fn(|_| Family::<Labels, Gauge>::default());
+    let [blocked, stalled, late_holders] = std::array::from_fn(|_| Family::<Labels, Gauge>::default());
     if let Some(leases) = report.metadata.as_ref().map(|metadata| &metadata.leases) {
         for (kind, now, granted) in
             [("read", leases.read, leases.read_grants), ("write", leases.write, leases.write_grants)]
@@ -45,6 +45,8 @@ pub(super) fn register(registry: &mut Registry, report: &Report) {
             let seconds = late_holders.get_or_create(&labels.concat());
             seconds.set(seconds.get().max(holder.seconds as i64));
         }
+        let current = leases.late_holders.iter().filter(|holder| holder.outcome.is_none());
+        stalled.get_or_create(&partition).set(current.map(|holder| holder.stalled_files as i64).sum());
         blocked.get_or_create(&partition).set(leases.blocked_files as i64);
     }
     registry.register("leases", "Leases that shared mounts hold", held);
@@ -78,5 +80,10 @@ pub(super) fn register(registry: &mut Registry, report: &Report) {
         "blocked_files",
         "Files that wait for the replay of a lost mount's synced writes",
         blocked,
+    );
+    registry.register(
+        "stalled_files",
+        "Files whose content waits for writes that a mount has not stored",
+        stalled,
     );
 }

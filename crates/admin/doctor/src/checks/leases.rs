@@ -1,9 +1,9 @@
-//! Mounts of shared volumes that keep others waiting for a lease.
+//! Mounts of shared volumes that keep others waiting for a lease, or for the content of stalled files.
 
 use status::members::STALLED_SECONDS;
 use status::overview::Claim;
 use status::problem::Code;
-use status::text::{shell_word, span};
+use status::text::{count, shell_word, span};
 use status::{LateCause, LateHolderReport, LateOutcome};
 
 use super::{Draft, failure_if};
@@ -33,12 +33,34 @@ pub(super) fn holders(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     found.extend(late_holders(facts).iter().filter(is_notable).map(|holder| problem(facts, holder)));
 }
 
+/// Whether `finding` is the one about this holder.
+pub fn is_about_holder(finding: &status::finding::Finding, holder: &LateHolderReport) -> bool {
+    finding.code == Code::LateLeaseHolder && finding.cause.ends_with(&of_session(holder))
+}
+
+fn of_session(holder: &LateHolderReport) -> String {
+    format!(" (session {})", holder.session)
+}
+
 fn problem(facts: &Facts<'_>, holder: &LateHolderReport) -> Draft {
     let LateHolderReport { node, volume, seconds, .. } = holder;
     let claims = facts.claims(|claim| claim.volume == *volume);
     let (title, waited) = (claims.first().unwrap_or(volume), span(*seconds));
     let ago = span(holder.ended_seconds_ago.unwrap_or(0));
+    let (files, has_stalled) = (count(holder.stalled_files, "file"), holder.stalled_files > 0);
     let summary = match holder.outcome {
+        None if has_stalled => format!(
+            "{node} has not stored its writes to {files} of {title} for {waited}; other nodes wait for their content"
+        ),
+        Some(LateOutcome::Fenced) if has_stalled => {
+            format!("{node} was fenced {ago} ago, and lost its unsynced writes to {files} of {title}")
+        }
+        Some(LateOutcome::Closed) if has_stalled => format!(
+            "the session of {node} ended {ago} ago, and may have lost unsynced writes to {files} of {title}"
+        ),
+        Some(_) if has_stalled => format!(
+            "{node} could not store its writes to {title} for {waited}, until {ago} ago; nothing was lost"
+        ),
         None => format!("{node} has kept other mounts of {title} waiting for {waited}"),
         Some(LateOutcome::Fenced) => {
             format!("{node} kept other mounts of {title} waiting for {waited}, and was fenced {ago} ago")
@@ -52,7 +74,7 @@ fn problem(facts: &Facts<'_>, holder: &LateHolderReport) -> Draft {
         ),
         LateCause::Stuck => (
             "the node reaches the metadata service, but stored none of its buffered writes",
-            "check that the node reaches all agents",
+            "check that the agents run and have free space, and that the node reaches them",
         ),
         LateCause::Flushing => (
             "the node's buffered writes are slow to store",
@@ -60,7 +82,7 @@ fn problem(facts: &Facts<'_>, holder: &LateHolderReport) -> Draft {
         ),
     };
     let is_stalled =
-        holder.outcome.is_none() && *seconds >= STALLED_SECONDS && holder.cause == LateCause::Flushing;
+        holder.outcome.is_none() && *seconds >= STALLED_SECONDS && holder.cause != LateCause::Silent;
     let advice = match holder.outcome {
         None => {
             let evict = facts.holdfast(&format!("session evict {}", shell_word(&holder.session)));
@@ -73,7 +95,7 @@ fn problem(facts: &Facts<'_>, holder: &LateHolderReport) -> Draft {
         code: Code::LateLeaseHolder,
         severity: failure_if(is_stalled),
         summary,
-        cause: cause.into(),
+        cause: cause.to_owned() + &of_session(holder),
         advice,
         command,
         claims,

@@ -3,16 +3,13 @@
 use namespace::Lease;
 use tokio::time::{Instant, sleep};
 
-use super::{FILE, Health, NEIGHBOR, OTHER, World, seconds};
+use super::{FILE, Health, NEIGHBOR, OTHER, SICK, World, seconds};
 use crate::{Lateness, Outcome};
 
 #[tokio::test(start_paused = true)]
 async fn a_sick_holder_delays_others_for_12_s_and_only_for_its_files() {
     for level in [1, 2] {
-        for (health, lease) in [Health::Stuck, Health::Away]
-            .into_iter()
-            .flat_map(|health| [(health, Lease::Read), (health, Lease::Write)])
-        {
+        for (health, lease) in SICK {
             let (world, case) = (World::at_level(level), format!("level {level}, {health:?}, {lease:?}"));
             let [holder, waiter, bystander] = world.mounts().await;
             holder.lease(FILE, lease).await;
@@ -35,7 +32,7 @@ async fn a_late_holder_is_named_while_others_wait_and_for_ten_minutes_afterwards
     let world = World::at_level(2);
     let [waiter, holder] = world.mounts().await;
     holder.lease(FILE, Lease::Write).await;
-    holder.set(Health::Stuck);
+    holder.set(Health::Away);
     let named = async |after| {
         sleep(seconds(after)).await;
         let late = world.leader().late_holders().into_iter();
@@ -44,8 +41,8 @@ async fn a_late_holder_is_named_while_others_wait_and_for_ten_minutes_afterwards
         )
     };
     let (_, early, during) = tokio::join!(waiter.change(FILE), named(1.0), named(5.0));
-    assert_eq!((early, during), (vec![], vec![(2, FILE, Lateness::Stuck, None)]));
-    assert_eq!(named(590.0).await, [(2, FILE, Lateness::Stuck, Some(Outcome::Fenced))]);
+    assert_eq!((early, during), (vec![], vec![(2, FILE, Lateness::Silent, None)]));
+    assert_eq!(named(590.0).await, [(2, FILE, Lateness::Silent, Some(Outcome::Fenced))]);
     assert_eq!(named(20.0).await, []);
 }
 
@@ -71,25 +68,26 @@ async fn a_holder_that_returns_its_lease_late_is_renewed_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flush_that_makes_progress_is_awaited_for_five_minutes() {
-    for (flushes_for, survives) in [(120, true), (400, false)] {
-        let world = World::at_level(2);
+async fn a_writer_that_polls_is_never_fenced() {
+    for (level, makes_progress) in [(1, false), (2, false), (2, true)] {
+        let world = World::at_level(level);
         let [holder, waiter] = world.mounts().await;
         holder.lease(FILE, Lease::Write).await;
         holder.set(Health::Stuck);
         let flush = async {
-            for round in 0..flushes_for / 8 {
+            for round in 0..60 {
                 sleep(seconds(8.0)).await;
-                holder.commit_data().await;
-                if round == 3 && survives {
+                if makes_progress {
+                    holder.commit_data().await;
+                }
+                if round == 3 {
                     world.change_leader().await;
                 }
             }
             holder.set(Health::Well);
         };
         let (waited, ()) = tokio::join!(waiter.change(FILE), flush);
-        assert_eq!(holder.is_open(), survives, "after {waited:?}");
-        assert!(seconds(120.0) <= waited && waited <= seconds(312.0), "{waited:?}");
+        assert!(holder.is_open() && waited >= seconds(480.0), "after {waited:?}");
     }
 }
 
@@ -132,7 +130,7 @@ async fn the_waits_for_several_dead_writers_do_not_add_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_holder_that_polls_every_few_seconds_is_excused_only_once() {
+async fn a_holder_that_polls_every_few_seconds_keeps_only_its_write_leases() {
     for lease in [Lease::Read, Lease::Write] {
         let world = World::at_level(2);
         let [holder, waiter] = world.mounts().await;
@@ -148,7 +146,8 @@ async fn a_holder_that_polls_every_few_seconds_is_excused_only_once() {
         };
         let waiting = async { (waiter.change(FILE).await, holder.relies_on_leases()) };
         let ((waited, is_stale), ()) = tokio::join!(waiting, starved);
-        assert!(waited <= seconds(22.0) && !is_stale, "{lease:?}: {waited:?}");
+        let expected = if lease == Lease::Write { 60.0..=71.0 } else { 0.0..=22.0 };
+        assert!(expected.contains(&waited.as_secs_f64()) && !is_stale, "{lease:?}: {waited:?}");
     }
 }
 

@@ -4,7 +4,7 @@ use namespace::{Answer, Command, Expected, Lease, NewKind, Reply};
 use tokio::time::sleep;
 use types::Ino;
 
-use super::{FILE, Health, NEIGHBOR, OTHER, ROOT, World, seconds};
+use super::{FILE, Health, NEIGHBOR, OTHER, ROOT, SICK, World, seconds};
 
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_waits_for_an_absent_mount_only_at_its_files() {
@@ -19,7 +19,8 @@ async fn a_new_leader_waits_for_an_absent_mount_only_at_its_files() {
         let waited = waiter.change(FILE).await;
         assert!(waited <= seconds(10.5) && !holder.relies_on_leases(), "{waited:?}");
         assert!(holder.is_open(), "nobody needs the file that it writes");
-        assert!(waiter.change(OTHER).await <= seconds(1.0));
+        holder.set(Health::Away);
+        assert!(waiter.change(OTHER).await <= seconds(if health == Health::Away { 1.0 } else { 11.0 }));
         assert!(!holder.is_open());
     }
 }
@@ -32,7 +33,7 @@ async fn without_scopes_an_absent_mount_holds_the_whole_volume_for_a_term() {
     sleep(seconds(5.0)).await;
     let scopes = || world.replicas.ask(&namespace::rows_of_lease_scopes(world.volume));
     assert_eq!(scopes(), Answer::Rows(Vec::new()), "a replica of release 0.2 could not read them");
-    holder.set(Health::Stuck);
+    holder.set(Health::Away);
     world.change_leader().await;
     let waited = waiter.change(NEIGHBOR).await;
     assert!(seconds(9.0) <= waited && waited <= seconds(11.0), "{waited:?}");
@@ -53,21 +54,19 @@ async fn leases_from_before_the_level_was_raised_get_a_scope() {
 
 #[tokio::test(start_paused = true)]
 async fn a_change_of_leader_does_not_restart_the_wait() {
-    for health in [Health::Away, Health::Stuck] {
-        for lease in [Lease::Read, Lease::Write] {
-            for at in (0..24).map(|half_seconds| f64::from(half_seconds) / 2.0) {
-                let world = World::at_level(2);
-                let [holder, waiter] = world.mounts().await;
-                holder.lease(FILE, lease).await;
-                holder.set(health);
-                let election = async {
-                    sleep(seconds(at)).await;
-                    world.change_leader().await;
-                };
-                let waiting = async { (waiter.change(FILE).await, holder.relies_on_leases()) };
-                let ((waited, is_stale), ()) = tokio::join!(waiting, election);
-                assert!(waited <= seconds(15.0) && !is_stale, "{health:?}, {lease:?}, at {at} s: {waited:?}");
-            }
+    for (health, lease) in SICK {
+        for at in (0..24).map(|half_seconds| f64::from(half_seconds) / 2.0) {
+            let world = World::at_level(2);
+            let [holder, waiter] = world.mounts().await;
+            holder.lease(FILE, lease).await;
+            holder.set(health);
+            let election = async {
+                sleep(seconds(at)).await;
+                world.change_leader().await;
+            };
+            let waiting = async { (waiter.change(FILE).await, holder.relies_on_leases()) };
+            let ((waited, is_stale), ()) = tokio::join!(waiting, election);
+            assert!(waited <= seconds(15.0) && !is_stale, "{health:?}, {lease:?}, at {at} s: {waited:?}");
         }
     }
 }

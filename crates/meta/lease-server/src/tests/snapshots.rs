@@ -7,7 +7,7 @@ use types::SessionId;
 
 use super::{FILE, Health, NEIGHBOR, OTHER, World, seconds};
 
-async fn flush(world: &World) -> Flushed {
+pub(super) async fn flush(world: &World) -> Flushed {
     let request = LeaseRequest {
         volume: world.volume,
         session: SessionId(0),

@@ -52,6 +52,8 @@ pub struct Request {
     pub is_continuation: bool,
     /// Whether the request proceeds even on blocked files. Must not be set for lease requests.
     pub passes_blocked: bool,
+    /// Those of its inodes whose content it reads or changes. It waits while they are stalled.
+    pub contents: Vec<Ino>,
 }
 
 /// How a request's wait ended.
@@ -167,6 +169,7 @@ impl Table {
             let conflicts =
                 |(_, holding): (Ino, Holding)| holding.session != session && holding.lease > tolerated;
             !is_in_use
+                && !self.is_withheld_by_mark(session, *ino, lease)
                 && self.is_recorded(session, &[*ino], lease)
                 && !self.is_recalled(session, *ino)
                 && !self.covering(*ino).any(conflicts)
@@ -203,7 +206,9 @@ impl Table {
     fn verdict(&mut self, request: &mut Request, now: Duration) -> Option<Verdict> {
         let wanted = request.session.zip(request.wanted());
         if let Some((session, (ino, lease, generation))) = wanted {
-            if !self.may_grant(session, generation, &[ino], lease) {
+            if !self.may_grant(session, generation, &[ino], lease)
+                || self.is_withheld_by_mark(session, ino, lease)
+            {
                 return Some(Verdict::Refused);
             }
             if self.is_recalled(session, ino) {
@@ -216,7 +221,8 @@ impl Table {
         let (session, mut is_clear) = (request.session, true);
         let passes_blocked = request.passes_blocked || planted_bugs::is(Bug::IntentsNotBlocked);
         request.inodes.retain(|(ino, access)| {
-            let is_blocked = !passes_blocked && self.blocked.contains_key(ino);
+            let is_blocked = !passes_blocked && self.blocked.contains_key(ino)
+                || request.contents.contains(ino) && self.waits_for_mark(session, *ino, now);
             let is_free = self.make_way(session, *ino, *access, now) && !is_blocked;
             is_clear &= is_free;
             // A read needs only the writes that were made before it arrived.
@@ -300,7 +306,7 @@ impl Table {
     }
 
     /// The leases that cover an inode, each with its key. One on the whole volume reaches only as far as its session's scope.
-    fn covering(&self, ino: Ino) -> impl Iterator<Item = (Ino, Holding)> {
+    pub(super) fn covering(&self, ino: Ino) -> impl Iterator<Item = (Ino, Holding)> {
         let within_scope = move |holding: &Holding| {
             let is_bounded = ino != WHOLE_VOLUME && !planted_bugs::is(Bug::HolderBlocksVolume);
             let holder = self.holders.get(&holding.session).filter(|_| is_bounded);

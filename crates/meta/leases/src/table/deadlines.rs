@@ -3,11 +3,11 @@
 //! A mount uses its leases for a term after each poll that is answered, and so does its kernel. The service cannot shorten a term,
 //! because it never knows whether a message has arrived. It can only stop renewing, and then wait. So:
 //!
-//! - A session that has not returned a recalled lease after [`RECALL_PATIENCE`] gets no answers to its polls. From then on it is no
-//!   different from a silent one, and its term ends on both sides. This needs nothing of the mount, so it works with every release.
-//! - Read leases end with the term. A write lease ends only by fencing, which loses the session's unsynced writes. So it is also
-//!   spared while its flush makes progress, and until requests have been waiting for [`GRACE`]. After an outage of all clients,
-//!   the first one to return therefore waits for the others instead of fencing them.
+//! - A session that has not returned a recalled lease after [`RECALL_PATIENCE`] gets no answers to its polls, so its term ends on
+//!   both sides, and its read leases with it. This needs nothing of the mount, so it works with every release.
+//! - A write lease or a mark ends only by fencing, which loses the session's unsynced writes. So the session must have been silent
+//!   for a term, and requests must have been waiting for [`GRACE`]. After an outage of all clients, the first one to return
+//!   therefore waits for the others instead of fencing them.
 //!
 //! The grace is counted for the volume, not for each recall, so a request that meets several silent sessions waits only once.
 
@@ -35,9 +35,6 @@ const COUNTDOWN_RESUMES: Duration = Duration::from_secs(5);
 
 /// A session that has not polled for this long is out of contact.
 const SILENT: Duration = Duration::from_secs(4);
-
-/// The longest that progress can prolong a recall. It covers a mount's largest backlog, 128 MiB, at half a megabyte a second.
-const FLUSH_MAX: Duration = Duration::from_secs(300);
 
 /// A session is reported as late when a recall is this old.
 const LATE: Duration = Duration::from_secs(2);
@@ -89,6 +86,8 @@ pub struct Late {
     pub waited: Duration,
     /// Why it is late.
     pub cause: Lateness,
+    /// The number of its stalled files.
+    pub stalled_files: usize,
 }
 
 /// Why a session has not returned a lease.
@@ -121,18 +120,12 @@ impl Holder {
     }
 
     /// Notes a poll. A session that returns from an outage has had no chance to flush, so that counts as progress. It does so once
-    /// for each recall: a starved node that polls every few seconds would otherwise keep its leases forever.
+    /// for each recall: a starved node that polls every few seconds would otherwise keep its read leases forever.
     fn hear(&mut self, now: Duration) {
         let was_away = self.heard.replace(now).is_some_and(|heard| now >= heard + SILENT);
         if was_away && !self.recalls.values().any(|recall| recall.is_excused) {
-            self.note_progress(now);
-            self.recalls.values_mut().for_each(|recall| (recall.sent, recall.is_excused) = (None, true));
-        }
-    }
-
-    fn note_progress(&mut self, now: Duration) {
-        if self.oldest_recall().is_none_or(|recall| now < recall.issued + FLUSH_MAX) {
             self.progressed = Some(now);
+            self.recalls.values_mut().for_each(|recall| (recall.sent, recall.is_excused) = (None, true));
         }
     }
 
@@ -202,20 +195,22 @@ impl Table {
     /// Notes that a session has committed data, which gives it another term to finish its flush.
     pub fn note_progress(&mut self, session: SessionId, now: Duration) {
         if let Some(holder) = self.holders.get_mut(&session) {
-            holder.note_progress(now);
+            holder.progressed = Some(now);
         }
     }
 
-    /// The sessions that have kept others waiting for two seconds or more.
+    /// The sessions that have had a recall or a mark for two seconds or more.
     pub fn late(&self, now: Duration) -> Vec<Late> {
         let late = |(session, holder): (&SessionId, &Holder)| {
-            let recall = holder.oldest_recall()?;
-            let waited = now.saturating_sub(recall.issued);
+            let recall = holder.oldest_recall().map(|recall| (recall.issued, recall.needed));
+            let (since, ino) = recall.into_iter().chain(holder.oldest_mark()).min()?;
+            let waited = now.saturating_sub(since);
             (waited >= LATE).then(|| Late {
                 session: *session,
-                ino: recall.needed,
+                ino,
                 waited,
-                cause: holder.lateness(recall.issued, now),
+                cause: holder.lateness(since, now),
+                stalled_files: holder.marks.len(),
             })
         };
         self.holders.iter().filter_map(late).collect()
@@ -284,13 +279,13 @@ impl Table {
 
     /// When the last of a session's leases can be taken away, if it is not renewed and requests keep waiting.
     pub(super) fn deadline(&self, holder: &Holder, now: Duration) -> Duration {
-        if holder.written.is_empty() || planted_bugs::is(Bug::FenceWithoutGrace) {
+        if !holder.is_writer() || planted_bugs::is(Bug::FenceWithoutGrace) {
             return holder.valid_until;
         }
         let since = self.demand_since(now);
         let is_resumed = holder.has_inherited_countdown && since < self.began + COUNTDOWN_RESUMES;
         let grace = if is_resumed { Duration::ZERO } else { since + GRACE };
-        let spared = holder.progressed.map_or(Duration::ZERO, |progressed| progressed + SERVICE_TERM);
+        let spared = holder.heard.max(holder.progressed).map_or(Duration::ZERO, |alive| alive + SERVICE_TERM);
         holder.valid_until.max(grace).max(spared)
     }
 

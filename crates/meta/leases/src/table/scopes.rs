@@ -140,7 +140,8 @@ impl Holder {
             }
             let wanted = wanted.iter().filter(|(_, lease)| *lease >= least).map(|(ino, _)| *ino);
             let reserved = self.scoping.reserved.clone().filter(|range| current.contains(*range.start()));
-            InoRanges::covering(held.iter().copied().chain(wanted).map(|ino| ino..=ino).chain(reserved))
+            let held = held.iter().chain(self.marks.keys()).copied();
+            InoRanges::covering(held.chain(wanted).map(|ino| ino..=ino).chain(reserved))
         };
         LeaseScope {
             read: narrowed(&self.held, &current.read, Lease::Read),
@@ -254,7 +255,8 @@ impl Table {
     /// How long a new leader would still have to wait for a late session; `None` if that is about a full term.
     fn term_left(&self, holder: &Holder, now: Duration) -> Option<Duration> {
         let left = self.deadline(holder, now).saturating_sub(now);
-        let is_awaited = !holder.recalls.is_empty() || holder.has_inherited_countdown;
+        let is_awaited =
+            !holder.recalls.is_empty() || !holder.marks.is_empty() || holder.has_inherited_countdown;
         (is_awaited && left + COUNTDOWN_STEP <= SERVICE_TERM).then_some(left)
     }
 

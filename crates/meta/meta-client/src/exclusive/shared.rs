@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use arena::{CommandJournal, FoundCommandJournal};
 use clock::Clock;
 use namespace::{
-    Answer, Batch, Command, DirEntry, Expected, FileKind, Lease, Query, RenameMode, Reply, SlotRef,
+    Answer, Batch, Command, DirEntry, Expected, FileKind, Lease, Mark, Query, RenameMode, Reply, SlotRef,
     WHOLE_VOLUME,
 };
 use tokio::sync::MutexGuard;
@@ -49,8 +49,6 @@ pub(super) struct Shared {
     unlinking: AtomicU32,
     /// See [`WriteBackClient::keep_replies_at_service`].
     keeps_replies: AtomicBool,
-    /// See [`WriteBackClient::decline_write_leases`].
-    declines_writes: AtomicBool,
 }
 
 /// Counts a command in [`Shared::unlinking`], until it is dropped.
@@ -241,8 +239,8 @@ impl WriteBackClient {
 
     fn sharing(mut self, session: SharedSession, consistency: Consistency) -> WriteBackClient {
         let leases = Leases::new(Arc::clone(&self.session), consistency);
-        let (reserving, unlinking, keeps_replies, declines_writes) = Default::default();
-        self.shared = Some(Shared { session, leases, reserving, unlinking, keeps_replies, declines_writes });
+        let (reserving, unlinking, keeps_replies) = Default::default();
+        self.shared = Some(Shared { session, leases, reserving, unlinking, keeps_replies });
         self
     }
 
@@ -253,13 +251,8 @@ impl WriteBackClient {
     }
 
     /// Whether [`WriteBackClient::keep_replies_at_service`] was called, as it is by gateways.
-    pub fn keeps_replies_at_service(&self) -> bool {
+    fn keeps_replies_at_service(&self) -> bool {
         self.shared.as_ref().is_some_and(|shared| shared.keeps_replies.load(Ordering::Relaxed))
-    }
-
-    /// While this is set, the mount asks for no write leases in order to buffer changes.
-    pub fn decline_write_leases(&self, declines: bool) {
-        self.shared.iter().for_each(|shared| shared.declines_writes.store(declines, Ordering::Relaxed));
     }
 
     /// The initial routing state for a command of the request `unique`.
@@ -280,10 +273,8 @@ impl WriteBackClient {
     /// # Errors
     /// If the session is over.
     pub async fn lease_for_writing(&self, ino: Ino) -> Result<bool, SessionError> {
-        let Some(Shared { leases, declines_writes, .. }) = &self.shared else { return Ok(true) };
-        if !declines_writes.load(Ordering::Relaxed)
-            && let Some(time) = leases.acquire_for_cache(ino, &[], Lease::Write).await?
-        {
+        let Some(leases) = self.leases() else { return Ok(true) };
+        if let Some(time) = leases.acquire_for_cache(ino, &[], Lease::Write).await? {
             let mut state = self.lock().await;
             state.last = state.last.max(time);
         }
@@ -311,13 +302,54 @@ impl WriteBackClient {
         }
         let last = self.queue.last();
         drop(state);
-        if may_have_changes {
-            // Other mounts are waiting, so the commands may use the reserved space of a read-only service. If
-            // that is used up, wait for space.
-            let _ = self.queue.drain_for_deletion().await;
-            self.queue.passed(last).await;
+        if may_have_changes { self.send_journal(last).await } else { self.check() }
+    }
+
+    /// Marks files as stalled, so that their write leases can be returned without a flush. That return must have begun. Returns
+    /// `false` if the leader is too old to know marks.
+    ///
+    /// `marks` is called when no other mark is being set.
+    ///
+    /// # Errors
+    /// If the session is over.
+    pub async fn mark_stalled(&self, marks: impl FnOnce() -> Vec<Mark>) -> Result<bool, SessionError> {
+        let Some(leases) = self.leases() else { return Ok(false) };
+        let mut marking = leases.marking().await;
+        let marks = marks();
+        if !marks.is_empty() {
+            // The service must know the files, and their write grants.
+            self.send_journal(self.queue.last()).await?;
         }
+        marking.set(&marks).await
+    }
+
+    /// Ends the marks of files that have no buffered writes any more, once their commits are durable.
+    ///
+    /// # Errors
+    /// If the session is over.
+    pub async fn end_marks(&self, inos: &[Ino]) -> Result<(), SessionError> {
+        let Some(leases) = self.leases() else { return Ok(()) };
+        let mut marking = leases.marking().await;
+        let mut state = self.lock().await;
+        marking.forget(inos);
+        inos.iter().for_each(|ino| state.cache.invalidate(*ino, self.queue.acked()));
+        let last = self.queue.last();
+        drop(state);
+        self.send_journal(last).await?;
+        marking.end(inos).await
+    }
+
+    /// Waits until the journal is durable up to `last`. Other mounts are waiting, so the commands may use the reserved space of
+    /// a read-only service. If that is used up, they wait for space.
+    async fn send_journal(&self, last: u64) -> Result<(), SessionError> {
+        let _ = self.queue.drain_for_deletion().await;
+        self.queue.passed(last).await;
         self.check()
+    }
+
+    /// See [`SharedSession::withdraw`].
+    pub fn withdraw(&self, unique: u64) {
+        self.shared.iter().for_each(|shared| shared.session.withdraw(unique));
     }
 
     /// Whether the cached rows of an inode may be used.

@@ -11,6 +11,7 @@ use namespace::{Answer, Command, Envelope, LeafCommand, Query, Reply, SlotUse, s
 use parking_lot::Mutex;
 use types::{Errno, Feature, SessionId, VolumeId};
 
+use super::withdrawal::Withdrawal;
 use super::{OpenSessionError, Session, SessionError};
 use crate::retry::{draw, until_answered};
 use crate::slots::{JOURNAL_SLOT, SlotTable};
@@ -32,6 +33,8 @@ struct Requests {
     slots: HashMap<u64, u8>,
     /// The results of requests that a previous process ran.
     found: HashMap<u64, Reply>,
+    /// The requests whose commands are in flight.
+    running: HashMap<u64, Withdrawal>,
 }
 
 /// Whether a reply shows that its request took effect. A request that changed nothing may safely run again.
@@ -113,13 +116,22 @@ impl SharedSession {
             return self.session.call(command).await;
         }
         let command = Command::ForRequest { request, command: LeafCommand(Box::new(command)) };
-        let (reply, slot) = self.session.call_and_keep(command, took_effect, false).await?;
-        if took_effect(&reply)
+        let withdrawal = Withdrawal::possible();
+        self.requests.lock().running.insert(request, withdrawal.clone());
+        let called = self.session.call_and_keep(command, took_effect, false, withdrawal).await;
+        self.requests.lock().running.remove(&request);
+        let (reply, slot) = called?;
+        if let Some(slot) = slot.filter(|_| took_effect(&reply))
             && let Some(older) = self.requests.lock().slots.insert(request, slot)
         {
             self.session.inner.give_back(older);
         }
         Ok(reply)
+    }
+
+    /// Makes the command that a request has in flight fail with `EINTR`, unless the service has applied it.
+    pub fn withdraw(&self, request: u64) {
+        self.requests.lock().running.get(&request).into_iter().for_each(Withdrawal::request);
     }
 
     /// The result of a request that a previous process ran. `None` if the request still has to run.

@@ -53,15 +53,19 @@ impl Pages {
 }
 
 impl SharedMount {
-    /// Drops the pages that the lowered leases no longer cover. Their return must have begun.
-    pub(crate) async fn recall_pages_of(&self, lowered: &[(Ino, Lease)]) {
+    /// Drops the pages that the lowered leases no longer cover, except those that may be dirty. Their return must have begun.
+    pub(crate) async fn recall_clean_pages(&self, lowered: &[(Ino, Lease)]) {
+        let Some(pages) = &self.pages else { return };
+        let uncovered = lowered.iter().filter(|(_, keeps)| *keeps < Lease::Read);
+        let mut ids: Vec<NodeId> = uncovered.flat_map(|(ino, _)| pages.leased(*ino, Lease::None)).collect();
+        ids.retain(|id| pages.with_file(*id, |file| file.lease()) != Some(Some(Lease::Write)));
+        self.recall_pages_of(&ids).await;
+    }
+
+    /// As [`SharedMount::recall_pages`], for several files.
+    pub(crate) async fn recall_pages_of(&self, ids: &[NodeId]) {
         /// Files whose pages are dropped at once, each on a thread of its own.
         const AT_ONCE: usize = 16;
-        let Some(pages) = &self.pages else { return };
-        let uncovered = |(ino, keeps): &(Ino, Lease)| {
-            pages.leased(*ino, if *keeps < Lease::Read { Lease::None } else { Lease::Write })
-        };
-        let ids: Vec<NodeId> = lowered.iter().flat_map(uncovered).collect();
         for some in ids.chunks(AT_ONCE) {
             let recall =
                 |id: &NodeId| self.vfs.throttle().unblock_pages(id.0, THROTTLED_MAX, self.recall_pages(*id));

@@ -9,6 +9,7 @@ use types::block::{CONSISTENCY, FILE_NAME};
 use types::{BLOCK, EXTENT_MAX, Errno, Ino, VolumeOptions};
 use vfs::{Ctx, Handle, Op, OpenFlags, Outcome, WriteFlags};
 
+use super::resume::Node;
 use super::{Mount, READ_WRITE, ROOT, World, pattern};
 
 const MIB: usize = EXTENT_MAX as usize;
@@ -68,21 +69,29 @@ async fn a_write_that_is_stored_in_parts_is_whole_also_when_it_is_resent() {
 
 #[tokio::test(start_paused = true)]
 async fn a_flush_covers_the_writes_of_another_node() {
-    let (_world, writer, other, ino) = device().await;
+    let (world, writer, other, ino) = device().await;
     writer.write(ino, 0, &pattern(100_000, 1)).await.expect("write");
     assert!(writer.shared.vfs.is_dirty(ino));
     assert_eq!(flush(&other, ino, first_handle()).await, Ok(()));
     assert!(!writer.shared.vfs.is_dirty(ino));
+
+    sleep(LONG).await;
+    world.store.set_hung(true);
+    writer.write(ino, 0, &pattern(100_000, 2)).await.expect("write");
+    let mut flushing = Box::pin(flush(&other, ino, first_handle()));
+    assert!(timeout(LONG, &mut flushing).await.is_err(), "the flush has passed stalled writes");
+    world.store.set_hung(false);
+    assert_eq!((flushing.await, writer.shared.vfs.is_dirty(ino)), (Ok(()), false));
 }
 
 #[tokio::test(start_paused = true)]
 async fn after_lost_writes_all_io_fails_until_the_device_is_opened_again() {
     let (world, writer, other, ino) = device().await;
-    world.store.set_hung(true);
     writer.write(ino, 0, &pattern(100_000, 1)).await.expect("write");
-    assert_eq!(timeout(LONG, other.read(ino, 0, 1)).await, Ok(Ok(vec![0])), "the write was discarded");
-    world.store.set_hung(false);
-    sleep(LONG).await;
+    let mut node = Node::of(world, writer, other);
+    assert_eq!(node.fence_and_resume().await, 1);
+    let Node { mount: writer, other, .. } = node;
+    assert_eq!(other.read(ino, 0, 1).await, Ok(vec![0]), "the write is lost");
     for _ in 0..2 {
         assert_eq!(flush(&writer, ino, first_handle()).await, Err(Errno::EIO));
         assert_eq!(writer.write(ino, 0, &[1; 512]).await, Err(Errno::EIO));

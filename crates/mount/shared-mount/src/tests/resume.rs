@@ -26,17 +26,21 @@ const DONE: Result<Outcome, Errno> = Ok(Outcome::Done);
 const EIO: Result<Outcome, Errno> = Err(Errno::EIO);
 
 /// A mount as the kernel sees it, and another one of its volume.
-struct Node {
+pub(super) struct Node {
     world: World,
     front: Arc<Resumable>,
-    mount: Mount,
-    other: Mount,
+    pub(super) mount: Mount,
+    pub(super) other: Mount,
 }
 
 impl Node {
     async fn new(consistency: Consistency) -> Node {
         let world = World { level: 2, ..World::new() }.with_leases();
         let (other, mount) = (world.mount_as(Consistency::Uncached).await, world.mount_as(consistency).await);
+        Node::of(world, mount, other)
+    }
+
+    pub(super) fn of(world: World, mount: Mount, other: Mount) -> Node {
         Node { front: Arc::new(Resumable::new(Arc::clone(&mount.shared))), world, mount, other }
     }
 
@@ -103,7 +107,7 @@ impl Node {
         files
     }
 
-    async fn fence_and_resume(&mut self) -> usize {
+    pub(super) async fn fence_and_resume(&mut self) -> usize {
         self.end_session(false).await;
         self.resume().await
     }

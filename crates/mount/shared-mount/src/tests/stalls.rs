@@ -1,15 +1,20 @@
 //! Recalls of files whose writes cannot be stored.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use namespace::SetAttr;
+use tokio::time::{sleep, timeout};
 use types::{Consistency, Errno, Ino};
-use vfs::{Handle, Op, Outcome};
+use vfs::{Filesystem, Handle, Op, Outcome, RenameFlags};
 
-use super::{Mount, World, pattern};
+use super::{APPEND, Mount, World, pattern};
 
 /// Virtual time, far beyond every timeout of the protocol.
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_secs(400);
+
+/// Enough for a recall whose flush stalls.
+const SOON: Duration = Duration::from_secs(3);
 
 /// A reader, and a writer with these files buffered while the disks hang.
 async fn cut_off(names: &[&str]) -> (World, Mount, Mount, Vec<(Ino, Handle)>) {
@@ -20,6 +25,7 @@ async fn cut_off(names: &[&str]) -> (World, Mount, Mount, Vec<(Ino, Handle)>) {
     for name in names {
         files.push(writer.create(name).await);
     }
+    writer.shared.vfs.client().sync().await.expect("the reader can find them");
     world.store.set_hung(true);
     for (ino, _) in &files {
         assert_eq!(writer.write(*ino, 0, &pattern(100_000, 1)).await, Ok(100_000));
@@ -31,58 +37,160 @@ async fn fsync(mount: &Mount, (ino, handle): (Ino, Handle)) -> Result<Outcome, E
     mount.run(Op::Fsync { ino, handle, data_only: false }).await
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_stuck_flush_costs_only_the_recalled_files() {
-    let (world, reader, writer, files) = cut_off(&["first", "second", "kept"]).await;
-    let (small, _) = writer.create("small").await;
-    writer.shared.vfs.client().sync().await.expect("the reader can find it");
-    assert_eq!(writer.write(small, 0, b"inline").await, Ok(6));
-    let size = async |ino| reader.attr(ino).await.map(|attr| attr.size);
-    let began = Instant::now();
-    let both = async { tokio::join!(size(files[0].0), async { (size(small).await, began.elapsed()) }) };
-    let (first, (other, waited)) = timeout(LONG, both).await.expect("the writer gives the file up");
-    assert_eq!((first, other, size(files[1].0).await), (Ok(0), Ok(6), Ok(0)));
-    assert!(waited < Duration::from_secs(2), "another file waited for {waited:?}");
-    assert!(began.elapsed() < Duration::from_secs(11), "the second file waited again");
-    assert!(!writer.shared.is_over());
+async fn soon<T>(call: impl Future<Output = T>) -> T {
+    timeout(SOON, call).await.expect("the call does not wait for the disks")
+}
 
-    assert_eq!(reader.write(files[0].0, 0, b"theirs").await, Ok(6));
+async fn size(mount: &Mount, ino: Ino) -> u64 {
+    soon(mount.attr(ino)).await.expect("attributes").size
+}
+
+/// Checks that a call waits for as long as the disks hang, and returns its result.
+async fn after_the_stall<T>(world: &World, call: impl Future<Output = T>) -> T {
+    let mut call = Box::pin(call);
+    assert!(timeout(LONG, &mut call).await.is_err(), "the call did not wait");
     world.store.set_hung(false);
-    sleep(LONG).await;
+    timeout(LONG, call).await.expect("the call ends")
+}
+
+fn rename(name: &str, new_name: &str) -> Op {
+    let (parent, flags) = (Ino::ROOT, RenameFlags::default());
+    Op::Rename { parent, name: name.into(), new_parent: parent, new_name: new_name.into(), flags }
+}
+
+fn set_attr(ino: Ino, set: SetAttr) -> Op {
+    Op::SetAttr { ino, set, kill_priv: false, by_path: false }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_content_of_a_stalled_file_waits_and_nothing_is_lost() {
+    let (world, reader, writer, files) = cut_off(&["first", "second", "third"]).await;
+    let ino = files[0].0;
+    let shown = soon(reader.lookup(Ino::ROOT, "first")).await.expect("it exists");
+    assert_eq!((shown.size, size(&reader, files[1].0).await), (100_000, 100_000));
+    assert_eq!(soon(reader.run(rename("first", "moved"))).await, Ok(Outcome::Done));
     assert_eq!(
-        (fsync(&writer, files[0]).await, fsync(&writer, files[0]).await),
-        (Err(Errno::EIO), Ok(Outcome::Done))
+        soon(reader.run(Op::Unlink { parent: Ino::ROOT, name: "third".into() })).await,
+        Ok(Outcome::Done)
     );
-    assert_eq!(fsync(&writer, files[2]).await, Ok(Outcome::Done));
-    for mount in [&reader, &writer] {
-        assert_eq!(mount.read(files[0].0, 0, 1 << 20).await, Ok(b"theirs".to_vec()));
-        assert!(mount.read(files[2].0, 0, 1 << 20).await == Ok(pattern(100_000, 1)));
+    let chmod = soon(reader.run(set_attr(ino, SetAttr { mode: Some(0o600), ..SetAttr::default() }))).await;
+    assert!(matches!(chmod, Ok(Outcome::Attr { attr, .. }) if attr.size == 100_000), "{chmod:?}");
+    assert!(soon(writer.read(ino, 0, 1 << 20)).await == Ok(pattern(100_000, 1)), "the writer has the data");
+
+    assert!(after_the_stall(&world, reader.read(ino, 0, 1 << 20)).await == Ok(pattern(100_000, 1)));
+    for file in files {
+        assert_eq!(fsync(&writer, file).await, Ok(Outcome::Done));
+        assert!(reader.read(file.0, 0, 1 << 20).await == Ok(pattern(100_000, 1)));
     }
+    let stored = reader.attr(ino).await.expect("attributes");
+    assert_eq!((stored.mode & 0o777, stored.mtime), (0o600, shown.mtime));
     world.check();
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_that_nobody_waits_for_outlast_the_stall() {
-    let (world, reader, writer, files) = cut_off(&["file"]).await;
-    sleep(LONG).await;
-    world.store.set_hung(false);
-    assert_eq!(fsync(&writer, files[0]).await, Ok(Outcome::Done));
-    assert!(reader.read(files[0].0, 0, 1 << 20).await == Ok(pattern(100_000, 1)));
+async fn a_sync_an_append_and_a_replacing_rename_follow_the_stalled_writes() {
+    let (world, reader, _writer, files) = cut_off(&["file"]).await;
+    assert_eq!(size(&reader, files[0].0).await, 100_000);
+    assert_eq!(after_the_stall(&world, fsync(&reader, files[0])).await, Ok(Outcome::Done));
+
+    let (world, reader, _writer, files) = cut_off(&["file"]).await;
+    assert_eq!(after_the_stall(&world, reader.append(files[0].0, b"end")).await, Ok(3));
+    assert!(reader.read(files[0].0, 0, 1 << 20).await == Ok([pattern(100_000, 1), b"end".to_vec()].concat()));
+
+    let (world, reader, _writer, _) = cut_off(&["new"]).await;
+    reader.create("old").await;
+    assert_eq!(after_the_stall(&world, reader.run(rename("new", "old"))).await, Ok(Outcome::Done));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stuck_mount_with_intents_gets_no_second_term() {
-    let (world, reader, writer, _) = cut_off(&[]).await;
+async fn a_change_whose_caller_is_killed_ends_and_is_never_applied() {
+    let (world, reader, _writer, files) = cut_off(&["file"]).await;
+    let (ino, handle) = files[0];
+    let append = Op::Write { ino, handle, offset: 0, data: b"end".to_vec(), flags: APPEND };
+    for op in [append, set_attr(ino, SetAttr { size: Some(0), ..SetAttr::default() })] {
+        let ctx = reader.ctx(0);
+        let mut call = Box::pin(reader.shared.serve(op, ctx));
+        assert!(timeout(4 * SOON, &mut call).await.is_err());
+        assert_eq!(reader.shared.interrupt(ctx.unique, true), None, "its command is at the service");
+        assert_eq!(soon(call).await, Err(Errno::EINTR));
+    }
+    assert!(after_the_stall(&world, reader.read(ino, 0, 1 << 20)).await == Ok(pattern(100_000, 1)));
+    sleep(SOON).await;
+    assert_eq!(reader.append(ino, b"end").await, Ok(3));
+    assert_eq!(size(&reader, ino).await, 100_003);
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleting_a_stalled_file_frees_its_writes_and_ends_its_mark() {
+    let (world, reader, writer, files) = cut_off(&["file"]).await;
+    let (ino, handle) = files[0];
+    assert_eq!(writer.run(Op::Release { ino, handle }).await, Ok(Outcome::Done));
+    assert_eq!(
+        soon(reader.run(Op::Unlink { parent: Ino::ROOT, name: "file".into() })).await,
+        Ok(Outcome::Done)
+    );
+    writer.forget(ino).await;
+    for (mount, is_kept) in [(&writer, true), (&reader, false)] {
+        soon(mount.shared.tidy()).await;
+        world.check();
+        soon(writer.shared.tidy()).await;
+        sleep(SOON).await;
+        assert_eq!(
+            (writer.shared.vfs.is_dirty(ino), writer.shared.leases().is_marked(ino)),
+            (is_kept, is_kept)
+        );
+    }
     world.store.set_hung(false);
+    sleep(SOON).await;
+    assert!(!writer.shared.is_over());
+    world.check();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lone_writer_with_intents_returns_the_volume_and_keeps_its_writes() {
+    let world = World { level: 2, ..World::new() }.with_leases();
+    let writer = world.mount_as(Consistency::Cached).await;
     let ((buffered, _), logged) = (writer.create("buffered").await, writer.create("logged").await);
+    world.store.set_hung(true);
     assert_eq!(writer.write(logged.0, 0, &pattern(8_000, 1)).await, Ok(8_000));
     assert_eq!(fsync(&writer, logged).await, Ok(Outcome::Done));
-    world.store.set_hung(true);
     assert_eq!(writer.write(buffered, 0, &pattern(100_000, 1)).await, Ok(100_000));
     assert!(writer.shared.vfs.stats().intent_bytes > 0);
+    assert!(writer.shared.leases().holds(namespace::WHOLE_VOLUME, namespace::Lease::Write));
 
-    let attr = timeout(Duration::from_secs(15), reader.attr(buffered)).await.expect("the lease ends");
-    assert_eq!(attr.map(|attr| attr.size), Ok(0));
-    sleep(LONG).await;
-    assert!(writer.shared.is_over(), "it kept a lease that it cannot return");
+    let reader = soon(world.mount_as(Consistency::Uncached)).await;
+    assert_eq!((size(&reader, buffered).await, size(&reader, logged.0).await), (100_000, 8_000));
+    assert!(after_the_stall(&world, reader.read(logged.0, 0, 1 << 20)).await == Ok(pattern(8_000, 1)));
+    assert!(reader.read(buffered, 0, 1 << 20).await == Ok(pattern(100_000, 1)) && !writer.shared.is_over());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mapped_file_is_marked_until_the_kernel_has_written_its_pages() {
+    let (world, reader, _, _) = cut_off(&[]).await;
+    let write_back = Arc::new(tokio::sync::RwLock::new(()));
+    let lock = Arc::clone(&write_back);
+    *world.page_cache.lock() = Some(Arc::new(move |notices| {
+        let lock = Arc::clone(&lock);
+        Box::pin(async move {
+            if notices.iter().any(|notice| matches!(notice, vfs::Notice::Pages(..))) {
+                drop(lock.read().await);
+            }
+            Vec::new()
+        })
+    }));
+    let writer = world.mount().await;
+    let (ino, handle) = writer.create("mapped").await;
+    assert_eq!(writer.write(ino, 0, b"old").await, Ok(3));
+    let flags = vfs::ReadFlags { fills_pages: true, ..Default::default() };
+    writer.run(Op::Read { ino, handle, offset: 0, len: 4_096, flags }).await.expect("a page");
+
+    let stuck = write_back.write().await;
+    assert_eq!(size(&reader, ino).await, 3);
+    let kernel = async {
+        sleep(LONG).await;
+        let flags = vfs::WriteFlags { write_back: true, ..Default::default() };
+        assert_eq!(writer.write_as(ino, 0, b"new", flags).await, Ok(3));
+        drop(stuck);
+    };
+    assert_eq!(tokio::join!(reader.read(ino, 0, 9), kernel).0, Ok(b"new".to_vec()));
 }

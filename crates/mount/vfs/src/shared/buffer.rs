@@ -5,7 +5,7 @@
 //! credit bounds how far a mount can take the volume beyond its size. The same holds for the quotas of users
 //! and groups.
 
-use namespace::{Answer, INTENT_MAX, LOGGED_WRITE_OVERHEAD, Query, WHOLE_VOLUME};
+use namespace::{Answer, INTENT_MAX, LOGGED_WRITE_OVERHEAD, Query};
 use types::{Dseq, EXTENT_MAX, Errno, FILE_SIZE_MAX, Grant, Ino};
 
 use crate::errno;
@@ -185,23 +185,5 @@ impl Vfs {
     pub(crate) fn expire_credit(&self) {
         self.space.expire();
         self.volume.allowances.expire();
-    }
-
-    /// Commits the buffered writes of files whose leases are being returned, or of all files for [`WHOLE_VOLUME`].
-    pub async fn flush_for_recall(&self, inos: &[Ino]) -> Result<(), Errno> {
-        // Taking this lock waits for writes that saw the lease before its return began, so they are all in
-        // the arena afterwards.
-        drop(self.writes_ended.write());
-        match inos.contains(&WHOLE_VOLUME) {
-            true => {
-                // A quota may be about to change.
-                self.expire_credit();
-                self.flush_files(
-                    &self.arena.dirty(usize::MAX).iter().map(|dirty| dirty.ino).collect::<Vec<_>>(),
-                )
-                .await
-            }
-            false => self.flush_files(inos).await,
-        }
     }
 }

@@ -105,6 +105,7 @@ impl Vfs {
             match self.call_for(if is_last { ctx } else { Ctx { unique: 0, ..ctx } }, command).await {
                 Err(Errno::EAGAIN) if tries < TRIES => {
                     tries += 1;
+                    self.changes.take_back(ctx.unique);
                     self.volume.session.answered(ctx.unique);
                     // From now on the command includes the first bytes. The next attempt can then be refused
                     // only if it guesses wrong about inline data, or the file changes again.
@@ -125,6 +126,7 @@ impl Vfs {
         match written? {
             Reply::Written { attr, bytes } => {
                 self.table.store_change(node, asked, attr);
+                node.state().leased.written_through = Some(attr.version());
                 let start = at.unwrap_or(attr.size.saturating_sub(bytes.into()));
                 if let Some(extent) = &extent {
                     self.volume.duplicates.note(

@@ -54,7 +54,7 @@ pub enum Action {
     Tick,
     /// The first mount stops for good.
     Die,
-    /// The first mount can no longer flush.
+    /// The first mount no longer returns leases.
     Stall,
 }
 

@@ -196,6 +196,9 @@ impl State {
     /// Sends the journal if a return waits for it. Once it is durable, lowers the leases and tells the service.
     pub(crate) fn continue_returns(&mut self, of: usize) {
         let (mount, now) = (&mut self.mounts[of], self.now);
+        if mount.is_stalled {
+            return;
+        }
         let mut asks = Vec::new();
         if mount.buffered == 0 {
             for (generation, returned) in std::mem::take(&mut mount.returning) {
@@ -208,7 +211,6 @@ impl State {
                 asks.push(Ask::Join { generation: mount.holdings.next_generation(), leader, sent: now });
             }
         } else if (mount.rejoining.is_some() || !mount.returning.is_empty())
-            && !mount.is_stalled
             && !mount.awaited.iter().any(|ask| matches!(ask, Ask::Journal(_)))
         {
             asks.push(Ask::Journal(mount.buffered));

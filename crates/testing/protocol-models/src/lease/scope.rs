@@ -33,7 +33,7 @@ pub struct Faults {
     pub ticks: u8,
     /// The first mount stops for good.
     pub deaths: u8,
-    /// The first mount can no longer flush, but keeps polling.
+    /// The first mount no longer returns leases, but keeps polling.
     pub stalls: u8,
 }
 

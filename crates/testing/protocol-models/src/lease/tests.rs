@@ -18,6 +18,7 @@ static PLANTING: RwLock<()> = RwLock::new(());
 type Scripts = [&'static [Op]; MOUNTS];
 
 const READER: Scripts = [&[Read, Read], &[WriteDirectly]];
+const STALLED: Scripts = [&[Read], &[WriteDirectly]];
 const WRITER: Scripts = [&[Write], &[ReadDirectly]];
 const WRITERS: Scripts = [&[Write], &[Write]];
 const ALONE: Scripts = [&[WriteAlone, Write], &[Read]];
@@ -60,8 +61,8 @@ fn no_call_waits_forever_for_a_dead_mount() {
 }
 
 #[test]
-fn no_call_waits_forever_for_a_mount_that_polls_but_cannot_flush() {
-    all_hold(Faults { leaders: 1, ..STALL }, &[WRITER]);
+fn no_call_waits_forever_for_a_reader_that_polls_but_returns_nothing() {
+    all_hold(Faults { leaders: 1, ..STALL }, &[STALLED]);
 }
 
 #[test]
@@ -76,7 +77,7 @@ const SHOWN: &[(Bug, Scripts, Faults, &str)] = &[
     (Bug::LeaderForgetsLeases, WRITER, LEADER, RECALLED),
     (Bug::LeaseFromResponse, READER, PAUSE, FRESH),
     (Bug::WriterNotFenced, WRITER, PAUSE, FENCED),
-    (Bug::RecallWithoutDeadline, WRITER, STALL, ENDS),
+    (Bug::RecallWithoutDeadline, STALLED, STALL, ENDS),
 ];
 
 #[test]

@@ -272,7 +272,7 @@ impl Mount {
         match vfs.client().sync().await {
             Err(error @ SessionError::Diverged(_)) => bail!(error),
             // It may be the first to hear of an earlier loss.
-            Ok(()) if self.world.losses().iter().any(|loss| loss.mount == self.number) => Ok(()),
+            Ok(()) if self.world.fences().iter().any(|loss| loss.mount == self.number) => Ok(()),
             synced => Ok(synced.map(|()| flushed)??),
         }
     }

@@ -1,7 +1,7 @@
 //! The calls of a world, and the check that each one saw every change that had completed before it began.
 //!
 //! The volume is a set of registers. A call may see the value of a change unless another change of that register began after the
-//! first had ended, and had ended or been seen before the call began. A mount that is fenced, or cannot reach the agents,
+//! first had ended, and had ended or been seen before the call began. A mount that is fenced
 //! may lose unsynced changes. A sync that succeeds makes the writes before it binding, so a loss that goes unreported shows as a
 //! stale result.
 
@@ -231,8 +231,15 @@ impl History {
                 let (source, call) = (&self.calls[source.0], &self.calls[call.0]);
                 source.mount == call.mount && source.end > call.begin
             };
+            // The size of a stalled file shows writes that a fence can still undo.
+            let is_undone = |(witness, sources): &&(CallId, Vec<CallId>)| {
+                matches!(key, Key::Reaches(..))
+                    && self.calls[witness.0].name == "stat"
+                    && sources.iter().any(|source| self.may_be_lost(*source, call, fates))
+            };
             let seen = witnesses
                 .iter()
+                .filter(|witnessed| !is_undone(witnessed))
                 .filter(|(witness, sources)| self.binds(*witness, call, fates) && !sources.iter().any(is_own))
                 .map(|(witness, sources)| (*witness, self.calls[sources[0].0].begin));
             let (newer, horizon) =
@@ -266,9 +273,15 @@ impl History {
 
     /// Whether a `later` call must respect what an `earlier` one has done or seen.
     fn binds(&self, earlier: CallId, later: CallId, fates: &Fates<'_>) -> bool {
+        self.calls[earlier.0].end < self.calls[later.0].begin && !self.may_be_lost(earlier, later, fates)
+    }
+
+    /// Whether a fence between two calls may have undone the `earlier` one.
+    fn may_be_lost(&self, earlier: CallId, later: CallId, fates: &Fates<'_>) -> bool {
         let (first, second) = (&self.calls[earlier.0], &self.calls[later.0]);
-        let may_be_lost = || fates.losses.iter().any(|loss| loss.separates(first, second));
-        first.end < second.begin && !(first.writes_back && may_be_lost() && !fates.synced.contains(&earlier))
+        first.writes_back
+            && fates.losses.iter().any(|loss| loss.separates(first, second))
+            && !fates.synced.contains(&earlier)
     }
 
     fn changes_of(&self, key: Key) -> impl Iterator<Item = (CallId, Value)> {

@@ -11,14 +11,14 @@ use tokio::time::{sleep, sleep_until};
 use types::Consistency;
 
 use super::engine::Mount;
-use super::history::{History, Loss};
+use super::history::History;
 use super::network::Outage;
 use super::{Dice, World};
 
 /// The node that falls sick, and that has the slow caller.
 pub(super) const SICK: u64 = 0;
 
-/// While a holder is sick, this node uses only files of its own.
+/// While a holder is sick, this node uses only files of its own. While agents are away, it also lists all others.
 pub(super) const BYSTANDER: u64 = 3;
 
 /// An outage shorter than this is no reason to fence a mount, or to lose a write.
@@ -43,7 +43,9 @@ pub(super) enum Scenario {
     Mixed,
     /// The same, and a caller that wakes up seconds after a reply. Its engine may be unable to see the states of threads.
     SlowCaller { shows_threads: bool },
-    /// One node has one outage.
+    /// One node, or all, cannot reach the agents. Only calls that need data may wait, and nothing is lost.
+    NoAgents { for_all: bool, start: Duration, span: Duration, leader_change: Option<Duration> },
+    /// One node falls silent once.
     SickHolder { outage: Outage, start: Duration, leader_change: Option<Duration> },
     /// All nodes lose the network.
     OutageOfAll { start: Duration, span: Duration, leader_change: Option<Duration> },
@@ -58,7 +60,15 @@ impl Scenario {
         match seed % 6 {
             0 | 1 => Scenario::Mixed,
             2 => Scenario::SlowCaller { shows_threads: round % 2 == 1 },
-            3 => sick(Outage::NoAgents),
+            3 => {
+                let span = Duration::from_secs([15, 60, 21, 21, 400][(round % 5) as usize]);
+                Scenario::NoAgents {
+                    for_all: round % 2 == 0,
+                    start,
+                    span,
+                    leader_change: leader_change(12_000),
+                }
+            }
             4 => sick([Outage::Pause, Outage::NoMetadata, Outage::NoNetwork][(round % 3) as usize]),
             _ => {
                 let seconds = [14, 60][(round % 2) as usize];
@@ -78,15 +88,22 @@ impl Scenario {
         match (bug, self) {
             (Bug::StalePathUnchecked, _) => self == Scenario::SlowCaller { shows_threads: false },
             (Bug::WakeUpAssumed, _) => self == Scenario::SlowCaller { shows_threads: true },
-            (Bug::RecallWithoutDeadline, Scenario::SickHolder { outage, .. }) => outage == Outage::NoAgents,
+            (Bug::RecallWithoutDeadline | Bug::StalledWritesDiscarded, _) => {
+                matches!(self, Scenario::NoAgents { .. })
+            }
+            (Bug::MarksNotRepeated, _) => matches!(self, Scenario::NoAgents { leader_change: Some(_), .. }),
             (Bug::HolderBlocksVolume, Scenario::SickHolder { leader_change, .. }) => leader_change.is_some(),
-            (Bug::RecallWithoutDeadline | Bug::HolderBlocksVolume, _) => false,
+            (Bug::HolderBlocksVolume, _) => false,
             (Bug::FenceWithoutGrace, _) => matches!(self, Scenario::OutageOfAll { .. }),
             (Bug::LostWriteUnreported | Bug::WriterNotFenced | Bug::IntentsNotBlocked, _) => {
                 matches!(self, Scenario::SickHolder { .. })
             }
             _ => self.is_random(),
         }
+    }
+
+    pub(super) fn has_bystander(self) -> bool {
+        matches!(self, Scenario::SickHolder { .. } | Scenario::NoAgents { .. })
     }
 
     pub(super) fn is_random(self) -> bool {
@@ -98,15 +115,18 @@ impl Scenario {
         match self {
             Scenario::Mixed | Scenario::SlowCaller { .. } => Duration::from_secs(40),
             Scenario::SickHolder { start, .. } => start + SICKNESS + Duration::from_secs(3),
-            Scenario::OutageOfAll { start, span, .. } => start + span + Duration::from_secs(8),
+            Scenario::OutageOfAll { start, span, .. } | Scenario::NoAgents { start, span, .. } => {
+                start + span + Duration::from_secs(8)
+            }
         }
     }
 }
 
 impl World {
     pub(super) async fn change_leaders(self: Arc<Self>) -> anyhow::Result<()> {
-        if let Scenario::SickHolder { leader_change, .. } | Scenario::OutageOfAll { leader_change, .. } =
-            self.scenario
+        if let Scenario::SickHolder { leader_change, .. }
+        | Scenario::OutageOfAll { leader_change, .. }
+        | Scenario::NoAgents { leader_change, .. } = self.scenario
         {
             if let Some(at) = leader_change {
                 sleep_until(self.began + at).await;
@@ -143,7 +163,15 @@ impl World {
                 self.suffer(mount, outage, SICKNESS).await;
                 Ok(true)
             }
-            Scenario::SickHolder { .. } => Ok(false),
+            Scenario::NoAgents { for_all, start, span, .. } if for_all || mount.number == SICK => {
+                sleep_until(self.began + start).await;
+                if for_all && mount.number == SICK {
+                    self.saw("outages of all agents");
+                }
+                self.suffer(mount, Outage::NoAgents, span).await;
+                Ok(false)
+            }
+            Scenario::SickHolder { .. } | Scenario::NoAgents { .. } => Ok(false),
             Scenario::OutageOfAll { start, span, .. } => {
                 sleep_until(self.began + start).await;
                 self.wait_for_moment(mount, 200, Mount::has_buffered_changes).await;
@@ -173,19 +201,10 @@ impl World {
             Outage::NoMetadata | Outage::NoNetwork => "partitions",
             Outage::NoAgents => "partitions from the agents",
         });
-        // It may discard the writes that it cannot flush, in order to return their lease.
-        if outage == Outage::NoAgents && span >= SILENCE_MIN {
-            let now = tokio::time::Instant::now();
-            self.stalls.lock().push(Loss {
-                mount: mount.number,
-                from: now + SILENCE_MIN,
-                until: Some(now + span),
-            });
-        }
         mount.node.suffer(outage, span).await;
     }
 
-    /// Returns the longest outage.
+    /// Returns the longest silence.
     async fn disturb_at_random(&self, mount: &Arc<Mount>) -> anyhow::Result<Duration> {
         let mut longest = Duration::ZERO;
         loop {
@@ -222,7 +241,9 @@ impl World {
             if !cut_off.is_zero() {
                 mount.node.suffer(Outage::NoMetadata, cut_off).await;
             }
-            longest = longest.max(span + cut_off);
+            if outage != Outage::NoAgents {
+                longest = longest.max(span + cut_off);
+            }
         }
     }
 
@@ -239,6 +260,13 @@ impl World {
                         self.saw("waits for a sick holder");
                     }
                     (took, WAIT_MAX)
+                }
+                Scenario::NoAgents { .. } if mount == BYSTANDER => (took, UNAFFECTED_MAX),
+                Scenario::NoAgents { for_all, start, span, .. } => {
+                    if !for_all && mount != SICK && took > span / 2 {
+                        self.saw("waits for stalled data");
+                    }
+                    (took.min(during.end.saturating_duration_since(self.began + start + span)), WAIT_MAX)
                 }
                 Scenario::OutageOfAll { start, span, .. } => {
                     if took > span / 2 {

@@ -227,7 +227,7 @@ impl<'a> Application<'a> {
         let has_lost = |loss: &Loss| loss.mount == self.mount.number && loss.from <= Instant::now();
         let is_explained = self.tolerates_losses
             && (is_report || errno == Errno::ESTALE)
-            && self.world.losses().iter().any(has_lost);
+            && self.world.fences().iter().any(has_lost);
         if is_explained && is_report {
             self.world.saw("reported losses");
         }

@@ -83,7 +83,12 @@ impl Application<'_> {
                 (Scenario::SlowCaller { .. }, SICK) => self.call_slowly().await,
                 (Scenario::SlowCaller { .. }, 1) => self.replace().await,
                 (Scenario::SickHolder { start, .. }, BYSTANDER) => self.stand_by(start).await,
-                (Scenario::SickHolder { .. } | Scenario::OutageOfAll { .. }, _) => self.keep_writing().await,
+                (Scenario::NoAgents { for_all: true, .. }, BYSTANDER) => self.list_long().await,
+                (Scenario::NoAgents { start, .. }, BYSTANDER) => self.stand_by(start).await,
+                (
+                    Scenario::SickHolder { .. } | Scenario::OutageOfAll { .. } | Scenario::NoAgents { .. },
+                    _,
+                ) => self.keep_writing().await,
                 _ => return Ok(()),
             };
             unless_wrong(step)?;
@@ -140,6 +145,18 @@ impl Application<'_> {
         self.close(file).await
     }
 
+    /// Does what `ls -l` does, in a directory of the writers.
+    async fn list_long(&self) -> Result<(), Stop> {
+        let dir = self.lookup(&self.mount.kernel.root, self.any_directory()).await?;
+        self.list(&dir, true).await?;
+        for name in FILES {
+            if let Some(file) = unless_wrong(self.lookup(&dir, name).await)? {
+                self.stat(&file).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Creates files that no other node uses, and keeps reading them from the `start` of the fault. It changes nothing then, because
     /// the sick holder may have read leases on them, which it has received with the neighboring inodes.
     async fn stand_by(&self, start: Duration) -> Result<(), Stop> {
@@ -154,6 +171,9 @@ impl Application<'_> {
         while !self.world.is_ending() {
             self.list(&dir, true).await?;
             self.read_file(&dir, self.dice.pick(&FILES)).await?;
+            if matches!(self.world.scenario, Scenario::NoAgents { .. }) {
+                unless_wrong(self.list_long().await)?;
+            }
             sleep(self.dice.millis(1_500)).await;
         }
         Ok(())

@@ -16,6 +16,7 @@ pub const FLAGS: [&str; 4] =
 
 /// Programs and their procedures, from RFC 1813.
 const MNT: (u32, u32) = (100_005, 1);
+const GETATTR: (u32, u32) = (100_003, 1);
 const LOOKUP: (u32, u32) = (100_003, 3);
 const WRITE: (u32, u32) = (100_003, 7);
 const COMMIT: (u32, u32) = (100_003, 21);
@@ -42,6 +43,15 @@ impl<'a> File<'a> {
         let found = file.call(LOOKUP, Encoder::new().opaque(root).opaque(name.as_bytes()))?;
         file.handle = Decoder::new(&found).opaque(HANDLE_MAX)?.to_vec();
         Ok(file)
+    }
+
+    /// The file's size.
+    pub fn size(&self) -> anyhow::Result<u64> {
+        let attributes = self.call(GETATTR, Encoder::new().opaque(&self.handle))?;
+        let mut attributes = Decoder::new(&attributes);
+        // The type, the mode, the link count, the owner and the group.
+        attributes.fixed::<20>()?;
+        Ok(attributes.u64()?)
     }
 
     /// Writes at the start of the file, without a commit. Returns the write verifier.
