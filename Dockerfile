@@ -1,6 +1,6 @@
 # Builds the image that `cargo xtask image` writes:
-#   docker build --tag holdfast.test/holdfast:0.3.0 .
-#   docker buildx build --platform linux/amd64,linux/arm64 --tag REGISTRY/holdfast:0.3.0 --push .
+#   docker build --tag holdfast.test/holdfast:0.4.0 .
+#   docker buildx build --platform linux/amd64,linux/arm64 --tag REGISTRY/holdfast:0.4.0 --push .
 # The build stage runs natively and cross-compiles, so no emulator is needed.
 FROM --platform=$BUILDPLATFORM docker.io/library/rust:1-bookworm AS build
 ARG BUILDARCH
@@ -14,7 +14,7 @@ WORKDIR /source
 COPY . .
 RUN cargo xtask image --arch "$TARGETARCH" --files /image
 
-# The optional image of SMB gateways: docker build --target samba --tag holdfast.test/holdfast-samba:0.3.0 .
+# The optional image of SMB gateways: docker build --target samba --tag holdfast.test/holdfast-samba:0.4.0 .
 FROM docker.io/library/debian:bookworm-slim AS samba
 RUN apt-get update && apt-get install --yes --no-install-recommends samba samba-vfs-modules libnss-wrapper && \
     rm -r /var/lib/apt/lists

@@ -622,7 +622,7 @@ spec:
       terminationGracePeriodSeconds: 90
       containers:
         - name: driver
-          image: holdfast.test/holdfast:0.3.0
+          image: holdfast.test/holdfast:0.4.0
           imagePullPolicy: IfNotPresent
           command:
             - holdfast
@@ -697,7 +697,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: driver
-          image: holdfast.test/holdfast:0.3.0
+          image: holdfast.test/holdfast:0.4.0
           imagePullPolicy: IfNotPresent
           command: [holdfast, operator, claims, --endpoint=/csi/csi.sock]
           env:
@@ -816,7 +816,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator
-          image: holdfast.test/holdfast:0.3.0
+          image: holdfast.test/holdfast:0.4.0
           imagePullPolicy: IfNotPresent
           command: [holdfast, operator, run]
           env:
@@ -825,8 +825,8 @@ spec:
             - {name: HOLDFAST_FAILOVER, value: "true"}
             - {name: HOLDFAST_DRAIN_PROTECTION, value: "true"}
             # Settings for the pods that the operator creates.
-            - {name: HOLDFAST_IMAGE, value: "holdfast.test/holdfast:0.3.0"}
-            - {name: HOLDFAST_SAMBA_IMAGE, value: "holdfast.test/holdfast-samba:0.3.0"}
+            - {name: HOLDFAST_IMAGE, value: "holdfast.test/holdfast:0.4.0"}
+            - {name: HOLDFAST_SAMBA_IMAGE, value: "holdfast.test/holdfast-samba:0.4.0"}
             - {name: HOLDFAST_IMAGE_PULL_POLICY, value: IfNotPresent}
             - {name: HOLDFAST_PULL_SECRETS, value: ""}
             - {name: HOLDFAST_ARCHITECTURES, value: "amd64"}

@@ -1,4 +1,4 @@
-# Makes a release from a tag such as v0.3.0. docs/releasing.md has the procedure and the settings.
+# Makes a release from a tag such as v0.4.0. docs/releasing.md has the procedure and the settings.
 name: release
 
 on:

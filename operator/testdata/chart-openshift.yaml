@@ -663,7 +663,7 @@ spec:
       terminationGracePeriodSeconds: 90
       containers:
         - name: driver
-          image: holdfast.test/holdfast:0.3.0
+          image: holdfast.test/holdfast:0.4.0
           imagePullPolicy: IfNotPresent
           command:
             - holdfast
@@ -735,7 +735,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: driver
-          image: holdfast.test/holdfast:0.3.0
+          image: holdfast.test/holdfast:0.4.0
           imagePullPolicy: IfNotPresent
           command: [holdfast, operator, claims, --endpoint=/csi/csi.sock]
           env:
@@ -851,7 +851,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator
-          image: holdfast.test/holdfast:0.3.0
+          image: holdfast.test/holdfast:0.4.0
           imagePullPolicy: IfNotPresent
           command: [holdfast, operator, run]
           env:
@@ -860,8 +860,8 @@ spec:
             - {name: HOLDFAST_FAILOVER, value: "true"}
             - {name: HOLDFAST_DRAIN_PROTECTION, value: "true"}
             # Settings for the pods that the operator creates.
-            - {name: HOLDFAST_IMAGE, value: "holdfast.test/holdfast:0.3.0"}
-            - {name: HOLDFAST_SAMBA_IMAGE, value: "holdfast.test/holdfast-samba:0.3.0"}
+            - {name: HOLDFAST_IMAGE, value: "holdfast.test/holdfast:0.4.0"}
+            - {name: HOLDFAST_SAMBA_IMAGE, value: "holdfast.test/holdfast-samba:0.4.0"}
             - {name: HOLDFAST_IMAGE_PULL_POLICY, value: IfNotPresent}
             - {name: HOLDFAST_PULL_SECRETS, value: ""}
             - {name: HOLDFAST_ARCHITECTURES, value: "amd64"}
@@ -1124,7 +1124,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: write
-      image: holdfast.test/holdfast:0.3.0
+      image: holdfast.test/holdfast:0.4.0
       imagePullPolicy: IfNotPresent
       command: [sh, -ec, "echo holdfast | dd of=/data/test conv=fsync"]
       securityContext:
@@ -1165,7 +1165,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: read
-      image: holdfast.test/holdfast:0.3.0
+      image: holdfast.test/holdfast:0.4.0
       imagePullPolicy: IfNotPresent
       command: [sh, -ec, "test \"$(cat /data/test)\" = holdfast"]
       securityContext:
@@ -1212,7 +1212,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: apply-crds
-          image: holdfast.test/holdfast:0.3.0
+          image: holdfast.test/holdfast:0.4.0
           imagePullPolicy: IfNotPresent
           command: [holdfast, operator, apply-crds]
           env:
@@ -1262,7 +1262,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: may-uninstall
-          image: holdfast.test/holdfast:0.3.0
+          image: holdfast.test/holdfast:0.4.0
           imagePullPolicy: IfNotPresent
           command: [holdfast, operator, may-uninstall]
           env:

@@ -29,7 +29,7 @@ const PACKAGES: &[setup::Package] =
     &[("docker-registry", &["/usr/bin/docker-registry"]), ("skopeo", &["/usr/bin/skopeo"])];
 
 /// The commit of the previous release, and the tag that its chart asks for.
-const PREVIOUS: (&str, &str) = ("9d007024", "0.1.0");
+const PREVIOUS: (&str, &str) = ("9211baad", "0.3.0");
 
 /// The registry's user, with the bcrypt hash of [`PASSWORD`].
 const USERS: &str = "publisher:$2b$04$2flTxkXkAeb.B08Rh89boubhOqwSy8d5QVSYHLTpC0B3kldPJyMBm\n";
