@@ -24,6 +24,8 @@ use store::{
 use tokio::sync::watch;
 use types::{Epoch, FragmentId, GroupId};
 
+use crate::slow::Pace;
+
 /// A disk is trusted again after this many watchdog ticks (five minutes) without a hang. That is sooner than
 /// its slots are reassigned to other disks.
 const TRUSTED_AFTER: u32 = 300;
@@ -57,9 +59,10 @@ impl Watchdog {
         let (tell_cluster, health_in_cluster) = Health::new();
         let is_avoided = Arc::clone(&health_in_cluster.has_hung);
         let body = move || {
-            let mut ticks_since = 0;
+            let (mut ticks_since, mut pace) = (0, Pace::of(&path));
             while stopped.recv_timeout(FileDisk::TICK) == Err(RecvTimeoutError::Timeout) {
-                let Some((is_hung, waited)) = disk.upgrade().map(|disk| (disk.tick(), disk.longest_wait()))
+                let Some((is_hung, waited, operations)) =
+                    disk.upgrade().map(|disk| (disk.tick(), disk.longest_wait(), disk.take_operations()))
                 else {
                     return;
                 };
@@ -68,6 +71,7 @@ impl Watchdog {
                     has_hung.store(is_hung, Ordering::Relaxed);
                 }
                 let stalls = waited >= STALLED_AFTER;
+                pace.note(!waited.is_zero() && !stalls, operations);
                 is_avoided.store(stalls || has_hung.load(Ordering::Relaxed), Ordering::Relaxed);
                 if tell_cluster.send_if_modified(|now| std::mem::replace(now, stalls) != stalls) && stalls {
                     tracing::warn!(path = %path.display(), ?waited, "disk I/O has stalled");

@@ -10,7 +10,7 @@
 //! | `sysfs` | the class of a device, and what it is part of |
 //! | `storage_network` | the agent's second address |
 //! | `disks` | creates, formats, grows and opens the planned disks |
-//! | `agent`, `driving`, `hang` | the open disks, their I/O threads, and detection of hung I/O |
+//! | `agent`, `driving`, `hang`, `slow` | the open disks, their I/O threads, and detection of hung and slow I/O |
 //! | `keep_free` | shrinks disk files whose filesystems run short |
 //! | `report` | the disks in the status document |
 //! | `offline` | read-only access to the disks of a stopped data directory |
@@ -25,6 +25,7 @@ pub mod offline;
 pub mod plan;
 mod report;
 pub mod server;
+mod slow;
 mod storage_network;
 mod sysfs;
 #[cfg(test)]

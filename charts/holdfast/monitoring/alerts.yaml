@@ -158,6 +158,17 @@ groups:
             Run `holdfast doctor --data DIR --check disks`.
           runbook_url: docs/operate/runbooks.md#holdfastdevicefailed
 
+      - alert: HoldfastDiskSlow
+        expr: holdfast_slow_disks > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A data disk is slow.
+          description: >-
+            A disk on {{ or $labels.pod_node $labels.instance }} is busy with very few operations, and delays writes.
+            Run `holdfast doctor --data DIR --check disks`.
+          runbook_url: docs/operate/runbooks.md#holdfastdiskslow
+
       - alert: HoldfastNearFull
         expr: |
           max by (job, device, disk_node) (

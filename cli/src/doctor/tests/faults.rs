@@ -256,6 +256,9 @@ pub const ALL: &[Fault] = &[
     ("filesystems Warning [db web]", "ssh n1 df", |w| {
         w.client().filesystem_problems = vec![Problem::new(Code::VolatileStorage, "in memory")]
     }),
+    ("disks Warning []", "ssh n1 iostat", |w| {
+        w.client().filesystem_problems = vec![Problem::new(Code::DiskSlow, "slow")]
+    }),
     ("filesystems Warning []", "ssh n1 df", |w| {
         w.client().filesystem_problems = vec![Problem::new(Code::DiskCannotGrow, "18% stay free")]
     }),

@@ -1,4 +1,4 @@
-//! What is wrong with the filesystems under this process: they are in memory, or too full for a disk file to grow.
+//! What is wrong with the filesystems under this process: they are in memory, slow, or too full for a disk file to grow.
 
 use std::path::Path;
 
@@ -22,6 +22,17 @@ pub fn report(code: Code, messages: impl IntoIterator<Item = String>) {
     }
     known.retain(|problem| problem.code != code);
     known.extend(current);
+}
+
+/// Adds one problem and logs it, or removes it.
+pub fn set(problem: &Problem, exists: bool) {
+    let mut known = PROBLEMS.lock();
+    if !exists {
+        known.retain(|other| other != problem);
+    } else if !known.contains(problem) {
+        tracing::warn!("{}", problem.message);
+        known.push(problem.clone());
+    }
 }
 
 /// Reports those of the paths that are in memory.

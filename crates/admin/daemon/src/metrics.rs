@@ -186,6 +186,13 @@ fn registry(report: &Report) -> Registry {
         "1 if the status warns that data or metadata is stored in memory",
         volatile,
     );
+    let slow = Gauge::<i64>::default();
+    slow.set(report.problems.iter().filter(|problem| problem.code == Code::DiskSlow).count() as i64);
+    registry.register(
+        "slow_disks",
+        "Data disks of this process that are busy with very few operations",
+        slow,
+    );
     let ready = Gauge::<i64>::default();
     ready.set(i64::from(report.state == UpState::Ready));
     registry.register("ready", "1 if the process is ready for reads and writes", ready);

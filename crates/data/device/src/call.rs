@@ -18,7 +18,7 @@ impl Shared {
     /// callers are waiting for one, returns the next flush to run.
     pub(crate) fn complete(&self, mut request: Request) -> Option<Request> {
         let result = self.refusal().and_then(|()| {
-            let _in_kernel = self.hangs.begin();
+            let _in_kernel = self.hangs.begin(request.len);
             self.serve(&mut request)
         });
         self.finish(request, result)

@@ -222,6 +222,11 @@ impl FileDisk {
         FileDisk::TICK * self.shared.hangs.oldest() as u32
     }
 
+    /// Returns the number of operations since the last call. A long transfer counts as several.
+    pub fn take_operations(&self) -> u64 {
+        self.shared.hangs.take_operations()
+    }
+
     /// Returns the backend in use, which is never [`Backend::Auto`].
     pub fn backend(&self) -> Backend {
         if self.ring.is_some() { Backend::IoUring } else { Backend::Threads }
@@ -260,7 +265,7 @@ impl FileDisk {
         let shared = Arc::clone(&self.shared);
         let started = self.claim.as_ref().map(File::try_clone).transpose().and_then(|claim| {
             std::thread::Builder::new().name("disk-room".into()).spawn(move || {
-                let in_kernel = shared.hangs.begin();
+                let in_kernel = shared.hangs.begin(0);
                 let changed = change(&shared);
                 drop((in_kernel, claim));
                 promise.answer(changed);

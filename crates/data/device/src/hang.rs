@@ -4,10 +4,13 @@
 //! meanwhile, so it does not mistake the pause for a hang.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// An operation counts as hung once it has been in the kernel for more than this many ticks.
 const TICKS: usize = 30;
+
+/// A longer transfer counts as several operations, as it does on cloud disks.
+const OPERATION_BYTES: u64 = 256 << 10;
 
 /// Counts a disk's operations in the kernel, grouped by the watchdog tick at which they started.
 #[derive(Default)]
@@ -16,6 +19,7 @@ pub(crate) struct Hangs {
     begun: [AtomicUsize; TICKS + 1],
     now: AtomicUsize,
     is_hung: AtomicBool,
+    operations: AtomicU64,
 }
 
 /// A guard that counts one operation as being in the kernel until it is dropped.
@@ -25,8 +29,9 @@ pub(crate) struct InKernel {
 }
 
 impl Hangs {
-    /// Records that an operation is being submitted to the kernel.
-    pub(crate) fn begin(self: &Arc<Self>) -> InKernel {
+    /// Records that an operation on `bytes` is being submitted to the kernel.
+    pub(crate) fn begin(self: &Arc<Self>, bytes: u64) -> InKernel {
+        self.operations.fetch_add(bytes.div_ceil(OPERATION_BYTES).max(1), Ordering::Relaxed);
         let tick = self.now.load(Ordering::Relaxed);
         self.begun[tick].fetch_add(1, Ordering::Relaxed);
         InKernel { hangs: Arc::clone(self), tick }
@@ -51,6 +56,11 @@ impl Hangs {
         (0..len).rfind(|age| self.begun[(now + len - age) % len].load(Ordering::Relaxed) > 0).unwrap_or(0)
     }
 
+    /// Returns the number of operations that have begun since the last call.
+    pub(crate) fn take_operations(&self) -> u64 {
+        self.operations.swap(0, Ordering::Relaxed)
+    }
+
     /// Returns whether the last tick found a hung operation.
     pub(crate) fn is_hung(&self) -> bool {
         self.is_hung.load(Ordering::Relaxed)
@@ -73,16 +83,16 @@ mod tests {
     fn an_operation_that_does_not_end_is_a_hang_until_it_does() {
         let hangs = Arc::new(Hangs::default());
         for _ in 0..3 * TICKS {
-            let _quick = hangs.begin();
+            let _quick = hangs.begin(0);
             assert!(!hangs.tick());
         }
-        let lost = hangs.begin();
+        let lost = hangs.begin(0);
         for age in 0..TICKS {
-            let _others_go_on = hangs.begin();
+            let _others_go_on = hangs.begin(0);
             assert_eq!(hangs.oldest(), age);
             assert!(!hangs.tick());
         }
-        let behind_it = hangs.begin();
+        let behind_it = hangs.begin(0);
         for _ in 0..3 * TICKS {
             assert!(hangs.tick() && hangs.is_hung());
         }

@@ -170,7 +170,13 @@ impl Core {
             return requests;
         }
         let hangs = &self.shared.hangs;
-        self.launch(in_flight, requests.into_iter().map(|request| Submitted::new(request, hangs.begin())));
+        self.launch(
+            in_flight,
+            requests.into_iter().map(|request| {
+                let in_kernel = hangs.begin(request.len);
+                Submitted::new(request, in_kernel)
+            }),
+        );
         Vec::new()
     }
 
@@ -327,7 +333,7 @@ mod tests {
         buf.fill(7);
         let waiter = Waiter::Write(Durability::Buffered, promise);
         let request = Request { busy: BUSY_MAX, ..Request::new(waiter, 4096, vec![buf], IoClass::Write) };
-        let slot = ring.core.in_flight().put(Submitted::new(request, shared.hangs.begin()));
+        let slot = ring.core.in_flight().put(Submitted::new(request, shared.hangs.begin(4096)));
         ring.core.handle_completion(slot, -i64::from(libc::EAGAIN));
         let polled = answer.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
         assert!(

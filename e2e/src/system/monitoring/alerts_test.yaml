@@ -74,6 +74,17 @@ tests:
       - {expr: *firing, eval_time: 7m, exp_samples: [{labels: '{alertname="HoldfastMetadataNearFull"}', value: 1}]}
       - {expr: *firing, eval_time: 10m}
 
+  - name: a data disk is slow
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_slow_disks{job="holdfast", instance="a0"}', values: 0x4 1x11 0x4}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 14m}
+      - {expr: *firing, eval_time: 15m, exp_samples: [{labels: '{alertname="HoldfastDiskSlow"}', value: 1}]}
+      - {expr: *firing, eval_time: 17m}
+
   - name: the disk of a replica is slow, and then hangs
     interval: 1m
     input_series:

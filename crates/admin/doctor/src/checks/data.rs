@@ -113,6 +113,7 @@ pub(super) fn copies(facts: &Facts<'_>, found: &mut Vec<Draft>) {
 }
 
 pub(super) fn disks(facts: &Facts<'_>, found: &mut Vec<Draft>) {
+    super::filesystems::slow_disks(facts, found);
     let Some(report) = &facts.overview.report else { return };
     for disk in report.disks.iter().filter(is_unavailable) {
         let (advice, command) = remedy(facts, disk);

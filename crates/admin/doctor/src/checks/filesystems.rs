@@ -1,4 +1,4 @@
-//! Directories that are in memory, and disk files that cannot grow.
+//! Directories that are in memory, disk files that cannot grow, and slow disks.
 
 use status::finding::Severity::Warning;
 use status::problem::Code;
@@ -33,5 +33,20 @@ pub(super) fn filesystems(facts: &Facts<'_>, found: &mut Vec<Draft>) {
                 claims,
             });
         }
+    }
+}
+
+pub(super) fn slow_disks(facts: &Facts<'_>, found: &mut Vec<Draft>) {
+    for (member, stats) in facts.reporting() {
+        let slow = stats.filesystem_problems.iter().filter(|problem| problem.code == Code::DiskSlow);
+        found.extend(slow.map(|problem| Draft {
+            code: problem.code,
+            severity: Warning,
+            summary: format!("on {}, {}", member.node, problem.message),
+            cause: "the device is throttled, failing or used by other programs; writes with a copy on it wait for it".into(),
+            advice: format!("remove the cause, or move its data away with `{}`", facts.holdfast("disk drain DISK")),
+            command: facts.on_node(&member.node, "iostat -x 1 5"),
+            claims: Vec::new(),
+        }));
     }
 }

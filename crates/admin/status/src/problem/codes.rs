@@ -88,6 +88,8 @@ codes! {
     VolatileStorage = "volatile-storage",
     /// A disk file cannot grow, because it leaves the rest of its filesystem to other programs.
     DiskCannotGrow = "disk-cannot-grow",
+    /// A data disk is busy with very few operations.
+    DiskSlow = "disk-slow",
 
     // Metadata
     /// This replica follows the leader, whose address is the subject. This is no fault.
