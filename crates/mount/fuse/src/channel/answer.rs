@@ -53,6 +53,7 @@ impl From<&Op> for OpClass {
             Op::OpenDir { ino } => OpClass::OpenDir(*ino),
             Op::Fsync { .. } | Op::FsyncDir { .. } | Op::SyncFs => OpClass::Sync,
             Op::Open { .. } => OpClass::Finish,
+            Op::Write { flags, .. } if flags.write_back => OpClass::Finish,
             op if op.is_non_idempotent() => OpClass::Change,
             _ => OpClass::Finish,
         }
@@ -203,5 +204,21 @@ impl Answer for Reply {
         if self.claim_reply() {
             self.connection.reply(&self.ticket, Err(error));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vfs::{Handle, WriteFlags};
+
+    use super::{Ino, Op, OpClass};
+
+    #[test]
+    fn dirty_pages_are_written_even_if_their_caller_is_gone() {
+        let class = |write_back| {
+            let flags = WriteFlags { write_back, ..WriteFlags::default() };
+            OpClass::from(&Op::Write { ino: Ino(2), handle: Handle(1), offset: 0, data: vec![1], flags })
+        };
+        assert_eq!((class(true), class(false)), (OpClass::Finish, OpClass::Change));
     }
 }

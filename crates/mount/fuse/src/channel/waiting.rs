@@ -23,7 +23,8 @@
 //!   started and what its result is.
 //! - A wait for a file lock is passed there on every signal, because fcntl(2) and flock(2) are documented to be
 //!   interruptible.
-//! - Closing a file always runs to completion.
+//! - Closing a file always runs to completion. So does a write of dirty pages: it names whichever thread started the
+//!   write-back, and the kernel drops the data if it fails.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
