@@ -71,6 +71,8 @@ pub(super) struct Group {
     pub(super) is_looked_up: Cell<bool>,
     /// The cookie of the last name whose inode was prefetched, on a shared mount.
     pub(super) prefetched: Cell<u64>,
+    /// How many more lookups ask for no leases on other names.
+    pub(super) prefetch_pause: Cell<u8>,
     /// Lookups that missed a name although the beginning of the directory was known, on a shared mount.
     pub(super) missed_names: Cell<u32>,
     bytes: usize,

@@ -14,6 +14,10 @@ use crate::{CallError, SessionError};
 /// sent to the service instead.
 const ACQUISITIONS_MAX: u32 = 3;
 
+/// How many lookups in a directory ask only for their own lease after one was refused. Refusals are not cached, so each
+/// lookup among the files of a stalled writer would otherwise ask for all of them again.
+const PREFETCH_PAUSE: u8 = 64;
+
 impl WriteBackClient {
     /// Has the service answer a query about `ino`, without taking a lease or filling the cache. For rows that are read once.
     pub async fn read_uncached(&self, ino: types::Ino, query: Query) -> Result<Answer, SessionError> {
@@ -60,13 +64,21 @@ impl WriteBackClient {
                 Look::Missing(Missing::Unleased(of)) => {
                     acquisitions += 1;
                     let is_worth_it = acquisitions <= ACQUISITIONS_MAX;
-                    let siblings = if is_worth_it && of != ino {
-                        self.siblings(&state, &query, &mut fetched)?
-                    } else {
-                        Vec::new()
-                    };
+                    let is_lookup = matches!(query, Query::Lookup { .. });
+                    let siblings =
+                        if is_worth_it && of != ino && !(is_lookup && self.skips_prefetch(&state, ino)) {
+                            self.siblings(&state, &query, &mut fetched)?
+                        } else {
+                            Vec::new()
+                        };
                     drop(state);
                     if !is_worth_it || !Box::pin(self.lease_for_reading(of, &siblings)).await? {
+                        if is_lookup
+                            && !siblings.is_empty()
+                            && let Some(group) = self.lock().await.cache.group(ino, self.queue.acked())
+                        {
+                            group.prefetch_pause.set(PREFETCH_PAUSE);
+                        }
                         return Box::pin(self.read_directly(ino, query)).await;
                     }
                 }
@@ -94,6 +106,12 @@ impl WriteBackClient {
                 }
             }
         }
+    }
+
+    /// Counts one lookup against the directory's [`PREFETCH_PAUSE`].
+    fn skips_prefetch(&self, state: &State, directory: types::Ino) -> bool {
+        let pause = state.cache.group(directory, self.queue.acked()).map(|group| &group.prefetch_pause);
+        pause.is_some_and(|pause| pause.replace(pause.get().saturating_sub(1)) > 0)
     }
 
     /// Runs a query over the cache.
