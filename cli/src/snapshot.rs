@@ -31,7 +31,7 @@ pub fn run(args: &SnapshotArgs) -> anyhow::Result<ExitCode> {
                 let taken = snapshots(&server, SnapshotRequest::Create { name, volumes }).await?;
                 for snapshot in taken.iter().filter(|snapshot| !snapshot.flushed) {
                     note(format_args!(
-                        "a mount of volume {} did not respond, so the snapshot lacks the writes that it had not synced",
+                        "a mount of volume {} did not respond or could not store data, so the snapshot lacks the writes that it had not synced",
                         snapshot.volume
                     ));
                 }

@@ -116,7 +116,9 @@ fn warn(text: impl ToString) {
 }
 
 fn warn_unflushed(id: &str) {
-    warn(format_args!("a mount did not respond, so backup {id} lacks the writes that it had not synced"));
+    warn(format_args!(
+        "a mount did not respond or could not store data, so backup {id} lacks the writes that it had not synced"
+    ));
 }
 
 /// Prints one line for each field that has a value.

@@ -185,7 +185,7 @@ fn status(snapshot: &Snapshot, done: &Result<Members, MetadataError>, cluster: &
             Some((error.reason(), error.to_string()))
         }
     };
-    let unflushed = "a node did not respond, so the snapshot lacks the writes that this node had not synced";
+    let unflushed = "a node did not respond or could not store data, so the snapshot lacks the writes that this node had not synced";
     let warning = status.members.iter().any(|member| !member.flushed).then(|| unflushed.to_owned());
     status.message = problem.as_ref().map(|(_, message)| message.clone()).or(warning);
     let is_ready = problem.is_none();

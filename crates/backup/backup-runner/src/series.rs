@@ -90,7 +90,7 @@ impl Context {
         let unreadable_files = manifest.volumes.iter().map(|volume| volume.unreadable_files).sum();
         let unflushed = manifest.is_unflushed;
         if unflushed {
-            tracing::warn!(plan = plan.name, id = %name.id, "a mount did not respond, so the backup lacks its unsynced writes");
+            tracing::warn!(plan = plan.name, id = %name.id, "a mount did not respond or could not store data, so the backup lacks its unsynced writes");
         }
         tracing::info!(plan = plan.name, id = %name.id, seconds, uploaded_bytes, unreadable_files, warning, "took a volume backup");
         let backup = LastBackup {

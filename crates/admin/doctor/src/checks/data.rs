@@ -36,7 +36,9 @@ fn name_of(disk: &DiskReport) -> String {
 fn remedy(facts: &Facts<'_>, disk: &DiskReport) -> (String, String) {
     let retire = facts.holdfast(&format!("disk fail {}", disk.uuid));
     if disk.state == DiskState::Failed {
-        return ("retire the disk, which rebuilds its data on the others, and replace it".into(), retire);
+        let advice = "read the kernel log of its node: a disk that only hangs returns by itself; retire a broken one, which \
+                      rebuilds its data on the others, and replace it";
+        return (advice.into(), retire);
     }
     let advice = format!(
         "bring back every disk that is away; if this one is gone for good, retire it with `{retire}`"

@@ -53,7 +53,7 @@ fn problem(facts: &Facts<'_>, holder: &LateHolderReport) -> Draft {
             "{node} has not stored its writes to {files} of {title} for {waited}; other nodes wait for their content"
         ),
         Some(LateOutcome::Fenced) if has_stalled => {
-            format!("{node} was fenced {ago} ago, and lost its unsynced writes to {files} of {title}")
+            format!("{node} was fenced {ago} ago, and lost any unsynced writes to {files} of {title}")
         }
         Some(LateOutcome::Closed) if has_stalled => format!(
             "the session of {node} ended {ago} ago, and may have lost unsynced writes to {files} of {title}"

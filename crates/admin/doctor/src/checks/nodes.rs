@@ -161,7 +161,8 @@ pub(super) fn certificates(facts: &Facts<'_>, found: &mut Vec<Draft>) {
 pub(super) fn versions(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let heard = || facts.overview.members().filter(|member| !member.silent);
     let mut releases: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for member in heard() {
+    // A process that has just started has sent no statistics yet. Release 0.1.0 never does.
+    for member in heard().filter(|member| member.stats.is_some() || member.level == 0) {
         let version = member.stats.as_ref().map_or("0.1.0", |stats| &stats.version);
         releases.entry((member.level, numbers(version), version)).or_default().push(member);
     }

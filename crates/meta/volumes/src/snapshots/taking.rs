@@ -131,7 +131,7 @@ pub(crate) async fn flush(service: &dyn MetaService, entry: &Entry) -> Done<bool
         _ => {
             tracing::warn!(
                 volume = name,
-                "a mount did not respond; the snapshot lacks the writes that it has not synced"
+                "a mount did not respond or could not store data; the snapshot lacks the writes that it has not synced"
             );
             Ok(false)
         }
