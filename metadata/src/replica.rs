@@ -120,10 +120,11 @@ impl Replica {
         &self.0.disks
     }
 
-    /// The disks of the members, by their IDs. Only the leader knows those of others.
+    /// The disks of the members, by their IDs. A follower that has a leader knows only its own.
     pub(crate) fn known_disks(&self) -> BTreeMap<u64, MetadataDisk> {
         let mut all = self.disks().all(self.id());
-        if self.standing().borrow().leads.is_none() {
+        let standing = self.standing().borrow().clone();
+        if standing.leads.is_none() && standing.leader.is_some() {
             all.retain(|id, _| *id == self.id());
         }
         all

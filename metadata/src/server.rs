@@ -324,7 +324,7 @@ impl StatusSource for MetadataPages {
             else {
                 let (state, standing) = replicas::state_of_follower(&self.replica);
                 // With a hung disk it hears no leader, even if there is one.
-                let standing = Some(standing).filter(|_| !metadata.disks().iter().any(|disk| disk.is_hung()));
+                let standing = Some(standing).filter(|_| !metadata.disk.iter().any(|disk| disk.is_hung()));
                 let (data, warning) = about::seen_by_follower(&self.replica);
                 let refused = self.common.refusals.counts();
                 let report = Report { state, data, metadata: Some(metadata), refused, ..process }

@@ -38,7 +38,7 @@ const HAND_OVER_PAUSE: Duration = Duration::from_secs(10);
 /// What one replica knows about the disks of its group.
 pub(crate) struct Disks {
     pub(crate) own: Arc<Disk>,
-    /// The last answers of the others, by their IDs; only the leader asks.
+    /// The last answers of the others, by their IDs; it asks only while it leads, or hears no leader.
     others: Mutex<BTreeMap<u64, MetadataDisk>>,
     /// The addresses of the replicas that stretch mode lets lead; `None` while it is off.
     allowed: Mutex<Option<Vec<String>>>,
@@ -94,7 +94,8 @@ impl Disks {
         let mut hand_over_at = Instant::now();
         while partition.stopped().is_none() {
             meta_raft::sleep(INTERVAL).await;
-            if partition.standing().borrow().leads.is_none() {
+            let leads = partition.standing().borrow().leads.is_some();
+            if !leads && partition.standing().borrow().leader.is_some() {
                 self.others.lock().clear();
                 continue;
             }
@@ -104,7 +105,7 @@ impl Disks {
             *self.others.lock() = answers.into_iter().flatten().collect();
             let own = self.own.report();
             let successors = successors(&own, &self.candidates(&partition, &space));
-            if !successors.is_empty() && Instant::now() >= hand_over_at {
+            if leads && !successors.is_empty() && Instant::now() >= hand_over_at {
                 let MetadataDisk { path, device, latency_microseconds, waiting_ms, .. } = own;
                 tracing::warn!(
                     path,

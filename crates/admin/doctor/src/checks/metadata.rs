@@ -177,7 +177,12 @@ fn leaderless(facts: &Facts<'_>) -> Option<Draft> {
         severity: Failure,
         summary: "this metadata replica has no leader; without one, all file operations wait".into(),
         cause: report.why.clone()?,
-        advice: format!("{RESTORE_MAJORITY}; run the command on each of {hosts}"),
+        advice: match metadata.replicas.iter().any(ReplicaReport::has_hung_disk) {
+            true => format!(
+                "repair the metadata disks that hang, and run the command where one of {hosts} is stopped"
+            ),
+            false => format!("{RESTORE_MAJORITY}; run the command on each of {hosts}"),
+        },
         command: "systemctl start holdfast-metadata".into(),
         claims: facts.all_claims(),
     })
