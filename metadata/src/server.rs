@@ -3,6 +3,7 @@
 mod admin;
 pub mod caches;
 mod client_names;
+mod directories;
 mod handlers;
 mod issuer;
 mod joining;
@@ -12,7 +13,6 @@ mod peers;
 pub mod standalone;
 mod stretch;
 mod superseded;
-mod volatile;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -115,7 +115,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let metrics = options.metrics.map(bind_metrics).transpose()?;
     let mut dir = open_data_dir(&options.data, &name, node_number(&name))?;
     superseded::refuse(&dir)?;
-    volatile::check(options, &dir, has_begun)?;
+    directories::check(options, &dir, has_begun)?;
     let starting = Starting::announce(&dir, "opening the metadata");
     let cluster = dir.identity().cluster;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
@@ -364,7 +364,7 @@ impl StatusSource for MetadataPages {
             let all_partitions = metadata.partitions.iter().flat_map(|all| &all.partitions);
             problems.extend(all_partitions.filter_map(PartitionReport::to_problem));
             problems.extend(nodes.storage_network_problems());
-            problems.extend(volatile::of_members(&nodes.members().all()));
+            problems.extend(directories::of_members(&nodes.members().all()));
             for agent in &agents {
                 problems.extend(agent.refused.iter().map(|why| {
                     let message = format!("a disk of {} is not used: {why}", agent.name);

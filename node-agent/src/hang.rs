@@ -250,6 +250,10 @@ impl<S: FragmentStore> FragmentStore for Watched<S> {
         self.store.space()
     }
 
+    fn shortfall(&self) -> u64 {
+        self.store.shortfall()
+    }
+
     fn grown_space(&self) -> Space {
         self.store.grown_space()
     }

@@ -71,7 +71,12 @@ fn late_report(LateHolder { volume, node, late, stalled, ended }: LateHolder) ->
 /// The state of the disks, as it matters to the trash.
 pub(super) fn disk_space(driver: &placement::Driver) -> volumes::DiskSpace {
     let (available, has_all_disks) = driver.usable_space();
-    volumes::DiskSpace { available, has_all_disks, stalled: driver.stalled_volumes() }
+    volumes::DiskSpace {
+        available,
+        has_all_disks,
+        shortfall: driver.shortfall(),
+        stalled: driver.stalled_volumes(),
+    }
 }
 
 impl Backend {

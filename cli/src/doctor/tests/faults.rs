@@ -259,7 +259,7 @@ pub const ALL: &[Fault] = &[
     ("disks Warning []", "ssh n1 iostat", |w| {
         w.client().filesystem_problems = vec![Problem::new(Code::DiskSlow, "slow")]
     }),
-    ("filesystems Warning []", "ssh n1 df", |w| {
+    ("filesystems Failure []", "ssh n1 df", |w| {
         w.client().filesystem_problems = vec![Problem::new(Code::DiskCannotGrow, "18% stay free")]
     }),
     ("kernels Failure [db]", "kubectl drain n1", |w| w.client().kernel = "5.4.0-42-generic".into()),

@@ -81,7 +81,7 @@ pub struct ZoneReport {
     pub leads: bool,
     /// Whether it has no complete copy of some data that it should have.
     pub is_behind: bool,
-    /// Whether too few of its disks are in use for it to write some redundancy without the other data center.
+    /// Whether too few of its disks are in use and have room for it to write some redundancy without the other data center.
     pub cannot_write_alone: bool,
 }
 
@@ -98,7 +98,7 @@ impl ZoneReport {
         if nodes_online < nodes.min(Stretch::COPIES_PER_ZONE) {
             lacks.push(format!("{nodes_online} of {nodes} storage nodes online"));
         } else if self.cannot_write_alone && nodes >= Stretch::COPIES_PER_ZONE {
-            lacks.push("too few disks in use to write on its own".to_owned());
+            lacks.push("too few disks in use, or with room, to write on its own".to_owned());
         }
         if replicas_online < replicas.min(Stretch::REPLICAS / 2) {
             lacks.push(format!("{replicas_online} of {replicas} metadata replicas online"));

@@ -424,6 +424,20 @@ impl Driver {
         self.presence().stores()
     }
 
+    /// How many bytes must be deleted before [`Driver::usable_space`] grows, because disk files return them to their
+    /// filesystems.
+    pub fn shortfall(&self) -> u64 {
+        let view = self.view();
+        let of_node = |disks: Vec<&crate::view::DiskView>| {
+            let usable = disks.into_iter().filter(|disk| disk.works && view.is_in_use(disk));
+            usable.map(|disk| disk.store.as_ref().map_or(0, |store| store.shortfall())).min()
+        };
+        let mut nodes: Vec<u64> = view.disks_by_node().into_iter().filter_map(of_node).collect();
+        nodes.sort_unstable();
+        let widest = view.schemes.iter().rfind(|scheme| !scheme.is_coded());
+        nodes.into_iter().take(widest.map_or(1, |widest| widest.width())).max().unwrap_or(0)
+    }
+
     /// The space of the working disks, as the volumes with the most copies can use it, and whether those are all
     /// disks that hold data.
     pub fn usable_space(&self) -> (store::Space, bool) {

@@ -315,6 +315,12 @@ pub trait FragmentStore: Send + Sync + 'static {
         self.space()
     }
 
+    /// Returns how many bytes the disk file's filesystem lacks of the share that must stay free. Deletions make room
+    /// on the disk only after they have freed this much.
+    fn shortfall(&self) -> u64 {
+        0
+    }
+
     /// Preallocates more of a growing disk file, which increases its free space. Returns `false` if it cannot
     /// grow. Dropping the future is safe.
     fn grow(&self) -> StoreFuture<bool> {

@@ -567,6 +567,10 @@ impl FragmentStore for Store {
         self.shared.space_of(self.shared.alloc.free() * BLOCK, self.shared.index_room())
     }
 
+    fn shortfall(&self) -> u64 {
+        self.shared.shortfall()
+    }
+
     fn grown_space(&self) -> Space {
         self.shared.grown_space()
     }

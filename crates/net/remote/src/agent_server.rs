@@ -93,7 +93,15 @@ impl AgentServer {
             let space = store.space();
             let (total, free) = (space.total, space.free);
             let (failed, grown_free) = (store.has_failed(), store.grown_space().free);
-            DiskHead { disk: disk.0.to_vec(), total, free, failed, node: 0, grown_free }
+            DiskHead {
+                disk: disk.0.to_vec(),
+                total,
+                free,
+                failed,
+                node: 0,
+                grown_free,
+                shortfall: store.shortfall(),
+            }
         });
         disks.collect()
     }

@@ -316,6 +316,9 @@ pub(crate) struct DiskHead {
     /// Free bytes after the disk has grown to its current limit.
     #[prost(uint64, tag = "6")]
     pub grown_free: u64,
+    /// In a heartbeat: the bytes that its filesystem lacks of the share that must stay free.
+    #[prost(uint64, tag = "7")]
+    pub shortfall: u64,
 }
 
 impl DiskHead {

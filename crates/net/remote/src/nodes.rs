@@ -197,6 +197,7 @@ impl Nodes {
                 Said {
                     space: disk.space(),
                     grown: disk.grown_space(),
+                    shortfall: disk.shortfall,
                     failed: disk.failed,
                     level: call.level,
                 },

@@ -41,6 +41,8 @@ pub(crate) struct Said {
     pub(crate) space: Space,
     /// The disk's space after it has grown to its limit.
     pub(crate) grown: Space,
+    /// See [`FragmentStore::shortfall`]. Only the metadata service knows it.
+    pub(crate) shortfall: u64,
     pub(crate) failed: bool,
     /// The highest feature level that its agent supports. Only the metadata service knows it; elsewhere it is 0.
     pub(crate) level: u32,
@@ -298,6 +300,10 @@ impl FragmentStore for RemoteStore {
 
     fn space(&self) -> Space {
         self.corrected(|said| said.space)
+    }
+
+    fn shortfall(&self) -> u64 {
+        self.said().shortfall
     }
 
     fn grown_space(&self) -> Space {

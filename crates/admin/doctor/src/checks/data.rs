@@ -194,6 +194,8 @@ pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     // A rebalance cannot relieve a class or a node whose volumes may not leave it. The check `placement` reports those.
     let shortages = super::placement::shortages(facts, report);
     let full = usable().filter(|disk| capacity_warning(disk.free_bytes, disk.data_bytes).is_some());
+    let full = full
+        .filter(|disk| !disk.node.as_deref().is_some_and(|node| super::filesystems::is_cramped(facts, node)));
     for disk in full.filter(|disk| !shortages.iter().any(|shortage| shortage.covers(disk))) {
         found.push(Draft {
             code: Code::UnevenDisks,

@@ -1,6 +1,6 @@
 //! Directories that are in memory, disk files that cannot grow, and slow disks.
 
-use status::finding::Severity::Warning;
+use status::finding::Severity::{Failure, Warning};
 use status::problem::Code;
 
 use super::Draft;
@@ -10,14 +10,16 @@ pub(super) fn filesystems(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     for (member, stats) in facts.reporting() {
         let node = &member.node;
         for problem in &stats.filesystem_problems {
-            let (summary, advice, claims) = match problem.code {
+            let (severity, summary, advice, claims) = match problem.code {
                 Code::VolatileStorage => (
+                    Warning,
                     format!("a reboot of {node} erases what Holdfast stores there"),
                     "move the directory to a disk; see docs/install/directories.md#move-a-directory",
                     facts.all_claims(),
                 ),
                 Code::DiskCannotGrow => (
-                    format!("the disk file on {node} cannot grow"),
+                    Failure,
+                    format!("the disk file on {node} cannot grow, so writes that need it fail"),
                     "free space on its filesystem, or keep less free; see docs/install/directories.md#the-disk-file",
                     Vec::new(),
                 ),
@@ -25,7 +27,7 @@ pub(super) fn filesystems(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             };
             found.push(Draft {
                 code: problem.code,
-                severity: Warning,
+                severity,
                 summary,
                 cause: problem.message.clone(),
                 advice: advice.into(),
@@ -49,4 +51,10 @@ pub(super) fn slow_disks(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             claims: Vec::new(),
         }));
     }
+}
+
+/// Whether [`filesystems`] already explains why the disk file of a node is full.
+pub(super) fn is_cramped(facts: &Facts<'_>, node: &str) -> bool {
+    let own = facts.reporting().filter(|(member, _)| member.node == node);
+    own.flat_map(|(_, stats)| &stats.filesystem_problems).any(|problem| problem.code == Code::DiskCannotGrow)
 }

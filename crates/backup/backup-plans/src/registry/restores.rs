@@ -170,7 +170,12 @@ impl Registry {
             default_copies: self.driver.default_copies(),
             is_stretched: self.driver.is_stretched(),
             failure_domains: self.driver.nodes().await.map_err(unavailable)?,
-            disks: DiskSpace { available, has_all_disks, stalled: self.driver.stalled_volumes() },
+            disks: DiskSpace {
+                available,
+                has_all_disks,
+                shortfall: self.driver.shortfall(),
+                stalled: self.driver.stalled_volumes(),
+            },
             driver: Some(&self.driver),
         };
         let mut refusal = unavailable("unexpected answer to the creation of the volume");

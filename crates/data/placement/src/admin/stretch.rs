@@ -30,12 +30,18 @@ fn storage_nodes(view: &View) -> Vec<(&NodeView, Vec<&DiskView>)> {
 fn zone_report(view: &View, name: &str) -> ZoneReport {
     let mut nodes = storage_nodes(view);
     nodes.retain(|(node, _)| node.record.zone == name);
+    let is_full = |disk: &&DiskView| {
+        let space = disk.store.as_ref().map(|store| (store.grown_space(), store.shortfall()));
+        space.is_some_and(|(space, shortfall)| shortfall > 0 || space.free < extents::margin_of(space.total))
+    };
+    let with_room = nodes.iter().filter(|(_, disks)| !disks.iter().all(is_full)).count();
     ZoneReport {
         name: name.to_owned(),
         nodes: nodes.len(),
         nodes_online: nodes.iter().filter(|(_, disks)| disks.iter().any(|disk| disk.works)).count(),
         is_behind: view.groups_missing_in(name) > 0,
-        cannot_write_alone: view.schemes_unwritable_in(name) > 0,
+        cannot_write_alone: view.schemes_unwritable_in(name) > 0
+            || with_room < nodes.len().min(Stretch::COPIES_PER_ZONE),
         ..ZoneReport::default()
     }
 }

@@ -28,12 +28,17 @@ pub(super) struct Returned {
 }
 
 impl Shared {
+    /// See [`crate::FragmentStore::shortfall`].
+    pub(crate) fn shortfall(&self) -> u64 {
+        self.free_above_share().min(0).unsigned_abs()
+    }
+
     /// Returns up to one step to the filesystem, if that has less than its share free. The result is in bytes.
     pub(crate) async fn shrink(&self) -> Result<u64, IoError> {
         self.check()?;
         self.check_writable()?;
         let _one = self.room.growing.lock().await;
-        let lacking = self.free_above_share().min(0).unsigned_abs() / BLOCK;
+        let lacking = self.shortfall() / BLOCK;
         let unneeded = self.alloc.free().saturating_sub(self.room.step / CUSHION_PART);
         let (wanted, mut returned) = (lacking.min(unneeded).min(self.room.step), 0);
         for (mut rest, holes) in self.alloc.parts().into_iter().zip(&self.room.holes) {

@@ -203,7 +203,9 @@ async fn what_others_leave_is_used_and_what_has_room_keeps_it() {
     for n in 10..there + 10 {
         assert_eq!(get(&store, n).await, Ok(content(n, 0, 200_000)));
     }
+    assert_eq!(store.shortfall(), 0);
     dev.with(|fs| fs.free = 20 * MIB / BLOCK);
+    assert_eq!(store.shortfall(), 10 * MIB);
     assert!(fill(&store, there + 10, 200_000).await > there + 90);
     assert_clean(&store).await;
 }

@@ -47,6 +47,8 @@ pub struct DiskSpace {
     pub available: Space,
     /// Whether those are all disks that hold data.
     pub has_all_disks: bool,
+    /// Deleting fewer bytes makes no room, because disk files return them to filesystems that other programs have filled.
+    pub shortfall: u64,
     /// The volumes with data that stays on the disks because uploads to the bucket fail.
     pub stalled: BTreeSet<VolumeId>,
 }
@@ -169,6 +171,9 @@ impl Trash {
             };
             self.frees_space.insert(*id, frees);
             candidates.extend(frees.then_some(entry));
+        }
+        if candidates.iter().map(|entry| entry.volume.used).sum::<u64>() <= disks.shortfall {
+            return None;
         }
         let negligible = candidates.iter().map(|entry| entry.volume.used / NEGLIGIBLE_DIVISOR).sum::<u64>();
         candidates.into_iter().min_by_key(|entry| {

@@ -124,7 +124,12 @@ impl World {
 }
 
 fn disks(free: u64, has_all_disks: bool) -> crate::DiskSpace {
-    crate::DiskSpace { available: Space { total: 100 << 30, free }, has_all_disks, stalled: [].into() }
+    crate::DiskSpace {
+        available: Space { total: 100 << 30, free },
+        has_all_disks,
+        shortfall: 0,
+        stalled: [].into(),
+    }
 }
 
 fn clone(source: u32, snapshot: Option<u64>, name: &str, bytes: u64) -> Request {
@@ -383,6 +388,18 @@ async fn while_a_disk_is_away_the_trash_gives_way_only_when_the_others_are_full(
         keeper.start(Arc::clone(&world.service), move || disks(free, false));
         sleep(Duration::from_secs(60)).await;
         assert_eq!(world.is_trashed(volume).await, is_kept, "with {free} bytes free");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_trash_stays_if_other_programs_would_get_all_its_space() {
+    for (shortfall, is_kept) in [(50 << 30, true), (1, false)] {
+        let (world, keeper) = (World::new(), Keeper::default());
+        let volume = world.used_volume("a").await;
+        assert_eq!(world.ask(Request::Delete { volume }).await, Ok(Answer::Done));
+        keeper.start(Arc::clone(&world.service), move || crate::DiskSpace { shortfall, ..disks(0, true) });
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(world.is_trashed(volume).await, is_kept, "{shortfall} bytes short");
     }
 }
 

@@ -125,7 +125,12 @@ impl Known {
         link.set_storage(crate::storage_link::from_wire(&node.storage));
         let store = |disk: &DiskHead| {
             let id = disk_id(&disk.disk)?;
-            let said = Said { space: disk.space(), grown: disk.grown_space(), failed: disk.failed, level: 0 };
+            let said = Said {
+                space: disk.space(),
+                grown: disk.grown_space(),
+                failed: disk.failed,
+                ..Said::default()
+            };
             let store = match self.stores.get(&id).filter(|store| Arc::ptr_eq(store.link(), link)) {
                 Some(store) => Arc::clone(store),
                 None => RemoteStore::for_client(id, Arc::clone(link), said),
