@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum f201ad3b
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum b831fe87
 ---
 apiVersion: v1
 kind: Namespace
