@@ -203,9 +203,7 @@ async fn what_others_leave_is_used_and_what_has_room_keeps_it() {
     for n in 10..there + 10 {
         assert_eq!(get(&store, n).await, Ok(content(n, 0, 200_000)));
     }
-    assert_eq!(store.shortfall(), 0);
     dev.with(|fs| fs.free = 20 * MIB / BLOCK);
-    assert_eq!(store.shortfall(), 10 * MIB);
     assert!(fill(&store, there + 10, 200_000).await > there + 90);
     assert_clean(&store).await;
 }
@@ -231,7 +229,9 @@ async fn a_disk_leaves_a_share_free_and_returns_the_gaps_between_its_fragments()
     store.delete((0..there).filter(|n| n % 8 != 0).map(id).collect()).await.expect("delete");
     assert_eq!(store.shrink().await, Ok(0), "the space is not needed");
 
+    assert_eq!(store.shortfall(), 0);
     dev.with(|fs| fs.free = 20 * MIB / BLOCK);
+    assert_eq!(store.shortfall(), 10 * MIB);
     shrink_fully(&store).await;
     assert!((29 * MIB..=30 * MIB).contains(&dev.unreserved()), "{} bytes are free", dev.unreserved());
 
