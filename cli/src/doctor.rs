@@ -66,7 +66,7 @@ fn report(args: &DoctorArgs) -> anyhow::Result<Option<Severity>> {
     let runtime = on_this_thread()?;
     let Diagnosis { overview, mut findings, .. } = runtime.block_on(diagnose(&server));
     runtime.block_on(name_files(&server, &overview, &mut findings));
-    runtime.block_on(name_stalled_files(&server, &mut findings));
+    runtime.block_on(name_stalled_files(&server, &overview, &mut findings));
     let not_checked = checks.contains(&"readability").then(|| readability_gap(&overview)).flatten();
     findings.retain(|found| {
         args.check.is_empty() || args.check.contains(&found.check) || found.check == INCOMPLETE
@@ -103,8 +103,8 @@ async fn name_files(server: &Server, overview: &Overview, findings: &mut [Findin
     }
 }
 
-/// Adds the first few stalled files to each finding about their mount.
-async fn name_stalled_files(server: &Server, findings: &mut [Finding]) {
+/// Adds the first few stalled files of each mount to the findings about late holders of its claim.
+async fn name_stalled_files(server: &Server, overview: &Overview, findings: &mut [Finding]) {
     if findings.iter().all(|finding| finding.code != Code::LateLeaseHolder) {
         return;
     }
@@ -112,9 +112,13 @@ async fn name_stalled_files(server: &Server, findings: &mut [Finding]) {
     for holder in crate::session::late_holders(&sessions) {
         let paths: Vec<&str> =
             holder.stalled.iter().filter_map(|file| file.path.as_deref()).take(STALLED_MAX).collect();
-        let finding = findings.iter_mut().find(|finding| ::doctor::is_about_holder(finding, holder));
-        if let Some(finding) = finding.filter(|_| !paths.is_empty()) {
-            finding.cause = format!("{}; among the files: {}", finding.cause, paths.join(", "));
+        let claim = overview.claims.iter().find(|claim| claim.volume == holder.volume);
+        let Some(claim) = claim.filter(|_| !paths.is_empty()) else { continue };
+        for finding in findings.iter_mut() {
+            if finding.code == Code::LateLeaseHolder && finding.claims.contains(&claim.title()) {
+                finding.cause +=
+                    &format!("; among the files of session {}: {}", holder.session, paths.join(", "));
+            }
         }
     }
 }

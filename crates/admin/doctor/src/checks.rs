@@ -27,7 +27,7 @@ mod claims;
 mod data;
 mod filesystems;
 mod gateways;
-pub(crate) mod leases;
+mod leases;
 mod memory;
 mod metadata;
 mod metadata_disks;

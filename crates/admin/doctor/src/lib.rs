@@ -26,7 +26,6 @@ use status::overview::Overview;
 pub use crate::checks::{CHECKS, Check, INCOMPLETE, capacity_warning, examine};
 pub use crate::facts::Facts;
 pub use crate::notes::notes;
-pub use checks::leases::is_about_holder;
 
 /// The findings outside Kubernetes. [`Facts`] describes `command` and `flags`.
 pub fn of_overview(overview: &Overview, command: &str, flags: &str) -> Vec<Finding> {

@@ -33,15 +33,6 @@ pub(super) fn holders(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     found.extend(late_holders(facts).iter().filter(is_notable).map(|holder| problem(facts, holder)));
 }
 
-/// Whether `finding` is the one about this holder.
-pub fn is_about_holder(finding: &status::finding::Finding, holder: &LateHolderReport) -> bool {
-    finding.code == Code::LateLeaseHolder && finding.cause.ends_with(&of_session(holder))
-}
-
-fn of_session(holder: &LateHolderReport) -> String {
-    format!(" (session {})", holder.session)
-}
-
 fn problem(facts: &Facts<'_>, holder: &LateHolderReport) -> Draft {
     let LateHolderReport { node, volume, seconds, .. } = holder;
     let claims = facts.claims(|claim| claim.volume == *volume);
@@ -95,7 +86,7 @@ fn problem(facts: &Facts<'_>, holder: &LateHolderReport) -> Draft {
         code: Code::LateLeaseHolder,
         severity: failure_if(is_stalled),
         summary,
-        cause: cause.to_owned() + &of_session(holder),
+        cause: format!("{cause} (session {})", holder.session),
         advice,
         command,
         claims,
