@@ -147,8 +147,12 @@ fn call(send: &mpsc::UnboundedSender<(bool, oneshot::Sender<ThreadId>)>, slow: b
 fn a_waiting_thread_polls_the_tasks_of_an_executor_that_sleeps() {
     let (thread, send) = answering();
     let here = std::thread::current().id();
-    let helped = (0..1_000).filter(|_| call(&send, false) == here).count();
-    assert!(helped > 0, "it never slept");
+    let has_helped = (0..1_000).any(|_| {
+        // On a shared core, the next call would otherwise always come before the executor sleeps.
+        std::thread::sleep(Duration::from_millis(1));
+        call(&send, false) == here
+    });
+    assert!(has_helped, "it never slept");
     drop(send);
     thread.join().expect("it ends with its last caller");
 }
