@@ -139,6 +139,7 @@ fn snapshots(volume: &VolumeReport) -> String {
 
 fn notes(volume: &VolumeReport) -> String {
     let flags = [
+        (volume.source_unflushed, "lacks a mount's unsynced writes"),
         (volume.block, "block"),
         (volume.read_only, "read-only"),
         (volume.flattening, "flattening"),

@@ -130,6 +130,9 @@ pub struct VolumeReport {
     pub held_bytes: u64,
     /// The snapshot that it reads, as `VOLUME@SNAPSHOT`, if it is a clone that is not flattened.
     pub source: Option<String>,
+    /// That snapshot lacks the unsynced writes of a mount.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub source_unflushed: bool,
     /// It is being flattened.
     pub flattening: bool,
     /// It is being rolled back.

@@ -378,12 +378,13 @@ impl VolumeAdmin<'_> {
         self.describe(&Entry::by_id(self.service, volume.id).await?).await
     }
 
-    /// The snapshot that a clone reads.
-    async fn source(&self, Entry { catalog, .. }: &Entry) -> anyhow::Result<Option<String>> {
+    /// The snapshot that a clone reads, and whether all mounts flushed for it.
+    async fn source(&self, Entry { catalog, .. }: &Entry) -> anyhow::Result<Option<(String, bool)>> {
         let Some(id) = catalog.source.filter(|_| catalog.depth > 0) else { return Ok(None) };
         let Some(source) = Entry::get(self.service, id.volume).await? else { return Ok(None) };
         let snapshot = source.catalog.snapshots.iter().find(|snapshot| snapshot.number == id.number);
-        Ok(snapshot.map(|snapshot| format!("{}@{}", source.name(), text(&snapshot.name))))
+        Ok(snapshot
+            .map(|snapshot| (format!("{}@{}", source.name(), text(&snapshot.name)), snapshot.is_flushed)))
     }
 
     /// The report without `held_bytes`, which takes time to measure.
@@ -391,13 +392,15 @@ impl VolumeAdmin<'_> {
         let Entry { volume, catalog } = entry;
         let trash_retention_seconds = if has_level(self.service).await? { entry.trash_seconds() } else { 0 };
         let uses_trash = catalog.trashed.is_some() || !volume.is_deleted() && trash_retention_seconds > 0;
+        let (source, is_flushed) = self.source(entry).await?.unzip();
         Ok(VolumeReport {
             block: volume.options.is_block(),
             read_only: volume.options.is_read_only,
             snapshots: entry.snapshots().count() as u64,
             held_bytes: 0,
             limit_inodes: volume.inode_limit(),
-            source: self.source(entry).await?,
+            source,
+            source_unflushed: is_flushed == Some(false),
             flattening: catalog.is_flattening,
             rolling_back: catalog.is_rolling_back,
             snapshot_schedule: entry.schedule().to_string(),
