@@ -39,7 +39,7 @@ fn commands_print_json_only_with_its_exact_forms() {
 /// The key `id` of such a map would get the twin `id_exact`, whose string the map's readers reject.
 #[test]
 fn no_document_maps_chosen_names_to_integers() {
-    for (path, text) in sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/admin/status/src")) {
+    for (path, text) in sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/api/status/src")) {
         let is_map = |line: &&str| line.contains("Map<String, u") || line.contains("Map<String, i");
         let has_fixed_keys = |line: &str| line.contains("pub refused:") || line.contains("pub classes:");
         let found = text.lines().filter(is_map).find(|line| !has_fixed_keys(line));

@@ -9,7 +9,8 @@ use super::facts::Facts;
 use super::output::read_metrics;
 
 /// The directories with the product's source.
-const PRODUCT: [&str; 7] = ["cli", "client", "crates", "csi-driver", "metadata", "node-agent", "operator"];
+const PRODUCT: [&str; 8] =
+    ["cli", "client", "crates", "csi-driver", "metadata", "node-agent", "operator", "replicator"];
 
 /// Crates in those directories that are not part of the product.
 const TOOLS: [&str; 2] = ["sim", "tooling"];

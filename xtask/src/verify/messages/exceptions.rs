@@ -1,7 +1,7 @@
 //! The matches on text that the check allows.
 
 /// The one module that may look inside Holdfast's own messages, because released peers have no codes.
-pub const FALLBACK: &str = "crates/admin/status/src/released.rs";
+pub const FALLBACK: &str = "crates/api/status/src/released.rs";
 
 /// The file, the pattern as it is written there, and why rewording our messages does not affect the match.
 pub const EXCEPTIONS: &[(&str, &str, &str)] = &[
