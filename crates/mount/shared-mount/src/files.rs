@@ -12,7 +12,7 @@ impl SharedMount {
     pub(crate) async fn getattr(&self, ctx: Ctx, id: NodeId) -> Result<Outcome, Errno> {
         // A read that waits for this reply goes on to use the cached pages.
         if self.leases().is_doubtful(id.ino()) {
-            Box::pin(self.recall_pages(id)).await;
+            Box::pin(self.recall_doubtful_pages(id)).await;
         }
         let mut shown = self.shown(ctx, || Op::GetAttr { ino: id.ino() }).await?;
         if shown.attr.kind == FileKind::Directory && self.is_gated(id) {

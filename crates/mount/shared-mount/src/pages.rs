@@ -360,7 +360,12 @@ impl SharedMount {
         };
         let Some(old) = pages.with_file(id, grown_from).flatten() else { return };
         // A write of this mount may not have dropped its pages yet, and they have zeros behind the old end.
-        (self.notify)(vec![Notice::Pages(id.0, old..attr.size), Notice::Size(id.0, attr.size)]).await;
+        let mut notices = vec![Notice::Pages(id.0, old..attr.size)];
+        if self.may_have_dirty_pages(id.ino()) {
+            Box::pin(self.notify_unless_stalled(id.ino(), std::mem::take(&mut notices))).await;
+        }
+        notices.push(Notice::Size(id.0, attr.size));
+        (self.notify)(notices).await;
         // Noted only now, so that no other reply relies on a notice that is still under way.
         pages.with_file(id, |file| file.size = if file.size == old { attr.size } else { file.size });
     }

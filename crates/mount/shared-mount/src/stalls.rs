@@ -6,6 +6,7 @@
 //! stays true.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use types::{Backoff, Ino};
+use vfs::Notice;
 
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
@@ -31,7 +33,7 @@ const STALLED_PATIENCE: Duration = Duration::from_millis(20);
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(4);
 
-/// How often stalled files are checked for having been stored.
+/// How often files are checked for having been stored or marked.
 const CHECK: Duration = Duration::from_millis(50);
 
 /// The work that outlasts the return of its leases.
@@ -116,6 +118,30 @@ impl SharedMount {
         }
     }
 
+    /// Sends notices that wait for a file's dirty pages to be written. A `stat` must not wait for the disks, so this ends when
+    /// the file is marked: its background flush drops all pages.
+    pub(crate) async fn notify_unless_stalled(&self, ino: Ino, notices: Vec<Notice>) {
+        let mut sent = pin!(async { (self.notify)(notices).await });
+        while !self.leases().is_marked(ino) && timeout(CHECK, &mut sent).await.is_err() {}
+    }
+
+    /// Drops the pages under a lease that has expired. Those that may be dirty are left to the return of that lease, which
+    /// drops them or marks their file. Nobody else changes a marked file.
+    pub(crate) async fn recall_doubtful_pages(&self, id: NodeId) {
+        let (leases, ino) = (self.leases(), id.ino());
+        while self.may_have_dirty_pages(ino) && leases.is_supported() && !self.is_over() {
+            if !leases.is_doubtful(ino) {
+                return;
+            }
+            sleep(CHECK).await;
+        }
+        self.recall_pages(id).await;
+    }
+
+    pub(crate) fn may_have_dirty_pages(&self, ino: Ino) -> bool {
+        !self.mapped_for_writing(ino).is_empty()
+    }
+
     /// The dirty files among `inos` that no background flush has yet, and a flush of them that ends only with the session.
     fn flush_unmarked(&self, inos: &[Ino]) -> (Vec<Ino>, impl Future<Output = ()> + Send + use<>) {
         let (vfs, mut dirty) = (Arc::clone(&self.vfs), self.vfs.dirty_for_recall(inos));
@@ -164,7 +190,7 @@ impl SharedMount {
     }
 
     fn has_unstored_data(&self, ino: Ino) -> bool {
-        !self.mapped_for_writing(ino).is_empty() || self.vfs.is_dirty(ino)
+        self.may_have_dirty_pages(ino) || self.vfs.is_dirty(ino)
     }
 
     /// The node IDs of an inode, or of all, whose pages may be dirty.

@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use namespace::SetAttr;
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 use tokio::time::{sleep, timeout};
 use types::{Consistency, Errno, Ino};
 use vfs::{Filesystem, Handle, Op, Outcome, RenameFlags};
 
 use super::{APPEND, Mount, World, pattern};
+use crate::nodeid::NodeId;
 
 /// Virtual time, far beyond every timeout of the protocol.
 const LONG: Duration = Duration::from_secs(400);
@@ -42,7 +44,10 @@ async fn soon<T>(call: impl Future<Output = T>) -> T {
 }
 
 async fn size(mount: &Mount, ino: Ino) -> u64 {
-    soon(mount.attr(ino)).await.expect("attributes").size
+    match soon(mount.run(Op::GetAttr { ino })).await {
+        Ok(Outcome::Attr { attr, .. }) => attr.size,
+        other => panic!("{other:?}"),
+    }
 }
 
 /// Checks that a call waits for as long as the disks hang, and returns its result.
@@ -164,10 +169,9 @@ async fn a_lone_writer_with_intents_returns_the_volume_and_keeps_its_writes() {
     assert!(reader.read(buffered, 0, 1 << 20).await == Ok(pattern(100_000, 1)) && !writer.shared.is_over());
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_mapped_file_is_marked_until_the_kernel_has_written_its_pages() {
-    let (world, reader, _, _) = cut_off(&[]).await;
-    let write_back = Arc::new(tokio::sync::RwLock::new(()));
+/// A writer with a mapped page of a file. Its kernel cannot drop pages until the guard is dropped.
+async fn with_stuck_page(world: &World) -> (Mount, Ino, OwnedRwLockWriteGuard<()>) {
+    let write_back = Arc::new(RwLock::new(()));
     let lock = Arc::clone(&write_back);
     *world.page_cache.lock() = Some(Arc::new(move |notices| {
         let lock = Arc::clone(&lock);
@@ -183,8 +187,37 @@ async fn a_mapped_file_is_marked_until_the_kernel_has_written_its_pages() {
     assert_eq!(writer.write(ino, 0, b"old").await, Ok(3));
     let flags = vfs::ReadFlags { fills_pages: true, ..Default::default() };
     writer.run(Op::Read { ino, handle, offset: 0, len: 4_096, flags }).await.expect("a page");
+    (writer, ino, write_back.write_owned().await)
+}
 
-    let stuck = write_back.write().await;
+#[tokio::test(start_paused = true)]
+async fn the_writer_can_stat_a_file_whose_pages_are_stuck() {
+    let (world, reader, _, _) = cut_off(&[]).await;
+    let (writer, ino, _stuck) = with_stuck_page(&world).await;
+    // A new engine does not know what size the kernel has.
+    let forget_size = || writer.shared.pages.as_ref().expect("a page cache").note_size(NodeId(ino), 0);
+    forget_size();
+    assert_eq!(tokio::join!(size(&writer, ino), size(&reader, ino)), (3, 3));
+    assert!(writer.shared.leases().is_marked(ino));
+    forget_size();
+    let found = soon(writer.run(Op::Lookup { parent: Ino::ROOT, name: "mapped".into() })).await;
+    assert!(matches!(found, Ok(Outcome::Entry { attr, .. }) if attr.size == 3), "{found:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stat_under_an_expired_lease_waits_only_until_stuck_pages_are_marked() {
+    let (world, reader, _, _) = cut_off(&[]).await;
+    let (writer, ino, _stuck) = with_stuck_page(&world).await;
+    writer.shared.leases().invalidate();
+    assert!(writer.shared.leases().is_doubtful(ino));
+    assert_eq!(tokio::join!(size(&writer, ino), size(&reader, ino)), (3, 3));
+    assert!(writer.shared.leases().is_marked(ino));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mapped_file_is_marked_until_the_kernel_has_written_its_pages() {
+    let (world, reader, _, _) = cut_off(&[]).await;
+    let (writer, ino, stuck) = with_stuck_page(&world).await;
     assert_eq!(size(&reader, ino).await, 3);
     let kernel = async {
         sleep(LONG).await;
