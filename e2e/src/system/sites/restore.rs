@@ -113,8 +113,8 @@ fn two_way(sites: &Sites) -> anyhow::Result<()> {
     shell(west, "echo new > changed; rm deleted; seq 9000 > added")?;
     sync(west, "team")?;
     restore(east, "team")?;
-    east.holdfast("fsck")?;
     east.mount("docs", "--shared")?;
+    shell(east, "seq 9000 | cmp - same")?;
     sites.on_both(|site| site.holdfast("replication resync team").map(drop))?;
     sync(east, "team")?;
     sync(west, "team")?;
@@ -122,5 +122,6 @@ fn two_way(sites: &Sites) -> anyhow::Result<()> {
     shell(east, "cmp same added; grep -x new changed; grep -x old deleted")?;
     let found = Vec::from_iter(conflicts(east)?.into_iter().map(|conflict| conflict.winner.path));
     ensure!(found == ["/changed"], "the conflicts are {found:?}");
-    Ok(())
+    // Not earlier: the restore revives a deleted snapshot of the replication, whose own data may be gone.
+    poll("a clean check", || Ok(east.holdfast("fsck").ok())).map(drop)
 }
