@@ -3,6 +3,7 @@
 mod chart;
 mod code_map;
 mod features;
+mod folders;
 mod invariants;
 mod layers;
 mod links;
@@ -45,6 +46,7 @@ const CHECKS: &[Check] = &[
     ("format", format),
     ("words", words::check),
     ("layers", layers::check),
+    ("folders", folders::check),
     ("pure", pure::check),
     ("features", features::check),
     ("code-map", code_map::check),
