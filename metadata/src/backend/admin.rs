@@ -94,7 +94,7 @@ impl Admin {
     async fn volume_admin<'a>(&'a self, service: &'a dyn MetaService) -> anyhow::Result<VolumeAdmin<'a>> {
         let failure_domains = self.driver.nodes().await.context("cannot list the disks")?;
         let (installation, default_copies) = (&self.installation, self.driver.default_copies());
-        let disks = super::leases::disk_space(&self.driver);
+        let disks = volumes::DiskSpace::of(&self.driver);
         let (is_stretched, driver) = (self.driver.is_stretched(), Some(self.driver.as_ref()));
         Ok(VolumeAdmin {
             service,

@@ -39,7 +39,7 @@ impl Installation for Components {
     }
 
     fn space(&self) -> store::Space {
-        self.driver.usable_space().0
+        self.driver.usable_space().available
     }
 
     fn damaged_backups(&self) -> Option<Vec<DamagedBackup>> {

@@ -68,24 +68,13 @@ fn late_report(LateHolder { volume, node, late, stalled, ended }: LateHolder) ->
     }
 }
 
-/// The state of the disks, as it matters to the trash.
-pub(super) fn disk_space(driver: &placement::Driver) -> volumes::DiskSpace {
-    let (available, has_all_disks) = driver.usable_space();
-    volumes::DiskSpace {
-        available,
-        has_all_disks,
-        shortfall: driver.shortfall(),
-        stalled: driver.stalled_volumes(),
-    }
-}
-
 impl Backend {
     /// Puts the lease server in front of `service`. All mounts must use the result. Scheduled snapshots begin, since they need it too.
     pub fn lease_to_mounts(&self, service: Arc<dyn MetaService>) -> Arc<dyn MetaService> {
         let start = || {
             self.meter.start(self.route(Arc::clone(&service), Access::Background));
             let (server, driver) = (LeaseServer::start(service), Arc::clone(&self.driver));
-            let space = move || disk_space(&driver);
+            let space = move || volumes::DiskSpace::of(&driver);
             let meter = Arc::downgrade(&self.meter);
             self.driver.set_meter(move |volume| Some(meter.upgrade()?.of(volume)?.stored_bytes));
             self.snapshots.start(self.route(server.clone(), Access::Background), space);

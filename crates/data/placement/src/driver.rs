@@ -107,6 +107,16 @@ pub(crate) struct Schemes {
     followed: options::Followed,
 }
 
+/// The result of [`Driver::usable_space`].
+pub struct UsableSpace {
+    /// The space of the working disks, as the volumes with the most copies can use it.
+    pub available: store::Space,
+    /// Whether those are all disks that hold data.
+    pub has_all_disks: bool,
+    /// How many bytes must be deleted before more is free, because disk files return them to their filesystems.
+    pub shortfall: u64,
+}
+
 impl Driver {
     /// Starts on one machine, with all of its disks, each as a failure domain of its own. Adds them to the cluster and
     /// reconciles the slots: those of missing disks turn Absent, those of disks that are back are filled, a disk without
@@ -424,41 +434,31 @@ impl Driver {
         self.presence().stores()
     }
 
-    /// How many bytes must be deleted before [`Driver::usable_space`] grows, because disk files return them to their
-    /// filesystems.
-    pub fn shortfall(&self) -> u64 {
-        let view = self.view();
-        let of_node = |disks: Vec<&crate::view::DiskView>| {
-            let usable = disks.into_iter().filter(|disk| disk.works && view.is_in_use(disk));
-            usable.map(|disk| disk.store.as_ref().map_or(0, |store| store.shortfall())).min()
-        };
-        let mut nodes: Vec<u64> = view.disks_by_node().into_iter().filter_map(of_node).collect();
-        nodes.sort_unstable();
-        let widest = view.schemes.iter().rfind(|scheme| !scheme.is_coded());
-        nodes.into_iter().take(widest.map_or(1, |widest| widest.width())).max().unwrap_or(0)
-    }
-
-    /// The space of the working disks, as the volumes with the most copies can use it, and whether those are all
-    /// disks that hold data.
-    pub fn usable_space(&self) -> (store::Space, bool) {
-        let (view, mut nodes) = (self.view(), BTreeMap::<_, (u64, u64)>::new());
-        for disk in view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk)) {
-            let (total, free) = nodes.entry(disk.node).or_default();
-            // A disk in a file grows as it fills.
-            let space = disk.store.as_ref().map_or(disk.space, |store| store.grown_space());
-            (*total, *free) = (*total + space.total, *free + space.free);
+    /// The space of the working disks.
+    pub fn usable_space(&self) -> UsableSpace {
+        let (view, mut nodes) = (self.view(), BTreeMap::new());
+        let is_usable = |disk: &crate::view::DiskView| disk.works && view.is_in_use(disk);
+        for disk in view.disks.iter().filter(|disk| is_usable(disk)) {
+            let (total, free, shortfall) = nodes.entry(disk.node).or_insert((0, 0, u64::MAX));
+            *total += disk.space.total;
+            *free += disk.space.free;
+            *shortfall = disk.store.as_ref().map_or(0, |store| store.shortfall()).min(*shortfall);
         }
         let widest = view.schemes.iter().rfind(|scheme| !scheme.is_coded());
         let copies = widest.map_or(1, |widest| nodes.len().min(widest.width()));
-        let (totals, free) = nodes.into_values().unzip();
-        let space =
-            store::Space { total: extents::capacity(totals, copies), free: extents::capacity(free, copies) };
-        (
-            space,
-            view.disks
+        let (totals, free, mut shortfalls): (Vec<u64>, Vec<u64>, Vec<u64>) = nodes.into_values().collect();
+        shortfalls.sort_unstable();
+        UsableSpace {
+            available: store::Space {
+                total: extents::capacity(totals, copies),
+                free: extents::capacity(free, copies),
+            },
+            has_all_disks: view
+                .disks
                 .iter()
-                .all(|disk| disk.in_slots == 0 || disk.is_abandoned() || disk.works && view.is_in_use(disk)),
-        )
+                .all(|disk| disk.in_slots == 0 || disk.is_abandoned() || is_usable(disk)),
+            shortfall: shortfalls.into_iter().take(copies).max().unwrap_or(0),
+        }
     }
 
     /// The number of copies of volumes that set none. In a cluster their mounts write to the widest groups, and the

@@ -59,7 +59,7 @@ mod view;
 pub use backfill::{Backfill, BackfillError, BackfillStep};
 pub use background::{Background, Pace};
 pub use cleanup::SweepError;
-pub use driver::{Driver, DriverError};
+pub use driver::{Driver, DriverError, UsableSpace};
 pub use feasibility::explain_unplaceable;
 pub use offload::{BlobSearch, BlobsSearched, DRILL, IsNeeded, Offload, OrderHandler, Ownership, Readable};
 pub use presence::{AbsenceTimeouts, FragmentsStamp};

@@ -98,14 +98,15 @@ impl<'a> Paths<'a> {
 }
 
 impl Driver {
-    /// Below feature level 2, another metadata partition may have a leader that does not know the query.
-    pub(crate) fn knows_deleted_paths(&self, volume: VolumeId) -> bool {
+    /// Whether the deleted paths and the map rows of a volume's snapshots can be queried. Below feature level 2, another
+    /// metadata partition may have a leader that does not know these queries.
+    pub(crate) fn can_query_snapshots(&self, volume: VolumeId) -> bool {
         self.has(Feature::SharedRedundancy) || self.service().partition_of(volume) == 0
     }
 
     /// The deleted directories and files of a volume that have a policy, as far as they are known.
     pub(crate) async fn deleted_paths(&self, volume: VolumeId) -> Result<Vec<DeletedPath>, DriverError> {
-        if !self.knows_deleted_paths(volume) {
+        if !self.can_query_snapshots(volume) {
             return Ok(Vec::new());
         }
         match self.service().read(Query::Snapshots(SnapshotQuery::DeletedPaths(volume))).await? {

@@ -54,6 +54,12 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
+    /// The present state of a driver's disks.
+    pub fn of(driver: &placement::Driver) -> DiskSpace {
+        let placement::UsableSpace { available, has_all_disks, shortfall } = driver.usable_space();
+        DiskSpace { available, has_all_disks, shortfall, stalled: driver.stalled_volumes() }
+    }
+
     /// With this much free space, nothing is purged early.
     fn ample(&self) -> u64 {
         let total = self.available.total;

@@ -162,20 +162,14 @@ impl Registry {
         }
         let has_master_key = self.state.lock().worker.as_ref().is_none_or(|worker| worker.has_master_key);
         let (bytes, options) = settings(&restore.spec, &source, has_master_key)?;
-        let ((available, has_all_disks), affinity) =
-            (self.driver.usable_space(), self.affinity(&restore.spec, &source));
+        let affinity = self.affinity(&restore.spec, &source);
         let admin = VolumeAdmin {
             service,
             installation: &self.installation,
             default_copies: self.driver.default_copies(),
             is_stretched: self.driver.is_stretched(),
             failure_domains: self.driver.nodes().await.map_err(unavailable)?,
-            disks: DiskSpace {
-                available,
-                has_all_disks,
-                shortfall: self.driver.shortfall(),
-                stalled: self.driver.stalled_volumes(),
-            },
+            disks: DiskSpace::of(&self.driver),
             driver: Some(&self.driver),
         };
         let mut refusal = unavailable("unexpected answer to the creation of the volume");

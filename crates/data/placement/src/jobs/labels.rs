@@ -9,7 +9,7 @@ use namespace::{
     Answer, ExtentRow, MapPosition, PlacementAnswer, PlacementChange, PlacementQuery, Query, Relabel,
     SnapshotAnswer, SnapshotQuery,
 };
-use types::{DeviceClass, ExtentId, Feature, Ino, Redundancy, VolumeId, VolumeOptions, label_bits};
+use types::{DeviceClass, ExtentId, Ino, Redundancy, VolumeId, VolumeOptions, label_bits};
 
 use crate::driver::{Driver, DriverError};
 use crate::family::{Rules, Walk};
@@ -93,9 +93,7 @@ async fn of_files(
 async fn has_snapshots_to_walk(driver: &Driver, volume: VolumeId) -> Result<bool, DriverError> {
     let answer = driver.service().read(Query::Snapshots(SnapshotQuery::Catalog(volume))).await?;
     let Answer::Snapshots(SnapshotAnswer::Catalog(catalog)) = answer else { return Ok(false) };
-    // Below feature level 2, another metadata partition may have a leader that does not know the query.
-    let is_known = driver.has(Feature::SharedRedundancy) || driver.service().partition_of(volume) == 0;
-    Ok(is_known && !catalog.ancestors.is_empty() && !catalog.snapshots.is_empty())
+    Ok(driver.can_query_snapshots(volume) && !catalog.ancestors.is_empty() && !catalog.snapshots.is_empty())
 }
 
 /// The inherited extents that only the snapshots of a clone read.

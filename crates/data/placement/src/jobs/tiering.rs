@@ -138,7 +138,7 @@ impl Jobs {
 
     /// Returns the bytes that have to leave the disks.
     fn measure_pressure(&mut self, has_tiered: bool) -> u64 {
-        let ((space, _), state) = (self.driver.usable_space(), &mut self.tiering);
+        let (space, state) = (self.driver.usable_space().available, &mut self.tiering);
         let above =
             |percent: u64| space.total.saturating_sub(space.free).saturating_sub(space.total / 100 * percent);
         state.is_full = above(FULL) > 0;

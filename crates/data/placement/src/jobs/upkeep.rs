@@ -87,7 +87,7 @@ impl Jobs {
         for (id, volume) in state.watch.changed(driver.service()).await? {
             let volume = volume.filter(|volume| volume.holds_data() && volume.options.paths.generation > 0);
             let pruned = match volume {
-                Some(_) if !driver.service().is_reachable(id) || !driver.knows_deleted_paths(id) => continue,
+                Some(_) if !driver.service().is_reachable(id) || !driver.can_query_snapshots(id) => continue,
                 Some(volume) => prune(driver, &volume).await,
                 None => Ok(()),
             };

@@ -382,7 +382,7 @@ async fn after_the_loss_of_a_strict_node() -> (Nodes, VolumeId) {
 async fn a_lost_pinned_group_holds_up_nothing_and_goes_with_its_volume() {
     let (mut nodes, volume) = after_the_loss_of_a_strict_node().await;
     assert_eq!(nodes.job(AdminRequest::Rebalance, 3 * SECOND).await.state, JobState::Done);
-    assert!(nodes.driver.usable_space().1);
+    assert!(nodes.driver.usable_space().has_all_disks);
     nodes.restart(1).await;
     for disk in [20, 30, 40] {
         nodes.arrive(disk).await;
