@@ -306,3 +306,26 @@ async fn a_modification_changes_nothing_unless_every_part_is_accepted() {
     let volume = bench.volume("v", VolumeChange::Flatten).await;
     assert_eq!((volume.size_bytes, volume.trash_retention_seconds), (16 * MIB, 7_200));
 }
+
+#[tokio::test]
+async fn a_clone_says_whether_its_snapshot_lacks_unsynced_writes() {
+    let bench = Bench::new(None);
+    assert_eq!(bench.service.run(Command::Placement(PlacementChange::RaiseLevel { level: 1 })), Reply::Done);
+    let source = bench.service.create_volume("v", 8 * MIB);
+    for (name, is_flushed) in [("whole", true), ("partial", false)] {
+        let take =
+            namespace::SnapshotChange::Create { name: name.into(), volumes: vec![(source, is_flushed)] };
+        assert_eq!(bench.service.run(Command::Snapshot(take)), Reply::Done);
+        let clone = VolumeChange::Clone {
+            source: "v".into(),
+            snapshot: Some(name.into()),
+            bytes: None,
+            consistency: None,
+            read_only: false,
+            placement: [].into(),
+        };
+        assert_eq!(bench.volume(name, clone).await.source_unflushed, !is_flushed);
+    }
+    let noted = bench.list().await.into_iter().filter(|volume| volume.source_unflushed);
+    assert_eq!(noted.map(|volume| volume.name).collect::<Vec<_>>(), ["partial"]);
+}
