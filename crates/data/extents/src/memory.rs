@@ -35,6 +35,7 @@ struct State {
     total: u64,
     left: u64,
     used: u64,
+    shortfall: u64,
     broken: bool,
     hung: bool,
     /// The error that all reads return, if any.
@@ -94,6 +95,7 @@ impl MemoryStore {
                 left: total - capacity,
                 temperature: Temperature::Warm,
                 used: 0,
+                shortfall: 0,
                 broken: false,
                 hung: false,
                 unread: None,
@@ -145,6 +147,12 @@ impl MemoryStore {
     /// Simulates fragmentation: puts of fragments longer than `bytes` fail for lack of space.
     pub fn set_longest(&self, bytes: u32) {
         self.state.lock().longest = bytes;
+    }
+
+    /// Simulates a filesystem that lacks `bytes` of the share that must stay free, so that the store cannot grow.
+    pub fn set_shortfall(&self, bytes: u64) {
+        let mut state = self.state.lock();
+        (state.shortfall, state.left) = (bytes, 0);
     }
 
     /// Simulates other files filling the filesystem, so that the store can grow by at most `bytes` more.
@@ -352,6 +360,10 @@ impl FragmentStore for MemoryStore {
     fn space(&self) -> Space {
         let state = self.state.lock();
         Space { total: state.total, free: state.capacity - state.used }
+    }
+
+    fn shortfall(&self) -> u64 {
+        self.state.lock().shortfall
     }
 
     fn grown_space(&self) -> Space {

@@ -17,6 +17,10 @@ use crate::plan::can_be_written;
 use crate::provisioner::{Levels, options_blocker};
 use crate::view::{DiskView, NodeView, View};
 
+/// A disk is full with less than this many writers' margins free. A writer in each data center leaves one, and stops a
+/// little above them.
+const FULL_MARGINS: u64 = 3;
+
 /// The nodes that count as storage, each with its disks that are not retired.
 fn storage_nodes(view: &View) -> Vec<(&NodeView, Vec<&DiskView>)> {
     let mut nodes: Vec<_> = view.nodes.iter().zip(view.disks_by_node()).collect();
@@ -31,8 +35,9 @@ fn zone_report(view: &View, name: &str) -> ZoneReport {
     let mut nodes = storage_nodes(view);
     nodes.retain(|(node, _)| node.record.zone == name);
     let is_full = |disk: &&DiskView| {
-        let space = disk.store.as_ref().map(|store| (store.grown_space(), store.shortfall()));
-        space.is_some_and(|(space, shortfall)| shortfall > 0 || space.free < extents::margin_of(space.total))
+        disk.store
+            .as_ref()
+            .is_some_and(|store| disk.space.free < FULL_MARGINS * extents::margin_of(store.space().total))
     };
     let with_room = nodes.iter().filter(|(_, disks)| !disks.iter().all(is_full)).count();
     ZoneReport {

@@ -1,6 +1,7 @@
 //! Stretch mode. The nodes 1 to 4 are in zone `a`, and the nodes 5 to 7 in zone `b`.
 
 use extents::Placement;
+use extents::memory::MemoryStore;
 use namespace::SlotState::{Absent, In};
 use status::admin::{AdminAnswer, AdminRequest, JobState, NodeIntent};
 use status::stretch::{Stretch, StretchChange, StretchReport};
@@ -128,6 +129,20 @@ async fn a_data_center_that_cannot_write_alone_is_behind_and_does_not_give_up_th
     nodes.arrive_all().await;
     nodes.run(3 * SECOND).await;
     nodes.assert_intact(&mount, &rows, 4).await;
+}
+
+#[tokio::test]
+async fn a_disk_that_cannot_grow_is_full_only_without_free_blocks() {
+    for (free, is_full) in [(16 << 20, false), (2 << 20, true)] {
+        let (mut nodes, _, _) = Nodes::with_files(3, &[10, 50, 60], 1).await;
+        nodes.disks.insert(20, MemoryStore::growing(free, 64 << 20).into());
+        nodes.arrive(20).await;
+        nodes.stretch().await;
+        let unable = || nodes.stretch_report().zones.map(|zone| zone.cannot_write_alone);
+        assert_eq!(unable(), [false, false]);
+        nodes.disks[&20].set_shortfall(5);
+        assert_eq!((unable(), nodes.driver.usable_space().shortfall), ([is_full, false], 5));
+    }
 }
 
 #[tokio::test]
