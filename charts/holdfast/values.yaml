@@ -210,8 +210,8 @@ cluster:
       # Size of the file, for example `100Gi`; allocated immediately. If empty, the file grows on demand, up to half of
       # the space that was free when it was created.
       size: ""
-      # Share of its filesystem that a file without a `size` leaves free. Keep it above kubelet's eviction thresholds.
-      # If empty, `18%`.
+      # Share of its filesystem that a file without a `size` leaves free. Set it to kubelet's eviction threshold.
+      # If empty, `15%`.
       keepFree: ""
     # Block devices to use instead of a disk file, for example `[/dev/disk/by-id/...]`. Each node uses the listed devices
     # that it has and that are blank.

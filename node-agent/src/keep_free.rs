@@ -7,12 +7,13 @@ use status::problem::Code;
 use store::Store;
 use types::ByteSize;
 
-/// The share of its filesystem that the default disk file leaves free. Kubelet evicts pods below 15 %, and counts root's
-/// reserved blocks as used. The caches leave 20 %, so they shrink first.
-pub const DEFAULT_PERCENT: u8 = 18;
+/// The share of its filesystem that the default disk file leaves free. Kubelet evicts pods below 15 %. It rounds the usage
+/// up, and so removes unused images below 16 %. The store's margin ends between the two: a file that stopped earlier
+/// could stay full for ever beside unused images. The caches leave 20 %, so they shrink first.
+pub const DEFAULT_PERCENT: u8 = 15;
 
-/// Kubelet measures every 10 seconds.
-const INTERVAL: Duration = Duration::from_secs(2);
+/// Short, because the pull of an image soon uses up the margin.
+const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Never returns.
 pub async fn run(disks: Vec<(PathBuf, Store)>, percent: u8) {

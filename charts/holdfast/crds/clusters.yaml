@@ -690,7 +690,7 @@ spec:
                     nullable: true
                     properties:
                       keepFree:
-                        description: 'Share of its filesystem that a file without a `size` leaves free. Keep it above kubelet''s eviction thresholds. Default: `18%`.'
+                        description: 'Share of its filesystem that a file without a `size` leaves free. Set it to kubelet''s eviction threshold. Default: `15%`.'
                         nullable: true
                         pattern: ^[0-9]{1,2}%$
                         type: string

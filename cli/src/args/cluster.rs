@@ -93,7 +93,7 @@ pub struct AgentArgs {
     ///
     /// The file does not grow into it, and returns unused space when other programs do.
     ///
-    /// [default: HOLDFAST_KEEP_FREE, or 18%; with --disk, 0%]
+    /// [default: HOLDFAST_KEEP_FREE, or 15%; with --disk, 0%]
     #[arg(long, value_name = "PERCENT", value_parser = super::platform::percent, conflicts_with = "capacity")]
     pub keep_free: Option<u8>,
 

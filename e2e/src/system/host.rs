@@ -92,11 +92,11 @@ fn in_memory(machine: &Machine) -> anyhow::Result<()> {
 }
 
 fn shared_space(machine: &Machine) -> anyhow::Result<()> {
-    // 18% are about 1,440 MiB. The disk file gets about 240 MiB beside that.
+    // 15.5% are about 1,240 MiB. The disk file gets about 240 MiB beside that.
     machine.run(
         "truncate -s 8G image; mkfs.ext4 -q -m 0 -E lazy_journal_init=1 image; mkdir node
          mount -o loop,noinit_itable image node
-         fallocate -l $(($(stat -fc '(%a - %b * 21 / 100) * %S' node))) node/system",
+         fallocate -l $(($(stat -fc '(%a - %b * 185 / 1000) * %S' node))) node/system",
     )?;
     let free_per_mille =
         || anyhow::Ok(machine.run("echo $(($(stat -fc '%a * 1000 / %b' node)))")?.trim().parse::<u32>()?);
@@ -104,18 +104,23 @@ fn shared_space(machine: &Machine) -> anyhow::Result<()> {
     let _metadata = start(machine, &format!("{METADATA} --data m"))?;
     let (first, client) = (start(machine, &agent)?, start(machine, CLIENT)?);
     machine.run("head -c 2M /dev/urandom > kept; dd if=kept of=/mnt/v/kept bs=1M conv=fsync")?;
+    let report: status::Report =
+        serde_json::from_str(&machine.run("holdfast status --json --data m || true")?)?;
+    let is_nearly_empty = matches!(&report.disks[..], [disk] if disk.free_bytes > disk.data_bytes / 2);
+    ensure!(is_nearly_empty, "the node's other files count as data: {:?}", report.disks);
     let filled = machine.run("! dd if=/dev/zero of=/mnt/v/large bs=1M count=400 2>&1; sync /mnt/v/large")?;
-    ensure!(filled.contains("No space left") && free_per_mille()? >= 177, "{filled}");
+    // In this range, kubelet removes unused images and evicts no pod.
+    ensure!(filled.contains("No space left") && (152..160).contains(&free_per_mille()?), "{filled}");
     says(machine, "holdfast doctor --data m", "the disk file on node-1 cannot grow")?;
 
     machine.run("fallocate -l 60M node/images")?;
-    ensure!(free_per_mille()? < 177, "the images have taken no space");
+    ensure!(free_per_mille()? < 152, "the images have taken no space");
     machine.run("rm /mnt/v/large")?;
-    wait::until(DEADLINE, "the space returned", || Ok(free_per_mille()? >= 177))?;
+    wait::until(DEADLINE, "the space returned", || Ok(free_per_mille()? >= 152))?;
     machine.stop(client)?;
     machine.kill(first)?;
     let (_agent, client) = (start(machine, &agent)?, start(machine, CLIENT)?);
-    ensure!(free_per_mille()? >= 177, "the restart has filled the holes");
+    ensure!(free_per_mille()? >= 152, "the restart has filled the holes");
     machine.run("cmp kept /mnt/v/kept; dd if=kept of=/mnt/v/new bs=1M conv=fsync")?;
     machine.stop(client)
 }

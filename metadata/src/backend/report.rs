@@ -136,6 +136,7 @@ fn disk(slots: &[&Slot], row: &DiskRow, open: Option<&DiskReport>) -> DiskReport
         true => DiskState::Ok,
     };
     let uuid = Uuid::from_bytes(row.disk);
+    let ceded = store.map_or(0, |store| store.space().total.saturating_sub(store.grown_space().total));
     let known = match open {
         Some(disk) => disk.clone(),
         None => DiskReport {
@@ -145,7 +146,7 @@ fn disk(slots: &[&Slot], row: &DiskRow, open: Option<&DiskReport>) -> DiskReport
             device: None,
             class: None,
             state,
-            data_bytes: row.bytes,
+            data_bytes: row.bytes.saturating_sub(ceded),
             // With all that a growing file may still take.
             free_bytes: store.map(|store| store.grown_space()).unwrap_or_default().free,
             withheld_bytes: 0,

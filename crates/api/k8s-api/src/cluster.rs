@@ -233,8 +233,8 @@ pub struct Directory {
     /// the space that was free when the file was created.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "spelling::optional_size")]
     pub size: Option<Quantity>,
-    /// Share of its filesystem that a file without a `size` leaves free. Keep it above kubelet's eviction thresholds.
-    /// Default: `18%`.
+    /// Share of its filesystem that a file without a `size` leaves free. Set it to kubelet's eviction threshold.
+    /// Default: `15%`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^[0-9]{1,2}%$"))]
     pub keep_free: Option<String>,

@@ -207,6 +207,8 @@ impl Driver {
     pub fn strict_capacity(&self, options: &VolumeOptions) -> Option<u64> {
         let (node, view) = (strict_node(options)?, self.view());
         let is_used = |disk: &&DiskView| options.classes().any(|class| disk.suits(class));
-        disks_of(&view, node).filter(is_used).map(|disk| disk.space.total).reduce(u64::saturating_add)
+        // Other programs may soon return what they take from a disk file.
+        let size = |disk: &DiskView| disk.store.as_ref().map_or(disk.space, |store| store.space()).total;
+        disks_of(&view, node).filter(is_used).map(size).reduce(u64::saturating_add)
     }
 }

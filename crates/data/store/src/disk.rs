@@ -33,7 +33,7 @@ pub struct OpenOptions {
     /// How many bytes a growing disk file preallocates at a time. The area for small fragments uses a quarter
     /// of this.
     pub step_bytes: u64,
-    /// The share of its filesystem that a disk file leaves free. With 0, the file never shrinks.
+    /// The share of its filesystem that a disk file leaves free, plus half a percent. With 0, the file never shrinks.
     pub keep_free_percent: u8,
     /// The limit on bytes of puts and deletes in flight. It bounds memory and the data that recovery must
     /// verify. It must be at least 4 MiB, which one batch of deletes needs.

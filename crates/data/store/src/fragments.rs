@@ -311,6 +311,8 @@ pub trait FragmentStore: Send + Sync + 'static {
 
     /// Returns the capacity and free space if the disk file grew as far as its filesystem allows. This
     /// queries the filesystem, so do not call it for every write.
+    ///
+    /// The total lacks what a disk file has to leave to other programs.
     fn grown_space(&self) -> Space {
         self.space()
     }

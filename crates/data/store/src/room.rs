@@ -45,6 +45,9 @@ const CHECKPOINT_MIN: u64 = 4 << 20;
 /// The area for small fragments grows in steps that are smaller by this factor.
 const SMALL_STEP: u64 = 4;
 
+/// The file stops this far above the share that it keeps free, so that small writes of others do not cross that.
+const MARGIN_PER_MILLE: u16 = 5;
+
 /// Tracks how much of a disk file is preallocated.
 #[derive(Debug, Default)]
 pub(crate) struct Room {
@@ -182,7 +185,7 @@ impl Shared {
     fn free_above_share(&self) -> i64 {
         match self.room.keep_free_percent {
             0 => i64::MAX,
-            percent => self.dev.free_above(percent),
+            percent => self.dev.free_above(u16::from(percent) * 10 + MARGIN_PER_MILLE),
         }
     }
 
@@ -199,7 +202,14 @@ impl Shared {
         let in_flight = self.in_flight().len();
         let area = self.index_bytes(self.alloc.held().saturating_sub(more)).max(self.index_room_bytes());
         let entries = self.index_left(in_flight, area);
-        self.space_of(self.alloc.free_with(more) * BLOCK, entries)
+        let Space { total, free } = self.space_of(self.alloc.free_with(more) * BLOCK, entries);
+        // What is left to other programs is not used space. An empty disk would otherwise count as nearly full, and get
+        // no data that could make them clean up.
+        let ceded = match self.room.keep_free_percent {
+            0 => 0,
+            _ => self.alloc.free_with(u64::MAX).saturating_sub(self.alloc.free_with(more)) * BLOCK,
+        };
+        Space { total: total.saturating_sub(ceded).max(free), free }
     }
 
     /// Blocks that fragments may take if the disk grows as far as it may now.

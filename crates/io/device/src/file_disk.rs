@@ -394,8 +394,8 @@ impl BlockDev for FileDisk {
         })
     }
 
-    fn free_above(&self, percent: u8) -> i64 {
-        if self.shared.is_file { room::free_above(&self.shared.file, percent) } else { i64::MAX }
+    fn free_above(&self, per_mille: u16) -> i64 {
+        if self.shared.is_file { room::free_above(&self.shared.file, per_mille) } else { i64::MAX }
     }
 
     fn unreserved(&self) -> u64 {

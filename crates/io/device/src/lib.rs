@@ -175,9 +175,9 @@ pub trait BlockDev: Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(false)))
     }
 
-    /// Returns by how many bytes the free space of the filesystem exceeds `percent` of its size. It is negative if
+    /// Returns by how many bytes the free space of the filesystem exceeds `per_mille` of its size. It is negative if
     /// less is free.
-    fn free_above(&self, _percent: u8) -> i64 {
+    fn free_above(&self, _per_mille: u16) -> i64 {
         i64::MAX
     }
 }

@@ -169,13 +169,19 @@ pub(crate) fn left_for(file: &File) -> u64 {
     free.saturating_sub(KEPT_FREE)
 }
 
-/// Returns by how many bytes the free space of the file's filesystem exceeds `percent` of it, or falls short of that.
-/// As in df(1), blocks that only root may use do not count.
-pub(crate) fn free_above(file: &File, percent: u8) -> i64 {
+/// Returns by how many bytes the free space of the file's filesystem exceeds `per_mille` of it, or falls short of that.
+pub(crate) fn free_above(file: &File, per_mille: u16) -> i64 {
     let Ok(stat) = rustix::fs::fstatvfs(file) else { return 0 };
     let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX);
-    let total = bytes(stat.f_blocks.saturating_sub(stat.f_bfree).saturating_add(stat.f_bavail));
-    bytes(stat.f_bavail) - total / 100 * i64::from(percent.min(100))
+    let total = bytes(counted_blocks(stat.f_blocks, stat.f_bfree.saturating_sub(stat.f_bavail)));
+    bytes(stat.f_bavail) - total / 1000 * i64::from(per_mille.min(1000))
+}
+
+/// The size of a filesystem. As for kubelet, it includes the blocks that only root may use. A reserve above a tenth is
+/// rather a quota, under which even an empty filesystem could lack its share.
+fn counted_blocks(all: u64, reserved: u64) -> u64 {
+    let usable = all.saturating_sub(reserved);
+    usable + reserved.min(usable / 9)
 }
 
 /// Returns whether an error means that the filesystem or a quota is full.
@@ -188,6 +194,14 @@ pub(crate) fn is_full(error: &std::io::Error) -> bool {
 mod tests {
     use super::{reserve, reserved_end, rewrite};
     use std::os::unix::fs::{FileExt, MetadataExt};
+
+    #[test]
+    fn an_ordinary_reserve_for_root_counts_as_used() {
+        assert_eq!(
+            [0, 50, 100, 910].map(|reserved| super::counted_blocks(1000, reserved)),
+            [1000, 1000, 1000, 100]
+        );
+    }
 
     #[test]
     fn reserved_blocks_are_no_hole_and_keep_what_was_written() {

@@ -92,14 +92,15 @@ impl AgentServer {
         let disks = self.disks.iter().map(|(disk, store)| {
             let space = store.space();
             let (total, free) = (space.total, space.free);
-            let (failed, grown_free) = (store.has_failed(), store.grown_space().free);
+            let (failed, grown) = (store.has_failed(), store.grown_space());
             DiskHead {
                 disk: disk.0.to_vec(),
                 total,
                 free,
                 failed,
                 node: 0,
-                grown_free,
+                grown_free: grown.free,
+                ceded: total.saturating_sub(grown.total),
                 shortfall: store.shortfall(),
             }
         });

@@ -319,6 +319,9 @@ pub(crate) struct DiskHead {
     /// In a heartbeat: the bytes that its filesystem lacks of the share that must stay free.
     #[prost(uint64, tag = "7")]
     pub shortfall: u64,
+    /// In a heartbeat: the part of `total` that the disk file has to leave to other programs.
+    #[prost(uint64, tag = "8")]
+    pub ceded: u64,
 }
 
 impl DiskHead {
@@ -327,7 +330,7 @@ impl DiskHead {
     }
 
     pub(crate) fn grown_space(&self) -> Space {
-        Space { total: self.total, free: self.grown_free.max(self.free) }
+        Space { total: self.total.saturating_sub(self.ceded), free: self.grown_free.max(self.free) }
     }
 }
 

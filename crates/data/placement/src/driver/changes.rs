@@ -63,7 +63,7 @@ impl Driver {
     fn joining(&self) -> Vec<Command> {
         let (state, presence) = (self.state(), self.presence());
         let joins = |disk: DiskId| {
-            let bytes = presence.space(disk).total;
+            let bytes = presence.store(disk)?.space().total;
             let known =
                 state.disks.binary_search_by_key(&disk.0, |row| row.disk).ok().map(|at| state.disks[at]);
             let is_new = known.is_none_or(|row| !row.retired && row.bytes != bytes);

@@ -134,8 +134,8 @@ impl BlockDev for Growing {
     }
 
     /// The filesystem has 100 MiB.
-    fn free_above(&self, percent: u8) -> i64 {
-        self.unreserved() as i64 - i64::from(percent) * MIB as i64
+    fn free_above(&self, per_mille: u16) -> i64 {
+        self.unreserved() as i64 - i64::from(per_mille) * MIB as i64 / 10
     }
 
     fn unreserved(&self) -> u64 {
@@ -215,6 +215,9 @@ async fn a_disk_without_room_for_its_journal_is_not_formatted() {
     assert!(error.starts_with("reserve of") && error.contains("ENOSPC"), "{error}");
 }
 
+/// What a disk that keeps 30% free leaves of the filesystem.
+const SHARE: u64 = 30 * MIB + MIB / 2;
+
 async fn shrink_fully(store: &Store) {
     while store.shrink().await.expect("shrink") > 0 {}
 }
@@ -224,16 +227,16 @@ async fn a_disk_leaves_a_share_free_and_returns_the_gaps_between_its_fragments()
     let dev = Growing::formatted(64 * MIB, 60 * MIB).await;
     let (store, driver) = dev.open_keeping(30).await;
     let there = fill(&store, 0, 200_000).await;
-    assert!((30 * MIB..32 * MIB).contains(&dev.unreserved()), "{} bytes are free", dev.unreserved());
+    assert!((SHARE..SHARE + 2 * MIB).contains(&dev.unreserved()), "{} bytes are free", dev.unreserved());
     assert!(store.is_cramped() && !store.has_failed() && !store.grow().await);
     store.delete((0..there).filter(|n| n % 8 != 0).map(id).collect()).await.expect("delete");
     assert_eq!(store.shrink().await, Ok(0), "the space is not needed");
 
     assert_eq!(store.shortfall(), 0);
     dev.with(|fs| fs.free = 20 * MIB / BLOCK);
-    assert_eq!(store.shortfall(), 10 * MIB);
+    assert_eq!(store.shortfall(), SHARE - 20 * MIB);
     shrink_fully(&store).await;
-    assert!((29 * MIB..=30 * MIB).contains(&dev.unreserved()), "{} bytes are free", dev.unreserved());
+    assert!((SHARE - MIB..=SHARE).contains(&dev.unreserved()), "{} bytes are free", dev.unreserved());
 
     driver.abort();
     let _ = driver.await;
@@ -269,4 +272,17 @@ async fn space_that_was_reported_before_a_disk_shrank_can_still_be_written() {
     for n in there..end {
         assert_eq!(get(&store, n).await, Ok(content(n, 0, 200_000)));
     }
+}
+
+#[tokio::test]
+async fn space_that_other_programs_take_does_not_count_as_used() {
+    let dev = Growing::formatted(64 * MIB, 42 * MIB).await;
+    let (store, _driver) = dev.open_keeping(30).await;
+    let grown = store.grown_space();
+    assert!(
+        grown.free > 0 && grown.total == grown.free && grown.total < store.space().total / 4,
+        "{grown:?}"
+    );
+    dev.with(|fs| fs.free = 100 * MIB / BLOCK);
+    assert_eq!(store.grown_space().total, store.space().total);
 }

@@ -98,7 +98,7 @@ impl Nodes {
             let disks = agent.disks.iter().map(|(disk, store)| {
                 let Said { space, grown, failed, .. } = store.said();
                 let (total, free, grown_free) = (space.total, space.free, grown.free);
-                DiskHead { disk: disk.0.to_vec(), total, free, failed, node: 0, grown_free, shortfall: 0 }
+                DiskHead { disk: disk.0.to_vec(), total, free, failed, grown_free, ..DiskHead::default() }
             });
             nodes.push(NodeDisks {
                 name: name.clone(),
