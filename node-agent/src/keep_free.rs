@@ -1,10 +1,12 @@
 //! Makes disk files return space when their filesystems run short.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rustix::fs::{XattrFlags, getxattr, setxattr};
 use status::problem::Code;
 use store::Store;
+use tokio::task::{JoinHandle, spawn_blocking};
 use types::ByteSize;
 
 /// The share of its filesystem that the default disk file leaves free. Kubelet evicts pods below 15 %. It rounds the usage
@@ -15,17 +17,50 @@ pub const DEFAULT_PERCENT: u8 = 15;
 /// Short, because the pull of an image soon uses up the margin.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// Never returns.
-pub async fn run(disks: Vec<(PathBuf, Store)>, percent: u8) {
+/// The extended attribute of a disk file that keeps [`Store::owed`] through a restart, which clients' accepted writes outlast.
+const OWED: &str = "user.holdfast.owed";
+
+/// Starts a task that never ends. Call it before the disks are served.
+pub fn start(disks: Vec<(PathBuf, Store)>, percent: u8) -> JoinHandle<()> {
+    for (path, store) in &disks {
+        let mut bytes = [0; 8];
+        if getxattr(path, OWED, &mut bytes) == Ok(8) {
+            store.owe(u64::from_le_bytes(bytes));
+        }
+    }
+    let recorded = disks.iter().map(|(_, store)| store.owed()).collect();
+    tokio::spawn(run(disks, recorded, percent))
+}
+
+/// Returns all that the filesystem needs and the file can spare. `recorded` is the value of its attribute [`OWED`].
+async fn shrink(path: &Path, store: &Store, recorded: &mut u64) {
+    let (shown, mut returned) = (path.display(), 0);
+    let failed = |error: &device::IoError| tracing::warn!(path = %shown, %error, "cannot shrink a disk file");
     loop {
-        for (path, store) in disks.iter().filter(|(_, store)| !store.is_poisoned()) {
-            let (path, mut returned) = (path.display(), 0);
-            let failed = |error: &device::IoError| tracing::warn!(%path, %error, "cannot shrink a disk file");
-            while let Ok(bytes @ 1..) = store.shrink().await.inspect_err(failed) {
-                returned += bytes;
+        let bytes = store.shrink().await.inspect_err(failed).unwrap_or(0);
+        let owed = store.owed();
+        if std::mem::replace(recorded, owed) != owed {
+            let file = path.to_owned();
+            let record = move || setxattr(&file, OWED, &owed.to_le_bytes(), XattrFlags::empty());
+            if let Ok(Err(error)) = spawn_blocking(record).await {
+                tracing::warn!(path = %shown, %error, "cannot record the space that a disk file has returned");
             }
-            if returned > 0 {
-                tracing::info!(%path, bytes = %ByteSize(returned), "returned free space to the filesystem");
+        }
+        if bytes == 0 {
+            break;
+        }
+        returned += bytes;
+    }
+    if returned > 0 {
+        tracing::info!(path = %shown, bytes = %ByteSize(returned), "returned free space to the filesystem");
+    }
+}
+
+async fn run(disks: Vec<(PathBuf, Store)>, mut recorded: Vec<u64>, percent: u8) {
+    loop {
+        for ((path, store), recorded) in disks.iter().zip(&mut recorded) {
+            if !store.is_poisoned() {
+                shrink(path, store, recorded).await;
             }
         }
         let cramped = disks.iter().filter(|(_, store)| store.is_cramped()).map(|(path, _)| {

@@ -134,7 +134,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         filesystems::warn_if_volatile(agent.disks().iter().map(crate::Disk::path));
     }
     let files = agent.disks().iter().map(|disk| (disk.path().to_owned(), disk.store().clone()));
-    let shrinking = (percent > 0).then(|| tokio::spawn(keep_free::run(files.collect(), percent)));
+    let shrinking = (percent > 0).then(|| keep_free::start(files.collect(), percent));
     if dir.identity().state == SetupState::Creating {
         dir.update(|identity| identity.state = SetupState::Ready)?;
     }

@@ -26,8 +26,12 @@ fn options() -> Options {
 }
 
 async fn new_disk(folder: &Path, n: u8) -> PathBuf {
+    new_disk_of(folder, n, DISK_BYTES).await
+}
+
+async fn new_disk_of(folder: &Path, n: u8, bytes: u64) -> PathBuf {
     let path = folder.join(format!("disk{n}"));
-    device::create_disk_file(&path, DISK_BYTES).expect("a file");
+    device::create_disk_file(&path, bytes).expect("a file");
     let small = FormatOptions {
         journal_bytes: Some(4 << 20),
         intent_bytes: Some(1 << 20),
@@ -142,4 +146,31 @@ async fn a_disk_that_cannot_be_used_leaves_none_open() {
         other => panic!("{other}"),
     }
     agent.close().await.expect("closed");
+}
+
+#[tokio::test]
+async fn the_space_that_a_disk_file_has_returned_is_still_owed_after_a_restart() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = new_disk_of(folder.path(), 11, 128 << 20).await;
+    let start = async || {
+        // No filesystem has that much free.
+        let mut agent = NodeAgent::keeping_free(100);
+        agent.add(path.clone(), &clock(), options()).await.expect("opened");
+        let task = crate::keep_free::start(vec![(path.clone(), agent.disks()[0].store().clone())], 100);
+        (agent, task)
+    };
+    let ((agent, task), began) = (start().await, Instant::now());
+    // The report follows the shrinking.
+    let name = path.display().to_string();
+    while !daemon::filesystems::problems().iter().any(|problem| problem.message.starts_with(&name)) {
+        assert!(began.elapsed() < Duration::from_secs(60), "the file has not shrunk");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let owed = agent.disks()[0].store().owed();
+    assert!(owed > 32 << 20, "{owed} bytes");
+    task.abort();
+    task.await.expect_err("aborted");
+    agent.close().await.expect("closed");
+    let (agent, _task) = start().await;
+    assert_eq!(agent.disks()[0].store().owed(), owed);
 }

@@ -254,6 +254,7 @@ impl Shared {
                     holes.lock().remove(&hole.start);
                     holes.lock().extend((run != hole).then_some((run.end, hole.end)));
                     self.alloc.let_go(&run);
+                    self.repay(blocks);
                     grown += blocks;
                 }
                 Ok(false) if blocks > STEP_MIN => step = (blocks / 2).max(STEP_MIN),

@@ -126,6 +126,16 @@ impl Store {
         self.shared.shrink().await
     }
 
+    /// The bytes that [`Store::shrink`] has returned lately, and that puts may still take back.
+    pub fn owed(&self) -> u64 {
+        self.shared.owed() * BLOCK
+    }
+
+    /// Carries [`Store::owed`] over from before a restart. Call it before the first put.
+    pub fn owe(&self, bytes: u64) {
+        self.shared.owe(bytes / BLOCK);
+    }
+
     /// Whether the disk is nearly full only because of [`crate::OpenOptions::keep_free_percent`].
     pub fn is_cramped(&self) -> bool {
         self.shared.is_cramped()

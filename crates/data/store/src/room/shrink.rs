@@ -58,8 +58,7 @@ impl Shared {
                 }
                 // After an error, any part of it may be a hole.
                 holes.lock().insert(run.start, run.end);
-                let owed = Returned { blocks: self.owed() + blocks, until: self.clock.elapsed() + OWED_FOR };
-                *self.room.returned.lock() = owed;
+                self.owe(blocks);
                 returned += blocks;
                 punched?;
             }
@@ -70,13 +69,22 @@ impl Shared {
     /// Preallocates some of the blocks that were returned lately. Returns whether it did.
     pub(crate) async fn take_back(&self) -> bool {
         let _one = self.room.growing.lock().await;
-        let owed = self.owed();
-        let grown = if owed > 0 { self.grow_any(STEP_MIN).await } else { 0 };
-        self.room.returned.lock().blocks = owed.saturating_sub(grown);
-        grown > 0
+        self.owed() > 0 && self.grow_any(STEP_MIN).await > 0
     }
 
-    fn owed(&self) -> u64 {
+    /// Lets puts take back this many more blocks.
+    pub(crate) fn owe(&self, blocks: u64) {
+        let owed = Returned { blocks: self.owed() + blocks, until: self.clock.elapsed() + OWED_FOR };
+        *self.room.returned.lock() = owed;
+    }
+
+    /// Any growth counts, so that puts never take the file beyond its former size.
+    pub(super) fn repay(&self, blocks: u64) {
+        let mut returned = self.room.returned.lock();
+        returned.blocks = returned.blocks.saturating_sub(blocks);
+    }
+
+    pub(crate) fn owed(&self) -> u64 {
         let returned = self.room.returned.lock();
         if self.clock.elapsed() < returned.until { returned.blocks } else { 0 }
     }

@@ -286,3 +286,17 @@ async fn space_that_other_programs_take_does_not_count_as_used() {
     dev.with(|fs| fs.free = 100 * MIB / BLOCK);
     assert_eq!(store.grown_space().total, store.space().total);
 }
+
+#[tokio::test]
+async fn space_that_is_owed_can_be_written_only_once() {
+    let dev = Growing::formatted(64 * MIB, 30 * MIB).await;
+    let (store, _driver) = dev.open_keeping(30).await;
+    store.owe(8 * MIB);
+    let there = fill(&store, 0, 200_000).await;
+    assert!((30..=41).contains(&there) && store.owed() == 0, "{there} fragments");
+
+    store.owe(8 * MIB);
+    dev.with(|fs| fs.free = 45 * MIB / BLOCK);
+    fill(&store, there, 200_000).await;
+    assert!(dev.unreserved() >= SHARE, "ordinary growth has repaid it");
+}
