@@ -272,6 +272,7 @@ mod tests {
             withheld_bytes: 0,
             fragments: 0,
             checkpoints: 0,
+            hung: false,
         };
         let disks = [disk(1, "/a/one"), disk(2, "/a/two")];
         assert_eq!(find(&disks, "/a/two").expect("by path").uuid, Uuid::from_u128(2));

@@ -79,7 +79,7 @@ impl Watchdog {
                 let is_new = tell.send_if_modified(|now| std::mem::replace(now, is_hung) != is_hung);
                 match (is_new, is_hung) {
                     (true, true) => {
-                        tracing::error!(path = %path.display(), "disk I/O is hung; treating the disk as failed")
+                        tracing::error!(path = %path.display(), "disk I/O is hung; avoiding the disk")
                     }
                     (true, false) => {
                         tracing::warn!(path = %path.display(), "the hung disk is responding again")

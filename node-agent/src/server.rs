@@ -297,10 +297,11 @@ impl StatusSource for AgentPages {
             for (disk, class) in disks.iter_mut().zip(&self.classes) {
                 disk.class = class.map(|class| class.to_string());
             }
-            let failed = disks.iter().filter(|disk| disk.state == DiskState::Failed);
+            let failed = disks.iter().filter(|disk| disk.state != DiskState::Ok);
             let failed = failed.map(|disk| {
-                Problem::new(Code::DiskFailed, format!("disk {} failed", disk.path.display()))
-                    .about(disk.uuid)
+                let (code, what) =
+                    if disk.hung { (Code::DiskAway, "hangs") } else { (Code::DiskFailed, "failed") };
+                Problem::new(code, format!("disk {} {what}", disk.path.display())).about(disk.uuid)
             });
             let mut problems: Vec<Problem> = failed.collect();
             let unused = self.stores.status().unused();

@@ -172,7 +172,7 @@ pub fn disk_table(report: &Report) -> Table {
             disk.fragments > 0 || is_here && (disk.node.is_none() || disk.free_bytes >= disk.data_bytes);
         let stats = [
             disk.uuid.to_string(),
-            format!("{}{}", disk.state, drain(&disk.uuid)),
+            format!("{}{}{}", disk.state, if disk.hung { " (hung)" } else { "" }, drain(&disk.uuid)),
             ByteSize(disk.data_bytes).to_string(),
             known(is_here || disk.free_bytes > 0, ByteSize(disk.free_bytes)),
             known(is_counted, ByteSize(disk.withheld_bytes)),

@@ -124,12 +124,13 @@ async fn disks(
 /// A disk of the rows: open in this process, or reached on another node through its slots.
 fn disk(slots: &[&Slot], row: &DiskRow, open: Option<&DiskReport>) -> DiskReport {
     let store = slots.iter().find_map(|slot| slot.store.as_ref());
-    let has_failed = match open {
-        Some(disk) => disk.state == DiskState::Failed,
-        None => store.is_some_and(|store| store.has_failed()),
+    let (has_failed, hung) = match open {
+        Some(disk) => (disk.state == DiskState::Failed, disk.hung),
+        None => store.map_or((false, false), |store| (store.has_failed(), store.may_recover())),
     };
     let state = match open.is_some() || store.is_some() {
         false => DiskState::Away,
+        true if hung => DiskState::Away,
         true if has_failed => DiskState::Failed,
         true if slots.iter().any(|slot| slot.state == SlotState::Absent) => DiskState::Away,
         true if slots.iter().any(|slot| slot.state == SlotState::Filling) => DiskState::Filling,
@@ -152,9 +153,10 @@ fn disk(slots: &[&Slot], row: &DiskRow, open: Option<&DiskReport>) -> DiskReport
             withheld_bytes: 0,
             fragments: 0,
             checkpoints: 0,
+            hung,
         },
     };
-    DiskReport { state, ..known }
+    DiskReport { state, hung, ..known }
 }
 
 /// How safe the files' data is, as the groups tell. Only a placement driver knows which slots are stuck.

@@ -249,6 +249,7 @@ mod tests {
             withheld_bytes: 0,
             fragments: 0,
             checkpoints: 0,
+            hung: false,
         };
         let closed = |group| Group { epoch: Epoch(0), ..group };
         let groups =

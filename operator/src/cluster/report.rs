@@ -237,6 +237,7 @@ mod tests {
             withheld_bytes: 0,
             fragments: 0,
             checkpoints: 0,
+            hung: false,
         };
         let read: Disk = serde_json::from_value(json!(disk)).expect("a disk");
         assert_eq!(

@@ -70,6 +70,9 @@ pub const ALL: &[Fault] = &[
     ("disks Failure []", "disk fail 00000000-0000-0000-0000-000000000001", |w| {
         w.report().disks[1].state = DiskState::Failed
     }),
+    ("disks Failure []", "ssh n1 dmesg", |w| {
+        (w.report().disks[1].state, w.report().disks[1].hung) = (DiskState::Away, true)
+    }),
     ("disks Warning []", "spec.nodeName=n0", |w| {
         w.report().why = Some("a disk of n0 is not taken: not blank".into())
     }),

@@ -390,6 +390,9 @@ pub struct DiskReport {
     pub class: Option<String>,
     /// What it lacks.
     pub state: DiskState,
+    /// It is away because it does not finish its operations, or recently did not. It may return by itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hung: bool,
     /// Bytes that fragments may take.
     pub data_bytes: u64,
     /// Of these, bytes that are free. While the disk is away, 0 means that this is not known.

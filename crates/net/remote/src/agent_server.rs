@@ -98,6 +98,7 @@ impl AgentServer {
                 total,
                 free,
                 failed,
+                hung: store.may_recover(),
                 node: 0,
                 grown_free: grown.free,
                 ceded: total.saturating_sub(grown.total),

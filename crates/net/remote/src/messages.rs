@@ -322,6 +322,9 @@ pub(crate) struct DiskHead {
     /// In a heartbeat: the part of `total` that the disk file has to leave to other programs.
     #[prost(uint64, tag = "8")]
     pub ceded: u64,
+    /// In a heartbeat: it is `failed` only because it hangs, or did recently.
+    #[prost(bool, tag = "9")]
+    pub hung: bool,
 }
 
 impl DiskHead {

@@ -199,6 +199,7 @@ impl Nodes {
                     grown: disk.grown_space(),
                     shortfall: disk.shortfall,
                     failed: disk.failed,
+                    hung: disk.hung,
                     level: call.level,
                 },
             ));

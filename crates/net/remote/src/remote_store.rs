@@ -44,6 +44,8 @@ pub(crate) struct Said {
     /// See [`FragmentStore::shortfall`]. Only the metadata service knows it.
     pub(crate) shortfall: u64,
     pub(crate) failed: bool,
+    /// See [`FragmentStore::may_recover`]. Only the metadata service knows it.
+    pub(crate) hung: bool,
     /// The highest feature level that its agent supports. Only the metadata service knows it; elsewhere it is 0.
     pub(crate) level: u32,
 }
@@ -195,6 +197,10 @@ impl FragmentStore for RemoteStore {
         let call = FenceCall { disk: self.disk.0.to_vec(), group: group.0, epoch: epoch.0 };
         let asked = self.ask::<()>(kind::FENCE, call.encode_to_vec());
         Box::pin(async move { asked.await.map(|_| ()).map_err(Wrong::io) })
+    }
+
+    fn may_recover(&self) -> bool {
+        self.said().hung
     }
 
     fn has_failed(&self) -> bool {

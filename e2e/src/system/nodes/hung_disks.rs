@@ -125,8 +125,7 @@ fn all_agents_hung(lab: &Lab, _: &[Ledger]) -> anyhow::Result<()> {
     while_disks_hang(&["agent-1", "agent-2", "agent-3"].map(|name| lab.home(name)), || {
         LOOK.until_ok(RESUMES_WITHIN, || {
             let disks = &lab.status(&lab.leader()?)?["disks"];
-            // The filesystem under a disk file can block the whole agent, which is then away.
-            let has_stalled = |at: usize| matches!(disks[at]["state"].as_str(), Some("failed" | "away"));
+            let has_stalled = |at: usize| disks[at]["state"] == "away";
             ensure!((0..3).all(has_stalled), "not all disks have stalled: {disks}");
             Ok(())
         })

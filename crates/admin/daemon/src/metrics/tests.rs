@@ -135,6 +135,7 @@ fn full() -> Report {
         withheld_bytes: 0,
         fragments: 1,
         checkpoints: 1,
+        hung: false,
     };
     let stretch = serde_json::json!({
         "zones": [{"name": "east", "nodes_online": 2}, {"name": "west", "is_behind": true}],

@@ -35,7 +35,12 @@ fn name_of(disk: &DiskReport) -> String {
 /// The advice and the command for an unavailable disk. Retiring cannot be undone, so it is suggested only for a broken disk.
 fn remedy(facts: &Facts<'_>, disk: &DiskReport) -> (String, String) {
     let retire = facts.holdfast(&format!("disk fail {}", disk.uuid));
+    if disk.hung {
+        let advice = "find the cause in the kernel log; the disk returns by itself within five minutes of the last hang";
+        return (advice.into(), facts.on_node(disk.node.as_deref().unwrap_or("NODE"), "dmesg"));
+    }
     if disk.state == DiskState::Failed {
+        // Agents of release 0.3 report a hung disk as failed.
         let advice = "read the kernel log of its node: a disk that only hangs returns by itself; retire a broken one, which \
                       rebuilds its data on the others, and replace it";
         return (advice.into(), retire);
@@ -120,12 +125,13 @@ pub(super) fn disks(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     for disk in report.disks.iter().filter(is_unavailable) {
         let (advice, command) = remedy(facts, disk);
         let (what, cause) = match disk.state {
-            DiskState::Failed => ("has failed", "a write or a flush failed, or the disk hung"),
+            _ if disk.hung => ("hangs", "it does not finish its reads or writes, or recently did not"),
+            DiskState::Failed => ("has failed", "a write or a flush failed"),
             _ => ("is away", "the disk was removed, or the process that serves it cannot be reached"),
         };
         found.push(Draft {
             code: if disk.state == DiskState::Failed { Code::DiskFailed } else { Code::DiskAway },
-            severity: failure_if(disk.state == DiskState::Failed),
+            severity: failure_if(disk.state == DiskState::Failed || disk.hung),
             summary: format!("{} {what}", name_of(disk)),
             cause: cause.into(),
             advice,
