@@ -63,7 +63,8 @@ fn patch(cluster: &Cluster, report: &Report, image: &str) -> Option<Value> {
     (is_final && is_due).then(|| json!({"metadata": own, "spec": {"image": image}}))
 }
 
-fn was_upgraded(conditions: &[Condition]) -> bool {
+/// Whether the cluster has run a release with a lower feature level.
+pub fn was_upgraded(conditions: &[Condition]) -> bool {
     conditions.iter().any(|condition| condition.r#type == POSSIBLE)
 }
 

@@ -317,8 +317,11 @@ fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
 fn new_in_memory(cluster: &Cluster, observed: &Observed, report: &Report) -> Option<Assessment> {
     const REASON: &str = "VolatileStorage";
     let problem = report.problems.iter().find(|one| one.code == ::status::problem::Code::VolatileStorage)?;
-    let mut before = cluster.status.iter().flat_map(|status| &status.conditions);
-    let is_new = !observed.has_volumes || before.any(|condition| condition.reason == REASON);
+    let mut conditions = cluster.status.as_ref().map(|status| status.conditions.clone()).unwrap_or_default();
+    super::rollback::set_condition(&mut conditions, report);
+    // Having been Ready proves nothing: a new node's disk can arrive before the report about its filesystem.
+    let has_history = observed.has_volumes || super::rollback::was_upgraded(&conditions);
+    let is_new = !has_history || conditions.iter().any(|condition| condition.reason == REASON);
     let next = "mount a disk at spec.dataDir on these nodes, or set the chart value cluster.allowVolatile=true for a trial";
     is_new.then(|| assessment(ClusterPhase::Pending, REASON, problem.message.clone(), Some(next.to_owned())))
 }

@@ -441,3 +441,21 @@ fn data_in_memory_keeps_only_a_new_cluster_from_being_ready() {
         assert_eq!((status.phase, status.conditions[0].status.as_str()), (phase, ready));
     }
 }
+
+#[test]
+fn an_upgraded_cluster_in_memory_stays_ready_without_volumes() {
+    use status::problem::{Code, Problem};
+    let (mut cluster, newest) = (cluster(), types::FEATURE_LEVEL);
+    for (level, left) in [(newest - 1, Some(3600)), (newest, None)] {
+        let mut observed = Observed { has_volumes: false, ..serving() };
+        let report = observed.report.as_mut().expect("a report");
+        let levels =
+            serde_json::json!({"feature_level": level, "supported_level": newest, "rollback_seconds": left});
+        report.metadata = serde_json::from_value(levels).expect("the levels");
+        (report.why, report.problems) =
+            (Some("in memory".into()), vec![Problem::new(Code::VolatileStorage, "in memory")]);
+        let status = of(&cluster, &observed);
+        assert_eq!((status.phase, status.conditions[0].status.as_str()), (ClusterPhase::Degraded, "True"));
+        cluster.status = Some(status);
+    }
+}
