@@ -184,6 +184,7 @@ async fn get(server: &Server, volume: &str, json: bool) -> anyhow::Result<()> {
         tier,
         cold_redundancy,
         key_version,
+        rotation_blocker,
         data_size,
         ..
     } = policy;
@@ -215,6 +216,9 @@ async fn get(server: &Server, volume: &str, json: bool) -> anyhow::Result<()> {
     print(table)?;
     if !others.is_empty() {
         print_line(format_args!("\n{}", others.join(", ")))?;
+    }
+    if let Some(blocker) = rotation_blocker {
+        print_line(format_args!("\n{}", blocker.message))?;
     }
     print(format_args!("\n{actual}"))?;
     if !paths.is_empty() {

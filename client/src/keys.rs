@@ -9,7 +9,7 @@ use std::path::Path;
 
 use codec::{KeyError, MasterKeys, VolumeKey};
 use meta_client::{Session, SessionError};
-use namespace::{Answer, PolicyChange, Reply};
+use namespace::{Answer, Lookup, PolicyChange, Reply};
 use types::Errno;
 
 /// How a mount of an encrypted volume gets its key.
@@ -52,7 +52,8 @@ impl Keys {
 
     /// Gets the volume's key, and keeps it for this engine and the next.
     pub(crate) async fn unlock(&self, session: &Session) -> Result<(), UnlockError> {
-        let key = unwrap(session, self.master.as_ref().ok_or(UnlockError::NoMasterKey)?, None).await?;
+        let Unwrapped { key, .. } =
+            unwrap(session, self.master.as_ref().ok_or(UnlockError::NoMasterKey)?, None).await?;
         Ok(self.memory.write_all_at(key.as_bytes(), 0)?)
     }
 
@@ -91,40 +92,85 @@ fn read_key_directory(path: &Path) -> anyhow::Result<MasterKeys> {
     Ok(MasterKeys::new(keys.iter().map(|(key, version)| (version.as_str(), key.as_str())))?)
 }
 
-/// Unwraps the volume's key, or creates it, and leaves it wrapped with the current master key.
+/// The result of [`unwrap`].
+struct Unwrapped {
+    key: VolumeKey,
+    /// Whether the current master key wraps it. If not, an older one of the same set does.
+    is_current: bool,
+}
+
+/// Unwraps the volume's key, or creates it, and wraps it with the current master key. That rotation waits while the
+/// volume could not keep the replaced key, and the volume shows its old version meanwhile.
 ///
 /// `previous` are the master keys that this mount last used. They are accepted too if they share an older version with
 /// `master`, so that an incomplete or mistyped new key can be corrected.
-pub(crate) async fn unwrap(
+async fn unwrap(
     session: &Session,
     master: &MasterKeys,
     previous: Option<&MasterKeys>,
-) -> Result<VolumeKey, UnlockError> {
+) -> Result<Unwrapped, UnlockError> {
+    let volume = session.info().volume;
     loop {
-        let Answer::Rows(rows) = session.read(namespace::row_of_key(session.info().volume)).await? else {
-            return Err(UnlockError::Service);
-        };
-        let old = namespace::wrapped_key(&rows).map_err(|_| UnlockError::Service)?;
-        let key = match master.unwrap(&old) {
-            _ if old.is_empty() => VolumeKey::generate(),
-            Ok(key) if codec::version_of(&old) == Some(master.current()) => return Ok(key),
-            Ok(key) => key,
-            Err(error) => previous
-                .filter(|previous| previous.overlaps(master))
-                .and_then(|previous| previous.unwrap(&old).ok())
-                .ok_or(error)?,
+        let old = look_up(session, (namespace::row_of_key(volume), namespace::wrapped_key)).await?;
+        let (key, mismatch) = match master.unwrap(&old) {
+            _ if old.is_empty() => (VolumeKey::generate(), None),
+            Ok(key) if codec::version_of(&old) == Some(master.current()) => {
+                return Ok(Unwrapped { key, is_current: true });
+            }
+            Ok(key) if look_up(session, namespace::lookup_keeps_keys(volume)).await? => (key, None),
+            Ok(key) => return Ok(Unwrapped { key, is_current: false }),
+            // This cannot wait: the user has dropped the master key that protects the volume.
+            Err(error) => {
+                let previous = previous.filter(|previous| previous.overlaps(master));
+                let key = previous.and_then(|previous| previous.unwrap(&old).ok());
+                (key.ok_or_else(|| error.clone())?, Some(error))
+            }
         };
         match session.change_policy(PolicyChange::SetKey { old, new: master.wrap(&key) }).await? {
             Reply::Done => {
-                tracing::info!(volume = %session.info().volume, version = master.current(), "wrapped a volume's key with a master key");
-                return Ok(key);
+                tracing::info!(%volume, version = master.current(), "wrapped a volume's key with a master key");
+                return Ok(Unwrapped { key, is_current: true });
             }
             Reply::Failed(Errno::EAGAIN) => {}
             Reply::Failed(Errno::EDQUOT) => {
-                tracing::warn!(volume = %session.info().volume, "cannot rotate the key of a volume that has too many earlier keys; see `holdfast key list`");
-                return Ok(key);
+                return match mismatch {
+                    Some(error) => Err(error.into()),
+                    None => Ok(Unwrapped { key, is_current: false }),
+                };
             }
             _ => return Err(UnlockError::Service),
         }
     }
 }
+
+async fn look_up<T>(session: &Session, (query, parse): Lookup<T>) -> Result<T, UnlockError> {
+    let Answer::Rows(rows) = session.read(query).await? else { return Err(UnlockError::Service) };
+    parse(&rows).map_err(|_| UnlockError::Service)
+}
+
+/// Follows the master keys of a mounted volume.
+#[derive(Default)]
+pub(crate) struct Rotation {
+    /// The master keys that were last found to protect the volume.
+    master: Option<MasterKeys>,
+    is_done: bool,
+}
+
+impl Rotation {
+    /// Wraps the volume's key with the current master key, if the master keys have changed or that had to wait.
+    pub(crate) async fn follow(&mut self, session: &Session, master: &MasterKeys) -> Result<(), UnlockError> {
+        let is_new = self.master.as_ref() != Some(master);
+        if is_new || !self.is_done {
+            self.is_done = unwrap(session, master, self.master.as_ref()).await?.is_current;
+            self.master = Some(master.clone());
+            if is_new && !self.is_done {
+                tracing::warn!(volume = %session.info().volume, "the rotation of a volume's key waits, so keep the old master key; `holdfast policy show` says why");
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+#[path = "keys_tests.rs"]
+mod tests;

@@ -34,8 +34,7 @@ pub struct RunningVolume {
     pub(crate) vfs: Arc<Vfs>,
     pub(crate) arena: Arc<Arena>,
     pub(crate) session: Arc<WriteBackClient>,
-    /// The master keys that were last found to protect the volume.
-    master: Mutex<Option<codec::MasterKeys>>,
+    rotation: Mutex<crate::keys::Rotation>,
     /// The background tasks; `None` after the stop.
     loops: Mutex<Option<Loops>>,
     is_abandoned: AtomicBool,
@@ -120,7 +119,7 @@ impl RunningVolume {
             vfs,
             arena,
             session,
-            master: Mutex::default(),
+            rotation: Mutex::default(),
             loops,
             is_abandoned: AtomicBool::new(false),
         }
@@ -133,10 +132,8 @@ impl RunningVolume {
 
     /// Wraps the key of an encrypted volume with the current master key, if the master keys have changed.
     pub async fn rewrap(&self, master: &codec::MasterKeys) -> Result<(), crate::UnlockError> {
-        let mut previous = self.master.lock().await;
-        if previous.as_ref() != Some(master) && self.vfs.is_encrypted() {
-            crate::keys::unwrap(self.session.session(), master, previous.as_ref()).await?;
-            *previous = Some(master.clone());
+        if self.vfs.is_encrypted() {
+            self.rotation.lock().await.follow(self.session.session(), master).await?;
         }
         Ok(())
     }

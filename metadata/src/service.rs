@@ -106,15 +106,18 @@ impl Service {
         self.running.changed.each(&self.leading, &mut visit)
     }
 
-    /// The wrapped data key of an encrypted volume.
-    pub(crate) fn wrapped_key(&self, volume: types::VolumeId) -> Option<Vec<u8>> {
-        let query = namespace::row_of_key(volume);
+    /// The wrapped data key of an encrypted volume, and its earlier ones.
+    pub(crate) fn wrapped_keys(
+        &self,
+        volume: types::VolumeId,
+    ) -> Option<(Vec<u8>, Vec<namespace::EarlierKey>)> {
+        let (query, parse) = namespace::lookup_keys(volume);
         let answer = match self.partitions().ok()?.of(volume) {
             0 => self.leading.look(&query).ok()?,
             partition => self.running.siblings.peek(partition, &query)?,
         };
         let Answer::Rows(rows) = answer else { return None };
-        namespace::wrapped_key(&rows).ok()
+        parse(&rows).ok()
     }
 
     /// The partitions by this replica's rows.

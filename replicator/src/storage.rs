@@ -73,6 +73,12 @@ impl LocalStorage {
             let Some(session) = writer.filter(|_| codec::version_of(&old) != Some(master.current())) else {
                 return Ok(key);
             };
+            let (query, keeps_keys) = namespace::lookup_keeps_keys(volume);
+            if key.is_some()
+                && !matches!(self.service.read(query).await?, Answer::Rows(rows) if keeps_keys(&rows).unwrap_or(false))
+            {
+                return Ok(key);
+            }
             let key = key.unwrap_or_else(VolumeKey::generate);
             let change = PolicyChange::SetKey { old, new: master.wrap(&key) };
             match self

@@ -135,7 +135,7 @@ impl Admin {
         let options = &volume.options;
         let redundancy =
             options.redundancy.unwrap_or(types::Redundancy::copies(self.driver.default_copies()));
-        let wrapped = self.service.wrapped_key(volume.id).unwrap_or_default();
+        let (wrapped, earlier) = self.service.wrapped_keys(volume.id).unwrap_or_default();
         status::admin::Policy {
             redundancy: redundancy.to_string(),
             compression: options.compression.to_string(),
@@ -145,6 +145,8 @@ impl Admin {
             cold_redundancy: options.cold_redundancy.map(|redundancy| redundancy.to_string()),
             options: Some(options.values()),
             key_version: codec::version_of(&wrapped),
+            rotation_blocker: super::keys::rotation_blocker(self.driver.level(), wrapped, earlier)
+                .map(Box::new),
             data_size: self.meter.of(volume.id),
             stored: self.readability.stored(volume.id),
         }

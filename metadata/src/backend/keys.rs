@@ -4,10 +4,24 @@ use anyhow::bail;
 use namespace::{Answer, Command, EarlierKey, Envelope, KeyChange, PlacementChange, Reply};
 use status::admin::AdminAnswer;
 use status::keys::{EarlierKeyReport, KeyAction, KeyRequest, KeysReport};
-use status::problem::Code;
-use types::Errno;
+use status::problem::{Code, Problem};
+use types::{Errno, Feature};
 
 use super::admin::Admin;
+
+/// Why mounts would not rotate the key of a volume now.
+pub(super) fn rotation_blocker(level: u32, current: Vec<u8>, earlier: Vec<EarlierKey>) -> Option<Problem> {
+    let (code, until) = if current.is_empty() {
+        return None;
+    } else if !Feature::EarlierKeys.is_in(level) {
+        (Code::UpgradeUnfinished, "the feature level is raised")
+    } else if !namespace::has_room_for_key(current, earlier) {
+        (Code::TooManyKeys, "some earlier keys are deleted with `holdfast key delete`")
+    } else {
+        return None;
+    };
+    Some(Problem::new(code, format!("a rotation of the key waits until {until}; keep the old master key")))
+}
 
 impl Admin {
     /// Carries out a request. An error means that it may be repeated.

@@ -15,6 +15,9 @@ use crate::metadata_client::{AdminError, MetadataClient};
 /// The condition that is present, and false, while the leader refuses an option of the spec.
 pub const APPLIED: &str = "OptionsApplied";
 
+/// The condition that is present, and false, while a rotation of the volume's key would have to wait.
+const ROTATABLE: &str = "KeyRotatable";
+
 /// The options in the status that this module writes.
 fn shown_options() -> impl Iterator<Item = &'static VolumeOption> {
     let elsewhere = [VolumeOptions::REDUNDANCY, VolumeOptions::CONSISTENCY];
@@ -44,6 +47,10 @@ pub async fn sync(volume: &Volume, name: &str, service: &MetadataClient, status:
         status.next_action = Some("create a Volume with another name, and copy the files".into());
     }
     status.key_version = policy.key_version.map(i64::from);
+    match policy.rotation_blocker {
+        Some(blocker) => set(&mut status.conditions, ROTATABLE, false, "Waiting".into(), blocker.message),
+        None => status.conditions.retain(|condition| condition.r#type != ROTATABLE),
+    }
     is_pending
 }
 
@@ -93,6 +100,8 @@ pub fn is_current(volume: &Volume, status: &VolumeStatus, policy: &Policy) -> bo
     changes(volume, policy).is_empty()
         && status.fields == shown(policy)
         && status.key_version == policy.key_version.map(i64::from)
+        && status.conditions.iter().any(|condition| condition.r#type == ROTATABLE)
+            == policy.rotation_blocker.is_some()
         && (stored.is_none() || stored == status.stored)
 }
 

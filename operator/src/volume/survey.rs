@@ -145,6 +145,7 @@ mod tests {
             ("/policy", "tier", json!("mirror")),
             ("/policy", "cold_redundancy", json!("ec:4+2")),
             ("/policy", "key_version", json!(2)),
+            ("/policy", "rotation_blocker", json!({"code": "too-many-keys", "message": "no room"})),
             ("/policy/data_size", "stored_bytes", json!(0)),
         ] {
             assert!(!check(volume(), with(actual(), parent, field, value), FREE), "{field}");

@@ -54,6 +54,12 @@ pub const ALL: &[Fault] = &[
             "stored": {"redundancies": ["replica:1"], "is_below_policy": true},
         }))
     }),
+    ("keys Warning [web]", "key list apps/web", |w| {
+        w.overview.claims[1].policy = parsed(json!({
+            "redundancy": "replica:3", "compression": "", "encryption": "", "dedupe": false, "tier": "local",
+            "rotation_blocker": Problem::new(Code::TooManyKeys, "no room"),
+        }))
+    }),
     ("copies Warning []", "holdfast fsck", |w| {
         let data = &mut w.report().data;
         (data.at_risk, data.slots_filling, data.unfillable) = (true, 1, 1);

@@ -15,6 +15,7 @@
 //! | `nodes` | silent nodes, the storage network, certificates, versions, clocks, kernels |
 //! | `filesystems` | directories in memory; disk files that cannot grow |
 //! | `claims` | mounts, full claims, pending claims |
+//! | `keys` | encrypted volumes whose keys cannot be rotated |
 //! | `block` | nodes without loop devices; devices that a node keeps open |
 //! | `leases` | mounts of shared volumes that keep others waiting |
 //! | `read_cache` | read caches whose disks fail, hang or have no space |
@@ -27,6 +28,7 @@ mod claims;
 mod data;
 mod filesystems;
 mod gateways;
+mod keys;
 mod leases;
 mod memory;
 mod metadata;
@@ -92,6 +94,7 @@ pub const CHECKS: &[Check] = &[
     everywhere("full-claims", claims::full),
     everywhere(read_cache::NAME, read_cache::caches),
     everywhere("certificates", nodes::certificates),
+    everywhere("keys", keys::keys),
     everywhere("backup", metadata::backup),
     everywhere("volume-backups", volume_backups::volume_backups),
     everywhere("bucket", background::bucket),

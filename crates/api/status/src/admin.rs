@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::access::{AccessRequest, RefusedNode};
-use crate::problem::Code;
+use crate::problem::{Code, Problem};
 use crate::scrub::{ScrubRequest, ScrubStatus};
 use crate::snapshot::{ChangedFile, SnapshotReport, SnapshotRequest};
 use crate::volume::{VolumeReport, VolumeRequest};
@@ -572,6 +572,9 @@ pub struct Policy {
     pub options: Option<std::collections::BTreeMap<String, String>>,
     /// The version of the master key that protects the volume, once it was mounted.
     pub key_version: Option<u32>,
+    /// Why a rotation of that key would have to wait.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation_blocker: Option<Box<Problem>>,
     /// The volume's data, once it was measured.
     pub data_size: Option<crate::volume::DataSize>,
     /// How its data is actually stored, once that was checked.

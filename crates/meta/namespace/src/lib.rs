@@ -252,5 +252,8 @@ pub use stalled::{BufferedWrites, Mark};
 pub use targets::{TargetName, Targets};
 pub use time::{is_far_ahead, next_time};
 pub use types::FEATURE_LEVEL;
-pub use volume_key::{EarlierKey, KeyChange, lookup_keys, reads_earlier_keys, row_of_key, wrapped_key};
+pub use volume_key::{
+    EarlierKey, KeyChange, has_room_for_key, lookup_keeps_keys, lookup_keys, reads_earlier_keys, row_of_key,
+    wrapped_key,
+};
 pub use wire::DecodeError;

@@ -13,7 +13,7 @@ use types::{Errno, Feature, Nanos, VolumeId};
 use crate::Lookup;
 use crate::command::Reply;
 use crate::keys::{self, kind};
-use crate::level::has_feature;
+use crate::level::{has_feature, level_in};
 use crate::overlay::Overlay;
 use crate::query::Query;
 use crate::row::{self, volume::Volume};
@@ -105,6 +105,24 @@ pub fn lookup_keys(volume: VolumeId) -> Lookup<(Vec<u8>, Vec<EarlierKey>)> {
         }
         Ok((current, earlier.keys))
     })
+}
+
+/// Looks up whether a volume would keep a key that is replaced now. Otherwise a rotation has to wait, because a mistyped
+/// master key would destroy the only good one.
+pub fn lookup_keeps_keys(volume: VolumeId) -> Lookup<bool> {
+    // The volume's row takes the query to its partition, which may learn a level later than the others.
+    (Query::RowsAt { keys: vec![key(volume), keys::level()] }, keeps_keys)
+}
+
+fn keeps_keys(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<bool, RowsError> {
+    let level = rows.iter().find(|(key, _)| *key == keys::level());
+    Ok(Feature::EarlierKeys.is_in(level_in(level.map(core::slice::from_ref).unwrap_or_default())?))
+}
+
+/// Whether the result of [`lookup_keys`] leaves room for another rotation.
+pub fn has_room_for_key(current: Vec<u8>, keys: Vec<EarlierKey>) -> bool {
+    let mut earlier = Earlier { last_number: 0, keys };
+    earlier.keep(current, Nanos(0), Some(0)).is_ok() && row::value(&earlier).len() <= EARLIER_BYTES_MAX
 }
 
 /// Whether a query for rows includes the earlier keys of a volume.

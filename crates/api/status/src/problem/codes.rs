@@ -134,6 +134,8 @@ codes! {
     DataUnreadable = "data-unreadable",
     /// Some data is stored with a lower redundancy than its policy.
     BelowPolicy = "below-policy",
+    /// The key of an encrypted volume cannot be rotated until some of its earlier keys are deleted.
+    TooManyKeys = "too-many-keys",
     /// Several copies of some data are on one node or in one zone.
     PoorSpread = "poor-spread",
     /// In stretch mode, a data center or the witness does not respond, or the link between the data centers is cut.

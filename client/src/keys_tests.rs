@@ -1,0 +1,103 @@
+use std::sync::Arc;
+
+use codec::MasterKeys;
+use meta_client::Session;
+use meta_client::memory::MemoryService;
+use namespace::{Command, Cred, EarlierKey, KeyChange, PlacementChange, Reply};
+use types::{Feature, VolumeId, VolumeOptions};
+
+use super::{Rotation, look_up, unwrap};
+
+const VOLUME: VolumeId = VolumeId(1);
+const LEVEL: u32 = Feature::EarlierKeys.level();
+
+/// Each key repeats one letter.
+fn master(keys: &[(u32, &str)]) -> MasterKeys {
+    let lines: Vec<_> =
+        keys.iter().map(|(version, letter)| format!("{version}:{}", letter.repeat(32))).collect();
+    MasterKeys::parse(&lines.join("\n")).expect("keys")
+}
+
+/// A mounted volume, whose first master key is 1, "a".
+struct Mounted {
+    service: Arc<MemoryService>,
+    session: Session,
+    rotation: Rotation,
+}
+
+impl Mounted {
+    async fn at(level: u32) -> Mounted {
+        let (service, mut options) = (Arc::new(MemoryService::new()), VolumeOptions::default());
+        options.set("encryption", "aes-256-gcm").expect("an option");
+        service.run(Command::Placement(PlacementChange::RaiseLevel { level }));
+        let (name, cred) = (b"v".to_vec(), Cred { uid: 0, gid: 0 });
+        service.run(Command::CreateWithOptions {
+            options,
+            name,
+            limit: 1 << 30,
+            hash_key: [1; 16],
+            mode: 0o755,
+            cred,
+        });
+        service.run(Command::RegisterNode { node: 1, incarnation: 1 });
+        let session = Session::open(service.clone(), VOLUME, 1, 1).await.expect("a session");
+        let mut mounted = Mounted { service, session, rotation: Rotation::default() };
+        assert_eq!(mounted.follow(&[(1, "a")]).await, 1);
+        mounted
+    }
+
+    async fn keys(&self) -> (Vec<u8>, Vec<EarlierKey>) {
+        look_up(&self.session, namespace::lookup_keys(VOLUME)).await.expect("the keys")
+    }
+
+    /// Returns the version that the volume shows afterwards.
+    async fn follow(&mut self, keys: &[(u32, &str)]) -> u32 {
+        self.rotation.follow(&self.session, &master(keys)).await.expect("followed");
+        codec::version_of(&self.keys().await.0).expect("a version")
+    }
+
+    async fn opens_with(&self, keys: &[(u32, &str)]) -> bool {
+        unwrap(&self.session, &master(keys), None).await.is_ok()
+    }
+
+    fn change(&self, change: PlacementChange) {
+        assert_eq!(self.service.run(Command::Placement(change)), Reply::Done);
+    }
+}
+
+#[tokio::test]
+async fn a_rotation_waits_until_the_replaced_key_is_kept() {
+    let mut volume = Mounted::at(LEVEL - 1).await;
+    let (mistyped, right) = ([(1, "a"), (2, "x")], [(1, "a"), (2, "b")]);
+    assert!(volume.opens_with(&mistyped).await && volume.opens_with(&right).await);
+    assert_eq!(volume.follow(&right).await, 1);
+    volume.change(PlacementChange::RaiseLevel { level: LEVEL });
+    assert_eq!(volume.follow(&right).await, 2);
+    assert!(volume.opens_with(&[(2, "b")]).await && volume.keys().await.1.len() == 1);
+}
+
+#[tokio::test]
+async fn a_rotation_stops_waiting_if_the_old_master_key_is_removed() {
+    let mut volume = Mounted::at(LEVEL - 1).await;
+    assert_eq!(volume.follow(&[(1, "a"), (2, "b")]).await, 1);
+    assert_eq!(volume.follow(&[(2, "b")]).await, 2);
+    assert!(volume.opens_with(&[(2, "b")]).await);
+}
+
+#[tokio::test]
+async fn a_rotation_without_room_is_reported_and_continues_after_a_deletion() {
+    let (mut volume, mut version) = (Mounted::at(LEVEL).await, 1);
+    loop {
+        let (current, earlier) = volume.keys().await;
+        let is_rotated = volume.follow(&[(version, "a"), (version + 1, "a")]).await > version;
+        assert_eq!(is_rotated, namespace::has_room_for_key(current, earlier), "from version {version}");
+        if !is_rotated {
+            break;
+        }
+        version += 1;
+    }
+    let too_early = master(&[(version + 1, "a")]);
+    assert!(volume.rotation.follow(&volume.session, &too_early).await.is_err());
+    volume.change(PlacementChange::Keys { volume: VOLUME, change: KeyChange::Delete(vec![1]) });
+    assert_eq!(volume.follow(&[(version, "a"), (version + 1, "a")]).await, version + 1);
+}
