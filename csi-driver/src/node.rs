@@ -269,7 +269,7 @@ impl Node for Mounter {
                 let _turn = parts.writing.take(handle.volume)?;
                 block.write_back();
             }
-            published::flush(&parts.engine, handle)?;
+            published::flush(&parts.engine, &parts.kubelet, handle)?;
             Ok(NodeUnpublishVolumeResponse {})
         })
         .await

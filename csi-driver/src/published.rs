@@ -18,7 +18,7 @@ use volume_api::{Answer, AskError, ErrorCode, Request, Volume};
 use crate::access::Access;
 use crate::engine::{Engine, status};
 use crate::handle::Handle;
-use crate::place::KubeletPath;
+use crate::place::{KubeletDir, KubeletPath};
 use crate::{group, table};
 
 /// The error that kubelet shows in an event of a pod whose node was away.
@@ -32,7 +32,7 @@ const LOST: &str = "this pod's mount of the volume is lost because all processes
 /// How long a repeated publish waits to learn whether the mount was fenced.
 const CHECK_WITHIN: Duration = Duration::from_secs(1);
 
-/// How long an unpublish waits for an engine before it goes on without a flush.
+/// How long an unpublish waits for an engine to answer.
 const ENGINE_WITHIN: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 5 });
 
 /// How long an unpublish waits for a flush. The engine answers after 20 s at the latest.
@@ -200,20 +200,25 @@ pub fn unpublish(target: &KubeletPath<'_>) -> Result<(), Status> {
 /// finish while the only copy of those writes is in the node's memory.
 ///
 /// # Errors
-/// UNAVAILABLE while there are such writes and they cannot be stored. The pod then stays Terminating.
-pub fn flush(engine: &Engine, handle: Handle) -> Result<(), Status> {
+/// UNAVAILABLE while there are such writes and they cannot be stored, or while no engine can tell. The pod then stays
+/// Terminating.
+pub fn flush(engine: &Engine, kubelet: &KubeletDir, handle: Handle) -> Result<(), Status> {
     match engine.cluster_within(ENGINE_WITHIN) {
         Ok(cluster) if cluster == handle.cluster => {}
         // The engine does not serve a volume of another cluster.
         Ok(_) => return Ok(()),
-        // Most volumes have nothing buffered, and a node without an engine must remain drainable.
         Err(error) => {
-            tracing::warn!(
-                volume = %handle,
-                error = error.message(),
-                "unpublished a volume without a flush; any buffered writes stay in this node's memory until an engine runs"
+            // The processes that keep the mounts alive also keep their buffered writes.
+            let is_held = |row: &Row| row.is_ours() && kubelet.may_stage(&row.dir) && !is_dead(&row.dir);
+            if !table::all()?.iter().any(is_held) {
+                return Ok(());
+            }
+            let why = format!(
+                "volume {handle} may have writes that exist only in this node's memory: {}",
+                error.message()
             );
-            return Ok(());
+            tracing::warn!("a pod cannot terminate yet, because {why}");
+            return Err(Status::unavailable(why));
         }
     }
     match engine.client().ask_within(&Request::Flush { volume: handle.volume }, FLUSH_WITHIN) {

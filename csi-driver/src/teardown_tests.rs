@@ -166,11 +166,23 @@ async fn an_unpublish_cancels_a_publish_that_waits_for_the_metadata() {
 }
 
 #[tokio::test]
-async fn a_pod_terminates_while_the_engine_is_stopped() {
+async fn a_pod_waits_for_an_engine_to_flush_its_writes() {
     let Some(used) = Used::start().await else { return };
     used.kubelet.fake.state().is_stopped = true;
+    for _ in 0..2 {
+        assert_eq!(used.unpublish().await.expect_err("nothing is flushed").code(), Code::Unavailable);
+    }
+    used.kubelet.fake.state().is_stopped = false;
     used.unpublish().await.expect("unpublished");
     assert!(!Path::new(&used.target).exists() && used.is_attached());
+}
+
+#[tokio::test]
+async fn a_pod_whose_mount_is_lost_terminates_without_an_engine() {
+    let Some(used) = Used::start().await else { return };
+    used.kubelet.fake.state().is_stopped = true;
+    used.kubelet.fake.lose_mounts();
+    used.unpublish().await.expect("unpublished");
 }
 
 #[tokio::test]
