@@ -619,7 +619,7 @@ spec:
                   - {key: type, operator: NotIn, values: [virtual-kubelet]}
       # FUSE requests identify their callers by PID in the host's PID namespace.
       hostPID: true
-      terminationGracePeriodSeconds: 90
+      terminationGracePeriodSeconds: 31536000
       containers:
         - name: driver
           image: holdfast.test/holdfast:0.4.0

@@ -1,7 +1,6 @@
 //! The driver's process as a standby of the holder: it has copies of all mounts, for a failover when the holder's pod dies.
 
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::Context;
 use holder::{Stored, run_standby};
@@ -9,9 +8,6 @@ use tokio::sync::watch;
 
 /// The holder's socket in the directory of its `--run`.
 const SOCKET: &str = "holder.sock";
-
-/// How long a shutdown waits for a holder to take the mounts over; the pod's terminationGracePeriodSeconds is 90.
-const GRACE: Duration = Duration::from_secs(85);
 
 /// The running standby, and which mounts no other process has.
 pub struct Standby(watch::Receiver<Stored>);
@@ -30,16 +26,31 @@ impl Standby {
         Ok(Standby(told))
     }
 
-    /// Resolves when this process may end without loss: another process has the mounts, or the grace period is over.
+    /// Resolves when this process may end without loss: another process has the mounts and their buffered writes.
+    /// There is no time limit, and the pod's terminationGracePeriodSeconds is a year.
     pub async fn let_go(&mut self) {
         if *self.0.borrow() == Stored::All {
             tracing::warn!("no other process holds the mounts; waiting for a holder before shutting down");
         }
-        let is_free = self.0.wait_for(|keeps| *keeps != Stored::All);
-        if tokio::time::timeout(GRACE, is_free).await.is_err() {
-            tracing::error!(
-                "no holder took over the mounts; they are lost, so delete the pods that use them"
-            );
-        }
+        // An error means that the standby has ended, and holds nothing.
+        _ = self.0.wait_for(|keeps| *keeps != Stored::All).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::time::timeout;
+
+    use super::{Standby, Stored, watch};
+
+    #[tokio::test(start_paused = true)]
+    async fn the_last_process_with_the_mounts_waits_for_a_holder_without_a_limit() {
+        let ((tell, told), month) = (watch::channel(Stored::All), Duration::from_secs(30 * 86_400));
+        let mut standby = Standby(told);
+        assert!(timeout(month, standby.let_go()).await.is_err());
+        tell.send_replace(Stored::Copy);
+        assert!(timeout(month, standby.let_go()).await.is_ok());
     }
 }

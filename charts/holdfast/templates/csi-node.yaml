@@ -50,7 +50,8 @@ spec:
       {{- include "holdfast.pod" (dict "root" . "of" .Values.csiNode "needsHost" true) | trim | nindent 6 }}
       # FUSE requests identify their callers by PID in the host's PID namespace.
       hostPID: true
-      terminationGracePeriodSeconds: 90
+      {{- /* A year. The driver exits at once, unless it alone holds the mounts and their buffered writes. */}}
+      terminationGracePeriodSeconds: 31536000
       containers:
         - name: driver
           image: {{ include "holdfast.image" (dict "root" . "image" .Values.image) }}
