@@ -55,12 +55,14 @@ impl Mount {
     }
 
     /// Resolves when the kernel sends no more requests, however the mount was removed. Cancel safe.
+    #[border::boxed]
     pub async fn ended(&self) -> Ended {
         self.kernel.ended().await
     }
 
     /// Unmounts the volume. If it is in use, the error names the processes. An already removed mount is not an error.
     /// The unmount continues if the future is dropped.
+    #[border::boxed]
     pub async fn unmount(&self) -> Result<(), UnmountError> {
         let kernel = Arc::clone(&self.kernel);
         self.without_limits(beside(move || kernel.unmount())).await
@@ -87,11 +89,13 @@ impl Mount {
     }
 
     /// Sets or removes a quota; see [`Vfs::change_quota`].
+    #[border::boxed]
     pub async fn change_quota(&self, command: namespace::Command) -> Result<(), Errno> {
         self.volume.get().vfs.change_quota(command).await
     }
 
     /// Wraps the key of an encrypted volume with the current master key, if the master keys have changed.
+    #[border::boxed]
     pub async fn rewrap(&self, master: &codec::MasterKeys) -> Result<(), crate::UnlockError> {
         self.volume.get().rewrap(master).await
     }
@@ -124,6 +128,7 @@ impl Mount {
 
     /// Flushes all writes accepted so far; later writes may stay buffered. On `Ok`, the metadata service has committed
     /// all of them.
+    #[border::boxed]
     pub async fn flush(&self) -> Result<(), FlushError> {
         let volume = self.volume.get();
         let flushed = volume.vfs.flush_accepted().await;
@@ -152,6 +157,7 @@ impl Mount {
     }
 
     /// See [`RunningVolume::stop`](crate::RunningVolume::stop). To be called when the mount has ended or is detached.
+    #[border::boxed]
     pub async fn stop(&self) -> Result<(), StopError> {
         if let Some((recovery, task)) = &self.recovery {
             recovery.stop().await;

@@ -33,6 +33,7 @@ impl Mounted {
     }
 
     /// The volume's current metadata and usage.
+    #[border::boxed]
     pub async fn volume(&self, service: &dyn MetaService) -> anyhow::Result<VolumeInfo> {
         match service
             .read(Query::Volume { volume: self.volume })

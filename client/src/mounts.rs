@@ -136,6 +136,7 @@ impl Mounts {
     /// # Errors
     /// [`StartError::Closed`] if all volumes were closed. A mount that cannot be resumed is abandoned only if there are
     /// other mounts, or a CSI driver can recreate it.
+    #[border::boxed]
     pub async fn start(common: Common, mut found: PendingRecoveries) -> anyhow::Result<Arc<Mounts>> {
         let (tell_ended, hear_ended) = mpsc::unbounded_channel();
         let mounts = Mounts {
@@ -384,6 +385,7 @@ impl Mounts {
     }
 
     /// Serves a volume on a mount that a driver has made. When it returns applications can use it.
+    #[border::boxed]
     pub async fn attach(
         self: &Arc<Self>,
         volume: VolumeId,
@@ -462,6 +464,7 @@ impl Mounts {
 
     /// Waits for an unmount, and returns the mount's number and whether it was the last. Each unmount is reported once.
     /// Cancel safe.
+    #[border::boxed]
     pub async fn ended(&self) -> (u32, bool) {
         let number = self.hear_ended.lock().await.recv().await;
         let number = number.expect("self owns a sender");
@@ -472,6 +475,7 @@ impl Mounts {
     }
 
     /// Waits until a mount is removed and all its accepted writes are stored.
+    #[border::boxed]
     pub async fn gone(&self, number: u32) {
         let mut gone = self.gone.subscribe();
         while self.served.lock().contains_key(&number) {
@@ -482,6 +486,7 @@ impl Mounts {
     }
 
     /// Flushes and stops an unusable mount; other mounts continue. The flush is retried unless the session is lost.
+    #[border::boxed]
     pub async fn let_go(&self, number: u32) {
         let Some(one) = self.served.lock().get(&number).cloned() else { return };
         while let Err(error) = one.mount.flush().await {
@@ -522,6 +527,7 @@ impl Mounts {
     }
 
     /// Flushes all mounts, and leaves them for the next engine.
+    #[border::boxed]
     pub async fn flush(&self) {
         for one in self.all() {
             if let Err(error) = one.mount.flush().await {

@@ -7,6 +7,7 @@ use volumes::quotas::{command, page};
 use crate::mounts::Mounts;
 
 /// Handles a quota request, and returns the volume's quotas after it.
+#[border::boxed]
 pub async fn handle(mounts: &Mounts, request: &QuotaRequest) -> anyhow::Result<Page> {
     let QuotaRequest { volume, what } = request;
     let one = mounts.all().into_iter().find(|one| one.name == *volume);

@@ -8,6 +8,7 @@ use crate::mounted::Mounted;
 use crate::mounts::Mounts;
 
 /// Describes one mount. `volume` is `None` if the metadata service did not answer; it is not asked again then.
+#[border::boxed]
 pub async fn mount_report(mounts: &Mounts, one: &Mounted, volume: Option<&VolumeInfo>) -> MountReport {
     let stats = one.mount.stats();
     let (attribute_bytes, quotas, owner_quotas, to_reclaim_bytes) = match volume {

@@ -131,6 +131,7 @@ impl RunningVolume {
     }
 
     /// Wraps the key of an encrypted volume with the current master key, if the master keys have changed.
+    #[border::boxed]
     pub async fn rewrap(&self, master: &codec::MasterKeys) -> Result<(), crate::UnlockError> {
         if self.vfs.is_encrypted() {
             self.rotation.lock().await.follow(self.session.session(), master).await?;
@@ -163,6 +164,7 @@ impl RunningVolume {
     /// This waits for as long as the session lasts and writes exist only here. On `Ok`, every change to the mount is
     /// durable. A second call waits for the first, which gets the result. Dropping the future leaves the session open,
     /// as a crash does.
+    #[border::boxed]
     pub async fn stop(&self) -> Result<(), StopError> {
         let mut loops = self.loops.lock().await;
         let Some(Loops { heartbeat, flusher, counting, stop_flusher, compactor, stop_compactor, poll }) =

@@ -21,6 +21,7 @@ impl Opened {
     /// Starts serving the volume. The mount is usable when this returns.
     ///
     /// After an error the session is closed, unless another engine can resume from the arena.
+    #[border::boxed]
     pub async fn serve(self) -> Result<Mount, StartError> {
         let is_new = !self.options.kept.was_served || self.loss.is_some();
         let client = Arc::clone(&self.volume.session);

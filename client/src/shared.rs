@@ -115,6 +115,7 @@ async fn start(
 
 /// Opens a volume for a gateway: a shared mount without a kernel or a holder. Its mode is `cached`, unless the volume is
 /// `uncached`.
+#[border::boxed]
 pub async fn open_for_gateway(mut options: SessionOptions) -> Result<RunningVolume, StartError> {
     let info = find_volume(options.service.as_ref(), &options.volume).await?;
     if info.options.is_block() {

@@ -19,6 +19,7 @@ const RETRY: Duration = Duration::from_millis(100);
 
 /// Unmounts. While files are open it names their processes and waits until `deadline`; then, or at another signal, it
 /// detaches the mount.
+#[border::boxed]
 pub async fn unmount(mount: &Mount, signals: &mut Signals, deadline: Instant) -> anyhow::Result<()> {
     let Err(busy) = mount.unmount().await else { return ended(mount, deadline).await };
     let UnmountError::Busy { .. } = &busy else { return Err(busy).context("cannot unmount") };

@@ -122,6 +122,7 @@ impl Backend {
     }
 
     /// The metadata service as mounts and drivers ask it: a volume that wants copies of its own gets groups for them.
+    #[border::boxed]
     pub async fn service_for_mounts(&self) -> anyhow::Result<Arc<dyn MetaService>> {
         let volumes = self.service.volumes().context("cannot list the volumes")?;
         let (service, driver) = (self.service.clone(), self.driver.clone());
@@ -129,6 +130,7 @@ impl Backend {
     }
 
     /// Stops everything in order. All that was accepted is stored before.
+    #[border::boxed]
     pub async fn stop(self) -> anyhow::Result<()> {
         drop(self.bucket);
         drop(self.protection);
@@ -176,6 +178,7 @@ impl Backend {
 }
 
 /// Creates the metadata service of a new data directory, and marks the directory as initialized.
+#[border::boxed]
 pub async fn make_service(
     dir: &mut DataDir,
     clock: Arc<dyn Clock>,

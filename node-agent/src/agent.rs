@@ -196,6 +196,7 @@ impl NodeAgent {
 
     /// Opens one disk. `disks` is the expected total number of disks, which share the memory for puts in
     /// flight.
+    #[border::boxed]
     async fn open_one(
         &mut self,
         path: PathBuf,
@@ -209,6 +210,7 @@ impl NodeAgent {
     }
 
     /// Closes the disks with these IDs, and keeps the others open.
+    #[border::boxed]
     pub async fn close_some(&mut self, ids: &[DiskId]) -> Result<(), CloseError> {
         let (gone, kept) =
             std::mem::take(&mut self.disks).into_iter().partition(|disk| ids.contains(&disk.store.disk()));
@@ -247,6 +249,7 @@ impl NodeAgent {
 
     /// Closes the disks cleanly, with a checkpoint, so that the next open has nothing to replay. Waits for
     /// operations in flight.
+    #[border::boxed]
     pub async fn close(self) -> Result<(), CloseError> {
         let mut first = Ok(());
         for disk in self.disks {
@@ -327,6 +330,7 @@ impl Disk {
         }
     }
 
+    #[border::boxed]
     async fn close(self) -> Result<(), CloseError> {
         let Disk { path, store, mut driver, watchdog, .. } = self;
         let closing = async {

@@ -17,6 +17,7 @@ use crate::agent::check_not_overwritten;
 use crate::plan::{DiskPlan, is_same};
 
 /// Checks that the disks of a new data directory are blank. Changes nothing.
+#[border::boxed]
 pub async fn look(plans: &[DiskPlan], tuning: &Tuning) -> anyhow::Result<()> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     for plan in plans {
@@ -40,6 +41,7 @@ pub async fn look(plans: &[DiskPlan], tuning: &Tuning) -> anyhow::Result<()> {
 
 /// Checks the superblocks of an initialized data directory without redundancy, so that errors are reported before
 /// startup. Changes nothing.
+#[border::boxed]
 pub async fn check(dir: &DataDir, plans: &[DiskPlan], tuning: &Tuning) -> anyhow::Result<()> {
     for plan in plans {
         let (DiskPlan::File(path, _) | DiskPlan::Device(path)) = plan else { continue };
@@ -78,6 +80,7 @@ fn is_empty(path: &Path) -> bool {
 }
 
 /// Creates, formats and grows the planned disks, records them in the identity, and opens them.
+#[border::boxed]
 pub async fn open(
     dir: &mut DataDir,
     copies: u8,
@@ -158,6 +161,7 @@ pub async fn open(
 }
 
 /// Removes retired disks from the identity and closes them. Fails if the command line names one.
+#[border::boxed]
 pub async fn forget(
     dir: &mut DataDir,
     agent: &mut NodeAgent,

@@ -225,7 +225,7 @@ impl<'a> Opener<'a> {
             clock: Arc::new(SystemClock::new()),
             consistency: None,
         };
-        match Box::pin(client::open_for_gateway(options)).await {
+        match client::open_for_gateway(options).await {
             Err(StartError::Session { source: OpenSessionError::Busy { node }, .. }) => {
                 let node = remote::node_name(self.member.metadata(), node)
                     .await

@@ -39,6 +39,7 @@ pub(crate) async fn to_its_end(request: impl Future<Output = AdminAnswer> + Send
 
 impl Admin {
     /// Carries out a request. It runs to its end even if the caller disconnects.
+    #[border::boxed]
     pub async fn call(self, call: AdminCall) -> AdminAnswer {
         to_its_end(self.dispatch(call)).await
     }
@@ -126,7 +127,7 @@ impl Admin {
         let service = self.service().await;
         let call = AdminCall { by: by.to_owned(), request: AdminRequest::ModifyVolume(request.clone()) };
         match self.volume_admin(service.as_ref()).await {
-            Ok(admin) => admin.modify(by, &request, Box::pin(self.driver.admin(call))).await,
+            Ok(admin) => admin.modify(by, &request, self.driver.admin(call)).await,
             Err(error) => AdminAnswer::later(format!("{error:#}")),
         }
     }

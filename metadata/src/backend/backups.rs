@@ -56,6 +56,7 @@ pub(super) struct Protection {
 
 impl Backend {
     /// Begins to protect backups. Call it before mounts are served, and once it has its partitions.
+    #[border::boxed]
     pub async fn with_protection(self, data: &Path, clock: &Arc<dyn Clock>) -> Backend {
         let (service, driver) = (Arc::clone(&self.service), Arc::clone(&self.driver));
         let monitor = Arc::clone(&self.readability.monitor);

@@ -216,6 +216,7 @@ impl Backend {
     }
 
     /// Makes a recovery point with every change, unless that takes long.
+    #[border::boxed]
     pub async fn make_last_point(&self) {
         if let Some(sync) = self.bucket.as_ref().map(RunningSync::sync)
             && !sync.catch_up(LAST_POINT).await

@@ -64,6 +64,7 @@ impl Survey {
     }
 
     /// The overview. Without claims, its totals have only what the history needs.
+    #[border::boxed]
     pub async fn overview(self, platform: Platform, claims: Claims) -> anyhow::Result<Overview> {
         let claims = match claims {
             Claims::None => Vec::new(),

@@ -17,6 +17,7 @@ const POLL: Duration = Duration::from_millis(200);
 const AUTHOR_MAX: usize = 64;
 
 /// Answers an encoded [`AdminCall`] with an encoded [`AdminAnswer`]. `pages` is `None` while the process starts or stops.
+#[border::boxed]
 pub async fn answer(pages: Option<&dyn StatusSource>, document: &[u8]) -> String {
     let answer = match (serde_json::from_slice::<AdminCall>(document), pages) {
         (Ok(AdminCall { by, request }), Some(pages)) => {

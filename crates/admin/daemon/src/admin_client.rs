@@ -27,6 +27,7 @@ impl std::fmt::Display for OldServer {
 impl std::error::Error for OldServer {}
 
 /// Sends an administrative request in the name of the current user. A refusal is an error, and so is [`OldServer`].
+#[border::boxed]
 pub async fn admin(socket: &Path, request: AdminRequest) -> anyhow::Result<AdminAnswer> {
     let call = serde_json::to_string(&AdminCall { by: user_name(), request })?;
     let answer = post(socket, ADMIN, call).await?;
@@ -92,6 +93,7 @@ pub async fn text_of(response: Response<Incoming>) -> anyhow::Result<String> {
 }
 
 /// Sends a request to the admin socket at `path`, and returns the response whatever its status.
+#[border::boxed]
 pub async fn exchange(path: &Path, request: Request<Full<Bytes>>) -> anyhow::Result<Response<Incoming>> {
     let stream =
         UnixStream::connect(path).await.with_context(|| format!("cannot connect to {}", path.display()))?;

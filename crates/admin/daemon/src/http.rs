@@ -126,6 +126,7 @@ pub fn serve_all(
 }
 
 /// Serves the public pages on `listener` until dropped.
+#[border::boxed]
 pub async fn serve_tcp(listener: TcpListener, pages: Arc<dyn StatusSource>) {
     let seats = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
@@ -177,6 +178,7 @@ pub fn bind_admin(path: &Path) -> anyhow::Result<UnixListener> {
 }
 
 /// Serves all pages on the admin socket until dropped.
+#[border::boxed]
 pub async fn serve_admin(listener: UnixListener, pages: Arc<dyn StatusSource>) {
     let (seats, address) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), listener.local_addr().ok());
     let api = Api::new(Local::new(pages.clone(), address.as_ref().and_then(|address| address.as_pathname())));
@@ -248,6 +250,7 @@ async fn respond(
 }
 
 /// Answers a call of a plain route. Without `admin`, only the public ones exist.
+#[border::boxed]
 pub async fn answer(call: Call, pages: &dyn StatusSource, admin: bool) -> Reply {
     if admin && let Some(reply) = manage(pages, &call).await.transpose() {
         return reply.unwrap_or_else(HttpError::into_reply);

@@ -60,6 +60,7 @@ pub struct Member {
 
 impl Member {
     /// Loads the certificate and starts connecting to the metadata service. Requires a tokio runtime.
+    #[border::boxed]
     pub async fn load(options: &ClusterOptions) -> anyhow::Result<Member> {
         let (who, replicas) = match options {
             ClusterOptions::Given { metadata, certs, enroll } => {
@@ -132,6 +133,7 @@ impl Member {
     }
 
     /// Waits for a connection to the metadata service. Fails if either side rejects the other's certificate.
+    #[border::boxed]
     pub async fn meet(&self) -> anyhow::Result<()> {
         let met = self.metadata.meet().await;
         let hint = if self.has_joined {
@@ -149,6 +151,7 @@ impl Member {
     }
 
     /// The disks of the cluster, once the metadata service has told of them.
+    #[border::boxed]
     pub async fn placement(&self) -> anyhow::Result<Arc<Map>> {
         let map = Map::follow(Arc::clone(&self.metadata), Arc::clone(&self.who), Limits::default()).await;
         map.context("cannot get the disk map from the metadata service")
@@ -157,6 +160,7 @@ impl Member {
 
 /// Loads the certificate in `certs`, and starts the task that warns before it expires. With `enroll`, waits for a
 /// certificate from the operator first, and keeps renewing it.
+#[border::boxed]
 pub async fn credentials(enroll: Option<&EnrollOptions>, certs: &Path) -> anyhow::Result<Arc<Credentials>> {
     let enrollment = enroll.map(|EnrollOptions { operator, proof }| Enrollment {
         operator: operator.clone(),

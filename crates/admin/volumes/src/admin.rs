@@ -59,6 +59,7 @@ pub struct VolumeAdmin<'a> {
 
 impl VolumeAdmin<'_> {
     /// Carries out a request by the user `by`.
+    #[border::boxed]
     pub async fn handle(&self, by: &str, request: VolumeRequest) -> AdminAnswer {
         let answer = match request {
             VolumeRequest::List => self.list(false).await,
@@ -173,6 +174,7 @@ impl VolumeAdmin<'_> {
     }
 
     /// Creates a volume as [`VolumeChange::Create`] does, in the partition that `affinity` selects.
+    #[border::boxed]
     pub async fn create_near(
         &self,
         name: &str,

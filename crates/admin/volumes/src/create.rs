@@ -75,6 +75,7 @@ pub async fn volume_named(service: &dyn MetaService, name: &str) -> anyhow::Resu
 }
 
 /// Looks up a volume to mount, or creates it with the capacity of the disks, which all volumes share.
+#[border::boxed]
 pub async fn open_volume(
     service: &dyn MetaService,
     name: &str,
@@ -108,6 +109,7 @@ pub async fn open_volume(
 }
 
 /// Returns the named volume, creating it with `limit` bytes if it does not exist.
+#[border::boxed]
 pub async fn make_volume(
     service: &dyn MetaService,
     name: &str,

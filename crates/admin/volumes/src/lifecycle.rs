@@ -40,6 +40,7 @@ pub struct Volumes<'a> {
 
 impl Volumes<'_> {
     /// Handles a request. Returns `None` for requests that concern a mount.
+    #[border::boxed]
     pub async fn handle(&self, request: &Request) -> Result<Option<Answer>, Refusal> {
         let service = self.service;
         Ok(Some(match request {
@@ -211,7 +212,7 @@ impl Volumes<'_> {
             let why = "without the operator, change a policy with `holdfast policy set`";
             let driver = self.driver.ok_or_else(|| Refusal::new(ErrorCode::Invalid, why))?;
             let request = AdminRequest::ModifyVolume(ModifyVolume::new(&entry.name(), options));
-            let answer = Box::pin(driver.admin(AdminCall { by: "the CSI driver".into(), request })).await;
+            let answer = driver.admin(AdminCall { by: "the CSI driver".into(), request }).await;
             if let AdminAnswer::Refused { why, temporary, .. } = answer {
                 return Err(Refusal::new(if temporary { ErrorCode::Later } else { ErrorCode::Invalid }, why));
             }

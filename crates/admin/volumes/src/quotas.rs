@@ -32,6 +32,7 @@ pub fn command(what: &What) -> Option<Command> {
 }
 
 /// The answer to a request whose command has been run, or was `refused` with the name of an errno.
+#[border::boxed]
 pub async fn page(
     service: &dyn MetaService,
     volume: VolumeId,

@@ -22,6 +22,7 @@ pub struct NodeState {
 }
 
 /// The open sessions of all volumes, by volume.
+#[border::boxed]
 pub async fn list(
     service: &dyn MetaService,
     state_of: &(dyn Fn(u64) -> NodeState + Send + Sync),
@@ -80,6 +81,7 @@ pub async fn find(service: &dyn MetaService, id: &str) -> anyhow::Result<(Volume
 }
 
 /// Closes the session with this id: nothing that its mount still sends is applied.
+#[border::boxed]
 pub async fn evict(service: &dyn MetaService, id: &str) -> anyhow::Result<()> {
     let (volume, session) = find(service, id).await?;
     let command = evict_command(service, volume, session).await.context("cannot close the session")?;
@@ -90,6 +92,7 @@ pub async fn evict(service: &dyn MetaService, id: &str) -> anyhow::Result<()> {
 }
 
 /// Closes the stale sessions that earlier engines of this node left on a volume: all except `ours`.
+#[border::boxed]
 pub async fn close_left(
     service: &dyn MetaService,
     volume: VolumeId,

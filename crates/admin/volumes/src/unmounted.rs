@@ -39,6 +39,7 @@ pub async fn mounting_nodes(service: &dyn MetaService, volume: VolumeId) -> anyh
 }
 
 /// The inode number of a directory.
+#[border::boxed]
 pub async fn lookup(service: &dyn MetaService, Lookup { volume, path }: &Lookup) -> anyhow::Result<u64> {
     let (id, mut at, mut misses) = (id_of(service, volume).await?, Ino::ROOT, 0);
     for name in path.split('/').filter(|name| !["", "."].contains(name)) {
@@ -65,6 +66,7 @@ pub async fn lookup(service: &dyn MetaService, Lookup { volume, path }: &Lookup)
 }
 
 /// Handles a quota request for a volume that is not mounted, in a short session of this node and incarnation.
+#[border::boxed]
 pub async fn quota(
     service: Arc<dyn MetaService>,
     volume: VolumeId,

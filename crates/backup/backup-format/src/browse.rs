@@ -58,6 +58,7 @@ impl Index {
     }
 
     /// The inode at a path.
+    #[border::boxed]
     pub async fn resolve(&self, path: &[u8]) -> Result<Ino, Error> {
         let (names, mut at) = (components(path)?, Ino::ROOT);
         for depth in 0..names.len() {
@@ -92,6 +93,7 @@ impl Index {
     }
 
     /// One path for each inode, for a report. If the index is damaged, a path may begin with the number of an inode.
+    #[border::boxed]
     pub async fn paths(&self, inodes: &BTreeSet<Ino>) -> Result<BTreeMap<Ino, String>, Error> {
         let mut parents: BTreeMap<Ino, (Ino, Vec<u8>)> = BTreeMap::new();
         let mut wanted = inodes.clone();
@@ -135,6 +137,7 @@ fn attributes_in(ino: Ino, entry: Option<Entry>) -> Result<Attributes, Error> {
 }
 
 /// Lists the directory at a path, starting `after` one of its names. Any other file lists itself.
+#[border::boxed]
 pub async fn ls(index: &Index, path: &[u8], after: Option<&[u8]>) -> Result<Listing, Error> {
     let ino = index.resolve(path).await?;
     let attributes = index.attributes(ino).await?;

@@ -27,11 +27,13 @@ pub struct Listed {
 
 impl Repository {
     /// Lists the manifests of one series or of all, by series and number. It reads none of them.
+    #[border::boxed]
     pub async fn manifests(&self, series: Option<SeriesId>) -> Result<Vec<Listed>, Error> {
         self.manifests_under(&series.map_or(MANIFESTS.to_owned(), SeriesId::manifests_prefix)).await
     }
 
     /// Lists and reads the manifests. An inner error means that this one is damaged or has a newer format.
+    #[border::boxed]
     pub async fn catalog(
         &self,
         series: Option<SeriesId>,
@@ -40,6 +42,7 @@ impl Repository {
     }
 
     /// The backup with this ID, or with this full name of its manifest.
+    #[border::boxed]
     pub async fn find(&self, text: &str) -> Result<(ManifestName, Manifest), Error> {
         let location = self.store().location();
         let absent = || {
@@ -73,6 +76,7 @@ impl Repository {
     }
 
     /// The backups whose manifests are gone, although the newest manifest names them and no mark says that they have ended.
+    #[border::boxed]
     pub async fn missing(&self, series: SeriesId) -> Result<Vec<ManifestName>, Error> {
         let (listed, named) = self.listed_and_named(series).await?;
         let mut missing = Vec::new();
@@ -104,6 +108,7 @@ impl Repository {
     }
 
     /// The first series that have packs but none of the `listed` manifests, unless they are deleted.
+    #[border::boxed]
     pub async fn unfinished(&self, listed: &[Listed]) -> Result<Vec<SeriesId>, Error> {
         let finished: BTreeSet<SeriesId> = listed.iter().map(|one| one.name.id.series).collect();
         let mut unfinished = Vec::new();
@@ -120,6 +125,7 @@ impl Repository {
     }
 
     /// The one of [`Repository::missing`] that has this ID or full name.
+    #[border::boxed]
     pub async fn find_missing(&self, text: &str) -> Result<Option<ManifestName>, Error> {
         let full = text.parse::<ManifestName>().ok();
         let id = full.map_or_else(|| text.parse::<BackupId>(), |name| Ok(name.id))?;

@@ -65,6 +65,7 @@ impl Extracted {
 /// extracted. Nothing is overwritten, and everything is durable on return.
 ///
 /// It blocks on file I/O. On a runtime with several threads, the next data is fetched meanwhile.
+#[border::boxed]
 pub async fn extract(
     index: &Index,
     path: &[u8],

@@ -37,11 +37,13 @@ impl Index {
     }
 
     /// The entry with this key.
+    #[border::boxed]
     pub async fn get(&self, key: Key) -> Result<Option<Entry>, Error> {
         Ok(self.get_all(&[key]).await?.pop().flatten())
     }
 
     /// The entry of each key.
+    #[border::boxed]
     pub async fn get_all(&self, keys: &[Key]) -> Result<Vec<Option<Entry>>, Error> {
         let found = self.ceilings(keys).await?;
         Ok(found
@@ -52,6 +54,7 @@ impl Index {
     }
 
     /// For each part of a file, its ranges in order, cut to fit.
+    #[border::boxed]
     pub async fn ranges(&self, wanted: &[(Ino, Range<u64>)]) -> Result<Vec<Vec<Entry>>, Error> {
         let ends: Vec<Key> =
             wanted.iter().map(|(ino, range)| Key::range(*ino, range.end.saturating_sub(1))).collect();

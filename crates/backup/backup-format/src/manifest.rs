@@ -165,6 +165,7 @@ impl Repository {
     }
 
     /// Reads a manifest from either copy and any version, even if listings omit it.
+    #[border::boxed]
     pub async fn manifest(&self, name: &ManifestName) -> Result<Manifest, Error> {
         let versions = self.manifest_versions(name).await?;
         self.sealed_manifest(name, &versions).await?.open(self.key())

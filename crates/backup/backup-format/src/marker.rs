@@ -54,6 +54,7 @@ pub(crate) fn judge(key: &RecoveryKey, bytes: &[u8]) -> Option<Verdict> {
 
 impl Repository {
     /// Checks that the prefix has volume backups of this key. It writes nothing.
+    #[border::boxed]
     pub async fn open(store: Arc<dyn BackupStore>, key: RecoveryKey) -> Result<Repository, Error> {
         let repository = Repository::unchecked(store, key);
         repository.has_marker().await?;
@@ -61,6 +62,7 @@ impl Repository {
     }
 
     /// As [`Repository::open`], but claims an empty prefix, and replaces a lost marker. A new marker is locked `until` then.
+    #[border::boxed]
     pub async fn create(
         store: Arc<dyn BackupStore>,
         key: RecoveryKey,

@@ -195,6 +195,7 @@ impl Repository {
 
     /// The same, but a listed [`Mark::Expired`] of a `trusted` backup counts without being read. That saves a request for each, but
     /// the mark may be forged, so nothing may be deleted or left unlocked because of it.
+    #[border::boxed]
     pub async fn marks_trusting(
         &self,
         series: SeriesId,
@@ -206,6 +207,7 @@ impl Repository {
     }
 
     /// Reads the marks of one backup again. It finds [`Mark::Kept`] even if listings omit it.
+    #[border::boxed]
     pub async fn refresh_marks(&self, marks: &mut Marks, name: &ManifestName) -> Result<(), Error> {
         marks.listed.remove(&Some(*name));
         self.read_marks(marks, &backup_prefix(name), &BTreeSet::new()).await?;

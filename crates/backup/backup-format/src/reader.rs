@@ -108,6 +108,7 @@ impl Reader {
     }
 
     /// The bytes of each slice. The outer error means that the store is unavailable, and an inner one that the slice is damaged.
+    #[border::boxed]
     pub async fn read(&self, slices: &[Slice]) -> Result<Vec<Result<Vec<u8>, Error>>, Error> {
         let chunks: Vec<ChunkRef> = slices.iter().map(|slice| slice.chunk).collect();
         let mut read = vec![Ok(Vec::new()); slices.len()];
@@ -123,6 +124,7 @@ impl Reader {
     }
 
     /// Reads a whole pack from any version whose hash fits. The copy of an index pack is a pack of its own here.
+    #[border::boxed]
     pub async fn check_pack(&self, pack: PackId, info: PackInfo) -> Result<Vec<u8>, Error> {
         let (mut found, mut why) = (None, None);
         let mut accept = |bytes: Vec<u8>| {

@@ -143,6 +143,7 @@ impl VerifiedBackup {
 }
 
 /// Verifies backups. It only reads, and fails only if the store is unavailable.
+#[border::boxed]
 pub async fn verify(
     repository: &Repository,
     backups: &[ManifestName],

@@ -81,6 +81,7 @@ impl Registry {
 
     /// Carries out a request of the user `by`. A change is durable on return. `is_kubernetes` is true if an operator or a CSI driver
     /// manages the volumes.
+    #[border::boxed]
     pub async fn handle(&self, by: &str, request: Request, is_kubernetes: bool) -> AdminAnswer {
         let answer = match request {
             Request::Status => Ok(Answer::Status(self.state.lock().report(self.now()))),
@@ -100,6 +101,7 @@ impl Registry {
     }
 
     /// Answers the call of the worker on `node`, as soon as there is something new for it, or after a second.
+    #[border::boxed]
     pub async fn check_in(&self, node: &str, report: CheckIn) -> Assignment {
         let reported: Vec<_> = report.tasks.iter().map(|task| task.id.clone()).collect();
         let (is_last, deadline) = (report.is_stopping, Instant::now() + CHECK_IN_HOLD);

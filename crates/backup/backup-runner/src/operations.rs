@@ -23,6 +23,7 @@ use crate::verification;
 ///
 /// # Errors
 /// The bucket cannot be read, the key or an argument is wrong, or the operation needs a cluster.
+#[border::boxed]
 pub async fn inspect(
     name: &str,
     store: Arc<dyn BackupStore>,

@@ -138,6 +138,7 @@ impl From<CallError> for RestoreError {
 ///
 /// # Errors
 /// See [`RestoreError`]. The volume stays unmountable, with what it has so far.
+#[border::boxed]
 pub async fn run(
     site: &Site,
     reader: &Reader,

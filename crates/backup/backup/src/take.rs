@@ -178,6 +178,7 @@ impl Default for Tuning {
 ///
 /// # Errors
 /// The backup is not confirmed. The next call resumes it from its last checkpoint, or starts again.
+#[border::boxed]
 pub async fn take(
     site: &Site,
     repository: &Repository,
@@ -191,6 +192,7 @@ pub async fn take(
 ///
 /// # Errors
 /// The plan does not exist, or the metadata service does not answer.
+#[border::boxed]
 pub async fn newest(service: &dyn MetaService, plan: &PlanId) -> Result<Option<ManifestName>, Error> {
     Ok(row::read_note(service, plan).await?.newest.map(|backup| backup.name))
 }
@@ -199,6 +201,7 @@ pub async fn newest(service: &dyn MetaService, plan: &PlanId) -> Result<Option<M
 ///
 /// # Errors
 /// The plan does not exist, or the metadata service does not answer.
+#[border::boxed]
 pub async fn unfinished_series(service: &dyn MetaService, plan: &PlanId) -> Result<Option<SeriesId>, Error> {
     row::read_unfinished_series(service, plan).await
 }

@@ -80,6 +80,7 @@ impl Upkeep {
     }
 
     /// All series that have an object in the target, including those of other clusters and those without a backup.
+    #[border::boxed]
     pub async fn series(&self) -> Result<Vec<SeriesId>, Error> {
         let mut all = BTreeSet::new();
         for prefix in ["backups/", "checkpoints/", "marks/", "packs/"] {

@@ -50,6 +50,7 @@ fn require(holds: bool, otherwise: &'static str) -> Result<(), CheckError> {
 }
 
 /// Writes, reads, replaces and deletes an object of its own.
+#[border::boxed]
 pub async fn check(store: &dyn ObjectStore) -> Result<Checked, CheckError> {
     let owner = objects::owner(store).await.map_err(failed("read an object"))?.map(|owner| owner.cluster);
     let name = format!("check/{}", Uuid::new_v4());

@@ -57,6 +57,7 @@ impl Recovery {
     /// The recovery points of the prefix's owner, the newest first, and the number of roots that do not open. There is at least one.
     ///
     /// Neither the owner nor any single root is needed, because each recovery point is in two roots.
+    #[border::boxed]
     pub async fn find(
         store: Arc<dyn ObjectStore>,
         key: &RecoveryKey,
@@ -120,6 +121,7 @@ impl Recovery {
     }
 
     /// The content of an object that the root names, or else of its copy.
+    #[border::boxed]
     pub async fn read(&self, object: u64) -> Result<Vec<u8>, RecoveryError> {
         let error = match self.read_one(object).await {
             Err(error) => error,

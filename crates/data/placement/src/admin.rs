@@ -51,6 +51,7 @@ type Answered = Result<AdminAnswer, Problem>;
 
 impl Driver {
     /// Handles an administrative request. What it changes is durable on return.
+    #[border::boxed]
     pub async fn admin(&self, call: AdminCall) -> AdminAnswer {
         self.answer(&call.by, call.request)
             .await

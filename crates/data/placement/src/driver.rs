@@ -125,6 +125,7 @@ impl Driver {
     ///
     /// Also returns the queue of bad copies, for a [`Repair`](crate::Repair). Changes nothing if some data would be out
     /// of reach.
+    #[border::boxed]
     pub async fn start(
         service: Arc<dyn MetaService>,
         disks: Vec<(DiskId, Arc<dyn FragmentStore>)>,
@@ -134,6 +135,7 @@ impl Driver {
     }
 
     /// As [`Driver::start`], even if some data is only on missing disks. That data cannot be read.
+    #[border::boxed]
     pub async fn start_incomplete(
         service: Arc<dyn MetaService>,
         disks: Vec<(DiskId, Arc<dyn FragmentStore>)>,
@@ -161,6 +163,7 @@ impl Driver {
     /// Starts without disks, for a cluster of nodes: they are reported by [`Driver::arrived`] and [`Driver::left`]. A group
     /// is unreachable until its disks have arrived. There are groups for each number of copies that a volume has
     /// (`copies` is the default), and for those of [`Driver::provide`].
+    #[border::boxed]
     pub async fn without_disks(
         service: Arc<dyn MetaService>,
         clock: Arc<dyn Clock>,
@@ -235,6 +238,7 @@ impl Driver {
     }
 
     /// As [`Driver::arrived`], for several disks of a node.
+    #[border::boxed]
     pub async fn arrived_all(
         &self,
         node: &str,
@@ -326,6 +330,7 @@ impl Driver {
     }
 
     /// As [`Driver::provide`], for all redundancies and classes of a volume with these options, or for its node if it is strict.
+    #[border::boxed]
     pub async fn provide_for(&self, options: &types::VolumeOptions) -> Result<(), DriverError> {
         self.provide_for_all(&[options]).await
     }
@@ -340,6 +345,7 @@ impl Driver {
     }
 
     /// Reconciles the groups with the state of the disks and nodes. To be called every second or so.
+    #[border::boxed]
     pub async fn reconcile(&self) -> Result<(), DriverError> {
         if self.patience.is_none() && !self.has(Feature::Jobs) {
             let all_work = self.presence().all_work();

@@ -23,6 +23,7 @@ pub struct GroupProvisioner {
 
 impl GroupProvisioner {
     /// Wraps `service`. `volumes` are the existing ones.
+    #[border::boxed]
     pub async fn start(
         service: Arc<dyn MetaService>,
         driver: Arc<Driver>,

@@ -79,6 +79,7 @@ pub struct Garbage {
 }
 
 /// Reads every copy or shard of a live extent and compares it with the extent's row.
+#[border::boxed]
 pub async fn extent(groups: &[Group], row: &ExtentRow) -> Vec<Problem> {
     if row.is_offloaded() {
         return Vec::new();

@@ -88,6 +88,7 @@ pub struct RecoveryReport {
 
 /// Formats a disk, destroying its content. The result is durable on return. If formatting is interrupted,
 /// opening the disk fails with [`OpenError::Blank`] or [`OpenError::HalfFormatted`].
+#[border::boxed]
 pub async fn format(dev: &dyn BlockDev, options: &FormatOptions) -> Result<(), FormatError> {
     if !segment_is_sound(options.segment_bytes) {
         return Err(FormatError::SegmentSize(options.segment_bytes));
@@ -127,6 +128,7 @@ pub async fn format(dev: &dyn BlockDev, options: &FormatOptions) -> Result<(), F
 /// Opens a disk. The store serves reads immediately, and puts and deletes while the driver runs.
 ///
 /// Crash recovery completes before this returns, so every acknowledged change is present.
+#[border::boxed]
 pub async fn open(
     dev: Arc<dyn BlockDev>,
     clock: Arc<dyn Clock>,
@@ -152,6 +154,7 @@ pub async fn open(
 /// grows.
 ///
 /// If this is interrupted, the disk has either its old or its new size, and no data is lost.
+#[border::boxed]
 pub async fn grow(dev: &dyn BlockDev, bytes: u64) -> Result<(), GrowError> {
     let bytes = bytes / BLOCK * BLOCK;
     let have = dev.geometry().bytes;

@@ -58,6 +58,7 @@ impl Gateway {
     }
 
     /// Exports a mount under `name`. Its session must have the incarnation [`namespace::GATEWAY_INCARNATION`].
+    #[border::boxed]
     pub async fn export(&mut self, name: &str, mount: Arc<SharedMount>) -> Result<(), ExportError> {
         let volume = Volume::start(self, name, mount).await?;
         let at = self.volumes.partition_point(|other| other.name() < name);
@@ -101,6 +102,7 @@ impl Gateway {
     }
 
     /// Resolves when a session has ended. Cancel safe.
+    #[border::boxed]
     pub async fn ended(&self) -> Ended {
         while !self.volumes.iter().any(Volume::is_over) {
             tokio::time::sleep(END_CHECK).await;
@@ -114,6 +116,7 @@ impl Gateway {
     }
 
     /// Refuses further requests, so that the mounts can be stopped. Locks stay for a successor.
+    #[border::boxed]
     pub async fn stop(&self) {
         for volume in &self.volumes {
             volume.stop().await;

@@ -113,6 +113,7 @@ impl Server {
         }
     }
 
+    #[border::boxed]
     async fn accept(self: &Arc<Self>, listener: TcpListener, tasks: &mut JoinSet<()>) {
         for connection in 1.. {
             match listener.accept().await {

@@ -1,6 +1,7 @@
 //! The settings of an S3 gateway, and its start.
 
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -75,7 +76,8 @@ impl Server {
     }
 
     /// Serves until `stop` resolves and the requests in progress have ended.
-    pub async fn serve(self, listener: TcpListener, stop: impl Future<Output = ()>) {
+    #[border::boxed]
+    pub async fn serve(self, listener: TcpListener, stop: Pin<Box<dyn Future<Output = ()> + Send>>) {
         tokio::select! {
             () = connections::serve(listener, self.handler, self.tls, stop) => {}
             () = expire_uploads(&self.gateway, self.upload_expiry) => {}

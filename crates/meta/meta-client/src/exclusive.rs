@@ -147,6 +147,7 @@ impl WriteBackClient {
     ///
     /// # Errors
     /// If the service does not answer.
+    #[border::boxed]
     pub async fn new(
         session: Arc<Session>,
         clock: Arc<dyn Clock>,
@@ -325,6 +326,7 @@ impl WriteBackClient {
     ///
     /// Durable on return. After an error the session may stay open until the node registers again after a
     /// restart.
+    #[border::boxed]
     pub async fn close(&self) -> Result<(), SessionError> {
         // The lock waits for a running command, and keeps new commands out.
         let _guard = self.lock().await;

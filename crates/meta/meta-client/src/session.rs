@@ -129,6 +129,7 @@ impl Session {
     /// intents before it reads or changes a file.
     ///
     /// Durable on return. Dropping the future may leave a session open, which the node's next start closes.
+    #[border::boxed]
     pub async fn open(
         service: Arc<dyn MetaService>,
         volume: VolumeId,
@@ -249,6 +250,7 @@ impl Session {
     /// At most 256 commands are in flight; further ones wait for a slot. Dropping the future before it has a
     /// slot does nothing. After that the command is still applied, and a task on the current tokio runtime
     /// waits for its reply, because the slot must not be reused earlier.
+    #[border::boxed]
     pub async fn call(&self, command: Command) -> Result<Reply, SessionError> {
         self.call_and_keep(command, |_| false, false, Withdrawal::default()).await.map(|(reply, _)| reply)
     }
@@ -281,6 +283,7 @@ impl Session {
     }
 
     /// Sends a request about the session's leases until it is answered. Dropping it is safe.
+    #[border::boxed]
     pub async fn lease(&self, request: LeaseRequest) -> Result<LeaseResponse, SessionError> {
         let inner = &self.inner;
         if let Some(over) = inner.over().clone() {

@@ -43,6 +43,7 @@ impl SharedMount {
     }
 
     /// Serves an operation other than an open or a lock. Must be polled to its end.
+    #[border::boxed]
     pub async fn serve_direct(&self, op: Op, ctx: Ctx) -> Result<Outcome, Errno> {
         let removes = matches!(op, Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. });
         let outcome = match op {
@@ -59,6 +60,7 @@ impl SharedMount {
 
     /// Like [`SharedMount::serve_direct`], for an [`Op::Write`]. The caller keeps the operation, because the write may
     /// be short.
+    #[border::boxed]
     pub async fn write_direct(&self, op: &Op, ctx: Ctx) -> Result<Outcome, Errno> {
         let mut tries = 0;
         loop {
@@ -70,6 +72,7 @@ impl SharedMount {
     }
 
     /// Like [`SharedMount::serve_direct`], for an [`Op::GetAttr`] or [`Op::CreateNameless`]. It also holds the inode.
+    #[border::boxed]
     pub async fn hold(self: Arc<Self>, op: Op, ctx: Ctx) -> Result<(Hold, Attr), Errno> {
         let (outcome, _entering) = self.enter_with_room(op, ctx).await?;
         self.vfs.drop_references(&outcome);
@@ -85,6 +88,7 @@ impl SharedMount {
     }
 
     /// See [`Vfs::publish`].
+    #[border::boxed]
     pub async fn publish(&self, publish: Publish) -> Result<(Attr, Option<Attr>), Errno> {
         let published = self.vfs.publish(publish).await?;
         self.removed.note();

@@ -225,7 +225,7 @@ impl SharedMount {
 
     /// Passes an operation on. It must name inodes by their numbers.
     pub(crate) fn run(&self, op: Op, ctx: Ctx) -> impl Future<Output = Result<Outcome, Errno>> + Send + '_ {
-        Box::pin(Vfs::handle(&self.vfs, op, ctx))
+        Vfs::handle(&self.vfs, op, ctx)
     }
 
     async fn forget(&self, ctx: Ctx, id: NodeId, count: u64) -> Result<Outcome, Errno> {
@@ -243,6 +243,7 @@ impl SharedMount {
 
     /// Maintenance, to be called once a second: releases orphans that the kernel has forgotten, and compacts small writes. What
     /// fails is retried the next time.
+    #[border::boxed]
     pub async fn tidy(&self) {
         let released = self.release_unused().await;
         let has_compacted = tokio::sync::Notify::new();

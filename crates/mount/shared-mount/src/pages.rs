@@ -341,7 +341,7 @@ impl SharedMount {
             return Ok(());
         }
         // A blocked file whose replay is overdue gets no lease.
-        match Box::pin(self.vfs.client().read_file_head(ino)).await.map_err(failed)? {
+        match self.vfs.client().read_file_head(ino).await.map_err(failed)? {
             Answer::Failed(Errno::EIO) => Err(Errno::EIO),
             _ => Ok(()),
         }

@@ -49,6 +49,7 @@ const LEASES_MAX: usize = 1 << 16;
 
 impl SharedMount {
     /// Keeps the mount's leases, and returns them when they are recalled, until the session is over.
+    #[border::boxed]
     pub async fn run_leases(self: Arc<Self>) {
         let (replay_wanted, flushing) = (Notify::new(), self.stalls.begin());
         let error = tokio::select! {
@@ -70,7 +71,7 @@ impl SharedMount {
     async fn replay_when(&self, wanted: &Notify) -> SessionError {
         loop {
             wanted.notified().await;
-            if let Err(errno) = Box::pin(self.vfs.replay_abandoned()).await {
+            if let Err(errno) = self.vfs.replay_abandoned().await {
                 tracing::warn!(%errno, "cannot replay the synced writes of a lost mount; their files stay blocked");
                 sleep(RETRY).await;
             }

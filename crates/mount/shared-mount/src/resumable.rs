@@ -134,6 +134,7 @@ impl Resumable {
     }
 
     /// Stops the calls that still run on a mount whose session is over.
+    #[border::boxed]
     pub async fn drain(&self) {
         self.draining.notify_waiters();
         drop(self.calls.write().await);

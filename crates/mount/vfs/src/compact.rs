@@ -27,7 +27,7 @@ mod walk;
 
 use std::collections::BTreeSet;
 use std::future::Future;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -192,7 +192,8 @@ impl Drop for Running<'_> {
 
 impl Compaction {
     /// See [`Vfs::run_compactor`](crate::Vfs::run_compactor).
-    pub(crate) async fn run(&self, stop: impl Future<Output = ()>) {
+    #[border::boxed]
+    pub(crate) async fn run(&self, stop: Pin<&mut (dyn Future<Output = ()> + Send)>) {
         self.running.store(true, Ordering::Relaxed);
         let _running = Running(self);
         if !self.volume.is_block {

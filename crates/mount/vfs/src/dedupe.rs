@@ -76,6 +76,7 @@ impl Vfs {
     ///
     /// # Errors
     /// If the metadata service refuses a request. The extents are then not deduplicated.
+    #[border::boxed]
     pub async fn deduplicate(&self) -> Result<bool, Errno> {
         let (volume, settled) = (&self.volume, self.volume.extents.settled());
         let batch: Vec<Written> = {

@@ -6,7 +6,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::future::Future;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -128,8 +128,12 @@ impl Vfs {
     ///
     /// On stopping it finishes the flushes that were due, but starts no others; see
     /// [`Vfs::flush_everything`]. Dropping the future is safe: a later flush redoes any unfinished work.
-    pub async fn run_flusher(&self, stop: impl Future<Output = ()>) {
-        let mut stop = pin!(stop);
+    pub async fn run_flusher(&self, stop: impl Future<Output = ()> + Send) {
+        self.flush_until(pin!(stop)).await;
+    }
+
+    #[border::boxed]
+    async fn flush_until(&self, mut stop: Pin<&mut (dyn Future<Output = ()> + Send)>) {
         let mut running = Running::new(self);
         loop {
             // If every wait below ends at once, the tasks that the running flushes wait for must still get their turn.
@@ -169,6 +173,7 @@ impl Vfs {
     }
 
     /// Makes all writes durable that were buffered before this call, including those whose flush had failed.
+    #[border::boxed]
     pub async fn flush_everything(&self) -> Result<(), FlushAllError> {
         self.store_touches().await;
         let mut seen = BTreeSet::new();
@@ -196,6 +201,7 @@ impl Vfs {
 
     /// Flushes each currently dirty file once, and waits until that is durable. Unlike
     /// [`Vfs::flush_everything`], it ends even while other files keep being written.
+    #[border::boxed]
     pub async fn flush_accepted(&self) -> Result<(), FlushAllError> {
         self.store_touches().await;
         let dirty: Vec<Ino> = self.arena.dirty(usize::MAX).iter().map(|one| one.ino).collect();

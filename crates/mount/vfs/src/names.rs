@@ -201,6 +201,7 @@ impl Vfs {
     /// Flushes a nameless file of a shared mount and gives it a name. Both are durable on return. Must be polled to its end.
     ///
     /// Returns the attributes of the file, and of the inode that it has replaced.
+    #[border::boxed]
     pub async fn publish(&self, publish: Publish) -> Result<(Attr, Option<Attr>), Errno> {
         self.volume.check_not_broken()?;
         let Publish { ino, parent, .. } = publish;

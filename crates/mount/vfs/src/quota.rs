@@ -253,6 +253,7 @@ impl Vfs {
 
     /// Runs a command that sets or removes any kind of quota, as [`Vfs::set_quota`] describes. The first quota of a user or
     /// group is `EOPNOTSUPP` during an upgrade from release 0.1.
+    #[border::boxed]
     pub async fn change_quota(&self, command: Command) -> Result<(), Errno> {
         self.volume.check_not_broken()?;
         if let Command::OwnerQuota(_, limits) = &command {
@@ -301,6 +302,7 @@ impl Vfs {
 
     /// Runs quota counts in the background, including a count that was interrupted by a restart. Dropping the
     /// future is safe, because the metadata records the progress.
+    #[border::boxed]
     pub async fn run_counting(&self) {
         loop {
             let next = self.quotas.to_count.notified();

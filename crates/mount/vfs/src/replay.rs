@@ -21,6 +21,7 @@ impl Vfs {
     ///
     /// # Errors
     /// If the service does not answer, or there is no memory for the writes. They stay in the log.
+    #[border::boxed]
     pub async fn start(parts: Parts) -> Result<Vfs, Errno> {
         let vfs = Vfs::new(parts);
         vfs.recover_writes().await?;

@@ -24,6 +24,7 @@ impl Vfs {
     /// # Errors
     /// If the service does not answer, or the arena does not belong to the session. The buffered writes stay
     /// in the arena.
+    #[border::boxed]
     pub async fn resume(parts: Parts) -> Result<Vfs, Errno> {
         let mut vfs = Vfs::new(parts);
         vfs.table.was_before();

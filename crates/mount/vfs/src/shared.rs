@@ -83,11 +83,13 @@ impl Vfs {
     }
 
     /// Runs a query. `Answer::Failed` is an error here.
+    #[border::boxed]
     pub async fn ask(&self, query: Query) -> Result<Answer, Errno> {
         self.volume.ask(query).await
     }
 
     /// Runs a command that belongs to no request. `Reply::Failed` is an error here.
+    #[border::boxed]
     pub async fn call(&self, command: Command) -> Result<Reply, Errno> {
         self.volume.call(command).await
     }
@@ -106,6 +108,7 @@ impl Vfs {
     }
 
     /// Reads the volume's row, and applies its current options, such as the number of copies, to new extents.
+    #[border::boxed]
     pub async fn volume_info(&self) -> Result<VolumeInfo, Errno> {
         match self.ask(Query::Volume { volume: self.volume.id() }).await? {
             Answer::Volume(volume) => {
@@ -125,6 +128,7 @@ impl Vfs {
     }
 
     /// What statfs(2) reports on a shared mount for an inode with these quotas, the innermost first.
+    #[border::boxed]
     pub async fn free_space(&self, ino: Ino, volume: &VolumeInfo, quotas: &[QuotaInfo]) -> StatFs {
         let path_room = self.path_room(ino).await;
         self.complete_commits();
@@ -140,6 +144,7 @@ impl Vfs {
     }
 
     /// Commits the buffered writes of these files.
+    #[border::boxed]
     pub async fn flush_files(&self, inos: &[Ino]) -> Result<(), Errno> {
         let dirty = inos.iter().copied().filter(|ino| self.arena.summary(*ino).is_some());
         self.flush_these(dirty.collect()).await.1.pop().map_or(Ok(()), Err)

@@ -16,6 +16,7 @@ const FRESH_WITHIN: Duration = Duration::from_secs(10);
 
 impl Vfs {
     /// Reads the volume's size and usage, so that statfs(2) has figures to report during an outage.
+    #[border::boxed]
     pub async fn learn_size(&self) {
         if let Err(error) = self.space.refresh(&self.volume).await {
             tracing::debug!(%error, "cannot read the volume's size");

@@ -166,6 +166,7 @@ impl Vfs {
     }
 
     /// Frees cached and spare memory that is idle, or that other mounts need more. Call it once a second.
+    #[border::boxed]
     pub async fn trim(&self) {
         self.read_ahead.trim();
         if let Some(leases) = self.leases() {
@@ -192,7 +193,13 @@ impl Vfs {
     /// may not be done, and the references and pins that it counted are leaked.
     ///
     /// A resent request that has already run does not run again, and returns the same outcome.
+    #[border::boxed]
     pub async fn handle(&self, op: Op, ctx: Ctx) -> Result<Outcome, Errno> {
+        self.dispatch(op, ctx).await
+    }
+
+    /// [`Vfs::handle`] without its box.
+    pub(crate) async fn dispatch(&self, op: Op, ctx: Ctx) -> Result<Outcome, Errno> {
         let _running = op.is_non_idempotent().then(|| self.changes.start(ctx.unique));
         if ctx.resent
             && let Some(outcome) = Box::pin(self.replay_outcome(&op, ctx)).await?
@@ -266,6 +273,7 @@ impl Vfs {
     }
 
     /// As [`Vfs::handle`] for an [`Op::Write`], which the caller keeps in order to retry it.
+    #[border::boxed]
     pub async fn handle_write(&self, op: &Op, ctx: Ctx) -> Result<Outcome, Errno> {
         let Op::Write { ino, handle, offset, data, flags } = op else { return Err(Errno::EINVAL) };
         let _running = self.changes.start(ctx.unique);
@@ -285,8 +293,8 @@ impl Vfs {
 
     /// Compacts fragmented data in the background until `stop` resolves. Dropping the future may leave an
     /// unreferenced extent, which is freed when the session ends.
-    pub async fn run_compactor(&self, stop: impl Future<Output = ()>) {
-        self.compaction.run(stop).await;
+    pub async fn run_compactor(&self, stop: impl Future<Output = ()> + Send) {
+        self.compaction.run(std::pin::pin!(stop)).await;
     }
 
     /// The mount's counters and gauges.

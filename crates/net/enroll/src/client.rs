@@ -54,6 +54,7 @@ enum EnrollError {
 
 impl Enrollment {
     /// Returns once the directory has a valid certificate: at once if there is one, else after the operator has signed one.
+    #[border::boxed]
     pub async fn ready(&self) {
         let (mut backoff, mut told) = (Backoff::new(PAUSE_MIN, PAUSE_MAX), String::new());
         loop {
@@ -69,6 +70,7 @@ impl Enrollment {
     }
 
     /// Renews the certificate before it expires and when the CA changes, and reports failures to `credentials`. Never returns.
+    #[border::boxed]
     pub async fn keep(self, credentials: Arc<Credentials>) {
         let mut last_error = None;
         loop {

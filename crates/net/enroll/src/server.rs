@@ -28,6 +28,7 @@ pub trait Sign: Send + Sync + 'static {
 }
 
 /// Answers requests for certificates, for ever.
+#[border::boxed]
 pub async fn serve(listener: TcpListener, who: Arc<Credentials>, signer: Arc<dyn Sign>) {
     let places = Arc::new(Semaphore::new(AT_ONCE));
     loop {

@@ -50,6 +50,7 @@ pub async fn serve(on: TcpListener, who: Arc<Credentials>, limits: Limits, what:
 }
 
 /// Like [`serve`], but passes connections that begin with [`ENROLLMENT_PREFACE`] to `enrollment`.
+#[border::boxed]
 pub async fn serve_with_enrollment(
     on: TcpListener,
     who: Arc<Credentials>,

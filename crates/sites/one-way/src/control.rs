@@ -10,16 +10,19 @@ use crate::group::{self, Group, explain};
 use crate::{Error, ErrorKind, SkippedFiles, gaps};
 
 /// The state of a replication.
+#[border::boxed]
 pub async fn state(service: &dyn MetaService, name: &str) -> Result<Replication, Error> {
     Ok(Group::read(service, name).await?.state)
 }
 
 /// The files that have arrived at this site without some of their data, because the other site could not read it.
+#[border::boxed]
 pub async fn incomplete_files(service: &dyn MetaService, name: &str) -> Result<SkippedFiles, Error> {
     gaps::summary(service, &Group::read(service, name).await?).await
 }
 
 /// Creates a replication. The volumes of a secondary cannot be mounted from now on. If it exists, its role stays.
+#[border::boxed]
 pub async fn create(
     service: &dyn MetaService,
     name: &str,
@@ -42,6 +45,7 @@ pub async fn create(
 }
 
 /// Deletes a replication. Its volumes keep their last complete state, and can be mounted.
+#[border::boxed]
 pub async fn delete(service: &dyn MetaService, name: &str) -> Result<(), Error> {
     match change(service, &SystemClock::new(), name, Action::Delete).await {
         Err(Error { kind: ErrorKind::NotFound, .. }) => Ok(()),
@@ -50,12 +54,14 @@ pub async fn delete(service: &dyn MetaService, name: &str) -> Result<(), Error> 
 }
 
 /// Ends this site's time as the primary. It becomes a secondary when its replicator has sent the final snapshot.
+#[border::boxed]
 pub async fn demote(service: &dyn MetaService, name: &str) -> Result<(), Error> {
     change(service, &SystemClock::new(), name, Action::Demote).await
 }
 
 /// Makes this site the primary, with the content of its last complete snapshot. Unless the peer was demoted, this takes the current
 /// epoch as `force_epoch`.
+#[border::boxed]
 pub async fn promote(
     service: &dyn MetaService,
     name: &str,
@@ -66,6 +72,7 @@ pub async fn promote(
 }
 
 /// Makes this site a secondary whose volumes the peer may replace. Returns the name of the snapshot that keeps their content.
+#[border::boxed]
 pub async fn resync(service: &dyn MetaService, name: &str, epoch: u64) -> Result<String, Error> {
     change(service, &SystemClock::new(), name, Action::Resync(epoch)).await?;
     Ok(Replication::diverged_name(epoch))

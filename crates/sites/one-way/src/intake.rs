@@ -49,6 +49,7 @@ impl Intake {
     ///
     /// # Errors
     /// [`ErrorKind::NoSpace`] with the message `if_full`, if the disks are too full.
+    #[border::boxed]
     pub async fn seal(
         &self,
         policy: PathPolicy,

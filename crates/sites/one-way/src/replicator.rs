@@ -78,6 +78,7 @@ impl Replicator {
     ///
     /// # Errors
     /// The round did not complete. The next step resumes it.
+    #[border::boxed]
     pub async fn step(&self) -> Result<Option<Round>, Error> {
         let _alone = self.stepping.lock().await;
         let group = self.group().await?;
@@ -94,6 +95,7 @@ impl Replicator {
     }
 
     /// Answers a request of the peer, which may be invalid in any way.
+    #[border::boxed]
     pub async fn answer(&self, request: &[u8]) -> Vec<u8> {
         self.memory().status.received_bytes += request.len() as u64;
         frame::encode(&self.dispatch(request).await.unwrap_or_else(Response::Failed))

@@ -119,6 +119,7 @@ impl Site {
     ///
     /// # Errors
     /// A disk or the metadata service is unavailable.
+    #[border::boxed]
     pub async fn read_payload(
         &self,
         extents: &Extents,

@@ -47,6 +47,7 @@ impl Replicator {
     ///
     /// # Errors
     /// There is no common point, or a site cannot read it.
+    #[border::boxed]
     pub async fn verify(&self) -> Result<Verified, Error> {
         let result = self.compare().await;
         // Pins that stay behind expire.

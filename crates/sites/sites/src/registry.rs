@@ -51,6 +51,7 @@ impl Registry {
     }
 
     /// Carries out a request, durably.
+    #[border::boxed]
     pub async fn handle(&self, by: &str, request: ReplicationRequest) -> AdminAnswer {
         let (what, done) = match request {
             ReplicationRequest::Status => return AdminAnswer::Sites(self.report().await),

@@ -45,6 +45,7 @@ impl Stored {
 
 impl Registry {
     /// This cluster, the other sites and all replications.
+    #[border::boxed]
     pub async fn report(&self) -> SitesReport {
         let active =
             self.live().active(self.clock.elapsed()).map(|one| (one.node.clone(), one.report.clone()));

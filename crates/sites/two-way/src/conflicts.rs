@@ -16,6 +16,7 @@ use crate::control::OnLeader;
 const PAGE: u16 = 64;
 
 /// Carries out a request. `volumes` are all of the cluster, and the service must be the one that recalls leases.
+#[border::boxed]
 pub async fn handle(
     service: &dyn MetaService,
     volumes: Vec<VolumeInfo>,

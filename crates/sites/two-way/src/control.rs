@@ -30,6 +30,7 @@ impl Metadata for OnLeader<'_> {
 }
 
 /// Makes all of the volumes two-way volumes, or none.
+#[border::boxed]
 pub async fn create(service: &dyn MetaService, volumes: &[VolumeId], side: Side) -> Result<(), Error> {
     let mut created = Vec::new();
     for &volume in volumes {
@@ -51,6 +52,7 @@ pub async fn create(service: &dyn MetaService, volumes: &[VolumeId], side: Side)
 }
 
 /// Makes them ordinary volumes again. All files stay.
+#[border::boxed]
 pub async fn delete(service: &dyn MetaService, volumes: &[VolumeId]) -> Result<(), Error> {
     for &volume in volumes {
         control::delete(&OnLeader(service, volume)).await.map_err(public)?;
@@ -59,6 +61,7 @@ pub async fn delete(service: &dyn MetaService, volumes: &[VolumeId]) -> Result<(
 }
 
 /// Starts over without a common snapshot. Both sites must do so.
+#[border::boxed]
 pub async fn resync(service: &dyn MetaService, volumes: &[VolumeId]) -> Result<(), Error> {
     for &volume in volumes {
         control::resync(&OnLeader(service, volume)).await.map_err(public)?;
@@ -67,6 +70,7 @@ pub async fn resync(service: &dyn MetaService, volumes: &[VolumeId]) -> Result<(
 }
 
 /// The progress of the slowest volume, and the conflicts of all.
+#[border::boxed]
 pub async fn state(service: &dyn MetaService, volumes: &[VolumeId]) -> Result<Summary, Error> {
     let mut all = Vec::new();
     for &volume in volumes {

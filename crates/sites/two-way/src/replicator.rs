@@ -74,6 +74,7 @@ impl Replicator {
     ///
     /// # Errors
     /// The first error of a volume, which does not stop the others.
+    #[border::boxed]
     pub async fn step(&self) -> Result<Option<Round>, Error> {
         let (mut total, mut problem) = (None::<Round>, None);
         for position in 0..self.volumes.len() {
@@ -137,6 +138,7 @@ impl Replicator {
     }
 
     /// Closes the session of a step that was dropped.
+    #[border::boxed]
     pub async fn close(&self) {
         let current = self.current.lock().clone();
         if let Some(local) = current {
@@ -146,6 +148,7 @@ impl Replicator {
     }
 
     /// Answers a frame of the peer. Calls may be concurrent.
+    #[border::boxed]
     pub async fn answer(&self, request: &[u8]) -> Vec<u8> {
         if let Some(report) = self.answer_inquiry(request).await {
             return report;

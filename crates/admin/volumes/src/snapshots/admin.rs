@@ -30,6 +30,7 @@ pub struct SnapshotAdmin<'a> {
 
 impl SnapshotAdmin<'_> {
     /// Carries out a request by the user `by`.
+    #[border::boxed]
     pub async fn handle(&self, by: &str, request: SnapshotRequest) -> AdminAnswer {
         let is_change = !matches!(request, SnapshotRequest::List { .. } | SnapshotRequest::Diff { .. });
         match self.answer(&request).await {

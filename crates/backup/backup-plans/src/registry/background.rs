@@ -23,6 +23,7 @@ const TIDY_AGAIN: Duration = Duration::from_secs(30);
 
 impl Registry {
     /// Never returns. It may be dropped at any time: the next leader repeats what was interrupted.
+    #[border::boxed]
     pub async fn run(&self) {
         tokio::join!(self.record_results(), self.take_steps(), self.follow_volumes(), self.tidy());
     }

@@ -19,6 +19,7 @@ pub fn temporary_name(id: u64) -> String {
 ///
 /// # Errors
 /// [`RestoreError::NameTaken`], after which the caller cancels the restore; or the metadata service refuses or does not answer.
+#[border::boxed]
 pub async fn prepare(
     service: &dyn MetaService,
     id: u64,
@@ -53,6 +54,7 @@ pub async fn prepare(
 /// # Errors
 /// The restore is incomplete or canceled, or the metadata service does not answer. While it is still counting large directory
 /// quotas, the error is transient.
+#[border::boxed]
 pub async fn finish(
     service: &dyn MetaService,
     clock: &dyn Clock,
@@ -76,6 +78,7 @@ pub async fn finish(
 ///
 /// # Errors
 /// The metadata service refuses or does not answer.
+#[border::boxed]
 pub async fn cancel(service: &dyn MetaService, id: u64) -> Result<(), RestoreError> {
     // A volume loses its temporary name only after it has its replication, so this order cannot miss it.
     let volume = match find(service, Query::VolumeByName { name: temporary_name(id).into() }).await? {

@@ -25,6 +25,7 @@ pub struct Deleted {
 
 /// Removes a manifest on which no backup builds, and marks it. Because of the mark, a later sweep removes the manifest if that is
 /// denied now, or if a killed worker's upload of it is still on its way.
+#[border::boxed]
 pub async fn withdraw(repository: &Repository, name: &ManifestName) -> Result<(), Error> {
     for copy in name.objects() {
         is_allowed(repository.store().purge(&copy).await)?;
@@ -68,6 +69,7 @@ impl Upkeep {
     }
 
     /// Exempts a backup from expiry, or ends that exemption. It also revives an expired or deleted backup that still exists.
+    #[border::boxed]
     pub async fn keep(&self, name: &ManifestName, is_kept: bool) -> Result<(), Error> {
         let (id, now) = (name.id, self.clock.now());
         let manifest = match self.repository.manifest(name).await {
@@ -99,6 +101,7 @@ impl Upkeep {
 
     /// Deletes a backup, even a kept or manual one. `base` is the last confirmed backup, if a plan of this cluster writes the series.
     /// Otherwise the series goes with its last backup.
+    #[border::boxed]
     pub async fn delete(&self, name: &ManifestName, base: Option<&ManifestName>) -> Result<Deleted, Error> {
         let mut survey = self.survey(name.id.series, false).await?;
         let mark = match self.repository.manifest(name).await {
@@ -127,6 +130,7 @@ impl Upkeep {
     }
 
     /// Deletes all backups of a series, and the packs of its unfinished ones. No plan of this cluster may write it.
+    #[border::boxed]
     pub async fn delete_series(&self, series: SeriesId) -> Result<Deleted, Error> {
         if !self.series().await?.contains(&series) {
             return Err(not_found(format!("series {series}")));
@@ -137,6 +141,7 @@ impl Upkeep {
     }
 
     /// As [`Upkeep::delete_series`], but refuses a series with a backup that has neither expired nor been deleted.
+    #[border::boxed]
     pub async fn delete_remains(&self, series: SeriesId) -> Result<Deleted, Error> {
         if !self.has_only_ended(&mut self.survey(series, false).await?).await? {
             let why = format!("series {series} has backups now; see `holdfast backup list`");
@@ -147,6 +152,7 @@ impl Upkeep {
 
     /// Deletes a series whose plan is deleted, if its last backup was deleted before that and has stayed only as the plan's base.
     /// [`Upkeep::tidy`] then removes it.
+    #[border::boxed]
     pub async fn release_base(&self, series: SeriesId) -> Result<(), Error> {
         let mut survey = self.survey(series, false).await?;
         let Some(newest) = survey.newest() else { return Ok(()) };

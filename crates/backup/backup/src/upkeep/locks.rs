@@ -48,6 +48,7 @@ impl Upkeep {
 
     /// Renews the locks of all backups in a series that are neither expired nor deleted, and returns when they end. `live` is given
     /// if a plan of this cluster writes the series.
+    #[border::boxed]
     pub async fn renew(&self, series: SeriesId, live: Option<&Live<'_>>) -> Result<Option<Nanos>, Error> {
         let (Some(lock), Some(until)) = (self.lock, self.lock_end(self.clock.now())) else { return Ok(None) };
         let (mut survey, mut expired) = (self.survey(series, false).await?, BTreeSet::new());

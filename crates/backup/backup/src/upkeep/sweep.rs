@@ -66,6 +66,7 @@ pub(super) fn is_allowed(deleted: Result<(), ObjectError>) -> Result<bool, Error
 
 impl Upkeep {
     /// Applies the schedule to a series, and finishes earlier deletions.
+    #[border::boxed]
     pub async fn expire(&self, live: &Live<'_>) -> Result<Swept, Error> {
         let mut survey = self.survey(live.newest.id.series, true).await?;
         self.follow(&mut survey, live.newest).await?;
@@ -74,6 +75,7 @@ impl Upkeep {
     }
 
     /// Finishes the deletions in a series that no plan of this cluster writes. No backup expires.
+    #[border::boxed]
     pub async fn tidy(&self, series: SeriesId) -> Result<Swept, Error> {
         let mut survey = self.survey(series, true).await?;
         // A mark outlasts the packs of its backup, so there is nothing to finish without one.

@@ -38,6 +38,7 @@ impl Upkeep {
     /// so damage is reported until it is repaired or no backup needs the pack.
     ///
     /// Without `live` it only reads. With it, it also replaces a lost copy of a manifest.
+    #[border::boxed]
     pub async fn verify(
         &self,
         series: SeriesId,

@@ -158,6 +158,7 @@ impl Extents {
     }
 
     /// Asks each slot that may have the extent once.
+    #[border::boxed]
     async fn read_now(
         &self,
         groups: &[Group],

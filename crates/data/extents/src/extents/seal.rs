@@ -67,6 +67,7 @@ impl Extents {
 
     /// As [`Extents::seal`], without a copy: all slots share `buffer`, which has `len` bytes of plaintext, padded with zeros to a
     /// whole block.
+    #[border::boxed]
     pub(crate) async fn seal_buffer(
         &self,
         policy: PathPolicy,
@@ -112,6 +113,7 @@ impl Extents {
         Ok(Encoder { id: self.next_id().ok_or(SealError::NoIds)?, len, policy, compression, key })
     }
 
+    #[border::boxed]
     async fn store(&self, policy: PathPolicy, mut sealing: Sealing<'_>) -> Result<ExtentRow, SealError> {
         loop {
             let seen = self.seen_for(policy.labels());

@@ -325,6 +325,7 @@ impl Monitor {
     }
 
     /// Checks a volume now if that is quick. Otherwise its last result stays.
+    #[border::boxed]
     pub async fn refresh(&self, volume: &VolumeInfo) {
         self.observe();
         self.learn_disks();

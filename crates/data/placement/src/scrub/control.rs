@@ -77,6 +77,7 @@ impl Shared {
 
 impl ScrubControl {
     /// Carries out a request of the user `by`. A change is durable on return; a request that changes nothing writes nothing.
+    #[border::boxed]
     pub async fn handle(&self, by: &str, request: ScrubRequest) -> AdminAnswer {
         if request == ScrubRequest::Show {
             return AdminAnswer::Scrub(self.status());

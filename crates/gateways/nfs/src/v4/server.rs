@@ -42,6 +42,7 @@ impl Server {
     /// Starts the grace period, in which clients can reclaim the locks that the gateway has inherited.
     ///
     /// Run [`Server::maintain`] for as long as the server's programs are offered.
+    #[border::boxed]
     pub async fn start(exports: Arc<Exports>, options: Options) -> Result<Arc<Server>, Errno> {
         let mut state = State::new(exports.gateway.boot() as u32, options.lease);
         for volume in exports.gateway.volumes() {
@@ -67,6 +68,7 @@ impl Server {
     }
 
     /// Expires silent clients, and releases the locks that no client holds. Never returns.
+    #[border::boxed]
     pub async fn maintain(self: Arc<Self>) {
         let keep_time = async {
             loop {

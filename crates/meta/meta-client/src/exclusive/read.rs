@@ -20,6 +20,7 @@ const PREFETCH_PAUSE: u8 = 64;
 
 impl WriteBackClient {
     /// Has the service answer a query about `ino`, without taking a lease or filling the cache. For rows that are read once.
+    #[border::boxed]
     pub async fn read_uncached(&self, ino: types::Ino, query: Query) -> Result<Answer, SessionError> {
         self.check()?;
         Box::pin(self.read_directly(ino, query)).await

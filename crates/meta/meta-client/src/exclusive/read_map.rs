@@ -44,6 +44,7 @@ impl WriteBackClient {
     ///
     /// # Errors
     /// If the session is over.
+    #[border::boxed]
     pub async fn read_file_head(&self, ino: Ino) -> Result<Answer, SessionError> {
         Box::pin(self.fetch_map(&MapRange { ino, range: 0..1, max: 1 }, Purpose::Uncached)).await
     }

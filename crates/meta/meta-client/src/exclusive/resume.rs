@@ -40,6 +40,7 @@ impl WriteBackClient {
     ///
     /// A read-only service accepts these commands as long as it has any space left; otherwise this waits for
     /// space. Dropping the future is as safe as another crash of the engine.
+    #[border::boxed]
     pub async fn resume(
         service: Arc<dyn MetaService>,
         info: SessionInfo,

@@ -208,6 +208,7 @@ impl WriteBackClient {
     ///
     /// # Errors
     /// If the service does not answer.
+    #[border::boxed]
     pub async fn new_shared(
         session: SharedSession,
         consistency: Consistency,
@@ -223,6 +224,7 @@ impl WriteBackClient {
     ///
     /// # Errors
     /// If the journal cannot be sent.
+    #[border::boxed]
     pub async fn resume_shared(
         session: SharedSession,
         consistency: Consistency,
@@ -285,6 +287,7 @@ impl WriteBackClient {
     ///
     /// # Errors
     /// If the session is over.
+    #[border::boxed]
     pub async fn lower_leases(&self, lowered: &[(Ino, Lease)]) -> Result<(), SessionError> {
         let Some(leases) = self.leases() else { return Ok(()) };
         let mut state = self.lock().await;
@@ -327,6 +330,7 @@ impl WriteBackClient {
     ///
     /// # Errors
     /// If the session is over.
+    #[border::boxed]
     pub async fn end_marks(&self, inos: &[Ino]) -> Result<(), SessionError> {
         let Some(leases) = self.leases() else { return Ok(()) };
         let mut marking = leases.marking().await;

@@ -44,6 +44,7 @@ fn took_effect(reply: &Reply) -> bool {
 
 impl SharedSession {
     /// As [`Session::open`], but fails with `Busy` only while the volume is mounted exclusively.
+    #[border::boxed]
     pub async fn open(
         service: Arc<dyn MetaService>,
         volume: VolumeId,
@@ -59,6 +60,7 @@ impl SharedSession {
     ///
     /// # Errors
     /// `Fenced` if the session is not open any more.
+    #[border::boxed]
     pub async fn resume(
         service: Arc<dyn MetaService>,
         volume: VolumeId,

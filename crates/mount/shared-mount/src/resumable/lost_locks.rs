@@ -21,6 +21,7 @@ use crate::nodeid::NodeId;
 impl Resumable {
     /// Gets those locks back that can be restored, and has the fence record deleted. The holder must have the arena of `mount`, in
     /// which all locks are marked as lost: if the engine dies now, they stay lost.
+    #[border::boxed]
     pub async fn restore_locks(&self, mount: &SharedMount, loss: &mut Loss) {
         let unwritten = std::mem::take(&mut self.paused.lock().unwritten);
         // The owner of a lock may cache its file, and would continue from changes that no longer exist.

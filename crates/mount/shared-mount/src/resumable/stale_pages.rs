@@ -54,6 +54,7 @@ pub(super) fn admit(op: &Op, paused: &mut Paused) -> Result<Option<(NodeId, Rang
 impl Resumable {
     /// Drops the pages of all open files, and removes their leases from the table, which must have been opened after
     /// [`Resumable::drain`]. The next mount then inherits none.
+    #[border::boxed]
     pub async fn drop_pages(&self, table: &mut OpenFiles, notify: &Notify) {
         for some in table.files_with_pages().chunks(AT_ONCE) {
             join_all(some.iter().map(|id| self.drop_pages_of(*id, notify))).await;

@@ -108,6 +108,7 @@ fn is_worth_it(window: &FragmentedWindow, is_busy: bool) -> bool {
 impl Vfs {
     /// Compacts some of the windows that need it, and takes one step of the walk. A shared mount calls this once a second, in
     /// place of [`Vfs::run_compactor`]. It does nothing on a block volume, which runs the compactor.
+    #[border::boxed]
     pub async fn compact_shared(&self) -> Result<(), Errno> {
         if self.is_block() {
             return Ok(());

@@ -24,6 +24,7 @@ impl Vfs {
     ///
     /// # Errors
     /// If a file cannot be replayed now. It stays blocked, and the service asks again.
+    #[border::boxed]
     pub async fn replay_abandoned(&self) -> Result<(), Errno> {
         let volume = self.volume.id();
         let mut files = self.logged_files().await?;

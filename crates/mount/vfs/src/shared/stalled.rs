@@ -63,6 +63,7 @@ impl Vfs {
 
     /// Frees the buffered writes of a stalled file if no name and no mount refers to it any more. A flush that is still waiting
     /// for the disks then has its commit refused.
+    #[border::boxed]
     pub async fn free_if_deleted(&self, ino: Ino) {
         let node = self.node(ino);
         let query = Query::GetAttr { volume: self.volume.id(), ino };

@@ -28,6 +28,7 @@ const LAST_RESORT: Duration = Duration::from_secs(24 * 60 * 60);
 impl Membership {
     /// Joins with a token, durably. `cluster` is the cluster whose data the directory contains, if any. Repeating an
     /// attempt that failed does not count as another use.
+    #[border::boxed]
     pub async fn join(
         &self,
         token: &Token,
@@ -53,6 +54,7 @@ impl Membership {
     }
 
     /// Returns once the certificate is valid. One that has expired, or that a crash left incomplete, is renewed first.
+    #[border::boxed]
     pub async fn ready(&self, name: &Name) -> Result<(), JoinError> {
         if self.lasts(Duration::ZERO) || (name.role == Role::Metadata && self.issue_own(name).is_ok()) {
             return Ok(());
@@ -68,6 +70,7 @@ impl Membership {
 
     /// Checks in periodically, and publishes the addresses of the replicas. `first` is tried before the stored addresses.
     /// Never returns.
+    #[border::boxed]
     pub async fn keep(
         self,
         who: Arc<Credentials>,

@@ -115,6 +115,7 @@ pub trait Registrar: Send + Sync + 'static {
 }
 
 /// Answers the connections that [`rpc::serve_with_enrollment`] passes on. `certs` is the directory of `who`.
+#[border::boxed]
 pub async fn serve(
     mut streams: mpsc::Receiver<TcpStream>,
     certs: PathBuf,

@@ -35,6 +35,7 @@ impl Replicator {
     ///
     /// # Errors
     /// The first transfer is not complete, or a site cannot be read.
+    #[border::boxed]
     pub async fn verify(&self) -> Result<Vec<(String, Vec<Difference>)>, Error> {
         let mut differing = Vec::new();
         for (position, volume) in (0..).zip(&self.volumes) {

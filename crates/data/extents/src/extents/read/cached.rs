@@ -238,7 +238,7 @@ impl Extents {
             let Some(extents) = extents.upgrade() else { return };
             if extents.cache_for(&row).is_some_and(|cache| cache.volume.wants(&key(&row))) {
                 let (groups, all) = (extents.placement.groups(), 0..row.plain_len);
-                let read = Box::pin(extents.read_now(&groups, &row, &all, Access::Stream, Delivery::Stored));
+                let read = extents.read_now(&groups, &row, &all, Access::Stream, Delivery::Stored);
                 if let Ok(stored) = read.await {
                     extents.offer(&row, &stored);
                 }

@@ -27,6 +27,7 @@ impl Extents {
         self.read_ranges_as(ranges, access, Delivery::Decoded).await
     }
 
+    #[border::boxed]
     pub(super) async fn read_ranges_as(
         &self,
         ranges: &[(ExtentRow, Range<u32>)],

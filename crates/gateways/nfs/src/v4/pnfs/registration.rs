@@ -35,6 +35,7 @@ impl From<ClientError> for HeartbeatError {
 
 impl DataServer {
     /// Sends heartbeats to `gateway`, which is `HOST:PORT`. Clients are sent to `advertised`. Never returns.
+    #[border::boxed]
     pub async fn register(self: Arc<Self>, gateway: String, advertised: SocketAddr) {
         let mut reported = None;
         loop {
