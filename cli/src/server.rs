@@ -111,7 +111,7 @@ impl Server {
 
     /// The document of a route.
     pub async fn fetch<T: DeserializeOwned>(&self, route: &str) -> anyhow::Result<T> {
-        serde_json::from_str(&self.get(route).await?).context(UNEXPECTED)
+        serde_json::from_slice(self.get(route).await?.as_bytes()).context(UNEXPECTED)
     }
 
     /// Posts a document to a route, and returns that of the response.
@@ -120,7 +120,8 @@ impl Server {
         route: &str,
         request: &impl Serialize,
     ) -> anyhow::Result<T> {
-        serde_json::from_str(&self.post(route, serde_json::to_string(request)?).await?).context(UNEXPECTED)
+        let answer = self.post(route, serde_json::to_string(request)?).await?;
+        serde_json::from_slice(answer.as_bytes()).context(UNEXPECTED)
     }
 
     /// The status document.
@@ -174,7 +175,7 @@ impl Server {
             }
             Server::Kubernetes(_) => {
                 let answer = self.post(&format!("{V1}admin"), exact::to_string(&request)?).await?;
-                serde_json::from_str(&answer).context(UNEXPECTED)
+                admin_api::decode::answer(answer.as_bytes()).context(UNEXPECTED)
             }
         }
     }

@@ -60,13 +60,13 @@ const NO_CLUSTER: &str = "there is no running Cluster yet; `kubectl holdfast doc
 pub fn serve(operator: Arc<Operator>) -> anyhow::Result<()> {
     let listener = rpc::listen(rpc::all_addresses(PORT)).and_then(TcpListener::from_std);
     let listener = listener.with_context(|| format!("cannot listen on port {PORT}"))?;
-    let api =
-        Api::new(Kubernetes { operator, pods: claims::Pods::default(), facts: diagnosis::Recent::default() });
-    tokio::spawn(async move { tokio::join!(accept(listener, &api), api.keep_history()) });
+    let (pods, facts) = (claims::Pods::default(), diagnosis::Recent::default());
+    let api = Api::new(Arc::new(Kubernetes { operator: Arc::clone(&operator), pods, facts }));
+    tokio::spawn(async move { tokio::join!(accept(listener, &api, &operator), api.keep_history()) });
     Ok(())
 }
 
-async fn accept(listener: TcpListener, api: &Arc<Api<Kubernetes>>) {
+async fn accept(listener: TcpListener, api: &Arc<Api>, operator: &Arc<Operator>) {
     let [forwarded, others] = [CONNECTIONS_MAX; 2].map(|seats| Arc::new(Semaphore::new(seats)));
     loop {
         let Ok((stream, from)) = listener.accept().await else {
@@ -75,9 +75,9 @@ async fn accept(listener: TcpListener, api: &Arc<Api<Kubernetes>>) {
         };
         let seats = if from.ip().to_canonical().is_loopback() { &forwarded } else { &others };
         let Ok(seat) = Arc::clone(seats).try_acquire_owned() else { continue };
-        let api = Arc::clone(api);
+        let (api, operator) = (Arc::clone(api), Arc::clone(operator));
         tokio::spawn(async move {
-            if let Err(error) = connection(stream, api).await {
+            if let Err(error) = connection(stream, api, operator).await {
                 tracing::debug!(%error, "a connection to the API ended");
             }
             drop(seat);
@@ -85,12 +85,12 @@ async fn accept(listener: TcpListener, api: &Arc<Api<Kubernetes>>) {
     }
 }
 
-async fn connection(stream: TcpStream, api: Arc<Api<Kubernetes>>) -> anyhow::Result<()> {
+async fn connection(stream: TcpStream, api: Arc<Api>, operator: Arc<Operator>) -> anyhow::Result<()> {
     stream.set_nodelay(true)?;
-    let tls = api.backend().operator.issuer.credentials().context(NO_CLUSTER)?.server_for_newcomers()?;
+    let tls = operator.issuer.credentials().context(NO_CLUSTER)?.server_for_newcomers()?;
     let stream = tokio::time::timeout(IDLE, TlsAcceptor::from(tls).accept(stream)).await??;
     let service = service_fn(move |request| {
-        let reply = respond(Arc::clone(&api), request);
+        let reply = respond(Arc::clone(&api), Arc::clone(&operator), request);
         async move { Ok::<_, Infallible>(reply.await.unwrap_or_else(HttpError::into_reply)) }
     });
     let mut http = hyper::server::conn::http1::Builder::new();
@@ -98,12 +98,16 @@ async fn connection(stream: TcpStream, api: Arc<Api<Kubernetes>>) -> anyhow::Res
     Ok(http.serve_connection(TokioIo::new(stream), service).await?)
 }
 
-async fn respond(api: Arc<Api<Kubernetes>>, request: Request<Incoming>) -> Result<Reply, HttpError> {
+async fn respond(
+    api: Arc<Api>,
+    operator: Arc<Operator>,
+    request: Request<Incoming>,
+) -> Result<Reply, HttpError> {
     let page = admin_api::console::asset(request.uri().path()).filter(|_| request.method() == Method::GET);
     if let Some(response) = page.or_else(|| admin_api::console::refuse_foreign_origin(request.headers())) {
         return Ok(response.map(Either::Left));
     }
-    let caller = tokens::authenticate(&api.backend().operator, request.headers()).await?;
+    let caller = tokens::authenticate(&operator, request.headers()).await?;
     let call = Call::read(request).await?;
     Ok(api.answer(caller, call).await)
 }
@@ -147,6 +151,7 @@ struct Kubernetes {
     facts: diagnosis::Recent,
 }
 
+#[async_trait::async_trait]
 impl Backend for Kubernetes {
     fn installation(&self) -> Installation {
         let options = KubeOptions {

@@ -268,7 +268,7 @@ impl MetadataClient {
             }
             error => AdminError::Unavailable(error.to_string()),
         })?;
-        serde_json::from_slice(&reply).map_err(|error| AdminError::Unavailable(error.to_string()))
+        admin_api::decode::answer(&reply).map_err(|error| AdminError::Unavailable(error.to_string()))
     }
 
     /// Changes options of the volume with this name. The answer is `Job` or `Done`.

@@ -193,7 +193,7 @@ pub(super) async fn ask_again(
     let response = server.send(Method::POST, &format!("{V1}admin"), body.into()).await?;
     let is_final = response.status().is_client_error();
     match text_of(response).await {
-        Ok(text) => Ok(match serde_json::from_str(&text) {
+        Ok(text) => Ok(match admin_api::decode::answer(text.as_bytes()) {
             Ok(AdminAnswer::VolumeBackup(answer)) => Ok(answer),
             _ => Err(anyhow::anyhow!(UNEXPECTED)),
         }),

@@ -105,6 +105,6 @@ impl Leader {
         }
         let leader = standing.leader.context("the metadata has no leader")?;
         let peers = Replicas::new(Arc::clone(&self.who), Limits::default());
-        Ok(serde_json::from_slice(&peers.admin(&leader, serde_json::to_vec(call)?).await?)?)
+        Ok(admin_api::decode::answer(&peers.admin(&leader, serde_json::to_vec(call)?).await?)?)
     }
 }

@@ -70,7 +70,7 @@ impl MetadataPages {
         };
         let forwarded = async {
             let peers = Replicas::new(Arc::clone(&self.common.who), Limits::default());
-            anyhow::Ok(serde_json::from_slice(&peers.admin(&leader, serde_json::to_vec(&call)?).await?)?)
+            anyhow::Ok(admin_api::decode::answer(&peers.admin(&leader, serde_json::to_vec(&call)?).await?)?)
         };
         forwarded.await.unwrap_or_else(|error| {
             AdminAnswer::later(format!("the leader at {leader} did not answer ({error}); try again"))

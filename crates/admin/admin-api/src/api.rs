@@ -57,72 +57,65 @@ pub struct Installation {
 }
 
 /// The server behind an API. The operator overrides the provided methods.
+#[async_trait::async_trait]
 pub trait Backend: Send + Sync + 'static {
     /// Which installation this is.
     fn installation(&self) -> Installation;
 
     /// Sends a call to one of the server's plain routes. Fails if the server cannot be reached.
-    fn send(&self, call: Call) -> impl Future<Output = Result<Reply, HttpError>> + Send;
+    async fn send(&self, call: Call) -> Result<Reply, HttpError>;
 
     /// Runs the checks of `holdfast doctor`.
-    fn findings(&self, overview: &Overview) -> impl Future<Output = Vec<Finding>> + Send;
+    async fn findings(&self, overview: &Overview) -> Vec<Finding>;
 
     /// Carries out an administrative request.
-    fn admin(&self, call: AdminCall) -> impl Future<Output = Result<AdminAnswer, HttpError>> + Send {
-        async move { parse(self.send(Call::post(ADMIN, &call)).await?).await }
+    async fn admin(&self, call: AdminCall) -> Result<AdminAnswer, HttpError> {
+        parse(self.send(Call::post(ADMIN, &call)).await?).await
     }
 
     /// The name of the volume that a claim is bound to now.
-    fn volume_of(
-        &self,
-        namespace: &str,
-        claim: &str,
-    ) -> impl Future<Output = Result<String, HttpError>> + Send {
+    async fn volume_of(&self, namespace: &str, claim: &str) -> Result<String, HttpError> {
         let why = format!(
             "cannot look up claim {namespace}/{claim} without Kubernetes; give the volume's name, or omit --data"
         );
-        std::future::ready(Err(HttpError::new(StatusCode::NOT_FOUND, why)))
+        Err(HttpError::new(StatusCode::NOT_FOUND, why))
     }
 
     /// What a claim asks for. The claim is given as `namespace/name`.
-    fn claim_spec(&self, _claim: &str) -> impl Future<Output = Result<ClaimSpec, HttpError>> + Send {
-        std::future::ready(Err(no_claims()))
+    async fn claim_spec(&self, _claim: &str) -> Result<ClaimSpec, HttpError> {
+        Err(no_claims())
     }
 
     /// Creates or expands a claim with the server's permissions.
-    fn change_claim(&self, _request: ClaimRequest) -> impl Future<Output = Result<(), HttpError>> + Send {
-        std::future::ready(Err(no_claims()))
+    async fn change_claim(&self, _request: ClaimRequest) -> Result<(), HttpError> {
+        Err(no_claims())
     }
 
     /// Checks such a request, and returns its writes for a caller that makes them with its own permissions.
-    fn plan_claim(&self, _request: ClaimRequest) -> impl Future<Output = Result<Value, HttpError>> + Send {
-        std::future::ready(Err(no_claims()))
+    async fn plan_claim(&self, _request: ClaimRequest) -> Result<Value, HttpError> {
+        Err(no_claims())
     }
 
     /// Holdfast's StorageClasses.
-    fn storage_classes(&self) -> impl Future<Output = Result<Vec<StorageClassReport>, HttpError>> + Send {
-        std::future::ready(Ok(Vec::new()))
+    async fn storage_classes(&self) -> Result<Vec<StorageClassReport>, HttpError> {
+        Ok(Vec::new())
     }
 
     /// The Gateway resources.
-    fn gateways(&self) -> impl Future<Output = Result<Vec<GatewayReport>, HttpError>> + Send {
-        std::future::ready(Ok(Vec::new()))
+    async fn gateways(&self) -> Result<Vec<GatewayReport>, HttpError> {
+        Ok(Vec::new())
     }
 
     /// The claims that the volumes in the trash had.
-    fn deleted_claims(&self) -> impl Future<Output = Result<Vec<DeletedClaim>, HttpError>> + Send {
-        std::future::ready(Ok(Vec::new()))
+    async fn deleted_claims(&self) -> Result<Vec<DeletedClaim>, HttpError> {
+        Ok(Vec::new())
     }
 
     /// Adds to an overview what the server does not know.
-    fn complete(&self, _overview: &mut Overview) -> impl Future<Output = ()> + Send {
-        std::future::ready(())
-    }
+    async fn complete(&self, _overview: &mut Overview) {}
 
     /// Publishes a change, which has been logged already. `what` contains no file names.
-    fn announce(&self, _caller: &Caller, _what: &str, _succeeded: bool) -> impl Future<Output = ()> + Send {
-        std::future::ready(())
-    }
+    async fn announce(&self, _caller: &Caller, _what: &str, _succeeded: bool) {}
 }
 
 /// An overview, with the times and the number of changes at which it was gathered.
@@ -134,17 +127,17 @@ struct Cached {
 }
 
 /// The API of one installation.
-pub struct Api<B> {
-    backend: B,
+pub struct Api {
+    backend: Arc<dyn Backend>,
     /// Locked while an overview is gathered, so that concurrent callers share it.
     cached: tokio::sync::Mutex<Option<Cached>>,
     changes: AtomicU64,
     history: Mutex<History>,
 }
 
-impl<B: Backend> Api<B> {
+impl Api {
     /// An API with an empty history.
-    pub fn new(backend: B) -> Arc<Api<B>> {
+    pub fn new(backend: Arc<dyn Backend>) -> Arc<Api> {
         Arc::new(Api {
             backend,
             cached: Default::default(),
@@ -154,11 +147,12 @@ impl<B: Backend> Api<B> {
     }
 
     /// The server behind it.
-    pub fn backend(&self) -> &B {
-        &self.backend
+    pub(crate) fn backend(&self) -> &dyn Backend {
+        self.backend.as_ref()
     }
 
     /// Answers a call. A change runs to its end even if the caller disconnects, so that it is recorded.
+    #[border::boxed]
     pub async fn answer(self: Arc<Self>, caller: Caller, call: Call) -> Reply {
         let only_reads = call.method == Method::GET && call.path.starts_with(V1);
         let answering = async move {
@@ -181,6 +175,7 @@ impl<B: Backend> Api<B> {
     }
 
     /// Samples the history. Never returns.
+    #[border::boxed]
     pub async fn keep_history(&self) {
         loop {
             tokio::time::sleep(history::INTERVAL).await;

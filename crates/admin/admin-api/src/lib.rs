@@ -10,6 +10,7 @@
 //! | `quotas` | the route that lists and changes quotas |
 //! | `volume_backups` | the routes that list backup targets, plans, restores and backups |
 //! | `rights` | what each request needs, and what a viewer does not see |
+//! | `decode` | the decoders of requests, answers and the status, compiled once |
 //! | `exact` | integers as strings, for readers that would round them |
 //! | `history` | the last hour, for graphs |
 //! | `routes`, `message`, `stream` | URL paths; calls, replies and failures; streamed bodies |
@@ -18,6 +19,7 @@
 
 mod api;
 pub mod console;
+pub mod decode;
 pub mod exact;
 pub mod forward;
 mod history;

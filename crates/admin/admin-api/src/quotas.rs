@@ -6,7 +6,7 @@ use status::api::Lookup;
 use status::quota::{Owner, OwnerLimits, Page, QuotaRequest, What};
 use status::volume::VolumeRequest;
 
-use crate::api::{Api, Backend, Caller, authorize};
+use crate::api::{Api, Caller, authorize};
 use crate::message::{Call, HttpError, parse};
 use crate::rights::Need;
 use crate::routes::{LOOKUP, QUOTA};
@@ -30,7 +30,7 @@ pub(crate) struct QuotaChange {
     grace_seconds: Option<u64>,
 }
 
-impl<B: Backend> Api<B> {
+impl Api {
     /// Sends a quota request, and returns the quotas of the volume after it.
     pub(crate) async fn quota(&self, caller: &Caller, volume: String, what: What) -> Result<Page, HttpError> {
         let page: Page =
@@ -115,6 +115,7 @@ mod tests {
     #[derive(Default)]
     struct Volume(Mutex<Vec<Value>>);
 
+    #[async_trait::async_trait]
     impl Backend for Volume {
         fn installation(&self) -> Installation {
             Installation { platform: Platform::Cluster, command: String::new(), flags: String::new() }
@@ -143,7 +144,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_valid_change_by_an_admin_reaches_the_volume() {
-        let (api, user) = (Api::new(Volume::default()), json!({"kind": "user", "id": 5}));
+        let volume = std::sync::Arc::new(Volume::default());
+        let (api, user) = (Api::new(volume.clone()), json!({"kind": "user", "id": 5}));
         let (admin, none) = (Access::Admin, u64::MAX.to_string());
         for (access, mut body, status, order) in [
             (admin, json!({"path": "/d", "bytes": 2000}), 200, Some("set")),
@@ -163,7 +165,7 @@ mod tests {
             body["volume"] = json!("a");
             let caller = Caller { name: "a".into(), user: None, credential: None, access };
             let reply = Arc::clone(&api).answer(caller, Call::post("/api/v1/quotas", &body)).await;
-            let sent = api.backend().0.lock().pop();
+            let sent = volume.0.lock().pop();
             let sent = sent.as_ref().and_then(|request| request["order"].as_str());
             assert_eq!((reply.status().as_u16(), sent), (status, order), "{body}");
         }

@@ -21,6 +21,7 @@ struct Table {
     announced: Mutex<Vec<String>>,
 }
 
+#[async_trait::async_trait]
 impl Backend for Table {
     fn installation(&self) -> Installation {
         Installation { platform: Platform::Cluster, command: "holdfast".into(), flags: String::new() }
@@ -78,7 +79,7 @@ fn backups(operation: &Value) -> Value {
     json!({"type": "volume-backup", "answer": "finished", "outcome": outcome})
 }
 
-async fn ask(api: &Arc<Api<Table>>, access: Access, call: Call) -> Result<Value, HttpError> {
+async fn ask(api: &Arc<Api>, access: Access, call: Call) -> Result<Value, HttpError> {
     let caller = Caller { name: "account".into(), user: Some("ada".into()), credential: None, access };
     parse(Arc::clone(api).answer(caller, call).await).await
 }
@@ -89,7 +90,8 @@ fn get(route: &str, query: &str) -> Call {
 
 #[tokio::test]
 async fn a_viewer_reaches_the_server_with_no_change_and_no_question_about_files() {
-    let api = Api::new(Table::default());
+    let table = Arc::new(Table::default());
+    let api = Api::new(table.clone());
     let requests = [
         json!({"type": "rebalance"}),
         json!({"type": "check"}),
@@ -117,9 +119,9 @@ async fn a_viewer_reaches_the_server_with_no_change_and_no_question_about_files(
     for call in calls {
         let refusal = ask(&api, Access::Viewer, call.clone()).await.unwrap_err();
         assert_eq!(refusal.status, StatusCode::FORBIDDEN, "{call:?}");
-        assert!(api.backend().calls.lock().is_empty(), "{call:?}");
+        assert!(table.calls.lock().is_empty(), "{call:?}");
         ask(&api, Access::Admin, call).await.unwrap();
-        api.backend().calls.lock().pop().unwrap();
+        table.calls.lock().pop().unwrap();
     }
     let unlisted = ask(&api, Access::Admin, Call::post("/disks/fail/1", &())).await;
     assert_eq!(unlisted.unwrap_err().status, StatusCode::NOT_FOUND);
@@ -127,7 +129,7 @@ async fn a_viewer_reaches_the_server_with_no_change_and_no_question_about_files(
 
 #[tokio::test]
 async fn the_backups_of_a_claim_are_gathered_from_all_pages_and_an_outage_is_no_empty_list() {
-    let api = Api::new(Table::default());
+    let api = Api::new(Arc::new(Table::default()));
     let list = ask(&api, Access::Viewer, get("volume-backups", "volume=shop%2Fdb")).await.unwrap();
     assert_eq!([&list["items"][0]["id"], &list["items"][1]["id"]], ["2", "1"]);
     assert_eq!(list["items"][0]["volumes"][0]["name"], "shop/db");
@@ -137,8 +139,8 @@ async fn the_backups_of_a_claim_are_gathered_from_all_pages_and_an_outage_is_no_
 
 #[tokio::test]
 async fn only_an_admin_may_change_a_claim_or_plan_that() {
-    let (api, request) =
-        (Api::new(Table::default()), json!({"action": "expand", "claim": "a/b", "bytes": 1}));
+    let table = Arc::new(Table::default());
+    let (api, request) = (Api::new(table.clone()), json!({"action": "expand", "claim": "a/b", "bytes": 1}));
     for route in [routes::CLAIMS, routes::CLAIM_PLANS] {
         // This server has no claims, so it refuses whatever reaches it.
         for (access, status) in
@@ -147,12 +149,13 @@ async fn only_an_admin_may_change_a_claim_or_plan_that() {
             assert_eq!(ask(&api, access, Call::post(route, &request)).await.unwrap_err().status, status);
         }
     }
-    assert_eq!(api.backend().announced.lock().len(), 1);
+    assert_eq!(table.announced.lock().len(), 1);
 }
 
 #[tokio::test]
 async fn only_an_admin_sees_file_names() {
-    let api = Api::new(Table::default());
+    let table = Arc::new(Table::default());
+    let api = Api::new(table.clone());
     for call in
         [Call::get("/locks"), Call::get("/sessions"), get("locks", ""), get("sessions", ""), get("jobs", "")]
     {
@@ -161,28 +164,30 @@ async fn only_an_admin_sees_file_names() {
             assert_eq!(text.contains("secret"), access == Access::Admin, "{text}");
         }
     }
-    assert!(api.backend().announced.lock().is_empty());
+    assert!(table.announced.lock().is_empty());
 }
 
 #[tokio::test]
 async fn a_change_names_a_claim_and_is_recorded_under_the_authenticated_name() {
-    let api = Api::new(Table::default());
+    let table = Arc::new(Table::default());
+    let api = Api::new(table.clone());
     let request = json!({"type": "set-path-policy", "volume": "shop/db", "rule": {"path": "/secret"}});
     ask(&api, Access::Admin, Call::post("/admin", &json!({"by": "other", "request": request})))
         .await
         .unwrap();
-    let sent: Value = api.backend().calls.lock()[0].document().unwrap();
+    let sent: Value = table.calls.lock()[0].document().unwrap();
     assert_eq!((&sent["by"], &sent["request"]["volume"]), (&json!("account (ada)"), &json!("pvc-db")));
-    let announced = api.backend().announced.lock().concat();
+    let announced = table.announced.lock().concat();
     assert!(announced.contains("shop/db") && !announced.contains("secret"), "{announced}");
 }
 
 #[tokio::test]
 async fn pages_miss_nothing_when_entries_go() {
-    let api = Api::new(Table { volumes: Mutex::new(vec!["c", "a", "b", "a-1"]), ..Table::default() });
+    let table = Arc::new(Table { volumes: Mutex::new(vec!["c", "a", "b", "a-1"]), ..Table::default() });
+    let api = Api::new(table.clone());
     let first = ask(&api, Access::Viewer, get("claims", "limit=2")).await.unwrap();
     assert_eq!((&first["items"][1]["volume"], &first["total"]), (&json!("a-1"), &json!(4)));
-    *api.backend().volumes.lock() = vec!["b", "c"];
+    *table.volumes.lock() = vec!["b", "c"];
     let query = format!("limit=2&fresh=true&after={}", first["next"].as_str().unwrap());
     let second = ask(&api, Access::Viewer, get("claims", &query)).await.unwrap();
     assert_eq!((&second["items"][0]["volume"], &second["next"]), (&json!("b"), &Value::Null));
@@ -196,7 +201,7 @@ async fn pages_miss_nothing_when_entries_go() {
 
 #[tokio::test]
 async fn without_a_leader_nothing_looks_healthy_or_empty() {
-    let api = Api::new(Table::default());
+    let api = Api::new(Arc::new(Table::default()));
     let overview = ask(&api, Access::Viewer, get("overview", "")).await.unwrap();
     assert_eq!((&overview["health"], &overview["errors"]), (&json!("unknown"), &json!(["no leader"])));
     for route in ["claims", "claims/a", "nodes"] {
@@ -235,38 +240,41 @@ async fn a_forwarded_reply_arrives_whole_or_breaks_off() {
 
 #[tokio::test]
 async fn a_number_reaches_the_server_exactly_or_not_at_all() {
-    let (api, first) = (Api::new(Table::default()), 125_000_003u64 << 31);
+    let table = Arc::new(Table::default());
+    let (api, first) = (Api::new(table.clone()), 125_000_003u64 << 31);
     let delete = |field: &str, number: Value| {
         let request = json!({"type": "snapshot", "action": "delete", "volume": "a", field: number,
             "bypass_kubernetes": false});
         ask(&api, Access::Admin, Call::post("/api/v1/admin", &request))
     };
     assert_eq!(delete("number", json!(first)).await.unwrap_err().status, StatusCode::CONFLICT);
-    assert!(api.backend().calls.lock().is_empty());
+    assert!(table.calls.lock().is_empty());
     let answer = delete("number_exact", json!((first + 1).to_string())).await.unwrap();
     assert_eq!(answer["jobs"][0]["id_exact"], "1");
-    let sent: Value = api.backend().calls.lock()[0].document().unwrap();
+    let sent: Value = table.calls.lock()[0].document().unwrap();
     assert_eq!(sent["request"]["number"], first + 1);
 }
 
 #[tokio::test]
 async fn only_a_session_of_the_named_node_is_evicted() {
-    let api = Api::new(Table::default());
+    let table = Arc::new(Table::default());
+    let api = Api::new(table.clone());
     for (id, node, is_evicted) in [("a/1", "other", false), ("a/2", "n", false), ("a/1", "n", true)] {
         let call = Call::post("/api/v1/sessions/evict", &json!({"id": id, "node": node}));
         assert_eq!(ask(&api, Access::Admin, call).await.is_ok(), is_evicted);
-        let calls = api.backend().calls.lock();
+        let calls = table.calls.lock();
         assert_eq!(calls.iter().any(|call| call.path.starts_with(routes::EVICT)), is_evicted);
     }
 }
 
 #[tokio::test]
 async fn a_viewer_may_read_the_options_and_only_an_admin_may_modify_them() {
-    let api = Api::new(Table::default());
-    let table = ask(&api, Access::Viewer, get("volume-options", "")).await.unwrap();
-    assert_eq!(table["items"][0]["name"], "redundancy");
+    let table = Arc::new(Table::default());
+    let api = Api::new(table.clone());
+    let options = ask(&api, Access::Viewer, get("volume-options", "")).await.unwrap();
+    assert_eq!(options["items"][0]["name"], "redundancy");
     let compression =
-        table["items"].as_array().unwrap().iter().find(|one| one["name"] == "compression").unwrap();
+        options["items"].as_array().unwrap().iter().find(|one| one["name"] == "compression").unwrap();
     assert_eq!(
         (&compression["choices"], &compression["changeable"]),
         (&json!(["none", "lz4", "zstd"]), &json!(true))
@@ -275,6 +283,6 @@ async fn a_viewer_may_read_the_options_and_only_an_admin_may_modify_them() {
     let modify = |access| ask(&api, access, Call::post("/api/v1/admin", &request));
     assert_eq!(modify(Access::Viewer).await.unwrap_err().status, StatusCode::FORBIDDEN);
     modify(Access::Admin).await.unwrap();
-    let sent: Value = api.backend().calls.lock()[0].document().unwrap();
+    let sent: Value = table.calls.lock()[0].document().unwrap();
     assert_eq!(sent["request"]["volume"], "pvc-db");
 }

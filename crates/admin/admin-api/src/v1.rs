@@ -12,13 +12,13 @@ use status::quota::What;
 use status::snapshot::SnapshotRequest;
 use status::{LockReport, SessionReport};
 
-use crate::api::{Api, Backend, Caller, Installation, authorize, no_route};
+use crate::api::{Api, Caller, Installation, authorize, no_route};
 use crate::message::{Call, HttpError, Reply, json};
 use crate::paging::{Parameters, decoded};
 use crate::rights::Need;
 use crate::routes::{BACKUPS, EVICT, LOCKS, OVERVIEW_OF, SESSIONS};
 
-impl<B: Backend> Api<B> {
+impl Api {
     pub(crate) async fn v1(&self, caller: &Caller, route: &str, call: &Call) -> Result<Reply, HttpError> {
         match (&call.method, route) {
             (&Method::POST, "admin") => Ok(json(&self.admin(caller, call.exact_document()?).await?)),

@@ -7,7 +7,7 @@ use status::volume_backup::{
     BackupEntry, Operation, Outcome, VolumeBackupAnswer, VolumeBackupRequest, VolumeBackupsReport,
 };
 
-use crate::api::{Api, Backend, Caller};
+use crate::api::{Api, Caller};
 use crate::message::{HttpError, Reply};
 use crate::paging::Parameters;
 
@@ -18,7 +18,7 @@ const LISTED_WITHIN: Duration = Duration::from_secs(18);
 /// The pause before a pending operation is asked about again.
 const PAUSE: Duration = Duration::from_millis(100);
 
-impl<B: Backend> Api<B> {
+impl Api {
     /// All targets, plans and restores.
     pub(crate) async fn backup_report(&self, caller: &Caller) -> Result<VolumeBackupsReport, HttpError> {
         match self.ask_about_backups(caller, VolumeBackupRequest::Status).await? {

@@ -19,7 +19,7 @@ const AUTHOR_MAX: usize = 64;
 /// Answers an encoded [`AdminCall`] with an encoded [`AdminAnswer`]. `pages` is `None` while the process starts or stops.
 #[border::boxed]
 pub async fn answer(pages: Option<&dyn StatusSource>, document: &[u8]) -> String {
-    let answer = match (serde_json::from_slice::<AdminCall>(document), pages) {
+    let answer = match (admin_api::decode::call(document), pages) {
         (Ok(AdminCall { by, request }), Some(pages)) => {
             let by = by.chars().filter(|c| !c.is_control()).take(AUTHOR_MAX).collect();
             pages.admin(AdminCall { by, request }).await

@@ -31,7 +31,7 @@ impl std::error::Error for OldServer {}
 pub async fn admin(socket: &Path, request: AdminRequest) -> anyhow::Result<AdminAnswer> {
     let call = serde_json::to_string(&AdminCall { by: user_name(), request })?;
     let answer = post(socket, ADMIN, call).await?;
-    match serde_json::from_str(&answer).context("cannot parse the server's answer")? {
+    match admin_api::decode::answer(answer.as_bytes()).context("cannot parse the server's answer")? {
         AdminAnswer::Refused { why, .. } => bail!(why),
         answer => Ok(answer),
     }
@@ -53,7 +53,7 @@ pub async fn status(path: &Path) -> anyhow::Result<Report> {
 
 /// Parses the response of [`STATUS`].
 pub fn read_report(text: &str) -> anyhow::Result<Report> {
-    serde_json::from_str(text).context("cannot parse the status report")
+    admin_api::decode::report(text.as_bytes()).context("cannot parse the status report")
 }
 
 /// Asks the admin socket at `path` for a page.

@@ -100,6 +100,7 @@ impl Local {
     }
 }
 
+#[async_trait::async_trait]
 impl Backend for Local {
     fn installation(&self) -> Installation {
         Installation {

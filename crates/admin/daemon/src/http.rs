@@ -181,7 +181,8 @@ pub fn bind_admin(path: &Path) -> anyhow::Result<UnixListener> {
 #[border::boxed]
 pub async fn serve_admin(listener: UnixListener, pages: Arc<dyn StatusSource>) {
     let (seats, address) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), listener.local_addr().ok());
-    let api = Api::new(Local::new(pages.clone(), address.as_ref().and_then(|address| address.as_pathname())));
+    let local = Local::new(pages.clone(), address.as_ref().and_then(|address| address.as_pathname()));
+    let api = Api::new(Arc::new(local));
     let accepting = async {
         loop {
             match listener.accept().await {
@@ -199,12 +200,8 @@ async fn refused(error: &std::io::Error) {
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
 }
 
-async fn serve<S>(
-    stream: S,
-    pages: Arc<dyn StatusSource>,
-    api: Option<Arc<Api<Local>>>,
-    seats: Arc<Semaphore>,
-) where
+async fn serve<S>(stream: S, pages: Arc<dyn StatusSource>, api: Option<Arc<Api>>, seats: Arc<Semaphore>)
+where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let handle = move |request| {
@@ -237,11 +234,7 @@ async fn serve_with<S, F>(
 }
 
 /// Answers a request from a connection. Only the admin socket has an `api`.
-async fn respond(
-    request: Request<Incoming>,
-    pages: &dyn StatusSource,
-    api: Option<Arc<Api<Local>>>,
-) -> Reply {
+async fn respond(request: Request<Incoming>, pages: &dyn StatusSource, api: Option<Arc<Api>>) -> Reply {
     match (Call::read(request).await, api) {
         (Ok(call), Some(api)) if call.path.starts_with(V1) => api.answer(Local::caller(), call).await,
         (Ok(call), api) => answer(call, pages, api.is_some()).await,
