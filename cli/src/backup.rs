@@ -8,7 +8,7 @@ pub mod protection;
 
 use std::cell::Cell;
 use std::fs::{self, File, OpenOptions};
-use std::io::{BufReader, IsTerminal, Read, Write};
+use std::io::{IsTerminal, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -20,6 +20,7 @@ use daemon::data_dir::{DataDir, admin_socket, sync_dir};
 use daemon::routes;
 use daemon::runtime::on_this_thread;
 use metadata::{Backup, Head, Offline, ReadError, Reader, Totals, last_backup};
+use recovery::backup_file::{STANDARD_STREAM, verify};
 use status::Report;
 use status::api::BackupFile;
 use tokio::runtime::Runtime;
@@ -29,13 +30,11 @@ use uuid::Uuid;
 use crate::args::{BackupArgs, ServerArg};
 use crate::confirm::Question;
 use crate::output::{note, print, print_line};
-use crate::progress::{Progress, StatusLine};
+use crate::progress::StatusLine;
 use crate::server::{Server, print_json};
 use crate::table::Table;
+use crate::terminal::Stdio;
 use crate::text::time;
-
-/// The file name that stands for standard input or output.
-pub const STANDARD_STREAM: &str = "-";
 
 /// More than the head of a backup.
 const HEAD_MAX: usize = 4096;
@@ -198,7 +197,7 @@ pub fn list(server: &ServerArg, json: bool) -> anyhow::Result<ExitCode> {
 
 /// `holdfast metadata verify`: reads a whole backup and prints what it is.
 pub fn describe(file: &Path) -> anyhow::Result<ExitCode> {
-    let (head, totals) = verify(file)?;
+    let (head, totals) = verify(file, &Stdio)?;
     print_line(format_args!(
         "{}: intact backup of cluster {}, taken {}; {} rows up to log entry {}, {}",
         file.display(),
@@ -220,20 +219,6 @@ fn of_stopped(dir: &DataDir, offline: Offline) -> anyhow::Result<Backup> {
             dir.meta().display()
         )
     })
-}
-
-/// Reads a whole backup and verifies its checksums.
-pub fn verify(path: &Path) -> anyhow::Result<(Head, Totals)> {
-    let read = |path: &Path| -> Result<(Head, Totals), ReadError> {
-        let mut reader = Reader::open(BufReader::with_capacity(1 << 20, File::open(path)?))?;
-        let mut progress = Progress::new("bytes verified");
-        let all = fs::metadata(path)?.len();
-        while reader.chunk()?.is_some() {
-            progress.at(reader.totals().bytes, all);
-        }
-        Ok((*reader.head(), reader.totals()))
-    };
-    read(path).with_context(|| path.display().to_string())
 }
 
 /// Where a backup goes.
@@ -297,7 +282,7 @@ impl Target {
 
     /// Verifies the backup and durably renames it to its final name.
     fn finish(&self) -> anyhow::Result<(Head, Totals)> {
-        let found = verify(&self.partial)?;
+        let found = verify(&self.partial, &Stdio)?;
         fs::rename(&self.partial, &self.file)
             .with_context(|| format!("cannot rename the backup to {}", self.file.display()))?;
         sync_dir(self.file.parent().context("the backup path has no parent directory")?)?;

@@ -7,6 +7,7 @@ use anyhow::{Context, bail};
 use daemon::admin_client::OldServer;
 use daemon::routes::FAIL_DISK;
 use daemon::runtime::on_this_thread;
+use recovery::damage::{Damage, by_volume};
 use status::admin::{AdminRequest, CheckPage, FileFault};
 use status::{DiskReport, DiskState, Report};
 use uuid::Uuid;
@@ -14,7 +15,6 @@ use uuid::Uuid;
 use crate::args::{DiskArgs, DiskWhat};
 use crate::check;
 use crate::confirm::Question;
-use crate::damage::{Damage, by_volume};
 use crate::job::follow;
 use crate::output::{note, print, print_line};
 use crate::server::{Server, print_json};
@@ -221,11 +221,18 @@ fn same_path(known: &Path, meant: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{Damage, find, losses, predicted, prediction};
-    use crate::damage::tests::{file, page};
-    use status::admin::{CheckPage, FileFault};
+    use status::admin::{CheckPage, FaultyFile, FileFault};
     use status::damage::DamagedBackup;
     use status::{DiskReport, DiskState};
     use uuid::Uuid;
+
+    fn file(ino: u64, fault: FileFault) -> FaultyFile {
+        FaultyFile { volume: "v".into(), ino, path: Some("/a\nb".into()), fault, bytes: 5, snapshots: None }
+    }
+
+    fn page(files: Vec<FaultyFile>) -> CheckPage {
+        CheckPage { files, is_extended: true, ..CheckPage::default() }
+    }
 
     #[test]
     fn no_loss_is_claimed_only_for_what_was_checked() {

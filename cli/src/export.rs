@@ -10,10 +10,11 @@ use anyhow::{Context, ensure};
 use daemon::runtime::on_this_thread;
 use export::{Export, Options, Summary, VIEWS};
 use metadata::{ReadError, Reader};
+use recovery::backup_file::STANDARD_STREAM;
 use types::Nanos;
 
 use crate::args::ExportArgs;
-use crate::backup::{STANDARD_STREAM, Source};
+use crate::backup::Source;
 use crate::output::print_line;
 use crate::progress::Progress;
 use crate::text::count;

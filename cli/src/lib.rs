@@ -27,8 +27,8 @@
 //! | `commits`, `upgrade` | `holdfast bench-commits`; `holdfast client upgrade` |
 //! | `backup`, `restore`, `export`, `replicas`, `partitions` | `holdfast metadata`: backup, restore, export; listing, removal and recovery of replicas; partitions |
 //! | `bucket`, `heat`, `rebuild` | the commands of these names; the flags of a bucket as options |
-//! | `recovery` | the steps that a restore and a rebuild share |
-//! | `fsck`, `dump`, `damage` | offline checks, stored formats as text, unreadable files and snapshots as text |
+//! | `terminal` | progress and questions for the crate `recovery`, which does the work of checks, restores and rebuilds |
+//! | `fsck`, `dump` | `holdfast fsck`; stored formats as text |
 //! | `doctor`, `support_bundle` | the commands that diagnose an installation |
 //! | `confirm` | the question before a dangerous action |
 //! | `advice` | the user's context in suggested commands |
@@ -50,7 +50,6 @@ mod commits;
 mod confirm;
 mod conflict;
 pub mod console;
-pub mod damage;
 mod devices;
 pub mod disk;
 pub mod doctor;
@@ -77,7 +76,6 @@ pub mod progress;
 pub mod quota;
 mod read_cache;
 pub mod rebuild;
-mod recovery;
 pub mod replicas;
 pub mod replication;
 pub mod restore;
@@ -92,6 +90,7 @@ pub mod status;
 pub mod support_bundle;
 pub mod sync;
 pub mod table;
+mod terminal;
 pub mod text;
 pub mod token;
 pub mod top;

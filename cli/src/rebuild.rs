@@ -1,159 +1,42 @@
-//! `holdfast rebuild`: turns the newest recovery point of a bucket into a data directory.
-//!
-//! The metadata is built and checked beside its final place. Only then is the prefix taken over, so a rebuild that fails leaves the
-//! old installation alone. A drill takes nothing over, and its metadata says that it must never write to the bucket.
+//! `holdfast rebuild`: its request, and the table of the rebuilt volumes.
 
-pub(crate) mod blobs;
-mod outcome;
-
-use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::BufReader;
-use std::path::Path;
 use std::process::ExitCode;
-use std::sync::Arc;
 
-use anyhow::{Context, bail, ensure};
-use bucket::Bucket;
-use clock::SystemClock;
-use daemon::data_dir::{DataDir, Found, SetupState, inspect};
-use daemon::tuning::Tuning;
-use metadata::{Offline, Options, Reader, Restored, owner};
-use namespace::{Command, PlacementChange, RowsMut};
-use types::{Epoch, VolumeId};
-use uuid::Uuid;
-use volumes::FixedSizes;
+use anyhow::{Context, bail};
+use recovery::rebuild::{Request, Source, Volume};
+use types::ByteSize;
 
-use self::outcome::{Origin, Outcome};
 use crate::args::RebuildArgs;
+use crate::bucket::{recovery_key, store};
 use crate::output::print;
-use crate::progress::Progress;
-use crate::recovery::{NO_NODE, Points, Seen, advance, runtime, takeover};
 use crate::server::print_json;
-
-/// What is rebuilt.
-enum Source<'a> {
-    Bucket(Points),
-    /// A metadata backup, for a drill.
-    Backup(&'a Path),
-}
+use crate::table::Table;
+use crate::terminal::Stdio;
 
 /// Rebuilds, or rehearses it.
 pub fn run(args: &RebuildArgs) -> anyhow::Result<ExitCode> {
-    let store = crate::bucket::store(&args.store)?.context("give --bucket")?;
-    args.data.as_deref().map(must_be_new).transpose()?;
-    let runtime = runtime()?;
+    let RebuildArgs { read_only, yes, skip_check, allow_older, .. } = *args;
+    let store = store(&args.store)?.context("give --bucket")?;
     let source = match (&args.backup, &args.recovery_key) {
-        (Some(file), _) => {
-            let cluster = Uuid::from_bytes(crate::backup::verify(file)?.0.cluster);
-            if !args.skip_check {
-                runtime.block_on(must_be_of_cluster(&Bucket { store: Arc::clone(&store), cluster }))?;
-            }
-            Source::Backup(file)
-        }
-        (None, Some(key)) => Source::Bucket(Points::find(&runtime, Arc::clone(&store), key)?),
+        (Some(file), _) => Source::Backup(file),
+        (None, Some(key)) => Source::Bucket(recovery_key(key)?),
         (None, None) => bail!("give --recovery-key"),
     };
-    let takes_over = !args.rehearse && !args.read_only;
-    if let Source::Bucket(points) = &source
-        && takes_over
-        && !args.yes
-    {
-        takeover::confirm(&runtime, points)?;
-    }
-    let scratch;
-    let path = match &args.data {
-        Some(path) => path,
-        None => {
-            scratch = tempfile::tempdir().context("cannot create a temporary directory")?;
-            scratch.path()
-        }
-    };
-    let mut dir = DataDir::create(path, NO_NODE)?;
-    ensure!(dir.identity().state == SetupState::Creating, "{} is in use", path.display());
-    dir.clear_unfinished()?;
-
-    let options =
-        Options { reclaim: false, ..Options::tuned(&Tuning::from_env()?, Arc::new(SystemClock::new()))? };
-    let (origin, restored, taken) = match &source {
-        Source::Bucket(points) => {
-            let (point, restored) = points.unpack(&runtime, path, &options, args.allow_older)?;
-            (Origin::of(point.root()), restored, takes_over.then_some(point))
-        }
-        Source::Backup(file) => {
-            let (origin, restored) = without_disks(file, path, &options)?;
-            (origin, restored, None)
-        }
-    };
-    let latest = taken.map(|point| runtime.block_on(takeover::latest_generation(point))).transpose()?;
-    let seen = Seen { epoch: Epoch(latest.unwrap_or(0)), ..Seen::default() };
-    let marks = if args.read_only { marks_of_a_drill() } else { Vec::new() };
-    let generation = advance(&runtime, &restored, options, seen, marks)?;
-
-    let (cluster, rows) = (origin.cluster, Offline::open(restored.path()));
-    let (bucket, rows) = (Bucket { store, cluster }, rows.context("cannot read the rebuilt metadata")?);
-    let blobs = runtime.block_on(blobs::check(&bucket, &rows, args.skip_check))?;
-    let outcome = Outcome::of(&origin, &rows, &bucket, blobs, restored.lost_partitions(), args.read_only)?;
-    drop(rows);
-    if !args.rehearse {
-        // The new disks must not change their sizes.
-        outcome.volumes.iter().try_for_each(|volume| FixedSizes::of(path).set(VolumeId(volume.id), true))?;
-        if let Some(point) = taken {
-            runtime.block_on(takeover::take_over(point, generation))?;
-        }
-        if args.read_only {
-            owner::mark_drill(path)?;
-        }
-        restored.install()?;
-        owner::mark_rebuilt(path)?;
-        dir.update(|identity| (identity.cluster, identity.state) = (cluster, SetupState::Ready))?;
-    }
-    if args.json { print_json(&outcome) } else { print(outcome.text(args.data.as_deref())) }?;
+    let data = args.data.as_deref().filter(|_| !args.rehearse);
+    let request = Request { store, source, data, read_only, yes, skip_check, allow_older };
+    let outcome = recovery::rebuild::run(request, &Stdio)?;
+    match args.json {
+        true => print_json(&outcome),
+        false => print(format_args!("{}{}", table(&outcome.volumes), outcome.text(data))),
+    }?;
     Ok(if outcome.is_as_promised() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// A backup does not name its prefix, and with the wrong one every file would look damaged.
-async fn must_be_of_cluster(bucket: &Bucket) -> anyhow::Result<()> {
-    let (location, cluster) = (bucket.store.location(), bucket.cluster);
-    ensure!(
-        bucket.is_of_cluster().await.with_context(|| format!("cannot read the owner of {location}"))?,
-        "{location} does not belong to cluster {cluster}, whose backup this is; check the bucket and the prefix, or add \
-         --skip-check to use them anyway"
-    );
-    Ok(())
-}
-
-fn must_be_new(data: &Path) -> anyhow::Result<()> {
-    match inspect(data)? {
-        Found::Ours(identity) if identity.state == SetupState::Ready => {
-            bail!(
-                "{} is the data directory of cluster {}; give a missing or empty directory, or if its disks are intact, \
-                 use `holdfast metadata restore --bucket`",
-                data.display(),
-                identity.cluster
-            )
-        }
-        _ => Ok(()),
+fn table(volumes: &[Volume]) -> Table {
+    let mut table = Table::new(&["VOLUME", "TIER", "DATA", "LOST", "DAMAGED FILES"]);
+    for Volume { name, tier, used_bytes, lost_bytes, damaged_files, .. } in volumes {
+        let [used, lost] = [used_bytes, lost_bytes].map(|bytes| ByteSize(*bytes).to_string());
+        table.row([name.clone(), (*tier).to_owned(), used, lost, damaged_files.len().to_string()]);
     }
-}
-
-/// Release 0.2 would ignore the record and take the bucket over. It refuses to start at the raised feature level.
-fn marks_of_a_drill() -> Vec<Command> {
-    let level = PlacementChange::RaiseLevel { level: namespace::FEATURE_LEVEL };
-    let record = PlacementChange::PutRecord { key: placement::DRILL.into(), value: Some(b"true".to_vec()) };
-    [level, record].map(Command::Placement).into()
-}
-
-/// Builds the metadata of a backup for an installation that has only the bucket.
-fn without_disks(file: &Path, data: &Path, options: &Options) -> anyhow::Result<(Origin, Restored)> {
-    let cannot = || format!("cannot read {}", file.display());
-    let input = File::open(file).with_context(cannot)?;
-    let size = input.metadata().with_context(cannot)?.len();
-    let backup = Reader::open(BufReader::with_capacity(1 << 20, input)).with_context(cannot)?;
-    let (cluster, time) = (Uuid::from_bytes(backup.head().cluster), backup.head().taken() / 1_000_000);
-    let mut progress = Progress::new("bytes of metadata");
-    let mut amend = |rows: &mut dyn RowsMut| namespace::leave_disks(rows, &BTreeMap::new());
-    let built =
-        Restored::build_amended(data, options, backup, &mut amend, &mut |done| progress.at(done, size));
-    Ok((Origin { cluster, time, covered: Vec::new() }, built.with_context(cannot)?))
+    table
 }

@@ -37,7 +37,7 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
         print(summary(&report) + &tables(&report))?;
         if report.data.readability.is_some_and(|all| !all.volumes.is_empty()) {
             for file in runtime.block_on(crate::check::known_files(&server)) {
-                print_line(crate::damage::line(&file, crate::damage::by_volume))?;
+                print_line(recovery::damage::line(&file, recovery::damage::by_volume))?;
             }
         }
     }

@@ -9,8 +9,8 @@ use super::facts::Facts;
 use super::output::read_metrics;
 
 /// The directories with the product's source.
-const PRODUCT: [&str; 8] =
-    ["cli", "client", "crates", "csi-driver", "metadata", "node-agent", "operator", "replicator"];
+const PRODUCT: [&str; 9] =
+    ["cli", "client", "crates", "csi-driver", "metadata", "node-agent", "operator", "recovery", "replicator"];
 
 /// Crates in those directories that are not part of the product.
 const TOOLS: [&str; 2] = ["sim", "tooling"];

@@ -8,22 +8,23 @@ use metadata::{Options, Reader, Restored};
 use namespace::{RowsError, RowsMut};
 use tokio::runtime::Runtime;
 
-use crate::progress::Progress;
+use crate::Terminal;
 
 /// An error of the bucket is returned as a [`RecoveryError`].
-pub(super) fn unpack(
+pub(crate) fn unpack(
     runtime: &Runtime,
     point: &Recovery,
     data: &Path,
     options: &Options,
+    terminal: &dyn Terminal,
 ) -> anyhow::Result<Restored> {
     let mut base = Base { runtime, point, next: 0, piece: Cursor::default(), failure: None };
-    let (mut failure, mut progress) = (None, Progress::new("bytes of metadata"));
+    let (mut failure, mut progress) = (None, terminal.progress("bytes of metadata"));
     let mut amend = |rows: &mut dyn RowsMut| {
         runtime.block_on(point.amend(rows)).map_err(|error| RowsError(failure.insert(error).to_string()))
     };
     let built = Reader::open(&mut base).map_err(Into::into).and_then(|backup| {
-        Restored::build_amended(data, options, backup, &mut amend, &mut |done| progress.at(done, done))
+        Restored::build_amended(data, options, backup, &mut amend, &mut |done| progress(done, done))
     });
     match failure.or(base.failure) {
         Some(error) => Err(error.into()),

@@ -7,10 +7,8 @@ use placement::check::offline::Faults;
 use serde::Serialize;
 use status::admin::{CheckPage, FaultyFile, FileFault};
 use status::damage::{DamagedBackup, DamagedSnapshot, LOST_BACKUP_ADVICE};
-use status::text::listed;
+use status::text::{count, escaped, listed};
 use types::{ByteSize, ExtentId};
-
-use crate::text::{count, escaped};
 
 /// The result of a check.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
@@ -188,7 +186,7 @@ impl Damage {
 
 /// Looks on all disks for the faulty extents, which may have moved. Those that `is_corrupt` are left out: an index would find their
 /// bad copies.
-pub fn search_disks(faults: &mut Faults, agent: &NodeAgent, is_corrupt: impl Fn(ExtentId) -> bool) {
+pub(crate) fn search_disks(faults: &mut Faults, agent: &NodeAgent, is_corrupt: impl Fn(ExtentId) -> bool) {
     if faults.is_empty() {
         return;
     }

@@ -9,13 +9,11 @@ use namespace::{Answer, ExtentRow, Query, Rows, query};
 use placement::check::offline::Faults;
 use serde::Serialize;
 use status::admin::{CheckPage, FileFault};
-use status::text::listed;
-use types::{ByteSize, VolumeId};
+use status::text::{count, escaped, listed, time};
+use types::VolumeId;
 use uuid::Uuid;
 
 use crate::damage::{self, Damage};
-use crate::table::Table;
-use crate::text::{count, escaped, time};
 
 /// The most damaged files of a volume, and the most unreadable files and blobs, that the text lists.
 const LISTED_MAX: usize = 20;
@@ -38,12 +36,14 @@ impl Origin {
     }
 }
 
+/// The result of a rebuild or a rehearsal.
 #[derive(Serialize)]
-pub(super) struct Outcome {
+pub struct Outcome {
     cluster: Uuid,
     /// Seconds since 1970.
     recovery_point: u64,
-    pub(super) volumes: Vec<Volume>,
+    /// The volumes that hold data, by ID.
+    pub volumes: Vec<Volume>,
     missing_blobs: usize,
     /// The names of the blobs that the store did not return, each with the reason.
     unreadable_blobs: BTreeMap<String, String>,
@@ -59,17 +59,22 @@ pub(super) struct Outcome {
     damage: Damage,
 }
 
+/// A rebuilt volume.
 #[derive(Serialize)]
-pub(super) struct Volume {
-    name: String,
+pub struct Volume {
+    /// Its name.
+    pub name: String,
     pub(super) id: u32,
-    tier: &'static str,
-    used_bytes: u64,
+    /// Its option `tier`.
+    pub tier: &'static str,
+    /// The space that its files use.
+    pub used_bytes: u64,
     /// Whether the recovery point has waited for all of its data.
     is_covered: bool,
     /// Stored bytes that are not in the bucket, those of snapshots included.
-    lost_bytes: u64,
-    damaged_files: Vec<String>,
+    pub lost_bytes: u64,
+    /// One line for each present file with lost data.
+    pub damaged_files: Vec<String>,
 }
 
 impl Outcome {
@@ -136,7 +141,7 @@ impl Outcome {
     }
 
     /// Whether everything that was uploaded is there.
-    pub(super) fn is_as_promised(&self) -> bool {
+    pub fn is_as_promised(&self) -> bool {
         self.problems.is_empty()
             && self.missing_blobs == 0
             && self.unreadable_blobs.is_empty()
@@ -145,18 +150,10 @@ impl Outcome {
             && self.volumes.iter().all(|volume| !volume.is_covered || volume.lost_bytes == 0)
     }
 
-    /// `data` is the new directory; a rehearsal has none.
-    pub(super) fn text(&self, data: Option<&Path>) -> String {
-        let mut table = Table::new(&["VOLUME", "TIER", "DATA", "LOST", "DAMAGED FILES"]);
+    /// The lines that say what is lacking, and what to do next. `data` is the new directory; a rehearsal has none.
+    pub fn text(&self, data: Option<&Path>) -> String {
         let mut lines = self.problems.clone();
-        for Volume { name, tier, used_bytes, lost_bytes, damaged_files, .. } in &self.volumes {
-            let sizes = [used_bytes, lost_bytes].map(|bytes| ByteSize(*bytes).to_string());
-            table.row(
-                [name.clone(), (*tier).to_owned()]
-                    .into_iter()
-                    .chain(sizes)
-                    .chain([damaged_files.len().to_string()]),
-            );
+        for Volume { name, damaged_files, .. } in &self.volumes {
             lines.extend(
                 damaged_files
                     .iter()
@@ -211,7 +208,7 @@ impl Outcome {
                 data.display()
             ),
         });
-        format!("{table}{}\n", lines.join("\n"))
+        lines.join("\n") + "\n"
     }
 
     /// The blobs that the store did not return, and their files.

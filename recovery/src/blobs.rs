@@ -1,6 +1,5 @@
-//! Looks for every blob that the rebuilt rows name.
+//! Looks for every blob that the rows name.
 
-use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
@@ -9,8 +8,7 @@ use clock::SystemClock;
 use namespace::{Answer, ObjectState, Rows, query};
 use types::ObjectId;
 
-use crate::output::note;
-use crate::progress::Progress;
+use crate::Terminal;
 
 /// Rows of objects that are read at a time.
 const PAGE: u32 = 1_024;
@@ -19,17 +17,22 @@ const PAGE: u32 = 1_024;
 const LINE_EVERY: Duration = Duration::from_secs(15);
 
 /// Checks the blobs, or only counts them if the check `is_skipped`.
-pub(crate) async fn check(bucket: &Bucket, rows: &dyn Rows, is_skipped: bool) -> anyhow::Result<BlobCheck> {
+pub(crate) async fn check(
+    bucket: &Bucket,
+    rows: &dyn Rows,
+    is_skipped: bool,
+    terminal: &dyn Terminal,
+) -> anyhow::Result<BlobCheck> {
     let blobs = stored(rows)?;
     if is_skipped {
         return Ok(BlobCheck { unchecked: blobs.len(), ..BlobCheck::default() });
     }
-    let (mut bar, mut last_line) = (Progress::new("blobs checked"), Instant::now());
-    let has_bar = std::io::stderr().is_terminal();
+    let (mut bar, mut last_line) = (terminal.progress("blobs checked"), Instant::now());
+    let has_bar = terminal.shows_progress();
     let mut progress = |done: usize| {
-        bar.at(done as u64, blobs.len() as u64);
+        bar(done as u64, blobs.len() as u64);
         if !has_bar && last_line.elapsed() >= LINE_EVERY {
-            note(format_args!("checked {done} of {} blobs", blobs.len()));
+            terminal.note(&format!("checked {done} of {} blobs", blobs.len()));
             last_line = Instant::now();
         }
     };

@@ -1,19 +1,13 @@
 //! `holdfast fsck` of a running server: it checks that every file and every snapshot has its copies.
 
 use status::admin::{CheckPage, FaultyFile, FileFault};
+use status::text::{count, escaped};
 
 use super::Findings;
-use crate::check::all;
 use crate::damage::{Damage, by_volume, line};
-use crate::server::Server;
-use crate::text::{count, escaped};
 
-/// Checks everything through the process that places the data.
-pub(super) async fn check(server: &Server) -> anyhow::Result<Findings> {
-    all(server, None).await.map(findings)
-}
-
-fn findings(checked: CheckPage) -> Findings {
+/// What the sum of the pages of a server's check amounts to.
+pub fn findings(checked: CheckPage) -> Findings {
     let CheckPage {
         extents, degraded, offloaded, is_extended, blobs, damaged_blobs, is_bucket_checked, ..
     } = checked;

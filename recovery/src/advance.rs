@@ -1,11 +1,4 @@
-//! The steps that `holdfast metadata restore` and `holdfast rebuild` share.
-//!
-//! Both build metadata from a backup or from a recovery point ([`Points`]), advance it past all IDs that were used since
-//! ([`advance`]), and may take the bucket over ([`takeover`]).
-
-mod points;
-pub(crate) mod takeover;
-mod unpack;
+//! Advances restored metadata past all IDs that were used since its backup or its recovery point.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,19 +11,8 @@ use namespace::{Answer, Command, Envelope, Query, Reply};
 use tokio::runtime::Runtime;
 use types::{Epoch, Nanos, SessionId, VolumeId};
 
-pub(crate) use self::points::Points;
-
 /// How long data written since the backup stays on the disks: long enough to notice that the wrong backup was restored.
-pub(crate) const KEEP: Duration = Duration::from_secs(24 * 3600);
-
-/// The node of a new directory until `metadata serve` reads the real one from its certificate.
-pub(crate) const NO_NODE: u64 = 0;
-
-/// The runtime of a restore or a rebuild.
-pub(crate) fn runtime() -> anyhow::Result<Runtime> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    runtime.context("cannot start a runtime")
-}
+pub const KEEP: Duration = Duration::from_secs(24 * 3600);
 
 /// The highest session IDs and epoch found on the disks.
 #[derive(Default)]

@@ -3,7 +3,7 @@
 //! The disks are on other nodes, so the restore cannot survey or check them. It skips IDs by the clock instead.
 
 use std::fs::File;
-use std::io::{BufReader, Read, Write};
+use std::io::{BufReader, Read};
 use std::path::Path;
 
 use anyhow::Context;
@@ -11,19 +11,23 @@ use daemon::data_dir::{DataDir, SetupState};
 use metadata::{Options, Reader, Restored, owner};
 use uuid::Uuid;
 
-use super::must_be_of_cluster;
-use crate::backup::{STANDARD_STREAM, verify};
-use crate::output::{note, write};
-use crate::progress::Progress;
-use crate::recovery::{NO_NODE, Seen, advance, runtime};
+use super::{Outcome, Target, must_be_of_cluster};
+use crate::advance::{Seen, advance};
+use crate::backup_file::{STANDARD_STREAM, verify};
+use crate::{NO_NODE, Terminal, runtime};
 
 /// Restores into the directory of a stopped replica, or into a missing or empty one.
-pub(super) fn run(file: &Path, data: &Path, options: Options) -> anyhow::Result<()> {
+pub(super) fn run(
+    file: &Path,
+    data: &Path,
+    options: Options,
+    terminal: &dyn Terminal,
+) -> anyhow::Result<Outcome> {
     let (input, bytes): (Box<dyn Read>, u64) = if file == Path::new(STANDARD_STREAM) {
         (Box::new(std::io::stdin()), 0)
     } else {
         // Reject a damaged file before the directory is created.
-        let (_, totals) = verify(file)?;
+        let (_, totals) = verify(file, terminal)?;
         let input = File::open(file).with_context(|| format!("cannot read {}", file.display()))?;
         (Box::new(input), totals.bytes)
     };
@@ -33,13 +37,13 @@ pub(super) fn run(file: &Path, data: &Path, options: Options) -> anyhow::Result<
     let dir = directory(data, &file.display().to_string(), cluster)?;
 
     if options.clock.now() < head.made {
-        note(
+        terminal.note(
             "warning: the backup is newer than this machine's time; if the clock is wrong, set it and restore again",
         );
     }
-    let mut progress = Progress::new("bytes restored");
+    let mut progress = terminal.progress("bytes restored");
     let built = Restored::build_for_cluster(dir.path(), &options, reader, &mut |done| {
-        progress.at(done, bytes.max(done))
+        progress(done, bytes.max(done))
     });
     drop(progress);
     let restored = built.context("cannot restore the backup")?;
@@ -47,7 +51,7 @@ pub(super) fn run(file: &Path, data: &Path, options: Options) -> anyhow::Result<
     install(
         dir,
         restored,
-        &format!("restored cluster {cluster} to {} (log entry {})", head.time(), head.position.index),
+        format!("restored cluster {cluster} to {} (log entry {})", head.time(), head.position.index),
     )
 }
 
@@ -62,20 +66,10 @@ pub(super) fn directory(data: &Path, source: &str, cluster: Uuid) -> anyhow::Res
     Ok(dir)
 }
 
-/// Makes the directory the only replica, and says what to do next.
-pub(super) fn install(mut dir: DataDir, restored: Restored, headline: &str) -> anyhow::Result<()> {
+/// Makes the directory the only replica.
+pub(super) fn install(mut dir: DataDir, restored: Restored, headline: String) -> anyhow::Result<Outcome> {
     // First, so that `metadata serve` never takes the directory for a new one and clears it.
     dir.update(|identity| identity.state = SetupState::Ready)?;
     owner::mark_replica(dir.path())?;
-    super::install(restored, headline)?;
-    write(|out| {
-        writeln!(out, "{}", super::NOT_CHECKED)?;
-        writeln!(out, "{} is now the only metadata replica; next:", dir.path().display())?;
-        writeln!(out, "  1. start it, and then start any other replicas with empty data directories")?;
-        writeln!(out, "  2. restart all clients")?;
-        Ok(writeln!(
-            out,
-            "  3. on the leader, wait until `holdfast job list` shows no running restore job, and run `holdfast fsck`"
-        )?)
-    })
+    Ok(Outcome { headline, replaced: restored.install()?, target: Target::Replica(dir.path().to_owned()) })
 }

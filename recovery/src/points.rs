@@ -8,32 +8,32 @@ use bucket::{Recovery, RecoveryError, RecoveryPoint};
 use codec::RecoveryKey;
 use metadata::{Options, Restored};
 use object::ObjectStore;
+use status::text::{count, escaped, time};
 use tokio::runtime::Runtime;
 
-use super::unpack::unpack;
-use crate::output::note;
-use crate::text::{count, escaped, time};
+use crate::Terminal;
+use crate::unpack::unpack;
 
 /// The recovery points of a prefix.
 pub(crate) struct Points {
-    pub(super) store: Arc<dyn ObjectStore>,
-    pub(super) key: RecoveryKey,
+    pub(crate) store: Arc<dyn ObjectStore>,
+    pub(crate) key: RecoveryKey,
     /// The newest first. There is at least one.
     all: Vec<Recovery>,
 }
 
 impl Points {
-    /// Reads the roots with the recovery key in `key_file`.
+    /// Reads the roots.
     pub(crate) fn find(
         runtime: &Runtime,
         store: Arc<dyn ObjectStore>,
-        key_file: &Path,
+        key: RecoveryKey,
+        terminal: &dyn Terminal,
     ) -> anyhow::Result<Points> {
-        let key = crate::bucket::recovery_key(key_file)?;
         let found = runtime.block_on(Recovery::find(Arc::clone(&store), &key));
         let (all, unreadable) = found.with_context(|| format!("cannot rebuild from {}", store.location()))?;
         if unreadable > 0 {
-            note(format_args!(
+            terminal.note(&format!(
                 "warning: {} cannot be opened, and may be newer than the one that is used",
                 count(unreadable as u64, "recovery point")
             ));
@@ -59,12 +59,13 @@ impl Points {
         data: &Path,
         options: &Options,
         allows_older: bool,
+        terminal: &dyn Terminal,
     ) -> anyhow::Result<(&Recovery, Restored)> {
         for point in &self.all {
-            let error = match unpack(runtime, point, data, options) {
+            let error = match unpack(runtime, point, data, options, terminal) {
                 Ok(restored) => {
                     for name in point.fallbacks() {
-                        note(format_args!(
+                        terminal.note(&format!(
                             "warning: object {} cannot be read; the recovery point is complete without it",
                             escaped(&name)
                         ));
@@ -79,7 +80,7 @@ impl Points {
                     "cannot read the recovery point of {when}: {error}; try again, or add --allow-older to give it up"
                 ),
                 Some(RecoveryError::Damaged(_) | RecoveryError::Unavailable(_)) => {
-                    note(format_args!("warning: skipping the recovery point of {when}: {error}"));
+                    terminal.note(&format!("warning: skipping the recovery point of {when}: {error}"));
                 }
                 _ => return Err(error.context("cannot read the recovery point")),
             }

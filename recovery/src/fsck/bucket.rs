@@ -8,12 +8,13 @@ use bucket::Bucket;
 use namespace::{Answer, ExtentRow, Query, Rows, query};
 use object::ObjectStore;
 use placement::check::offline::Faults;
+use status::text::{count, escaped};
 use store::DiskId;
 use types::ObjectId;
 use uuid::Uuid;
 
 use super::{Findings, volumes};
-use crate::text::{count, escaped};
+use crate::{Terminal, blobs};
 
 /// The blobs that the bucket is known to lack.
 #[derive(Default)]
@@ -32,6 +33,7 @@ pub(super) async fn check(
     cluster: Uuid,
     rows: &dyn Rows,
     findings: &mut Findings,
+    terminal: &dyn Terminal,
 ) -> anyhow::Result<Missing> {
     let Some(store) = store else { return Ok(Missing::default()) };
     let (location, bucket) = (store.location(), Bucket { store, cluster });
@@ -39,7 +41,7 @@ pub(super) async fn check(
         bucket.is_of_cluster().await.with_context(|| format!("cannot check {location}"))?,
         "{location} does not belong to cluster {cluster}; check the bucket and the prefix"
     );
-    let check = crate::rebuild::blobs::check(&bucket, rows, false).await?;
+    let check = blobs::check(&bucket, rows, false, terminal).await?;
     findings.is_bucket_checked = check.unchecked == 0;
     findings.note_damaged_blobs(check.missing.len() as u64);
     findings.problems.extend(check.unreadable.values().next().map(|why| {

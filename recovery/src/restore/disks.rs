@@ -9,12 +9,12 @@ use namespace::{Answer, ExtentRow, Query, Rows, SlotState, query};
 use node_agent::{NodeAgent, OpenError, offline};
 use placement::check::offline::Faults;
 use status::admin::FileFault;
+use status::text::count;
 use store::DiskId;
 
+use crate::Terminal;
+use crate::advance::Seen;
 use crate::damage::{self, Damage};
-use crate::progress::Progress;
-use crate::recovery::Seen;
-use crate::text::count;
 
 /// The disks of a stopped data directory, opened without changing them.
 pub(super) struct Disks {
@@ -66,15 +66,19 @@ impl Disks {
     }
 
     /// Returns the lines that say what the restored metadata lacks.
-    pub(super) async fn compare_and_close(self, restored: &Restored) -> anyhow::Result<String> {
+    pub(super) async fn compare_and_close(
+        self,
+        restored: &Restored,
+        terminal: &dyn Terminal,
+    ) -> anyhow::Result<String> {
         let rows = Offline::open(restored.path()).context("cannot read the restored metadata")?;
-        let comparison = self.compare(&rows)?;
+        let comparison = self.compare(&rows, terminal)?;
         drop(rows);
         self.agent.close().await.context("cannot close the disks")?;
         Ok(comparison.text())
     }
 
-    fn compare(&self, rows: &dyn Rows) -> anyhow::Result<Comparison> {
+    fn compare(&self, rows: &dyn Rows, terminal: &dyn Terminal) -> anyhow::Result<Comparison> {
         let Answer::Groups(groups) =
             query(rows, &Query::Groups).context("cannot read the placement groups")?
         else {
@@ -88,7 +92,7 @@ impl Disks {
         let open: Vec<DiskId> = self.agent.disks().iter().map(|disk| disk.store().disk()).collect();
         let mut faults =
             Faults::of_machine(rows, &open, &self.unavailable).context("cannot read the disk list")?;
-        let (mut progress, mut done) = (Progress::new("extents checked"), 0);
+        let (mut progress, mut done) = (terminal.progress("extents checked"), 0);
         let mut comparison = Comparison::default();
         for volume in &volumes {
             namespace::extents(rows, volume.id, &mut |row, is_alive| {
@@ -96,7 +100,7 @@ impl Disks {
                     comparison.note(&mut faults, &row, self.fragments(&row, &groups));
                 }
                 done += 1;
-                progress.at(done, done);
+                progress(done, done);
                 true
             })
             .context("cannot read the extents")?;

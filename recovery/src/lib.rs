@@ -1,0 +1,40 @@
+//! The work of `holdfast fsck`, `holdfast metadata restore` and `holdfast rebuild`.
+//!
+//! They open both the metadata and the disks of a stopped data directory, so this crate is above `metadata` and `node-agent`.
+//!
+//! | module | has |
+//! |---|---|
+//! | `fsck`, `restore`, `rebuild` | the three operations, and their results |
+//! | `damage` | unreadable files and snapshots, in the same words for every command |
+//! | `backup_file` | the verification of a metadata backup |
+//! | `points`, `unpack` | the choice of a recovery point; its metadata |
+//! | `advance` | skipping the IDs that were used since |
+//! | `blobs`, `takeover` | the check of a bucket's blobs; taking the bucket over |
+//! | `terminal` | progress, notes and questions |
+
+mod advance;
+pub mod backup_file;
+mod blobs;
+pub mod damage;
+pub mod fsck;
+mod points;
+pub mod rebuild;
+pub mod restore;
+mod takeover;
+mod terminal;
+mod unpack;
+
+use anyhow::Context;
+use tokio::runtime::Runtime;
+
+pub use advance::KEEP;
+pub use terminal::{Progress, Terminal};
+
+/// The node of a new directory until `metadata serve` reads the real one from its certificate.
+const NO_NODE: u64 = 0;
+
+/// The runtime of a check, a restore or a rebuild.
+fn runtime() -> anyhow::Result<Runtime> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    runtime.context("cannot start a runtime")
+}
