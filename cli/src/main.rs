@@ -2,12 +2,6 @@
 
 use std::process::ExitCode;
 
-use tikv_jemallocator::Jemalloc;
-
-/// Each request is allocated on one thread and freed on another, which causes lock contention in glibc's allocator.
-#[global_allocator]
-static ALLOCATOR: Jemalloc = Jemalloc;
-
 fn main() -> ExitCode {
     if cfg!(panic = "unwind") {
         abort_on_panic();

@@ -25,25 +25,10 @@ pub fn configure(command: &Command) -> anyhow::Result<()> {
         _ => return Ok(()),
     };
     requested(args)?.install(threads_max)?;
-    purge_in_background();
+    allocator::purge_in_background();
     Ok(())
 }
 
 fn requested(SizingArgs { threads, memory }: SizingArgs) -> anyhow::Result<Requested> {
     Requested { threads, memory }.or_from_env()
-}
-
-/// Lets jemalloc return freed memory to the kernel from threads of its own. Otherwise each arena does so only while its
-/// thread allocates, and an idle server keeps the buffers of its last burst.
-fn purge_in_background() {
-    let mut enabled = true;
-    let (name, none) = (c"background_thread".as_ptr(), std::ptr::null_mut::<std::ffi::c_void>());
-    // SAFETY: the name is a C string, and jemalloc(3) documents its value as a bool. The old value is not requested.
-    #[allow(unsafe_code)]
-    let errno = unsafe {
-        tikv_jemalloc_sys::mallctl(name, none, none.cast(), (&raw mut enabled).cast(), size_of::<bool>())
-    };
-    if errno != 0 {
-        tracing::debug!(errno, "cannot start the allocator's background threads");
-    }
 }
