@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use lease_server::{Contended, LateHolder, Lateness, LeaseServer, Outcome};
+use lease_server::{LateHolder, Lateness, LeaseServer, Outcome};
 use meta_client::MetaService;
 use namespace::{Answer, Query, WHOLE_VOLUME};
+use serde::{Deserialize, Serialize};
 use status::{
     ContendedReport, LateCause, LateHolderReport, LateOutcome, LeaseReport, SessionReport, StalledReport,
 };
@@ -16,6 +17,26 @@ use crate::partitions::Access;
 
 /// The most contended files that are listed for a volume.
 const CONTENDED_MAX: usize = 10;
+
+/// What the session list shows of a volume's leases.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct HeldLeases {
+    /// The numbers of read and write leases, by session.
+    sessions: BTreeMap<u64, (u64, u64)>,
+    /// The most contended inodes, with their recalls.
+    contended: Vec<(u64, u32)>,
+}
+
+/// The leases of one partition's shared mounts, by volume.
+pub(crate) fn held_leases(server: &LeaseServer) -> BTreeMap<u32, HeldLeases> {
+    let shared = server.leases_by_volume().into_iter().filter(|(_, leases)| !leases.sessions.is_empty());
+    let held = shared.map(|(volume, leases)| {
+        let sessions = leases.sessions.iter().map(|one| (one.session.0, (one.read, one.write)));
+        let contended = leases.contended.iter().take(CONTENDED_MAX).map(|one| (one.ino.0, one.recalls));
+        (volume.0, HeldLeases { sessions: sessions.collect(), contended: contended.collect() })
+    });
+    held.collect()
+}
 
 /// The figures of leases, and the number of sessions that were fenced because of one. Late holders have the numbers of their
 /// volumes and nodes instead of names, which only partition 0 knows.
@@ -121,6 +142,8 @@ impl Backend {
     pub async fn with_leases(&self, mut sessions: Vec<SessionReport>) -> Vec<SessionReport> {
         let Some(server) = self.leases.get() else { return sessions };
         let late_holders = self.lease_report().0.late_holders;
+        let mut by_volume = held_leases(server);
+        by_volume.extend(self.partitions.iter().flat_map(|partitions| partitions.held_leases()));
         let volumes = self.service.volumes().unwrap_or_default();
         for of_volume in sessions.chunk_by_mut(|a, b| a.volume == b.volume) {
             let Ok(at) =
@@ -128,10 +151,11 @@ impl Backend {
             else {
                 continue;
             };
-            let leases = server.leases_of(volumes[at].id);
+            let leases = by_volume.remove(&volumes[at].id.0).unwrap_or_default();
             let mut contended = Vec::new();
-            for one in leases.contended.iter().take(CONTENDED_MAX) {
-                contended.push(self.contended_report(volumes[at].id, *one).await);
+            for (ino, recalls) in leases.contended {
+                let path = self.path_of(volumes[at].id, Ino(ino)).await;
+                contended.push(ContendedReport { ino, path, recalls: recalls.into() });
             }
             let mut late: Vec<_> =
                 late_holders.iter().filter(|holder| holder.volume == of_volume[0].volume).cloned().collect();
@@ -146,21 +170,12 @@ impl Backend {
                 let held = leases
                     .sessions
                     .iter()
-                    .find(|held| report.id == format!("{}/{}", report.volume, held.session.0));
-                (report.read_leases, report.write_leases) =
-                    held.map_or((0, 0), |held| (held.read, held.write));
+                    .find(|(session, _)| report.id == format!("{}/{session}", report.volume));
+                (report.read_leases, report.write_leases) = held.map_or((0, 0), |(_, counts)| *counts);
                 report.contended.clone_from(&contended);
             }
         }
         sessions
-    }
-
-    async fn contended_report(
-        &self,
-        volume: VolumeId,
-        Contended { ino, recalls }: Contended,
-    ) -> ContendedReport {
-        ContendedReport { ino: ino.0, path: self.path_of(volume, ino).await, recalls: recalls.into() }
     }
 
     async fn path_of(&self, volume: VolumeId, ino: Ino) -> Option<String> {

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use status::{LeaseReport, ReplicaReport};
 
+use crate::backend::HeldLeases;
+
 /// From the main leader.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -37,6 +39,8 @@ pub(super) struct Standing {
     pub(super) applied: u64,
     pub(super) replicas: Vec<ReplicaReport>,
     pub(super) leases: LeaseReport,
+    /// By volume. A leader of release 0.3 reports none.
+    pub(super) held: BTreeMap<u32, HeldLeases>,
     /// The sessions that it has fenced.
     pub(super) fenced: u64,
     /// The bytes of the intents that it has logged since the last answer.

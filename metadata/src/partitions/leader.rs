@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 
 use super::exchange::{Briefing, Standing};
 use super::look_up;
-use crate::backend::{lease_report, replicas};
+use crate::backend::{held_leases, lease_report, replicas};
 use crate::session_ends::SessionEnds;
 use crate::{Caller, Fencing, MetaRpcService, Replica, Role, Service};
 
@@ -205,6 +205,7 @@ impl PartitionLeader {
             applied: self.replica.applied(),
             replicas: replicas::all(&self.replica),
             leases,
+            held: held_leases(&self.leases),
             fenced: fenced + self.fencing.fenced(),
             intent_bytes,
             read_only: self.service.read_only(),

@@ -6,7 +6,7 @@ use status::{MetadataReport, ReplicaReport, ReplicaState};
 use super::coordinator::Coordinator;
 use super::exchange::Standing;
 use super::link::{Link, Phase};
-use crate::backend::replicas;
+use crate::backend::{HeldLeases, replicas};
 
 impl Coordinator {
     /// All partitions that were requested.
@@ -46,6 +46,12 @@ impl Coordinator {
             .filter_map(|link| standing(link))
             .flat_map(|standing| standing.leases.late_holders)
             .collect()
+    }
+
+    /// The leases in the other partitions, by volume.
+    pub(crate) fn held_leases(&self) -> Vec<(u32, HeldLeases)> {
+        let links = self.routes.in_use();
+        links.iter().filter_map(|link| standing(link)).flat_map(|standing| standing.held).collect()
     }
 
     /// Adds the other partitions to the status of partition 0.

@@ -117,6 +117,11 @@ impl LeaseServer {
         self.0.all().iter().flat_map(|volume| volume.late_holders()).collect()
     }
 
+    /// The leases of each volume that has been used under this leader.
+    pub fn leases_by_volume(&self) -> Vec<(VolumeId, VolumeLeases)> {
+        self.0.all().iter().map(|volume| (volume.id, volume.report())).collect()
+    }
+
     /// The leases of one volume.
     pub fn leases_of(&self, volume: VolumeId) -> VolumeLeases {
         self.0.loaded(volume).map(|volume| volume.report()).unwrap_or_default()
