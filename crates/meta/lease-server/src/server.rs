@@ -121,11 +121,6 @@ impl LeaseServer {
     pub fn leases_by_volume(&self) -> Vec<(VolumeId, VolumeLeases)> {
         self.0.all().iter().map(|volume| (volume.id, volume.report())).collect()
     }
-
-    /// The leases of one volume.
-    pub fn leases_of(&self, volume: VolumeId) -> VolumeLeases {
-        self.0.loaded(volume).map(|volume| volume.report()).unwrap_or_default()
-    }
 }
 
 async fn tick(server: Weak<Server>) {
