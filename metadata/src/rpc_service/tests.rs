@@ -14,6 +14,7 @@ use meta_client::protocol::{Refusal, Request, Response, Ticket};
 use meta_client::{MetaFuture, MetaService, Session};
 use namespace::{Answer, Command, Cred, Envelope, MESSAGE_MAX, NewKind, Query, Reply, SessionInfo, SlotRef};
 use parking_lot::{Condvar, Mutex};
+use test_support::settings::vary;
 use types::{Errno, Ino, Nanos, SessionId, VolumeId};
 
 use self::line::Line;
@@ -266,7 +267,7 @@ async fn reads_that_block_hold_no_command_up_and_are_bounded() {
 /// service is started anew again and again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_that_restarts_is_a_pause_for_every_client() {
-    let line = Line::new(23);
+    let line = Line::new(vary(23));
     let operator = line.remote(OPERATOR);
     let make = |name: String| {
         let operator = Arc::clone(&operator);

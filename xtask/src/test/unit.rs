@@ -17,12 +17,13 @@ use crate::dev_build::TestProgram;
 /// With a fixed seed, a new failure is due to a change. Other seeds look for older faults.
 pub fn seeded(program: &TestProgram, seed: u64, tier: Tier) -> Command {
     let mut command = program.command();
-    let cases = match tier {
-        Tier::Gate | Tier::Smoke => "100",
-        Tier::Full => "300",
-        Tier::Long => "5000",
+    let (cases, factor) = match tier {
+        Tier::Gate | Tier::Smoke => ("100", "1"),
+        Tier::Full => ("300", "10"),
+        Tier::Long => ("5000", "100"),
     };
     command.env(settings::SEED_VARIABLE, seed.to_string()).env(settings::CASES_VARIABLE, cases);
+    command.env(settings::FACTOR_VARIABLE, factor);
     if tier >= Tier::Full {
         command.env(settings::FULL_VARIABLE, "1");
     }

@@ -132,6 +132,7 @@ fn record_crc(record: &[u8; RECORD], cluster: &[u8; 16], segment: SegmentName) -
 mod tests {
     use checksum::{block_crcs, crc32c};
     use random::{Random, content};
+    use test_support::settings::histories;
     use types::{ExtentId, SessionId, VolumeId};
 
     use super::{BLOCK, Key, RECORD, Record, SEGMENT_MAX, SegmentName, has_telling_crcs, record_crc};
@@ -161,7 +162,7 @@ mod tests {
         let index: Vec<u8> = records.iter().flat_map(|record| record.encode(&CLUSTER, NAME)).collect();
         assert!(Record::decode_all(&index, &[8; 16], NAME).is_empty());
         assert!(Record::decode_all(&index, &CLUSTER, SegmentName { number: 1, ..NAME }).is_empty());
-        for seed in 0..2_000 {
+        for seed in histories(0..2_000) {
             let (mut random, mut damaged) = (Random::new(seed), index.clone());
             for _ in 0..random.below(8) {
                 damaged[random.below(index.len() as u64) as usize] = random.draw() as u8;
@@ -176,8 +177,9 @@ mod tests {
 
     #[test]
     fn a_record_with_a_valid_checksum_lies_within_a_segment() {
-        let mut accepted = 0;
-        for seed in 0..5_000 {
+        let (mut accepted, mut drawn) = (0, 0);
+        for seed in histories(0..5_000) {
+            drawn += 1;
             let (mut random, mut bytes) = (Random::new(seed), [0; RECORD]);
             for field in bytes.chunks_mut(4) {
                 field.copy_from_slice(&((random.draw() >> (32 + random.below(32))) as u32).to_le_bytes());
@@ -191,7 +193,7 @@ mod tests {
                 accepted += 1;
             }
         }
-        assert!((500..4_500).contains(&accepted), "{accepted}");
+        assert!((10..90).contains(&(100 * accepted / drawn)), "{accepted} of {drawn}");
     }
 
     #[test]

@@ -10,6 +10,7 @@ use checksum::{block_crcs, content_crc, crc32c};
 use random::{Random, content};
 use rustix::fs::{CWD, FileType, Mode};
 use tempfile::{TempDir, tempdir};
+use test_support::settings::histories;
 use types::{ExtentId, SessionId, VolumeId};
 
 use crate::directory::Directory;
@@ -100,8 +101,7 @@ async fn entries_survive_their_process_and_two_may_overlap() {
 #[tokio::test]
 async fn flipped_bits_and_truncated_files_cause_only_misses() {
     let dir = tempdir().expect("a directory");
-    for seed in 0..4 {
-        println!("seed {seed}");
+    for seed in histories(0..4) {
         fill(&open(config(&dir)).await, A, 0..12).await;
         let (mut random, paths) = (Random::new(seed), [files(&dir, "data"), files(&dir, "index")].concat());
         for _ in 0..12 {

@@ -3,6 +3,7 @@ extern crate std;
 use std::vec::Vec;
 
 use random::Random;
+use test_support::settings::histories;
 
 use crate::Temperature::{Cold, Hot, Warm};
 use crate::{Heat, Temperature};
@@ -42,7 +43,7 @@ fn nightly() -> impl FnMut(u64, u64) -> bool {
 
 #[test]
 fn a_working_set_is_hot_at_work_and_never_cold() {
-    for seed in 0..200 {
+    for seed in histories(0..200) {
         let (mut random, mut scan) = (Random::new(seed), nightly());
         let is_work = |day: u64, hour: u64| day % 7 < 5 && (9..17).contains(&hour);
         let hours =

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use test_support::settings::seed;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::{Notify, Semaphore};
@@ -282,7 +283,7 @@ async fn fuzzed_records_are_parsed_or_rejected() {
     let valid = record::frame(Encoder::new().fixed(&echo_call()).clone()).to_vec();
     let peer = Peer { address: ([127, 0, 0, 1], 1).into(), connection: 1 };
     let mut parsed = 0;
-    for stream in fuzz::mutations(&valid, 1).take(50_000) {
+    for stream in fuzz::mutations(&valid, seed()).take(50_000) {
         let Some((mark, mut rest)) = stream.split_first_chunk() else { continue };
         let mark = Mark(u32::from_be_bytes(*mark));
         let Ok(record) = record::read(&mut rest, mark, mark.record_max(), &Progress::default()).await else {

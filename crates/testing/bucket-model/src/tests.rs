@@ -2,6 +2,7 @@
 
 use parking_lot::{Mutex, MutexGuard};
 use planted_bugs::{Bug, plant};
+use test_support::settings::histories;
 
 use crate::{Counts, Theme, run};
 
@@ -38,16 +39,12 @@ pub(crate) fn with_bug(bug: Option<Bug>) -> MutexGuard<'static, ()> {
 #[test]
 fn every_root_rebuilds_and_nothing_leaks() {
     let (_turn, mut counts) = (with_bug(None), Counts::new());
-    let seeds = test_support::settings::seeds(0..16);
-    let failures: Vec<String> = seeds
-        .clone()
-        .filter_map(|seed| run(seed, &mut counts).err())
-        .map(|error| format!("{error:#}"))
-        .collect();
-    println!("seeds {seeds:?}: {counts:?}");
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    for seed in histories(0..16) {
+        run(seed, &mut counts).unwrap_or_else(|error| panic!("{error:#}"));
+    }
+    println!("{counts:?}");
     let missing: Vec<_> = EVENTS.iter().filter(|event| counts.get(*event) <= Some(&0)).collect();
-    assert!(missing.is_empty() || seeds.count() < 16, "these events never happened: {missing:?}");
+    assert!(missing.is_empty(), "these events never happened: {missing:?}");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use parking_lot::{Mutex, MutexGuard};
 use planted_bugs::{Bug, plant};
+use test_support::settings::histories;
 
 use crate::{Counts, run};
 
@@ -28,18 +29,14 @@ fn with_bug(bug: Option<Bug>) -> MutexGuard<'static, ()> {
     turn
 }
 
-fn check(seeds: std::ops::Range<u64>) {
-    let (_turn, mut counts) = (with_bug(None), Counts::new());
-    for seed in seeds.clone() {
-        run(seed, STEPS, &mut counts).unwrap_or_else(|error| panic!("{error:#}"));
-    }
-    println!("seeds {seeds:?}: {counts:?}");
-    assert!(EVENTS.iter().all(|event| counts.contains_key(event)), "some event never happened: {counts:?}");
-}
-
 #[test]
 fn snapshots_and_clones_equal_their_copies_and_leave_nothing_behind() {
-    check(0..60);
+    let (_turn, mut counts) = (with_bug(None), Counts::new());
+    for seed in histories(0..60) {
+        run(seed, STEPS, &mut counts).unwrap_or_else(|error| panic!("{error:#}"));
+    }
+    println!("{counts:?}");
+    assert!(EVENTS.iter().all(|event| counts.contains_key(event)), "some event never happened: {counts:?}");
 }
 
 #[test]

@@ -13,6 +13,13 @@ pub const CASES_VARIABLE: &str = "PROPTEST_CASES";
 /// Set in the full and long tiers.
 pub const FULL_VARIABLE: &str = "HOLDFAST_FULL_COUNTS";
 
+/// How many times more histories than in the gate a test plays.
+pub const FACTOR_VARIABLE: &str = "HOLDFAST_HISTORY_FACTOR";
+
+/// The distance between the histories of neighboring values of `--seed`, which is more than any test plays. It is a multiple of
+/// 1 to 16, so a test that chooses its variant by a seed's remainder always plays the same variants.
+const STRIDE: u64 = 720_720;
+
 /// `FROM..TO`: replaces the seeds of the tests that call [`seeds`].
 const SEEDS_VARIABLE: &str = "HOLDFAST_SEEDS";
 
@@ -21,11 +28,26 @@ pub fn seed() -> u64 {
     number(SEED_VARIABLE).unwrap_or(1)
 }
 
-/// The seeds of a test that plays many histories: those in `HOLDFAST_SEEDS`, or else `default`.
-pub fn seeds(default: Range<u64>) -> Range<u64> {
-    let Ok(text) = std::env::var(SEEDS_VARIABLE) else { return default };
-    parse_range(&text)
-        .unwrap_or_else(|| panic!("{SEEDS_VARIABLE} must be FROM..TO with FROM < TO, not {text:?}"))
+/// As [`seed`], for a test whose seed in the gate is `gate`.
+pub fn vary(gate: u64) -> u64 {
+    gate + offset(seed())
+}
+
+/// The seeds of a test that plays the histories `gate` in the gate. `--seed` moves the range, the higher tiers lengthen it, and
+/// `HOLDFAST_SEEDS` replaces it. Most tests should loop over [`histories`] instead.
+pub fn seeds(gate: Range<u64>) -> Range<u64> {
+    match std::env::var(SEEDS_VARIABLE) {
+        Ok(text) => parse_range(&text)
+            .unwrap_or_else(|| panic!("{SEEDS_VARIABLE} must be FROM..TO with FROM < TO, not {text:?}")),
+        Err(_) => scaled(gate, seed(), number(FACTOR_VARIABLE).unwrap_or(1)),
+    }
+}
+
+/// Yields [`seeds`], and then the rest of `gate`. So a test may assert that its histories have reached some states: if that holds
+/// in the gate, it holds for any seed. A panic in the loop prints how to replay its history.
+pub fn histories(gate: Range<u64>) -> impl Iterator<Item = u64> {
+    let mut playing = Playing(None);
+    union(seeds(gate.clone()), gate).inspect(move |seed| playing.begin(*seed))
 }
 
 /// The number of cases for a test that generates its own input. The default is that of proptest.
@@ -36,6 +58,38 @@ pub fn cases() -> u64 {
 /// Chooses a count: `full` in the full and long tiers, and `gate` everywhere else.
 pub fn by_tier<T>(gate: T, full: T) -> T {
     if std::env::var_os(FULL_VARIABLE).is_some() { full } else { gate }
+}
+
+/// The history that a test is playing.
+struct Playing(Option<u64>);
+
+impl Playing {
+    fn begin(&mut self, seed: u64) {
+        self.0 = Some(seed);
+    }
+}
+
+impl Drop for Playing {
+    fn drop(&mut self) {
+        if let Some(seed) = self.0.filter(|_| std::thread::panicking()) {
+            println!("history {seed} failed; {SEEDS_VARIABLE}={seed}..{} replays it", seed + 1);
+        }
+    }
+}
+
+/// Zero for seed 1. It is below 2^52, so that tests can derive further seeds without overflow.
+fn offset(seed: u64) -> u64 {
+    seed.wrapping_sub(1) % (1 << 32) * STRIDE
+}
+
+fn scaled(gate: Range<u64>, seed: u64, factor: u64) -> Range<u64> {
+    assert!(factor > 0, "{FACTOR_VARIABLE} must not be 0");
+    let start = gate.start + offset(seed);
+    start..start + (gate.end - gate.start) * factor
+}
+
+fn union(first: Range<u64>, second: Range<u64>) -> impl Iterator<Item = u64> {
+    first.clone().chain(second.filter(move |seed| !first.contains(seed)))
 }
 
 fn number(variable: &str) -> Option<u64> {
@@ -51,7 +105,20 @@ fn parse_range(text: &str) -> Option<Range<u64>> {
 
 #[cfg(test)]
 mod tests {
-    use super::parse_range;
+    use super::{parse_range, scaled, union};
+
+    #[test]
+    fn seed_1_keeps_the_histories_of_the_gate_and_no_two_seeds_share_any() {
+        assert_eq!([1, 10].map(|factor| scaled(5..7, 1, factor)), [5..7, 5..25]);
+        let ranges = [1, 2, 3, u64::MAX, 0].map(|seed| scaled(0..5_000, seed, 100));
+        assert!(ranges.is_sorted_by(|one, next| one.end <= next.start && next.end < 1 << 52), "{ranges:?}");
+    }
+
+    #[test]
+    fn the_histories_of_the_gate_are_played_last_and_once() {
+        assert_eq!(Vec::from_iter(union(7..9, 0..2)), [7, 8, 0, 1]);
+        assert_eq!(Vec::from_iter(union(1..3, 0..2)), [1, 2, 0]);
+    }
 
     #[test]
     fn a_range_has_two_ends_and_is_not_empty() {

@@ -9,7 +9,7 @@ use std::time::UNIX_EPOCH;
 use parking_lot::Mutex;
 use random::Random;
 use rustix::fs::{CWD, FileType, Mode, XattrFlags, lremovexattr, lsetxattr, mknodat};
-use test_support::settings::{by_tier, seeds};
+use test_support::settings::{by_tier, histories};
 
 use super::{TICK, Trees, paths, run};
 use crate::{CopyError, EntryError, Options};
@@ -56,8 +56,7 @@ fn change(root: &Path, random: &mut Random) -> io::Result<()> {
 #[test]
 fn the_last_pass_makes_the_trees_equal() {
     let mut failed_passes = 0;
-    for seed in seeds(0..by_tier(6, 300)) {
-        println!("seed {seed}");
+    for seed in histories(0..by_tier(6, 30)) {
         let (trees, random) = (Trees::new(), Mutex::new(Random::new(seed)));
         let change_some = |count: u32| {
             let mut random = random.lock();

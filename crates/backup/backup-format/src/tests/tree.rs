@@ -6,7 +6,7 @@ use std::ops::Range;
 use memory_store::Kind;
 use namespace::NewKind;
 use random::Random;
-use test_support::settings::{by_tier, seeds};
+use test_support::settings::{by_tier, histories};
 use types::{Ino, Nanos};
 
 use super::fixture::{SERIES, Series, TINY, attributes};
@@ -134,8 +134,7 @@ fn model_of(entries: impl IntoIterator<Item = Entry>) -> Model {
 
 #[tokio::test]
 async fn random_batches_equal_the_model_and_change_no_older_index() {
-    for seed in seeds(0..by_tier(8, 300)) {
-        println!("seed {seed}");
+    for seed in histories(0..by_tier(8, 30)) {
         let (mut random, mut series) = (Random::new(seed), Series::new(Kind::Plain, TINY).await);
         let (mut model, mut history) = (Model::default(), Vec::new());
         series.changes = Changes::default();

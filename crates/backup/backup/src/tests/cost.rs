@@ -7,9 +7,9 @@ use memory_store::Fault;
 use namespace::{Command, NewKind};
 use random::{Random, content};
 use site_fixture::ROOT;
+use test_support::settings::histories;
 use types::Ino;
 
-use super::seeds;
 use super::world::{World, restore};
 use crate::take::Tuning;
 
@@ -33,7 +33,7 @@ async fn scattered_overwrites_keep_uploads_the_bucket_and_restores_small() {
     const VOLUME: usize = 8 << 20;
     const BLOCK: usize = 8 * KIB;
     const WINDOW: usize = 1 << 20;
-    for seed in seeds(1) {
+    for seed in histories(0..1) {
         let (mut world, mut random, mut bytes) =
             (World::simple().await, Random::new(seed), content(seed, VOLUME));
         let packs = WriteOptions { pack_bytes: 256 * KIB, ..WriteOptions::default() };

@@ -7,6 +7,7 @@ use namespace::backup_plans::Action;
 use namespace::{Command, LoggedWrite, NewKind};
 use random::{Random, content};
 use site_fixture::ROOT;
+use test_support::settings::seed;
 use types::{Dseq, Ino, Nanos};
 
 use super::world::World;
@@ -55,7 +56,7 @@ impl World {
 
 #[tokio::test]
 async fn the_next_backup_is_whole_whichever_pack_is_lost_or_corrupt() {
-    let (mut start, mut random) = (World::simple().await, Random::new(1));
+    let (mut start, mut random) = (World::simple().await, Random::new(seed()));
     start.writer.tuning.page_records = 4;
     start.create_file("file", 12, EXTENT).await;
     start.back_up().await;

@@ -9,9 +9,9 @@ use namespace::backup_plans::Action;
 use namespace::{NewKind, Reply, SnapshotChange};
 use random::Random;
 use site_fixture::Mount;
+use test_support::settings::histories;
 use types::Ino;
 
-use super::seeds;
 use super::world::World;
 use super::writer::{Stepped, Writer};
 use crate::{Error, ErrorKind, Taken, Warning};
@@ -225,7 +225,7 @@ impl History {
 #[tokio::test]
 async fn every_kept_backup_equals_its_snapshot_and_nothing_leaks() {
     let mut counts = BTreeMap::<&str, u32>::new();
-    for seed in seeds(4) {
+    for seed in histories(0..4) {
         let (mut history, mut event_seeds) = (History::start(seed).await, Random::new(!seed));
         for _ in 0..EVENTS_PER_HISTORY {
             history.event(event_seeds.draw()).await;
@@ -284,7 +284,7 @@ async fn before(scene: Scene, seed: u64) -> World {
 
 #[tokio::test]
 async fn a_backup_and_its_expiry_survive_a_fault_at_each_request() {
-    for seed in seeds(1) {
+    for seed in histories(0..1) {
         for scene in [Scene::First, Scene::Incremental, Scene::SyntheticFull, Scene::Conflict] {
             let start = before(scene, seed).await;
             for is_in_bucket in [true, false] {

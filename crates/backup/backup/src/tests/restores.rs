@@ -10,6 +10,7 @@ use namespace::{
 use parking_lot::Mutex;
 use random::{Random, content};
 use site_fixture::{Cluster, Faults, Mount, ROOT, SIZE, Tree, names};
+use test_support::settings::{seed, vary};
 use types::{Dseq, Errno, Ino, Nanos, Redundancy, SessionId, VolumeId, VolumeOptions};
 
 use super::world::{World, options, site};
@@ -126,7 +127,7 @@ fn log(world: &World, ino: Ino, number: u64) {
 #[tokio::test]
 async fn a_restore_resumes_after_crashes_and_is_unmountable_until_it_ends() {
     let mut world = World::simple().await;
-    world.work(&mut Random::new(1), 40).await;
+    world.work(&mut Random::new(seed()), 40).await;
     // Pages end inside these ranges, and between attributes whose keys have a long common prefix.
     let ino = world.create_file("large", 4, 600 << 10).await;
     for number in 0..12 {
@@ -175,7 +176,7 @@ async fn a_restore_resumes_after_crashes_and_is_unmountable_until_it_ends() {
 
 #[tokio::test]
 async fn scattered_ranges_become_whole_extents_which_copies_share() {
-    let (mut world, mut random) = (World::simple().await, Random::new(2));
+    let (mut world, mut random) = (World::simple().await, Random::new(vary(2)));
     write_inline(&world, "small");
     world.create_file("short", 1, 5_000).await;
     let files = [world.create_file("a", 0, 0).await, world.create_file("b", 0, 0).await];

@@ -11,6 +11,7 @@ use codec::RecoveryKey;
 use object::{ObjectError, ObjectFuture, ObjectStore};
 use parking_lot::Mutex;
 use random::Random;
+use test_support::settings::histories;
 use tokio::time::{Instant, sleep};
 use types::Nanos;
 use uuid::Uuid;
@@ -128,7 +129,7 @@ fn the_owner_of_release_0_2_opens() {
 
 #[tokio::test(start_paused = true)]
 async fn a_handover_outlasts_faults_and_keeps_the_reservations() {
-    for seed in 0..40 {
+    for seed in histories(0..40) {
         let bucket = bucket(seed, 5);
         let store = bucket.store.as_ref();
         while write(store, OWNER, &owner_of(3, 9)).await.is_err() {

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use random::Random;
+use test_support::settings::histories;
 use types::{BLOCK, ExtentId, SessionId, VolumeId};
 
 use super::{Admission, ENTRY_BYTES, EXPIRY, Millis, Policy};
@@ -128,7 +129,7 @@ impl Replay {
 
 #[test]
 fn epochs_of_twice_the_cache_hit_half_and_evict_nothing() {
-    for seed in 0..3 {
+    for seed in histories(0..3) {
         for (name, mut files) in datasets(0, 1024) {
             let mut replay = Replay::new(&config(), seed);
             let epoch = |_| if seed == 0 { replay.epoch(&files) } else { replay.shuffled_epoch(&mut files) };
@@ -141,7 +142,7 @@ fn epochs_of_twice_the_cache_hit_half_and_evict_nothing() {
 
 #[test]
 fn a_new_working_set_enters_on_its_third_pass() {
-    for seed in 0..2 {
+    for seed in histories(0..2) {
         for (name, mut files) in datasets(1 << 20, 400) {
             let mut replay = Replay::new(&config(), seed);
             replay.epoch(&whole(A, 0..600, MIB));

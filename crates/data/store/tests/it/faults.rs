@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use store::{FormatOptions, FragmentStore, OpenOptions, PutAck, PutError, ReadError};
+use test_support::settings::histories;
 use types::{BLOCK, ByteOffset, Errno, GroupId};
 
 #[tokio::test]
@@ -33,7 +34,7 @@ async fn a_failed_write_or_flush_ends_all_service_and_what_was_acknowledged_stay
         assert!(running.store.have(vec![id(1)]).await.is_err());
         assert!(running.store.delete(vec![id(1)]).await.is_err());
         assert!(running.store.close().await.is_err());
-        for seed in 0..20 {
+        for seed in histories(0..20) {
             let after = open(&disk.after_power_cut(seed, Keep::Any)).await;
             assert_eq!(get(&after.store, 1).await, Ok(content(1, 0, 5000)), "{kind}");
             let second = get(&after.store, 2).await;

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use test_support::settings::seed;
 use tokio::net::{TcpListener, UdpSocket};
 
 use super::table::{DUMP, GETADDR, GETADDRLIST, GETVERSADDR, SET, Transport};
@@ -88,7 +89,7 @@ fn nothing_is_registered_or_forwarded() {
 
 #[test]
 fn no_reply_is_larger_than_its_datagram_or_its_reserved_memory() {
-    const SEED: u64 = 1;
+    let seed = seed();
     let table = table("[2001:db8:1111:2222:3333:4444:5555:6666]:65535");
     let peer = Peer { address: "[2001:db8::9]:700".parse().unwrap(), connection: 1 };
     for (version, procedure) in
@@ -96,9 +97,9 @@ fn no_reply_is_larger_than_its_datagram_or_its_reserved_memory() {
     {
         let call = message(version, procedure, &binding(PROGRAM, 4, "tcp6", ""));
         let truncated = (0..=call.len()).map(|len| call[..len].to_vec());
-        for datagram in truncated.chain(fuzz::mutations(&call, SEED).take(200)) {
+        for datagram in truncated.chain(fuzz::mutations(&call, seed).take(200)) {
             if let Some(reply) = reply_to_datagram(&table, &datagram, peer.address) {
-                assert!(reply.len() <= datagram.len(), "seed {SEED}: {datagram:?}");
+                assert!(reply.len() <= datagram.len(), "seed {seed}: {datagram:?}");
                 assert_eq!(reply_to_datagram(&table, &reply, peer.address), None, "replies must not bounce");
             }
         }

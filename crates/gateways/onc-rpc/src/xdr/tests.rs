@@ -1,3 +1,5 @@
+use test_support::settings::seed;
+
 use crate::xdr::{DecodeError, Decoder, Encoder, fuzz};
 
 /// The example of RFC 4506, section 7.
@@ -39,7 +41,7 @@ fn fuzzed_messages_never_decode_to_more_than_their_size() {
     let valid =
         Encoder::new().length(2).i64(-1).opaque(b"abcde").u32s(&[1, 2]).i64(7).opaque(b"").u32s(&[]).to_vec();
     let (mut accepted, mut rejected) = (0, 0);
-    for message in fuzz::mutations(&valid, 1).take(200_000) {
+    for message in fuzz::mutations(&valid, seed()).take(200_000) {
         let mut input = Decoder::new(&message);
         let Ok(again) = transcode(&mut input) else {
             rejected += 1;

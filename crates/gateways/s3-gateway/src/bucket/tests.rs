@@ -14,6 +14,7 @@ use gateway_fixture::Fixture;
 use random::Random;
 use s3s::dto::{ETag, ETagCondition};
 use s3s::{S3ErrorCode, S3Result};
+use test_support::settings::histories;
 
 use super::listing::Query;
 use super::sorted::{SortedDirectories, WINDOW_BYTES};
@@ -100,7 +101,10 @@ fn random_text(random: &mut Random, max: u64) -> String {
 #[tokio::test]
 async fn listings_match_a_flat_set_of_keys() {
     // The small windows hold three names.
-    for (seed, window_bytes) in [(1, WINDOW_BYTES), (2, 110)] {
+    let mut most_keys = [0; 2];
+    for seed in histories(1..3) {
+        let variant = seed as usize % 2;
+        let window_bytes = [110, WINDOW_BYTES][variant];
         let (_fixture, bucket) = start().await;
         let bucket = Bucket { sorted: Arc::new(SortedDirectories::new(window_bytes)), ..bucket };
         let (mut random, mut keys) = (Random::new(seed), BTreeSet::new());
@@ -118,7 +122,7 @@ async fn listings_match_a_flat_set_of_keys() {
             };
             assert_eq!(list(&bucket, query).await, model_listing(&keys, query), "seed {seed}: {query:?}");
         }
-        assert!(keys.len() > 40);
+        most_keys[variant] = most_keys[variant].max(keys.len());
         while let Some(name) = keys.pop_first() {
             delete(&bucket, &name).await;
             if keys.len() % 10 == 0 {
@@ -126,6 +130,7 @@ async fn listings_match_a_flat_set_of_keys() {
             }
         }
     }
+    assert!(most_keys.iter().all(|keys| *keys > 40), "{most_keys:?}");
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 use super::{Fault, Keep, SimDisk};
 use crate::{BlockDev, Durability, IoBuf, IoClass, IoError};
+use test_support::settings::histories;
 use types::{ByteOffset, Errno};
 
 fn disk() -> SimDisk {
@@ -71,7 +72,7 @@ fn a_cut_keeps_any_version_of_each_block_and_tears_some() {
     write(&disk, 0, 3, BUFFERED).expect("write");
     let mut whole = std::collections::BTreeSet::new();
     let mut torn = 0;
-    for seed in 0..200 {
+    for seed in histories(0..200) {
         let after = disk.after_power_cut(seed, Keep::Any).peek(0, 4096);
         assert_eq!(after, disk.after_power_cut(seed, Keep::Any).peek(0, 4096), "seed {seed} repeats");
         assert!(

@@ -7,6 +7,7 @@ use device::{BlockDev, Durability, Keep, SimDisk};
 use random::Random;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use test_support::settings::histories;
 
 const SEGMENTS: u64 = 6;
 
@@ -117,7 +118,7 @@ fn check(cut: &SimDisk, story: &Story, operation: u64, about: &str) -> (Log, usi
 #[test]
 fn a_cut_at_any_operation_loses_nothing_durable_and_invents_nothing() {
     let (mut points, mut at_risk, mut torn) = (0, 0, 0);
-    for seed in 0..30 {
+    for seed in histories(0..30) {
         let disk = fresh(SEGMENTS);
         let (log, ..) = open(&disk, SEGMENTS, from_first(SEGMENTS)).expect("open");
         disk.record_history();
@@ -148,7 +149,7 @@ fn a_cut_at_any_operation_loses_nothing_durable_and_invents_nothing() {
 #[test]
 fn what_was_dropped_never_comes_back() {
     let (mut reopened, mut dropped) = (0, 0);
-    for seed in 0..10_u64 {
+    for seed in histories(0..10) {
         let disk = fresh(SEGMENTS);
         let (log, ..) = open(&disk, SEGMENTS, from_first(SEGMENTS)).expect("open");
         disk.record_history();

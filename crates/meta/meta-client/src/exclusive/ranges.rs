@@ -62,7 +62,7 @@ mod tests {
     /// Compares the ranges with a plain set of keys, over many random sequences of additions.
     #[test]
     fn ranges_hold_what_was_added_and_nothing_else() {
-        let mut random = random::Random::new(7);
+        let mut random = random::Random::new(test_support::settings::vary(7));
         let mut next = |below: u64| random.below(below);
         for _ in 0..300 {
             let (mut ranges, mut keys) = (Ranges::default(), [false; 40]);

@@ -17,6 +17,7 @@ use namespace::{
 };
 use parking_lot::{Mutex, MutexGuard};
 use random::Random;
+use test_support::settings::histories;
 use types::{Dseq, Errno, Ino, Nanos, VolumeId};
 
 use self::chooser::Chooser;
@@ -309,7 +310,7 @@ async fn one_life(seed: u64) {
 
 #[tokio::test]
 async fn what_is_durable_is_a_prefix_of_what_was_answered() {
-    for seed in 0..150 {
+    for seed in histories(0..150) {
         one_life(seed).await;
     }
 }
@@ -318,7 +319,7 @@ async fn what_is_durable_is_a_prefix_of_what_was_answered() {
 /// consistent.
 #[tokio::test]
 async fn many_callers_and_the_service_agree() {
-    for seed in 0..25_u64 {
+    for seed in histories(0..25) {
         let service = Slow::new(seed, true, 1 << 40);
         let clock = Arc::new(Hand(AtomicI64::new(1_000_000)));
         let mount = mount(&service, &clock, [2000, 1 << 20][seed as usize % 2]).await;

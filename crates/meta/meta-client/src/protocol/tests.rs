@@ -2,6 +2,7 @@ use namespace::{
     Answer, Command, Downgrade, Envelope, Lease, LeaseAction, LeaseRequest, LeaseResponse, Query, Reply,
     SlotRef,
 };
+use test_support::settings::vary;
 use types::{Epoch, Errno, Ino, SessionId, VolumeId};
 
 use super::{ProtocolError, Refusal, Request, Response, Ticket};
@@ -91,7 +92,7 @@ fn version_1_as_it_was_written() {
 
 #[test]
 fn noise_is_read_or_refused() {
-    let mut random = random::Random::new(7);
+    let mut random = random::Random::new(vary(7));
     let mut next = |below: u64| random.below(below);
     let mut read = 0;
     for _ in 0..20_000 {

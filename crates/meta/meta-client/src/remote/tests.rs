@@ -9,6 +9,7 @@ use clock::SystemClock;
 use futures_util::future::join_all;
 use namespace::{Answer, Command, Cred, Envelope, NewKind, Query, Reply, encode_answer};
 use parking_lot::Mutex;
+use test_support::settings::histories;
 use types::{Ino, VolumeId};
 
 use super::{NAMES, Remote, VOLUMES, Wire, WireError, WireFuture};
@@ -160,8 +161,15 @@ async fn names(service: &dyn MetaService, volume: VolumeId) -> Vec<String> {
 /// after applying commands.
 #[tokio::test]
 async fn lost_replies_and_restarts_are_pauses_and_nothing_happens_twice() {
-    let seed = 11;
-    println!("seed {seed}");
+    let (mut lost, mut stops) = (0, 0);
+    for seed in histories(11..12) {
+        let line = write_through_trouble(seed).await;
+        (lost, stops) = line.with(|trouble| (lost + trouble.lost, stops + trouble.stops));
+    }
+    assert!(lost > 100 && stops > 5, "too little went wrong: {lost} lost, {stops} stops");
+}
+
+async fn write_through_trouble(seed: u64) -> Arc<Line> {
     let line = Arc::new(Line::default());
     line.with(|trouble| (trouble.one_in, trouble.seed) = (12, seed));
     let service = remote(&line);
@@ -208,8 +216,7 @@ async fn lost_replies_and_restarts_are_pauses_and_nothing_happens_twice() {
         assert_eq!(names.len(), expected.len(), "each once");
         assert_eq!(names.into_iter().collect::<BTreeSet<_>>(), expected);
     }
-    let (lost, stops) = line.with(|trouble| (trouble.lost, trouble.stops));
-    assert!(lost > 100 && stops > 5, "too little went wrong: {lost} lost, {stops} stops");
+    line
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use test_support::settings::seed;
+
 use super::{Candidate, End, Head, Identity, Part, Request, Response};
 use crate::members::Members;
 use crate::record::{Ballot, Payload, Position};
@@ -107,7 +109,7 @@ fn only_a_snapshot_at_level_0_has_the_kind_that_release_0_1_accepts() {
 /// A randomly mutated message either fails to decode, or encodes back to exactly the same bytes.
 #[test]
 fn noise_is_no_message_or_the_one_that_it_is() {
-    let mut random = 1_u64;
+    let mut random = seed();
     let mut draw = move |end: usize| {
         random = random.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
         (random >> 33) as usize % end

@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec;
 use alloc::vec::Vec;
+use test_support::settings::histories;
 use types::{Errno, Ino, SessionId, VolumeId};
 
 use super::World;
@@ -186,7 +187,7 @@ impl Model {
 #[test]
 fn locks_are_those_of_a_map_of_bytes() {
     let mut circles = 0;
-    for seed in 0..300_u64 {
+    for seed in histories(0..300) {
         let (mut world, mut mounts, ino) = world(3);
         let mut random = seed + 1;
         let mut draw = |below: u64| {

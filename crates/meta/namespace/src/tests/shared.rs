@@ -5,6 +5,7 @@ mod courtesy;
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
+use test_support::settings::histories;
 use types::{Epoch, Errno, Ino, SessionId, VolumeId};
 
 use super::{ROOT, World, done, plain};
@@ -302,7 +303,7 @@ fn write(
 
 #[test]
 fn bytes_go_to_the_file_as_it_is_then() {
-    for seed in 0..40_u64 {
+    for seed in histories(0..40) {
         let (mut world, mut mounts) = two();
         let mut random = seed + 1;
         let mut draw = |below: u64| {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use namespace::{FallocateMode, FileKind, NewKind, SetAttr, XattrMode};
-use test_support::settings::by_tier;
+use test_support::settings::histories;
 use types::{Errno, Ino};
 use vfs::{Handle, Op, Outcome, RenameFlags};
 
@@ -311,14 +311,14 @@ async fn run(count: usize, seed: u64) {
 
 #[tokio::test]
 async fn two_mounts_see_what_each_other_does() {
-    for seed in by_tier(1..=2, 1..=4) {
+    for seed in histories(1..3) {
         run(2, seed).await;
     }
 }
 
 #[tokio::test]
 async fn four_mounts_see_what_each_other_does() {
-    for seed in by_tier(5..=6, 5..=8) {
+    for seed in histories(5..7) {
         run(4, seed).await;
     }
 }

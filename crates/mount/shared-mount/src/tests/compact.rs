@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use store::FragmentStore;
+use test_support::settings::vary;
 use types::{EXTENT_MAX, Errno, Ino};
 
 use super::{Mount, World, pattern, random};
@@ -20,7 +21,7 @@ async fn scribble(mount: &Mount, ino: Ino, model: &mut [u8], random: &mut impl F
 async fn a_window_is_compacted_while_another_mount_writes_to_it() {
     let world = World::new();
     let [one, other] = [world.mount().await, world.mount().await];
-    let ((ino, _), mut model, mut random) = (one.create("f").await, pattern(MIB, 1), random(1));
+    let ((ino, _), mut model, mut random) = (one.create("f").await, pattern(MIB, 1), random(vary(1)));
     one.write(ino, 0, &model).await.expect("write");
     for _ in 0..100 {
         scribble(&one, ino, &mut model, &mut random).await;
@@ -50,7 +51,7 @@ async fn a_window_is_compacted_while_another_mount_writes_to_it() {
 async fn a_busy_window_is_compacted_when_the_writes_end() {
     let world = World::new();
     let mount = world.mount().await;
-    let ((ino, _), mut model, mut random) = (mount.create("f").await, pattern(MIB, 1), random(2));
+    let ((ino, _), mut model, mut random) = (mount.create("f").await, pattern(MIB, 1), random(vary(2)));
     mount.write(ino, 0, &model).await.expect("write");
     for writes in [1, 40] {
         for _ in 0..writes {
@@ -68,7 +69,7 @@ async fn a_busy_window_is_compacted_when_the_writes_end() {
 async fn the_walk_finds_what_another_mount_has_left() {
     let world = World::new();
     let [one, other] = [world.mount().await, world.mount().await];
-    let ((ino, _), mut model, mut random) = (one.create("f").await, pattern(MIB, 1), random(3));
+    let ((ino, _), mut model, mut random) = (one.create("f").await, pattern(MIB, 1), random(vary(3)));
     one.write(ino, 0, &model).await.expect("write");
     for _ in 0..40 {
         scribble(&other, ino, &mut model, &mut random).await;

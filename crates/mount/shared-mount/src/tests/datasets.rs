@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use test_support::settings::vary;
 use tokio::time::{Instant, sleep};
 use types::{Consistency, Errno, Ino};
 use vfs::{Ctx, Handle, Notice, Op, OpenFlags, Outcome, ReadFlags, WriteFlags};
@@ -111,7 +112,7 @@ async fn work(workers: &[(Mount, Arc<Kernel>)], span: Duration, limit: u64, stor
             kernel.handovers.load(Ordering::Relaxed)
         }
     };
-    join_all(workers.iter().zip(0..).map(one)).await
+    join_all(workers.iter().zip(vary(0)..).map(one)).await
 }
 
 #[tokio::test(start_paused = true)]

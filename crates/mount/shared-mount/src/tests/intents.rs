@@ -8,6 +8,7 @@ use meta_client::{MetaService, SharedSession};
 use namespace::two_way::{STATE_KEY, Step, TwoWayChange};
 use namespace::{Answer, Command, Envelope, Query, Reply};
 use store::FragmentStore;
+use test_support::settings::histories;
 use tokio::time::{Instant, sleep, timeout};
 use types::{Consistency, Errno, Ino, PathPolicy};
 use vfs::{Handle, Op, OpenFlags, Outcome, ReadFlags, RenameFlags, WriteFlags};
@@ -187,7 +188,7 @@ async fn a_lone_mount_that_never_polls_waits_for_a_blocked_file_no_longer() {
 
 #[tokio::test(start_paused = true)]
 async fn mounts_that_replay_at_once_apply_overlapping_writes_once_and_in_order() {
-    for seed in 0..4 {
+    for seed in histories(0..4) {
         let (world, writer) = World::with_intents().await;
         let (first, second) = (world.mount().await, world.mount().await);
         let ((ino, _), mut draw, mut expected) =

@@ -2,6 +2,7 @@
 
 use random::Random;
 use std::time::Duration;
+use test_support::settings::histories;
 
 use clock::{Clock, SimClock};
 use types::Ino;
@@ -41,7 +42,7 @@ fn clock(bench: &Bench, of: Ahead) -> &SimClock {
 #[tokio::test]
 async fn whatever_clocks_show_nothing_answered_is_lost() {
     let (mut counts, mut jumps) = (Counts::default(), 0);
-    for seed in 0..40 {
+    for seed in histories(0..40) {
         let mut random = Random::new(seed ^ 0xc10c);
         let bench = apart(BOTH[seed as usize % 2]).await;
         let jump = |bench: &Bench| {

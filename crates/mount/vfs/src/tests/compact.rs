@@ -3,6 +3,7 @@
 use random::Random;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use test_support::settings::{histories, vary};
 
 use namespace::{Answer, Command, FallocateMode, Query, Reply};
 use store::FragmentStore;
@@ -163,8 +164,7 @@ impl Script {
 fn nothing_is_lost_beside_compaction_whenever_it_dies() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     let (mut windows, mut lost) = (0, 0);
-    for seed in 0..12_u64 {
-        println!("seed {seed}");
+    for seed in histories(0..12) {
         runtime.block_on(async {
             let mut bench = Bench::new().await;
             bench.service.slow.store(true, Ordering::Relaxed);
@@ -228,7 +228,7 @@ fn pages_find_room_as_long_as_compaction_finds_waste() {
                     tokio::task::yield_now().await;
                 }
             });
-            let mut random = Random::new(7);
+            let mut random = Random::new(vary(7));
             let mut result = Ok(());
             for n in 0..5_000_u64 {
                 let at = random.below(FILE as u64 / PAGE) * PAGE;

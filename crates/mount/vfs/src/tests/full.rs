@@ -3,12 +3,12 @@
 
 use random::Random;
 use std::sync::atomic::Ordering;
+use test_support::settings::{by_tier, histories};
 
 use extents::memory::MemoryStore;
 use futures_util::future::join_all;
 use namespace::{Answer, Command, FallocateMode, Query, Reply};
 use store::FragmentStore;
-use test_support::settings::by_tier;
 use types::{BLOCK, Errno, FragmentId, FragmentKind, Ino};
 
 use super::bench::{Bench, Sizes};
@@ -19,7 +19,7 @@ const FILES: usize = 4;
 const ROUNDS: usize = 120;
 
 /// A refusal is slow, because the write first waits for space. The gate therefore ends a history after this many
-/// rounds, or as soon afterwards as it has had [`GATE_REFUSALS`].
+/// rounds, or as soon afterwards as it has had [`GATE_REFUSALS`]. The higher tiers play a tenth of theirs to the end.
 const GATE_ROUNDS: usize = 24;
 const GATE_REFUSALS: u32 = 40;
 
@@ -148,8 +148,9 @@ async fn play(seed: u64) {
         files.push(Model { name, ino, handle, bytes: Vec::new(), refused: 0 });
     }
     let refusals = |files: &[Model]| files.iter().map(|file| file.refused).sum::<u32>();
+    let is_long = by_tier(false, seed % 80 < 8);
     for round in 0..ROUNDS {
-        if round >= by_tier(GATE_ROUNDS, ROUNDS) && refusals(&files) >= GATE_REFUSALS {
+        if !is_long && round >= GATE_ROUNDS && refusals(&files) >= GATE_REFUSALS {
             break;
         }
         if has_rival && round == 1 {
@@ -216,8 +217,7 @@ async fn a_disk_that_grows_refuses_nothing_before_it_is_full_and_keeps_what_it_a
 
 #[tokio::test]
 async fn what_was_accepted_fits_and_what_does_not_fit_is_refused() {
-    for seed in 0..8 {
-        println!("seed {seed}");
+    for seed in histories(0..8) {
         play(seed).await;
     }
 }

@@ -3,6 +3,7 @@
 use random::Random;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use test_support::settings::histories;
 
 use clock::Clock;
 use futures_util::FutureExt;
@@ -231,7 +232,7 @@ async fn fill(seed: u64) -> u32 {
 #[tokio::test]
 async fn several_writers_fill_a_quota_and_no_accepted_byte_fails_later() {
     let mut refused = 0;
-    for seed in 0..12 {
+    for seed in histories(0..12) {
         refused += fill(seed).await;
     }
     assert!(refused > 100, "{refused} writes were refused: the quotas were hardly ever full");

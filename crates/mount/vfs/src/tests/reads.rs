@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use random::Random;
+use test_support::settings::vary;
 use tokio::time::{Instant, sleep};
 use types::Ino;
 
@@ -165,8 +166,8 @@ async fn reads_that_overtake_each_other_remain_one_stream() {
 
 #[tokio::test(start_paused = true)]
 async fn a_scan_after_random_writes_fetches_what_the_map_names_in_few_calls() {
-    const SEED: u64 = 52;
-    let (rig, mut rng) = (Rig::new().await, Random::new(SEED));
+    let seed = vary(52);
+    let (rig, mut rng) = (Rig::new().await, Random::new(seed));
     let mut file = rig.file("file", 32 * MIB).await;
     for number in 1..=3840_u32 {
         rig.overwrite(&mut file, rng.below(8192) * 4096, &number.to_le_bytes().repeat(1024)).await;
@@ -175,9 +176,9 @@ async fn a_scan_after_random_writes_fetches_what_the_map_names_in_few_calls() {
         }
     }
     let cost = rig.cost(rig.scan(&file, 0..32 * MIB, REQUEST)).await;
-    assert!(cost.bytes <= 48 * MIB && cost.calls <= 80 && cost.round_trips <= 14, "seed {SEED}: {cost:?}");
+    assert!(cost.bytes <= 48 * MIB && cost.calls <= 80 && cost.round_trips <= 14, "seed {seed}: {cost:?}");
     let cost = rig.cost(rig.read(&file, 7 * MIB, MIB)).await;
-    assert!(cost.bytes <= 3 * MIB / 2 && cost.calls <= 2, "seed {SEED}: a single read: {cost:?}");
+    assert!(cost.bytes <= 3 * MIB / 2 && cost.calls <= 2, "seed {seed}: a single read: {cost:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -221,8 +222,8 @@ async fn a_stream_that_starts_to_skip_loses_its_window() {
 
 #[tokio::test(start_paused = true)]
 async fn random_and_backward_reads_fetch_only_their_own_bytes() {
-    const SEED: u64 = 7;
-    let (rig, mut rng) = (Rig::new().await, Random::new(SEED));
+    let seed = vary(7);
+    let (rig, mut rng) = (Rig::new().await, Random::new(seed));
     let (file, other) = (rig.file("file", 16 * MIB).await, rig.file("other", 13 * MIB).await);
     let reads = async {
         for _ in 0..2000 {
@@ -233,7 +234,7 @@ async fn random_and_backward_reads_fetch_only_their_own_bytes() {
         }
     };
     let cost = rig.cost(reads).await;
-    assert_eq!((cost.calls, cost.bytes), (2099, 2000 * 4096 + 99 * REQUEST), "seed {SEED}");
+    assert_eq!((cost.calls, cost.bytes), (2099, 2000 * 4096 + 99 * REQUEST), "seed {seed}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@ use random::Random;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
+use test_support::settings::histories;
 
 use namespace::{Answer, NewKind, SetAttr, XattrMode};
 use tokio::sync::RwLock;
@@ -104,8 +105,7 @@ async fn work(bench: Arc<Bench>, names: Arc<RwLock<()>>, seed: u64) {
 #[test]
 fn whatever_runs_at_once_leaves_one_truth() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).build().expect("a runtime");
-    for seed in 0..6_u64 {
-        println!("seed {seed}");
+    for seed in histories(0..6) {
         runtime.block_on(async {
             let bench = Arc::new(Bench::sized(Sizes { arena: 2 << 20, ..Sizes::default() }).await);
             bench.service.slow.store(true, Ordering::Relaxed);

@@ -8,6 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use test_support::settings::histories;
 
 use futures_util::future::{Either, select};
 use namespace::{Attr, NewKind, SetAttr, SetTime};
@@ -207,7 +208,7 @@ pub(super) async fn die_again_and_again(
 #[tokio::test]
 async fn whatever_an_engine_was_doing_nothing_answered_is_lost() {
     let mut counts = Counts::default();
-    for seed in 0..100 {
+    for seed in histories(0..100) {
         die_again_and_again(seed, Bench::new().await, |_| (), &mut counts).await;
     }
     let Counts { deaths, records, unacked, in_flight, half_done } = counts;

@@ -6,6 +6,7 @@ use std::io::{self, IoSlice};
 use std::rc::Rc;
 
 use random::Random;
+use test_support::settings::histories;
 
 use super::{BUFFERS, CREDITS, Completion, Flow, Queues};
 
@@ -139,8 +140,7 @@ fn settle(ends: &mut [End; 2], actions: &[usize], random: &mut Random) {
 #[test]
 fn every_schedule_delivers_both_streams_and_never_lacks_a_buffer() {
     let mut fewest_receives = BUFFERS;
-    for seed in 0..300 {
-        println!("seed {seed}");
+    for seed in histories(0..300) {
         let mut random = Random::new(seed);
         let mut ends =
             [0, 1].map(|end| End::new(random::content(2 * seed + end, random.pick(&[0, 300, 9_000]))));

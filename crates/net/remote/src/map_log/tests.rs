@@ -1,6 +1,7 @@
 //! Deltas against whole maps, and their sizes.
 
 use random::Random;
+use test_support::settings::histories;
 
 use super::{MapLog, TURNS};
 use crate::map_delta::{Contents, MapVersion, NodeDisks, missing_deltas};
@@ -82,7 +83,7 @@ fn every_node_gets_its_turn_and_large_changes_do_not_wait() {
 #[test]
 fn clients_that_follow_at_any_pace_have_the_whole_map() {
     let (mut deltas, mut wholes) = (0, 0);
-    for seed in 1..=3 {
+    for seed in histories(1..4) {
         let (mut random, mut log, mut truth) = (Random::new(seed), MapLog::new(seed), Contents::default());
         let mut clients = [1, 3, 20, 350].map(|pace| (pace, None::<MapVersion>, Contents::default()));
         for step in 0..=700 {

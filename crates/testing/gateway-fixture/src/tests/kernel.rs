@@ -8,6 +8,7 @@ use gateway::{Access, Caller, Errno, FileKind, Ino, Nanos, NewKind, SetAttr, Set
 use random::Random;
 use rustix::fs::{self, AtFlags, CWD, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+use test_support::settings::histories;
 
 use super::{ROOT, start, with_mode};
 
@@ -183,7 +184,7 @@ async fn permissions_are_those_of_the_kernel() {
     }
     rustix::process::umask(Mode::empty());
     let (mut allowed, mut refused) = (HashSet::new(), HashSet::new());
-    for seed in 0..SEEDS {
+    for seed in histories(0..SEEDS) {
         let ((_fixture, volume, _), mut random) = (start().await, Random::new(seed));
         // Every user can reach it, and tmpfs has no attributes of the namespace `user` before Linux 6.6.
         let local = tempfile::tempdir_in("/var/tmp").unwrap();

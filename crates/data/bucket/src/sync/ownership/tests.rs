@@ -6,6 +6,7 @@ use namespace::{BucketCounters, ObjectRow, ObjectState};
 use parking_lot::Mutex;
 use random::Random;
 use status::admin::BucketOrder;
+use test_support::settings::histories;
 use tokio::time::{Instant, sleep, timeout};
 use types::{Nanos, ObjectId, VolumeId};
 
@@ -70,7 +71,7 @@ impl Machine {
 #[tokio::test(start_paused = true)]
 async fn of_two_clones_with_the_same_memory_at_most_one_wins_a_name() {
     let mut outcomes = [0; 3];
-    for seed in 0..400 {
+    for seed in histories(0..400) {
         let mut original = Machine::new(&bucket(seed, seed % 2 * 10));
         while original.take(0).await.is_err() {}
         sleep(Duration::from_secs(1)).await;
@@ -85,7 +86,7 @@ async fn of_two_clones_with_the_same_memory_at_most_one_wins_a_name() {
 #[tokio::test(start_paused = true)]
 async fn crashes_and_late_puts_never_refuse_the_only_writer() {
     let (mut wins, mut crashes) = (0, 0);
-    for seed in 0..30 {
+    for seed in histories(0..30) {
         let (mut machine, mut random) = (Machine::new(&bucket(seed, 15)), Random::new(seed));
         for number in 0..30 {
             match timeout(Duration::from_millis(random.below(300)), machine.take(number)).await {

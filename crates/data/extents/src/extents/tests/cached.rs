@@ -12,6 +12,7 @@ use namespace::ExtentRow;
 use random::{Random, content};
 use store::FragmentStore;
 use tempfile::TempDir;
+use test_support::settings::vary;
 use types::{Compression, Encryption, GroupId, VolumeOptions};
 
 use super::{MIB, over};
@@ -112,7 +113,7 @@ async fn the_second_partial_miss_fetches_the_extent() {
 async fn shuffled_epochs_over_small_files_keep_half_of_twice_the_cache() {
     const FILE: u32 = 50 << 10;
     let (rig, mut random, mut files) =
-        (Rig::new(&VolumeOptions::default()).await, Random::new(7), Vec::new());
+        (Rig::new(&VolumeOptions::default()).await, Random::new(vary(7)), Vec::new());
     for seed in 0..32 {
         let row = rig.extents.seal(&content(seed, 10 * FILE as usize)).await.expect("sealed");
         files.extend((0..10).map(|at| (row, at * FILE..(at + 1) * FILE)));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::future::poll_immediate;
 use random::Random;
 use store::{DiskId, FragmentStore, Space};
+use test_support::settings::histories;
 use types::{Epoch, GroupId, SessionId, VolumeId};
 
 use super::{group, moving, over};
@@ -91,7 +92,7 @@ async fn room_to_grow_counts_but_is_not_measured_for_each_write() {
 
 #[tokio::test]
 async fn the_free_space_can_be_written_whatever_the_groups() {
-    for seed in 0..12 {
+    for seed in histories(0..12) {
         let mut random = Random::new(seed);
         let (count, width) = (5 + random.below(8) as usize, 2 + random.below(2) as usize);
         let disks = disks(&(0..count).map(|_| 100 + random.below(500)).collect::<Vec<_>>());

@@ -13,6 +13,7 @@ use namespace::{
     SetAttr,
 };
 use random::Random;
+use test_support::settings::histories;
 use tokio::sync::watch;
 use types::{BLOCK, Codec, Dseq, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos};
 
@@ -228,7 +229,7 @@ fn shown(answer: Answer, range: &Range<u64>) -> Shown {
 #[tokio::test]
 async fn reads_beside_changes_show_every_change_that_was_answered() {
     let (reads, mut misses) = (Cell::new(0), 0);
-    for seed in 0..20 {
+    for seed in histories(0..20) {
         let mounted = Mounted::new(seed, [1 << 20, 1 << 20, 6_000][seed as usize % 3]).await;
         let mut reference = mounted.service.near.state().rows.clone();
         let slot = namespace::any_slot(VOLUME, mounted.mount.info().session);
@@ -269,7 +270,7 @@ async fn reads_beside_changes_show_every_change_that_was_answered() {
 /// Compaction needs the exact rows, not only the right bytes.
 #[tokio::test]
 async fn after_concurrent_changes_the_cache_has_the_rows_of_the_service() {
-    for seed in 0..10 {
+    for seed in histories(0..10) {
         let mounted = Mounted::new(seed, 1 << 20).await;
         for round in 0..15 {
             let caller = async |number: u64| {

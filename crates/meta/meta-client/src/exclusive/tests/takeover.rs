@@ -15,6 +15,7 @@ use futures_util::future::{Either, select};
 use namespace::{
     Answer, Command, Envelope, FallocateMode, Query, Reply, SessionInfo, SetAttr, SlotRef, XattrMode,
 };
+use test_support::settings::histories;
 use types::{Errno, Ino, Nanos};
 
 use super::chooser::Chooser;
@@ -175,7 +176,7 @@ async fn many_lives(seed: u64, risk: &mut Risk) {
 #[tokio::test]
 async fn nothing_that_was_answered_is_lost_and_nothing_is_run_twice() {
     let mut risk = Risk::default();
-    for seed in 0..80 {
+    for seed in histories(0..80) {
         many_lives(seed, &mut risk).await;
     }
     let Risk { deaths, unacked, in_flight, ran_before, died_resuming } = risk;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
+use test_support::settings::histories;
 
 use super::{ADDRESSES, Machine, ONLY, Wire, leader, three, until, write};
 use crate::log::MemoryLog;
@@ -124,7 +125,7 @@ fn a_snapshot_whose_entries_are_in_the_log_commits_them_and_is_not_installed() {
 
 #[test]
 fn a_snapshot_is_not_installed_over_entries_that_arrive_while_it_is_checked() {
-    for seed in 0..100 {
+    for seed in histories(0..100) {
         // Vary when the entries arrive, from before the snapshot's first check until after its installation.
         let turns = 2 + seed % 10;
         simulate(seed, async {
@@ -203,7 +204,7 @@ fn no_caller_is_redirected_to_a_silent_leader() {
 
 #[test]
 fn a_member_says_that_it_is_one_from_its_start_on() {
-    for seed in 0..8 {
+    for seed in histories(0..8) {
         simulate(seed, async {
             let wire = Wire::default();
             let (mut machines, parts) = three(&wire).await;
