@@ -12,7 +12,7 @@ use status::replication::Requests;
 use status::volume_backup::{LastBackup, PlanSpec, RestoreSpec, TargetSpec};
 use types::VolumeId;
 
-use crate::protocol::{Source, Subject};
+use crate::protocol::{Source, Subject, Taken};
 
 /// A kind of record.
 pub(crate) trait Record: Serialize + DeserializeOwned + Send + Sync {
@@ -65,6 +65,19 @@ impl Records {
     pub(crate) fn series_of(&self, target: &str) -> impl Iterator<Item = (&String, &SeriesRecord)> + use<'_> {
         // `0` is the character after `/`.
         self.series.range(format!("{target}/")..format!("{target}0"))
+    }
+
+    /// Until when the series of a plan's new backup is locked. Call this before the plan takes note of the backup.
+    pub(crate) fn locked_until_with(&self, plan: &PlanRecord, taken: &Taken) -> Option<u64> {
+        let lock = self.targets.get(&plan.spec.target)?.spec.lock_seconds?;
+        // All objects of a first backup were uploaded after its snapshot.
+        let first_locks_end = Some(taken.backup.taken + 2 * lock);
+        match self.series.get(&series_name(&plan.spec.target, taken.series)) {
+            None => first_locks_end,
+            Some(series) if plan.series == Some(taken.series) => series.locked_until,
+            // Its writer was unknown, so the renewals have skipped its packs if it stalled for long.
+            Some(series) => series.locked_until.min(first_locks_end),
+        }
     }
 
     /// The series that a plan writes.

@@ -194,15 +194,16 @@ impl Registry {
     /// Records a backup of the task with this number.
     pub(super) async fn note_backup(&self, name: &str, taken: &Taken, number: u64) -> Result<(), Problem> {
         let (mut plan, now) = (self.plan(name)?, self.now().secs());
-        let (lock, series) =
-            (self.target(&plan.spec.target)?.spec.lock_seconds, series_name(&plan.spec.target, taken.series));
+        let series = series_name(&plan.spec.target, taken.series);
+        if plan.series != Some(taken.series) {
+            // A running renewal may not have seen this backup.
+            self.update(|state| state.restart(&Subject::Series(series.clone())));
+        }
+        let locked_until = self.state.lock().records.locked_until_with(&plan, taken);
         let is_new = self.get::<SeriesRecord>(&series).is_none();
         let has_news = plan.is_warning_new(taken);
         let update = |series: &mut SeriesRecord| {
-            if is_new || lock.is_none() {
-                // All objects of a new series were uploaded after its snapshot.
-                series.locked_until = lock.map(|lock| taken.backup.taken + 2 * lock);
-            }
+            series.locked_until = locked_until;
             if is_new {
                 series.maintained = now;
             } else if series.has_damage() || has_news {

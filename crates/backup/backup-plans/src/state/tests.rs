@@ -271,3 +271,18 @@ fn the_advice_without_a_worker_fits_the_installation() {
         assert_eq!(state.report(at(2 * HOUR)).plans[0].message, Some(message));
     }
 }
+
+#[test]
+fn a_first_backup_that_has_stalled_does_not_rely_on_the_renewals_before_its_end() {
+    let mut state = cluster(&[("t", 1)]);
+    state.records.targets.get_mut("t").expect("the target").spec.lock_seconds = Some(HOUR);
+    let (series, backup) = (SeriesId(7), LastBackup { taken: START, ..LastBackup::default() });
+    let taken = Taken { backup, series, is_manual: false, is_resumed: true, request: None, warning: None };
+    let locked_until = |state: &State| state.records.locked_until_with(&state.records.plans["t-0"], &taken);
+    assert_eq!(locked_until(&state), Some(START + 2 * HOUR));
+    let renewed = SeriesRecord { locked_until: Some(START + 9 * HOUR), ..SeriesRecord::default() };
+    state.records.series.insert(series_name("t", series), renewed);
+    assert_eq!(locked_until(&state), Some(START + 2 * HOUR), "a survey has found its packs");
+    complete(&mut state, "t-0", at(0));
+    assert_eq!(locked_until(&state), Some(START + 9 * HOUR), "renewals include the packs of later backups");
+}
