@@ -137,6 +137,29 @@ async fn a_partial_hit_checks_its_blocks_and_the_table() {
 }
 
 #[tokio::test]
+async fn a_hit_is_verified_whatever_the_cache_remembers_of_its_entry() {
+    // The first entry has no table, and the second has one.
+    for (counter, is_reopened) in [(2, false), (2, true), (4, false), (4, true)] {
+        let (key, bytes) = extent(counter);
+        let ranges = [4_096..8_192, 100..13_000, 0..key.len];
+        for (earlier, later) in ranges.iter().flat_map(|one| ranges.iter().map(move |other| (one, other))) {
+            let case = format!("{later:?} after {earlier:?} of {} bytes, reopened: {is_reopened}", key.len);
+            let dir = tempdir().expect("a directory");
+            let mut cache = open(config(&dir)).await;
+            fill(&cache, A, counter..counter + 1).await;
+            if is_reopened {
+                cache = open(config(&dir)).await;
+            }
+            let volume = cache.mount(A);
+            assert!(read(&volume, &key, earlier.clone()).await.is_some(), "{case}");
+            edit(&files(&dir, "data")[0]).write_all_at(&[!bytes[5_000]], 5_000).expect("written");
+            assert!(read(&volume, &key, later.clone()).await.is_none(), "{case}");
+            assert_eq!(volume.stats().rejected, 1, "{case}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn an_id_that_names_other_bytes_misses() {
     let dir = tempdir().expect("a directory");
     let page = |seed| {

@@ -58,6 +58,10 @@ impl Kernel {
         (bytes[(at % PAGE) as usize], *is_dirty) = (byte, true);
     }
 
+    fn has_dirty_pages(&self) -> bool {
+        self.pages.lock().values().any(|(_, is_dirty)| *is_dirty)
+    }
+
     async fn drop_pages(&self) {
         let pages = std::mem::take(&mut *self.pages.lock());
         self.handovers.fetch_add(1, Ordering::Relaxed);
@@ -75,24 +79,29 @@ async fn workers(world: &World, count: usize, size: u64) -> Vec<(Mount, Arc<Kern
     assert_eq!(creator.write(ino, 0, &vec![1; size as usize]).await, Ok(size as u32));
     let mut workers = Vec::new();
     for consistency in [Consistency::Cached, Consistency::Strict].into_iter().cycle().take(count) {
-        let kernel = Arc::<Kernel>::default();
-        let notified = Arc::clone(&kernel);
-        *world.page_cache.lock() = Some(Arc::new(move |notices| {
-            let kernel = Arc::clone(&notified);
-            Box::pin(async move {
-                if notices.iter().any(|notice| matches!(notice, Notice::Pages(..))) {
-                    kernel.drop_pages().await;
-                }
-                Vec::new()
-            })
-        }));
-        let mount = world.mount_as(consistency).await;
-        let opened = mount.run(Op::Open { ino, flags: OpenFlags { exclusive: false, ..READ_WRITE } }).await;
-        let Ok(Outcome::Opened { handle, .. }) = opened else { panic!("{opened:?}") };
-        assert!(kernel.file.set((Arc::downgrade(&mount.shared), ino, handle)).is_ok());
-        workers.push((mount, kernel));
+        workers.push(worker(world, ino, consistency).await);
     }
     workers
+}
+
+/// A mount that has a file mapped for writing.
+async fn worker(world: &World, ino: Ino, consistency: Consistency) -> (Mount, Arc<Kernel>) {
+    let kernel = Arc::<Kernel>::default();
+    let notified = Arc::clone(&kernel);
+    *world.page_cache.lock() = Some(Arc::new(move |notices| {
+        let kernel = Arc::clone(&notified);
+        Box::pin(async move {
+            if notices.iter().any(|notice| matches!(notice, Notice::Pages(..))) {
+                kernel.drop_pages().await;
+            }
+            Vec::new()
+        })
+    }));
+    let mount = world.mount_as(consistency).await;
+    let opened = mount.run(Op::Open { ino, flags: OpenFlags { exclusive: false, ..READ_WRITE } }).await;
+    let Ok(Outcome::Opened { handle, .. }) = opened else { panic!("{opened:?}") };
+    assert!(kernel.file.set((Arc::downgrade(&mount.shared), ino, handle)).is_ok());
+    (mount, kernel)
 }
 
 /// Each worker uses a random byte below `limit` every 2 ms. Returns how often each one's pages were recalled.
@@ -135,5 +144,33 @@ async fn a_small_file_and_a_few_pages_keep_short_turns() {
         let world = World::new().with_leases();
         let turns = work(&workers(&world, 2, size).await, 2 * SECOND, limit, false).await;
         assert!(turns.iter().all(|turns| *turns > 30), "{limit} of {size} bytes: {turns:?}");
+    }
+}
+
+/// A read or a `stat` may leave the writer a read lease, and a write leaves it none.
+#[tokio::test(start_paused = true)]
+async fn dirty_pages_are_written_however_far_their_lease_is_lowered() {
+    for consistency in Consistency::ALL {
+        for call in ["read", "stat", "write"] {
+            let world = World::new().with_leases();
+            let other = world.mount().await;
+            let (ino, _) = other.create("data").await;
+            assert!(other.write(ino, 0, &[1; 2 * PAGE as usize]).await.is_ok());
+            let (_writer, kernel) = worker(&world, ino, consistency).await;
+            // The second store must take the write lease again.
+            for byte in [8, 9] {
+                let case = format!("{call} after a store of {byte} on a {consistency:?} mount");
+                kernel.store(7, byte).await;
+                assert!(kernel.has_dirty_pages(), "{case}");
+                let called = match call {
+                    "read" => other.read(ino, PAGE, 1).await.map(drop),
+                    "stat" => other.run(Op::GetAttr { ino }).await.map(drop),
+                    _ => other.write(ino, 8, &[byte]).await.map(drop),
+                };
+                assert_eq!((called, kernel.has_dirty_pages()), (Ok(()), false), "{case}");
+                let neighbor = if call == "write" { byte } else { 1 };
+                assert_eq!(other.read(ino, 7, 2).await, Ok(vec![byte, neighbor]), "{case}");
+            }
+        }
     }
 }

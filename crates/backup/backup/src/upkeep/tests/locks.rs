@@ -18,7 +18,7 @@ async fn delete_all_versions(rig: &Rig) {
 }
 
 async fn renew(rig: &Rig, is_live: bool) -> Option<Nanos> {
-    let series = rig.upkeep.renew(SERIES, Some(&rig.live()).filter(|_| is_live)).await.unwrap();
+    let series = rig.upkeep.renew(SERIES, is_live.then(|| rig.live()).as_ref()).await.unwrap();
     series.min(rig.upkeep.renew_marker().await.unwrap())
 }
 
@@ -106,6 +106,41 @@ async fn a_revived_backup_and_a_slow_one_are_protected() {
     rig.upkeep.keep(&rig.name(1), true).await.unwrap();
     rig.publish(slow).await;
     check_protected(&rig, &[1, 4, 5]).await;
+}
+
+/// Lets time pass for some rounds of renewal, with an attack before each.
+async fn stall(rig: &Rig, rounds: u32, is_live: bool) {
+    for _ in 0..rounds {
+        rig.clock.advance(LOCK / 2);
+        delete_all_versions(rig).await;
+        renew(rig, is_live).await;
+    }
+}
+
+#[tokio::test]
+async fn the_packs_of_a_backup_stay_locked_however_long_it_stalls() {
+    // The third backup is incremental, and the fourth is a synthetic full.
+    for (earlier, rounds) in [2, 3].into_iter().flat_map(|earlier| [1, 4, 12].map(|rounds| (earlier, rounds)))
+    {
+        let mut rig = Rig::with_backups(Kind::Locking, "none", earlier).await;
+        let stalled = rig.upload().await;
+        stall(&rig, rounds, true).await;
+        rig.publish(stalled).await;
+        check_protected(&rig, &[rig.taken.len()]).await;
+    }
+}
+
+#[tokio::test]
+async fn unfinished_packs_without_a_known_writer_are_renewed_only_while_they_are_recent() {
+    let mut rig = Rig::new(Kind::Locking, "none").await;
+    rig.upload().await;
+    let uploaded = rig.store.names();
+    stall(&rig, 4, false).await;
+    rig.clock.advance(HOUR);
+    delete_all_versions(&rig).await;
+    assert_eq!(rig.store.names(), uploaded, "their first locks have ended");
+    stall(&rig, 1, false).await;
+    assert_eq!(rig.store.names(), [MARKER]);
 }
 
 #[tokio::test]
