@@ -261,6 +261,7 @@ impl Vfs {
             }
             Content::Inline(_) => (Vec::new(), Vec::new()),
         };
+        let _turn = if self.volume.is_block { Some(self.pending_commits.turn().await) } else { None };
         let (kill_priv, mtime) = {
             let state = node.state();
             (state.kill_priv.is_some(), (!state.has_times_set_after(last.dseq)).then_some(last.time))

@@ -10,7 +10,7 @@ use std::ops::Range;
 use meta_client::LogPosition;
 use namespace::Attr;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::watch;
+use tokio::sync::{RwLock, RwLockReadGuard, watch};
 use types::{Errno, ExtentId, Ino};
 
 use crate::space::Charge;
@@ -49,6 +49,8 @@ impl PendingCommit {
 /// The pending commits in journal order. Their number is bounded by that of the queued metadata commands.
 #[derive(Debug, Default)]
 pub(crate) struct PendingCommits {
+    /// A fair queue of a block volume's commits, as readers, and its rewrites, as writers.
+    turns: RwLock<()>,
     by_place: Mutex<BTreeMap<LogPosition, Vec<PendingCommit>>>,
     /// How many commits were submitted to the metadata client but are not in `by_place` yet. The service may
     /// have applied them already.
@@ -70,6 +72,16 @@ impl PendingCommits {
     pub(crate) fn submit(&self) -> Submitted<'_> {
         self.submitted.send_modify(|count| *count += 1);
         Submitted(self)
+    }
+
+    /// Lets those who wait in [`PendingCommits::next_gap`] go first. Hold the guard while the commit is submitted.
+    pub(crate) async fn turn(&self) -> RwLockReadGuard<'_, ()> {
+        self.turns.read().await
+    }
+
+    /// Resolves between two turns, even if one commit directly follows another.
+    pub(crate) async fn next_gap(&self) {
+        drop(self.turns.write().await);
     }
 
     /// Whether no commit is submitted or pending.

@@ -128,7 +128,7 @@ impl Compaction {
                 break;
             }
             // The map does not show a commit in flight, which would come first.
-            self.commits.none_submitted().await;
+            self.commits.next_gap().await;
             if !self.may_rewrite() {
                 break;
             }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use namespace::FallocateMode;
 use random::Random;
 use store::FragmentStore;
+use test_support::settings::{histories, seed};
 use types::{BLOCK, Errno, Ino};
 
 use super::bench::{Bench, Sizes};
@@ -107,8 +108,17 @@ async fn a_full_device_is_overwritten_without_waiting_for_a_flush() {
 
 #[tokio::test]
 async fn a_hot_window_is_compacted_while_it_is_written_and_discarded() {
-    let seed = test_support::settings::seed();
-    println!("seed {seed}");
+    for seed in histories(1..2) {
+        write_hot_window(seed, 100).await;
+    }
+}
+
+#[tokio::test]
+async fn commits_without_a_pause_do_not_hold_up_a_rewrite() {
+    write_hot_window(seed(), u64::MAX).await;
+}
+
+async fn write_hot_window(seed: u64, discard_interval: u64) {
     let (device, mut random) = (Device::new(MIB, 1 << 30).await, Random::new(seed));
     let (bench, mut model) = (&device.bench, vec![1; MIB as usize]);
     device.write(0, MIB, 1).await.expect("write");
@@ -117,7 +127,7 @@ async fn a_hot_window_is_compacted_while_it_is_written_and_discarded() {
     let (is_done, mut most_rows) = (Cell::new(false), 0);
     let writes = async {
         for count in 1..=500_u64 {
-            let (at, len, byte) = match count % 100 {
+            let (at, len, byte) = match count % discard_interval {
                 0 => (random.below(2_000) * 512, 3 * 512, 0),
                 _ => (random.below(256) * BLOCK, BLOCK, 1 + (count % 250) as u8),
             };
