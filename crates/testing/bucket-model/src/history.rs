@@ -272,7 +272,7 @@ impl World {
             Theme::Usual | Theme::Mixed => Ok(()),
         };
         self.check_names().and(played)?;
-        self.await_current().await?;
+        self.await_winner().await?;
         self.objects.0.lock().fault_percent = faults;
         self.check().await
     }

@@ -146,6 +146,38 @@ impl World {
         Ok(())
     }
 
+    /// As [`World::await_current`]. If this installation turns out to have lost the same turn as the loser, one of them must take
+    /// the prefix without an order, and the history continues as that one.
+    pub(super) async fn await_winner(&mut self) -> anyhow::Result<()> {
+        let refusal = async {
+            while self.state() != BucketState::Refused {
+                self.service.clock.sleep(SECOND / 10).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            current = self.await_current() => return current,
+            () = refusal, if self.loser.is_some() => {}
+        }
+        let points = verdict::points(&self.objects.frozen()).await?;
+        let latest = points.first().context("there is no root")?.latest_generation().await?;
+        let own = verdict::look_up(&self.rows(), namespace::bucket_counters())?.generation;
+        ensure!(latest == own, "the loser has taken the prefix from a running owner");
+
+        let (mut other, began) = (*self.loser.take().context("there is no loser")?, Instant::now());
+        let owns = |world: &World| world.leader.driver.offload().ownership == Ownership::Owned;
+        while owns(self) == owns(&other) {
+            ensure!(began.elapsed() < PATIENCE, "both installations have lost, and neither continues");
+            self.pass(SECOND).await?;
+        }
+        if owns(&other) {
+            std::mem::swap(self, &mut other);
+        }
+        self.objects.count("turns that both have lost", 1);
+        self.keep_loser(other);
+        self.await_current().await
+    }
+
     /// Waits until this installation owns the prefix, and orders a takeover whenever it is refused.
     async fn insist(&mut self) -> anyhow::Result<()> {
         self.calm();
