@@ -46,11 +46,18 @@ fn a_working_set_is_hot_at_work_and_never_cold() {
     for seed in histories(0..200) {
         let (mut random, mut scan) = (Random::new(seed), nightly());
         let is_work = |day: u64, hour: u64| day % 7 < 5 && (9..17).contains(&hour);
-        let hours =
-            weeks(|day, hour| is_work(day, hour) && random.percent(80) || seed % 2 == 0 && scan(day, hour));
+        let mut reads = [0; 56 * 24];
+        let hours = weeks(|day, hour| {
+            let is_read = is_work(day, hour) && random.percent(80) || seed % 2 == 0 && scan(day, hour);
+            reads[(day * 24 + hour) as usize] += u32::from(is_read);
+            is_read
+        });
         assert_eq!(moves(&hours), 0, "seed {seed}");
-        let afternoons = (0..56).filter(|day| is_work(*day, 15)).map(|day| hours[day as usize * 24 + 15]);
-        assert!(afternoons.into_iter().all(|temperature| temperature == Hot), "seed {seed}");
+        // An hour may be idle by chance, and the data is then rightly only warm.
+        let afternoons = (0..56).map(|day| day * 24 + 15);
+        let busy: Vec<usize> =
+            afternoons.filter(|at| reads[at - 3..=*at].iter().all(|reads| *reads >= 2)).collect();
+        assert!(busy.len() > 30 && busy.iter().all(|at| hours[*at] == Hot), "seed {seed}");
     }
 }
 
