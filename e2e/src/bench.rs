@@ -163,7 +163,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         );
         return Ok(());
     }
-    tooling::build::release()?;
+    tooling::build::pinned_release()?;
+    let _turn = tooling::turn::take(tooling::turn::Need::Machine, "bench")?;
     let dir = match &args.dir {
         Some(dir) => dir.clone(),
         None => crate::harness::scratch::empty("bench")?,

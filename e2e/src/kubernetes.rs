@@ -118,7 +118,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
                 .clone()
                 .or_else(from_environment)
                 .context("name a cluster: --kubeconfig FILE, or KUBECONFIG")?;
-            let tally = checks::run(&Cluster::new(&kubeconfig)?, image, names)?;
+            let cluster = Cluster::new(&kubeconfig)?;
+            let _turn = tooling::turn::take(tooling::turn::Need::Suite, "e2e run")?;
+            let tally = checks::run(&cluster, image, names)?;
             println!("{tally}");
             ensure!(tally.failed.is_empty(), "{} tests failed", tally.failed.len());
             Ok(())

@@ -17,6 +17,7 @@ mod system;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use tooling::turn::{self, Need};
 
 #[derive(Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask", max_term_width = 100)]
@@ -58,7 +59,9 @@ fn main() -> ExitCode {
         Command::Crash(args) => system::crash::run(&args),
         Command::Takeover(args) => system::takeover::run(&args),
         Command::Cluster(args) => harness::cluster::run(&args),
-        Command::Coherence(args) => system::coherence::run(&args),
+        Command::Coherence(args) => {
+            turn::take(Need::Suite, "coherence").and_then(|_turn| system::coherence::run(&args))
+        }
         Command::E2e(args) => kubernetes::run(&args),
         Command::Bench(args) => bench::run(&args),
     };

@@ -4,6 +4,7 @@ use anyhow::{Context, ensure};
 use tooling::shell;
 use tooling::suite::Tier;
 use tooling::tally::{Tally, counts};
+use tooling::turn::{self, Need};
 
 use crate::dev_build;
 use crate::test::{Timings, unit};
@@ -55,6 +56,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     timings.step("lints", || shell::run(&mut dev_build::clippy(&packages)))?;
     let programs = timings.step("build", || dev_build::tests(&packages))?;
     println!("property tests use seed {}", args.seed);
+    let _turn = turn::take(Need::Suite, &format!("the check of {}", packages.join(" ")))?;
     let mut tallies = Vec::new();
     for program in programs {
         tallies.push(timings.step(&format!("tests of {}", program.name()), || {

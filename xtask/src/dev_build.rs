@@ -1,17 +1,18 @@
 //! Builds in the dev profile. They all enable the same dependency features, so that they share their artifacts.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use cargo_metadata::{Message, MetadataCommand};
-use tooling::{shell, tree};
+use cargo_metadata::{DependencyKind, Message, MetadataCommand, Package};
+use tooling::{pin, shell, tree};
 
 /// Selecting this package enables the dependency features of the whole workspace.
 pub const FEATURE_SET: &str = "feature-set";
 
 /// Seconds after which a test program hangs: well above what the slowest one takes on a busy machine.
-const TIME_MAX: &str = "600";
+const TIME_MAX: u64 = 600;
 
 /// A crate of the workspace.
 pub struct Crate {
@@ -21,6 +22,12 @@ pub struct Crate {
     pub directory: String,
     /// Whether it has a target with tests.
     pub has_tests: bool,
+    /// Its directory, relative to the root.
+    pub path: PathBuf,
+    /// The packages that it is built from.
+    pub dependencies: BTreeSet<String>,
+    /// The packages that its tests add.
+    pub test_dependencies: BTreeSet<String>,
 }
 
 impl Crate {
@@ -34,15 +41,22 @@ impl Crate {
 pub fn crates() -> anyhow::Result<Vec<Crate>> {
     let metadata =
         MetadataCommand::new().current_dir(tree::root()).no_deps().exec().context("list the crates")?;
-    let crates = metadata.packages.iter().map(|package| Crate {
-        package: package.name.to_string(),
-        directory: package
-            .manifest_path
-            .parent()
-            .and_then(|path| path.file_name())
-            .unwrap_or_default()
-            .to_owned(),
-        has_tests: package.targets.iter().any(|target| target.test),
+    let dependencies = |package: &Package, of_tests: bool| {
+        let all = package.dependencies.iter();
+        all.filter(|one| (one.kind == DependencyKind::Development) == of_tests)
+            .map(|one| one.name.clone())
+            .collect()
+    };
+    let crates = metadata.packages.iter().filter_map(|package| {
+        let path = package.manifest_path.parent()?.strip_prefix(&metadata.workspace_root).ok()?;
+        Some(Crate {
+            package: package.name.to_string(),
+            directory: path.file_name()?.to_owned(),
+            has_tests: package.targets.iter().any(|target| target.test),
+            path: path.into(),
+            dependencies: dependencies(package, false),
+            test_dependencies: dependencies(package, true),
+        })
     });
     Ok(crates.collect())
 }
@@ -90,16 +104,18 @@ fn has_example(source: &str) -> bool {
     fences.step_by(2).any(|language| language != "text")
 }
 
-/// Where the build puts the binary with this name.
-pub fn path(binary: &str) -> PathBuf {
-    tree::target().join("debug").join(binary)
+/// The binary with this name, as this process first built it.
+pub fn path(binary: &str) -> anyhow::Result<PathBuf> {
+    pin::program(&tree::target().join("debug").join(binary))
 }
 
-/// Builds the binary of a package and returns its path.
+/// Builds the binary of a package and returns its [`path`].
 pub fn program(package: &str) -> anyhow::Result<PathBuf> {
+    let mut build = cargo("build", &[package]);
+    let _turn = shell::turn_for(&build)?;
     // There are no examples, but asking for them makes cargo resolve the dev-dependencies of the feature set.
-    shell::read(cargo("build", &[package]).args(["--bins", "--examples"]))?;
-    Ok(path(package))
+    shell::read(build.args(["--bins", "--examples"]))?;
+    path(package)
 }
 
 /// A test program that has been built.
@@ -108,8 +124,12 @@ pub struct TestProgram {
     pub of_crate: String,
     /// What the names of its tests start with inside the crate: `it::` for `tests/it.rs`, nothing for unit tests.
     pub prefix: String,
+    /// The seconds after which it is ended.
+    pub time_max: u64,
     path: PathBuf,
     directory: PathBuf,
+    /// The variables `CARGO_BIN_EXE_*`, with the binaries of the same build.
+    binaries: Vec<(String, PathBuf)>,
 }
 
 impl TestProgram {
@@ -126,8 +146,12 @@ impl TestProgram {
     /// Like [`TestProgram::command`], with the command line of an emulator before the program.
     pub fn command_under(&self, emulator: &[&str]) -> Command {
         let mut command = Command::new("timeout");
-        command.args(["--foreground", "--kill-after=10", TIME_MAX]).args(emulator).arg(&self.path);
+        command
+            .args(["--foreground", "--kill-after=10", &self.time_max.to_string()])
+            .args(emulator)
+            .arg(&self.path);
         command.current_dir(&self.directory).env("CARGO_MANIFEST_DIR", &self.directory);
+        command.envs(self.binaries.clone());
         command
     }
 
@@ -150,22 +174,31 @@ pub fn tests(packages: &[&str]) -> anyhow::Result<Vec<TestProgram>> {
 
 /// Like [`tests`], for the packages that a `cargo build` command selects.
 pub fn build_tests(mut build: Command) -> anyhow::Result<Vec<TestProgram>> {
+    let _turn = shell::turn_for(&build)?;
     let output =
         shell::output(build.args(["--bins", "--tests", "--message-format=json-render-diagnostics"]))?;
     ensure!(output.status.success(), "the build failed:\n{}", String::from_utf8_lossy(&output.stderr));
-    let mut programs = Vec::new();
+    let (mut programs, mut binaries) = (Vec::new(), Vec::new());
     for message in Message::parse_stream(&output.stdout[..]) {
         let Message::CompilerArtifact(artifact) = message.context("parse cargo's output")? else { continue };
-        let Some(path) = artifact.executable.filter(|_| artifact.profile.test) else { continue };
+        let Some(path) = artifact.executable else { continue };
+        let path = pin::program(path.as_std_path())?;
+        if !artifact.profile.test {
+            binaries.push((format!("CARGO_BIN_EXE_{}", artifact.target.name), path));
+            continue;
+        }
         let directory = artifact.manifest_path.parent().context("a manifest has no directory")?;
         let target = artifact.target.name.replace('-', "_");
         programs.push(TestProgram {
             of_crate: directory.file_name().unwrap_or_default().replace('-', "_"),
             prefix: if artifact.target.is_test() { format!("{target}::") } else { String::new() },
-            path: path.into(),
+            path,
             directory: directory.into(),
+            binaries: Vec::new(),
+            time_max: TIME_MAX,
         });
     }
+    programs.iter_mut().for_each(|program| program.binaries.clone_from(&binaries));
     programs.sort_by_key(TestProgram::name);
     Ok(programs)
 }

@@ -2,11 +2,12 @@
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Context;
-use tooling::shell;
 use tooling::suite::Suite;
+use tooling::{pin, shell, tree};
 
 use crate::dev_build;
 
@@ -19,15 +20,21 @@ pub struct Forwarded {
     args: Vec<OsString>,
 }
 
+/// Builds the program. Some of its tests expect `xtask` beside it.
+fn build() -> anyhow::Result<PathBuf> {
+    pin::this_program(&tree::target().join("debug/xtask"))?;
+    dev_build::program("e2e")
+}
+
 /// Builds the program and replaces this process with it.
 pub fn forward(subcommand: &str, args: &Forwarded) -> anyhow::Result<()> {
-    let program = dev_build::program("e2e")?;
+    let program = build()?;
     Err(Command::new(&program).arg(subcommand).args(&args.args).exec())
         .with_context(|| format!("start {}", program.display()))
 }
 
 /// Builds the program and asks it for the system test suites.
 pub fn suites() -> anyhow::Result<Vec<Suite>> {
-    let list = shell::read(Command::new(dev_build::program("e2e")?).arg("suites"))?;
+    let list = shell::read(Command::new(build()?).arg("suites"))?;
     serde_json::from_str(&list).context("parse the list of suites")
 }

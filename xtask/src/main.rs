@@ -47,6 +47,8 @@ enum Command {
     Fix,
     /// Lower the recorded counts of untyped errors to what the crates have now.
     ErrorCounts,
+    /// Enter the times of your test runs into the table from which the shards are planned.
+    Durations(test::durations::Args),
     /// Crash the store, the Raft log and the state machine in simulation.
     Sim(sim::Args),
     /// Cut the power under a real mount or kill it, then verify every acknowledged byte.
@@ -80,6 +82,7 @@ fn main() -> ExitCode {
         Command::Verify(args) => verify::run(&args),
         Command::Fix => fix::run(),
         Command::ErrorCounts => verify::lower_counts(),
+        Command::Durations(args) => test::durations::update(&args),
         Command::Sim(args) => sim::run(&args),
         Command::Crash(args) => e2e::forward("crash", &args),
         Command::Takeover(args) => e2e::forward("takeover", &args),
@@ -93,6 +96,7 @@ fn main() -> ExitCode {
         Command::Manifests => manifests::run(),
         Command::Docs => docs::run(),
     };
+    tooling::pin::remove_all();
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

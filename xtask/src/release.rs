@@ -23,7 +23,8 @@ use tooling::{shell, tree};
 
 use self::binary::Binary;
 use self::publish::{Registry, Signer};
-use self::source::Source;
+pub use self::source::Source;
+use crate::test::results::Results;
 use crate::{dist, licenses};
 
 /// The file with the checksums of all others.
@@ -56,7 +57,7 @@ pub struct Args {
     /// Leave out the source code of the images' Debian packages. You need it to give the images to others.
     #[arg(long)]
     no_sources: bool,
-    /// Sign or push even if the checkout has uncommitted files, or a binary is older than the last commit.
+    /// Sign or push even if the checkout has uncommitted files, a binary is older than the last commit, or the full tier has not passed.
     #[arg(long)]
     trial: bool,
 }
@@ -76,6 +77,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let source = Source::of(tree::root())?;
     if (args.push || args.key.is_some()) && !args.trial {
         source.check(&args.binary)?;
+        Results::of(&source.revision()).check().context(
+            "this commit has not passed the full tier without skips; run `cargo xtask test --full`, or pass --trial",
+        )?;
     }
     let revision = source.revision();
     let helm = publish::helm()?;

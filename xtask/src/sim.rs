@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use tooling::shell;
+use tooling::turn::{self, Need};
 
 use crate::dev_build;
 
@@ -73,13 +74,14 @@ impl Args {
 /// Builds the simulation and runs it.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     dev_build::program("sim")?;
-    shell::run(&mut command(args))
+    let _turn = turn::take(Need::Suite, "sim")?;
+    shell::run(&mut command(args)?)
 }
 
-/// The simulation as the last build of it or of the tests has left it, in their profile: its assertions stay on, and a
+/// The simulation as this process has built it, in the profile of the tests: its assertions stay on, and a
 /// panic that a planted bug causes is caught, where a release would abort.
-pub fn command(args: &Args) -> Command {
-    let mut command = Command::new(dev_build::path("sim"));
+pub fn command(args: &Args) -> anyhow::Result<Command> {
+    let mut command = Command::new(dev_build::path("sim")?);
     command.args(["--points", &args.points.to_string(), "--seed", &args.seed.to_string()]);
     if let Some(component) = &args.component {
         command.args(["--component", component]);
@@ -93,5 +95,5 @@ pub fn command(args: &Args) -> Command {
     if let Some(nodes) = args.nodes {
         command.args(["--nodes", &nodes.to_string()]);
     }
-    command
+    Ok(command)
 }

@@ -3,14 +3,19 @@
 //! | module | has |
 //! |---|---|
 //! | `catalog`, `select` | all suites; those that the command line asks for |
+//! | `shards`, `changed`, `durations` | the parts of the full tier; the suites that a change can affect; the times that both plan with |
 //! | `schedule` | runs two suites at a time |
 //! | `unit`, `simulation`, `system`, `arm64` | how each kind of suite is run |
-//! | `timings` | the time of each build and suite |
+//! | `timings`, `results` | the time of each build and suite; the results that a release requires |
 
 mod arm64;
 pub mod catalog;
+pub mod changed;
+pub mod durations;
+pub mod results;
 mod schedule;
 mod select;
+mod shards;
 mod simulation;
 mod system;
 mod timings;
@@ -18,17 +23,22 @@ pub mod unit;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use parking_lot::Mutex;
-use tooling::suite::Tier;
+use tooling::suite::{Suite, Tier};
 use tooling::tally::{Tally, counts};
-use tooling::{build, setup, shell, tree};
+use tooling::{build, setup, shell, tree, turn};
 
 use self::catalog::Kind;
+use self::durations::Durations;
+use self::results::Results;
 use self::select::Selected;
+use self::shards::Shard;
 pub use self::timings::Timings;
 use crate::dev_build::{self, TestProgram};
+use crate::release::Source;
 use crate::verify;
 
 /// The free space that a run needs in addition to the build.
@@ -57,6 +67,22 @@ pub struct Args {
     #[arg(long)]
     pub long: bool,
 
+    /// Run what the changes since the main branch, or since COMMIT, can affect. With --full, leave nothing out for time.
+    #[arg(long, value_name = "COMMIT", require_equals = true, conflicts_with_all = ["names", "only"])]
+    pub changed: Option<Option<String>>,
+
+    /// Run one shard of the full tier, which takes at most 15 minutes after its builds.
+    #[arg(long, value_name = "K/N", value_parser = Shard::parse, conflicts_with_all = ["names", "only", "long", "changed"])]
+    pub shard: Option<Shard>,
+
+    /// List the shards of the full tier.
+    #[arg(long, conflicts_with_all = ["names", "only", "long", "changed", "shard"])]
+    pub shards: bool,
+
+    /// Fail if a test is skipped.
+    #[arg(long)]
+    pub no_skips: bool,
+
     /// The seed of all random choices, or `new` for a random seed.
     #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
     pub seed: u64,
@@ -65,14 +91,14 @@ pub struct Args {
     #[arg(long)]
     pub list: bool,
 
-    /// Run this many suites at a time. With 1, output appears while a suite runs.
+    /// Run this many suites at a time, but at most 2. With 1, output appears while a suite runs.
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
     pub jobs: u8,
 }
 
 impl Args {
     fn tier(&self) -> Tier {
-        match (self.long, self.full) {
+        match (self.long, self.full || self.shard.is_some()) {
             (true, _) => Tier::Long,
             (_, true) => Tier::Full,
             _ => Tier::Gate,
@@ -94,6 +120,7 @@ impl Args {
 struct Run<'a> {
     args: &'a Args,
     programs: Vec<TestProgram>,
+    arm64_programs: Vec<TestProgram>,
     /// The `holdfast` binary that system tests use.
     binary: PathBuf,
     /// Only one suite runs at a time, so it may print directly.
@@ -102,26 +129,37 @@ struct Run<'a> {
 
 /// Runs the selected suites. A suite that fails does not stop the others.
 pub fn run(args: &Args) -> anyhow::Result<()> {
+    if args.shards {
+        shards::print(catalog::load()?, &Durations::load()?);
+        return Ok(());
+    }
     let mut timings = Timings::start();
-    let is_whole_tier = args.names.is_empty() && args.only.is_empty();
+    let is_whole_tier =
+        args.names.is_empty() && args.only.is_empty() && args.shard.is_none() && args.changed.is_none();
     if is_whole_tier && !args.list {
         setup::check_machine()?;
     }
     let catalog = timings.step("build of the system tests", catalog::load)?;
-    let selected = select::select(&catalog, args)?;
+    let selected = select::select(catalog, args)?;
     if args.list {
         selected.iter().for_each(|one| println!("{:<28} {:?}", one.entry.suite.name, one.entry.suite.tier));
         return Ok(());
     }
     println!("random choices use seed {}", args.seed);
+    let kept = (args.tier() >= Tier::Full).then(|| results_of_commit(catalog)).transpose()?;
     let run = prepare(args, &selected, &mut timings)?;
 
     let shared = Mutex::new((timings, Vec::new()));
     let run_one = |one: &Selected<'_>| {
-        let (name, began) = (&one.entry.suite.name, std::time::Instant::now());
+        let (name, began) = (&one.entry.suite.name, Instant::now());
         let (mut tally, mut output) = (Tally::default(), String::new());
         if let Err(error) = run_suite(&run, one, &mut tally, &mut output) {
             output.push_str(&format!("{name}: {error:#}\n"));
+            tally.fail("the suite", format!("{error:#}"));
+        }
+        if one.tests.is_empty()
+            && let Err(error) = record(args, kept.as_ref(), &one.entry.suite, &tally, began.elapsed())
+        {
             tally.fail("the suite", format!("{error:#}"));
         }
         let (timings, results) = &mut *shared.lock();
@@ -138,15 +176,38 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         || {
             schedule::run(
                 &foreground,
-                usize::from(args.jobs),
+                usize::from(args.jobs).min(turn::SUITES_MAX),
                 |one| one.entry.suite.exclusive,
+                |one| turn::take(one.entry.suite.need(), &one.entry.suite.name),
                 |one| run_one(one),
             )
         },
-    );
+    )?;
     let (timings, results) = shared.into_inner();
     timings.print();
-    conclude(args, &catalog, &results, is_whole_tier)
+    conclude(args, catalog, &results, is_whole_tier)
+}
+
+/// Where a run of the full tier keeps its results.
+fn results_of_commit(catalog: &[catalog::Entry]) -> anyhow::Result<Results> {
+    let results = Results::of(&Source::of(tree::root())?.revision());
+    let of_tier = catalog.iter().filter(|entry| entry.suite.tier <= Tier::Full);
+    results.expect_suites(&of_tier.map(|entry| entry.suite.name.as_str()).collect::<Vec<_>>())?;
+    Ok(results)
+}
+
+/// Keeps the time and the result of a whole suite.
+fn record(
+    args: &Args,
+    kept: Option<&Results>,
+    suite: &Suite,
+    tally: &Tally,
+    took: Duration,
+) -> anyhow::Result<()> {
+    if tally.is_complete() && suite.tier <= Tier::Full {
+        durations::record(&suite.name, args.tier(), took)?;
+    }
+    kept.map_or(Ok(()), |kept| kept.record(&suite.name, tally))
 }
 
 /// Installs and builds what the selected suites need.
@@ -166,21 +227,35 @@ fn prepare<'a>(args: &'a Args, selected: &[Selected<'_>], timings: &mut Timings)
 
     let packages: Vec<&str> = selected.iter().filter_map(|one| one.entry.package()).collect();
     let mut programs = Vec::new();
-    if needs(Kind::DocTests) {
+    if needs(Kind::DocTests)
+        || selected.iter().any(|one| one.entry.kind == Kind::Verify && one.tests.is_empty())
+    {
         programs = timings.step("build of the workspace", || dev_build::tests(&[]))?;
     } else if !packages.is_empty() {
         programs = timings.step("build of the unit tests", || dev_build::tests(&packages))?;
     }
+    // The later tiers play 10 and 100 times as many histories.
+    let patience = match args.tier() {
+        Tier::Gate | Tier::Smoke => 1,
+        Tier::Full => 2,
+        Tier::Long => 20,
+    };
+    programs.iter_mut().for_each(|program| program.time_max *= patience);
     if needs(Kind::Simulation) {
         timings.step("build of the simulator", || dev_build::program("sim"))?;
     }
+    let mut arm64_programs = Vec::new();
+    if needs(Kind::Arm64) {
+        arm64_programs = timings.step("build for arm64", arm64::build)?;
+    }
     let mut binary = tree::holdfast();
     if !system.is_empty() && (is_release || is_given) {
-        timings.step("build of the release binary", build::release)?;
+        timings.step("build of the release binary", build::pinned_release)?;
+        binary = tree::holdfast();
     } else if !system.is_empty() {
         binary = timings.step("build of the dev binary", || dev_build::program("holdfast"))?;
     }
-    Ok(Run { args, programs, binary, is_serial: args.jobs == 1 || selected.len() == 1 })
+    Ok(Run { args, programs, arm64_programs, binary, is_serial: args.jobs == 1 || selected.len() == 1 })
 }
 
 /// A disk that fills up during the run causes misleading failures.
@@ -238,9 +313,17 @@ fn conclude(
     let failed: usize = results.iter().map(|(_, tally)| tally.failed()).sum();
     println!("{}", counts(results.iter().map(|(_, tally)| tally)));
     for (entry, tally) in results {
+        tally
+            .skipped
+            .iter()
+            .for_each(|(test, reason)| println!("SKIPPED {}: {test}: {reason}", entry.suite.name));
+    }
+    for (entry, tally) in results {
         print!("{}", tally.summary(&entry.suite.name, &args.flags()));
     }
     ensure!(failed == 0, "{failed} tests failed");
+    let skipped: usize = results.iter().map(|(_, tally)| tally.skipped.len()).sum();
+    ensure!(skipped == 0 || !args.no_skips, "{skipped} tests were skipped, which --no-skips refuses");
     if is_whole_tier {
         // The guards that the documentation names must have run, unless they belong to a later tier.
         let mut ran = BTreeSet::new();
@@ -282,6 +365,7 @@ mod tests {
     fn a_failed_test_is_repeated_with_the_same_tier_and_seed() {
         assert_eq!(args("--seed 7").flags(), "--seed 7");
         assert_eq!(args("--full --seed 7").flags(), "--full --seed 7");
+        assert_eq!(args("--shard 1/2 --seed 7").flags(), "--full --seed 7");
         assert_eq!(args("--long --full").flags(), "--long --seed 1");
     }
 }

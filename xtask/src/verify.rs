@@ -18,6 +18,7 @@ mod semantics;
 mod words;
 
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 use std::time::Instant;
 
 use anyhow::{bail, ensure};
@@ -27,6 +28,7 @@ use tooling::suite::Tier;
 pub use self::messages::lower_counts;
 use crate::dev_build;
 use crate::test::catalog::{self, Kind};
+use crate::test::changed;
 
 /// Arguments of `verify`.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -59,6 +61,7 @@ const CHECKS: &[Check] = &[
     ("lints", lints),
     ("invariants", invariants_guarded),
     ("semantics", semantics_guarded),
+    ("areas", || Ok(changed::unknown_suites(catalog::load()?))),
 ];
 
 /// Runs the checks and prints everything that is wrong, which makes it an error.
@@ -138,7 +141,12 @@ struct Guards {
     of_gate: BTreeSet<String>,
 }
 
-fn all_guards() -> anyhow::Result<Guards> {
+/// Suites may be running meanwhile. The build does not disturb them, because their programs are pinned.
+fn all_guards() -> anyhow::Result<&'static Guards> {
+    static GUARDS: OnceLock<Guards> = OnceLock::new();
+    if let Some(guards) = GUARDS.get() {
+        return Ok(guards);
+    }
     let programs = dev_build::tests(&[])?;
     let mut guards = Guards::default();
     for entry in catalog::load()? {
@@ -154,5 +162,5 @@ fn all_guards() -> anyhow::Result<Guards> {
         }
         guards.all.extend(entry.guards(&tests));
     }
-    Ok(guards)
+    Ok(GUARDS.get_or_init(|| guards))
 }

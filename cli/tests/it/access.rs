@@ -14,7 +14,9 @@ use store::PutError;
 use types::{SessionId, VolumeId};
 
 fn holdfast(dir: &Path, args: &str) -> Process {
-    let mut process = Process::new(env!("CARGO_BIN_EXE_holdfast"));
+    // `cargo xtask` names a link that no other build replaces.
+    let binary = std::env::var_os("CARGO_BIN_EXE_holdfast");
+    let mut process = Process::new(binary.unwrap_or_else(|| env!("CARGO_BIN_EXE_holdfast").into()));
     process.current_dir(dir).args(args.split(' ')).stdin(Stdio::null());
     process
 }

@@ -34,10 +34,7 @@ pub fn release(tally: &mut Tally) -> anyhow::Result<()> {
 
 /// Runs the check `release-upgrade`, if there is a binary of the previous release.
 pub fn release_upgrade(tally: &mut Tally) -> anyhow::Result<()> {
-    if std::env::var_os("HOLDFAST_OLD_BINARY").is_none() {
-        println!("cluster: skipped the upgrade to a release: set HOLDFAST_OLD_BINARY");
-        return Ok(());
-    }
+    setup::given("HOLDFAST_OLD_BINARY", "a binary of the previous release")?;
     run(tally, &Up { empty: true, ..lab(3) }, &["release-upgrade"])
 }
 

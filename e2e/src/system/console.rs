@@ -74,6 +74,7 @@ pub fn guards(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 
 /// Runs the scripts in `e2e/browser`, which leave screenshots in `target/console`.
 pub fn browser(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    tooling::setup::require("npm")?;
     let packages = tree::target().join("tools/browser");
     let mut npm = shell::program("npm");
     npm.args([

@@ -74,7 +74,8 @@ impl Args {
 /// Builds the program and crashes it.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     ensure!(rustix::process::geteuid().is_root(), "crashes need loop devices and mounts: run this as root");
-    tooling::build::release()?;
+    tooling::build::pinned_release()?;
+    let _turn = tooling::turn::take(tooling::turn::Need::Suite, "crash")?;
     let mut tally = Tally::default();
     run_built(args, &mut tally)?;
     println!("{} passed, {} failed", tally.passed, tally.failed());

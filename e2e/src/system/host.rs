@@ -26,7 +26,7 @@ pub fn filesystems(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 
 /// Upgrades from the last release, rolls back, and upgrades again while the agent is gone.
 pub fn rollback(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let Some(old) = super::nodes::upgrade::old_binary(run, STAGE)? else { return Ok(()) };
+    let old = super::nodes::upgrade::old_binary(run)?;
     tally.test(STAGE, "an upgrade can be rolled back within its window", || {
         on_machine(run, "rollback", |machine| {
             machine.run(&format!("ln -s '{}' /run/bin/old-holdfast", old.display()))?;

@@ -86,14 +86,11 @@ pub fn clients(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 
 /// ceph/s3-tests, which no package registry has.
 pub fn conformance(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let Some(checkout) = std::env::var_os(S3_TESTS) else {
-        println!("s3: skipped ceph/s3-tests: set {S3_TESTS} to a checkout of it");
-        return Ok(());
-    };
+    let checkout = setup::given(S3_TESTS, "a checkout of ceph/s3-tests")?;
     let packages = setup::python_packages(&[BOTO3, "pytest", "isodate", "munch", "pytz", "requests"])?;
     let mut rig = Rig::start(run, "conformance", false)?;
     rig.set("PYTHONPATH", packages.display());
-    rig.set(S3_TESTS, fs::canonicalize(checkout).with_context(|| format!("find {S3_TESTS}"))?.display());
+    rig.set(S3_TESTS, checkout.display());
     rig.test(tally, &["s3 tests"]);
     Ok(())
 }

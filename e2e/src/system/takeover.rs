@@ -75,7 +75,8 @@ const MOMENT_MAX_MS: u64 = 600;
 pub fn run(args: &Args) -> anyhow::Result<()> {
     ensure!(rustix::process::geteuid().is_root(), "this needs mounts: run it as root");
     setup::run(&["takeover"])?;
-    tooling::build::release()?;
+    tooling::build::pinned_release()?;
+    let _turn = tooling::turn::take(tooling::turn::Need::AllSuites, "takeover")?;
     let mut tally = Tally::default();
     run_built(args, &mut tally)?;
     println!("{} passed", tally.passed);

@@ -12,7 +12,7 @@ use test_support::settings;
 use tooling::image::{Architecture, cross};
 use tooling::suite::{Suite, Tier};
 use tooling::tally::Tally;
-use tooling::{shell, tree};
+use tooling::{pin, shell, tree};
 
 use super::{Run, Selected, unit};
 use crate::dev_build::{self, TestProgram};
@@ -45,9 +45,25 @@ const NEON_TEST: &str =
 /// The cases of a property test. Emulated code without optimization is slow.
 const CASES: &str = "10";
 
-/// The only suite of the stage. Its build uses all cores.
+/// The only suite of the stage. The emulated tests use all cores.
 pub fn suite() -> Suite {
     Suite { exclusive: true, ..Suite::new("arm64", Tier::Full) }
+}
+
+/// Builds the binary and returns the test programs, or none if a tool is missing.
+pub fn build() -> anyhow::Result<Vec<TestProgram>> {
+    if check_tools().is_err() {
+        return Ok(Vec::new());
+    }
+    let mut build = cross_build(&["holdfast"]);
+    let _turn = shell::turn_for(&build)?;
+    shell::read(build.args(["--bins", "--examples"]))?;
+    pinned_binary()?;
+    dev_build::build_tests(cross_build(&TESTS.map(|(package, _)| package)))
+}
+
+fn pinned_binary() -> anyhow::Result<PathBuf> {
+    pin::program(&tree::target().join(ARM64.target()).join("debug/holdfast"))
 }
 
 /// Runs the suite, or skips it if a tool is missing.
@@ -57,11 +73,8 @@ pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut St
         tally.skip("arm64", reason.to_string());
         return Ok(());
     }
-    println!("== building for arm64");
-    shell::read(cross_build(&["holdfast"]).args(["--bins", "--examples"]))?;
-    let programs = dev_build::build_tests(cross_build(&TESTS.map(|(package, _)| package)))?;
     for (package, prefixes) in TESTS {
-        let program = programs.iter().find(|program| program.name() == package.replace('-', "_"));
+        let program = run.arm64_programs.iter().find(|program| program.name() == package.replace('-', "_"));
         let program = program.with_context(|| format!("{package} has no unit tests"))?;
         let mut command = program.command_under(&EMULATOR);
         command.env(settings::SEED_VARIABLE, run.args.seed.to_string()).env(settings::CASES_VARIABLE, CASES);
@@ -126,7 +139,7 @@ fn check_archive(archive: &Path) -> anyhow::Result<()> {
     shell::read(shell::program("tar").arg("-xJf").arg(archive).arg("-C").arg(scratch.path()))?;
     let directories = data_directories(scratch.path()).context("list the unpacked files")?;
     ensure!(!directories.is_empty(), "the archive has no data directory");
-    let binary = tree::target().join(ARM64.target()).join("debug/holdfast");
+    let binary = pinned_binary()?;
     for directory in directories {
         let mut fsck = Command::new(EMULATOR[0]);
         shell::read(fsck.args(&EMULATOR[1..]).arg(&binary).args(["fsck", "--data"]).arg(directory))?;

@@ -1,5 +1,7 @@
 //! All test suites: static checks, the tests of each crate, simulations and system tests.
 
+use std::sync::OnceLock;
+
 use tooling::suite::{Suite, Tier};
 
 use crate::dev_build::{self, TestProgram};
@@ -66,8 +68,12 @@ impl Entry {
     }
 }
 
-/// Returns the suites in the order in which they run. Builds the system tests to list theirs.
-pub fn load() -> anyhow::Result<Vec<Entry>> {
+/// Returns the suites in the order in which they run. The first call builds the system tests to list theirs.
+pub fn load() -> anyhow::Result<&'static [Entry]> {
+    static CATALOG: OnceLock<Vec<Entry>> = OnceLock::new();
+    if let Some(catalog) = CATALOG.get() {
+        return Ok(catalog);
+    }
     let gate = |name: &str| Suite::new(name, Tier::Gate);
     let mut suites = vec![(gate("verify"), Kind::Verify)];
     for found in dev_build::crates()?.into_iter().filter(|found| found.has_tests) {
@@ -75,8 +81,9 @@ pub fn load() -> anyhow::Result<Vec<Entry>> {
         suites.push((gate(&name), Kind::Unit { package: found.package }));
     }
     suites.push((gate("unit::documentation"), Kind::DocTests));
-    suites.extend(super::simulation::SUITES.map(|(name, tier)| (Suite::new(name, tier), Kind::Simulation)));
+    suites.extend(super::simulation::suites().map(|suite| (suite, Kind::Simulation)));
     suites.extend(e2e::suites()?.into_iter().map(|suite| (suite, Kind::System)));
     suites.push((super::arm64::suite(), Kind::Arm64));
-    Ok((1..).zip(suites).map(|(number, (suite, kind))| Entry { suite, kind, number }).collect())
+    let entries = (1..).zip(suites).map(|(number, (suite, kind))| Entry { suite, kind, number });
+    Ok(CATALOG.get_or_init(|| entries.collect()))
 }

@@ -1,9 +1,10 @@
-//! Selects suites and tests by tier and by name.
+//! Selects suites and tests by tier, shard, change or name.
 
 use anyhow::bail;
 
-use super::Args;
 use super::catalog::Entry;
+use super::durations::Durations;
+use super::{Args, changed};
 
 /// A suite to run.
 #[derive(Debug)]
@@ -15,6 +16,13 @@ pub struct Selected<'a> {
 
 /// The suites that `args` ask for, in the order of the catalog.
 pub fn select<'a>(catalog: &'a [Entry], args: &Args) -> anyhow::Result<Vec<Selected<'a>>> {
+    let whole = |entry| Selected { entry, tests: Vec::new() };
+    if let Some(shard) = args.shard {
+        return Ok(shard.suites(catalog, &Durations::load()?)?.into_iter().map(whole).collect());
+    }
+    if let Some(base) = &args.changed {
+        return Ok(changed::select(catalog, base.as_deref(), args.tier())?.into_iter().map(whole).collect());
+    }
     let mut names = args.names.clone();
     if args.part.is_empty() {
         names.extend(args.only.iter().cloned());
@@ -23,7 +31,7 @@ pub fn select<'a>(catalog: &'a [Entry], args: &Args) -> anyhow::Result<Vec<Selec
     }
     if names.is_empty() {
         let in_tier = catalog.iter().filter(|entry| entry.suite.tier <= args.tier());
-        return Ok(in_tier.map(|entry| Selected { entry, tests: Vec::new() }).collect());
+        return Ok(in_tier.map(whole).collect());
     }
     let mut matches = Vec::new();
     for name in &names {

@@ -4,8 +4,9 @@ use std::fs::{self, File};
 use std::process::Stdio;
 
 use anyhow::Context;
+use tooling::suite::Tier;
 use tooling::tally::Tally;
-use tooling::{shell, tree};
+use tooling::{shell, tree, turn};
 
 use super::{Run, Selected, isolated};
 use crate::dev_build;
@@ -14,15 +15,20 @@ use crate::dev_build;
 pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut String) -> anyhow::Result<()> {
     // A number instead of the name, because the paths of sockets below it must stay short.
     let scratch = tree::scratch()?.join(one.entry.number.to_string());
+    let lock = File::create(scratch.with_extension("lock")).context("create the suite's lock")?;
+    if lock.try_lock().is_err() {
+        eprintln!("== {} waits for another run of it in this checkout", one.entry.suite.name);
+        lock.lock().context("wait for the other run")?;
+    }
     let (report, log) = (scratch.with_extension("json"), scratch.with_extension("log"));
     fs::write(&report, "").context("create the report")?;
 
-    let mut command = shell::program(dev_build::path("e2e"));
+    let mut command = shell::program(dev_build::path("e2e")?);
     command.args(["suite", &one.entry.suite.name, "--seed", &run.args.seed.to_string()]).args(&one.tests);
     command
         .arg("--report")
         .arg(&report)
-        .args(run.args.full.then_some("--full"))
+        .args((run.args.tier() >= Tier::Full).then_some("--full"))
         .args(run.args.long.then_some("--long"));
     command.env(tree::BINARY_VARIABLE, &run.binary).env(tree::SCRATCH_VARIABLE, &scratch);
     // The tests must not depend on how full the machine is.
@@ -33,7 +39,7 @@ pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut St
     if !run.is_serial && !one.entry.suite.exclusive {
         command.stdout(file.try_clone()?).stderr(file);
     }
-    let status = command.stdin(Stdio::null()).status().context("start the suite")?;
+    let status = turn::share(&mut command).stdin(Stdio::null()).status().context("start the suite")?;
 
     output.push_str(&String::from_utf8_lossy(&fs::read(&log).context("read the log")?));
     let results = serde_json::from_slice(&fs::read(&report).context("read the report")?).ok();

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 
-use crate::{go_tools, shell};
+use crate::{go_tools, setup, shell};
 
 const COSIGN: &str = "3.0.4";
 const MINIO: &str = "2025.01.20.14.49.07";
@@ -16,22 +16,25 @@ pub const PROMETHEUS: &str = "2.34.0";
 
 /// Returns the path of `minio`.
 pub fn minio() -> anyhow::Result<PathBuf> {
-    let binaries = prebuilt(&format!("minio-{MINIO}"), &[format!("minio-server={MINIO}")])?;
-    Ok(binaries.context("cannot install MinIO from conda-forge; this test needs micromamba")?.join("minio"))
+    program("minio", "minio-server", MINIO)
 }
 
 /// Returns the path of `cosign`.
 pub fn cosign() -> anyhow::Result<PathBuf> {
-    let binaries = prebuilt(&format!("cosign-{COSIGN}"), &[format!("cosign={COSIGN}")])?;
-    Ok(binaries.context("cannot find cosign: install cosign 3, or micromamba")?.join("cosign"))
+    program("cosign", "cosign", COSIGN).context("cannot find cosign: install cosign 3, or micromamba")
 }
 
 /// Returns the path of a `prometheus` that discovers targets in Kubernetes, which Debian leaves out.
 pub fn prometheus() -> anyhow::Result<PathBuf> {
-    let binaries = prebuilt(&format!("prometheus-{PROMETHEUS}"), &[format!("prometheus={PROMETHEUS}")])?;
-    let binaries =
-        binaries.context("cannot install Prometheus from conda-forge; this test needs micromamba")?;
-    Ok(binaries.join("prometheus"))
+    program("prometheus", "prometheus", PROMETHEUS)
+}
+
+fn program(name: &str, package: &str, version: &str) -> anyhow::Result<PathBuf> {
+    if let Some(binaries) = prebuilt(&format!("{name}-{version}"), &[format!("{package}={version}")])? {
+        return Ok(binaries.join(name));
+    }
+    setup::require("micromamba")?;
+    bail!("cannot install {package} from conda-forge")
 }
 
 /// Installs packages into the cache once, and returns the directory of their binaries, or `None` if they are unavailable.

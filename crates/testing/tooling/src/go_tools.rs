@@ -1,11 +1,13 @@
 //! The programs of the lab, built from Go modules and kept outside of the checkout.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
 
+use crate::tally::Missing;
+use crate::turn::{self, Need};
 use crate::{shell, tree};
 
 /// A module below `e2e/tools`: each builds the programs that its go.mod names as tools.
@@ -92,9 +94,7 @@ impl Module {
         if built.exists() {
             return Ok(built);
         }
-        // One build at a time uses all cores and most of the memory.
-        let lock = File::create(cache()?.join("lock")).context("make the lock of the builds")?;
-        lock.lock().context("wait for another build")?;
+        let _turn = turn::take(Need::Build, &format!("the build of {}", self.name()))?;
         if built.exists() {
             return Ok(built);
         }
@@ -189,13 +189,11 @@ fn go_version(go_mod: &str) -> anyhow::Result<String> {
     let needed = go_mod.lines().find_map(|line| line.strip_prefix("go ")).context("go.mod names no Go")?;
     let found = match shell::output(Command::new("go").args(["env", "GOVERSION"])) {
         Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
-        _ => bail!(
-            "the lab is built with Go {needed} or newer, and there is no Go: install it from https://go.dev/dl"
-        ),
+        _ => bail!(Missing(format!("needs Go {needed} or newer, from https://go.dev/dl"))),
     };
     ensure!(
         new_enough(&found, needed),
-        "the lab is built with Go {needed} or newer, and this is {found}: install it from https://go.dev/dl"
+        Missing(format!("needs Go {needed} or newer instead of {found}, from https://go.dev/dl"))
     );
     Ok(found)
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 
+use crate::tally::Missing;
 use crate::{shell, tree};
 
 /// A Debian package, and files of which one shows that it is there.
@@ -170,6 +171,19 @@ pub fn python_packages(requirements: &[&str]) -> anyhow::Result<PathBuf> {
     Ok(dir)
 }
 
+/// Fails with [`Missing`] unless a program that the tests do not install is on the path.
+pub fn require(program: &str) -> anyhow::Result<()> {
+    let is_there = shell::output(shell::program(program).arg("--version")).is_ok();
+    ensure!(is_there, Missing(format!("needs {program}")));
+    Ok(())
+}
+
+/// The path of `what` in an environment variable. An unset variable is [`Missing`], but a wrong path is a failure.
+pub fn given(variable: &str, what: &str) -> anyhow::Result<PathBuf> {
+    let path = std::env::var_os(variable).ok_or_else(|| Missing(format!("needs {what} in {variable}")))?;
+    std::fs::canonicalize(path).with_context(|| format!("find {variable}"))
+}
+
 /// Checks that this machine can run tests with real mounts.
 pub fn check_machine() -> anyhow::Result<()> {
     ensure!(
@@ -222,7 +236,7 @@ pub fn packages(needed: &[Package]) -> anyhow::Result<()> {
     }
     println!("== packages: {}", missing.join(" "));
     if !Path::new("/usr/bin/apt-get").exists() {
-        bail!("install what these Debian packages hold, then run this again: {}", missing.join(" "));
+        bail!(Missing(format!("needs what these Debian packages hold: {}", missing.join(" "))));
     }
     shell::read(shell::program("apt-get").args(["update", "--quiet"]))
         .context("update the list of packages")?;

@@ -1,4 +1,4 @@
-//! Runs other programs: what they print is shown, or kept and shown only when they fail.
+//! Runs other programs: what they print is shown, or kept and shown only when they fail. A build waits for its turn.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -7,6 +7,7 @@ use std::process::{Command, Output, Stdio};
 use anyhow::{Context, bail};
 
 use crate::tree;
+use crate::turn::{self, Need, Turn};
 
 /// A command that starts in the root of the workspace.
 pub fn program(name: impl AsRef<OsStr>) -> Command {
@@ -30,9 +31,21 @@ pub fn shown(command: &Command) -> String {
         .join(" ")
 }
 
+/// Waits for a turn if the command compiles.
+pub fn turn_for(command: &Command) -> anyhow::Result<Option<Turn>> {
+    let line = shown(command);
+    match line.split(' ').collect::<Vec<_>>()[..] {
+        [tool @ ("cargo" | "go"), verb @ ("build" | "check" | "clippy" | "install" | "test"), ..] => {
+            turn::take(Need::Build, &format!("{tool} {verb}")).map(Some)
+        }
+        _ => Ok(None),
+    }
+}
+
 /// Runs with our own output; an exit other than 0 is an error.
 pub fn run(command: &mut Command) -> anyhow::Result<()> {
-    let status = command.status().with_context(|| format!("start `{}`", shown(command)))?;
+    let _turn = turn_for(command)?;
+    let status = turn::share(command).status().with_context(|| format!("start `{}`", shown(command)))?;
     if !status.success() {
         bail!("`{}` failed: {status}", shown(command));
     }
@@ -41,7 +54,8 @@ pub fn run(command: &mut Command) -> anyhow::Result<()> {
 
 /// Runs and keeps the output, whatever the exit.
 pub fn output(command: &mut Command) -> anyhow::Result<Output> {
-    command.stdin(Stdio::null()).output().with_context(|| format!("start `{}`", shown(command)))
+    let _turn = turn_for(command)?;
+    turn::share(command).stdin(Stdio::null()).output().with_context(|| format!("start `{}`", shown(command)))
 }
 
 /// Runs and returns standard output; an exit other than 0 is an error that carries all that was printed.

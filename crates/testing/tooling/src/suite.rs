@@ -5,6 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::turn::Need;
+
 /// When a suite runs. Each tier includes the tiers before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Tier {
@@ -12,7 +14,7 @@ pub enum Tier {
     Gate,
     /// `cargo xtask test --only cluster`: on every merge, after the gate.
     Smoke,
-    /// `cargo xtask test --full`: before a release.
+    /// `cargo xtask test --full`: every week, and before a release.
     Full,
     /// `cargo xtask test --long`: by choice.
     Long,
@@ -29,6 +31,8 @@ pub struct Suite {
     pub exclusive: bool,
     /// It measures speed or memory, so it always tests the release binary.
     pub needs_release: bool,
+    /// It compiles within its time limit, so it cannot wait for another build.
+    pub compiles: bool,
     /// Those of its tests that the documentation may name as guards.
     pub guards: Vec<String>,
 }
@@ -36,7 +40,23 @@ pub struct Suite {
 impl Suite {
     /// A suite that tests the dev binary and may run beside another suite.
     pub fn new(name: impl Into<String>, tier: Tier) -> Suite {
-        Suite { name: name.into(), tier, exclusive: false, needs_release: false, guards: Vec::new() }
+        Suite {
+            name: name.into(),
+            tier,
+            exclusive: false,
+            needs_release: false,
+            compiles: false,
+            guards: Vec::new(),
+        }
+    }
+
+    /// The turn that it waits for.
+    pub fn need(&self) -> Need {
+        match (self.exclusive, self.needs_release || self.compiles) {
+            (true, true) => Need::Machine,
+            (true, false) => Need::AllSuites,
+            (false, _) => Need::Suite,
+        }
     }
 
     /// The stage that the suite belongs to.

@@ -11,6 +11,18 @@ const LISTED_MAX: usize = 20;
 /// The most characters of an error that the summary shows.
 const ERROR_CHARS_MAX: usize = 300;
 
+/// The error of a test or suite that lacks a tool or a checkout, with what to do about it. It counts as a skip.
+#[derive(Debug)]
+pub struct Missing(pub String);
+
+impl std::fmt::Display for Missing {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Missing {}
+
 /// The results of a suite's tests.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Tally {
@@ -41,7 +53,7 @@ impl Tally {
         Tally { selected, ..Tally::default() }
     }
 
-    /// Runs one test if it is selected, and records and prints its result. Returns false if it failed.
+    /// Runs one test if it is selected, and records and prints its result. Returns false if it failed or was skipped.
     ///
     /// The test's name is `title` in lower case, with hyphens between the words.
     pub fn test(&mut self, stage: &str, title: &str, run: impl FnOnce() -> anyhow::Result<()>) -> bool {
@@ -74,6 +86,7 @@ impl Tally {
                 println!("{stage}: {name}: ok in {seconds:.1} s");
                 self.pass(name);
             }
+            Err(error) if self.skip_if_missing(stage, &name, error) => {}
             Err(error) => {
                 println!("{stage}: {name}: FAILED: {error:#}");
                 self.fail_named(name, format!("{error:#}"));
@@ -91,6 +104,19 @@ impl Tally {
     /// Records a test that could not run on this machine. Prints nothing.
     pub fn skip(&mut self, name: impl Into<String>, reason: impl Into<String>) {
         self.skipped.insert(name.into(), reason.into());
+    }
+
+    /// Records and prints a skip, and returns true, if the error is [`Missing`].
+    pub fn skip_if_missing(&mut self, stage: &str, name: &str, error: &anyhow::Error) -> bool {
+        let Some(Missing(reason)) = error.downcast_ref() else { return false };
+        println!("{stage}: {name}: skipped: {reason}");
+        self.skip(name, reason);
+        true
+    }
+
+    /// Whether no test failed or was skipped.
+    pub fn is_complete(&self) -> bool {
+        self.failures.is_empty() && self.skipped.is_empty()
     }
 
     /// Records a failure that only the whole suite can reproduce. Prints nothing.
@@ -175,7 +201,7 @@ fn one_line(error: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{ERROR_CHARS_MAX, LISTED_MAX, Tally, counts};
+    use super::{ERROR_CHARS_MAX, LISTED_MAX, Missing, Tally, counts};
     use anyhow::anyhow;
 
     #[test]
@@ -207,6 +233,14 @@ mod tests {
             counts([&tally, &tally]),
             "2 passed, 0 failed, 4 skipped (needs /dev/fuse: 2; needs root: 2)"
         );
+    }
+
+    #[test]
+    fn a_test_that_lacks_a_tool_neither_passes_nor_fails() {
+        let mut tally = Tally::default();
+        tally.test("s3", "a", || Err(anyhow!(Missing("needs Go".into())).context("start a server")));
+        assert_eq!(counts([&tally]), "0 passed, 0 failed, 1 skipped (needs Go: 1)");
+        assert!(!tally.is_complete());
     }
 
     #[test]

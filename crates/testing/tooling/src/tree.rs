@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use anyhow::Context;
 
@@ -56,9 +57,13 @@ fn scratch_of(target: &Path, id: u64, is_open: bool) -> PathBuf {
     }
 }
 
+/// Set by [`crate::build::pinned_release`].
+pub(crate) static PINNED_RELEASE: OnceLock<PathBuf> = OnceLock::new();
+
 /// The binary under test: the release build, unless [`BINARY_VARIABLE`] names another.
 pub fn holdfast() -> PathBuf {
-    std::env::var_os(BINARY_VARIABLE).map_or_else(|| target().join("release/holdfast"), PathBuf::from)
+    let given = std::env::var_os(BINARY_VARIABLE).map(PathBuf::from);
+    given.or_else(|| PINNED_RELEASE.get().cloned()).unwrap_or_else(|| target().join("release/holdfast"))
 }
 
 /// Paths, relative to the root, of every file that is tracked or could be (neither ignored nor deleted), sorted.

@@ -51,14 +51,9 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         }
     }
     lab.down()?;
-    match std::env::var_os("HOLDFAST_OLD_BINARY") {
-        Some(old) => {
-            _ = tally.test("doctor", "an unfinished upgrade is named", || {
-                upgrade(&dir, &fs::canonicalize(old)?, shape)
-            })
-        }
-        None => println!("doctor: skipped the unfinished upgrade: set HOLDFAST_OLD_BINARY"),
-    }
+    tally.test("doctor", "an unfinished upgrade is named", || {
+        upgrade(&dir, &crate::system::nodes::upgrade::old_binary(run)?, shape)
+    });
     Ok(())
 }
 

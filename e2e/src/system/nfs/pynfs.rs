@@ -21,12 +21,8 @@ const GROUPS: &str = "all courteous flex DSESS9001 DSESS9004 DSESS9005 DSESS9006
 const PASSED_MIN: usize = 170;
 
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    match std::env::var_os("HOLDFAST_PYNFS") {
-        Some(checkout) => {
-            tally.test("nfs", "pynfs", || judge(&test(run, Path::new(&checkout))?));
-        }
-        None => println!("nfs: pynfs is skipped, because HOLDFAST_PYNFS names no checkout"),
-    }
+    let checkout = setup::given("HOLDFAST_PYNFS", "a checkout of pynfs")?;
+    tally.test("nfs", "pynfs", || judge(&test(run, &checkout)?));
     Ok(())
 }
 

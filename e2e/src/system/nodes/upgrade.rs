@@ -25,33 +25,27 @@ const RELEASE: &str = "9211baad";
 /// The leader tries to raise the level every second, so it has tried several times within this.
 const STAYS_FOR: Duration = Duration::from_secs(4);
 
-/// The binary of the latest release. Without one, it prints that `stage` skips its upgrade.
-pub fn old_binary(run: &Run, stage: &str) -> anyhow::Result<Option<PathBuf>> {
-    binary_of(run, stage, RELEASE, OLD_BINARY)
+/// The binary of the latest release. Without one, the error skips the test.
+pub fn old_binary(run: &Run) -> anyhow::Result<PathBuf> {
+    binary_of(run, RELEASE, OLD_BINARY)
 }
 
 /// As [`old_binary`], for release 0.2, the last one without placement options.
-pub fn binary_of_0_2(run: &Run, stage: &str) -> anyhow::Result<Option<PathBuf>> {
-    binary_of(run, stage, "9d007024", "HOLDFAST_0_2_BINARY")
+pub fn binary_of_0_2(run: &Run) -> anyhow::Result<PathBuf> {
+    binary_of(run, "9d007024", "HOLDFAST_0_2_BINARY")
 }
 
-fn binary_of(run: &Run, stage: &str, commit: &str, variable: &str) -> anyhow::Result<Option<PathBuf>> {
-    match std::env::var_os(variable) {
-        Some(path) => std::fs::canonicalize(path).map(Some).with_context(|| format!("find {variable}")),
-        // The build takes longer than a suite of the full tier may.
-        None if run.long => released_program(commit, "holdfast").map(Some),
-        None => {
-            println!(
-                "{stage}: skipped the rolling upgrade: set {variable} to a binary of {commit}, or use --long"
-            );
-            Ok(None)
-        }
+fn binary_of(run: &Run, commit: &str, variable: &str) -> anyhow::Result<PathBuf> {
+    // The build takes longer than a suite of the full tier may.
+    if run.long && std::env::var_os(variable).is_none() {
+        return released_program(commit, "holdfast");
     }
+    tooling::setup::given(variable, &format!("a binary of {commit}"))
 }
 
 /// Runs each test on a cluster of its own.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let Some(old) = old_binary(run, "nodes")? else { return Ok(()) };
+    let old = old_binary(run)?;
     let start = |dir: &Path, clients: u8| {
         let shape = Shape { metadata: 3, clients, shared: clients > 1, ..Shape::for_tests() };
         let lab = Lab::start(&dir.join("lab"), &old, &shape)?;

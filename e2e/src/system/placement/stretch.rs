@@ -65,11 +65,9 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     if !tally.prerequisite("placement", title, || turn_on(&mut lab).with_context(logs)) {
         return Ok(());
     }
-    if let Some(old) = binary_of_0_2(run, "placement")? {
-        tally.test("placement", "stretch mode refuses the mounts of an old client", || {
-            old_client(&mut lab, &old)
-        });
-    }
+    tally.test("placement", "stretch mode refuses the mounts of an old client", || {
+        old_client(&mut lab, &binary_of_0_2(run)?)
+    });
     let [a, b] = [0, 1].map(processes);
     let wan = lab.divide_into_zones([&a, &b], ROUND_TRIPS)?;
     let ledgers = [0, 1].map(|zone| Ledger::new(run.seed + zone));

@@ -25,7 +25,7 @@ const FILES: [Marked; 2] = [
 
 /// Runs the test, if there is a binary of the earlier release.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let Some(old) = binary_of_0_2(run, "placement")? else { return Ok(()) };
+    let old = binary_of_0_2(run)?;
     let mut cluster = Cluster::start(&run.scratch("upgrade")?, &old, &[], Shape::for_tests())?;
     let titles = [
         "an upgrade moves no data, and only new volumes are narrow",

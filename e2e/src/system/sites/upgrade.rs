@@ -46,7 +46,7 @@ until [ -e /run/stop ]; do holdfast replication sync $1 --data /var/lib/holdfast
 
 /// Runs the suite.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let Some(old) = old_binary(run, "sites")? else { return Ok(()) };
+    let old = old_binary(run)?;
     for first in ["east", "west"] {
         tally.test("sites", &format!("replication survives an upgrade that begins at {first}"), || {
             let sites = Sites::start(&run.scratch(first)?, &old, Options::default())?;

@@ -39,19 +39,3 @@ impl Application for Fsx {
         Ok(End { did, again: Box::new(|| Ok(())) })
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::command;
-    use crate::system::takeover::applications::tests::passes;
-
-    #[test]
-    fn the_program_passes() {
-        let program = command("".as_ref(), "".as_ref(), 0, 0);
-        if std::path::Path::new(program.get_program()).exists() {
-            passes("fsx", 1);
-        } else {
-            println!("fsx is not installed: the stage fsx installs it");
-        }
-    }
-}
