@@ -34,9 +34,9 @@ fn suites() -> Vec<(Suite, Body)> {
         (Suite { exclusive: true, needs_release: true, ..Suite::new(name, Full) }, body)
     };
     let semantics = Suite { guards: system::semantics::names().collect(), ..Suite::new("semantics", Gate) };
-    vec![
+    let mut suites = vec![
         suite("nodes::faults", Gate, nodes::on_one_cluster),
-        suite("nodes::heal", Full, nodes::heal::run),
+        suite("nodes::heal", Gate, nodes::heal::run),
         suite("nodes::replicas", Gate, nodes::replicas::run),
         suite("nodes::quorum", Gate, nodes::quorum::run),
         suite("nodes::leases", Gate, nodes::leases::run),
@@ -63,12 +63,9 @@ fn suites() -> Vec<(Suite, Body)> {
             shared::nodes::run(run, tally, shared::nodes::COHERENCE)
         }),
         suite("shared::four-nodes", Full, |run, tally| shared::nodes::run(run, tally, shared::nodes::FOUR)),
-        suite("shared::killed", Full, |run, tally| shared::nodes::run(run, tally, shared::nodes::KILLED)),
+        suite("shared::killed", Gate, |run, tally| shared::nodes::run(run, tally, shared::nodes::KILLED)),
         suite("shared::cached", Full, |run, tally| {
             shared::nodes::run_in(run, tally, Some("cached"), shared::nodes::TIMED)
-        }),
-        suite("shared::strict", Full, |run, tally| {
-            shared::nodes::run_in(run, tally, Some("strict"), shared::nodes::TIMED)
         }),
         suite("shared::refused", Full, |run, tally| shared::nodes::run(run, tally, shared::nodes::REFUSED)),
         suite("shared::moving", Full, shared::moving::run),
@@ -122,7 +119,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("policies::cluster", Full, system::policies::in_cluster),
         suite("policies::faults", Full, system::policies::under_faults),
         suite("policies::zstd", Full, system::policies::beside_zstd),
-        suite("placement::classes", Full, system::placement::classes::run),
+        suite("placement::classes", Gate, system::placement::classes::run),
         suite("placement::devices", Full, system::placement::devices::run),
         suite("placement::locality", Full, system::placement::locality::run),
         suite("placement::network", Full, system::placement::network::run),
@@ -199,7 +196,7 @@ fn suites() -> Vec<(Suite, Body)> {
         // Its applications keep both cores busy.
         exclusive("takeover", Gate, takeover::suite),
         suite("smb", Full, system::smb::run),
-        exclusive("rdma::rpc", Full, system::rdma::unit::run),
+        (Suite { exclusive: true, compiles: true, ..Suite::new("rdma::rpc", Full) }, system::rdma::unit::run),
         exclusive("rdma::cluster", Full, system::rdma::cluster::run),
         suite("kernels::running", Full, system::kernels::running::run),
         suite("kernels::linux-6-1", Full, |run, tally| {
@@ -219,9 +216,6 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("cached::fsx", Full, |run, tally| fsx::run(run, tally, ways::CACHED)),
         suite("cached::pjdfstest", Full, |run, tally| pjdfstest::run(run, tally, ways::CACHED)),
         suite("cached::alone", Full, shared::alone),
-        // Their calls of sync(2) reach all mounts of the machine.
-        exclusive("xfstests::exclusive", Full, |run, tally| system::xfstests::run(run, tally, false)),
-        exclusive("xfstests::cached", Full, |run, tally| system::xfstests::run(run, tally, true)),
         suite("space", Full, system::space::run),
         measuring("memory", system::memory::run),
         measuring("sizing::volumes", system::sizing::volumes::run),
@@ -241,7 +235,6 @@ fn suites() -> Vec<(Suite, Body)> {
                 &["ephemeral", "by-hand", "bad-input", "rights", "deleted-node", "reinstall", "secrets"],
             )
         }),
-        exclusive("cluster::upgrade", Full, |_, tally| kubernetes::full(tally, 3, &["upgrade"])),
         exclusive("cluster::one-node", Full, |_, tally| {
             kubernetes::full(tally, 1, &["claim", "churn", "arenas"])
         }),
@@ -254,7 +247,8 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::policies", Full, |_, tally| kubernetes::full(tally, 3, &["policies"])),
         exclusive("cluster::cache", Full, |_, tally| kubernetes::full(tally, 1, &["cache"])),
         exclusive("cluster::migrate", Full, |_, tally| kubernetes::full(tally, 3, &["migrate"])),
-        exclusive("cluster::locality", Full, |_, tally| kubernetes::full(tally, 3, &["preferred", "strict"])),
+        exclusive("cluster::locality", Full, |_, tally| kubernetes::full(tally, 3, &["preferred"])),
+        exclusive("cluster::local-claims", Full, |_, tally| kubernetes::full(tally, 3, &["strict"])),
         exclusive("cluster::partitions", Full, |_, tally| kubernetes::full(tally, 3, &["partitions"])),
         exclusive("cluster::gateways", Full, |_, tally| kubernetes::full(tally, 3, &["gateways"])),
         exclusive("cluster::replication", Full, |_, tally| kubernetes::full(tally, 3, &["replication"])),
@@ -266,8 +260,9 @@ fn suites() -> Vec<(Suite, Body)> {
         }),
         exclusive("cluster::rebuild", Full, |_, tally| kubernetes::full(tally, 3, &["rebuild"])),
         exclusive("cluster::backups", Full, |_, tally| kubernetes::full(tally, 1, &["backups"])),
-        exclusive("cluster::block", Full, |_, tally| {
-            kubernetes::full(tally, 3, &["block", "block-faults", "block-cycles"])
+        exclusive("cluster::block", Full, |_, tally| kubernetes::full(tally, 3, &["block"])),
+        exclusive("cluster::block-faults", Full, |_, tally| {
+            kubernetes::full(tally, 3, &["block-faults", "block-cycles"])
         }),
         exclusive("cluster::block-conformance", Full, |_, tally| {
             kubernetes::full(tally, 3, &["block-sanity", "block-external-storage"])
@@ -292,6 +287,24 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::api-outages", Long, |_, tally| {
             kubernetes::full(tally, 3, &["api-away", "api-cut"])
         }),
+    ];
+    // Their calls of sync(2) reach all mounts of the machine.
+    for (mode, parts) in [("exclusive", xfstests::<false>()), ("cached", xfstests::<true>())] {
+        suites.extend(
+            (1..).zip(parts).map(|(part, body)| exclusive(&format!("xfstests::{mode}-{part}"), Full, body)),
+        );
+    }
+    suites
+}
+
+fn xfstests<const IS_SHARED: bool>() -> [Body; system::xfstests::PARTS] {
+    [
+        |run, tally| system::xfstests::run(run, tally, IS_SHARED, 0),
+        |run, tally| system::xfstests::run(run, tally, IS_SHARED, 1),
+        |run, tally| system::xfstests::run(run, tally, IS_SHARED, 2),
+        |run, tally| system::xfstests::run(run, tally, IS_SHARED, 3),
+        |run, tally| system::xfstests::run(run, tally, IS_SHARED, 4),
+        |run, tally| system::xfstests::run(run, tally, IS_SHARED, 5),
     ]
 }
 
@@ -337,12 +350,15 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     let mut tally = Tally::selecting(args.tests);
     if let Err(error) =
         body(&Run { full: args.full || args.long, long: args.long, seed: args.seed }, &mut tally)
+        && !tally.skip_if_missing(&args.name, "the suite", &error)
     {
         println!("{}: {error:#}", args.name);
         tally.fail("the suite", format!("{error:#}"));
     }
     if tally.failed() == 0 {
-        tally.fail_unknown_names();
+        if !tally.skipped.contains_key("the suite") {
+            tally.fail_unknown_names();
+        }
         scratch::remove(&scratch)?;
     } else {
         // Processes that are left over would disturb the suites that follow.

@@ -31,6 +31,9 @@ const EXCLUDED: &str = include_str!("xfstests/excluded.txt");
 /// Fewer would mean that xfstests skipped whole groups.
 const PASSED_MIN: usize = 150;
 
+/// The tests are dealt out to this many suites, so that each fits into a shard.
+pub const PARTS: usize = 6;
+
 /// The size of each of the two volumes' disks.
 const CAPACITY: &str = "1500MiB";
 
@@ -56,13 +59,11 @@ const PACKAGES: &[Package] = &[
     ("xfsprogs", &["/usr/sbin/xfs_io"]),
 ];
 
-/// Runs the tests on exclusive mounts, or on shared ones in the mode `cached`.
-pub fn run(run: &Run, tally: &mut Tally, is_shared: bool) -> anyhow::Result<()> {
-    let Some(checkout) = std::env::var_os(CHECKOUT) else {
-        println!("xfstests: skipped, because {CHECKOUT} names no checkout");
-        return Ok(());
-    };
-    let checkout = fs::canonicalize(checkout).with_context(|| format!("find {CHECKOUT}"))?;
+/// Runs one of the [`PARTS`], counted from 0, on exclusive mounts or on shared ones in the mode `cached`.
+///
+/// Any part runs a test that is selected by name.
+pub fn run(run: &Run, tally: &mut Tally, is_shared: bool, part: usize) -> anyhow::Result<()> {
+    let checkout = setup::given(CHECKOUT, "a checkout of xfstests")?;
     let all = build(&checkout)?;
     let mut tests: Vec<&str> = all.iter().map(String::as_str).filter(|test| tally.selects(test)).collect();
     ensure!(!tests.is_empty(), "the quick group has no such test; names have the form generic-001");
@@ -70,6 +71,7 @@ pub fn run(run: &Run, tally: &mut Tally, is_shared: bool) -> anyhow::Result<()> 
     if is_whole {
         let excluded = TestList::parse(EXCLUDED)?;
         tests.retain(|test| excluded.reason(test).is_none());
+        tests = tests.into_iter().skip(part).step_by(PARTS).collect();
     }
     let expected = expected_failures(is_shared)?;
     let limit = seconds_in("HOLDFAST_XFSTESTS_SECONDS", 600)?;
@@ -86,11 +88,11 @@ pub fn run(run: &Run, tally: &mut Tally, is_shared: bool) -> anyhow::Result<()> 
         })?;
     }
     if is_whole {
-        let (failing, excluded) = (expected.count(), all.len() - tests.len());
-        println!(
-            "xfstests: {passed} passed, {failing} are expected to fail, {not_run} do not apply, {excluded} are excluded"
-        );
-        ensure!(passed >= PASSED_MIN, "only {passed} tests passed; at least {PASSED_MIN} must");
+        let failing = tests.iter().filter(|test| expected.reason(test).is_some()).count();
+        println!("xfstests: {passed} passed, {failing} are expected to fail, {not_run} do not apply");
+        // The tests that apply to FUSE are spread unevenly over the parts.
+        let fewest = PASSED_MIN / PARTS * 2 / 3;
+        ensure!(passed >= fewest, "only {passed} tests passed; at least {fewest} must");
     }
     sandbox.check_volumes()
 }

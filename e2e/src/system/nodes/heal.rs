@@ -24,7 +24,7 @@ const KEPT: usize = 16 << 20;
 /// All data is whole again within this.
 const HEALS_WITHIN: Duration = Duration::from_secs(90);
 
-/// Runs the cases, one after the other on one cluster that begins with three agents.
+/// Runs the cases, one after the other on one cluster that begins with three agents. The gate stops after the lost disk.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let dir = run.scratch("heal")?.join("lab");
     let shape = Shape { clients: 0, tuning: TUNING.to_string(), ..Shape::for_tests() };
@@ -53,6 +53,9 @@ fn heals(run: &Run, lab: &mut Lab, mounts: &[PathBuf; 2]) -> anyhow::Result<()> 
             let mut cluster = Cluster { lab: &mut *lab, running, pauses: &pauses };
             cluster.joins().context("an agent joins")?;
             cluster.is_wiped().context("an agent has lost its disk")?;
+            if !run.full {
+                return Ok(());
+            }
             cluster.is_away().context("an agent is away for less than others wait")?;
             cluster.stays_away().context("an agent is away for longer than others wait")
         });

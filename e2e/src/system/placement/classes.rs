@@ -27,13 +27,15 @@ const TESTS: &[Test] = &[
     ("a full class refuses writes, unless there is a cold class", full_class),
 ];
 
-/// Runs the tests on one cluster.
+/// Runs the tests on one cluster. The gate runs only the first, unless others are named.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let tuning = "journal_bytes=8388608,segment_bytes=1048576".into();
     let shape = Shape { capacity: CAPACITY as u64, tuning, ..Shape::for_tests() };
     let mut cluster = Cluster::start(&run.scratch("classes")?, &tree::holdfast(), &["ssd", "hdd"], shape)?;
     cluster.create("fast", "--redundancy replica:2 --device-class ssd")?;
-    if TESTS.iter().all(|(name, test)| tally.test("placement", name, || test(&mut cluster))) {
+    let is_short = !run.full && TESTS.iter().all(|(name, _)| tally.selects(name));
+    let tests = if is_short { &TESTS[..1] } else { TESTS };
+    if tests.iter().all(|(name, test)| tally.test("placement", name, || test(&mut cluster))) {
         cluster.lab.down()
     } else {
         Ok(())
