@@ -13,6 +13,9 @@ defaults:
     shell: bash
 
 jobs:
+  test:
+    uses: ./.github/workflows/full.yml
+
   build:
     strategy:
       matrix:
@@ -34,7 +37,7 @@ jobs:
           path: target/release/holdfast
 
   release:
-    needs: build
+    needs: [test, build]
     runs-on: ubuntu-24.04
     container: rust:1-bookworm
     environment: release
@@ -47,7 +50,13 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - uses: actions/download-artifact@v4
         with:
+          pattern: binary-*
           path: target/binaries
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: results-*
+          path: target/shards
+      - run: for results in target/shards/*/results; do cp -r "$results" target; done
       - run: apt-get update && apt-get install --yes --no-install-recommends binutils-aarch64-linux-gnu busybox-static skopeo
       - uses: azure/setup-helm@v4
       - uses: sigstore/cosign-installer@v4.0.0
