@@ -171,7 +171,8 @@ impl History {
 #[tokio::test]
 async fn random_histories_show_only_complete_snapshots_and_converge() {
     let mut counts = BTreeMap::<&str, u32>::new();
-    for seed in seeds(6) {
+    let mut seeds = seeds(6);
+    while let Some(seed) = seeds.next_until(EVENTS.iter().all(|event| counts.contains_key(event))) {
         let mut history = History::start(seed).await;
         for _ in 0..EVENTS_PER_HISTORY {
             *counts.entry(history.event().await.unwrap_or("nothing")).or_default() += 1;

@@ -185,8 +185,10 @@ fn random_record(random: &mut Random) -> Record {
 
 #[tokio::test]
 async fn no_stream_fails_fsck_or_stops_the_service() {
+    const RECORD_KINDS: usize = 12;
     let (mut applied, mut counts) = (HashSet::new(), [0; 2]);
-    for seed in seeds(5) {
+    let mut seeds = seeds(5);
+    while let Some(seed) = seeds.next_until(applied.len() == RECORD_KINDS) {
         let (mut world, mut random, mut point) =
             (World::new(seed, 1, Default::default()), Random::new(!seed), 1);
         world.create().await;
@@ -222,5 +224,5 @@ async fn no_stream_fails_fsck_or_stops_the_service() {
         world.check().await;
     }
     println!("{} pages refused, {} applied", counts[0], counts[1]);
-    assert_eq!(applied.len(), 12, "some kind of record was never applied");
+    assert_eq!(applied.len(), RECORD_KINDS, "some kind of record was never applied");
 }

@@ -64,7 +64,7 @@ pub(super) struct World {
 impl World {
     /// Two sites with one volume each, which east replicates to west.
     pub(super) async fn simple() -> World {
-        let world = World::new(0, 1, Default::default());
+        let world = World::new(test_support::settings::seed(), 1, Default::default());
         world.create().await;
         world
     }

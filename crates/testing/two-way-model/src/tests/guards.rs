@@ -4,7 +4,7 @@ use namespace::{Command, Reply, SnapshotChange, SnapshotId};
 use two_way::algorithm::{Error, control};
 use types::Errno;
 
-use super::with_bug;
+use super::{play_until_seen, with_bug};
 use crate::cluster::VOLUME;
 use crate::history::small_tree;
 use crate::world::finish;
@@ -54,18 +54,20 @@ fn a_site_from_a_backup_needs_a_resync_which_loses_nothing() -> anyhow::Result<(
 
 #[test]
 fn no_response_corrupts_the_volume_or_keeps_a_turn_from_ending() -> anyhow::Result<()> {
-    let (_turn, start, mut refused) = (with_bug(None), small_tree()?, 0);
+    let (_turn, start) = (with_bug(None), small_tree()?);
     start.script("east mkdir n; east mv d n/d; east write g 4000 200; east symlink s; east ln g h; east chown g; east rm e")?;
     start.turn()?;
-    for seed in 0..400 {
-        let world = start.fork();
-        world.state().random = random::Random::new(seed);
-        world.state().faults.garbage = 500;
-        let outcome = world.turn();
-        assert_ne!(outcome, Err(Error::Refused("the turn does not end".into())), "seed {seed}");
-        refused += u32::from(matches!(outcome, Err(Error::Malformed(why)) if why != "undecodable"));
-        world.state().sites[1].fsck()?;
-    }
-    assert!(refused > 0);
-    Ok(())
+    play_until_seen(400, &["refused"], |seeds, counts| {
+        for seed in seeds {
+            let world = start.fork();
+            world.state().random = random::Random::new(seed);
+            world.state().faults.garbage = 500;
+            let outcome = world.turn();
+            assert_ne!(outcome, Err(Error::Refused("the turn does not end".into())), "seed {seed}");
+            *counts.entry("refused").or_default() +=
+                u64::from(matches!(outcome, Err(Error::Malformed(why)) if why != "undecodable"));
+            world.state().sites[1].fsck()?;
+        }
+        Ok(())
+    })
 }

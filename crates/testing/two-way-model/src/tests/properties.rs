@@ -2,7 +2,7 @@
 
 use planted_bugs::{Bug, plant};
 
-use super::{seeds, with_bug};
+use super::{play_until_seen, search_seeds, with_bug};
 use crate::properties::Property;
 use crate::story::{Story, start};
 use crate::{Counts, check_stories};
@@ -33,16 +33,10 @@ pub(super) const OLD_RULES: [(Bug, Property, &str); 8] = [
 
 #[test]
 fn stories_have_all_properties() -> anyhow::Result<()> {
-    let (_turn, mut counts) = (with_bug(None), Counts::new());
-    let seeds = seeds(0..300);
-    check_stories(seeds.clone(), &mut counts)?;
-    println!("stories {seeds:?}: {counts:?}");
+    let _turn = with_bug(None);
     let properties = OLD_RULES.map(|(_, property, _)| property.name());
     let events = ["content", "attributes", "deletion", "directory", "name", "resolved at both sites"];
-    for event in events.into_iter().chain(properties) {
-        assert!(seeds.end - seeds.start < 300 || counts.get(event) > Some(&0), "no story had `{event}`");
-    }
-    Ok(())
+    play_until_seen(300, &[&events[..], &properties].concat(), check_stories)
 }
 
 #[test]
@@ -61,7 +55,7 @@ fn each_property_fails_under_its_old_rule() -> anyhow::Result<()> {
         }
         plant(Some(bug));
         assert!(stories.iter().any(|story| violates(story, property)), "{bug:?} was not caught by `{text}`");
-        let seed = (0..5_000).find(|seed| violates(&Story::draw(&start, *seed), property));
+        let seed = search_seeds().find(|seed| violates(&Story::draw(&start, *seed), property));
         println!("{bug:?} violates {property:?} in story {}", seed.expect("random stories find it too"));
     }
     Ok(())

@@ -2,11 +2,10 @@
 
 use anyhow::{Context, ensure};
 use random::Random;
-use test_support::settings::seeds;
 use two_way::algorithm::{Limits, take_turn};
 
 use super::{Port, Sites};
-use crate::tests::with_bug;
+use crate::tests::{play_until_seen, with_bug};
 use crate::world::{TICK, finish};
 
 const STEPS: u32 = 120;
@@ -53,17 +52,18 @@ fn run(sites: &Sites, seed: u64) -> anyhow::Result<u64> {
 
 #[test]
 fn damage_stops_nothing_and_loses_no_version() -> anyhow::Result<()> {
-    let (_turn, mut skipped) = (with_bug(None), 0);
-    for seed in seeds(0..20) {
-        let sites = Sites::new()?;
-        skipped += run(&sites, seed).with_context(|| {
-            format!(
-                "{}\nHOLDFAST_SEEDS={seed}..{} repeats this",
-                sites.world.state().log.join("\n"),
-                seed + 1
-            )
-        })?;
-    }
-    ensure!(skipped > 0, "no file was skipped");
-    Ok(())
+    let _turn = with_bug(None);
+    play_until_seen(20, &["skipped files"], |seeds, counts| {
+        for seed in seeds {
+            let sites = Sites::new()?;
+            *counts.entry("skipped files").or_default() += run(&sites, seed).with_context(|| {
+                format!(
+                    "{}\nHOLDFAST_SEEDS={seed}..{} repeats this",
+                    sites.world.state().log.join("\n"),
+                    seed + 1
+                )
+            })?;
+        }
+        Ok(())
+    })
 }
