@@ -31,14 +31,19 @@ use crate::snapshots::{self, layered::Layered};
 use crate::tx::{Fail, Outcome, live_inode};
 use crate::xattrs;
 
-/// Answers a query from the rows.
+/// Answers a query from the rows. A volume that is being rolled back shows the files that it will have.
 ///
 /// # Errors
 /// A row cannot be read or decoded. An invalid query is never the cause.
 pub fn query(rows: &dyn Rows, query: &Query) -> Result<Answer, RowsError> {
-    match query.volume_of_files() {
-        Some(volume) => query_present(&Layered::present(rows, volume)?, query),
-        None => query_present(rows, query),
+    let Some(volume) = query.volume_of_files() else { return query_present(rows, query) };
+    if !query.reads_tree() {
+        return query_present(&Layered::present(rows, volume)?, query);
+    }
+    match query_present(&Layered::after_rollback(rows, volume)?, query) {
+        // A deletion removes rows in key order, so those that remain refer to missing ones.
+        Err(_) if rows.get(&keys::deletion(volume))?.is_some() => Ok(Answer::Failed(Errno::ESTALE)),
+        answer => answer,
     }
 }
 

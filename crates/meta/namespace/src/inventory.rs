@@ -14,7 +14,7 @@ use crate::row::project::Project;
 use crate::row::snapshot::{Lineage, Snapshot};
 use crate::row::volume::Volume;
 use crate::rows::{Rows, RowsError};
-use crate::snapshots::layered::{Layered, PRESENT};
+use crate::snapshots::layered::Layered;
 use crate::snapshots::{self, SnapshotId, Trashed, catalog, trash};
 use crate::wire::Wire;
 use crate::{cluster, deletion, row};
@@ -73,7 +73,7 @@ impl<'a> Inventory<'a> {
             volume.set_accounting(snapshot.volume.accounting());
         }
         Ok(Inventory {
-            rows: Layered::at(rows, id, &lineage, restored.unwrap_or(PRESENT))?,
+            rows: Layered::after_rollback(rows, id)?,
             volume: volume.info(id),
             trashed: trash::get(rows, id)?,
             source: lineage.source,

@@ -157,6 +157,15 @@ impl Query {
         }
     }
 
+    /// Whether the query follows references between the rows of files, and so needs them to be consistent.
+    pub(crate) fn reads_tree(&self) -> bool {
+        self.target().is_some()
+            || matches!(
+                self,
+                Query::Path { .. } | Query::PathEnd { .. } | Query::Quotas { .. } | Query::QuotasOf { .. }
+            )
+    }
+
     /// The inode that the query is about, if it shows an inode's state to applications.
     pub fn target(&self) -> Option<(VolumeId, Ino)> {
         match self {

@@ -8,6 +8,7 @@ mod histories;
 mod malformed;
 mod policies;
 mod rounds;
+mod unsettled;
 mod world;
 
 use std::ops::Range;

@@ -78,6 +78,14 @@ impl<'a> Layered<'a> {
         }
     }
 
+    /// As [`Layered::present`], but shows the target of a running rollback, during which the current rows are inconsistent.
+    pub(crate) fn after_rollback(rows: &'a dyn Rows, volume: VolumeId) -> Result<Layered<'a>, RowsError> {
+        let Some(lineage) = catalog::lineage(rows, volume)? else {
+            return Ok(Layered { rows, volume, layers: None });
+        };
+        Layered::at(rows, volume, &lineage, lineage.rollback.as_ref().map_or(PRESENT, |rollback| rollback.to))
+    }
+
     /// The rows as of a snapshot, or [`PRESENT`].
     pub(crate) fn at(
         rows: &'a dyn Rows,
