@@ -120,6 +120,11 @@ impl<'a> Sides<'a> {
         })
     }
 
+    /// Whether their `rival` of our item also competes with another file, through a second link.
+    pub(crate) fn competes_elsewhere(self, rival: &'a Item, item: &Item) -> bool {
+        self.theirs.names_of(rival).flat_map(|name| self.swapped().rivals(name)).any(|other| !other.is(item))
+    }
+
     /// Whether a file competes with something else for one of its names. Only then may it become a loser without being deleted.
     fn may_lose_its_name(self, item: &'a Item) -> bool {
         let competes =

@@ -203,7 +203,8 @@ impl Run {
         Ok((site, self.conflicts[number % self.conflicts.len()].clone(), last))
     }
 
-    /// Closes a file for all but its owner. That is meant for every version that has competed for its name.
+    /// Closes a file for all but its owner. That is meant for every version that has competed for its name, unless that
+    /// may still get another name, which nobody has closed.
     fn close(&mut self, lines: &[String], sides: [Sides<'_>; 2]) -> anyhow::Result<()> {
         for line in lines {
             let (site, conflict, _) = self.parse(line)?;
@@ -216,7 +217,9 @@ impl Run {
             self.grants.revoke(item);
             for sides in sides.into_iter().filter(|_| !item.is_directory()) {
                 let rivals = sides.ours.names_of(item).flat_map(|name| sides.rivals(name));
-                rivals.filter(|rival| !rival.is_directory()).for_each(|rival| self.grants.revoke(rival));
+                rivals
+                    .filter(|rival| !rival.is_directory() && !sides.competes_elsewhere(rival, item))
+                    .for_each(|rival| self.grants.revoke(rival));
             }
             let view = self.converge()?;
             self.grants.add(&view);
@@ -226,6 +229,7 @@ impl Run {
 
     /// Returns how many conflicts both sites have resolved.
     fn resolve(&mut self, lines: &[String]) -> anyhow::Result<u64> {
+        let unresolved = self.observer.look(&self.world.state().sites, 0);
         let mut resolved = [BTreeSet::new(), BTreeSet::new()];
         for line in lines {
             let (site, conflict, choice) = self.parse(line)?;
@@ -249,6 +253,7 @@ impl Run {
             let views = [0, 1].map(|site| self.observer.look(&self.world.state().sites, site));
             let merged = self.converge()?;
             survival::check_resolutions(
+                &unresolved,
                 views.each_ref(),
                 resolved[0] == resolved[1],
                 &merged,

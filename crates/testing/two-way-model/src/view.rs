@@ -101,6 +101,8 @@ impl View {
 #[derive(Default)]
 pub(crate) struct Observer {
     inodes: BTreeMap<(usize, Ino), Identity>,
+    /// All identities of each directory when the sites were last equal. One that was joined has two.
+    directories: BTreeMap<(usize, Ino), BTreeSet<Identity>>,
     contents: BTreeMap<u64, Identity>,
 }
 
@@ -126,18 +128,14 @@ impl Observer {
 
     /// Looks at one site.
     pub(crate) fn look(&self, sites: &[Cluster; 2], site: usize) -> View {
-        self.view(&sites[site], |_, attr| self.inodes.get(&(site, attr.ino)).copied().into_iter().collect())
+        self.view(&sites[site], |_, attr| self.identities(site, attr.ino).collect())
     }
 
     /// Looks at two equal sites. A directory that one of them has made again keeps its inode at the other.
     pub(crate) fn look_at_both(&self, sites: &[Cluster; 2]) -> View {
         let west = sites[1].attrs();
         self.view(&sites[0], |path, attr| {
-            [(0, attr.ino), (1, west[path].ino)]
-                .iter()
-                .filter_map(|key| self.inodes.get(key))
-                .copied()
-                .collect()
+            self.identities(0, attr.ino).chain(self.identities(1, west[path].ino)).collect()
         })
     }
 
@@ -145,11 +143,15 @@ impl Observer {
     pub(crate) fn follow(&mut self, sites: &[Cluster; 2], view: &View) {
         for (site, cluster) in sites.iter().enumerate() {
             for (path, attr) in cluster.attrs() {
-                if let Some(identity) = view.0[&path].identities.first() {
-                    self.inodes.entry((site, attr.ino)).or_insert(*identity);
+                if attr.kind == FileKind::Directory {
+                    self.directories.insert((site, attr.ino), view.0[&path].identities.clone());
                 }
             }
         }
+    }
+
+    fn identities(&self, site: usize, dir: Ino) -> impl Iterator<Item = Identity> {
+        self.directories.get(&(site, dir)).into_iter().flatten().chain(self.inodes.get(&(site, dir))).copied()
     }
 
     fn view(&self, cluster: &Cluster, recognize: impl Fn(&str, &Attr) -> BTreeSet<Identity>) -> View {

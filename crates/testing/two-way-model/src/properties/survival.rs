@@ -112,14 +112,25 @@ fn has_all_names(sides: Sides<'_>, item: &Item) -> bool {
 /// The sites have resolved conflicts while they were apart, and then had the files of `resolved`.
 ///
 /// If they resolved the same conflicts, each version that one of them has kept is still there. Otherwise one may have discarded what
-/// the other has left alone, and that holds only for the versions of both. Where both have a file, there is one.
-pub(crate) fn check_resolutions(resolved: [&View; 2], are_same: bool, merged: &View, verdict: &mut Verdict) {
+/// the other has left alone, and that holds only for the versions of both, unless each of their links was discarded at some
+/// site. Where both have a file, there is one.
+pub(crate) fn check_resolutions(
+    before: &View,
+    resolved: [&View; 2],
+    are_same: bool,
+    merged: &View,
+    verdict: &mut Verdict,
+) {
     let contents = merged.contents();
     for (ours, theirs) in [(resolved[0], resolved[1]), (resolved[1], resolved[0])] {
         let their_contents = theirs.contents();
         for item in ours.items() {
-            if let Some(content) = item.content.filter(|content| are_same || their_contents.contains(content))
-            {
+            let has_link =
+                |view: &View| view.get(&item.path).is_some_and(|other| other.content == item.content);
+            let is_discarded_there = has_link(before) && !has_link(theirs);
+            let is_kept =
+                |content: &u64| are_same || (their_contents.contains(content) && !is_discarded_there);
+            if let Some(content) = item.content.filter(is_kept) {
                 let holds = contents.contains(&content);
                 verdict.demand(Property::Resolution, holds, || {
                     format!("a version of {} is destroyed", item.path)
