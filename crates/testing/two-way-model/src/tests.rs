@@ -1,5 +1,6 @@
 //! `HOLDFAST_SEEDS=FROM..TO` and `HOLDFAST_MODEL_DEPTH=N` select longer runs.
 
+mod combinations;
 mod guards;
 mod obstacles;
 mod properties;

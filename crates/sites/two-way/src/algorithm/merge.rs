@@ -40,7 +40,7 @@ use self::subtree::Fate;
 use crate::algorithm::content::{Content, Version};
 use crate::algorithm::error::{Error, Result};
 use crate::algorithm::ledger::{ARRIVALS, Arrival, Stage, TOMBSTONES, View};
-use crate::algorithm::protocol::{Entry, Id};
+use crate::algorithm::protocol::{Entry, Id, ROOT};
 use crate::algorithm::report::Fingerprint;
 use crate::algorithm::volume::Volume;
 
@@ -160,6 +160,7 @@ impl<'a> Merge<'a> {
     /// Merges all arrivals. Returns the number of conflicts, including the arrivals' from before a crash.
     pub(crate) async fn run(&self) -> Result<u64> {
         let (site, mut conflicts) = (self.content.site, 0);
+        let mut may_have_undone_move = false;
         self.reconcile_conflicts().await?;
         self.rescue_subtrees().await?;
         for pass in Pass::ALL {
@@ -167,6 +168,9 @@ impl<'a> Merge<'a> {
             conflicts = 0;
             while let Some(mut page) = self.volume.scan(&ARRIVALS, &mut cursor, site.limits.inodes).await? {
                 conflicts += page.iter().map(|(_, arrival)| u64::from(arrival.conflicts)).sum::<u64>();
+                may_have_undone_move |= page.iter().any(|(id, arrival)| {
+                    arrival.is_directory && arrival.base.is_some() && *id != ROOT && arrival.conflicts > 0
+                });
                 page.retain(|(_, arrival)| pass.concerns(arrival));
                 if !page.is_empty() {
                     self.merge_page(pass, page).await?;
@@ -175,7 +179,7 @@ impl<'a> Merge<'a> {
             }
         }
         if !planted_bugs::is(Bug::MergeWidensAccess) {
-            conflicts += self.restrict_exposed().await?;
+            conflicts += self.restrict_exposed(may_have_undone_move).await?;
         }
         Ok(conflicts)
     }

@@ -8,6 +8,7 @@ use types::{Errno, Ino, Nanos};
 use super::access::{are_of_one_team, common_mode};
 use super::compare::written_at;
 use super::keep::Conflict;
+use super::subtree::Fate;
 use super::{Merge, Plan};
 use crate::algorithm::conflicts::name_beside;
 use crate::algorithm::content::Version;
@@ -81,7 +82,8 @@ impl Merge<'_> {
 
     /// When this site wrote a file of which the peer has removed only some links. If it gave one to another file, both saved that name.
     async fn unseen_write(&self, unlinked: &Arrival, file: &Node) -> Result<Option<Nanos>> {
-        if !unlinked.add.is_empty() || unlinked.remove.len() >= file.names.len() {
+        let is_deleted = unlinked.theirs.is_none() && unlinked.remove.len() >= file.names.len();
+        if !unlinked.add.is_empty() || is_deleted {
             return Ok(None);
         }
         let ino = Some(file.ino);
@@ -154,6 +156,14 @@ impl Merge<'_> {
     /// Whether this site has created the same thing under the same name, for the same users.
     async fn is_twin(&self, plan: &mut Plan, occupant: &Node, name: &Name) -> Result<bool> {
         let theirs = plan.theirs()?;
+        // A directory that the peer has moved here keeps its own files, even if it is created again after a removal.
+        if plan.arrival.is_directory
+            && plan.arrival.base.is_some()
+            && *name != conflicts_name()
+            && self.fate_here(plan.id).await? == Fate::Rescued
+        {
+            return Ok(false);
+        }
         let may_join = common_mode(&occupant.attributes, &theirs.attributes).is_some()
             || self.is_of_same_team(plan, occupant).await?
             || *name == conflicts_name()

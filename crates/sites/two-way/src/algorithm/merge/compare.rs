@@ -15,7 +15,7 @@ use crate::algorithm::content::Version;
 use crate::algorithm::error::Result;
 use crate::algorithm::ledger::{ARRIVALS, Arrival, Stage, View, bind};
 use crate::algorithm::protocol::Link;
-use crate::algorithm::report::{Change, Fingerprint, Rule};
+use crate::algorithm::report::{Change, Fingerprint, LOSER, Rule};
 
 impl Merge<'_> {
     pub(super) async fn compare(&self, plan: &mut Plan, ours: &Node) -> Result<()> {
@@ -41,10 +41,9 @@ impl Merge<'_> {
         if self.grants_unseen_privilege(plan, ours, &base, &attributes).await? {
             attributes.mode &= !SET_ID;
         }
-        if !plan.arrival.is_directory {
-            self.merge_content(plan, ours, &base).await?;
-        }
-        if !replaced.is_empty() {
+        let has_peer_lost = !plan.arrival.is_directory && self.merge_content(plan, ours, &base).await?;
+        // A write that has lost is kept already, and must not claim names for the content that has won.
+        if !replaced.is_empty() && !has_peer_lost {
             plan.arrival.their_time = written_at(plan.theirs()?.mtime, plan.arrival.their_time, base.mtime);
             plan.arrival.add.extend(replaced);
         }
@@ -63,6 +62,10 @@ impl Merge<'_> {
         let (links, arrival) = (parents.entry(ours).links, &mut plan.arrival);
         arrival.add.retain(|link| links.binary_search(link).is_err());
         let both_removed = !retain_present(&mut arrival.remove, ours);
+        // A loser with several links may get its new names from different conflicts. Each has replaced another file, and must stay.
+        if base.names.len() > 1 && base.names.iter().any(|name| name.name == LOSER.as_bytes()) {
+            return Ok(());
+        }
         let mut added = added_names(ours, base);
         added.retain(|name| theirs.links.binary_search(&parents.link(name)).is_err());
         let (true, Some(our_name), Some(their_name)) =
@@ -174,7 +177,8 @@ impl Merge<'_> {
         Ok(())
     }
 
-    async fn merge_content(&self, plan: &mut Plan, ours: &Node, base: &Node) -> Result<()> {
+    /// Returns whether the peer's content has lost a conflict.
+    async fn merge_content(&self, plan: &mut Plan, ours: &Node, base: &Node) -> Result<bool> {
         let (mtime, is_written) = (plan.theirs()?.mtime, self.is_written(ours, base).await?);
         let unchanged = Step::ExpectUnchanged(ours.ino, ours.change);
         let Some(theirs) = plan.arrival.new_content().copied() else {
@@ -182,16 +186,16 @@ impl Merge<'_> {
             if mtime != base.mtime && !is_written && is_later {
                 plan.steps.extend([unchanged, Step::SetMtime(ours.ino, mtime)]);
             }
-            return Ok(());
+            return Ok(false);
         };
         if !is_written {
             plan.steps.extend(Some(unchanged).filter(|_| !planted_bugs::is(Bug::MergeWithoutGuard)));
-            return self.take_content(plan, ours, &theirs, mtime).await;
+            return self.take_content(plan, ours, &theirs, mtime).await.map(|()| false);
         }
         // Compaction at the peer looks like a write, and both sites may have written the same.
         for harmless in [Version::of(View::Base, base), Version::of(View::Present, ours)] {
             if self.content.are_equal(&harmless, &theirs).await? {
-                return Ok(());
+                return Ok(false);
             }
         }
         let their_time = written_at(mtime, plan.arrival.their_time, base.mtime);
@@ -199,7 +203,8 @@ impl Merge<'_> {
             .at_times(written_at(ours.mtime, ours.ctime, base.mtime), their_time)
             .with(Change::Wrote, Change::Wrote)
             .with_fingerprints(Fingerprint::of_node(ours), plan.their_fingerprint()?);
-        self.keep_both(plan, ours, &theirs, conflict).await
+        let has_peer_lost = !conflict.peer_wins;
+        self.keep_both(plan, ours, &theirs, conflict).await.map(|()| has_peer_lost)
     }
 
     /// Only the peer has written.

@@ -3,7 +3,8 @@
 //! Two harmless changes can add up to that: one site opens a private directory or moves it to a public place, and the other puts a
 //! file into it. A file is safe if, at one of the sites, it had permissions at least as wide and a path whose gates all follow from
 //! those of its present path. An unchanged file is safe if the nearest changed directory above it is, so only changed files are
-//! checked, and only if the other site has moved something or changed permissions.
+//! checked, and only if the other site has moved something or changed permissions. A conflict about a directory counts too:
+//! even a rename in place can win against a move to a private directory, and so undo it.
 
 use std::collections::BTreeSet;
 
@@ -37,9 +38,10 @@ fn parents(node: &Node) -> BTreeSet<Ino> {
 
 impl Merge<'_> {
     /// Returns the number of files that it has restricted.
-    pub(super) async fn restrict_exposed(&self) -> Result<u64> {
-        let (paths, mut count, mut has_changed_access) = (Paths::new(), 0, false);
-        let (checks_ours, mut cursor) = (self.has_peer_changed_paths().await?, Some(Vec::new()));
+    pub(super) async fn restrict_exposed(&self, may_have_undone_move: bool) -> Result<u64> {
+        let (paths, mut count, mut has_changed_access) = (Paths::new(), 0, may_have_undone_move);
+        let checks_ours = may_have_undone_move || self.has_peer_changed_paths().await?;
+        let mut cursor = Some(Vec::new());
         while let Some(inos) = self.changed_here(&mut cursor).await? {
             let (bases, ours) = (
                 self.volume.nodes(View::Base, &inos).await?,
@@ -56,7 +58,11 @@ impl Merge<'_> {
             }
         }
         let (mut cursor, max) = (0, self.content.site.limits.inodes);
-        while has_changed_access && let Some(page) = self.volume.scan(&ARRIVALS, &mut cursor, max).await? {
+        while (has_changed_access || checks_ours)
+            && let Some(mut page) = self.volume.scan(&ARRIVALS, &mut cursor, max).await?
+        {
+            // What survives the peer's deletion may be unchanged here, yet the peer did not mean to open it.
+            page.retain(|(_, arrival)| has_changed_access || arrival.theirs.is_none());
             let inos =
                 Vec::from_iter(page.iter().flat_map(|(_, arrival)| [arrival.ino, arrival.base]).flatten());
             let (mut merged, ours) = (

@@ -28,7 +28,7 @@ use crate::algorithm::volume::PAGE;
 /// The winners of this many disputes are searched for at once.
 const BATCH: usize = 4_096;
 
-/// A loser that one site has restored, and the other has deleted.
+/// A loser that one site has restored, and the other may have deleted.
 struct Dispute {
     id: Id,
     arrival: Arrival,
@@ -95,33 +95,35 @@ impl Merge<'_> {
         self.cancel_deletions(disputes).await
     }
 
-    /// Returns the dispute about a file that the peer has deleted or moved, if there is one.
-    async fn examine_loser(&self, id: Id, arrival: Arrival, base: &Node) -> Result<Option<Dispute>> {
-        let Some(kept) = base.names.iter().find(|name| name.name == LOSER.as_bytes()) else {
-            return Ok(None);
-        };
-        let directory = self.volume.node(View::Base, Some(kept.parent)).await?;
-        let Some(report) = directory.and_then(|dir| Report::of(&dir.attributes)) else { return Ok(None) };
-        let ours = self.volume.node(View::Present, arrival.ino).await?;
-        let names = ours.as_ref().map_or(&[][..], |ours| &ours.names);
-        if names.contains(kept) || (arrival.theirs.is_some() && !arrival.remove.contains(kept)) {
-            return Ok(None);
-        }
-        if report.rule == Rule::Attributes {
-            if ours.is_none() && arrival.theirs.is_none() {
-                self.keep_chosen_attributes(Plan::new(id, arrival), base, &report).await?;
+    /// Returns the disputes about a file that the peer has deleted or moved. With hard links, it may have lost several conflicts.
+    async fn examine_loser(&self, id: Id, arrival: Arrival, base: &Node) -> Result<Vec<Dispute>> {
+        let mut disputes = Vec::new();
+        for kept in base.names.iter().filter(|name| name.name == LOSER.as_bytes()) {
+            let directory = self.volume.node(View::Base, Some(kept.parent)).await?;
+            let Some(report) = directory.and_then(|dir| Report::of(&dir.attributes)) else { continue };
+            let ours = self.volume.node(View::Present, arrival.ino).await?;
+            let names = ours.as_ref().map_or(&[][..], |ours| &ours.names);
+            if names.contains(kept) || (arrival.theirs.is_some() && !arrival.remove.contains(kept)) {
+                continue;
             }
-            return Ok(None);
+            if report.rule == Rule::Attributes {
+                if ours.is_none() && arrival.theirs.is_none() {
+                    self.keep_chosen_attributes(Plan::new(id, arrival.clone()), base, &report).await?;
+                }
+                continue;
+            }
+            let dispute = |is_restored_here| Dispute {
+                id,
+                arrival: arrival.clone(),
+                report: report.clone(),
+                ours: ours.clone(),
+                is_restored_here,
+            };
+            // The sites may have restored it in different conflicts. If they agree, neither has a winner left to save.
+            disputes.extend(names.iter().any(|name| !base.names.contains(name)).then(|| dispute(true)));
+            disputes.extend((!arrival.add.is_empty()).then(|| dispute(false)));
         }
-        let is_restored_here = names.iter().any(|name| !base.names.contains(name));
-        let is_restored_there = !arrival.add.is_empty();
-        Ok((is_restored_here != is_restored_there).then_some(Dispute {
-            id,
-            arrival,
-            report,
-            ours,
-            is_restored_here,
-        }))
+        Ok(disputes)
     }
 
     async fn cancel_deletions(&self, disputes: Vec<Dispute>) -> Result<()> {
@@ -151,13 +153,19 @@ impl Merge<'_> {
         while !disputes.0.is_empty()
             && let Some(mut page) = self.volume.scan(&ARRIVALS, &mut cursor, PAGE).await?
         {
-            page.retain(|(_, arrival)| arrival.stage == Stage::Received && arrival.theirs.is_none());
+            page.retain(|(_, arrival)| {
+                arrival.stage == Stage::Received && (arrival.theirs.is_none() || !arrival.remove.is_empty())
+            });
             let inos = Vec::from_iter(page.iter().filter_map(|(_, arrival)| arrival.base));
             let bases = self.volume.nodes(View::Base, &inos).await?;
             for (id, arrival) in page {
                 if let Some(dispute) = arrival.base.and_then(|ino| disputes.won_by(bases.get(&ino)?)) {
                     let our_time = self.deletion_time(dispute.arrival.ino).await?;
-                    let spared = Arrival { stage: Stage::Done, our_time, ..arrival };
+                    let spared = match arrival.theirs {
+                        None => Arrival { stage: Stage::Done, our_time, ..arrival },
+                        // The peer has other links to it. If this site has removed those, it becomes a loser.
+                        Some(_) => Arrival { is_contested: true, ..arrival },
+                    };
                     self.volume.commit(vec![ARRIVALS.put(id, &spared)]).await?;
                 }
             }
