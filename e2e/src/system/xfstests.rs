@@ -29,7 +29,7 @@ const SHARED_FAILURES: &str = include_str!("xfstests/shared-failures.txt");
 const EXCLUDED: &str = include_str!("xfstests/excluded.txt");
 
 /// Fewer would mean that xfstests skipped whole groups.
-const PASSED_MIN: usize = 150;
+const PASSED_MIN: usize = 170;
 
 /// The tests are dealt out to this many suites, so that each fits into a shard.
 pub const PARTS: usize = 6;

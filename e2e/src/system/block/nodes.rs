@@ -21,7 +21,7 @@ use crate::system::snapshots::cluster::{ask, mount};
 use crate::system::{Run, Tally};
 
 /// A handover should take less than a second. This allows for a busy machine, and still fails if one waits for a lease to expire.
-const HANDOVER_MAX: Duration = Duration::from_secs(8);
+const HANDOVER_MAX: Duration = Duration::from_secs(5);
 
 type Test = (&'static str, fn(&Run, &mut Lab) -> anyhow::Result<()>);
 

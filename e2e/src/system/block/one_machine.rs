@@ -87,7 +87,7 @@ fn discard_fragments(image: &Path) -> anyhow::Result<()> {
     drop(file);
 
     device.discard()?;
-    sectors::expect(&device.open_direct()?, to - len..to, 0)?;
+    sectors::expect(&device.open_direct()?, 0..to, 0)?;
     // An open file reports at least one block.
     let allocated = fs::metadata(image)?.blocks() * SECTOR;
     ensure!(allocated <= PAGE, "{allocated} bytes are still allocated");

@@ -190,7 +190,7 @@ pub struct Running {
 }
 
 impl Running {
-    /// Waits until each thread has completed another sync. Fails if a thread has failed.
+    /// Waits until each thread has started and completed another sync. Fails if a thread has failed.
     pub fn await_progress(&mut self) -> anyhow::Result<()> {
         let before = self.shared.record.lock().syncs;
         wait::until(DEADLINE, "saw all writers sync", || {
@@ -198,7 +198,7 @@ impl Running {
                 self.join()?;
                 bail!("a writer has ended");
             }
-            Ok(self.shared.record.lock().syncs.iter().zip(before).all(|(now, before)| *now > before))
+            Ok(self.shared.record.lock().syncs.iter().zip(before).all(|(now, before)| *now >= before + 2))
         })
     }
 

@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use random::content;
@@ -22,6 +23,10 @@ const SERVER: Ipv4Addr = Ipv4Addr::new(10, 77, 9, 1);
 const REPLICAS: [&str; 3] = ["metadata-1", "metadata-2", "metadata-3"];
 const AGENTS: [&str; 3] = ["agent-1", "agent-2", "agent-3"];
 const SIZE: usize = 2 * MIB;
+
+/// How long dead blobs stay; the default is a day. The leader abandons a recovery point that takes more than a quarter of this,
+/// so a shorter time would keep a busy machine from completing one of four partitions.
+const GRACE: Duration = Duration::from_secs(60);
 
 /// The options of the volume `in-N`, which is in partition N and mounted by client N + 1.
 const OPTIONS: [&str; 4] = [
@@ -60,8 +65,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         plain_disks: true,
         capacity: 512 << 20,
         flags: [[flags.clone(), vec![RPO.into()]].concat(), store],
-        // A recovery point may take a quarter of this.
-        tuning: "bucket_grace_ms=60000".into(),
+        tuning: format!("bucket_grace_ms={}", GRACE.as_millis()),
         ..Shape::for_tests()
     };
     let lab = Lab::start(&dir.join("lab"), &tree::holdfast(), &shape)?;
@@ -142,7 +146,8 @@ fn garbage(World { lab, s3, .. }: &mut World) -> anyhow::Result<()> {
     blobs.retain(|blob| !before.contains(blob));
     ensure!(!blobs.is_empty(), "the file is not in the bucket");
     fs::remove_file(file)?;
-    until(3 * BACKGROUND_MAX, "its blobs deleted", || Ok(!blobs.iter().any(|blob| blob.exists())))
+    // No blob may go before its grace period has ended.
+    until(GRACE + BACKGROUND_MAX, "its blobs deleted", || Ok(!blobs.iter().any(|blob| blob.exists())))
 }
 
 /// Takes partition 3 from a replica, or gives it back.

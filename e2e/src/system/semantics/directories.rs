@@ -4,15 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Write};
 use std::mem::MaybeUninit;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use rustix::fs::{OFlags, RawDir, SeekFrom};
 use rustix::io::Errno;
 
 use super::{Behaviour, Place, refused};
+use crate::harness::wait;
 use crate::system::tmpfile::{create, link};
 
 pub const ALL: &[Behaviour] = &[
@@ -357,19 +360,23 @@ fn statfs(place: &Place) -> anyhow::Result<()> {
     );
     let free = |space: &rustix::fs::StatVfs| space.f_bavail * space.f_frsize;
     let file = File::create(place.path("file"))?;
-    (&file).write_all(&vec![1; 16 << 20])?;
-    file.sync_all()?;
-    let used = free(&before) - free(&space()?).min(free(&before));
-    // The files of earlier tests may be reclaimed meanwhile.
-    ensure!((15 * MIB..64 * MIB).contains(&used), "16 MiB written took {used} bytes of the free space");
-    // A new byte is counted before it is stored anywhere.
-    let stored = space()?;
-    file.write_all_at(&vec![1; 1 << 20], 32 * MIB)?;
-    let accepted = free(&stored) - free(&space()?).min(free(&stored));
-    ensure!(
-        (MIB / 2..4 * MIB).contains(&accepted),
-        "1 MiB just written took {accepted} bytes of the free space"
-    );
+    // The files of earlier tests may be reclaimed during a measurement, which is then repeated.
+    let append = |bytes: u64, is_synced: bool, expected: Range<u64>| {
+        wait::every(Duration::from_secs(1)).until_ok(Duration::from_secs(10), || {
+            let earlier = free(&space()?);
+            let written = (&file).write_all(&vec![1; bytes as usize]);
+            let written = written.and_then(|()| if is_synced { file.sync_all() } else { Ok(()) });
+            let used = earlier.saturating_sub(free(&space()?));
+            ensure!(
+                written.is_err() || expected.contains(&used),
+                "{bytes} bytes took {used} of the free space"
+            );
+            Ok(written)
+        })
+    };
+    append(16 * MIB, true, 16 * MIB..64 * MIB)??;
+    // A new byte is counted before it is stored anywhere. Free space is rounded to extents with their headers.
+    append(MIB, false, MIB - 8192..4 * MIB)??;
     drop(file);
     fs::remove_file(place.path("file"))?;
     let began = std::time::Instant::now();
