@@ -2,11 +2,15 @@
 //!
 //! | module | has |
 //! |---|---|
+//! | `launch` | starts the processes of all harnesses: the binary, its tuning and clock, certificates, output, readiness |
+//! | `net` | network namespaces and their switch; links that can be cut, delayed and limited |
+//! | `disk` | a simulated disk that can be slow, hang or lose its power |
+//! | `http` | requests to admin sockets, metrics and the console |
 //! | `served` | a running `holdfast up` |
 //! | `cluster` | several nodes on this machine, with fault injection: kill, freeze, partition, power cut |
 //! | `machines`, `installation` | simulated machines with the paths and addresses of real ones; Holdfast installed on them |
 //! | `sites` | two clusters, and a link between them that can be cut, limited and delayed |
-//! | `gateway` | a small cluster on the loopback interface, and gateways to it |
+//! | `loopback`, `gateway` | a small cluster on the loopback interface; shared mounts of it and gateways to it |
 //! | `guest` | another Linux kernel in QEMU, with its NFS and SMB clients; a guest that migrates |
 //! | `csi` | a CSI driver without Kubernetes, and calls to it |
 //! | `files` | files whose content can be verified, and their readers and writers |
@@ -27,15 +31,20 @@ pub mod cache_disk;
 pub mod child;
 pub mod cluster;
 pub mod csi;
+pub mod disk;
 pub mod doctor;
 pub mod files;
 pub mod gateway;
 pub mod guest;
+pub mod http;
 pub mod installation;
+pub mod launch;
 pub mod ledger;
 pub mod loop_device;
+pub mod loopback;
 pub mod machines;
 pub mod memory_group;
+pub mod net;
 pub mod page;
 pub mod probe;
 pub mod prometheus;

@@ -75,6 +75,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("shared::outages", Full, shared::outages::run),
         suite("shared::mounts", Gate, shared::on_one_machine),
         suite("mixed", Gate, system::mixed::run),
+        suite("combined", Full, system::combined::run),
         suite("crash", Gate, crash::power_suite),
         suite("kill", Gate, crash::kill_suite),
         suite("lives", Gate, system::lives::run),

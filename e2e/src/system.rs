@@ -7,6 +7,7 @@ pub mod bench;
 pub mod block;
 pub mod bucket;
 pub mod coherence;
+pub mod combined;
 pub mod console;
 pub mod crash;
 pub mod doctor;

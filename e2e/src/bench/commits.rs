@@ -1,7 +1,6 @@
 //! Commits of three replicas of the metadata beside those of three members of etcd: both on this machine and one disk, in turn.
 
 use std::fs;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -12,6 +11,8 @@ use tooling::go_tools::Module;
 use tooling::{shell, tree};
 
 use crate::harness::child::OwnedChild;
+use crate::harness::launch::Launcher;
+use crate::harness::net::free_addresses;
 use crate::harness::wait;
 
 /// The name of the table.
@@ -103,35 +104,20 @@ fn median(rounds: &[Figures]) -> Figures {
     }
 }
 
-/// Places on this machine that nothing has.
-fn places<const N: usize>() -> anyhow::Result<[String; N]> {
-    let mut taken = Vec::new();
-    for _ in 0..N {
-        taken.push(TcpListener::bind("127.0.0.1:0").context("find a free port")?);
-    }
-    let mut places = [const { String::new() }; N];
-    for (place, listener) in places.iter_mut().zip(&taken) {
-        *place = listener.local_addr().context("find a free port")?.to_string();
-    }
-    Ok(places)
-}
-
 /// Starts three replicas; answers where they are, and the certificate of an operator.
 fn start_replicas(dir: &Path) -> anyhow::Result<(String, PathBuf, Vec<OwnedChild>)> {
-    let holdfast = || Command::new(tree::holdfast());
-    let (ca, places) = (dir.join("ca"), places::<3>()?);
-    shell::read(holdfast().args(["cert", "create-ca"]).arg(&ca))?;
+    let (launcher, ca) = (Launcher::built(), dir.join("ca"));
+    let places = free_addresses::<3>()?.map(|address| address.to_string());
+    launcher.create_ca(&ca)?;
     let certificate = |name: &str, role: &str| {
         let certs = dir.join(format!("{name}-certs"));
-        let mut create = holdfast();
-        create.args(["cert", "create"]).arg(&certs).arg("--ca").arg(&ca);
-        shell::read(create.args(["--role", role, "--node", name])).map(|_| certs)
+        launcher.certify(&ca, &certs, role, name).map(|()| certs)
     };
     let all = places.join(",");
     let mut running = Vec::new();
     for (number, place) in places.iter().enumerate() {
         let name = format!("metadata-{number}");
-        let mut serve = holdfast();
+        let mut serve = launcher.command(None);
         serve.args(["metadata", "serve", "--listen", place, "--replicas", &all]);
         serve.arg("--data").arg(dir.join(&name)).arg("--certs").arg(certificate(&name, "metadata")?);
         running.push(OwnedChild::spawn_logged(&mut serve, &dir.join(format!("{name}.log")))?);
@@ -141,7 +127,7 @@ fn start_replicas(dir: &Path) -> anyhow::Result<(String, PathBuf, Vec<OwnedChild
 
 /// Starts three members with default settings; answers where clients reach them.
 fn start_etcd(dir: &Path, program: &Path) -> anyhow::Result<(String, Vec<OwnedChild>)> {
-    let places = places::<6>()?.map(|place| format!("http://{place}"));
+    let places = free_addresses::<6>()?.map(|place| format!("http://{place}"));
     let (clients, peers) = places.split_at(3);
     let cluster: Vec<String> =
         peers.iter().enumerate().map(|(number, peer)| format!("etcd-{number}={peer}")).collect();

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `workloads`, `threads`, `network`, `isolation`, `syncs`, `rebuild`, `bucket`, `block`, `read_cache`, `neighbors`, `regressions` | the groups |
 //! | `cluster`, `subject` | a cluster on loopback; the filesystems that are compared |
-//! | `proxy`, `slow_disk` | delayed and limited connections; a throttled disk |
+//! | `slow_disk` | a throttled disk that is otherwise as fast as a real one |
 //! | `usage` | the processor time, disk reads and memory of processes |
 //! | `table` | rounds, and the tables of their results |
 
@@ -14,7 +14,6 @@ mod cluster;
 mod isolation;
 mod neighbors;
 mod network;
-mod proxy;
 mod read_cache;
 mod rebuild;
 mod regressions;

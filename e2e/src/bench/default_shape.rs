@@ -5,7 +5,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::Context;
 use serde_json::Value;
@@ -13,6 +12,7 @@ use tooling::{shell, tree};
 
 use super::{commits, median, network, row_of};
 use crate::harness::cluster::{Lab, Shape};
+use crate::harness::launch::Launcher;
 
 /// The name of the table.
 pub const TABLE: &str = "default-shape";
@@ -138,10 +138,7 @@ fn one_round(lab: &Lab, plain: &Path, name: &str, round: u16) -> anyhow::Result<
 /// would end the session of a client on that node.
 fn commit_certificate(lab: &Lab) -> anyhow::Result<PathBuf> {
     let certs = lab.home("commit-certs");
-    let mut create = Command::new(tree::holdfast());
-    create.args(["cert", "create"]).arg(&certs).arg("--ca").arg(lab.home("ca"));
-    shell::read(create.args(["--role", "operator", "--node", "bench"]))?;
-    Ok(certs)
+    Launcher::built().certify(&lab.home("ca"), &certs, "operator", "bench").map(|()| certs)
 }
 
 /// The latency of one client's commits, from the network of the volume's client.

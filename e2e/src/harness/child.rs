@@ -1,12 +1,13 @@
 //! A child process that ends with its owner, also when a test fails early.
 
-use std::fs::File;
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 
 use anyhow::Context;
 use tooling::shell;
+
+use super::launch::{Launched, Output};
 
 /// A running process. Dropping it sends SIGKILL and waits for the process to end.
 pub struct OwnedChild(Child);
@@ -19,9 +20,7 @@ impl OwnedChild {
 
     /// Starts a command without input, and appends all that it prints to the file `log`.
     pub fn spawn_logged(command: &mut Command, log: &Path) -> anyhow::Result<OwnedChild> {
-        let file = File::options().create(true).append(true).open(log);
-        let file = file.with_context(|| format!("open {}", log.display()))?;
-        OwnedChild::spawn(command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file))
+        Ok(OwnedChild(Launched::spawn(command, Output::to(log)?, Output::to(log)?)?.child))
     }
 }
 

@@ -4,16 +4,14 @@
 mod disk;
 mod lab;
 mod net;
-mod wan;
 
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use tooling::tree;
 
-pub use disk::{end_disks, while_disks_hang};
-pub use lab::{Lab, SHARED_VOLUME, Shape, Target, faketime};
-pub use wan::Wan;
+pub use disk::{end_disks, while_disks_are_slow, while_disks_hang};
+pub use lab::{Lab, SHARED_VOLUME, Shape, Target};
 
 /// Arguments of `cluster`.
 #[derive(clap::Args, Clone, Debug)]

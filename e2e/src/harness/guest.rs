@@ -80,7 +80,7 @@ impl Guest {
 
     /// Like [`Guest::run`], without waiting for the script.
     pub fn spawn(&self, script: &str) -> anyhow::Result<Job> {
-        network::run_in(&self.namespace, || Job::start(script))
+        super::net::run_in(&self.namespace, || Job::start(script))
     }
 
     /// The directory with the unpacked packages that the guest has in addition to the host's.

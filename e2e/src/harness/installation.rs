@@ -5,7 +5,8 @@ use std::path::Path;
 use anyhow::Context;
 use serde_json::Value;
 
-use crate::harness::machines::{Job, Machine, Machines, TEST_DIR};
+use crate::harness::launch::Launcher;
+use crate::harness::machines::{Job, Machine, Machines};
 
 /// The addresses of the metadata replicas of a cluster.
 pub const REPLICAS: &str = "10.0.0.1:7400,10.0.0.2:7400,10.0.0.3:7400";
@@ -57,7 +58,7 @@ impl Role {
         format!("127.0.0.1:{}", 7490 + self as u16)
     }
 
-    fn command(self, machine: &Machine) -> String {
+    fn args(self, machine: &Machine) -> String {
         let (address, certs) = (&machine.address, format!("--certs /etc/holdfast/{}", self.name()));
         let member = format!("{certs} --metadata {REPLICAS}");
         let words = match self {
@@ -69,7 +70,7 @@ impl Role {
             }
             Role::Client => format!("up {member} --mount shared={MOUNT} --redundancy replica:3 --shared"),
         };
-        format!("exec holdfast {words} --data {} --metrics {}", self.data(), self.metrics())
+        format!("{words} --data {} --metrics {}", self.data(), self.metrics())
     }
 }
 
@@ -111,7 +112,7 @@ impl Installation {
         for &role in self.roles() {
             let mut starting = Vec::new();
             for (index, machine) in self.machines.all.iter().enumerate() {
-                let script = format!("HOLDFAST_TEST_TUNING={} {}", self.tuning, role.command(machine));
+                let script = Launcher::new("holdfast").tuned(self.tuning).script(&role.args(machine));
                 starting.push((index, machine.spawn(&script)?));
             }
             starting.iter_mut().try_for_each(|(_, job)| job.wait_ready())?;
@@ -145,15 +146,5 @@ fn issue_certificates(machines: &Machines) -> anyhow::Result<()> {
         let identity = json(first, &format!("dump --data {data} cluster"))?;
         cluster = format!("--cluster {}", identity["cluster"].as_str().context("find the cluster ID")?);
     }
-    first.run(&format!("holdfast cert create-ca {TEST_DIR}/ca {cluster}"))?;
-    machines.all.iter().try_for_each(|machine| {
-        let create = format!("holdfast cert create --ca {TEST_DIR}/ca --node {}", machine.name);
-        // Creating a volume requires the role operator.
-        let script = format!(
-            "{create} --role metadata /etc/holdfast/metadata
-             {create} --role agent /etc/holdfast/agent
-             {create} --role operator /etc/holdfast/client"
-        );
-        machine.run(&script).map(drop)
-    })
+    machines.issue_certificates("/etc/holdfast", &cluster)
 }

@@ -3,20 +3,21 @@
 //! Machine N is `node-N` at 10.0.0.N. Its `/etc`, `/mnt`, `/var/lib` and `/var/log` are directories of the test, so commands can use
 //! the addresses and paths of a real installation. The namespaces have no names and no route to the host. They end with the test
 //! process, even if it is killed.
+//!
+//! If the test has created a [`Disk`](super::disk::Disk) in the directory `node-N`, that machine's `/var/lib` is on it.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{BufRead, BufReader};
-use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-use tooling::shell;
+use anyhow::{Context, ensure};
 
+use crate::harness::launch::{Launched, Output};
+use crate::harness::net::{Netns, Switch};
 use crate::harness::wait;
 
 /// The deadline of any one step. It is generous because other tests run at the same time.
@@ -35,6 +36,7 @@ mkdir /run/test /run/bin
 touch /run/bin/holdfast
 mount -n --bind "$1" /run/test
 mount -n --bind "$3" /run/bin/holdfast
+[ ! -d disk ] || mount -n --bind disk "/run/test/$2/var/lib"
 # A new mount namespace starts with copies of other tests' mounts, and would keep their filesystems busy.
 while read -r source point type _; do
     case "$point:$type:$source" in
@@ -67,13 +69,8 @@ impl Namespaces {
         format!("/proc/{}/{name}", self.0.id())
     }
 
-    /// Runs ip(8) commands, one per line, in the network namespace.
-    pub fn ip(&self, commands: &str) -> anyhow::Result<()> {
-        commands.lines().try_for_each(|line| {
-            let mut command = Command::new("nsenter");
-            command.arg(format!("--net={}", self.file("ns/net"))).arg("ip").args(line.split(' '));
-            shell::read(&mut command).map(drop)
-        })
+    pub fn net(&self) -> Netns {
+        Netns(self.file("ns/net").into())
     }
 
     fn end(&mut self) -> anyhow::Result<()> {
@@ -94,7 +91,9 @@ impl Drop for Namespaces {
 pub struct Machines {
     /// The machines, starting with `node-1`.
     pub all: Vec<Machine>,
-    switch: Namespaces,
+    /// Its ports have the names of the machines.
+    pub switch: Switch,
+    _hub: Namespaces,
 }
 
 impl Machines {
@@ -102,28 +101,31 @@ impl Machines {
     pub fn start(dir: &Path, count: u8, binary: &Path) -> anyhow::Result<Machines> {
         let dir = dir.canonicalize().with_context(|| format!("resolve {}", dir.display()))?;
         let binary = binary.canonicalize().with_context(|| format!("resolve {}", binary.display()))?;
-        let switch = Namespaces::create(&["--net"], "echo started; read -r _", &[])?;
-        switch.ip("link add name br0 type bridge\nlink set br0 up")?;
+        let hub = Namespaces::create(&["--net"], "echo started; read -r _", &[])?;
+        let switch = Switch::at(hub.net());
+        switch.add_bridge("br0")?;
         let all = (1..=count).map(|number| Machine::start(&dir, number, &binary, &switch));
-        Ok(Machines { all: all.collect::<anyhow::Result<_>>()?, switch })
+        Ok(Machines { all: all.collect::<anyhow::Result<_>>()?, switch, _hub: hub })
     }
 
     /// Plugs a machine into the switch, or drops all its packets without an error.
     pub fn set_connected(&self, index: usize, is_connected: bool) -> anyhow::Result<()> {
-        let master = if is_connected { "master br0" } else { "nomaster" };
-        self.switch.ip(&format!("link set {} {master}", self.all[index].name))
+        self.switch.set_connected(&self.all[index].name, is_connected)
     }
 
-    /// Connects the first `count` machines to a second switch, `br1`. Machine N gets the address 10.1.0.N on `eth1`.
+    /// Connects the first `count` machines to a second switch, `storage`. Machine N gets the address 10.1.0.N on `eth1`.
     pub fn add_second_network(&self, count: usize) -> anyhow::Result<()> {
-        self.switch.ip("link add name br1 type bridge\nlink set br1 up")?;
+        self.switch.add_bridge("storage")?;
         for (index, machine) in self.all[..count].iter().enumerate() {
             let pid = machine.namespaces.0.id();
-            self.switch.ip(&format!("link add name second-{index} type veth peer name eth1 netns {pid}"))?;
-            self.set_second_port(index, "master br1 up")?;
+            self.switch
+                .hub
+                .ip(&format!("link add name second-{index} type veth peer name eth1 netns {pid}"))?;
+            self.set_second_port(index, "master storage up")?;
             // A bridge applies no MTU to packets that are still to be segmented.
             machine
                 .namespaces
+                .net()
                 .ip(&format!("addr add 10.1.0.{}/24 dev eth1\nlink set eth1 gso_max_segs 1 up", index + 1))?;
         }
         Ok(())
@@ -131,7 +133,20 @@ impl Machines {
 
     /// Changes a machine's port on the second switch, with arguments of `ip link set`.
     pub fn set_second_port(&self, index: usize, settings: &str) -> anyhow::Result<()> {
-        self.switch.ip(&format!("link set second-{index} {settings}"))
+        self.switch.hub.ip(&format!("link set second-{index} {settings}"))
+    }
+
+    /// Creates a CA with these flags, and gives each machine the certificates `metadata`, `agent` and `client` in `dir`.
+    pub fn issue_certificates(&self, dir: &str, ca_flags: &str) -> anyhow::Result<()> {
+        self.all[0].run(&format!("holdfast cert create-ca {TEST_DIR}/ca {ca_flags}"))?;
+        let create = format!("holdfast cert create --ca {TEST_DIR}/ca --node $HOSTNAME");
+        // Creating a volume requires the role operator.
+        let script = format!(
+            "{create} --role metadata {dir}/metadata
+             {create} --role agent {dir}/agent
+             {create} --role operator {dir}/client"
+        );
+        self.all.iter().try_for_each(|machine| machine.run(&script).map(drop))
     }
 
     /// Installs a shell script as a command on every machine.
@@ -156,7 +171,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    fn start(dir: &Path, number: u8, binary: &Path, switch: &Namespaces) -> anyhow::Result<Machine> {
+    fn start(dir: &Path, number: u8, binary: &Path, switch: &Switch) -> anyhow::Result<Machine> {
         let (name, address) = (format!("node-{number}"), format!("10.0.0.{number}"));
         let own = dir.join(&name);
         for part in ["etc", "mnt", "var/lib", "var/log", "login", "output"] {
@@ -165,11 +180,7 @@ impl Machine {
         }
         let flags = ["--net", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"];
         let namespaces = Namespaces::create(&flags, INIT, &[dir, Path::new(&name), binary])?;
-        let pid = namespaces.0.id();
-        switch.ip(&format!(
-            "link add name {name} type veth peer name eth0 netns {pid}\nlink set {name} master br0 up"
-        ))?;
-        namespaces.ip(&format!("link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up"))?;
+        switch.plug(&name, &namespaces.net(), &format!("{address}/24"))?;
         Ok(Machine { name, address, dir: own, namespaces })
     }
 
@@ -192,12 +203,10 @@ impl Machine {
         command.env_clear().env("PATH", "/run/bin:/usr/sbin:/usr/bin:/sbin:/bin");
         // The tests must not depend on how full the real machine is.
         command.env(status::variables::KEEP_FREE, "0%");
-        command.env("HOME", format!("{TEST_DIR}/{}/login", self.name)).stdin(Stdio::null());
-        // Files instead of pipes, which a background process would keep open.
-        command.stdout(File::create(output.with_extension("out"))?);
-        command.stderr(File::create(output.with_extension("err"))?);
-        let child = command.spawn().context("run nsenter")?;
-        Ok(Job { child, number, output, title: format!("`{}` on {}", script.trim(), self.name) })
+        command.env("HOME", format!("{TEST_DIR}/{}/login", self.name));
+        let [stdout, stderr] = ["out", "err"].map(|stream| Output::to(&output.with_extension(stream)));
+        let process = Launched::spawn(&mut command, stdout?, stderr?)?;
+        Ok(Job { process, number, title: format!("`{}` on {}", script.trim(), self.name) })
     }
 
     /// Runs a script to its end and returns its standard output. An exit code other than 0 is an error.
@@ -230,69 +239,52 @@ impl Machine {
 
     /// Calls `work` on a thread in the machine's network.
     pub fn in_network<T: Send>(&self, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
-        let network = File::open(self.namespaces.file("ns/net")).context("open the network namespace")?;
-        std::thread::scope(|scope| {
-            let thread = scope.spawn(|| {
-                move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
-                work()
-            });
-            thread.join().map_err(|_| anyhow!("the thread panicked"))?
-        })
+        self.namespaces.net().run(work)
     }
 
     /// Disconnects the machine and kills its processes, so that its peers see silence instead of a reset.
     pub fn power_off(&mut self) -> anyhow::Result<()> {
-        self.namespaces.ip("link set eth0 down")?;
+        self.namespaces.net().ip("link set eth0 down")?;
         self.namespaces.end()
     }
 }
 
 /// A script that was started on a machine.
 pub struct Job {
-    child: Child,
+    process: Launched,
     number: u32,
-    output: PathBuf,
     title: String,
 }
 
 impl Job {
     /// Waits for a line of standard output that starts with `ready`.
     pub fn wait_ready(&mut self) -> anyhow::Result<()> {
-        let ready = wait::until(DEADLINE, "ready", || match self.child.try_wait()? {
-            Some(status) => bail!("it ended with {status}"),
-            None => Ok(self.read("out").lines().any(|line| line.starts_with("ready"))),
-        });
-        ready.with_context(|| self.describe())
+        self.process.wait_ready(1, DEADLINE).map(drop).with_context(|| self.describe())
     }
 
     /// Whether the script has not ended yet.
     pub fn is_running(&mut self) -> anyhow::Result<bool> {
-        Ok(self.child.try_wait()?.is_none())
+        Ok(self.process.child.try_wait()?.is_none())
     }
 
     /// Waits for the script to end.
     pub fn wait(&mut self) -> anyhow::Result<ExitStatus> {
-        wait::until_some(DEADLINE, "finished", || Ok(self.child.try_wait()?)).with_context(|| self.describe())
+        self.process.wait(DEADLINE).with_context(|| self.describe())
     }
 
     /// Waits for the script to end and returns its standard output. An exit code other than 0 is an error.
     pub fn finish(mut self) -> anyhow::Result<String> {
         let status = self.wait()?;
         ensure!(status.success(), "{}{status}", self.describe());
-        Ok(self.read("out"))
+        Ok(self.process.stdout.text())
     }
 
     /// Standard output so far, followed by standard error.
     pub fn printed(&self) -> String {
-        self.read("out") + &self.read("err")
+        self.process.stdout.text() + &self.process.stderr.text()
     }
 
     fn describe(&self) -> String {
         format!("{} printed:\n{}", self.title, self.printed())
-    }
-
-    fn read(&self, stream: &str) -> String {
-        let bytes = fs::read(self.output.with_extension(stream)).unwrap_or_default();
-        String::from_utf8_lossy(&bytes).into_owned()
     }
 }

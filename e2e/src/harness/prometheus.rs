@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tooling::shell;
 
 use super::child::OwnedChild;
+use super::net::Netns;
 use super::wait;
 
 /// A fixed port is safe, because the server runs in a network namespace of the test.
@@ -20,7 +21,7 @@ const START_MAX: Duration = Duration::from_secs(60);
 /// A running server, which is killed when this is dropped.
 pub struct Prometheus {
     dir: PathBuf,
-    network: PathBuf,
+    network: Netns,
     process: OwnedChild,
 }
 
@@ -31,20 +32,16 @@ impl Prometheus {
         let config = json!({"rule_files": ["rules.json"], "scrape_configs": [job]});
         fs::write(dir.join("config.json"), config.to_string())?;
         fs::write(dir.join("rules.json"), rules.to_string())?;
-        let mut command = inside(network, "prometheus");
+        let network = Netns(network.into());
+        let mut command = network.command("prometheus");
         command.args([
             "--config.file=config.json",
             "--storage.tsdb.path=data",
             "--web.listen-address",
             ADDRESS,
         ]);
-        command
-            .current_dir(dir)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(File::create(dir.join("log"))?);
-        let process = OwnedChild::spawn(&mut command)?;
-        let mut server = Prometheus { dir: dir.to_owned(), network: network.to_owned(), process };
+        let process = OwnedChild::spawn_logged(command.current_dir(dir), &dir.join("log"))?;
+        let mut server = Prometheus { dir: dir.to_owned(), network, process };
         wait::until(START_MAX, "was Prometheus ready", || {
             let log = server.log()?;
             ensure!(server.process.try_wait()?.is_none(), "Prometheus exited:\n{log}");
@@ -62,7 +59,7 @@ impl Prometheus {
 
     /// The labels of each series that an instant query returns.
     pub fn query(&self, query: &str) -> anyhow::Result<Vec<Value>> {
-        let mut command = inside(&self.network, "promtool");
+        let mut command = self.network.command("promtool");
         command.args(["query", "instant", "--format=json", &format!("http://{ADDRESS}"), query]);
         let series: Vec<Value> = serde_json::from_str(&shell::read(&mut command)?)?;
         Ok(series.into_iter().map(|mut one| one["metric"].take()).collect())
@@ -72,12 +69,6 @@ impl Prometheus {
     pub fn log(&self) -> anyhow::Result<String> {
         fs::read_to_string(self.dir.join("log")).context("read the log of Prometheus")
     }
-}
-
-fn inside(network: &Path, program: &str) -> Command {
-    let mut command = Command::new("nsenter");
-    command.arg(format!("--net={}", network.display())).args(["--", program]);
-    command
 }
 
 /// Runs `promtool check metrics` on a scrape, which it saves in `dir`.

@@ -9,23 +9,23 @@ mod listing;
 mod minio;
 mod versitygw;
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use parking_lot::Mutex;
 
 pub use self::client::{Client, Version};
 use self::http::{Request, error};
 use self::minio::Minio;
 pub use self::versitygw::Versitygw;
+use super::net::Netns;
 
 /// The name of the bucket, and the access key.
 pub const BUCKET: &str = "tests";
@@ -164,15 +164,7 @@ impl S3 {
     }
 
     fn listen_in(network: &Path, address: SocketAddr) -> anyhow::Result<TcpListener> {
-        let network = File::open(network).context("open a network")?;
-        let bind = thread::spawn(move || {
-            rustix::thread::move_into_link_name_space(
-                network.as_fd(),
-                Some(rustix::thread::LinkNameSpaceType::Network),
-            )?;
-            TcpListener::bind(address)
-        });
-        bind.join().map_err(|_| anyhow!("it panicked"))?.context("listen for S3 requests")
+        Netns(network.into()).run(|| TcpListener::bind(address).context("listen for S3 requests"))
     }
 
     /// The same on a socket of the caller.

@@ -5,17 +5,19 @@ mod processes;
 mod watch;
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
+use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::process::{Command, ExitStatus};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
-use tooling::{shell, tree};
+use tooling::tree;
+
+use super::launch::{Launched, Launcher, Output};
 
 pub use kills::Kills;
 pub use processes::{Process, below, engines};
@@ -29,9 +31,6 @@ const STOP_MAX: Duration = Duration::from_secs(90);
 
 /// A mount that neither answers nor is dead for this long after its processes were killed hangs.
 const HUNG_AFTER: Duration = Duration::from_secs(10);
-
-/// How often conditions are looked at.
-const LOOK: Duration = Duration::from_millis(5);
 
 /// What to start.
 #[derive(Clone, Debug)]
@@ -65,17 +64,14 @@ impl Up {
 
     /// The command line, not started.
     pub fn command(&self) -> Command {
-        let mut command = Command::new(&self.program);
+        let mut command = Launcher::new(&self.program).tuned(&self.tuning).command(None);
         command.arg("up").arg("--data").arg(&self.data).arg("--mount").arg(&self.mount).args(&self.args);
-        if !self.tuning.is_empty() {
-            command.env("HOLDFAST_TEST_TUNING", &self.tuning);
-        }
         command
     }
 
     /// Runs another `holdfast` command on the data directory, and returns what it prints. The arguments are separated by spaces.
     pub fn ask(&self, line: &str) -> anyhow::Result<String> {
-        tooling::shell::read(Command::new(&self.program).args(line.split(' ')).arg("--data").arg(&self.data))
+        Launcher::new(&self.program).ask(&self.data, line.split(' '))
     }
 
     /// From the next start on, also mounts a volume in a directory of its name beside the first mount. Returns that directory.
@@ -89,33 +85,9 @@ impl Up {
     /// Starts without waiting for anything.
     pub fn spawn(&self) -> anyhow::Result<Served> {
         make_mount_point(&self.mount)?;
-        let log = File::options().create(true).append(true).open(&self.log).context("open the log of up")?;
-        let mut child = self
-            .command()
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(log)
-            .process_group(0)
-            .spawn()
-            .context("start holdfast up")?;
-        let stdout = child.stdout.take().context("holdfast up has no output")?;
-        let (lines, received) = mpsc::channel();
-        std::thread::spawn(move || {
-            for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                if lines.send(line).is_err() {
-                    break;
-                }
-            }
-        });
-        Ok(Served {
-            child,
-            up: self.clone(),
-            lines: received,
-            started: Instant::now(),
-            took: None,
-            ended: None,
-            leaves_mount: false,
-        })
+        let holder =
+            Launched::spawn(self.command().process_group(0), Output::in_memory()?, Output::to(&self.log)?)?;
+        Ok(Served { holder, up: self.clone(), started: Instant::now(), took: None, leaves_mount: false })
     }
 
     /// Starts and waits until the mount can be used.
@@ -127,9 +99,7 @@ impl Up {
 
     /// Checks the stopped data directory.
     pub fn fsck(&self) -> anyhow::Result<()> {
-        shell::read(Command::new(tree::holdfast()).arg("fsck").arg("--data").arg(&self.data))
-            .context("fsck")?;
-        Ok(())
+        Launcher::built().ask(&self.data, ["fsck"]).map(drop).context("fsck")
     }
 }
 
@@ -172,13 +142,11 @@ fn abort(mount: &Path) {
 
 /// A started `up`. Dropped, it is killed and its mount detached.
 pub struct Served {
-    child: Child,
+    holder: Launched,
     up: Up,
-    lines: Receiver<String>,
     started: Instant,
     /// How long it took from start to ready.
     took: Option<Duration>,
-    ended: Option<ExitStatus>,
     /// It was killed on purpose, and the dead mount is part of what the next start has to cope with.
     leaves_mount: bool,
 }
@@ -186,24 +154,12 @@ pub struct Served {
 impl Served {
     /// Waits for the line that says `ready`; returns how long the start took.
     pub fn wait_ready(&mut self) -> anyhow::Result<Duration> {
-        loop {
-            let left = READY_MAX.saturating_sub(self.started.elapsed());
-            match self.lines.recv_timeout(left) {
-                Ok(line) if line.contains("ready") => {
-                    let took = self.started.elapsed();
-                    self.took = Some(took);
-                    return Ok(took);
-                }
-                Ok(_) => {}
-                Err(RecvTimeoutError::Timeout) => {
-                    bail!("not ready after {READY_MAX:?}; {}", self.last_words())
-                }
-                Err(RecvTimeoutError::Disconnected) => {
-                    let status = self.child.wait().context("wait for holdfast up")?;
-                    self.ended = Some(status);
-                    bail!("holdfast up ended before it was ready: {status}; {}", self.last_words());
-                }
+        match self.holder.wait_ready(1, READY_MAX.saturating_sub(self.started.elapsed())) {
+            // Damaged data may end it just after a start that succeeded.
+            Err(error) if !self.was_ready() => {
+                bail!("holdfast up did not start: {error}; {}", self.last_words())
             }
+            _ => Ok(*self.took.insert(self.started.elapsed())),
         }
     }
 
@@ -214,7 +170,7 @@ impl Served {
 
     /// Whether it has said that it is ready, without waiting for it.
     pub fn was_ready(&self) -> bool {
-        self.took.is_some() || self.lines.try_iter().any(|line| line.contains("ready"))
+        !self.holder.ready_lines().is_empty()
     }
 
     /// The mount point.
@@ -234,7 +190,7 @@ impl Served {
 
     /// Its process id: that of the holder.
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        self.holder.child.id()
     }
 
     /// The process that serves, or begins to.
@@ -251,9 +207,7 @@ impl Served {
 
     /// What `holdfast status --json` tells.
     pub fn status(&self) -> anyhow::Result<Value> {
-        let text = shell::read(
-            Command::new(tree::holdfast()).args(["status", "--json", "--data"]).arg(&self.up.data),
-        )?;
+        let text = Launcher::built().ask(&self.up.data, ["status", "--json"])?;
         serde_json::from_str(&text).context("read the status")
     }
 
@@ -272,10 +226,10 @@ impl Served {
     /// Stops it as a user does: it has to exit 0 and leave no mount.
     pub fn stop(mut self) -> anyhow::Result<Duration> {
         let began = Instant::now();
-        rustix::process::kill_process(self.process(), Signal::INT).context("send SIGINT")?;
-        let Some(status) = self.wait_end(STOP_MAX)? else {
-            bail!("holdfast up did not stop within {STOP_MAX:?}; {}", self.last_words());
-        };
+        self.signal(Signal::INT)?;
+        let status = self
+            .wait_end(STOP_MAX)
+            .with_context(|| format!("holdfast up did not stop; {}", self.last_words()))?;
         ensure!(status.success(), "holdfast up stopped with {status}; {}", self.last_words());
         ensure!(!is_mounted(&self.up.mount), "holdfast up stopped and left its mount");
         Ok(began.elapsed())
@@ -283,8 +237,8 @@ impl Served {
 
     /// `kill -9` of the holder alone: the engine serves on.
     pub fn kill_holder(mut self) -> anyhow::Result<()> {
-        rustix::process::kill_process(self.process(), Signal::KILL).context("kill the holder")?;
-        self.wait_end(STOP_MAX)?.context("the holder survives kill -9")?;
+        self.signal(Signal::KILL)?;
+        self.wait_end(STOP_MAX).context("the holder survives kill -9")?;
         self.leaves_mount = true;
         Ok(())
     }
@@ -292,24 +246,19 @@ impl Served {
     /// `kill -9` of all its processes; its mount stays behind, dead.
     pub fn kill(mut self) -> anyhow::Result<()> {
         self.kill_all()?;
-        self.wait_end(STOP_MAX)?.context("holdfast up survives kill -9")?;
+        self.wait_end(STOP_MAX).context("holdfast up survives kill -9")?;
         self.leaves_mount = true;
         Ok(())
     }
 
     /// Sends the holder a signal.
     pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        rustix::process::kill_process(self.process(), signal).context("send a signal")
+        self.holder.signal(signal)
     }
 
     /// Waits until it has ended by itself.
-    pub fn wait_end(&mut self, at_most: Duration) -> anyhow::Result<Option<ExitStatus>> {
-        let began = Instant::now();
-        while self.ended.is_none() && began.elapsed() < at_most {
-            self.ended = self.child.try_wait().context("wait for holdfast up")?;
-            std::thread::sleep(LOOK);
-        }
-        Ok(self.ended)
+    pub fn wait_end(&mut self, at_most: Duration) -> anyhow::Result<ExitStatus> {
+        self.holder.wait(at_most)
     }
 
     /// The end of what it printed.
@@ -318,19 +267,17 @@ impl Served {
         format!("its log {} ends with:\n{words}", self.up.log.display())
     }
 
-    fn process(&self) -> Pid {
-        Pid::from_child(&self.child)
-    }
-
     /// Returns when the last thread of each is gone: until then files and locks are held.
-    fn kill_all(&self) -> anyhow::Result<()> {
-        if self.ended.is_none() {
+    fn kill_all(&mut self) -> anyhow::Result<()> {
+        let (group, is_running) =
+            (Pid::from_child(&self.holder.child), self.holder.child.try_wait()?.is_none());
+        if is_running {
             // Stopped first, or it starts another engine. An error means that it is gone already.
-            let _ = rustix::process::kill_process_group(self.process(), Signal::STOP);
+            let _ = rustix::process::kill_process_group(group, Signal::STOP);
         }
         let engines = processes::engines(&self.up.data);
-        if self.ended.is_none() {
-            let _ = rustix::process::kill_process_group(self.process(), Signal::KILL);
+        if is_running {
+            let _ = rustix::process::kill_process_group(group, Signal::KILL);
         }
         engines.iter().for_each(|engine| engine.signal(Signal::KILL));
         // The one case that docs/design/takeover.md leaves to the administrator.
@@ -383,7 +330,7 @@ impl Drop for Served {
             println!("{error:#}");
         }
         // It may have been waited for already.
-        let _ = self.child.wait();
+        let _ = self.holder.child.wait();
         detach(&self.up.mount);
     }
 }

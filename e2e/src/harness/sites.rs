@@ -8,14 +8,17 @@ use anyhow::{Context, anyhow};
 use parking_lot::{Mutex, MutexGuard};
 use status::replication::{ReplicationReport, SiteReport};
 
-use crate::harness::cluster::faketime;
+use crate::harness::launch::Launcher;
 use crate::harness::machines::{DEADLINE, Job, Machine, Machines, TEST_DIR};
-use crate::harness::wait;
+use crate::harness::net::{self, Wan};
+use crate::harness::{http, wait};
 
 /// The file with each site's own master key.
 pub const KEY_FILE: &str = "/etc/holdfast/keys";
 
 const DATA: &str = "/var/lib/holdfast";
+const METRICS: &str = "127.0.0.1:7490";
+const CLOCK: &str = "/run/clock";
 const JOIN: &str = "--join /etc/holdfast/token";
 
 /// The pause between two commands that poll a state.
@@ -57,6 +60,7 @@ pub struct Sites {
     pub machines: Machines,
     options: Options,
     jobs: [Mutex<BTreeMap<String, Job>>; 2],
+    wan: Mutex<Option<Wan>>,
 }
 
 impl Sites {
@@ -83,7 +87,9 @@ impl Sites {
 
     /// Starts the two machines with the files that `dir` has, and no process on them.
     pub fn resume(dir: &Path, binary: &Path, options: Options) -> anyhow::Result<Sites> {
-        Ok(Sites { machines: Machines::start(dir, 2, binary)?, options, jobs: Default::default() })
+        let machines = Machines::start(dir, 2, binary)?;
+        std::fs::write(machines.all[1].path(CLOCK), format!("{:+}s\n", options.west_clock))?;
+        Ok(Sites { machines, options, jobs: Default::default(), wan: Mutex::default() })
     }
 
     /// The site on `node-1`.
@@ -120,19 +126,14 @@ impl Sites {
 
     /// Limits each direction of the link, and delays its packets. Call it once.
     pub fn shape(&self, mbit_per_second: u32, round_trip: Duration) -> anyhow::Result<()> {
-        self.on_both(|site| {
-            let (own, peer) = (&site.machine.address, &site.other().machine.address);
-            std::fs::write(site.machine.path("/run/delay.py"), include_str!("sites/delay.py"))?;
-            let one_way = round_trip.as_secs_f64() / 2.0;
-            site.spawn("link", &format!("exec nice -n -10 python3 /run/delay.py {peer} {one_way}"))?;
-            let script = format!(
-                "echo 0 | tee /proc/sys/net/ipv4/conf/{{all,eth0}}/rp_filter
-                 ip link set wan0 txqueuelen 10000 up
-                 tc qdisc add dev wan0 root tbf rate {mbit_per_second}mbit burst 256kb latency 100ms
-                 ip route add {peer}/32 dev wan0 src {own}"
-            );
-            site.machine.run(&script).map(drop)
-        })
+        let zones = [0, 1].map(|index| std::slice::from_ref(&self.machines.all[index].name));
+        *self.wan.lock() = Some(Wan::start(&self.machines.switch, zones, [round_trip; 2])?);
+        // Without segmentation offload, the device counts the headers of every packet. The flush applies that to open connections.
+        let script = format!(
+            "ip link set eth0 gso_max_segs 1; ip route flush cache
+             tc qdisc add dev eth0 root tbf rate {mbit_per_second}mbit burst 256kb latency 100ms"
+        );
+        self.on_both(|site| site.machine.run(&script).map(drop))
     }
 }
 
@@ -179,10 +180,7 @@ impl<'a> Site<'a> {
     pub fn start(self, process: Process) -> anyhow::Result<()> {
         let words = match process {
             Process::Metadata => {
-                format!(
-                    "metadata serve --init --listen {}:7400 --metrics 127.0.0.1:7490",
-                    self.machine.address
-                )
+                format!("metadata serve --init --listen {}:7400 --metrics {METRICS}", self.machine.address)
             }
             Process::Agent => format!("agent {JOIN}"),
             Process::Replicator => format!("replicator {JOIN} --key-file {KEY_FILE}"),
@@ -261,9 +259,12 @@ impl<'a> Site<'a> {
 
     /// The bytes that this site has put on the link, with all headers.
     pub fn sent_bytes(self) -> anyhow::Result<u64> {
-        let devices = std::fs::read_to_string(self.machine.path("/proc/1/net/dev"))?;
-        let counters = devices.split_once("eth0:").and_then(|(_, rest)| rest.split_whitespace().nth(8));
-        Ok(counters.context("find the counters of eth0")?.parse()?)
+        net::sent_bytes(&self.machine.path("/proc/1"))
+    }
+
+    /// The metrics of the metadata server.
+    pub fn metrics(self) -> anyhow::Result<String> {
+        self.machine.in_network(|| http::scrape(METRICS.parse()?))
     }
 
     /// Checks that all files have their data, then stops the metadata server, checks its rows and starts it again.
@@ -282,19 +283,11 @@ impl<'a> Site<'a> {
 
     fn serve(self, name: &str, words: &str) -> anyhow::Result<()> {
         let Options { west_clock, tuning } = self.sites.options;
-        let mut env = format!("HOLDFAST_TEST_TUNING={tuning}");
+        let mut launcher = Launcher::new("holdfast").tuned(tuning);
         if self.index == 1 && west_clock != 0 {
-            let library = faketime()?;
-            env += &format!(
-                " LD_PRELOAD={} FAKETIME={west_clock:+}s FAKETIME_DONT_FAKE_MONOTONIC=1",
-                library.display()
-            );
+            launcher = launcher.with_clock(Path::new(CLOCK))?;
         }
-        self.spawn(name, &format!("{env} exec holdfast {words} --data {DATA}/{name}"))
-    }
-
-    fn spawn(self, name: &str, script: &str) -> anyhow::Result<()> {
-        let mut job = self.machine.spawn(script)?;
+        let mut job = self.machine.spawn(&launcher.script(&format!("{words} --data {DATA}/{name}")))?;
         job.wait_ready()?;
         self.jobs().insert(name.to_owned(), job);
         Ok(())

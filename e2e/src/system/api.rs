@@ -3,17 +3,18 @@
 mod cluster;
 
 use std::fs;
-use std::io::{ErrorKind, Read, Write};
-use std::os::unix::net::UnixStream;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use serde_json::{Value, json};
 use tooling::{shell, tree};
 
+use super::volumes::refused;
 use super::{Run, Tally};
+use crate::harness::http;
 use crate::harness::served::Up;
 use crate::harness::wait::until;
 
@@ -48,9 +49,7 @@ pub fn on_one_machine(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         for (volume, compression, code) in [("missing", "lz4", "not-found"), ("busy", "zip", "invalid")] {
             let changes = json!({"compression": compression});
             let body = json!({"type": "modify-volume", "volume": volume, "changes": changes}).to_string();
-            let request =
-                format!("POST /api/v1/admin HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-            let error = send(served.data(), &request)?;
+            let error: Value = http::admin(served.data(), "POST /api/v1/admin", &body)?.json()?;
             ensure!(error["code"] == code, "{volume}: {error}");
         }
         Ok(())
@@ -110,27 +109,11 @@ fn manual_needs_no_exec() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn refused(outcome: anyhow::Result<String>, why: &str) -> anyhow::Result<()> {
-    ensure!(
-        outcome.as_ref().is_err_and(|error| error.to_string().contains(why)),
-        "expected {why:?}, but got {outcome:?}"
-    );
-    Ok(())
-}
-
 fn is_at_its_limit(dir: &Path) -> bool {
     fs::write(dir.join("one more"), "").is_err_and(|error| error.kind() == ErrorKind::QuotaExceeded)
 }
 
 /// The document of a route under `/api/v1`, from the admin socket in a data directory.
 fn get(data: &Path, route: &str) -> anyhow::Result<Value> {
-    send(data, &format!("GET /api/v1/{route} HTTP/1.0\r\n\r\n"))
-}
-
-/// The document in the response to a whole HTTP request.
-fn send(data: &Path, request: &str) -> anyhow::Result<Value> {
-    let (mut socket, mut response) = (UnixStream::connect(data.join("admin.sock"))?, String::new());
-    socket.write_all(request.as_bytes())?;
-    socket.read_to_string(&mut response)?;
-    Ok(serde_json::from_str(response.split_once("\r\n\r\n").context("the response has no body")?.1)?)
+    http::admin(data, &format!("GET /api/v1/{route}"), "")?.json()
 }

@@ -1,8 +1,7 @@
 //! `holdfast console`: the requests that it refuses, and its pages in Chromium.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{ChildStdout, Command, Stdio};
 
@@ -13,6 +12,7 @@ use tooling::{shell, tree};
 use super::volumes::refused;
 use super::{Run, Tally};
 use crate::harness::child::OwnedChild;
+use crate::harness::http::{self, Response};
 use crate::harness::served::Up;
 
 const READ: &str = "GET /api/v1/claims";
@@ -56,7 +56,7 @@ pub fn guards(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         Ok(())
     });
     tally.test("console", "only the pages and the API are served", || {
-        let page = console.expect(200, "GET /", "Host: localhost")?;
+        let page = console.expect(200, "GET /", "Host: localhost")?.head;
         ensure!(page.contains("content-security-policy: default-src 'none'"), "no policy in: {page}");
         console.expect(404, "GET /backup", &own)?;
         console.expect(404, "GET /api/v1/../../backup", &own).map(drop)
@@ -195,23 +195,15 @@ impl Console {
 
     /// Exchanges a code for the token.
     fn sign_in(&self, code: &str) -> anyhow::Result<String> {
-        let response = self.expect(200, SIGN_IN, &self.headers(code))?;
-        let body: Value = serde_json::from_str(response.lines().last().unwrap_or_default())?;
+        let body: Value = self.expect(200, SIGN_IN, &self.headers(code))?.json()?;
         Ok(body["token"].as_str().context("the answer has no token")?.to_owned())
     }
 
     /// Sends a request, checks the status, and returns the whole response.
-    fn expect(&self, status: u16, request: &str, headers: &str) -> anyhow::Result<String> {
+    fn expect(&self, status: u16, request: &str, headers: &str) -> anyhow::Result<Response> {
         let body = if request == CHANGE { PAUSE_SCRUB } else { "" };
-        let head =
-            format!("{request} HTTP/1.1\r\n{headers}\r\nConnection: close\r\nContent-Length: {}", body.len());
-        let (mut stream, mut response) = (TcpStream::connect(&self.address)?, String::new());
-        stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes())?;
-        stream.read_to_string(&mut response)?;
-        ensure!(
-            response.starts_with(&format!("HTTP/1.1 {status} ")),
-            "expected {status} for {head:?}, got: {response}"
-        );
+        let response = http::send_with(http::connect(&self.address)?, request, headers, body)?;
+        ensure!(response.status == status, "expected {status} for {request} with {headers:?}: {response:?}");
         Ok(response)
     }
 }

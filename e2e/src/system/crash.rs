@@ -1,10 +1,7 @@
 //! `cargo xtask crash`: crash consistency. Power cuts and SIGKILL hit a real `holdfast up` under writers that note each
 //! acknowledged sync outside of the mount; after a restart every byte and name is compared.
 
-mod disk;
 mod durable;
-mod image;
-mod image_file;
 mod kill;
 mod load;
 mod model;
@@ -18,8 +15,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use tooling::tree;
 
-pub use disk::Disk;
-pub use image::{Cut, Loss};
 pub use load::{Load, Running};
 
 use crate::system::Tally;

@@ -14,7 +14,7 @@ use std::process::Command;
 use anyhow::{Context, bail, ensure};
 use random::Random;
 use serde::Deserialize;
-use tooling::{shell, tree};
+use tooling::shell;
 
 use files::{BLOCK, Files, Seen};
 
@@ -180,9 +180,7 @@ pub(super) fn fragments(up: &Up) -> anyhow::Result<Vec<(PathBuf, u64, u64)>> {
 }
 
 fn map(up: &Up) -> anyhow::Result<Vec<Range>> {
-    let mut dump = Command::new(tree::holdfast());
-    dump.args(["dump", "--map", "--json", "--data"]).arg(&up.data);
-    serde_json::from_str(&shell::read(&mut dump)?).context("read the map")
+    serde_json::from_str(&up.ask("dump --map --json")?).context("read the map")
 }
 
 impl Bench {

@@ -1,9 +1,7 @@
 //! How things are named in a cluster that has recovered from a lost quorum, where snapshot numbers exceed 2^53.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpListener;
-use std::os::unix::net::UnixStream;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -14,7 +12,7 @@ use tooling::{shell, tree};
 
 use super::{Run, Tally};
 use crate::harness::child::OwnedChild;
-use crate::harness::wait;
+use crate::harness::{http, net, wait};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -34,18 +32,15 @@ const ROUTES: [&str; 6] =
 
 /// Runs the tests on one metadata replica and one agent.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let site = Site { dir: run.scratch("identifiers")?, leader: free_address()? };
+    let [address, listen] = net::free_addresses()?;
+    let site = Site { dir: run.scratch("identifiers")?, leader: address };
     site.holdfast("cert create-ca ca")?;
     site.holdfast("cert create m.certs --ca ca --role metadata --node m")?;
     site.holdfast("cert create a.certs --ca ca --role agent --node a")?;
     let leader = site.lead()?;
     let agent = site.start(
         "a",
-        &format!(
-            "agent --metadata {} --listen {} --capacity 256MiB --disk bay-one",
-            site.leader,
-            free_address()?
-        ),
+        &format!("agent --metadata {address} --listen {listen} --capacity 256MiB --disk bay-one"),
     )?;
     site.eventually("volume create photos --size 8388607TiB")?;
     drop(leader);
@@ -131,14 +126,10 @@ fn count_large(document: &Value) -> anyhow::Result<usize> {
     Ok(large)
 }
 
-fn free_address() -> anyhow::Result<String> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string())
-}
-
 /// The directory of all processes, and the address of the metadata replica `m`.
 struct Site {
     dir: PathBuf,
-    leader: String,
+    leader: SocketAddr,
 }
 
 impl Site {
@@ -180,13 +171,7 @@ impl Site {
 
     /// Sends a request to the admin socket. Returns the status and the document.
     fn call(&self, method: &str, route: &str, body: &Value) -> anyhow::Result<(u16, Value)> {
-        let (mut socket, body) = (UnixStream::connect(self.dir.join("m/admin.sock"))?, body.to_string());
-        socket.set_read_timeout(Some(PATIENCE))?;
-        let head = format!("{method} {route} HTTP/1.1\r\nHost: holdfast\r\nConnection: close");
-        socket.write_all(format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes())?;
-        let mut response = String::new();
-        socket.read_to_string(&mut response)?;
-        let (head, body) = response.split_once("\r\n\r\n").context("no response")?;
-        Ok((head.split(' ').nth(1).context("no status")?.parse()?, serde_json::from_str(body)?))
+        let response = http::admin(&self.dir.join("m"), &format!("{method} {route}"), &body.to_string())?;
+        Ok((response.status, response.json()?))
     }
 }

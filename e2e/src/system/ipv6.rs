@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use tooling::tree;
 
 use super::{Run, Tally};
-use crate::harness::machines::{Job, Machine, Machines, TEST_DIR};
+use crate::harness::machines::{Job, Machine, Machines};
 
 /// Sets up a machine's network. Arguments: the machine, and its number from 1.
 type Setup = fn(&Machine, usize) -> anyhow::Result<()>;
@@ -58,17 +58,11 @@ fn serve(
     loopbacks: &[&str],
 ) -> anyhow::Result<()> {
     let machines = Machines::start(&run.scratch("ipv6")?, 3, &tree::holdfast())?;
-    machines.all[0].run(&format!("holdfast cert create-ca {TEST_DIR}/ca"))?;
+    machines.issue_certificates("/etc", "")?;
     let flags = |role: &str| format!("--data /var/lib/{role} --certs /etc/{role}");
     let mut servers = Vec::new();
     for (machine, number) in machines.all.iter().zip(1..) {
         setup(machine, number)?;
-        for (certs, role) in [("metadata", "metadata"), ("agent", "agent"), ("client", "operator")] {
-            let node = &machine.name;
-            machine.run(&format!(
-                "holdfast cert create /etc/{certs} --ca {TEST_DIR}/ca --role {role} --node {node}"
-            ))?;
-        }
         let [replica, host] = [replica, host].map(|text| text.replace('N', &number.to_string()));
         let metadata = format!("metadata serve {} {replica} --replicas '{replicas}'", flags("metadata"));
         let agent = format!(

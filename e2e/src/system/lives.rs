@@ -69,8 +69,7 @@ fn holder_killed(scratch: &Path) -> anyhow::Result<()> {
     let workload = Workload::start(&up.mount)?;
     served.kill_holder()?;
     workload.makes_progress()?;
-    let mut status = Command::new(tree::holdfast());
-    let told = shell::read(status.args(["status", "--data"]).arg(&up.data))?;
+    let told = up.ask("status")?;
     ensure!(told.contains("the holder process is not running"), "status does not say so: {told}");
     let served = up.start().context("start another one")?;
     ensure!(served.engine()?.pid == engine, "the engine did not live on");

@@ -3,8 +3,6 @@
 mod references;
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,7 +11,7 @@ use tooling::shell;
 
 use super::{Run, Tally};
 use crate::harness::served::Up;
-use crate::harness::{prometheus, wait};
+use crate::harness::{http, net, prometheus, wait};
 
 pub use references::dashboard_queries;
 
@@ -52,7 +50,7 @@ pub fn with_promtool(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 
 /// Writes and reads files, checks what the metrics say about that, and returns them.
 fn scrape_after_traffic(dir: &Path) -> anyhow::Result<String> {
-    let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+    let [address] = net::free_addresses()?;
     let mut up = Up::in_folder(dir, "256MiB");
     up.args.push(format!("--metrics={address}"));
     let mut with_idle = up.clone();
@@ -74,17 +72,10 @@ fn scrape_after_traffic(dir: &Path) -> anyhow::Result<String> {
     // A request is counted after its reply.
     let mut text = String::new();
     wait::until(COUNTED_MAX, "were the metrics right", || {
-        text = scrape(address)?;
+        text = http::scrape(address)?;
         Ok(expected.iter().all(|sample| text.lines().any(|line| line == sample)))
     })
     .with_context(|| format!("expected {expected:#?} in\n{text}"))?;
     served.stop()?;
     Ok(text)
-}
-
-pub(super) fn scrape(address: SocketAddr) -> anyhow::Result<String> {
-    let (mut server, mut response) = (TcpStream::connect(address)?, String::new());
-    server.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
-    server.read_to_string(&mut response)?;
-    Ok(response.split_once("\r\n\r\n").context("the response has no body")?.1.to_owned())
 }

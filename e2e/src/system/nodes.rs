@@ -42,9 +42,10 @@ use tooling::tree;
 pub use replicas::has_voters;
 
 use super::{Run, Tally};
-use crate::harness::cluster::{Lab, Shape, Target};
+use crate::harness::cluster::{Lab, Shape};
 use crate::harness::wait::until;
 use crate::system::crash::{Load, Running};
+use crate::system::shared::nodes::target;
 
 /// After each fault the writers have to get on within this.
 const GOES_ON_WITHIN: Duration = Duration::from_secs(60);
@@ -76,10 +77,6 @@ pub fn on_one_cluster(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         }
     }
     lab.down()
-}
-
-fn target(name: &str) -> anyhow::Result<Target> {
-    name.parse().map_err(anyhow::Error::msg)
 }
 
 /// The longest that a write with its fsync has waited since this was asked last, in ms.

@@ -22,8 +22,8 @@ pub use snapshots::run as from_snapshots;
 
 use super::ways::Way;
 use super::{Run, Tally};
+use crate::harness::disk::{Cut, Disk, Loss};
 use crate::harness::served::{self, Served, Up};
-use crate::system::crash::{Cut, Disk, Loss};
 
 /// The simulated disk, for the disk file, logs and rows.
 const DISK_BYTES: u64 = 6 << 30;

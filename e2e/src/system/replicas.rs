@@ -14,8 +14,8 @@ use serde_json::Value;
 use tooling::{shell, tree};
 
 use super::{Run, Tally};
+use crate::harness::disk::{Disk, Loss};
 use crate::harness::served::{self, Served, Up};
-use crate::system::crash::{Disk, Loss};
 
 /// How long a heal or a failure may take to show.
 const SHOWN_WITHIN: Duration = Duration::from_secs(120);

@@ -65,7 +65,7 @@ fn fail_over(run: &Run, tally: &mut Tally, partition: u8) -> anyhow::Result<()> 
 }
 
 /// Creates the replication `shop` of a new volume `db`, from east to west. After the first round, it waits for requests.
-fn create_shop(sites: &Sites, volume_flags: &str) -> anyhow::Result<()> {
+pub(super) fn create_shop(sites: &Sites, volume_flags: &str) -> anyhow::Result<()> {
     for (site, role) in [(sites.west(), "secondary"), (sites.east(), "primary")] {
         site.holdfast(&format!("volume create db --size 1GiB {volume_flags}"))?;
         site.holdfast(&format!(

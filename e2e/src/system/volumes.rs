@@ -5,13 +5,12 @@ pub mod commands;
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
-use tooling::{shell, tree};
 
 use super::{Run, Tally};
+use crate::harness::launch::Launcher;
 use crate::harness::served::Up;
 
 pub use cluster::run as in_cluster;
@@ -29,9 +28,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 fn lifecycle(dir: &Path) -> anyhow::Result<()> {
     let (mut up, mount) = (Up::in_folder(dir, "256MiB"), dir.join("photos"));
     let data = up.data.clone();
-    let holdfast = |line: &str| {
-        shell::read(Command::new(tree::holdfast()).args(line.split(' ')).arg("--data").arg(&data))
-    };
+    let holdfast = |line: &str| Launcher::built().ask(&data, line.split(' '));
     let served = up.start()?;
     holdfast("volume create photos --size 8MiB")?;
     refused(holdfast("volume create photos --size 9MiB"), "already exists")?;
@@ -62,7 +59,7 @@ fn lifecycle(dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Checks that a command failed with an error that contains `says`.
-pub(super) fn refused(done: anyhow::Result<String>, says: &str) -> anyhow::Result<()> {
+pub(super) fn refused<T>(done: anyhow::Result<T>, says: &str) -> anyhow::Result<()> {
     let error = done.err().with_context(|| format!("the command succeeded; expected {says:?}"))?;
     ensure!(format!("{error:#}").contains(says), "expected {says:?}, got: {error:#}");
     Ok(())

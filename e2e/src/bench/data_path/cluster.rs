@@ -1,7 +1,7 @@
 //! A cluster on loopback with one metadata replica, one volume and one client.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use serde_json::Value;
-use tooling::shell;
 
-use super::proxy::{Link, Proxy};
 use super::{Binary, Run, usage};
-use crate::harness::gateway::{self, Daemon};
+use crate::harness::launch::Launcher;
+use crate::harness::loopback::{Agent, Daemon, Loopback};
+use crate::harness::net::{Link, free_addresses};
 use crate::harness::served::{Served, Up};
-use crate::harness::wait;
+use crate::harness::{http, wait};
 
 /// How long a cluster may take to reach a state.
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -39,13 +39,6 @@ pub struct Setup {
     pub tuning: String,
 }
 
-/// A running agent.
-pub struct Agent {
-    pub node: String,
-    pub daemon: Daemon,
-    _proxy: Option<Proxy>,
-}
-
 /// A client that is stopped when this is dropped. A kill would leave its engine and its mount.
 pub struct SecondClient(Daemon);
 
@@ -60,60 +53,21 @@ impl Drop for SecondClient {
 /// A running cluster. Dropping it kills its processes.
 pub struct Cluster {
     client: Option<(Served, SocketAddr)>,
-    /// The oldest is the first.
-    pub agents: Vec<Agent>,
-    pub metadata: Daemon,
-    metadata_proxy: Option<Proxy>,
+    pub servers: Loopback,
     agents_started: usize,
-    dir: PathBuf,
     program: PathBuf,
     setup: Setup,
-}
-
-/// An address that nothing listens on yet.
-fn free_address() -> anyhow::Result<SocketAddr> {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr().context("find a free port")
-}
-
-/// Issues a certificate unless there is one, and returns its flag.
-fn certs(program: &Path, dir: &Path, role: &str, node: &str) -> anyhow::Result<String> {
-    let certs = dir.join(format!("{node}-certs"));
-    if !certs.exists() {
-        let mut create = Command::new(program);
-        create.args(["cert", "create", "--role", role, "--node", node, "--ca"]).arg(dir.join("ca"));
-        shell::read(create.arg(&certs))?;
-    }
-    Ok(format!("--certs={}", certs.display()))
-}
-
-/// Starts a server with its certificate and its data directory.
-fn serve(program: &Path, dir: &Path, tuning: &str, node: &str, args: &[String]) -> anyhow::Result<Daemon> {
-    let own = [certs(program, dir, &args[0], node)?, format!("--data={}", dir.join(node).display())];
-    let mut command = Command::new(program);
-    command.env("HOLDFAST_TEST_TUNING", tuning);
-    Daemon::start_from(command, dir, &Vec::from_iter(args.iter().chain(&own).map(String::as_str)))
 }
 
 impl Cluster {
     /// Starts the servers in a new directory, and creates the volume.
     pub fn start(dir: &Path, binary: &Binary, setup: Setup) -> anyhow::Result<Cluster> {
         fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
-        let (dir, program) = (dir.to_owned(), binary.path.clone());
-        shell::read(Command::new(&program).args(["cert", "create-ca"]).arg(dir.join("ca")))?;
-        let args = [&["metadata".into(), "serve".into()], &setup.metadata_flags[..]].concat();
-        let metadata = serve(&program, &dir, "", "metadata", &args)?;
-        let metadata_proxy =
-            setup.link.as_ref().map(|link| Proxy::start(link, metadata.address())).transpose()?;
-        let mut cluster = Cluster {
-            client: None,
-            agents: Vec::new(),
-            metadata,
-            metadata_proxy,
-            agents_started: 0,
-            dir,
-            program,
-            setup,
-        };
+        let (program, link) = (binary.path.clone(), setup.link.clone());
+        let mut servers =
+            Loopback::start(dir, Launcher::new(&program), "metadata", &setup.metadata_flags, link)?;
+        servers.launcher = servers.launcher.tuned(&setup.tuning);
+        let mut cluster = Cluster { client: None, servers, agents_started: 0, program, setup };
         let agents = 1 + cluster.setup.more_agents;
         (0..agents).try_for_each(|_| cluster.add_agent())?;
         cluster.wait_for("all disks", &["disk", "list"], |disks| disks[agents - 1]["state"] == "ok")?;
@@ -132,25 +86,19 @@ impl Cluster {
     /// Starts one more agent, on a node of its own.
     pub fn add_agent(&mut self) -> anyhow::Result<()> {
         self.agents_started += 1;
-        let (node, listen) = (format!("agent-{}", self.agents_started), free_address()?);
-        let proxy = self.setup.link.as_ref().map(|link| Proxy::start(link, listen)).transpose()?;
-        let mut args = vec!["agent".into(), "--capacity=2GiB".into(), format!("--listen={listen}")];
-        args.push(format!("--metadata={}", self.metadata.address()));
-        args.extend(proxy.as_ref().map(|proxy| format!("--advertise={}", proxy.address)));
-        args.extend(self.setup.agent_flags.iter().cloned());
-        let daemon = serve(&self.program, &self.dir, &self.setup.tuning, &node, &args)?;
-        self.agents.push(Agent { node, daemon, _proxy: proxy });
-        Ok(())
+        let node = format!("agent-{}", self.agents_started);
+        let flags = [&["--capacity=2GiB".into()], &self.setup.agent_flags[..]].concat();
+        self.servers.add_agent(&node, &node, &flags)
     }
 
     /// Kills the oldest agent, deletes its data, and retires its disk.
     pub fn lose_agent(&mut self) -> anyhow::Result<()> {
-        let Agent { node, mut daemon, .. } = self.agents.remove(0);
+        let Agent { node, mut daemon, .. } = self.servers.agents.remove(0);
         let disks = self.ask_json(&["disk", "list"])?;
         let disk = disks.as_array().into_iter().flatten().find(|disk| disk["node"] == node.as_str());
         let disk = disk.and_then(|disk| disk["uuid"].as_str()).context("find the agent's disk")?;
         daemon.kill()?;
-        fs::remove_dir_all(self.dir.join(&node))?;
+        fs::remove_dir_all(self.servers.dir.join(&node))?;
         self.ask(&["disk", "fail", disk]).map(drop)
     }
 
@@ -162,12 +110,12 @@ impl Cluster {
     /// The same with further flags for this client.
     pub fn mount_with(&mut self, flags: &[String]) -> anyhow::Result<PathBuf> {
         self.unmount()?;
-        let metadata = self.metadata_proxy.as_ref().map_or(self.metadata.address(), |proxy| proxy.address);
-        let (certs, metrics) = (certs(&self.program, &self.dir, "operator", "client")?, free_address()?);
-        let mut args = vec![certs, format!("--metadata={metadata}"), format!("--metrics={metrics}")];
+        let ([metadata, certs], [metrics]) =
+            (self.servers.client_flags("operator", "client")?, free_addresses()?);
+        let mut args = vec![metadata, certs, format!("--metrics={metrics}")];
         args.extend(self.setup.client_flags.iter().chain(flags).cloned());
         let (program, tuning) = (self.program.clone(), self.setup.tuning.clone());
-        let up = Up { args, program, tuning, ..Up::in_folder(&self.dir, "") };
+        let up = Up { args, program, tuning, ..Up::in_folder(&self.servers.dir, "") };
         self.client = Some((up.start()?, metrics));
         Ok(up.mount)
     }
@@ -176,12 +124,12 @@ impl Cluster {
     pub fn mount_on_second_node(&self, volume: &str, dir: &Path) -> anyhow::Result<SecondClient> {
         let args = [
             "up",
-            &certs(&self.program, &self.dir, "operator", "second")?,
-            &format!("--data={}", self.dir.join("second").display()),
-            &format!("--metadata={}", self.metadata.address()),
+            &self.servers.client_flags("operator", "second")?[1],
+            &format!("--data={}", self.servers.dir.join("second").display()),
+            &format!("--metadata={}", self.servers.metadata.address()),
             &format!("--mount={volume}={}", dir.display()),
         ];
-        Daemon::start_from(Command::new(&self.program), &self.dir, &args).map(SecondClient)
+        Daemon::start_from(Command::new(&self.program), &self.servers.dir, &args).map(SecondClient)
     }
 
     /// Stops the client if it runs.
@@ -206,17 +154,20 @@ impl Cluster {
 
     /// The processes of the client and the agents.
     pub fn data_pids(&self) -> Vec<u32> {
-        self.client_pids().into_iter().chain(self.agents.iter().map(|agent| agent.daemon.pid())).collect()
+        self.client_pids()
+            .into_iter()
+            .chain(self.servers.agents.iter().map(|agent| agent.daemon.pid()))
+            .collect()
     }
 
     /// The sum of the client's samples that begin with `prefix`.
     pub fn client_metric(&self, prefix: &str) -> anyhow::Result<f64> {
-        gateway::metric(self.client.as_ref().context("the volume is not mounted")?.1, prefix)
+        http::metric(self.client.as_ref().context("the volume is not mounted")?.1, prefix)
     }
 
     /// Runs a `holdfast` command against the metadata replica.
     pub fn ask(&self, args: &[&str]) -> anyhow::Result<String> {
-        shell::read(Command::new(&self.program).args(args).arg("--data").arg(self.dir.join("metadata")))
+        self.servers.ask(args)
     }
 
     fn ask_json(&self, args: &[&str]) -> anyhow::Result<Value> {

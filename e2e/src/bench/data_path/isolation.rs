@@ -133,7 +133,7 @@ fn beside_slow_disk(run: &Run<'_>) -> anyhow::Result<Vec<Rounds<2>>> {
         let agent_flags =
             vec![format!("--disk={}", dir.join("fast").display()), format!("--disk={}", disk.device)];
         let mut cluster = Cluster::start(&dir, binary, Setup { agent_flags, ..Setup::default() })?;
-        disk.add_user(cluster.agents[0].daemon.pid())?;
+        disk.add_user(cluster.servers.agents[0].daemon.pid())?;
         let mut blocks =
             Blocks { files: TestFile::set("files", 32, 4 * MIB), waiting: Vec::new(), probed: Vec::new() };
         cluster.mounted(|_, mount| files::write(mount, &blocks.files, 1))?;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::cluster::{Cluster, Setup};
 use super::files::{self, TestFile};
-use super::proxy::Link;
 use super::table::{Goal, Table, in_turns};
 use super::{MIB, Run};
+use crate::harness::net::Link;
 
 const CONNECTION_RATE: u64 = 20_000_000;
 const ROUND_TRIP: Duration = Duration::from_millis(5);

@@ -8,11 +8,11 @@ use std::time::Duration;
 use anyhow::bail;
 
 use super::files::{self, TestFile};
-use super::proxy::Link;
 use super::subject::{JUICEFS, Subject};
 use super::table::{Goal, Table, in_turns, number};
 use super::{MIB, Run};
 use crate::harness::cache_disk::CacheDisk;
+use crate::harness::net::Link;
 
 const ROUND_TRIP: Duration = Duration::from_millis(1);
 

@@ -10,9 +10,9 @@ use rustix::fs::{Advice, fadvise};
 
 use super::cluster::{Cluster, Setup};
 use super::files::{self, BLOCK, Moved, TestFile};
-use super::proxy::Link;
 use super::table::{Goal, Table, in_turns};
 use super::{MIB, Run, usage};
+use crate::harness::net::Link;
 use crate::harness::wait;
 
 const ROUND_TRIP: Duration = Duration::from_millis(5);
@@ -62,7 +62,7 @@ pub fn run(run: &Run<'_>) -> anyhow::Result<String> {
 /// Adds an agent, and measures its disk writes from the first MiB until it has nine tenths of the bytes.
 fn rebuild(cluster: &mut Cluster, bytes: u64) -> anyhow::Result<Moved> {
     cluster.add_agent()?;
-    let target = [cluster.agents[1].daemon.pid()];
+    let target = [cluster.servers.agents[1].daemon.pid()];
     let formatted = usage::disk_written_bytes(&target)?;
     let written = || usage::disk_written_bytes(&target).map(|written| written - formatted);
     let patience = Duration::from_secs(60);

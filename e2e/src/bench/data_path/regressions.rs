@@ -54,7 +54,7 @@ fn memory(run: &Run<'_>, local: &[Served], table: &mut Table) -> anyhow::Result<
     let (mut mounts, mut processes) = (Vec::new(), Vec::new());
     for ((_, cluster), local) in clusters.iter_mut().zip(local) {
         mounts.extend([cluster.mount()?, local.mount().to_owned()]);
-        let servers = [vec![cluster.agents[0].daemon.pid()], vec![cluster.metadata.pid()]];
+        let servers = [vec![cluster.servers.agents[0].daemon.pid()], vec![cluster.servers.metadata.pid()]];
         processes.push([&[usage::family(local.pid()), cluster.client_pids()], &servers[..]].concat());
     }
     let mut measure = |when: &str, seconds: u64, goal| {

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use anyhow::Context;
 
 use super::cluster::{Cluster, Setup};
-use super::proxy::{Link, Proxy};
 use super::{Run, files, usage};
 use crate::bench::shared::juicefs::JuiceFs;
+use crate::harness::net::{Link, Proxy};
 use crate::harness::s3::{BUCKET, S3};
 
 /// The names of the subjects besides Holdfast's binaries.

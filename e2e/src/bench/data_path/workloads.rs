@@ -13,10 +13,10 @@ use serde_json::Value;
 use tooling::shell;
 
 use super::files::{self, BLOCK, Moved, TestFile};
-use super::proxy::Link;
 use super::subject::{JUICEFS, PLAIN, Subject};
 use super::table::{Goal, Table, in_turns, number};
 use super::{MIB, Run};
+use crate::harness::net::Link;
 
 /// No read begins later than this, so a slow subject does not prolong the run.
 const READ_LIMIT: Duration = Duration::from_secs(2);

@@ -1,17 +1,19 @@
 //! Two mounts of one JuiceFS volume, with default cache settings. Its data is in local files, and its metadata in a Redis that syncs
 //! every commit. JuiceFS does not sync those files at fsync(2), which favors it in rows that write.
 
-use std::fs::{self, File};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::fs;
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tooling::shell;
 
+use crate::harness::launch::{Launched, Output};
+use crate::harness::net;
 use crate::harness::s3::{ACCESS_KEY, SECRET_KEY};
 use crate::harness::served::{detach, is_mounted};
 use crate::harness::wait::until;
@@ -41,8 +43,7 @@ impl JuiceFs {
     pub fn format(dir: &Path, program: &Path, bucket: Option<&str>) -> anyhow::Result<JuiceFs> {
         fs::create_dir(dir).with_context(|| format!("create {}", dir.display()))?;
         let dir = &dir.canonicalize().context("find the directory")?;
-        let address =
-            TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr().context("find a free port")?;
+        let [address] = net::free_addresses()?;
         let mut juicefs =
             JuiceFs { redis: address, dir: dir.clone(), program: program.to_owned(), processes: Vec::new() };
         let mut redis = Command::new("redis-server");
@@ -122,20 +123,15 @@ impl JuiceFs {
         is_ready: impl Fn() -> bool,
     ) -> anyhow::Result<()> {
         let path = self.dir.join(format!("{name}.log"));
-        let log = File::create(&path).context("create a log")?;
-        command
-            .env("AWS_EC2_METADATA_DISABLED", "true")
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .process_group(0);
-        let mut child = command.spawn().with_context(|| format!("start `{}`", shell::shown(command)))?;
+        command.env("AWS_EC2_METADATA_DISABLED", "true").process_group(0);
+        let Launched { mut child, stdout, .. } =
+            Launched::spawn(command, Output::to(&path)?, Output::to(&path)?)?;
         let ready = until(WITHIN, &format!("{name} ready"), || {
             ensure!(child.try_wait()?.is_none(), "{name} ended");
             Ok(is_ready())
         });
         self.processes.push(child);
-        ready.with_context(|| format!("its log is:\n{}", fs::read_to_string(&path).unwrap_or_default()))
+        ready.with_context(|| format!("its log is:\n{}", stdout.text()))
     }
 }
 

@@ -1,4 +1,4 @@
-//! A disk with simulated power cuts, served by a process of its own for as long as its cluster exists.
+//! A simulated disk, served by a process of its own for as long as its cluster exists.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use random::Random;
 
+use crate::harness::disk::{Disk, Loss};
 use crate::harness::wait;
-use crate::system::crash::{Disk, Loss};
 
 /// A disk is made within this.
 const MADE_WITHIN: Duration = Duration::from_secs(60);
@@ -32,16 +32,19 @@ pub fn serve(dir: &Path, bytes: u64) -> anyhow::Result<()> {
         let (stream, _) = listener.accept().context("accept")?;
         let mut line = String::new();
         BufReader::new(&stream).read_line(&mut line).context("read an order")?;
-        let done = match line.trim() {
-            "cut" => disk.cut(Loss::All, &mut Random::new(0)).map(|cut| cut.lost),
-            "back" => disk.come_back().map(|()| 0),
-            "hang" => disk.hang().map(|()| 0),
-            "resume" => Ok(disk.end_hang()),
+        let done = match line.split_whitespace().collect::<Vec<_>>()[..] {
+            ["cut"] => disk.cut(Loss::All, &mut Random::new(0)).map(|cut| cut.lost),
+            ["back"] => disk.come_back().map(|()| 0),
+            ["hang"] => disk.hang().map(|()| 0),
+            ["slow", millis] => {
+                disk.slow(Duration::from_millis(millis.parse()?));
+                Ok(0)
+            }
+            ["resume"] => Ok(disk.recover()),
             _ => break stream,
         };
         tell(&stream, done);
     };
-    disk.end_hang();
     drop(disk);
     tell(&last, Ok(0));
     Ok(())
@@ -61,7 +64,7 @@ pub fn wait(dir: &Path) -> anyhow::Result<()> {
     wait::until(MADE_WITHIN, "a disk", || Ok(socket(dir).exists()))
 }
 
-/// Sends an order; answers how many blocks were lost, or how many requests have hung.
+/// Sends an order; answers how many blocks were lost, or how many requests were delayed.
 fn order(dir: &Path, word: &str) -> anyhow::Result<u64> {
     let mut stream = UnixStream::connect(socket(dir)).context("reach the disk")?;
     stream.write_all(format!("{word}\n").as_bytes()).context("ask the disk")?;
@@ -84,11 +87,24 @@ pub fn back(dir: &Path) -> anyhow::Result<()> {
 
 /// Does something while the disks in these directories answer nothing. Fails if one of them was never asked.
 pub fn while_disks_hang<T>(dirs: &[PathBuf], what: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let done = dirs.iter().try_for_each(|dir| order(dir, "hang").map(drop)).and_then(|()| what());
+    during("hang", dirs, what)
+}
+
+/// The same while each of their requests takes `delay` longer.
+pub fn while_disks_are_slow<T>(
+    dirs: &[PathBuf],
+    delay: Duration,
+    what: impl FnOnce() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    during(&format!("slow {}", delay.as_millis()), dirs, what)
+}
+
+fn during<T>(fault: &str, dirs: &[PathBuf], what: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let done = dirs.iter().try_for_each(|dir| order(dir, fault).map(drop)).and_then(|()| what());
     let requests: Vec<_> = dirs.iter().map(|dir| order(dir, "resume")).collect();
     let done = done?;
     for count in requests {
-        ensure!(count? > 0, "no request has reached a hung disk");
+        ensure!(count? > 0, "no request has reached a disk during `{fault}`");
     }
     Ok(done)
 }

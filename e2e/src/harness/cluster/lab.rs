@@ -2,23 +2,22 @@
 
 mod members;
 
-use std::fs::{self, File};
-use std::io::{Read, Seek, SeekFrom};
+use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::str::FromStr;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde::{Deserialize, Serialize};
 use tooling::shell;
 
 use super::disk;
 use super::net::Net;
+use crate::harness::launch::{Launched, Launcher, Output};
 use crate::harness::{served, wait};
 
 /// A start that takes longer than this has failed.
@@ -212,7 +211,7 @@ impl Lab {
     fn begin(&mut self) -> anyhow::Result<()> {
         let Shape { metadata, agents, clients, shared, .. } = self.state.shape;
         self.net.create()?;
-        self.holdfast(&["cert", "create-ca", &self.text("ca")])?;
+        self.launcher().create_ca(&self.home("ca"))?;
         for number in 1..=metadata {
             self.add_metadata(number)?;
         }
@@ -276,9 +275,7 @@ impl Lab {
     /// Stops a client in order if it runs, and forgets it.
     pub fn remove_client(&mut self, number: u8) -> anyhow::Result<()> {
         let name = format!("client-{number}");
-        let at =
-            self.state.parts.iter().position(|part| part.name == name).context("there is no such client")?;
-        let part = self.state.parts.remove(at);
+        let part = self.state.parts.remove(self.position(&name)?);
         let pid = Pid::from_raw(part.pid as i32).context("it does not run")?;
         // It may have ended by itself.
         let _ = kill_process(pid, Signal::INT);
@@ -300,8 +297,7 @@ impl Lab {
 
     /// The process of a part.
     pub fn pid(&self, name: &str) -> anyhow::Result<u32> {
-        let part = self.state.parts.iter().find(|part| part.name == name);
-        part.map(|part| part.pid).with_context(|| format!("there is no {name}"))
+        Ok(self.state.parts[self.position(name)?].pid)
     }
 
     /// Where a part with a port serves.
@@ -317,14 +313,7 @@ impl Lab {
 
     /// Runs a command of `holdfast` with the data directory of a part, and returns its output.
     pub fn command(&self, name: &str, args: &[&str]) -> anyhow::Result<String> {
-        let part = self
-            .state
-            .parts
-            .iter()
-            .find(|part| part.name == name)
-            .with_context(|| format!("there is no {name}"))?;
-        let data = part.value("--data").context("a part has data")?;
-        shell::read(Command::new(&self.state.program).args(args).arg("--data").arg(data))
+        self.launcher().ask(self.data(name)?, args)
     }
 
     /// Does something on a thread that is in the network of a part.
@@ -333,24 +322,23 @@ impl Lab {
         name: &str,
         what: impl FnOnce() -> anyhow::Result<T> + Send,
     ) -> anyhow::Result<T> {
-        let network = File::open(self.net.path(name)).context("open a network")?;
-        std::thread::scope(|scope| {
-            let there = scope.spawn(|| {
-                let kind = Some(rustix::thread::LinkNameSpaceType::Network);
-                rustix::thread::move_into_link_name_space(network.as_fd(), kind)
-                    .context("enter a network")?;
-                what()
-            });
-            there.join().unwrap_or_else(|_| bail!("it panicked"))
-        })
+        self.net.host(name).run(what)
     }
 
     fn text(&self, name: &str) -> String {
         self.home(name).display().to_string()
     }
 
-    fn holdfast(&self, args: &[&str]) -> anyhow::Result<()> {
-        shell::read(Command::new(&self.state.program).args(args)).map(|_| ())
+    fn launcher(&self) -> Launcher {
+        Launcher::new(&self.state.program).tuned(&self.state.shape.tuning)
+    }
+
+    fn position(&self, name: &str) -> anyhow::Result<usize> {
+        self.state
+            .parts
+            .iter()
+            .position(|part| part.name == name)
+            .with_context(|| format!("there is no {name}"))
     }
 
     /// Makes a process's folder, network, certificate and disk. Answers where its data lie.
@@ -358,19 +346,16 @@ impl Lab {
         let home = self.home(name);
         fs::create_dir_all(&home).with_context(|| format!("make {}", home.display()))?;
         self.net.add(name, address(role, number))?;
-        let (certs, ca, node) =
-            (self.text(&format!("{name}/certs")), self.text("ca"), format!("node-{number}"));
-        self.holdfast(&["cert", "create", &certs, "--ca", &ca, "--role", role, "--node", &node])?;
+        self.launcher().certify(&self.home("ca"), &home.join("certs"), role, &format!("node-{number}"))?;
         if disk_bytes == 0 || self.state.shape.plain_disks {
             return Ok(home.join("data").display().to_string());
         }
-        let log = File::create(home.join("disk.log")).context("make a log")?;
+        let log = home.join("disk.log");
         let program = std::env::current_exe().context("find this program")?;
         let mut server = Command::new(program);
         server.args(["cluster", "disk"]).arg(&home).arg(disk_bytes.to_string());
-        server.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
-        server.spawn().context("start a disk")?;
-        disk::wait(&home).with_context(|| format!("see {}", home.join("disk.log").display()))?;
+        Launched::spawn(server.process_group(0), Output::to(&log)?, Output::to(&log)?)?;
+        disk::wait(&home).with_context(|| format!("see {}", log.display()))?;
         Ok(disk::folder(&home).join("data").display().to_string())
     }
 
@@ -384,35 +369,16 @@ impl Lab {
 
     /// Starts a process and waits until it says that it is ready.
     fn run(&mut self, at: usize) -> anyhow::Result<()> {
-        let Part { name, args, .. } = &self.state.parts[at];
-        let home = self.home(name);
-        let log = |file: &str| File::options().create(true).append(true).open(home.join(file));
-        let (said, errors) = (log("said")?, log("log")?);
-        let begin = said.metadata()?.len();
-        let mut command = self.net.command(name, &self.state.program);
-        if home.join(CLOCK).exists() {
-            command.env("LD_PRELOAD", faketime()?).env("FAKETIME_TIMESTAMP_FILE", home.join(CLOCK));
-            // Time that passes is as everywhere: only the time of day is set.
-            command.envs([("FAKETIME_DONT_FAKE_MONOTONIC", "1"), ("FAKETIME_CACHE_DURATION", "1")]);
-        }
-        command.args(args).stdin(Stdio::null()).stdout(said).stderr(errors).process_group(0);
-        if !self.state.shape.tuning.is_empty() {
-            command.env("HOLDFAST_TEST_TUNING", &self.state.shape.tuning);
-        }
-        let mut child = command.spawn().with_context(|| format!("start {name}"))?;
-        self.state.parts[at].pid = child.id();
+        let Part { name, args, .. } = self.state.parts[at].clone();
+        let [clock, said, log] = [CLOCK, "said", "log"].map(|file| self.home(&name).join(file));
+        let launcher = if clock.exists() { self.launcher().with_clock(&clock)? } else { self.launcher() };
+        let mut command = launcher.command(Some(&self.net.host(&name)));
+        let mut process =
+            Launched::spawn(command.args(args).process_group(0), Output::to(&said)?, Output::to(&log)?)?;
+        self.state.parts[at].pid = process.child.id();
         self.save()?;
-        let name = &self.state.parts[at].name;
-        wait::until(READY_WITHIN, &format!("{name} ready"), || {
-            if let Some(status) = child.try_wait()? {
-                bail!("{name} ended: {status}; see {}", home.join("log").display());
-            }
-            let mut text = String::new();
-            let mut said = File::open(home.join("said"))?;
-            said.seek(SeekFrom::Start(begin))?;
-            said.read_to_string(&mut text)?;
-            Ok(text.contains("ready"))
-        })
+        let ready = process.wait_ready(1, READY_WITHIN);
+        ready.map(drop).with_context(|| format!("start {name}, whose log is {}", log.display()))
     }
 
     fn save(&self) -> anyhow::Result<()> {
@@ -496,17 +462,19 @@ impl Lab {
 
     /// Partitions processes from all others.
     pub fn cut(&self, target: &Target) -> anyhow::Result<()> {
-        self.each(target, |part| self.net.cut(&part.name))
+        self.each(target, |part| self.net.switch.set_connected(&part.name, false))
     }
 
     /// Ends the partition.
     pub fn heal(&self, target: &Target) -> anyhow::Result<()> {
-        self.each(target, |part| self.net.heal(&part.name))
+        self.each(target, |part| self.net.switch.set_connected(&part.name, true))
     }
 
     /// Ends all connections of a part, with what is on its way in them. Answers how many there were.
     pub fn break_connections(&self, name: &str) -> anyhow::Result<usize> {
-        self.net.break_connections(name)
+        let args = ["--kill", "--tcp", "--numeric", "--no-header", "state", "established"];
+        let ended = shell::read(self.net.host(name).command("ss").args(args))?;
+        Ok(ended.lines().filter(|line| !line.trim().is_empty()).count())
     }
 
     /// The clock of a part is so many seconds ahead, or behind: from its next start on, and from now on if it has started so.
@@ -556,24 +524,16 @@ impl Lab {
 
     fn end(&mut self) {
         for part in self.state.parts.iter().rev() {
-            if let Err(error) = self.end_part(part) {
+            if let Err(error) = self.end_part(part).and(served::clear_all(&self.home(&part.name).join("mnt")))
+            {
                 eprintln!("xtask: {error:#}");
             }
-            served::detach(&self.home(&part.name).join("mnt"));
             disk::end(&self.home(&part.name));
         }
         let names: Vec<String> =
             self.state.parts.iter().map(|part| part.name.clone()).chain([OUTSIDER.into()]).collect();
         self.net.remove(&names);
     }
-}
-
-/// The library of the package faketime.
-pub fn faketime() -> anyhow::Result<PathBuf> {
-    let machines = ["x86_64", "aarch64"].into_iter();
-    let mut places =
-        machines.map(|machine| format!("/usr/lib/{machine}-linux-gnu/faketime/libfaketimeMT.so.1").into());
-    places.find(|place: &PathBuf| place.exists()).context("the package faketime is not installed")
 }
 
 fn gone(part: &Part, pid: Pid) -> anyhow::Result<()> {

@@ -1,12 +1,11 @@
 //! A network namespace that contains only the test's servers and a link to the guest.
 
 use std::fs::File;
-use std::os::fd::AsFd;
 
 use anyhow::Context;
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::harness::machines::Namespaces;
+use crate::harness::net::{enter, run_in};
 
 /// The network between the test and the guest.
 pub const SUBNET: &str = "192.0.2.0/24";
@@ -34,12 +33,12 @@ impl Network {
         let previous =
             File::open("/proc/thread-self/ns/net").context("open the current network namespace")?;
         let namespace = Namespaces::create(&["--net"], "echo started; read -r _", &[])?;
-        namespace.ip(&format!("link set lo up\ntuntap add {TAP} mode tap\nlink set {TAP} up"))?;
+        namespace.net().ip(&format!("link set lo up\ntuntap add {TAP} mode tap\nlink set {TAP} up"))?;
         for address in std::iter::once(HOST).chain(OTHER_HOSTS) {
-            namespace.ip(&format!("address add {address}/24 dev {TAP}"))?;
+            namespace.net().ip(&format!("address add {address}/24 dev {TAP}"))?;
         }
         let namespace = File::open(namespace.file("ns/net"))?;
-        switch_to(&namespace)?;
+        enter(&namespace)?;
         Ok(Network { previous, namespace })
     }
 
@@ -51,23 +50,8 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        if let Err(error) = switch_to(&self.previous) {
+        if let Err(error) = enter(&self.previous) {
             println!("{error:#}");
         }
     }
-}
-
-/// Runs `work` on a thread in a network namespace.
-pub(super) fn run_in<T: Send>(
-    namespace: &File,
-    work: impl FnOnce() -> anyhow::Result<T> + Send,
-) -> anyhow::Result<T> {
-    let joined =
-        std::thread::scope(|scope| scope.spawn(|| switch_to(namespace).and_then(|()| work())).join());
-    joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-}
-
-fn switch_to(namespace: &File) -> anyhow::Result<()> {
-    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))
-        .context("enter a network namespace")
 }

@@ -1,10 +1,8 @@
 //! MinIO, an S3 server that many users run.
 
-use std::fs::File;
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -12,6 +10,7 @@ use anyhow::ensure;
 use super::{ACCESS_KEY, SECRET_KEY};
 use crate::harness::child::OwnedChild;
 use crate::harness::wait::until;
+use crate::harness::{http, net};
 
 /// A running server on loopback. It is killed when this is dropped.
 pub(super) struct Minio {
@@ -22,17 +21,14 @@ pub(super) struct Minio {
 impl Minio {
     /// Installs it if necessary, and serves each directory in `objects` as a bucket.
     pub(super) fn start(objects: &Path) -> anyhow::Result<Minio> {
-        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
-        let log = File::create(objects.with_file_name("minio.log"))?;
-        let child = OwnedChild::spawn(
+        let [address] = net::free_addresses()?;
+        let child = OwnedChild::spawn_logged(
             Command::new(tooling::conda::minio()?)
                 .args(["server", "--quiet", "--address", &address.to_string(), "--certs-dir"])
                 .args([&objects.with_file_name("certs"), objects])
                 .envs([("MINIO_ROOT_USER", ACCESS_KEY), ("MINIO_ROOT_PASSWORD", SECRET_KEY)])
-                .envs([("MINIO_BROWSER", "off"), ("MINIO_UPDATE", "off")])
-                .stdin(Stdio::null())
-                .stdout(log.try_clone()?)
-                .stderr(log),
+                .envs([("MINIO_BROWSER", "off"), ("MINIO_UPDATE", "off")]),
+            &objects.with_file_name("minio.log"),
         )?;
         let mut server = Minio { address, child };
         until(Duration::from_secs(90), "MinIO ready", || {
@@ -43,9 +39,7 @@ impl Minio {
     }
 }
 
-fn is_ready(address: SocketAddr) -> std::io::Result<bool> {
-    let (mut server, mut answer) = (TcpStream::connect(address)?, String::new());
-    write!(server, "GET /minio/health/cluster HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-    server.read_to_string(&mut answer)?;
-    Ok(answer.starts_with("HTTP/1.1 200"))
+fn is_ready(address: SocketAddr) -> anyhow::Result<bool> {
+    let host = format!("Host: {address}");
+    Ok(http::send_with(http::connect(address)?, "GET /minio/health/cluster", &host, "")?.status == 200)
 }

@@ -1,9 +1,8 @@
 //! versitygw, an S3 server that keeps objects as files.
 
-use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -11,6 +10,7 @@ use tooling::go_tools::Module;
 
 use super::{ACCESS_KEY, SECRET_KEY};
 use crate::harness::child::OwnedChild;
+use crate::harness::net::free_addresses;
 use crate::harness::wait::until;
 
 /// A running server on loopback. It is killed when this is dropped.
@@ -26,21 +26,12 @@ impl Versitygw {
     /// Builds it if necessary, and serves each directory in `objects` as a bucket.
     pub fn start(objects: &Path) -> anyhow::Result<Versitygw> {
         let mut command = Command::new(Module::Versitygw.build()?.join("versitygw"));
-        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
-        let log = File::create(objects.with_file_name("versitygw.log"))?;
-        command.args([
-            "--quiet",
-            "--keep-alive",
-            "--access",
-            ACCESS_KEY,
-            "--secret",
-            SECRET_KEY,
-            "--port",
-            &address.to_string(),
-        ]);
+        let [address] = free_addresses()?;
+        command.args(["--quiet", "--keep-alive", "--access", ACCESS_KEY, "--secret", SECRET_KEY]);
+        command.args(["--port", &address.to_string()]);
         let requests = objects.with_file_name("requests.log");
         command.arg("--access-log").arg(&requests).arg("posix").arg(objects);
-        let child = OwnedChild::spawn(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log))?;
+        let child = OwnedChild::spawn_logged(&mut command, &objects.with_file_name("versitygw.log"))?;
         let mut server = Versitygw { address, requests, child };
         until(Duration::from_secs(30), "versitygw ready", || {
             ensure!(server.child.try_wait()?.is_none(), "versitygw ended");

@@ -10,8 +10,9 @@ use serde_json::Value;
 use tooling::tree;
 
 use super::{PATIENCE, STAGE, get, is_at_its_limit, refused};
-use crate::harness::cluster::{Lab, Shape, Target};
+use crate::harness::cluster::{Lab, Shape};
 use crate::harness::wait::{until, until_some};
+use crate::system::shared::nodes::target;
 use crate::system::{Run, Tally};
 
 /// The tests on three nodes, of which the first has an exclusive mount.
@@ -35,10 +36,6 @@ pub fn in_cluster(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         Ok(())
     });
     if tally.failed() == 0 { lab.down() } else { Ok(()) }
-}
-
-fn target(name: &str) -> anyhow::Result<Target> {
-    name.parse().map_err(anyhow::Error::msg)
 }
 
 fn entries(list: &Value) -> impl Iterator<Item = &Value> {

@@ -1,8 +1,6 @@
 //! A store that fails, loses data or is misconfigured.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -14,6 +12,7 @@ use super::{
 };
 use crate::harness::s3::{Fault, S3};
 use crate::harness::wait::until;
+use crate::harness::{http, net};
 use crate::system::volumes::refused;
 use crate::system::{Run, Tally};
 
@@ -111,8 +110,7 @@ pub fn long_outage(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 }
 
 pub(super) fn damage(dir: &Path, s3: &S3) -> anyhow::Result<()> {
-    let (mut up, metrics) =
-        (with_bucket(dir, s3)?, TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?);
+    let (mut up, [metrics]) = (with_bucket(dir, s3)?, net::free_addresses()?);
     up.args.push(format!("--metrics={metrics}"));
     let (served, mount) = with_volume(&mut up, "--tier s3-only")?;
     let mut blobs = Vec::new();
@@ -141,9 +139,7 @@ pub(super) fn damage(dir: &Path, s3: &S3) -> anyhow::Result<()> {
         Ok(status["bucket"]["damaged_blobs"] == 2)
     })?;
     ensure!(status["why"].as_str().is_some_and(|why| why.contains("missing or damaged blobs")), "{status}");
-    let (mut server, mut page) = (TcpStream::connect(metrics)?, String::new());
-    server.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
-    server.read_to_string(&mut page)?;
+    let page = http::scrape(metrics)?;
     ensure!(page.contains("holdfast_bucket_damaged_blobs 2"), "{page}");
 
     fs::create_dir(dir.join("second"))?;
@@ -168,7 +164,7 @@ pub(super) fn check(dir: &Path, s3: &S3) -> anyhow::Result<()> {
         holdfast("bucket check", &flags)?.contains("works; no cluster uses it yet"),
         "a good bucket is not recognized"
     );
-    let closed = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+    let [closed] = net::free_addresses()?;
     refused(check_with(&format!("--s3-endpoint=http://{closed}")), "check the endpoint and the network")?;
     refused(check_with("--s3-endpoint=127.0.0.1"), "invalid endpoint")?;
     refused(check_with("--bucket=s3://other"), "bucket other does not exist")?;

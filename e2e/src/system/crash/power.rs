@@ -6,11 +6,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use random::Random;
 
-use super::disk::{self, Disk};
-use super::image::{Cut, Loss};
 use super::load::{Load, Running};
 use super::seen::Seen;
 use super::{Args, Outcome};
+use crate::harness::disk::{self, Cut, Disk, Loss};
 use crate::harness::served::{Served, Up};
 
 /// Room for the data directory: the disk file, logs, rows.

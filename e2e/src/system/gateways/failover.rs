@@ -156,7 +156,7 @@ impl Locked {
         fs::read(&self.file)?;
         println!("{STAGE}: the dead gateway's lease held the mount up for {:.1?}", began.elapsed());
         ensure!(self.sessions()?.len() == 1, "only the lock session should be left");
-        self.site.metadata.restart()?;
+        self.site.servers.metadata.restart()?;
         while began.elapsed() < MOVE {
             self.check_excluded()?;
             sleep(Duration::from_millis(250));

@@ -4,17 +4,19 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use random::content;
 use rustix::process::Signal;
 use tooling::{shell, tree};
 
 use super::client::{Client, FILE};
 use super::{OPEN, STAGE, try_lock};
-use crate::harness::gateway::{Daemon, Gateway, GatewaySite};
+use crate::harness::gateway::{Gateway, GatewaySite};
+use crate::harness::loopback::Daemon;
 use crate::harness::s3::S3;
 use crate::harness::served::Up;
 use crate::harness::wait;
+use crate::system::volumes::refused;
 use crate::system::{Run, Tally};
 
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -33,14 +35,6 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 
 fn gateway(dir: &Path, flags: &[&str]) -> anyhow::Result<Gateway> {
     Daemon::start(dir, &[&["gateway", "nfs"], flags, &OPEN].concat())
-}
-
-fn refused(started: anyhow::Result<Gateway>, words: &str) -> anyhow::Result<()> {
-    match started {
-        Err(error) if format!("{error:#}").contains(words) => Ok(()),
-        Err(error) => Err(error.context(format!("expected {words:?}"))),
-        Ok(_) => bail!("it has started, instead of saying {words:?}"),
-    }
 }
 
 fn beside_up(dir: &Path) -> anyhow::Result<()> {

@@ -4,9 +4,8 @@
 //! backup, a lock, a failed request and a refused connection first.
 
 use std::fs::{self, File};
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::TcpStream;
-use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Instant;
 
@@ -16,6 +15,7 @@ use nix::libc;
 
 use super::facts::Facts;
 use super::output::{read_json, read_metrics};
+use crate::harness::http::{self, Response};
 use crate::harness::installation::{Installation, Layout, MOUNT, REPLICAS, Role, json};
 use crate::harness::machines::{DEADLINE, Machine};
 use crate::harness::wait;
@@ -217,47 +217,31 @@ fn routes(machine: &Machine, role: Role, facts: &mut Facts) -> anyhow::Result<()
     // Give the process a failed request and a backup to report. Processes without metadata refuse the backup.
     let _ = fs::remove_dir(machine.path(MOUNT).join(&machine.name));
     let _ = machine.run(&format!("holdfast metadata backup backup --data {}", role.data()));
-    for &route in ROUTES {
-        let (method, path, _) = route;
-        let socket = UnixStream::connect(machine.path(&role.data()).join("admin.sock"))?;
-        socket.set_read_timeout(Some(DEADLINE))?;
-        let port = machine.in_network(|| Ok(TcpStream::connect(role.metrics())?))?;
-        port.set_read_timeout(Some(DEADLINE))?;
-        for (listener, response) in [("socket", request(socket, route)?), ("port", request(port, route)?)] {
+    for &(method, path, body) in ROUTES {
+        let request = format!("{method} {path}");
+        let socket = http::admin(&machine.path(&role.data()), &request, body)?;
+        let port = machine.in_network(|| http::send(http::connect(role.metrics())?, &request, body))?;
+        for (listener, response) in [("socket", socket), ("port", port)] {
             let subject = format!("route {method} {path} ({} {listener})", role.name());
             read_response(&subject, &response, facts)?;
             if (listener, path) == ("port", "/metrics") {
-                let body = response.split_once("\r\n\r\n").unwrap_or_default().1;
-                read_metrics(&format!("metric ({})", role.name()), body, facts);
+                read_metrics(&format!("metric ({})", role.name()), &response.body, facts);
             }
         }
     }
     Ok(())
 }
 
-fn request(
-    mut stream: impl Read + Write,
-    (method, path, body): (&str, &str, &str),
-) -> anyhow::Result<String> {
-    let head = format!("{method} {path} HTTP/1.1\r\nHost: holdfast\r\nConnection: close");
-    stream.write_all(format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes())?;
-    let mut response = Vec::new();
-    stream.read_to_end(&mut response).with_context(|| format!("{method} {path}"))?;
-    Ok(String::from_utf8_lossy(&response).into_owned())
-}
-
-fn read_response(subject: &str, response: &str, facts: &mut Facts) -> anyhow::Result<()> {
-    let (head, body) = response.split_once("\r\n\r\n").with_context(|| format!("{subject}: no response"))?;
-    let status = head.split(' ').nth(1).unwrap_or_default();
-    if !["404", "405"].contains(&status) {
+fn read_response(subject: &str, response: &Response, facts: &mut Facts) -> anyhow::Result<()> {
+    if ![404, 405].contains(&response.status) {
         facts.add(subject, "exists");
     }
-    if status == "200" {
+    if response.status == 200 {
         facts.add(subject, "succeeds");
-        if let Some(kind) = head.lines().find_map(|line| line.strip_prefix("content-type: ")) {
+        if let Some(kind) = response.head.lines().find_map(|line| line.strip_prefix("content-type: ")) {
             facts.add(subject, format_args!("content type {kind}"));
             if kind == "application/json" {
-                read_json(&format!("{subject} $"), &serde_json::from_str(body)?, facts);
+                read_json(&format!("{subject} $"), &response.json()?, facts);
             }
         }
     }
@@ -267,13 +251,14 @@ fn read_response(subject: &str, response: &str, facts: &mut Facts) -> anyhow::Re
 #[cfg(test)]
 mod tests {
     use super::super::facts::{Facts, check_edits};
-    use super::read_response;
+    use super::{Response, read_response};
 
     #[test]
     fn a_route_keeps_answering_in_its_format() {
         let collect = |response: &str| {
             let mut facts = Facts::default();
-            read_response("GET /status", response, &mut facts).expect("a valid response");
+            let response = Response::parse(response).expect("HTTP");
+            read_response("GET /status", &response, &mut facts).expect("a valid response");
             facts
         };
         let cases = [

@@ -2,17 +2,16 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
-use tooling::{shell, tree};
 
 use super::load::{Call, FILE_BYTES, under_load};
 use super::{CHANGE_MAX, Mounts, SMALL, VOLUME, expect_rate};
 use crate::harness::csi::Driver;
-use crate::harness::gateway::Daemon;
+use crate::harness::launch::Launcher;
+use crate::harness::loopback::Daemon;
 use crate::harness::scratch;
 use crate::system::Run;
 use crate::system::bucket::write_synced;
@@ -47,8 +46,7 @@ pub(super) fn by_driver(run: &Run) -> anyhow::Result<()> {
     let [data_arg, run_arg] = [&data, &sockets].map(|path| path.display().to_string());
     let engine = Daemon::start(&dir, &["up", "--data", &data_arg, "--run", &run_arg, "--capacity=256MiB"])?;
     let ask = |args: &[&str]| -> anyhow::Result<Value> {
-        let mut command = Command::new(tree::holdfast());
-        Ok(serde_json::from_str(&shell::read(command.args(args).args(["--json", "--data"]).arg(&data))?)?)
+        Ok(serde_json::from_str(&Launcher::built().ask(&data, [args, &["--json"]].concat())?)?)
     };
     let (status, volume) = (ask(&["status"])?, ask(&["volume", "create", VOLUME, "--bypass-kubernetes"])?);
     let handle = format!("v1.{}.{}", status["cluster"].as_str().context("find the cluster")?, volume["id"]);

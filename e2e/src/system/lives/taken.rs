@@ -3,15 +3,14 @@
 use std::fs;
 use std::io::Write;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, ensure};
 use rustix::io::Errno;
 use rustix::process::Signal;
 use serde_json::Value;
-use tooling::{shell, tree};
 
 use super::{WITHIN, stop};
+use crate::harness::launch::Launcher;
 use crate::harness::served::{Served, Up, detach, is_mounted};
 
 /// The only volume, and then one of two: the next engine finds that the session is over.
@@ -23,7 +22,7 @@ pub fn taken(scratch: &Path) -> anyhow::Result<()> {
     drop(file);
     evict(&served, 1)?;
     served.engine()?.kill(WITHIN)?;
-    let ended = served.wait_end(WITHIN)?.context("it goes on without a volume")?;
+    let ended = served.wait_end(WITHIN).context("it goes on without a volume")?;
     ensure!(!ended.success(), "it says nothing of a volume that was taken from it");
     ensure!(served.last_words().contains("this node has lost its session"), "{}", served.last_words());
     answers_errors(&up.mount)?;
@@ -43,7 +42,7 @@ pub fn taken(scratch: &Path) -> anyhow::Result<()> {
     let gone = if here { &second } else { &up.mount };
     answers_errors(gone)?;
     served.signal(Signal::INT)?;
-    served.wait_end(WITHIN)?.context("it does not stop")?;
+    served.wait_end(WITHIN).context("it does not stop")?;
     detach(gone);
     ensure!(fs::read_dir(gone).context("list")?.next().is_none(), "files lie below the mount");
     stop(&up, up.start()?)
@@ -51,10 +50,7 @@ pub fn taken(scratch: &Path) -> anyhow::Result<()> {
 
 /// Ends the first session of so many.
 fn evict(served: &Served, count: usize) -> anyhow::Result<()> {
-    let session = |words: &[&str]| {
-        let mut command = Command::new(tree::holdfast());
-        shell::read(command.arg("session").args(words).arg("--data").arg(served.data()))
-    };
+    let session = |words: &[&str]| Launcher::built().ask(served.data(), [&["session"], words].concat());
     let open: Vec<Value> =
         serde_json::from_str(&session(&["list", "--json"])?).context("read the sessions")?;
     ensure!(open.len() == count, "{} sessions are open", open.len());

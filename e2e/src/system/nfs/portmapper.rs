@@ -11,8 +11,9 @@ use anyhow::ensure;
 use tooling::tree;
 
 use crate::harness::child::OwnedChild;
-use crate::harness::gateway::{Daemon, GatewaySite};
+use crate::harness::gateway::GatewaySite;
 use crate::harness::guest::{Guest, HOST, Network, OTHER_HOSTS, SUBNET};
+use crate::harness::loopback::Daemon;
 use crate::harness::wait;
 use crate::system::{Run, Tally};
 

@@ -1,12 +1,8 @@
 //! The choice of a copy: reads stay on their node or in their zone, and avoid a slow agent. The tests count bytes.
 
 use std::fs::{self, File};
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -16,6 +12,7 @@ use tooling::tree;
 
 use super::{Run, Tally, target};
 use crate::harness::cluster::{Lab, Shape};
+use crate::harness::net::{Link, Proxy};
 use crate::harness::wait::until;
 use crate::system::bucket::write_synced;
 use crate::system::snapshots::cluster::ask;
@@ -30,8 +27,8 @@ const DELAY: Duration = Duration::from_millis(200);
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let shape = Shape { clients: 0, plain_disks: true, capacity: 256 << 20, ..Shape::for_tests() };
     let mut lab = Lab::start(&run.scratch("copies")?.join("lab"), &tree::holdfast(), &shape)?;
-    let (is_slow, bytes) = (Arc::new(AtomicBool::new(false)), content(run.seed, SIZE));
-    put_behind_proxy(&mut lab, "agent-3", &is_slow)?;
+    let (link, bytes) = (Arc::<Link>::default(), content(run.seed, SIZE));
+    let _proxy = put_behind_proxy(&mut lab, "agent-3", &link)?;
     ask(&lab, "volume create data --redundancy replica:3")?;
     write_synced(&lab.add_client_as("client", 4, "data", "replica:3")?.join("file"), &bytes)?;
     lab.remove_client(4)?;
@@ -57,9 +54,9 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let avoids_slow = tally.test("nodes", "random reads avoid an agent that answers late", || {
         let before = random_reads(&lab, &bytes, 300, &mut random)?;
         ensure!(before[2] > 0, "the agent was not used while it was fast: {before:?}");
-        is_slow.store(true, Relaxed);
+        link.set_round_trip(DELAY);
         let reads = random_reads(&lab, &bytes, 600, &mut random);
-        is_slow.store(false, Relaxed);
+        link.set_round_trip(Duration::ZERO);
         let reads = reads?;
         ensure!(reads[2] <= 30, "the agents served {reads:?} of 600 reads, with seed {}", run.seed);
         Ok(())
@@ -115,38 +112,10 @@ fn random_reads(lab: &Lab, bytes: &[u8], count: usize, random: &mut Random) -> a
     Ok(traffic.map(|bytes| bytes / BLOCK as u64))
 }
 
-/// Restarts an agent so that all reach it through a proxy, which delays its answers while `is_slow` is set.
-fn put_behind_proxy(lab: &mut Lab, agent: &str, is_slow: &Arc<AtomicBool>) -> anyhow::Result<()> {
-    let (real, is_slow) = (lab.address(agent)?, Arc::clone(is_slow));
-    let proxy = SocketAddr::new(real.ip(), real.port() + 1);
-    lab.in_network(agent, || {
-        let listener = TcpListener::bind(proxy)?;
-        // Threads inherit the network namespace. These end with the suite's process.
-        thread::spawn(move || {
-            for near in listener.incoming().flatten() {
-                let Ok(far) = TcpStream::connect(real) else { continue };
-                let (near, far) = (Arc::new(near), Arc::new(far));
-                forward(Arc::clone(&near), Arc::clone(&far), Arc::default());
-                forward(far, near, Arc::clone(&is_slow));
-            }
-        });
-        Ok(())
-    })?;
+/// Restarts an agent so that all reach it through a proxy.
+fn put_behind_proxy(lab: &mut Lab, agent: &str, link: &Arc<Link>) -> anyhow::Result<Proxy> {
+    let proxy = lab.in_network(agent, || Ok(Proxy::start(link, lab.address(agent)?)?))?;
     lab.shut_down(&target(agent)?)?;
-    lab.add_argument(agent, format!("--advertise={proxy}"))?;
-    lab.resume(&target(agent)?)
-}
-
-fn forward(from: Arc<TcpStream>, to: Arc<TcpStream>, is_slow: Arc<AtomicBool>) {
-    thread::spawn(move || -> std::io::Result<()> {
-        to.set_nodelay(true)?;
-        let mut buffer = vec![0; 256 << 10];
-        while let Ok(len @ 1..) = (&*from).read(&mut buffer) {
-            if is_slow.load(Relaxed) {
-                thread::sleep(DELAY);
-            }
-            (&*to).write_all(&buffer[..len])?;
-        }
-        to.shutdown(std::net::Shutdown::Both)
-    });
+    lab.add_argument(agent, format!("--advertise={}", proxy.address))?;
+    lab.resume(&target(agent)?).map(|()| proxy)
 }

@@ -1,7 +1,5 @@
 //! Disks that stop answering, while their processes keep their connections: under the metadata leader, and under agents.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -10,6 +8,7 @@ use tooling::tree;
 use super::replicas::{REPLACED_WITHIN, is_whole};
 use super::{GOES_ON_WITHIN, Run, Tally};
 use crate::harness::cluster::{Lab, Shape, while_disks_hang};
+use crate::harness::http;
 use crate::harness::ledger::Ledger;
 use crate::harness::wait::{Schedule, every, until};
 
@@ -80,21 +79,18 @@ fn resume(ledgers: &[Ledger], sick: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn get(lab: &Lab, name: &str, path: &str) -> anyhow::Result<String> {
-    let mut server = lab.in_network(name, || Ok(TcpStream::connect(METRICS)?))?;
+fn get(lab: &Lab, name: &str, path: &str) -> anyhow::Result<http::Response> {
+    let server = lab.in_network(name, || http::connect(METRICS))?;
     server.set_read_timeout(Some(Duration::from_secs(5)))?;
-    write!(server, "GET {path} HTTP/1.0\r\n\r\n")?;
-    let mut page = String::new();
-    server.read_to_string(&mut page)?;
-    Ok(page)
+    http::send(server, &format!("GET {path}"), "")
 }
 
 fn is_named(lab: &Lab, sick: &str) -> anyhow::Result<()> {
     let (health, path) = (get(lab, sick, "/healthz")?, lab.data(sick)?.display().to_string());
-    ensure!(health.contains(" 503 ") && health.contains(&path), "the health check says: {health}");
+    ensure!(health.status == 503 && health.body.contains(&path), "the health check says: {health:?}");
     let sample = format!("disk_node=\"{}\",state=\"hung\"}} 1", sick.replace("metadata", "node"));
     let mut others = (1..=3).map(|number| format!("metadata-{number}")).filter(|name| name != sick);
-    let leader = others.find(|name| get(lab, name, "/metrics").is_ok_and(|page| page.contains(&sample)));
+    let leader = others.find(|name| get(lab, name, "/metrics").is_ok_and(|page| page.body.contains(&sample)));
     let why = lab.status(&leader.context("no metric names the disk")?)?["why"].to_string();
     ensure!(why.contains(&path), "the leader says: {why}");
     Ok(())

@@ -2,11 +2,10 @@
 //! left is recovered as docs/troubleshooting.md describes.
 
 use std::fs::File;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use tooling::{shell, tree};
+use tooling::tree;
 
 use super::replicas::{REPLACED_WITHIN, is_whole};
 use super::{Run, Tally, goes_on, target};
@@ -75,8 +74,7 @@ fn is_recovered(lab: &mut Lab, load: &mut Load) -> anyhow::Result<()> {
         lab.wipe(&lost)?;
     }
     lab.stop(&target(&kept)?)?;
-    let mut recover = Command::new(tree::holdfast());
-    shell::read(recover.args(["metadata", "recover", "--give-up-others", "--data"]).arg(lab.data(&kept)?))?;
+    lab.command(&kept, &["metadata", "recover", "--give-up-others"])?;
     lab.resume(&target("all")?)?;
     load.check().context("after the recovery")?;
     until(REPLACED_WITHIN, "three replicas that have everything", || is_whole(lab, 3))?;

@@ -77,8 +77,7 @@ fn all_are_lost(lab: &mut Lab, backup: &Path) -> anyhow::Result<()> {
         lab.stop(&target(name)?)?;
         lab.wipe(&target(name)?)?;
     }
-    let mut restore = Command::new(tree::holdfast());
-    shell::read(restore.args(["metadata", "restore"]).arg(backup).arg("--data").arg(lab.data(REPLICAS[0])?))?;
+    lab.command(REPLICAS[0], &["metadata", "restore", &backup.to_string_lossy()])?;
     lab.resume(&target("all")?)?;
     ensure!(write_set(&mount, "fenced").is_err(), "a mount from before the restore can still write");
     finish(lab, "first")?;

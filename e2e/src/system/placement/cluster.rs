@@ -11,9 +11,10 @@ use serde_json::Value;
 use status::admin::{JobReport, Policy};
 use status::location::DataLocation;
 use status::{DiskState, Report};
-use tooling::{shell, tree};
+use tooling::shell;
 
 use crate::harness::cluster::{Lab, Shape};
+use crate::harness::launch::Launcher;
 use crate::harness::wait;
 use crate::system::shared::nodes::target;
 use crate::system::snapshots::has;
@@ -218,8 +219,7 @@ impl Cluster {
         let name = format!("agent-{number}");
         self.lab.shut_down(&target(&name)?)?;
         // The command of release 0.2 refuses an agent's directory.
-        let mut dump = Command::new(tree::holdfast());
-        let map = shell::read(dump.args(["dump", "--map", "--json", "--data"]).arg(self.lab.data(&name)?));
+        let map = Launcher::built().ask(self.lab.data(&name)?, ["dump", "--map", "--json"]);
         self.lab.resume(&target(&name)?)?;
         self.await_disks()?;
         let mut fragments: Vec<Fragment> = serde_json::from_str(&map?)?;

@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 use tooling::tree;
 
-use crate::harness::machines::{DEADLINE, Job, Machines, TEST_DIR};
+use crate::harness::machines::{DEADLINE, Job, Machines};
 use crate::harness::wait::until;
 use crate::system::{Run, Tally};
 
@@ -32,7 +32,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         ("writes, reads and rebuilds use the storage network", traffic),
         ("a client that is not on the storage network works", unattached),
         ("the leader's node loses the storage network", |cluster| {
-            fault(cluster, 1, "nomaster", "master br1")
+            fault(cluster, 1, "nomaster", "master storage")
         }),
         ("the storage network drops large packets", |cluster| fault(cluster, 2, "mtu 1200", "mtu 1500")),
         ("an interface of the storage network loses its carrier", |cluster| fault(cluster, 3, "down", "up")),
@@ -50,14 +50,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 impl Cluster {
     fn start(machines: Machines) -> anyhow::Result<Cluster> {
         machines.add_second_network(3)?;
-        machines.all[0].run(&format!("holdfast cert create-ca {TEST_DIR}/ca"))?;
-        for machine in &machines.all {
-            machine.run(&format!(
-                "for role in metadata agent operator; do
-                    holdfast cert create /etc/$role --ca {TEST_DIR}/ca --role $role --node $HOSTNAME
-                done"
-            ))?;
-        }
+        machines.issue_certificates("/etc", "")?;
         let serve =
             format!("metadata serve --data /var/lib/metadata --certs /etc/metadata --listen {METADATA}");
         machines.all[0].spawn(&format!("exec holdfast {serve}"))?.wait_ready()?;
@@ -89,7 +82,7 @@ impl Cluster {
     }
 
     fn mount(&self, node: usize) -> anyhow::Result<()> {
-        let flags = format!("--data /var/lib/client --certs /etc/operator --metadata {METADATA}");
+        let flags = format!("--data /var/lib/client --certs /etc/client --metadata {METADATA}");
         let up =
             format!("mkdir /mnt/v; exec holdfast up {flags} --shared --redundancy replica:3 --mount /mnt/v");
         self.machines.all[node - 1].spawn(&up)?.wait_ready()

@@ -12,8 +12,9 @@ use status::stretch::StretchReport;
 use tooling::tree;
 
 use super::upgrade::is_refused_mount;
-use crate::harness::cluster::{Lab, Shape, Wan};
+use crate::harness::cluster::{Lab, Shape};
 use crate::harness::ledger::Ledger;
+use crate::harness::net::Wan;
 use crate::harness::wait::{Schedule, every, until_some};
 use crate::system::nodes::upgrade::binary_of_0_2;
 use crate::system::shared::nodes::target;

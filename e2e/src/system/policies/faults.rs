@@ -10,9 +10,10 @@ use random::{Random, content};
 use tooling::shell;
 
 use super::{BACKGROUND_MAX, MIB, has, log, with_volume, write_synced};
+use crate::harness::disk::{Disk, Loss};
 use crate::harness::served::{Kills, Up};
 use crate::harness::wait::until;
-use crate::system::crash::{Disk, Load, Loss};
+use crate::system::crash::Load;
 use crate::system::{Run, Tally, flips, fsx};
 
 const POLICY: &str = "--redundancy ec:4+2 --compression zstd --encryption aes-256-gcm --dedupe";

@@ -2,15 +2,14 @@
 //!
 //! The metadata service runs on the host, without RDMA, because an emulated processor cannot keep up with all three.
 
-use std::fs::File;
 use std::path::Path;
-use std::process::{Command, Stdio};
 
-use tooling::{setup, shell, tree};
+use tooling::{setup, tree};
 
 use super::{STAGE, add_device, boot};
 use crate::harness::child::OwnedChild;
 use crate::harness::guest::{GUEST, HOST, Network};
+use crate::harness::launch::Launcher;
 use crate::system::{Run, Tally, fsx};
 
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
@@ -51,16 +50,14 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 
 /// Creates the certificates of all processes in `dir`, and starts the metadata service there.
 fn start_metadata(holdfast: &Path, dir: &Path) -> anyhow::Result<OwnedChild> {
-    let run = |line: &str| shell::read(Command::new(holdfast).current_dir(dir).args(line.split(' ')));
-    run("cert create-ca ca")?;
-    run("cert create metadata --ca ca --role metadata --node host")?;
-    run("cert create agent --ca ca --role agent --node guest")?;
-    run("cert create client --ca ca --role operator --node guest")?;
-    let mut serve = Command::new(holdfast);
-    serve.current_dir(dir).args("metadata serve --data data --certs metadata".split(' '));
-    serve.arg(format!("--listen={HOST}:7400"));
     // Without the intent log, all synced data goes to the agent.
-    serve.env("HOLDFAST_RDMA", "off").env("HOLDFAST_TEST_TUNING", "intent_rate=0");
-    serve.stdout(Stdio::null()).stderr(File::create(dir.join("metadata.log"))?);
-    OwnedChild::spawn(&mut serve)
+    let (launcher, ca) = (Launcher::new(holdfast).tuned("intent_rate=0"), dir.join("ca"));
+    launcher.create_ca(&ca)?;
+    launcher.certify(&ca, &dir.join("metadata"), "metadata", "host")?;
+    launcher.certify(&ca, &dir.join("agent"), "agent", "guest")?;
+    launcher.certify(&ca, &dir.join("client"), "operator", "guest")?;
+    let mut serve = launcher.command(None);
+    serve.current_dir(dir).args("metadata serve --data data --certs metadata".split(' '));
+    serve.arg(format!("--listen={HOST}:7400")).env("HOLDFAST_RDMA", "off");
+    OwnedChild::spawn_logged(&mut serve, &dir.join("metadata.log"))
 }

@@ -14,8 +14,8 @@ use tooling::shell;
 use super::rig::{CLIENT, DEADLINE, POLL, Rig, dataset, files_below};
 use super::{MIB, STAGE};
 use crate::harness::cache_disk::CacheDisk;
+use crate::harness::disk::Disk;
 use crate::harness::served::number;
-use crate::system::crash::Disk;
 use crate::system::shared::nodes::target;
 use crate::system::{Run, Tally};
 
@@ -211,7 +211,7 @@ fn hung(rig: &mut Rig, dir: &Path, _: u64) -> anyhow::Result<()> {
     std::thread::scope(|scope| {
         let work = scope.spawn(while_hung);
         let has_ended = POLL.until(HANG_MAX, "done while the disk hung", || Ok(work.is_finished()));
-        let requests = disk.end_hang();
+        let requests = disk.recover();
         has_ended.and(work.join().expect("the test does not panic"))?;
         ensure!(requests > 0, "no request has reached the hung disk");
         Ok(())

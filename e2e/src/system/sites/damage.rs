@@ -5,7 +5,6 @@ use status::replication::ReplicationState;
 use tooling::tree;
 
 use super::create_shop;
-use super::two_way::METRICS;
 use crate::harness::sites::{Options, Process, Site, Sites, poll};
 use crate::system::volumes::refused;
 use crate::system::{Run, Tally};
@@ -104,7 +103,7 @@ fn damage(sites: &Sites) -> anyhow::Result<()> {
                     && line.contains(name)
                     && line.ends_with(" 1")
             };
-            poll("counted", || Ok(site.machine.run(METRICS)?.lines().any(is_counted).then_some(())))?;
+            poll("counted", || Ok(site.metrics()?.lines().any(is_counted).then_some(())))?;
             let doctor = site.machine.run("holdfast doctor --data /var/lib/holdfast/metadata || true")?;
             ensure!(doctor.contains(&format!("replication {name} skips files")), "the doctor says {doctor}");
             Ok(())

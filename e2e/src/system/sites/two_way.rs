@@ -25,9 +25,6 @@ const MIB: u64 = 1 << 20;
 pub(super) const LISTING: &str =
     r"find . -printf '%p %y %m %U:%G %n %T@ %l\n' | sort; find . -type f -exec cksum {} + | sort";
 
-pub(super) const METRICS: &str =
-    r"exec 3<> /dev/tcp/127.0.0.1/7490; printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3; cat <&3";
-
 const BEFORE: &str = "mkdir removed x y; seq 200000 > content; chown 1000 content
     for f in attributes deleted revived renamed moved linked removed/old; do echo base > $f; done";
 const AT_EAST: &str =
@@ -167,7 +164,7 @@ fn check_reports(site: Site<'_>) -> anyhow::Result<()> {
     found.sort();
     ensure!(found == CONFLICTS && cycles.len() == 1, "{} reports {found:?} and {cycles:?}", site.name);
     let is_counted = |line: &str| line.starts_with("holdfast_replication_conflicts{") && line.ends_with(" 8");
-    poll("counted", || Ok(site.machine.run(METRICS)?.lines().any(is_counted).then_some(())))?;
+    poll("counted", || Ok(site.metrics()?.lines().any(is_counted).then_some(())))?;
     let as_user = |uid: u32, command: &str| {
         shell(site, &format!("setpriv --reuid {uid} --regid {uid} --clear-groups sh -c '{command}'"))
     };

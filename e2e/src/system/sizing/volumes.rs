@@ -1,8 +1,6 @@
 //! One cluster with 500 volumes, and one with 5,000.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -13,6 +11,7 @@ use status::volume::{VolumeChange, VolumeRequest};
 
 use super::{RATIO_MAX, check_memory, compare, in_turns, print};
 use crate::harness::gateway::GatewaySite;
+use crate::harness::http;
 use crate::harness::served::{Up, number};
 use crate::system::memory::of_tree;
 use crate::system::{Run, Tally};
@@ -40,7 +39,7 @@ struct Site {
     admin: Admin,
 }
 
-/// The admin socket of a leader.
+/// The data directory of a leader.
 struct Admin(PathBuf);
 
 /// Creates the volumes, and compares each operation and the idle leaders.
@@ -96,7 +95,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         ensure!(ratio <= RATIO_MAX, "it uses {ratio:.2} times as much");
         Ok(())
     });
-    let memory = |side: usize| of_tree(sites[side].cluster.metadata.pid());
+    let memory = |side: usize| of_tree(sites[side].cluster.servers.metadata.pid());
     check_memory(tally, "memory of the leader", [memory(0)?, memory(1)?], MEMORY_MIB);
 
     for command in ["status", "volume describe default"] {
@@ -115,7 +114,7 @@ fn name(volume: usize) -> String {
 
 impl Site {
     fn start(dir: PathBuf, volumes: usize) -> anyhow::Result<Site> {
-        let admin = Admin(dir.join("metadata/admin.sock"));
+        let admin = Admin(dir.join("metadata"));
         let site = Site { cluster: GatewaySite::start(&dir, &[])?, admin, dir };
         let admin = &site.admin;
         std::thread::scope(|scope| {
@@ -144,7 +143,7 @@ impl Site {
 
     /// The processor time of the leader's threads, in microseconds.
     fn processor_time(&self) -> anyhow::Result<f64> {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", self.cluster.metadata.pid()))?;
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.cluster.servers.metadata.pid()))?;
         // The user and the system time, in ticks of 10 ms; see proc_pid_stat(5).
         let fields = stat.rsplit_once(')').context("no command")?.1.split_whitespace();
         Ok(fields.skip(11).take(2).map(str::parse::<f64>).sum::<Result<f64, _>>()? * 1e4)
@@ -174,13 +173,6 @@ impl Admin {
     fn ask(&self, request: VolumeRequest) -> anyhow::Result<AdminAnswer> {
         let call =
             serde_json::to_string(&AdminCall { by: "test".into(), request: AdminRequest::Volume(request) })?;
-        let mut socket = UnixStream::connect(&self.0)?;
-        socket.write_all(
-            format!("POST /admin HTTP/1.0\r\nContent-Length: {}\r\n\r\n{call}", call.len()).as_bytes(),
-        )?;
-        let mut response = String::new();
-        socket.read_to_string(&mut response)?;
-        let (_, body) = response.split_once("\r\n\r\n").context("the response has no body")?;
-        serde_json::from_str(body).with_context(|| response.clone())
+        http::admin(&self.0, "POST /admin", &call)?.json()
     }
 }

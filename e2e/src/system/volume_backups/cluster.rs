@@ -11,9 +11,9 @@ use tooling::tree;
 
 use super::{Backups, DEADLINE, Files, POLL, STAGE, await_request, fill};
 use crate::harness::cluster::{Lab, Shape};
+use crate::harness::http::scrape;
 use crate::harness::s3::{Hold, S3};
 use crate::harness::wait;
-use crate::system::monitoring::scrape;
 use crate::system::shared::nodes::target;
 use crate::system::{Run, Tally};
 

@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tooling::shell;
 
 use super::{BESIDE, LEADER, Lab, PORT, Part, Shape, Target, address, disk, gone, replicas};
-use crate::harness::cluster::Wan;
+use crate::harness::net::{Wan, sent_bytes};
 use crate::harness::served;
 use crate::harness::wait::until_some;
 
@@ -53,8 +53,7 @@ impl Lab {
         remove.args(["metadata", "remove", "--data"]).arg(self.data(by)?).args(places);
         shell::read(&mut remove)?;
         for name in names {
-            let at = self.state.parts.iter().position(|part| part.name == *name);
-            let part = self.state.parts.remove(at.with_context(|| format!("there is no {name}"))?);
+            let part = self.state.parts.remove(self.position(name)?);
             self.end_part(&part)?;
             disk::end(&self.home(name));
             self.net.remove_one(name);
@@ -69,15 +68,14 @@ impl Lab {
 
     /// Gives a part one more argument, from its next start on.
     pub fn add_argument(&mut self, name: &str, argument: String) -> anyhow::Result<()> {
-        let part = self.state.parts.iter_mut().find(|part| part.name == name);
-        part.with_context(|| format!("there is no {name}"))?.args.push(argument);
+        let at = self.position(name)?;
+        self.state.parts[at].args.push(argument);
         self.save()
     }
 
     /// The data directory of a part.
     pub fn data(&self, name: &str) -> anyhow::Result<&Path> {
-        let part = self.state.parts.iter().find(|part| part.name == name);
-        part.with_context(|| format!("there is no {name}"))?.value("--data").context("a part has data")
+        self.state.parts[self.position(name)?].value("--data").context("a part has data")
     }
 
     /// The replica of the metadata that leads, by its own words.
@@ -103,27 +101,13 @@ impl Lab {
 
     /// Runs a `holdfast` command on the data directory of the leading replica, and returns what it prints.
     pub fn ask_leader(&self, args: &[&str]) -> anyhow::Result<String> {
-        let leader = self.leader()?;
-        let part = self.state.parts.iter().find(|part| part.name == leader);
-        let data = part.and_then(|part| part.value("--data")).context("a replica has data")?;
-        shell::read(Command::new(&self.state.program).args(args).arg("--data").arg(data))
+        self.command(&self.leader()?, args)
     }
 
     /// The bytes that all running agents have sent, as counted by the network interfaces of their namespaces.
     pub fn bytes_sent_by_agents(&self) -> anyhow::Result<u64> {
-        let sent = |part: &Part| -> anyhow::Result<u64> {
-            let table = fs::read_to_string(format!("/proc/{}/net/dev", part.pid))?;
-            let counters = table.lines().find_map(|line| line.trim_start().strip_prefix("eth0:"));
-            // The first eight columns count what was received.
-            let bytes = counters.and_then(|counters| counters.split_whitespace().nth(8)?.parse().ok());
-            bytes.with_context(|| format!("read the network counters of {}", part.name))
-        };
-        self.state
-            .parts
-            .iter()
-            .filter(|part| part.name.starts_with("agent-") && part.pid != 0)
-            .map(sent)
-            .sum()
+        let agents = self.state.parts.iter().filter(|part| part.name.starts_with("agent-") && part.pid != 0);
+        agents.map(|part| sent_bytes(format!("/proc/{}", part.pid).as_ref())).sum()
     }
 
     /// A counter of a mounted volume in a client's status, by its JSON pointer. It is 0 until the volume is listed.
@@ -191,8 +175,7 @@ impl Lab {
         let (name, node) = (format!("client-{number}"), format!("node-{number}.gateway"));
         fs::create_dir_all(self.home(&name)).context("create the gateway's directory")?;
         self.net.add(&name, address("client", number))?;
-        let (certs, ca) = (self.text(&format!("{name}/certs")), self.text("ca"));
-        self.holdfast(&["cert", "create", &certs, "--ca", &ca, "--role", "client", "--node", &node])?;
+        self.launcher().certify(&self.home("ca"), &self.home(&name).join("certs"), "client", &node)?;
         self.add(&name, &[&["gateway"], args].concat(), &[format!("--metadata={}", self.service())])
     }
 
@@ -225,7 +208,7 @@ impl Lab {
 
     /// Adds the network of a server that is no part of the cluster. Returns the path of its namespace.
     pub fn add_outsider(&self, address: std::net::Ipv4Addr) -> anyhow::Result<PathBuf> {
-        self.net.add(super::OUTSIDER, address).map(|()| self.net.path(super::OUTSIDER))
+        self.net.add(super::OUTSIDER, address).map(|()| self.net.host(super::OUTSIDER).0)
     }
 
     /// Puts these processes into two zones, and the rest into a third. See [`Wan::start`].
@@ -234,7 +217,7 @@ impl Lab {
         zones: [&[String]; 2],
         round_trips: [Duration; 2],
     ) -> anyhow::Result<Wan> {
-        Wan::start(&self.net, zones, round_trips)
+        Wan::start(&self.net.switch, zones, round_trips)
     }
 
     /// SIGKILL, and no new start.

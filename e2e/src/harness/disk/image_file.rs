@@ -4,8 +4,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
 use fuser::{
@@ -13,7 +12,7 @@ use fuser::{
     INodeNo, LockOwner, MountOption, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen,
     ReplyWrite, Request, WriteFlags,
 };
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use random::Random;
 
 use super::image::{Cut, Image, Loss};
@@ -31,17 +30,19 @@ const FLUSH: Duration = Duration::from_millis(1);
 /// Enough that writes go on while flushes wait.
 const THREADS: usize = 4;
 
-/// Whether the disk hangs, and how many requests have had to wait for that reason.
+/// How long each request waits, and how many have waited since that was set.
 #[derive(Default)]
-struct Hang {
-    is_on: AtomicBool,
-    requests: AtomicU64,
+struct Delay {
+    time: Duration,
+    requests: u64,
+    /// Those that wait now. They count for the next delay too, and may block all others.
+    waiting: u64,
 }
 
 /// A served disk; dropped, it goes away with all that is on it.
 pub struct ImageFile {
     image: Arc<Mutex<Image>>,
-    hang: Arc<Hang>,
+    delay: Arc<Mutex<Delay>>,
     path: PathBuf,
     _session: BackgroundSession,
 }
@@ -53,10 +54,10 @@ impl ImageFile {
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("forgetful".into()), MountOption::RW];
         config.n_threads = Some(THREADS);
-        let hang = Arc::<Hang>::default();
-        let file = OneFile { image: Arc::clone(&image), hang: Arc::clone(&hang) };
+        let delay = Arc::<Mutex<Delay>>::default();
+        let file = OneFile { image: Arc::clone(&image), delay: Arc::clone(&delay) };
         let session = fuser::spawn_mount(file, folder, &config).context("mount the simulated disk")?;
-        Ok(ImageFile { image, hang, path: folder.join(FILE), _session: session })
+        Ok(ImageFile { image, delay, path: folder.join(FILE), _session: session })
     }
 
     /// Where the file is.
@@ -79,14 +80,11 @@ impl ImageFile {
         self.image.lock().lie();
     }
 
-    /// While it hangs, it neither completes nor fails any request.
-    pub fn set_hung(&self, is_hung: bool) {
-        self.hang.is_on.store(is_hung, Relaxed);
-    }
-
-    /// How many requests have reached it while it hung.
-    pub fn hung_requests(&self) -> u64 {
-        self.hang.requests.load(Relaxed)
+    /// Sets how long requests wait, including those that wait already. Returns how many met the previous delay.
+    pub fn set_delay(&self, time: Duration) -> u64 {
+        let delay = &mut *self.delay.lock();
+        delay.time = time;
+        std::mem::replace(&mut delay.requests, delay.waiting)
     }
 
     /// How many blocks wait for a flush.
@@ -97,17 +95,19 @@ impl ImageFile {
 
 struct OneFile {
     image: Arc<Mutex<Image>>,
-    hang: Arc<Hang>,
+    delay: Arc<Mutex<Delay>>,
 }
 
 impl OneFile {
     fn with<T>(&self, act: impl FnOnce(&mut Image) -> io::Result<T>) -> Result<T, Errno> {
-        if self.hang.is_on.load(Relaxed) {
-            self.hang.requests.fetch_add(1, Relaxed);
-            while self.hang.is_on.load(Relaxed) {
-                std::thread::sleep(Duration::from_millis(10));
-            }
+        let (began, mut delay) = (Instant::now(), self.delay.lock());
+        delay.requests += u64::from(!delay.time.is_zero());
+        delay.waiting += 1;
+        while began.elapsed() < delay.time {
+            MutexGuard::unlocked(&mut delay, || std::thread::sleep(Duration::from_millis(5)));
         }
+        delay.waiting -= 1;
+        drop(delay);
         let mut image = self.image.lock();
         act(&mut image).map_err(|_| Errno::EIO)
     }

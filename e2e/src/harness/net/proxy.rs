@@ -1,4 +1,4 @@
-//! A TCP proxy on loopback that delays bytes and limits the rate of each connection. Not every kernel has netem.
+//! A TCP proxy that delays bytes and limits the rate of each connection. Not every kernel has netem.
 //!
 //! The proxy shares the processors with what is measured, so it does not copy. splice(2) moves the pages of one socket into a pipe,
 //! where they wait until they are due, and from there to the other socket. One thread serves each direction of a connection.
@@ -7,9 +7,9 @@
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, PipeReader, PipeWriter};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::num::NonZeroU64;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -50,13 +50,16 @@ pub struct Proxy {
     /// Where it listens.
     pub address: SocketAddr,
     has_ended: Arc<AtomicBool>,
+    /// The listening socket, as the type that has `shutdown`.
+    socket: TcpStream,
 }
 
 impl Proxy {
-    /// Forwards a free port to `target`.
+    /// Forwards a free port of `target`'s host to `target`. The calling thread must be in that host's network.
     pub fn start(link: &Arc<Link>, target: SocketAddr) -> io::Result<Proxy> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let proxy = Proxy { address: listener.local_addr()?, has_ended: Arc::default() };
+        let listener = TcpListener::bind((target.ip(), 0))?;
+        let socket = OwnedFd::from(listener.try_clone()?).into();
+        let proxy = Proxy { address: listener.local_addr()?, has_ended: Arc::default(), socket };
         let (link, has_ended) = (Arc::clone(link), Arc::clone(&proxy.has_ended));
         thread::spawn(move || {
             // The default slack would add 50 µs to each direction. New threads inherit the setting.
@@ -74,7 +77,7 @@ impl Drop for Proxy {
     fn drop(&mut self) {
         self.has_ended.store(true, Relaxed);
         // Wakes the thread that accepts.
-        let _ = TcpStream::connect(self.address);
+        let _ = self.socket.shutdown(Shutdown::Both);
     }
 }
 
@@ -199,6 +202,7 @@ fn splice(from: &impl AsRawFd, to: &impl AsRawFd, most: usize) -> io::Result<Opt
 #[cfg(test)]
 mod tests {
     use std::io::{Read, Write};
+    use std::net::Ipv4Addr;
 
     use super::*;
 

@@ -1,4 +1,7 @@
-//! A block device with simulated power cuts, and ext4 on it: simulated disk as a file, loop device, mount.
+//! A simulated disk that can be slow, hang or lose its power. It is a FUSE file under a loop device, with ext4 on it.
+
+mod image;
+mod image_file;
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -11,8 +14,9 @@ use random::Random;
 use rustix::mount::UnmountFlags;
 use tooling::shell;
 
-use super::image::{Cut, Image, Loss};
-use super::image_file::ImageFile;
+use self::image::Image;
+pub use self::image::{Cut, Loss};
+use self::image_file::ImageFile;
 use crate::harness::served;
 use crate::harness::wait::until;
 
@@ -85,14 +89,18 @@ impl Disk {
         let device = self.device.as_deref().context("there is no device")?;
         rustix::fs::syncfs(File::open(&self.mount)?).context("sync the disk")?;
         shell::read(Command::new("blockdev").args(["--flushbufs", device]))?;
-        self.file.set_hung(true);
+        self.slow(Duration::MAX);
         Ok(())
     }
 
-    /// Ends a hang, and returns how many requests have reached the disk during hangs.
-    pub fn end_hang(&self) -> u64 {
-        self.file.set_hung(false);
-        self.file.hung_requests()
+    /// From now on each read, write and flush takes this much longer.
+    pub fn slow(&self, delay: Duration) {
+        self.file.set_delay(delay);
+    }
+
+    /// Ends a hang or a slowdown, and returns how many requests it has delayed.
+    pub fn recover(&self) -> u64 {
+        self.file.set_delay(Duration::ZERO)
     }
 
     /// Takes the dead filesystem and device away, and brings them back with what the disk has kept. Nothing may use
@@ -175,7 +183,7 @@ pub fn prove(scratch: &Path) -> anyhow::Result<()> {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        self.end_hang();
+        self.recover();
         // Without power, so that unmounting does not wait for useless writes.
         let _ = self.file.cut(Loss::All, &mut Random::new(0));
         served::detach(&self.mount);

@@ -8,18 +8,17 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::io::{Read, Write};
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::net::Net;
+use super::Switch;
 
 /// The bridges of the zones. The last is the one that new processes join.
 const BRIDGES: [&str; 3] = ["br1", "br2", "br0"];
@@ -27,11 +26,11 @@ const BRIDGES: [&str; 3] = ["br1", "br2", "br0"];
 /// The most frames on their way in one direction of a link. Further ones are dropped.
 const QUEUE_MAX: usize = 16_384;
 
-/// How long the switch sleeps while no frame is on its way.
+/// How long the relay sleeps while no frame is on its way.
 const IDLE: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
-struct Switch {
+struct Relay {
     /// For each link, by the zone that is not at either end of it.
     is_cut: [AtomicBool; 3],
     is_stopped: AtomicBool,
@@ -44,46 +43,42 @@ fn third(a: usize, b: usize) -> usize {
 
 /// The links between the zones 0, 1 and 2. Dropping it cuts them for good.
 pub struct Wan {
-    switch: Arc<Switch>,
+    relay: Arc<Relay>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Wan {
-    /// Moves the processes of zones 0 and 1 behind their links. All others, also later ones, are in zone 2. `round_trips` are those
+    /// Moves the hosts of zones 0 and 1 behind their links. All others, also later ones, are in zone 2. `round_trips` are those
     /// between zones 0 and 1, and between either and zone 2.
-    pub(super) fn start(net: &Net, zones: [&[String]; 2], round_trips: [Duration; 2]) -> anyhow::Result<Wan> {
-        let hub = File::open(net.hub()).context("open the network of the bridges")?;
-        let opening = thread::spawn(move || {
-            move_into_link_name_space(hub.as_fd(), Some(LinkNameSpaceType::Network))
-                .context("enter a network")?;
-            anyhow::Ok([open_tap("wan0")?, open_tap("wan1")?, open_tap("wan2")?])
-        });
-        let taps = opening.join().map_err(|_| anyhow!("a thread panicked"))??;
+    pub fn start(switch: &Switch, zones: [&[String]; 2], round_trips: [Duration; 2]) -> anyhow::Result<Wan> {
+        let taps = switch.hub.run(|| Ok([open_tap("wan0")?, open_tap("wan1")?, open_tap("wan2")?]))?;
         for (bridge, hosts) in BRIDGES.into_iter().zip(zones) {
-            net.add_bridge(bridge, hosts)?;
+            switch.add_bridge(bridge)?;
+            switch.bridges.lock().extend(hosts.iter().map(|host| (host.clone(), bridge)));
+            hosts.iter().try_for_each(|host| switch.set_connected(host, true))?;
         }
         for (zone, bridge) in BRIDGES.into_iter().enumerate() {
-            net.attach(&format!("wan{zone}"), bridge)?;
+            switch.hub.ip(&format!("link set wan{zone} txqueuelen {QUEUE_MAX} master {bridge} up"))?;
         }
-        let switch = Arc::<Switch>::default();
-        let running = Arc::clone(&switch);
-        Ok(Wan { switch, thread: Some(thread::spawn(move || running.run(&taps, round_trips))) })
+        let relay = Arc::<Relay>::default();
+        let running = Arc::clone(&relay);
+        Ok(Wan { relay, thread: Some(thread::spawn(move || running.run(&taps, round_trips))) })
     }
 
     /// Drops all packets between two zones, without an error.
     pub fn cut(&self, a: usize, b: usize) {
-        self.switch.is_cut[third(a, b)].store(true, Relaxed);
+        self.relay.is_cut[third(a, b)].store(true, Relaxed);
     }
 
     /// Repairs all links.
     pub fn heal(&self) {
-        self.switch.is_cut.iter().for_each(|link| link.store(false, Relaxed));
+        self.relay.is_cut.iter().for_each(|link| link.store(false, Relaxed));
     }
 }
 
 impl Drop for Wan {
     fn drop(&mut self) {
-        self.switch.is_stopped.store(true, Relaxed);
+        self.relay.is_stopped.store(true, Relaxed);
         // A panic has been printed.
         let _ = self.thread.take().map(JoinHandle::join);
     }
@@ -104,8 +99,10 @@ fn open_tap(name: &str) -> anyhow::Result<File> {
     Ok(tap)
 }
 
-impl Switch {
+impl Relay {
     fn run(&self, taps: &[File; 3], round_trips: [Duration; 2]) {
+        // Keeps the delay even on a busy machine. Without the right to do so, frames are only later.
+        let _ = rustix::process::setpriority_process(None, -10);
         // The frames on their way, by the zones that they come from and go to, each with the time of its arrival.
         let mut queues = BTreeMap::<(usize, usize), VecDeque<(Instant, Vec<u8>)>>::new();
         let (mut zone_of, mut buffer) = (BTreeMap::<Vec<u8>, usize>::new(), [0; 2_048]);
