@@ -59,6 +59,7 @@ const AREAS: &[(&str, Reach, &str)] = &[
     ("crates/io/", Gate, DATA),
     ("node-agent/", Gate, DATA),
     ("crates/net/", Gate, "nodes join rdma ipv6 placement::network sites::trust"),
+    ("recovery/", Gate, "nodes::restore nodes::partitions bucket sites::restore join::recovery"),
     ("cli/", Everything, "volumes api doctor host join"),
     ("crates/testing/tooling/", Everything, ""),
     ("crates/testing/sim/", Listed, "sim sim-bugs"),
