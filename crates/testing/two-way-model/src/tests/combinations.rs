@@ -120,3 +120,15 @@ fn resolutions_that_move_different_links_of_a_file_both_apply() -> anyhow::Resul
         &["| | east keep 1 loser; west keep 1 winner; west keep 2 loser"],
     ])
 }
+
+#[test]
+fn two_resolutions_destroy_no_version_when_one_conflict_replaces_the_loser_of_another() -> anyhow::Result<()>
+{
+    check_all(&[
+        &["east ln d/f d/b | east write d/f 0 8; west write d/b 0 8; east write n 0 8; east mv n d/f | |"],
+        &["east keep 0 winner", "east keep 0 loser"],
+        &["west keep 0 winner", "west keep 0 loser"],
+        &["east keep 1 winner", "east keep 1 loser"],
+        &["west keep 1 winner", "west keep 1 loser"],
+    ])
+}

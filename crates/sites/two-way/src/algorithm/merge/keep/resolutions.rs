@@ -36,6 +36,9 @@ struct Dispute {
     /// The loser's present inode.
     ours: Option<Node>,
     is_restored_here: bool,
+    /// The loser in the base, if that site has in fact deleted it with its other links. The dispute then counts only if a
+    /// resolution did that, which gave all its links to another version.
+    replaced: Option<Node>,
 }
 
 /// Disputes by the last name in their path.
@@ -118,7 +121,13 @@ impl Merge<'_> {
                 report: report.clone(),
                 ours: ours.clone(),
                 is_restored_here,
+                replaced: None,
             };
+            for (is_here, is_deleted) in [(true, ours.is_none()), (false, arrival.theirs.is_none())] {
+                if is_deleted && base.names.len() > 1 {
+                    disputes.push(Dispute { replaced: Some(base.clone()), ..dispute(is_here) });
+                }
+            }
             // The sites may have restored it in different conflicts. If they agree, neither has a winner left to save.
             disputes.extend(names.iter().any(|name| !base.names.contains(name)).then(|| dispute(true)));
             disputes.extend((!arrival.add.is_empty()).then(|| dispute(false)));
@@ -127,8 +136,21 @@ impl Merge<'_> {
     }
 
     async fn cancel_deletions(&self, disputes: Vec<Dispute>) -> Result<()> {
-        self.spare_winners(Disputes::new(&disputes, false)).await?;
-        self.revive_winners(Disputes::new(&disputes, true)).await?;
+        let (mut indirect, disputes): (Vec<_>, Vec<_>) =
+            disputes.into_iter().partition(|one| one.replaced.is_some());
+        let (there, here) = (Disputes::new(&disputes, false), Disputes::new(&disputes, true));
+        indirect.retain(|one| {
+            let direct = if one.is_restored_here { &here } else { &there };
+            one.replaced
+                .as_ref()
+                .and_then(|file| direct.won_by(file))
+                .is_some_and(|won| won.report.rule == Rule::Content)
+        });
+        // These come first, because their losers are the winners of the others.
+        self.spare_winners(Disputes::new(&indirect, false)).await?;
+        self.revive_winners(Disputes::new(&indirect, true)).await?;
+        self.spare_winners(there).await?;
+        self.revive_winners(here).await?;
         // A directory that one site has moved survives its deletion anyway.
         for Dispute { id, mut arrival, ours, .. } in
             disputes.into_iter().filter(|one| !one.arrival.is_directory)
