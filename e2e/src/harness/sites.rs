@@ -10,7 +10,8 @@ use status::replication::{ReplicationReport, SiteReport};
 
 use crate::harness::launch::Launcher;
 use crate::harness::machines::{DEADLINE, Job, Machine, Machines, TEST_DIR};
-use crate::harness::{http, net, wait};
+use crate::harness::net::{self, Wan};
+use crate::harness::{http, wait};
 
 /// The file with each site's own master key.
 pub const KEY_FILE: &str = "/etc/holdfast/keys";
@@ -59,6 +60,7 @@ pub struct Sites {
     pub machines: Machines,
     options: Options,
     jobs: [Mutex<BTreeMap<String, Job>>; 2],
+    wan: Mutex<Option<Wan>>,
 }
 
 impl Sites {
@@ -87,7 +89,7 @@ impl Sites {
     pub fn resume(dir: &Path, binary: &Path, options: Options) -> anyhow::Result<Sites> {
         let machines = Machines::start(dir, 2, binary)?;
         std::fs::write(machines.all[1].path(CLOCK), format!("{:+}s\n", options.west_clock))?;
-        Ok(Sites { machines, options, jobs: Default::default() })
+        Ok(Sites { machines, options, jobs: Default::default(), wan: Mutex::default() })
     }
 
     /// The site on `node-1`.
@@ -123,22 +125,15 @@ impl Sites {
     }
 
     /// Limits each direction of the link, and delays its packets. Call it once.
-    ///
-    /// It uses no `Wan`, through which a transfer gets less of a limited link.
     pub fn shape(&self, mbit_per_second: u32, round_trip: Duration) -> anyhow::Result<()> {
-        self.on_both(|site| {
-            let (own, peer) = (&site.machine.address, &site.other().machine.address);
-            std::fs::write(site.machine.path("/run/delay.py"), include_str!("sites/delay.py"))?;
-            let one_way = round_trip.as_secs_f64() / 2.0;
-            site.spawn("link", &format!("exec nice -n -10 python3 /run/delay.py {peer} {one_way}"))?;
-            let script = format!(
-                "echo 0 | tee /proc/sys/net/ipv4/conf/{{all,eth0}}/rp_filter
-                 ip link set wan0 txqueuelen 10000 up
-                 tc qdisc add dev wan0 root tbf rate {mbit_per_second}mbit burst 256kb latency 100ms
-                 ip route add {peer}/32 dev wan0 src {own}"
-            );
-            site.machine.run(&script).map(drop)
-        })
+        let zones = [0, 1].map(|index| std::slice::from_ref(&self.machines.all[index].name));
+        *self.wan.lock() = Some(Wan::start(&self.machines.switch, zones, [round_trip; 2])?);
+        // Without segmentation offload, the device counts the headers of every packet. The flush applies that to open connections.
+        let script = format!(
+            "ip link set eth0 gso_max_segs 1; ip route flush cache
+             tc qdisc add dev eth0 root tbf rate {mbit_per_second}mbit burst 256kb latency 100ms"
+        );
+        self.on_both(|site| site.machine.run(&script).map(drop))
     }
 }
 
@@ -292,11 +287,7 @@ impl<'a> Site<'a> {
         if self.index == 1 && west_clock != 0 {
             launcher = launcher.with_clock(Path::new(CLOCK))?;
         }
-        self.spawn(name, &launcher.script(&format!("{words} --data {DATA}/{name}")))
-    }
-
-    fn spawn(self, name: &str, script: &str) -> anyhow::Result<()> {
-        let mut job = self.machine.spawn(script)?;
+        let mut job = self.machine.spawn(&launcher.script(&format!("{words} --data {DATA}/{name}")))?;
         job.wait_ready()?;
         self.jobs().insert(name.to_owned(), job);
         Ok(())
