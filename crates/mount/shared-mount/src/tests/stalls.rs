@@ -210,7 +210,9 @@ async fn a_stat_under_an_expired_lease_waits_only_until_stuck_pages_are_marked()
     let (writer, ino, _stuck) = with_stuck_page(&world).await;
     writer.shared.leases().invalidate();
     assert!(writer.shared.leases().is_doubtful(ino));
-    assert_eq!(tokio::join!(size(&writer, ino), size(&reader, ino)), (3, 3));
+    // The rename takes the whole lease away, as a new join would.
+    let renamed = soon(reader.run(rename("mapped", "moved")));
+    assert_eq!(tokio::join!(size(&writer, ino), renamed), (3, Ok(Outcome::Done)));
     assert!(writer.shared.leases().is_marked(ino));
 }
 
