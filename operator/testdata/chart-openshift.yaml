@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum b831fe87
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 78c69226
 ---
 apiVersion: v1
 kind: Namespace
