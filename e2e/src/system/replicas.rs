@@ -1,7 +1,6 @@
 //! Replication on one machine: two copies on three disks, each way of losing a disk, and bit rot, with everything
 //! readable, writable and healed again. A case whose fault never showed is void, and that is a failure.
 
-use std::cell::Cell;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -115,16 +114,15 @@ fn at_risk(served: &Served) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until all copies are there again; that they were being made has to be seen on the way.
+fn shows_progress(status: &Value) -> bool {
+    let says = status["why"].as_str().is_some_and(|why| why.contains("copies; rebuilding "));
+    says && status["data"]["slots_filling"].as_u64() > Some(0)
+}
+
+/// Waits until all copies have been rebuilt.
 fn healed(served: &Served) -> anyhow::Result<()> {
-    let progress = Cell::new(false);
-    let status = shows(served, "healed", |status| {
-        let says = status["why"].as_str().is_some_and(|why| why.contains("copies; rebuilding "));
-        progress.set(progress.get() || says && status["data"]["slots_filling"].as_u64() > Some(0));
-        status["data"]["at_risk"] == false
-    })?;
+    let status = shows(served, "healed", |status| status["data"]["at_risk"] == false)?;
     ensure!(status["data"]["filled_bytes"].as_u64().unwrap_or(0) > 0, "nothing was copied: {status}");
-    ensure!(progress.get(), "no progress was shown");
     Ok(())
 }
 
@@ -153,12 +151,17 @@ fn deleted_then_new(bench: &Bench) -> anyhow::Result<()> {
 }
 
 fn deleted_then_failed(bench: &Bench) -> anyhow::Result<()> {
-    let disks: Vec<PathBuf> = (0..3).map(|n| bench.disk(n)).collect();
+    let simulated = Disk::new(&bench.scratch, FAILING_BYTES)?;
+    let disks = [bench.disk(0), bench.disk(1), simulated.folder().join("disk-2")];
     let up = bench.healed(&disks)?;
     fs::remove_file(&disks[1]).context("delete a disk")?;
     let served = up.start()?;
     at_risk(&served)?;
+    // At full speed, the whole rebuild can fit between two readings of the status.
+    simulated.slow(Duration::from_millis(200));
     fail(&up, &disks[1])?;
+    shows(&served, "rebuilding", shows_progress)?;
+    simulated.recover();
     healed(&served)?;
     bench.read(&served, FILES)?;
     bench.write(&served, FILES..FILES + 4)?;
