@@ -234,13 +234,13 @@ impl FdStore {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::{FdStore, ITEMS_MAX, Item, KeepError, MOUNTS_MAX, Name, NameError, StoredMount};
     use crate::wire::Message;
     use fuse_mount::{MountMethod, MountPoint, NegotiatedInit};
     use std::sync::Arc;
 
-    fn mount(number: u32) -> StoredMount {
+    pub(crate) fn mount(number: u32) -> StoredMount {
         StoredMount {
             number,
             volume: "v".into(),
@@ -249,7 +249,7 @@ mod tests {
         }
     }
 
-    fn item(mount: u32, name: &str) -> Item {
+    pub(crate) fn item(mount: u32, name: &str) -> Item {
         let file = std::fs::File::open("/dev/null").expect("a descriptor");
         Item { mount, name: Name::new(name).expect("a name"), descriptor: Arc::new(file.into()) }
     }

@@ -49,6 +49,9 @@ const TURN: usize = 64;
 /// How long to wait for an engine's last thread to exit after its descriptors are closed. That is usually enough.
 const LAST_THREAD: Duration = Duration::from_millis(20);
 
+/// How long a handover waits for the engine to exit, and for a standby that no writes depend on.
+const HANDOVER: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 85_000 });
+
 /// A peer ID that is never assigned.
 const NO_PEER: u64 = 0;
 
@@ -63,7 +66,7 @@ pub enum Ended {
     Succeeded,
     /// The holder was asked twice to stop while no engine was serving. Any remaining mounts return errors.
     GivenUp,
-    /// The holder was asked to stop, its engine has flushed its data and exited, and a standby has all descriptors.
+    /// The holder was asked to stop, and its engine has ended. A standby has all descriptors, unless no mount was served.
     HandedOver,
     /// The engine was upgraded to the executable at this path. The caller must at once exec that executable and
     /// [hold] the returned descriptors. The engine reconnects to the same socket.
@@ -142,6 +145,8 @@ pub(crate) struct Holder {
     hands_over: bool,
     /// Whether the last engine has exited and the holder only waits for a standby to receive all descriptors.
     leaving: bool,
+    /// The end of [`HANDOVER`], once one has begun.
+    leave_by: Option<Instant>,
     /// Whether the holder returns after an engine upgrade (`renews`), and whether the upgraded engine now serves
     /// (`renewing`).
     pub(crate) renews: bool,
@@ -193,6 +198,7 @@ impl Holder {
             starts_engines: true,
             hands_over: options.hands_over,
             leaving: false,
+            leave_by: None,
             renews: options.renews,
             renewing: false,
             upgrade: options.upgrade,
@@ -209,6 +215,13 @@ impl Holder {
             // Check this before waiting, because a standby that is up to date causes no further event.
             if self.leaving && self.is_followed() {
                 tracing::info!("handed the mounts over to another standby");
+                return Ok(Ended::HandedOver);
+            }
+            if self.safe_exit().is_some_and(|at| at <= Instant::now()) {
+                tracing::warn!(
+                    "the handover has timed out; exiting, because no buffered writes depend on this process"
+                );
+                self.engine.iter().for_each(Engine::kill);
                 return Ok(Ended::HandedOver);
             }
             let happened = self.wait(listener, stop)?;
@@ -265,7 +278,7 @@ impl Holder {
         }
         let empty_until = self.empty_until.filter(|_| self.giver.is_none());
         let next_until = self.next.as_ref().map(|next| next.until);
-        let until = [empty_until, self.due, next_until].into_iter().flatten().min();
+        let until = [empty_until, self.due, next_until, self.safe_exit()].into_iter().flatten().min();
         let timeout = until.map(|until| {
             // Round up, because waking too early would make the loop spin.
             let rest = until.saturating_duration_since(Instant::now()) + Duration::from_millis(1);
@@ -366,9 +379,14 @@ impl Holder {
         (self.leaving, self.due) = (true, None);
         if !self.is_followed() {
             tracing::warn!(
-                "waiting for another standby to take over the mounts; they will be lost if none does"
+                "waiting for another standby to take over the mounts; they will be lost if this process is killed first"
             );
         }
+    }
+
+    /// When an unfinished handover ends all the same. Never while this process may have the only copy of accepted writes.
+    fn safe_exit(&self) -> Option<Instant> {
+        self.leave_by.filter(|_| self.is_followed() || !self.has_accepted())
     }
 
     /// Whether a standby has been sent the whole descriptor store and all changes.
@@ -409,6 +427,9 @@ impl Holder {
         }
         for _ in upgrades..count {
             self.stopping = true;
+            if self.hands_over {
+                self.leave_by.get_or_insert(Instant::now() + HANDOVER);
+            }
             match &self.engine {
                 Some(engine) if engine.serves => engine.ask_to_end(),
                 None if self.hands_over => self.leave(),
@@ -490,3 +511,7 @@ struct Happened {
     death: bool,
     next_death: bool,
 }
+
+#[cfg(test)]
+#[path = "handover_tests.rs"]
+mod tests;

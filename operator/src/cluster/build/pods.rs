@@ -23,6 +23,9 @@ use crate::settings::Settings;
 /// Where containers see the node's directory, whatever `spec.dataDir` is.
 const DATA_DIR: &str = "/var/lib/holdfast";
 
+/// A year. A client exits within 85 s, unless it alone holds the mounts and their buffered writes.
+const CLIENT_GRACE_SECONDS: i64 = 365 * 86_400;
+
 /// The host directory that contains the client's sockets.
 const RUN_DIR: &str = "/run/holdfast";
 
@@ -74,7 +77,7 @@ pub fn pod(plan: &Plan<'_>, component: Component) -> PodSpec {
     super::sizing::add(&mut container, &options);
     let mut pod = PodSpec {
         service_account_name: Some(name(cluster, component.as_str())),
-        termination_grace_period_seconds: Some(if is_client { 90 } else { 60 }),
+        termination_grace_period_seconds: Some(if is_client { CLIENT_GRACE_SECONDS } else { 60 }),
         containers: vec![container],
         volumes: Some(volumes),
         // FUSE requests identify their callers by PIDs in the client's PID namespace.
