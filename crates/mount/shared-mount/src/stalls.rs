@@ -148,7 +148,7 @@ impl SharedMount {
         dirty.retain(|ino| !self.leases().is_marked(*ino));
         (dirty.clone(), async move {
             let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
-            while Box::pin(vfs.flush_files(&dirty)).await.is_err() && !vfs.is_over() {
+            while vfs.flush_files(&dirty).await.is_err() && !vfs.is_over() {
                 sleep(backoff.next_pause()).await;
             }
         })
