@@ -1,4 +1,4 @@
-//! The block allocator: a lock-free bitmap of the data region.
+//! The block allocator: a bitmap of the data region.
 //!
 //! The bitmap is never stored. Each open rebuilds it from the index, so a crash cannot leak blocks.
 //!
@@ -8,6 +8,9 @@
 //! used blocks, which enforces the reserve. It then searches the region shard by shard, starting at each
 //! shard's cursor, and sets the bits of a free run word by word with compare-and-swap. If a concurrent
 //! allocation wins a word, it clears the bits that it has set and searches again.
+//!
+//! Shards that are known to have no run of the wanted length are skipped (`longest`), so the cost of an allocation does
+//! not grow with the size of a fragmented disk.
 //!
 //! If there are several shards, the last eighth of them is for small fragments, so that those do not break up
 //! the free space for large ones. Either size overflows into the other's shards.
@@ -22,10 +25,13 @@
 //! - bad blocks and the blocks of writes in flight, which count as used.
 
 mod held;
+mod longest;
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use crate::index::Run;
+use longest::{Candidate, LONG, LongestRuns};
 
 /// Fragments below this many blocks are small.
 const SMALL_BLOCKS: u32 = 16;
@@ -43,6 +49,7 @@ pub(crate) struct Allocator {
     /// One bit for each bitmap word, set if any of its blocks has been allocated since the disk was opened.
     touched: Vec<AtomicU64>,
     shards: Vec<Shard>,
+    longest: LongestRuns,
     shard_words: usize,
     blocks: u64,
     reserve: u64,
@@ -79,7 +86,8 @@ impl Allocator {
             })
             .collect();
         let (used, held, next) = (0.into(), 0.into(), 0.into());
-        Allocator { words, touched, shards, shard_words, blocks, reserve, used, held, next }
+        let longest = LongestRuns::new(shard_count);
+        Allocator { words, touched, shards, longest, shard_words, blocks, reserve, used, held, next }
     }
 
     /// Returns the total number of blocks.
@@ -112,7 +120,7 @@ impl Allocator {
                 Some(used + u64::from(blocks)).filter(|used| *used <= limit)
             })
             .ok()?;
-        let found = self.order(blocks).find_map(|shard| self.claim_in(shard, blocks));
+        let found = self.order(blocks).find_map(|candidate| self.claim_in(candidate, blocks));
         if found.is_none() {
             self.used.fetch_sub(u64::from(blocks), Ordering::Relaxed);
         }
@@ -137,12 +145,21 @@ impl Allocator {
         true
     }
 
+    /// Finds the longest free run of each shard after recovery has marked the fragments, so that no put has to.
+    pub(crate) fn measure_runs(&self) {
+        for candidate in self.candidates(0..self.shards.len(), 1) {
+            if let Err(longest) = self.find_run(self.blocks_of(candidate.shard), LONG) {
+                self.longest.lower(candidate, longest);
+            }
+        }
+    }
+
     /// Temporarily takes blocks for pre-zeroing: blocks just ahead of the small-fragment cursor that have not
     /// been used since the open. They still count as free, and must be returned with
     /// [`Allocator::give_back_fresh`]. Returns `None` if there are none, or if free space is low.
     pub(crate) fn take_fresh(&self) -> Option<Run> {
         let ahead = FRESH_AHEAD as u64 * 64;
-        let shard = self.order(1).next().filter(|_| self.free() > 8 * ahead)?;
+        let shard = self.order(1).next().filter(|_| self.free() > 8 * ahead)?.shard;
         let first = shard * self.shard_words;
         let end = (first + self.shard_words).min(self.words.len());
         let cursor = first + self.shards[shard].cursor.load(Ordering::Relaxed) as usize;
@@ -172,7 +189,7 @@ impl Allocator {
     }
 
     /// Returns the shards to search for an allocation of this size, starting with those for its size class.
-    fn order(&self, blocks: u32) -> impl Iterator<Item = usize> + '_ {
+    fn order(&self, blocks: u32) -> impl Iterator<Item = Candidate> + '_ {
         let (count, small_count) = (self.shards.len(), self.small_shards());
         let small = blocks < SMALL_BLOCKS;
         let (own_at, own) = match (small, small_count) {
@@ -182,13 +199,30 @@ impl Allocator {
         };
         let other_at = if own_at == 0 { own } else { 0 };
         // Fill one shard before moving to the next, so that fragments written together are close on the disk.
-        let first = self.next.load(Ordering::Relaxed) as usize;
-        let own_shards = (0..own).map(move |n| own_at + (first + n) % own);
-        let other_shards = (0..count - own).map(move |n| other_at + n);
-        own_shards.chain(other_shards).filter(move |shard| {
-            let shard = &self.shards[*shard];
-            shard.used.load(Ordering::Relaxed) + u64::from(blocks) <= shard.blocks
+        let first = own_at + self.next.load(Ordering::Relaxed) as usize % own.max(1);
+        let parts = [first..own_at + own, own_at..first, other_at..other_at + count - own];
+        parts.into_iter().flat_map(move |shards| self.candidates(shards, blocks.into()))
+    }
+
+    /// Returns those of some shards that may have a free run of `blocks`.
+    fn candidates(&self, mut shards: Range<usize>, blocks: u64) -> impl Iterator<Item = Candidate> + '_ {
+        std::iter::from_fn(move || {
+            loop {
+                let candidate = self.longest.find(shards.clone(), blocks)?;
+                shards.start = candidate.shard + 1;
+                let shard = &self.shards[candidate.shard];
+                match shard.blocks.saturating_sub(shard.used.load(Ordering::Relaxed)) {
+                    free if free < blocks => self.longest.lower(candidate, free),
+                    _ => return Some(candidate),
+                }
+            }
         })
+    }
+
+    /// Returns the blocks of a shard. The last one includes the bits past the end of the region.
+    fn blocks_of(&self, shard: usize) -> Range<u64> {
+        let first = shard * self.shard_words;
+        first as u64 * 64..(first + self.shard_words).min(self.words.len()) as u64 * 64
     }
 
     /// Returns how many shards at the end of the region are for small fragments.
@@ -197,15 +231,15 @@ impl Allocator {
         if count > 1 { count.div_ceil(SMALL_ONE_IN) } else { 0 }
     }
 
-    fn claim_in(&self, shard: usize, blocks: u32) -> Option<u64> {
-        let first = shard * self.shard_words;
-        let end = (first + self.shard_words).min(self.words.len());
-        let cursor = first + self.shards[shard].cursor.load(Ordering::Relaxed) as usize;
+    fn claim_in(&self, candidate: Candidate, blocks: u32) -> Option<u64> {
+        let (shard, want) = (candidate.shard, u64::from(blocks));
+        let all = self.blocks_of(shard);
+        let cursor = all.start + u64::from(self.shards[shard].cursor.load(Ordering::Relaxed)) * 64;
         // Search from the cursor to the end, then the whole shard, because a free run may span the cursor.
-        let found = self.search(cursor, end, blocks).or_else(|| self.search(first, end, blocks))?;
-        debug_assert!(found + u64::from(blocks) <= self.blocks, "the bits past the region's end are set");
-        let word = (found + u64::from(blocks)) / 64;
-        let next = if (word as usize) < end { word as usize - first } else { 0 };
+        let found = self.search(cursor..all.end, want).or_else(|_| self.search(all.clone(), want));
+        let found = found.inspect_err(|longest| self.longest.lower(candidate, *longest)).ok()?;
+        debug_assert!(found + want <= self.blocks, "the bits past the region's end are set");
+        let next = if found + want < all.end { (found + want - all.start) / 64 } else { 0 };
         self.shards[shard].cursor.store(next as u32, Ordering::Relaxed);
         if blocks >= SMALL_BLOCKS {
             self.next.store(shard as u32, Ordering::Relaxed);
@@ -213,38 +247,43 @@ impl Allocator {
         Some(found)
     }
 
-    /// Searches the words `from..end` for a free run and takes it.
-    fn search(&self, from: usize, end: usize, blocks: u32) -> Option<u64> {
-        let want = u64::from(blocks);
-        let (mut start, mut len) = (from as u64 * 64, 0_u64);
-        let mut at = start;
-        let stop = end as u64 * 64;
-        while at < stop {
+    /// Takes a free run of `want` blocks within a range. The error is that of [`Allocator::find_run`].
+    fn search(&self, within: Range<u64>, want: u64) -> Result<u64, u64> {
+        loop {
+            let start = self.find_run(within.clone(), want)?;
+            // A concurrent allocation may have taken part of the run.
+            if self.take(start, want) {
+                return Ok(start);
+            }
+        }
+    }
+
+    /// Finds the first free run of `want` blocks within a range of whole words. The error is the length of the longest one.
+    fn find_run(&self, within: Range<u64>, want: u64) -> Result<u64, u64> {
+        let (mut start, mut at, mut longest) = (within.start, within.start, 0);
+        while at < within.end {
+            #[cfg(test)]
+            tests::WORDS_VISITED.set(tests::WORDS_VISITED.get() + 1);
             let rest = self.words[(at / 64) as usize].load(Ordering::Relaxed) >> (at % 64);
             let left = 64 - at % 64;
             let free = u64::from(rest.trailing_zeros()).min(left);
-            len += free;
             at += free;
-            if len >= want {
-                if self.take(start, want) {
-                    return Some(start);
-                }
-                // A concurrent allocation took part of the run. Search again from the run's start.
-                (at, len) = (start, 0);
-                continue;
+            longest = longest.max(at - start);
+            if longest >= want {
+                return Ok(start);
             }
             if free < left {
                 at += u64::from((rest >> free).trailing_ones()).min(left - free);
-                (start, len) = (at, 0);
+                start = at;
             }
         }
-        None
+        Err(longest)
     }
 
     /// Sets all bits of a run. If any is already set, undoes its changes and returns `false`.
     fn take(&self, block: u64, blocks: u64) -> bool {
         for (word, mask) in pieces(block, blocks) {
-            let taken = self.words[word].fetch_update(Ordering::Relaxed, Ordering::Relaxed, |old| {
+            let taken = self.words[word].fetch_update(Ordering::Acquire, Ordering::Relaxed, |old| {
                 (old & mask == 0).then_some(old | mask)
             });
             if taken.is_err() {
@@ -257,42 +296,55 @@ impl Allocator {
                 self.touched[at].fetch_or(bit, Ordering::Relaxed);
             }
         }
-        self.count(block, blocks, |used, n| {
-            used.fetch_add(n, Ordering::Relaxed);
-        });
+        for (shard, part) in self.by_shard(block, blocks) {
+            self.shards[shard].used.fetch_add(part.end - part.start, Ordering::Relaxed);
+        }
         true
     }
 
     fn give_back(&self, block: u64, blocks: u64) {
+        // The count falls before the bits do, so that it never hides a free run.
+        for (shard, part) in self.by_shard(block, blocks) {
+            self.shards[shard].used.fetch_sub(part.end - part.start, Ordering::Relaxed);
+        }
         self.clear(block, blocks);
-        self.count(block, blocks, |used, n| {
-            used.fetch_sub(n, Ordering::Relaxed);
-        });
     }
 
     fn clear(&self, block: u64, blocks: u64) {
         for (word, mask) in pieces(block, blocks) {
-            let old = self.words[word].fetch_and(!mask, Ordering::Relaxed);
+            let old = self.words[word].fetch_and(!mask, Ordering::Release);
             assert!(old & mask == mask, "blocks are freed that were not taken");
+        }
+        for (shard, part) in self.by_shard(block, blocks) {
+            self.longest.raise(shard, || self.run_around(shard, part));
         }
     }
 
-    /// Updates the used count of each shard that a run overlaps. A run marked during recovery may span two
-    /// shards.
-    fn count(&self, block: u64, blocks: u64, change: impl Fn(&AtomicU64, u64)) {
-        let shard_blocks = self.shard_words as u64 * 64;
-        let (mut at, end) = (block, block + blocks);
-        while at < end {
-            let shard = at / shard_blocks;
-            let stop = end.min((shard + 1) * shard_blocks);
-            change(&self.shards[shard as usize].used, stop - at);
-            at = stop;
-        }
+    /// Returns the length of the free run of a shard that includes `freed`, as far as it is below [`LONG`].
+    fn run_around(&self, shard: usize, freed: Range<u64>) -> u64 {
+        let all = self.blocks_of(shard);
+        let (low, high) = (freed.start.saturating_sub(LONG).max(all.start), (freed.end + LONG).min(all.end));
+        let taken = |(word, mask): (usize, u64)| {
+            let bits = self.words[word].load(Ordering::Relaxed) & mask;
+            (bits != 0).then_some((word as u64 * 64, bits))
+        };
+        let before = pieces(low, freed.start - low).rev().find_map(taken);
+        let behind = pieces(freed.end, high - freed.end).find_map(taken);
+        behind.map_or(high, |(at, bits)| at + u64::from(bits.trailing_zeros()))
+            - before.map_or(low, |(at, bits)| at + 64 - u64::from(bits.leading_zeros()))
+    }
+
+    /// Splits a run at the borders of shards, which a run that is marked during recovery or held back may cross.
+    fn by_shard(&self, block: u64, blocks: u64) -> impl Iterator<Item = (usize, Range<u64>)> + use<> {
+        let (size, end) = (self.shard_words as u64 * 64, block + blocks);
+        let parts = (block / size..end.div_ceil(size))
+            .map(move |shard| (shard as usize, block.max(shard * size)..end.min((shard + 1) * size)));
+        parts.filter(|(_, part)| !part.is_empty())
     }
 }
 
 /// Splits a run of blocks into bitmap word indexes, each with the mask of its bits.
-fn pieces(block: u64, blocks: u64) -> impl Iterator<Item = (usize, u64)> {
+fn pieces(block: u64, blocks: u64) -> impl DoubleEndedIterator<Item = (usize, u64)> {
     let end = block + blocks;
     let first = block / 64;
     let words = if blocks == 0 { 0 } else { end.div_ceil(64) - first };

@@ -289,6 +289,7 @@ fn build_bitmap(shared: &Shared) -> Result<(), OpenError> {
             shared.bad.forgive(run);
         }
     }
+    shared.alloc.measure_runs();
     Ok(())
 }
 

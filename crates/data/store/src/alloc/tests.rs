@@ -5,6 +5,11 @@ use proptest::prelude::{any, proptest};
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+thread_local! {
+    /// How often searches of this thread have read a bitmap word.
+    pub(super) static WORDS_VISITED: Cell<u64> = const { Cell::new(0) };
+}
+
 proptest! {
     #[test]
     fn runs_never_overlap_and_counts_agree(
@@ -162,4 +167,31 @@ fn fresh_blocks_are_left_alone_where_room_is_scarce() {
     assert!(allocator.take_fresh().is_some());
     assert!(allocator.claim(8_000).is_some());
     assert!(allocator.take_fresh().is_none());
+}
+
+/// The words that puts read on a reopened disk of so many shards, in which every other run of 8 blocks is free.
+fn words_visited_on_an_aged_disk(shards: u64) -> u64 {
+    const SHARD: u64 = 4_096;
+    let allocator = Allocator::new(shards * SHARD, SHARD, 0);
+    let run = |n: u64| Run { block: n * 16, blocks: 8 };
+    assert!((0..shards * SHARD / 16).all(|n| allocator.mark(run(n))));
+    allocator.measure_runs();
+    WORDS_VISITED.set(0);
+    for round in 0..8 {
+        // An extent is stored in halves until they fit.
+        let fits = [257, 129, 65, 33, 17, 9, 5].into_iter().find(|blocks| allocator.claim(*blocks).is_some());
+        assert_eq!(fits, Some(5));
+        // Deletions far away make one long run, which the next put finds.
+        let first = (shards * round / 10 + 1) * SHARD / 16 + 100;
+        (first..first + 16).for_each(|n| allocator.free_run(run(n)));
+        assert_eq!(allocator.claim(257), Some(first * 16 - 8));
+    }
+    WORDS_VISITED.get()
+}
+
+#[test]
+fn a_put_on_an_aged_disk_searches_no_more_if_the_disk_is_larger() {
+    let (small, large) = (words_visited_on_an_aged_disk(40), words_visited_on_an_aged_disk(4_000));
+    assert!(small > 0 && large < 2 * small, "{small} and {large} words");
+    assert!(large < 4_000 * 64 / 10, "{large} words are more than a tenth of the bitmap");
 }
