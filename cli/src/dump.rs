@@ -148,7 +148,7 @@ async fn checkpoint(dir: &DataDir, tuning: &Tuning, out: &mut impl Write) -> any
             CheckpointRecord::Bad(run) => lines.push(format!("out of use: {run:?}")),
         });
         let read = read.await;
-        // They are stored in hash order; sorting by ID makes them easy to find and compare.
+        // They are stored in no particular order; sorting by ID makes them easy to find and compare.
         fragments.sort_unstable_by_key(|(id, _)| *id);
         lines.extend(fragments.iter().map(|(id, entry)| format!("{id} {}", entry_text(entry))));
         for line in lines {

@@ -18,8 +18,8 @@ use std::{io, thread};
 
 use device::{FileDisk, IoError, IoVec};
 use store::{
-    Checked, DeleteError, Fetch, FetchError, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck,
-    PutError, ReadError, Recode, Source, Space, StoreFuture, Verified,
+    Checked, DeleteError, DigestRequest, Digests, Fetch, FetchError, FragmentInfo, FragmentStore, GroupUsage,
+    ListError, Put, PutAck, PutError, ReadError, Recode, Source, Space, StoreFuture, Verified,
 };
 use tokio::sync::watch;
 use types::{Epoch, FragmentId, GroupId};
@@ -227,6 +227,10 @@ impl<S: FragmentStore> FragmentStore for Watched<S> {
         max: usize,
     ) -> StoreFuture<Result<Vec<FragmentInfo>, ListError>> {
         self.ask(|store| store.list(group, after, max))
+    }
+
+    fn digests(&self, request: DigestRequest) -> StoreFuture<Result<Option<Digests>, ListError>> {
+        self.ask(|store| store.digests(request))
     }
 
     fn usage(&self) -> StoreFuture<Result<Vec<GroupUsage>, ListError>> {

@@ -11,8 +11,8 @@ use device::{IoBuf, IoError, IoVec};
 use heat::Temperature;
 use parking_lot::Mutex;
 use store::{
-    Checked, DeleteError, DiskId, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck, PutError,
-    ReadError, Space, StoreFuture, Verified,
+    Checked, DeleteError, DigestRequest, Digests, DiskId, FragmentInfo, FragmentStore, GroupUsage, ListError,
+    Put, PutAck, PutError, ReadError, Space, StoreFuture, Verified,
 };
 use tokio::sync::watch;
 use types::{BLOCK, Epoch, FragmentId, GroupId};
@@ -318,6 +318,10 @@ impl FragmentStore for MemoryStore {
                 })
                 .collect())
         })
+    }
+
+    fn digests(&self, request: DigestRequest) -> StoreFuture<Result<Option<Digests>, ListError>> {
+        self.with(|state| Ok(Some(request.answer_by_scan(&mut state.fragments.keys().copied()))))
     }
 
     fn usage(&self) -> StoreFuture<Result<Vec<GroupUsage>, ListError>> {

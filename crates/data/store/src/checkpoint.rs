@@ -1,9 +1,8 @@
 //! The on-disk checkpoint of the index: a sequence of checksummed chunks, written to the inactive one of two
 //! areas.
 //!
-//! Index shards are copied one at a time while puts continue, and each records the journal LSN that it is
-//! current to. Recovery replays the journal from the LSN at which the checkpoint began. Records that a later
-//! shard already contains are harmless, because replay is idempotent.
+//! The index is copied in consecutive parts, called shards, while puts continue. Recovery replays the journal from the LSN at
+//! which the checkpoint began. Records that a shard already contains are harmless, because replay is idempotent.
 
 use checksum::crc32c_of;
 use device::{BlockDev, Durability, IoBuf, IoClass, IoError};
@@ -15,6 +14,8 @@ use crate::layout::{DiskId, Region};
 use crate::record::{decode_run, encode_run};
 use crate::superblock::CheckpointRef;
 
+/// The number of shards of a checkpoint.
+pub(crate) const SHARDS: usize = 256;
 /// The magic number at the start of a chunk.
 const MAGIC: &[u8; 4] = b"HFCK";
 /// The maximum size of a chunk in bytes.
@@ -41,21 +42,21 @@ pub struct Group {
     pub state: u32,
 }
 
-/// Some or all entries of one index shard, as of one journal LSN.
+/// Some or all entries of one shard, as of one journal LSN.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardPart {
     /// The shard number, 0 to 255.
     pub shard: u32,
     /// The entries reflect all journal records below this LSN.
     pub lsn: u64,
-    /// The entries, in the order of their ids.
+    /// The entries, in no particular order.
     pub entries: Vec<(FragmentId, Entry)>,
 }
 
 /// A record of a checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CheckpointRecord {
-    /// Entries of one index shard.
+    /// Entries of the index.
     Shard(ShardPart),
     /// A placement group's fencing epoch.
     Group(GroupId, Group),
@@ -83,7 +84,7 @@ pub(crate) fn capacity(area_bytes: u64) -> u64 {
     // Each chunk loses space to its header, the header of a shard continued from the previous chunk, and an
     // unused end smaller than a shard header plus an entry.
     let lost = chunks * (CHUNK_HEADER + 2 * (RECORD_HEADER + SHARD_HEADER) + ENTRY_BYTES) as u64;
-    let shards = (crate::index::SHARDS * (RECORD_HEADER + SHARD_HEADER)) as u64;
+    let shards = (SHARDS * (RECORD_HEADER + SHARD_HEADER)) as u64;
     area_bytes.saturating_sub(lost + shards + BLOCK)
 }
 
@@ -287,7 +288,7 @@ fn decode_record(bytes: &[u8]) -> Option<(CheckpointRecord, &[u8])> {
             let (head, entries) = body.split_at_checked(SHARD_HEADER)?;
             let (shard, count) = (u32_at(head, 0), u32_at(head, 4) as usize);
             let (entries, tail) = entries.as_chunks::<ENTRY_BYTES>();
-            if shard as usize >= crate::index::SHARDS || entries.len() != count || !tail.is_empty() {
+            if shard as usize >= SHARDS || entries.len() != count || !tail.is_empty() {
                 return None;
             }
             let entries = entries.iter().map(decode_entry).collect::<Option<Vec<_>>>()?;

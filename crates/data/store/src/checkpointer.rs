@@ -13,7 +13,8 @@
 //! contain changes from after the noted LSN. That is safe because the index contains only durable changes,
 //! and replaying a record twice has no further effect.
 //!
-//! A checkpoint always fits its area, because puts are rejected before the index outgrows it.
+//! A checkpoint always fits its area, because puts are rejected before the index outgrows it. Entries that are removed
+//! during a checkpoint count until it is written.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,7 +23,7 @@ use device::IoError;
 use journal::{Log, Lsn};
 use tokio::sync::Notify;
 
-use crate::checkpoint;
+use crate::checkpoint::{self, SHARDS};
 use crate::shared::Shared;
 use crate::superblock::{CheckpointRef, OpenState, Superblock};
 
@@ -101,13 +102,13 @@ impl Checkpointer<'_> {
         let sequence = old.sequence + 1;
         let mut writer = checkpoint::Writer::new(&*shared.dev, shared.disk, area, sequence);
         let journal_from = self.beat.applied.load(Ordering::Acquire);
-        for shard in 0..crate::index::SHARDS {
-            // Read the LSN and copy the shard with no await in between, so that the copy matches the LSN
-            // exactly.
-            let lsn = self.beat.applied.load(Ordering::Acquire);
-            debug_assert!(lsn >= journal_from, "the applied LSN never decreases");
-            let entries = shared.index.copy_shard(shard);
-            writer.shard(shard as u32, lsn, &entries).await?;
+        shared.index.set_being_copied(true);
+        let (mut entries, share) = (shared.index.entries(), shared.index.len() as usize / SHARDS + 1);
+        for shard in 0..SHARDS {
+            // The index may have grown meanwhile.
+            let most = if shard + 1 < SHARDS { share } else { usize::MAX };
+            let entries: Vec<_> = entries.by_ref().take(most).collect();
+            writer.shard(shard as u32, journal_from, &entries).await?;
         }
         let groups: Vec<_> = shared.groups().iter().map(|(id, group)| (*id, *group)).collect();
         for (id, group) in groups {
@@ -117,6 +118,7 @@ impl Checkpointer<'_> {
             writer.bad(run).await?;
         }
         let checkpoint = writer.finish(slot, journal_from).await?;
+        shared.index.set_being_copied(false);
         self.beat.checkpoint.store(checkpoint.len, Ordering::Relaxed);
         shared.dev.flush().await?;
         self.name(Superblock { checkpoint, sequence, state, ..old }).await?;

@@ -16,8 +16,9 @@ use crate::fetch::FetchError;
 use crate::fragments::{Put, PutError};
 use crate::header::{STORED_MAX, blocks_of};
 use crate::index::{Entry, Run};
+use crate::put_data::cut_to_length;
 use crate::shared::Shared;
-use crate::store::{Payload, cut_to_length};
+use crate::store::Payload;
 
 /// The lower bound for the limit on bytes of background copies in flight.
 const IN_FLIGHT_MIN: u64 = 8 << 20;

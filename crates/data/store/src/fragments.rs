@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use heat::Temperature;
 use types::{Epoch, FragmentId, GroupId};
 
+use crate::digest::{DigestRequest, Digests};
 use crate::fetch::{Fetch, FetchError, StoreAddress, through};
 use crate::header::STORED_MAX;
 use crate::mover::BucketMover;
@@ -286,6 +287,12 @@ pub trait FragmentStore: Send + Sync + 'static {
         after: Option<FragmentId>,
         max: usize,
     ) -> StoreFuture<Result<Vec<FragmentInfo>, ListError>>;
+
+    /// The digests of ranges of one slot's fragments. Their cost does not depend on the size of the ranges. Puts in flight may
+    /// be missing. `None` if the store can only list, as agents before release 0.4.
+    fn digests(&self, _request: DigestRequest) -> StoreFuture<Result<Option<Digests>, ListError>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
 
     /// The groups that have fragments here, in order. An error does not mean that the disk has failed: agents of release
     /// 0.1 cannot answer.

@@ -14,11 +14,12 @@
 //! | `mover` | the interface of a process that reads and writes the bucket |
 //! | `disk`, `recovery` | formatting, opening and growing a disk; replay after a crash |
 //! | `store`, `shared`, `error` | the API of an open disk; the state shared with the driver; errors |
-//! | `admission` | the limit on puts in flight, and each volume's window |
+//! | `admission`, `put_data` | the limit on puts in flight, and each volume's window; the checks of their data |
 //! | `commit`, `record` | the driver: group commit of the journal, and its records |
 //! | `copy` | storing the fragments of rebuilds as background I/O |
 //! | `read`, `header`, `headers`, `verify` | verified reads; the fragment header; the header cache; the full scan for fsck |
 //! | `index`, `checkpoint`, `checkpointer` | the fragment index; its on-disk checkpoint; checkpoint scheduling |
+//! | `digest`, `listed` | digests of ranges of IDs, for comparing disks; the count of listed fragments |
 //! | `alloc`, `room`, `freshener`, `bad` | block allocation; preallocation for a growing file; pre-written blocks; bad blocks |
 //! | `superblock`, `roots`, `layout`, `bytes` | the superblock; its four copies; the disk's regions; integer encoding |
 //! | `fetch`, `recode`, `survey`, `describe` | copying from another store; reconstructing a fragment from other stores; the IDs that a restore must skip; `dump` |
@@ -32,6 +33,7 @@ mod checkpointer;
 mod commit;
 mod copy;
 pub mod describe;
+mod digest;
 mod disk;
 mod error;
 mod fetch;
@@ -41,7 +43,9 @@ mod header;
 mod headers;
 mod index;
 mod layout;
+mod listed;
 mod mover;
+mod put_data;
 mod read;
 mod recode;
 mod record;
@@ -56,6 +60,7 @@ mod verify;
 
 pub use checkpoint::{CheckpointRecord, Group, ShardPart};
 pub use commit::Driver;
+pub use digest::{DIGESTS_MAX, Digest, DigestRequest, Digests, ExtentKey, PART_MIN, RangeEnds, SlotKey};
 pub use disk::{OpenOptions, RecoveryReport, format, grow, open};
 pub use error::{CloseError, Damage, FormatError, GrowError, OpenError};
 pub use fetch::{Fetch, FetchError, StorageAddress, StoreAddress, through};
@@ -67,6 +72,7 @@ pub use header::{Header, HeaderError, INLINE_MAX, STORED_MAX};
 pub use heat::Temperature;
 pub use index::{Entry, Run};
 pub use layout::{ClusterId, DiskId, FormatOptions, Layout, Region, TooSmall};
+pub use listed::fragments_listed;
 pub use mover::{BucketError, BucketMover, Checksummed, MoverReport, Origin, Reader};
 pub use recode::{Recode, Source, assemble, assemble_in_background, fragments_of, recode_through};
 pub use record::{Record, RecordError};

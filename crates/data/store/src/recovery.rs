@@ -39,7 +39,7 @@ use crate::disk::{OpenOptions, RecoveryReport, journal_error, shape_of};
 use crate::error::{Damage, OpenError};
 use crate::fragments::ReadError;
 use crate::headers::HeaderCache;
-use crate::index::{Entry, Index, Run, SHARDS};
+use crate::index::{Entry, Index, Run};
 use crate::record::{Record, RecordError};
 use crate::shared::{Op, Shared};
 use crate::store::Store;
@@ -275,11 +275,9 @@ async fn is_whole(shared: &Shared, id: FragmentId, entry: Entry) -> Result<bool,
 
 /// Rebuilds the allocator's bitmap from the index and the bad runs alone, so that no blocks can leak.
 fn build_bitmap(shared: &Shared) -> Result<(), OpenError> {
-    for shard in 0..SHARDS {
-        for (id, entry) in shared.index.copy_shard(shard) {
-            if !shared.mark(entry.run()) {
-                return Err(OpenError::Damaged(Damage::Overlap(id)));
-            }
+    for (id, entry) in shared.index.entries() {
+        if !shared.mark(entry.run()) {
+            return Err(OpenError::Damaged(Damage::Overlap(id)));
         }
     }
     for run in shared.bad.runs() {

@@ -198,7 +198,8 @@ impl Shared {
     pub(crate) fn index_left(&self, in_flight: usize, area: u64) -> u64 {
         let groups = self.groups().len() as u64 + self.bad.count();
         // Reserve space for extra groups: puts never add a group record, but fencing can.
-        let taken = checkpoint::bytes_needed(self.index.len() + in_flight as u64, groups + GROUPS_SPARE);
+        let taken =
+            checkpoint::bytes_needed(self.index.checkpoint_len() + in_flight as u64, groups + GROUPS_SPARE);
         let left = checkpoint::capacity(area).saturating_sub(taken);
         left / checkpoint::bytes_needed(1, 0)
     }
@@ -206,20 +207,19 @@ impl Shared {
     /// Finds a fragment and keeps its blocks until the guard is dropped.
     pub(crate) fn pin(self: &Arc<Self>, id: FragmentId) -> Option<Pinned> {
         let entry = self.index.pin(&id)?;
-        Some(Pinned { shared: Arc::clone(self), id, entry })
+        Some(Pinned { shared: Arc::clone(self), entry })
     }
 }
 
 /// A guard that prevents a fragment's blocks from being reused while they are read.
 pub(crate) struct Pinned {
     shared: Arc<Shared>,
-    id: FragmentId,
     pub(crate) entry: Entry,
 }
 
 impl Drop for Pinned {
     fn drop(&mut self) {
-        if let Some(run) = self.shared.index.unpin(&self.id, &self.entry) {
+        if let Some(run) = self.shared.index.unpin(&self.entry) {
             self.shared.release(run);
         }
     }

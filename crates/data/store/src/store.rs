@@ -6,22 +6,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use budget::{NO_VOLUME, Permit};
-use checksum::crc32c;
-use device::{Durability, IoBuf, IoClass, IoError, IoFuture, IoVec};
+use device::{Durability, IoClass, IoError, IoFuture, IoVec};
 use tokio::sync::oneshot;
 use types::{BLOCK, ByteOffset, Epoch, FragmentId, GroupId, VolumeId};
 
 use crate::checkpoint::Group;
 use crate::copy::Staged;
+use crate::digest::{DigestRequest, Digests};
 use crate::error::CloseError;
 use crate::fetch::{Fetch, FetchError, read_copy};
 use crate::fragments::{
     Checked, DeleteError, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck, PutError,
     ReadError, Space, StoreFuture, Verified,
 };
-use crate::header::{Header, INLINE_MAX, STORED_MAX, blocks_of};
+use crate::header::{Header, blocks_of};
 use crate::index::{Entry, Run};
 use crate::layout::{ClusterId, DiskId};
+use crate::put_data::{cut_to_length, verified};
 use crate::recode::{Recode, Source, compute};
 use crate::shared::{InFlight, Op, Pinned, Shared};
 use crate::superblock::Superblock;
@@ -413,44 +414,6 @@ fn same_content(header: &Header, put: &Put) -> bool {
         && header.crcs == put.block_crcs
 }
 
-/// Trims a put's data to the blocks that it needs, and verifies their checksums.
-fn verified(put: &Put, data: IoVec) -> Result<IoVec, PutError> {
-    let cut = cut_to_length(put, data)?;
-    let crcs = cut.iter().flat_map(|buf| buf.chunks(BLOCK as usize)).map(crc32c);
-    if crcs.eq(put.block_crcs.iter().copied()) { Ok(cut) } else { Err(PutError::Damaged(put.id)) }
-}
-
-/// Trims a put's data to the blocks that it needs, and checks that the put has one checksum for each block.
-pub(crate) fn cut_to_length(put: &Put, data: IoVec) -> Result<IoVec, PutError> {
-    let damaged = PutError::Damaged(put.id);
-    if put.stored_len == 0 || put.stored_len > STORED_MAX {
-        return Err(damaged);
-    }
-    let count = put.stored_len.div_ceil(BLOCK as u32) as usize;
-    // The content checksum must match this fragment's own block checksums.
-    if put.block_crcs.len() != count || checksum::content_crc(&put.block_crcs) != put.content_crc {
-        return Err(damaged);
-    }
-    let mut rest = count;
-    let mut cut = IoVec::with_capacity(data.len());
-    for buf in data {
-        let blocks = buf.len() / BLOCK as usize;
-        match rest {
-            0 => break,
-            _ if blocks <= rest => cut.push(buf),
-            _ => cut.push(IoBuf::from_bytes(&buf[..rest * BLOCK as usize])),
-        }
-        rest -= blocks.min(rest);
-    }
-    if rest > 0 {
-        return Err(damaged);
-    }
-    // Inline data is copied into the header block from the first buffer. It is at most one block, so it never
-    // spans buffers.
-    assert!(put.stored_len > INLINE_MAX || cut.len() == 1, "one block lies in one buffer");
-    Ok(cut)
-}
-
 impl FragmentStore for Store {
     fn put(&self, put: Put, data: IoVec) -> StoreFuture<Result<PutAck, PutError>> {
         Box::pin(Arc::clone(&self.shared).put(put, data, verified))
@@ -548,7 +511,17 @@ impl FragmentStore for Store {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
             shared.check()?;
-            Ok(shared.index.list(group, after.as_ref(), max))
+            let listed = shared.index.list(group, after.as_ref(), max);
+            crate::listed::count(shared.disk, listed.len());
+            Ok(listed)
+        })
+    }
+
+    fn digests(&self, request: DigestRequest) -> StoreFuture<Result<Option<Digests>, ListError>> {
+        let shared = Arc::clone(&self.shared);
+        Box::pin(async move {
+            shared.check()?;
+            Ok(Some(shared.index.digests(&request)))
         })
     }
 

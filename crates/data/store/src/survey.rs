@@ -2,17 +2,15 @@
 
 use types::{Epoch, FragmentId};
 
-use crate::index::{Entry, SHARDS};
+use crate::index::Entry;
 use crate::store::Store;
 
 impl Store {
     /// Visits every fragment, in no particular order. Fragments that are put or deleted concurrently may be
     /// missed or included.
     pub fn each_fragment(&self, each: &mut dyn FnMut(&FragmentId, &Entry)) {
-        for shard in 0..SHARDS {
-            for (id, entry) in self.shared.index.copy_shard(shard) {
-                each(&id, &entry);
-            }
+        for (id, entry) in self.shared.index.entries() {
+            each(&id, &entry);
         }
     }
 

@@ -4,7 +4,6 @@ use device::IoError;
 use types::FragmentId;
 
 use crate::fragments::ReadError;
-use crate::index::SHARDS;
 use crate::store::Store;
 
 /// The progress of a verification.
@@ -49,23 +48,21 @@ impl Store {
         let mut report = VerifyReport::default();
         let mut blocks = 0;
         let fragments_total = shared.index.len();
-        for shard in 0..SHARDS {
-            for (id, _) in shared.index.copy_shard(shard) {
-                let Some(pinned) = shared.pin(id) else { continue };
-                let run = pinned.entry.run();
-                blocks += u64::from(run.blocks);
-                if !shared.is_taken(run) {
-                    report.not_allocated.push(id);
-                }
-                match shared.verify_fragment(id, pinned.entry).await {
-                    Ok(_) => {}
-                    Err(ReadError::Io(IoError::Gone)) => return Err(IoError::Gone),
-                    Err(error) => report.damaged.push((id, error)),
-                }
-                report.fragments += 1;
-                report.bytes += u64::from(run.blocks) * types::BLOCK;
-                progress(Progress { fragments: report.fragments, fragments_total, bytes: report.bytes });
+        for (id, _) in shared.index.entries() {
+            let Some(pinned) = shared.pin(id) else { continue };
+            let run = pinned.entry.run();
+            blocks += u64::from(run.blocks);
+            if !shared.is_taken(run) {
+                report.not_allocated.push(id);
             }
+            match shared.verify_fragment(id, pinned.entry).await {
+                Ok(_) => {}
+                Err(ReadError::Io(IoError::Gone)) => return Err(IoError::Gone),
+                Err(error) => report.damaged.push((id, error)),
+            }
+            report.fragments += 1;
+            report.bytes += u64::from(run.blocks) * types::BLOCK;
+            progress(Progress { fragments: report.fragments, fragments_total, bytes: report.bytes });
         }
         let withheld = shared.bad.bytes() / types::BLOCK;
         report.blocks_leaked = shared.alloc.used().saturating_sub(blocks + withheld);

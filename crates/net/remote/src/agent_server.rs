@@ -21,6 +21,7 @@ use crate::access::grants::Grants;
 use crate::access::{Claim, Verdict};
 use crate::agent_status::AgentStatus;
 use crate::failure::Failure;
+use crate::messages::digests::DigestsDone;
 use crate::messages::reads::ReadCall;
 use crate::messages::{
     CheckDone, DiskHead, FenceCall, FetchCall, FetchDone, Fragment, GrowCall, GrowDone, HaveDone, HeatDone,
@@ -275,12 +276,20 @@ impl AgentServer {
             }
             kind::LIST => {
                 let head: ListCall = decode(&head)?;
+                if let Some(request) = &head.digests {
+                    let asked = self.disk(&head.disk)?.digests(request.read(GroupId(head.group))?);
+                    return Ok(Box::pin(async move {
+                        let done =
+                            ListDone { fragments: Vec::new(), digests: asked.await?.map(DigestsDone::new) };
+                        Ok((done.encode_to_vec(), IoVec::new()))
+                    }));
+                }
                 let after = head.after.as_deref().map(fragment_id).transpose()?;
                 let max = head.max.min(LIST_MAX) as usize;
                 let list = self.disk(&head.disk)?.list(GroupId(head.group), after, max);
                 Box::pin(async move {
                     let fragments = list.await?.into_iter().map(fragment).collect();
-                    Ok((ListDone { fragments }.encode_to_vec(), IoVec::new()))
+                    Ok((ListDone { fragments, digests: None }.encode_to_vec(), IoVec::new()))
                 })
             }
             kind::USAGE => {

@@ -1,5 +1,6 @@
 //! The heads of RPC messages, in protobuf: an older release skips the fields that a newer one adds.
 
+pub(crate) mod digests;
 pub(crate) mod reads;
 
 use std::net::SocketAddr;
@@ -245,6 +246,9 @@ pub(crate) struct ListCall {
     pub after: Option<Vec<u8>>,
     #[prost(uint32, tag = "4")]
     pub max: u32,
+    /// Asks for digests instead of fragments.
+    #[prost(message, optional, tag = "5")]
+    pub digests: Option<digests::DigestsCall>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -261,6 +265,8 @@ pub(crate) struct Fragment {
 pub(crate) struct ListDone {
     #[prost(message, repeated, tag = "1")]
     pub fragments: Vec<Fragment>,
+    #[prost(message, optional, tag = "2")]
+    pub digests: Option<digests::DigestsDone>,
 }
 
 /// The request of USAGE.

@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use prost::Message as Head;
 use rpc::Message;
 use store::{
-    Checked, DeleteError, DiskId, Fetch, FetchError, FragmentInfo, FragmentStore, GroupUsage, ListError, Put,
-    PutAck, PutError, ReadError, Recode, Source, Space, StoreAddress, StoreFuture, Verified, recode_through,
-    through,
+    Checked, DeleteError, DigestRequest, Digests, DiskId, Fetch, FetchError, FragmentInfo, FragmentStore,
+    GroupUsage, ListError, Put, PutAck, PutError, ReadError, Recode, Source, Space, StoreAddress,
+    StoreFuture, Verified, recode_through, through,
 };
 use types::{Epoch, Feature, FragmentId, GroupId};
 
@@ -23,6 +23,7 @@ use self::calls::{DiskLink, Wrong};
 use crate::agent_link::{AgentLink, LARGE};
 use crate::free_space::Observed;
 use crate::kind;
+use crate::messages::digests::DigestsCall;
 use crate::messages::reads::ReadCall;
 use crate::messages::{
     CheckDone, FenceCall, FetchCall, FetchDone, GrowCall, GrowDone, HaveDone, HeatDone, IdsCall, KnownGroup,
@@ -265,6 +266,7 @@ impl FragmentStore for RemoteStore {
             group: group.0,
             after: after.map(|id| id.to_bytes().to_vec()),
             max: u32::try_from(max).unwrap_or(u32::MAX),
+            digests: None,
         };
         let asked = self.ask::<ListDone>(kind::LIST, call.encode_to_vec());
         Box::pin(async move {
@@ -274,6 +276,16 @@ impl FragmentStore for RemoteStore {
                 Ok(FragmentInfo { id, stored_len: one.stored_len, epoch: Epoch(one.epoch) })
             };
             done.fragments.into_iter().map(info).collect()
+        })
+    }
+
+    fn digests(&self, request: DigestRequest) -> StoreFuture<Result<Option<Digests>, ListError>> {
+        let (group, digests) = (request.slot.group.0, Some(DigestsCall::new(request)));
+        let call = ListCall { disk: self.disk.0.to_vec(), group, after: None, max: 0, digests };
+        let asked = self.ask::<ListDone>(kind::LIST, call.encode_to_vec());
+        Box::pin(async move {
+            let (done, _) = asked.await.map_err(|wrong| ListError::Io(wrong.io()))?;
+            done.digests.map(|digests| digests.read()).transpose().map_err(|_| ListError::Io(IoError::Gone))
         })
     }
 

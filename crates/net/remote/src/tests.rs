@@ -3,6 +3,7 @@
 mod access;
 mod clones;
 mod devices;
+mod digests;
 mod fetch;
 mod levels;
 mod locality;

@@ -5,6 +5,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::{Registry, Unit};
 use status::{MetadataReport, MountReport, Report};
+use store::{DiskId, fragments_listed};
 
 use super::Labels;
 
@@ -99,6 +100,10 @@ fn of_mounts(registry: &mut Registry, report: &Report) {
 fn of_data(registry: &mut Registry, report: &Report) {
     let passes = report.scrub.iter().map(|scrub| ("0".to_string(), scrub.passes)).collect();
     counter(registry, "scrub_finished_passes", "Completed scrub passes", None, "node", passes);
+    let own = report.disks.iter().filter(|disk| disk.node.is_none());
+    let listed = own.map(|disk| (disk.uuid.to_string(), fragments_listed(DiskId(disk.uuid.into_bytes()))));
+    let help = "Index entries that listings of a disk of this process have returned since startup";
+    counter(registry, "disk_fragments_listed", help, None, "device", listed.collect());
     let data = |count: u64| vec![("all".to_string(), count)];
     counter(
         registry,

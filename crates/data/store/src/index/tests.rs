@@ -1,4 +1,5 @@
-use super::{Entry, Index, Left, Run, SHARDS, decode_entry, encode_entry};
+use super::{Entry, Index, Left, Run, decode_entry, encode_entry};
+use crate::digest::{DIGESTS_MAX, Digest, DigestRequest, ExtentKey, RangeEnds, SlotKey};
 use crate::fragments::GroupUsage;
 use proptest::collection::vec;
 use proptest::prelude::{any, proptest};
@@ -44,15 +45,15 @@ proptest! {
 
     #[test]
     fn lists_are_those_of_one_ordered_map(
-        ops in vec((0..4_u32, 0..200_u64, any::<bool>()), 0..300),
+        ops in vec((0..4_u32, 0..40_u64, 0..3_u8, any::<bool>()), 0..300),
         group in 0..4_u32,
-        after in 0..200_u64,
+        after in (0..40_u64, 0..4_u8),
         max in 0..40_usize,
     ) {
         let index = Index::new();
         let mut model = BTreeMap::new();
-        for (n, (group, counter, insert)) in ops.into_iter().enumerate() {
-            let id = id(group, counter);
+        for (n, (group, counter, slot, insert)) in ops.into_iter().enumerate() {
+            let id = FragmentId { index: slot, ..id(group, counter) };
             if insert {
                 let _ = index.insert(&id, entry(n as u64));
                 model.insert(id, entry(n as u64));
@@ -62,7 +63,8 @@ proptest! {
             }
         }
         assert_eq!(index.len(), model.len() as u64);
-        for after in [None, Some(id(group, after)), Some(id(group + 1, 0)), Some(id(0, 0))] {
+        let after = FragmentId { index: after.1, ..id(group, after.0) };
+        for after in [None, Some(after), Some(id(group + 1, 0)), Some(id(0, 0))] {
             let expect: Vec<_> = model.keys()
                 .filter(|id| id.group == GroupId(group) && after.is_none_or(|after| **id > after))
                 .take(max).copied().collect();
@@ -70,7 +72,7 @@ proptest! {
                 index.list(GroupId(group), after.as_ref(), max).iter().map(|info| info.id).collect();
             assert_eq!(listed, expect);
         }
-        let mut copied: Vec<_> = (0..SHARDS).flat_map(|shard| index.copy_shard(shard)).collect();
+        let mut copied: Vec<_> = index.entries().collect();
         copied.sort_by_key(|(id, _)| *id);
         assert_eq!(copied, model.into_iter().collect::<Vec<_>>());
     }
@@ -105,8 +107,8 @@ fn blocks_that_are_read_are_freed_by_the_last_reader() {
     assert_eq!(index.pin(&id), Some(entry));
     assert_eq!(index.remove(&id), Left::Pinned);
     assert_eq!(index.pin(&id), None);
-    assert_eq!(index.unpin(&id, &entry), None);
-    assert_eq!(index.unpin(&id, &entry), Some(Run { block: 10, blocks: 2 }));
+    assert_eq!(index.unpin(&entry), None);
+    assert_eq!(index.unpin(&entry), Some(Run { block: 10, blocks: 2 }));
 }
 
 #[test]
@@ -117,12 +119,90 @@ fn a_fragment_that_is_replaced_frees_its_old_blocks() {
     assert_eq!(index.len(), 1);
 }
 
+/// Compares an index with its model: its entries, a listing, and the digests of a range and of its parts.
+fn check(index: &Index, model: &BTreeMap<FragmentId, Entry>, from: u64, to: u64) {
+    let own = model.iter().filter(|(id, _)| id.index == 0).map(|(id, entry)| (*id, *entry));
+    assert!(index.entries().filter(|(id, _)| id.index == 0).eq(own));
+    let listed = index.list(GroupId(1), Some(&id(1, from)), 500);
+    assert!(listed.iter().map(|info| &info.id).eq(model.keys().filter(|one| **one > id(1, from)).take(500)));
+    let key = |counter| ExtentKey::of(&id(1, counter));
+    for (after, ends) in [
+        (None, RangeEnds::Split(ExtentKey::MAX)),
+        (Some(key(from)), RangeEnds::Split(key(to))),
+        (Some(key(from)), RangeEnds::At(vec![key((from + to) / 2), key(to)])),
+    ] {
+        let request = DigestRequest { slot: SlotKey::of(&id(1, 0)), after, ends };
+        let digests = index.digests(&request);
+        assert_eq!(digests, request.answer_by_scan(&mut model.keys().copied()));
+        assert!(digests.ranges.len() <= DIGESTS_MAX);
+        let last = digests.ranges.last().expect("a range").0;
+        let keys = model.keys().filter(|id| id.index == 0).map(ExtentKey::of);
+        let whole: Digest = keys.filter(|key| Some(*key) > after && *key <= last).map(Digest::of).sum();
+        assert_eq!(digests.ranges.iter().map(|(_, digest)| *digest).sum::<Digest>(), whole);
+    }
+}
+
 #[test]
-fn shards_fill_evenly() {
+fn a_deep_tree_agrees_with_an_ordered_map_while_it_grows_and_shrinks() {
+    const KEYS: u64 = 20_011;
+    let (index, mut model) = (Index::new(), BTreeMap::new());
+    let stray = FragmentId { index: 1, ..id(1, 77) };
+    let _ = index.insert(&stray, entry(0));
+    model.insert(stray, entry(0));
+    // The number of keys is prime, so each stride visits all of them. The last one descends.
+    for (stride, inserts, count) in [
+        (7_919, true, KEYS),
+        (1, false, 15_000),
+        (KEYS - 1, true, 18_000),
+        (104_729, false, 19_900),
+        (1, true, KEYS),
+        (KEYS - 1, false, KEYS),
+    ] {
+        for n in 0..count {
+            let id = id(1, n * stride % KEYS);
+            let (left, old) = match inserts {
+                true => (index.insert(&id, entry(n)), model.insert(id, entry(n))),
+                false => (index.remove(&id), model.remove(&id)),
+            };
+            assert_eq!(left, old.map_or(Left::Nothing, |old| Left::Free(old.run())));
+            if n % 5_000 == 4_999 || n + 1 == count {
+                check(&index, &model, n / 3, n / 3 + 6_000);
+            }
+        }
+    }
+    assert_eq!(index.len(), 1);
+}
+
+#[test]
+fn a_fragment_takes_little_more_memory_than_its_entry_also_after_deletions() {
     let index = Index::new();
-    for counter in 0..25_600 {
+    let bytes = || index.slots.read().all.values().map(|slot| slot.tree.allocated()).sum::<usize>() as u64;
+    for counter in 0..50_000 {
         let _ = index.insert(&id(1, counter), entry(counter));
     }
-    let sizes: Vec<usize> = (0..SHARDS).map(|shard| index.copy_shard(shard).len()).collect();
-    assert!(sizes.iter().all(|size| (50..200).contains(size)), "{sizes:?}");
+    assert!(bytes() <= 48 * index.len(), "{} bytes", bytes());
+    for counter in (0..50_000).filter(|counter| counter % 10 != 0) {
+        let _ = index.remove(&id(1, counter));
+    }
+    assert!(bytes() <= 64 * index.len(), "{} bytes", bytes());
+}
+
+#[test]
+fn entries_that_are_removed_during_a_checkpoint_keep_their_room_in_it() {
+    let index = Index::new();
+    let _ = index.insert(&id(1, 1), entry(1));
+    index.set_being_copied(true);
+    let mut entries = index.entries();
+    assert_eq!(entries.next(), Some((id(1, 1), entry(1))));
+    let _ = (index.remove(&id(1, 1)), index.insert(&id(2, 1), entry(1)));
+    assert_eq!((entries.count(), index.len(), index.checkpoint_len()), (1, 1, 2));
+    index.set_being_copied(false);
+    assert_eq!(index.checkpoint_len(), 1);
+}
+
+#[test]
+fn the_digest_of_a_key_is_that_of_the_protocol() {
+    let key = ExtentKey::of(&id(1, 4));
+    assert_eq!(key.to_bytes(), id(1, 4).to_bytes()[4..24]);
+    assert_eq!(Digest::of(key), Digest { count: 1, sum: 0x95adda89_d28f1426_7824cb54_febe51cf });
 }

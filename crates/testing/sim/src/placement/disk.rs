@@ -12,8 +12,8 @@ use extents::memory::MemoryStore;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use store::{
-    Checked, DeleteError, DiskId, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck, PutError,
-    ReadError, Space, StoreFuture, Temperature, Verified,
+    Checked, DeleteError, DigestRequest, Digests, DiskId, FragmentInfo, FragmentStore, GroupUsage, ListError,
+    Put, PutAck, PutError, ReadError, Space, StoreFuture, Temperature, Verified,
 };
 use types::{DeviceClass, Epoch, FragmentId, GroupId};
 
@@ -324,6 +324,13 @@ impl FragmentStore for Link {
         max: usize,
     ) -> StoreFuture<Result<Vec<FragmentInfo>, ListError>> {
         self.call(move |state, disk| done(state.disks[disk].store.list(group, after, max)))
+    }
+
+    fn digests(&self, request: DigestRequest) -> StoreFuture<Result<Option<Digests>, ListError>> {
+        // Some disks have an agent that can only list.
+        self.call(move |state, disk| {
+            Ok(done(state.disks[disk].store.digests(request))?.filter(|_| disk % 5 != 4))
+        })
     }
 
     fn usage(&self) -> StoreFuture<Result<Vec<GroupUsage>, ListError>> {
