@@ -1,7 +1,8 @@
 //! Compares the complete slots of a group with each other, to detect a disk that was rolled back to an older state.
 //!
 //! The audit compares the disks' indexes. A slot that lacks a fragment is marked Filling, so that status shows it and
-//! the backfill repairs it. A fragment whose extent is not committed yet is checked again later.
+//! the backfill repairs it. A fragment whose extent is not committed yet is checked again later. One whose extent is gone is
+//! deleted: its disk has missed the deletion, and every later comparison would list it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,10 +11,11 @@ use device::IoError;
 use extents::Group;
 use futures_util::future::join_all;
 use namespace::{ExtentRow, SlotState};
-use store::{DiskId, FragmentInfo, FragmentStore, ReadError};
-use types::{ExtentId, FragmentId, GroupId, LayoutId};
+use store::{DiskId, ExtentKey, FragmentInfo, FragmentStore, ReadError};
+use types::{ExtentId, GroupId};
 
 use crate::cleanup::{self, Sorted, SweepError};
+use crate::comparison::{self, Comparison};
 use crate::copies;
 use crate::driver::Driver;
 
@@ -36,8 +38,8 @@ struct Member<'a> {
 /// Audits the groups that the driver asks for.
 pub(crate) struct Audit {
     driver: Arc<Driver>,
-    /// For each group in progress, the request that is being served and the cursor.
-    cursors: BTreeMap<GroupId, (u64, FragmentId)>,
+    /// For each group in progress, the request that is being served and its progress.
+    cursors: BTreeMap<GroupId, (u64, Comparison)>,
     /// The last group that failed. The next step begins after it.
     failed: GroupId,
     /// Fragments that some slots of their group lack, and whose extent may yet be committed.
@@ -62,9 +64,12 @@ impl Audit {
                 .collect()
         };
         let steps = due.iter().map(|(group, request)| {
-            let after =
-                self.cursors.get(group).filter(|(served, _)| served == request).map(|(_, after)| *after);
-            compare(&self.driver, *group, after)
+            let cursor = self.cursors.get(group).filter(|(served, _)| served == request);
+            compare(
+                &self.driver,
+                *group,
+                cursor.map(|(_, comparison)| comparison.clone()).unwrap_or_default(),
+            )
         });
         let outcomes = join_all(steps).await;
         let (mut failure, mut has_progressed) = (None, false);
@@ -77,7 +82,7 @@ impl Audit {
                 cursor
             });
             match outcome {
-                Ok(Some(after)) => _ = self.cursors.insert(*group, (*request, after)),
+                Ok(Some(comparison)) => _ = self.cursors.insert(*group, (*request, comparison)),
                 Ok(None) => {
                     self.cursors.remove(group);
                     let unaudited = &mut self.driver.hints().unaudited;
@@ -120,41 +125,36 @@ fn members<'a>(driver: &Driver, group: &'a Group) -> Vec<Member<'a>> {
         .collect()
 }
 
-/// Compares the next fragments of a group. Returns the cursor, or `None` when the group is done, and the uncommitted
+/// Compares the next fragments of a group. Returns the progress, or `None` when the group is done, and the uncommitted
 /// fragments that some slots lack.
 async fn compare(
     driver: &Driver,
     id: GroupId,
-    after: Option<FragmentId>,
-) -> Result<(Option<FragmentId>, Vec<FragmentInfo>), SweepError> {
+    mut comparison: Comparison,
+) -> Result<(Option<Comparison>, Vec<FragmentInfo>), SweepError> {
     let Some(group) = driver.group(id) else { return Ok((None, Vec::new())) };
     let members = members(driver, &group);
     // A disk that returns requests another audit.
     if members.len() <= group.needed.into() {
         return Ok((None, Vec::new()));
     }
-    let (mut lists, mut end) = (Vec::new(), None);
-    for member in &members {
-        let listed = member.store.list(id, after, LISTED).await?;
-        if let Some(last) = listed.last().filter(|_| listed.len() == LISTED) {
-            let last = FragmentId { index: u8::MAX, ..last.id };
-            end = Some(end.map_or(last, |end: FragmentId| end.min(last)));
-        }
-        lists.push(listed);
-    }
-    let mut counts: BTreeMap<(ExtentId, LayoutId), usize> = BTreeMap::new();
-    for (member, listed) in members.iter().zip(&lists) {
-        let own =
-            listed.iter().map(|fragment| fragment.id).filter(|id| usize::from(id.index) == member.index);
-        own.filter(|id| end.is_none_or(|end| *id <= end))
-            .for_each(|id| *counts.entry((id.extent, id.layout)).or_default() += 1);
-    }
-    let uneven: BTreeSet<ExtentId> =
-        counts.iter().filter(|(_, count)| **count < members.len()).map(|((id, _), _)| *id).collect();
+    let slots: Vec<_> =
+        members.iter().map(|member| comparison::Member::new(&group, member.index, member.store)).collect();
+    let page = comparison.next(&slots, slots.len(), LISTED).await?;
+    comparison.advance(page.end);
+    let rest = (!comparison.is_done()).then_some(comparison);
+    let mut counts: BTreeMap<ExtentKey, usize> = BTreeMap::new();
+    page.lists
+        .iter()
+        .flatten()
+        .for_each(|fragment| *counts.entry(ExtentKey::of(&fragment.id)).or_default() += 1);
+    let mut uneven = page.lists.concat();
+    uneven.retain(|fragment| counts[&ExtentKey::of(&fragment.id)] < members.len());
     if uneven.is_empty() {
-        return Ok((end, Vec::new()));
+        return Ok((rest, Vec::new()));
     }
-    let rows = copies::live_rows(driver.service(), uneven.iter().copied()).await?;
+    let Sorted { orphans, live } = cleanup::sort(driver.service(), &uneven).await?;
+    let rows: BTreeMap<ExtentId, ExtentRow> = live.into_iter().map(|(_, row)| (row.id, row)).collect();
     for row in rows.values().filter(|row| row.group == id) {
         if let Some(disk) = lacking(driver, &group, &members, row).await? {
             tracing::error!(group = %id, %disk, extent = %row.id, "a disk lacks data that it has acknowledged; it may have been restored from an older image");
@@ -163,8 +163,16 @@ async fn compare(
             return Ok((None, Vec::new()));
         }
     }
-    let is_uncommitted = |extent: &ExtentId| uneven.contains(extent) && !rows.contains_key(extent);
-    Ok((end, lists.into_iter().flatten().filter(|fragment| is_uncommitted(&fragment.id.extent)).collect()))
+    for member in &members {
+        let own = orphans.iter().map(|orphan| orphan.id).filter(|id| usize::from(id.index) == member.index);
+        let own: Vec<_> = own.collect();
+        if !own.is_empty() {
+            member.store.delete(own).await?;
+        }
+    }
+    let gone: BTreeSet<ExtentId> = orphans.iter().map(|orphan| orphan.id.extent).collect();
+    uneven.retain(|fragment| !rows.contains_key(&fragment.id.extent) && !gone.contains(&fragment.id.extent));
+    Ok((rest, uneven))
 }
 
 /// A disk that lacks its copy of a committed extent, which the others can supply.

@@ -161,7 +161,7 @@ impl Backfill {
             flow,
             began: self.driver.elapsed(),
         };
-        let cursor = self.cursors.get(&key).copied();
+        let cursor = self.cursors.get(&key).cloned();
         async move { Ended { key, epoch, is_move, outcome: fill.step(cursor).await } }
     }
 
@@ -288,10 +288,7 @@ impl Backfill {
     /// Updates the progress of the rebuild.
     fn count(&self, view: &View, tasks: &[Task<'_>]) {
         let rebuilds = || tasks.iter().filter(|task| task.moves.is_none());
-        let left = |task: &Task<'_>| match self.cursors.get(&task.key) {
-            Some(cursor) => cursor.left,
-            None => view.disks[task.disk].lacks(task.group.id, task.group.bytes),
-        };
+        let left = |task: &Task<'_>| view.disks[task.disk].lacks(task.group.id, task.group.bytes);
         let PlacementStats { fill_slots, fill_done, fill_total, .. } = self.stats.as_ref();
         let count = rebuilds().count() as u64;
         if fill_slots.swap(count, Ordering::Relaxed) == 0 && count > 0 {

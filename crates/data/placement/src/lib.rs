@@ -13,7 +13,7 @@
 //! | `paths`, `family` | the policies of directories and files; the redundancy of data that clones share |
 //! | `offload`, `temperature` | the border to the bucket sync; the temperature of extents |
 //! | `demand`, `feasibility`, `provisioner` | the groups that volumes need; whether the disks allow a placement; checks, defaults and groups for new volumes |
-//! | `backfill`, `audit` | rebuilds and slot moves; the comparison of complete slots after a restart |
+//! | `backfill`, `audit`, `comparison` | rebuilds and slot moves; the check of complete slots after a restart; finding where slots differ |
 //! | `admin`, `jobs`, `relocate` | administrative requests; the jobs that move data; moving extents between groups |
 //! | `extent_policy`, `destinations` | where an extent belongs, and whether it is there; the groups that receive moved extents |
 //! | `recovery` | groups without a complete slot, the search after a restore, and the removal of empty groups |
@@ -28,6 +28,7 @@ mod backfill;
 mod background;
 pub mod check;
 mod cleanup;
+mod comparison;
 mod copies;
 mod demand;
 mod destinations;

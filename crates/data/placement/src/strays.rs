@@ -7,7 +7,8 @@ use std::time::Duration;
 use store::DiskId;
 use types::{FragmentId, GroupId};
 
-use crate::cleanup::{Cleanup, Scope, SweepError};
+use crate::cleanup::{Cleanup, Examined, Scope, SweepError};
+use crate::comparison::Member;
 use crate::driver::Driver;
 use crate::stats::PlacementStats;
 
@@ -47,8 +48,11 @@ impl StrayFragments {
         };
         let scope = if is_suspect { Scope::All } else { Scope::OtherSlots };
         let was_whole = self.is_whole(group);
-        let examined =
-            Cleanup { driver: &self.driver, stats: &self.stats, disk, group, scope }.step(self.after).await;
+        let examined = if !is_suspect && self.after.is_none() && self.has_only_own_slot(disk, group).await {
+            Ok(Examined::default())
+        } else {
+            Cleanup { driver: &self.driver, stats: &self.stats, disk, group, scope }.step(self.after).await
+        };
         if let Ok(examined) = &examined {
             (self.after, self.has_left_some) = (examined.last, self.has_left_some || examined.has_left_some);
             if self.after.is_some() {
@@ -76,6 +80,15 @@ impl StrayFragments {
     pub async fn round(&mut self) -> Result<(), SweepError> {
         while !self.step().await? {}
         Ok(())
+    }
+
+    /// Whether a disk says that all its fragments of a group belong to its slot, which saves listing them.
+    async fn has_only_own_slot(&self, disk: DiskId, group: GroupId) -> bool {
+        let Some(group) = self.driver.group(group) else { return false };
+        let Some(index) = group.slots.iter().position(|slot| slot.disk == disk) else { return false };
+        let store = self.driver.presence().store(disk).filter(|store| !store.has_failed());
+        let Some(store) = store else { return false };
+        Member::new(&group, index, store.as_ref()).has_no_others().await
     }
 
     /// Whether a group is whole or gone.

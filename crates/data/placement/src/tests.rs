@@ -1,6 +1,8 @@
 //! Tests of the background tasks, with the real state machine and in-memory stores.
 
 mod background;
+mod comparison;
+mod gated;
 mod loops;
 mod nodes;
 mod replicas;

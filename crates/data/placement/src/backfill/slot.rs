@@ -5,13 +5,12 @@
 //! if the group is closed for a move, cannot write at all. Everything that the slot lacks is therefore in the listings
 //! of the complete slots.
 //!
-//! The fill walks those listings one slot after another and copies what the target lacks. Fragments of uncommitted
-//! extents are copied too, because their commit may still arrive. Copies of extents that were deleted meanwhile are
-//! removed again afterward.
+//! The fill compares the target with those slots one after another (`comparison.rs`), and copies what it lacks. Fragments of
+//! uncommitted extents are copied too, because their commit may still arrive. Copies of extents that were deleted meanwhile
+//! are removed again afterward.
 //!
-//! The cursor passes only fragments whose copies have finished. It restarts from the beginning whenever the epoch
-//! changes, and after a restart. Comparing listings needs no disk I/O, so the cursor is never stored, and cannot be
-//! stale.
+//! The cursor passes only fragments whose copies have finished. It is never stored, and is dropped when the epoch changes,
+//! because the target may have missed writes since. That loses no work: what was copied has equal digests, and is not listed again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,12 +21,15 @@ use extents::{Group, Slot};
 use futures_util::future::join_all;
 use meta_client::MetaService;
 use namespace::{ExtentRow, SlotState};
-use store::{DiskId, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, ReadError, Recode};
+use store::{
+    DiskId, ExtentKey, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, ReadError, Recode,
+};
 use types::{Epoch, ExtentId, FragmentId};
 
 use super::BackfillError;
 use super::flow::{Flow, Length};
 use crate::cleanup::{self, SweepError};
+use crate::comparison::{Comparison, Member};
 use crate::copies;
 use crate::driver::Driver;
 use crate::plan::moves::Reason;
@@ -37,14 +39,12 @@ use crate::stats::{PlacementStats, add};
 const BATCH: usize = 512;
 
 /// The progress of a fill. It advances only past fragments whose copies have finished.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct Cursor {
     epoch: Epoch,
-    /// The index of the complete slot that is being listed. All before it are done.
+    /// The index of the complete slot that is being compared. All before it are done.
     source: usize,
-    after: Option<FragmentId>,
-    /// Bytes that the slot still lacks.
-    pub(super) left: u64,
+    comparison: Comparison,
 }
 
 /// One step of one slot.
@@ -93,28 +93,34 @@ impl SlotFill {
         matches!(self.moves, Some(Reason::Disk | Reason::Spread))
     }
 
-    /// Lists the next fragments, and copies some or all of the missing ones. Returns `None` if nothing is left to list.
+    /// Finds the next differences, and copies some or all of the missing fragments. Returns `None` if nothing is left to compare.
     async fn copy_listing(
         &self,
         to: &Arc<dyn FragmentStore>,
-        cursor: Cursor,
+        mut cursor: Cursor,
     ) -> Result<Option<Cursor>, BackfillError> {
         let Some((source, from)) = self.sources().find(|(index, _)| *index >= cursor.source) else {
             return Ok(None);
         };
-        let listed = self.list(from, cursor.after.filter(|_| source == cursor.source)).await?;
-        let Some(last) = listed.last() else {
-            return Ok(Some(Cursor { source: source + 1, after: None, ..cursor }));
-        };
-        let missing = self.missing(to.as_ref(), &listed).await?;
+        if source != cursor.source {
+            (cursor.source, cursor.comparison) = (source, Comparison::default());
+        }
+        let from = from.store.as_deref().ok_or(ListError::Io(IoError::Gone))?;
+        let members =
+            [Member::new(&self.group, source, from), Member::new(&self.group, self.index, to.as_ref())];
+        let page = cursor.comparison.next(&members, 1, BATCH).await?;
+        let missing = self.missing(to.as_ref(), &page.lists[0]).await?;
         let copied = self.copy_some(to, &missing).await?;
-        let bytes = copied.iter().map(|fragment| u64::from(fragment.stored_len)).sum();
-        // If every missing fragment was copied, the cursor skips to the end of the listing.
-        let after = copied.last().filter(|_| copied.len() < missing.len()).unwrap_or(last).id;
-        Ok(Some(Cursor { source, after: Some(after), left: cursor.left.saturating_sub(bytes), ..cursor }))
+        // If every missing fragment was copied, the cursor skips to the end of the page.
+        let last = copied.last().filter(|_| copied.len() < missing.len());
+        cursor.comparison.advance(last.map_or(page.end, |last| ExtentKey::of(&last.id)));
+        if cursor.comparison.is_done() {
+            (cursor.source, cursor.comparison) = (source + 1, Comparison::default());
+        }
+        Ok(Some(cursor))
     }
 
-    /// Fences the group, and measures what the slot lacks.
+    /// Fences the group.
     async fn begin(&self, to: &dyn FragmentStore) -> Result<Cursor, BackfillError> {
         let group = &self.group;
         let stores = group.present().filter_map(|(_, slot)| slot.store.as_deref());
@@ -122,20 +128,8 @@ impl SlotFill {
         let stores = stores.chain(self.moves.map(|_| to)).filter(|_| !skips);
         let fences: Vec<_> = stores.map(|store| store.fence(group.id, group.epoch)).collect();
         join_all(fences).await.into_iter().collect::<Result<(), _>>()?;
-        let (mut left, mut after) = (0, None);
-        while let Some((_, from)) = self.sources().next() {
-            let listed = self.list(from, after).await?;
-            let Some(last) = listed.last() else { break };
-            after = Some(last.id);
-            left += self
-                .missing(to, &listed)
-                .await?
-                .iter()
-                .map(|fragment| u64::from(fragment.stored_len))
-                .sum::<u64>();
-        }
-        tracing::info!(group = %group.id, disk = %self.target, bytes = left, "re-replication of a slot begins");
-        Ok(Cursor { epoch: group.epoch, source: 0, after: None, left })
+        tracing::info!(group = %group.id, disk = %self.target, "re-replication of a slot begins");
+        Ok(Cursor { epoch: group.epoch, source: 0, comparison: Comparison::default() })
     }
 
     /// Copies at least the first of these fragments, and returns those that it has copied.
@@ -233,10 +227,6 @@ impl SlotFill {
         rows: &BTreeMap<ExtentId, ExtentRow>,
     ) -> Result<(), BackfillError> {
         let (group, id) = (&self.group, self.name(sibling, self.index));
-        // After a restore, a disk may still hold fragments of a forgotten group that had this ID.
-        if sibling.id.kind != types::FragmentKind::needing(group.needed) {
-            return Ok(());
-        }
         let old =
             self.sources().find(|(index, _)| *index == self.index).and_then(|(_, slot)| slot.store.as_ref());
         if let Some(old) = old
@@ -325,10 +315,6 @@ impl SlotFill {
     /// The complete slots.
     fn sources(&self) -> impl Iterator<Item = (usize, &Slot)> {
         self.group.present().filter(|(_, slot)| slot.state == SlotState::In)
-    }
-
-    async fn list(&self, from: &Slot, after: Option<FragmentId>) -> Result<Vec<FragmentInfo>, ListError> {
-        from.store.as_ref().ok_or(IoError::Gone)?.list(self.group.id, after, BATCH).await
     }
 
     /// Which of the fragments of another slot this one lacks.

@@ -2,6 +2,7 @@
 
 mod moving;
 mod rebuild;
+mod returning;
 mod rot;
 mod unfenced;
 

@@ -1,21 +1,13 @@
 //! Rebuilds without pauses: what is in flight, and disks that are slower than others.
 
-use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use device::{IoError, IoVec};
-use extents::memory::MemoryStore;
 use namespace::SlotState::{Filling, In};
-use store::{
-    Checked, DeleteError, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, Put, PutAck, PutError,
-    ReadError, Space, StoreFuture, Verified,
-};
-use tokio::sync::Semaphore;
-use types::{Epoch, FragmentId, GroupId};
 
 use super::{Nodes, SECOND, id};
+use crate::tests::gated::Gated;
 use crate::{Backfill, BackfillStep, Pace};
 
 const LEN: usize = 256 << 10;
@@ -32,81 +24,6 @@ const PACE: Pace = Pace {
     follow_after: SECOND,
 };
 
-/// A disk on which each copy waits for a permit.
-struct Gated {
-    disk: Arc<MemoryStore>,
-    permits: Semaphore,
-    begun: AtomicUsize,
-}
-
-impl FragmentStore for Gated {
-    fn fetch(
-        self: Arc<Self>,
-        fetch: Fetch,
-        from: Arc<dyn FragmentStore>,
-    ) -> StoreFuture<Result<(), FetchError>> {
-        self.begun.fetch_add(1, Ordering::Relaxed);
-        Box::pin(async move {
-            self.permits.acquire().await.expect("it is never closed").forget();
-            Arc::clone(&self.disk).fetch(fetch, from).await
-        })
-    }
-
-    fn put(&self, put: Put, data: IoVec) -> StoreFuture<Result<PutAck, PutError>> {
-        self.disk.put(put, data)
-    }
-
-    fn replace(&self, put: Put, data: IoVec) -> StoreFuture<Result<(), PutError>> {
-        self.disk.replace(put, data)
-    }
-
-    fn fence(&self, group: GroupId, epoch: Epoch) -> StoreFuture<Result<(), IoError>> {
-        self.disk.fence(group, epoch)
-    }
-
-    fn has_failed(&self) -> bool {
-        false
-    }
-
-    fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {
-        self.disk.read(id, range)
-    }
-
-    fn check(&self, id: FragmentId) -> StoreFuture<Result<Checked, ReadError>> {
-        self.disk.check(id)
-    }
-
-    fn have(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<bool>, ListError>> {
-        self.disk.have(ids)
-    }
-
-    fn list(
-        &self,
-        group: GroupId,
-        after: Option<FragmentId>,
-        max: usize,
-    ) -> StoreFuture<Result<Vec<FragmentInfo>, ListError>> {
-        self.disk.list(group, after, max)
-    }
-
-    fn delete(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<(), DeleteError>> {
-        self.disk.delete(ids)
-    }
-
-    fn delete_strays(
-        &self,
-        group: GroupId,
-        epoch: Epoch,
-        ids: Vec<FragmentId>,
-    ) -> StoreFuture<Result<(), DeleteError>> {
-        self.disk.delete_strays(group, epoch, ids)
-    }
-
-    fn space(&self) -> Space {
-        self.disk.space()
-    }
-}
-
 /// Disks that each hold a copy of everything. Those of `away` miss all writes, and return behind a gate.
 async fn returned<const N: usize>(disks: &[u8], away: [u8; N]) -> (Nodes, [Arc<Gated>; N]) {
     let nodes = Nodes::new(disks.len(), disks).await;
@@ -117,10 +34,7 @@ async fn returned<const N: usize>(disks: &[u8], away: [u8; N]) -> (Nodes, [Arc<G
         let extent = mount.extents.seal(&vec![n as u8; LEN]).await.expect("sealed");
         mount.file(&format!("f{n}"), &extent).await;
     }
-    let gated = away.map(|n| {
-        let disk = Arc::clone(&nodes.disks[&n]);
-        Arc::new(Gated { disk, permits: Semaphore::new(0), begun: AtomicUsize::new(0) })
-    });
+    let gated = away.map(|n| Gated::new(Arc::clone(&nodes.disks[&n]), true));
     for (n, disk) in away.iter().zip(&gated) {
         nodes.driver.arrived(id(*n), &format!("node{}", n / 10), disk.clone()).await.expect("it is used");
     }
