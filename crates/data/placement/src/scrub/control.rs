@@ -122,7 +122,7 @@ impl ScrubControl {
                 (ScrubPhase::Waiting, Some(format!("waiting for the window {window} UTC")), None)
             }
         };
-        let (period_days, stored_bytes, progress) = (days, stored, self.0.report());
+        let (period_days, stored_bytes, progress) = (days, stored.values().sum(), self.0.report());
         ScrubStatus {
             state,
             message,

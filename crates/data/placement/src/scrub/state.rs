@@ -1,13 +1,16 @@
-//! The scrub's cursor and counters.
+//! The scrub's cursors and counters.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use store::DiskId;
+use types::FragmentId;
 
-/// The most deferred disks, so that the state fits into a record.
-const DEFERRED_MAX: usize = 1_000;
+use super::disk::Cursor;
+
+/// The most disks with a saved cursor, so that the state fits into a record. The others resume at [`ScrubState::group`].
+const CURSORS_MAX: usize = 500;
 
 /// The progress of a scrub, which survives a restart and a change of leader.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -19,28 +22,36 @@ pub struct ScrubState {
     pub last_pass: Option<u64>,
     /// Bad fragments of the current pass, or of the last one.
     pub bad_in_pass: u64,
-    /// Disks that the current pass, or the last one, could not read to the end.
+    /// Disks that the last pass could not read to the end; 0 during a pass.
     pub skipped_disks: u64,
     /// Fragments that the current pass has read.
     pub fragments: u64,
     /// The stored bytes that the current pass has read.
     pub bytes: u64,
-    /// The position of the current pass: the group.
+    /// The current pass has read all groups before this one.
     pub group: u32,
-    /// The position: the slot in the group.
-    pub slot: u32,
-    /// The position: the fragment that was read last, in hexadecimal.
-    pub after: Option<String>,
-    /// Disks that could not be read, each with the group from which the second round reads it.
+    /// For each disk, the group that is being read and the last fragment read, in hexadecimal. `None` once the disk is done.
+    pub cursors: BTreeMap<String, Option<(u32, Option<String>)>>,
+    /// Only from release 0.3 and earlier: disks that were left behind, each with the group at which it resumes.
+    #[serde(skip_serializing)]
     pub deferred: BTreeMap<String, u32>,
-    /// Whether the pass is in its second round, which reads only the deferred disks.
-    pub retrying: bool,
 }
 
 impl ScrubState {
     /// Whether no pass is running.
     pub fn is_between_passes(&self) -> bool {
-        (self.fragments, self.group, self.slot) == (0, 0, 0) && self.after.is_none() && !self.retrying
+        (self.fragments, self.group) == (0, 0) && self.cursors.is_empty() && self.deferred.is_empty()
+    }
+
+    /// Turns the deferred disks of an earlier release into cursors.
+    pub(super) fn upgraded(mut self) -> ScrubState {
+        for (disk, group) in std::mem::take(&mut self.deferred) {
+            self.group = self.group.min(group);
+            if self.cursors.len() < CURSORS_MAX {
+                self.cursors.insert(disk, Some((group, None)));
+            }
+        }
+        self
     }
 
     /// Clears the findings of the last pass if a new one begins.
@@ -50,49 +61,24 @@ impl ScrubState {
         }
     }
 
-    /// Moves the cursor to the start of a group, unless it is in that group.
-    pub(super) fn enter(&mut self, group: u32) {
-        if group != self.group {
-            (self.group, self.slot, self.after) = (group, 0, None);
-        }
-    }
-
-    pub(super) fn next_slot(&mut self) {
-        (self.slot, self.after) = (self.slot + 1, None);
-    }
-
-    pub(super) fn is_deferred(&self, disk: DiskId) -> bool {
-        self.deferred.contains_key(&disk.to_string())
-    }
-
-    /// Whether this round reads the disk's slot in the group at the cursor.
-    pub(super) fn is_due(&self, disk: DiskId) -> bool {
-        match self.deferred.get(&disk.to_string()) {
-            Some(from) => self.retrying && *from <= self.group,
-            None => !self.retrying,
-        }
-    }
-
-    /// Leaves the slot at the cursor, whose disk cannot be read. The first round defers the disk, and the second skips it.
-    pub(super) fn put_off(&mut self, disk: DiskId) {
-        if self.retrying {
-            self.deferred.remove(&disk.to_string());
-            self.skipped_disks += 1;
-        } else if self.deferred.len() < DEFERRED_MAX {
-            self.deferred.entry(disk.to_string()).or_insert(self.group);
-        } else {
-            self.skipped_disks = self.skipped_disks.max(1);
-        }
-        self.next_slot();
-    }
-
-    /// Begins the second round at the end of the first; `false` if the pass is over instead.
-    pub(super) fn retry(&mut self) -> bool {
-        let Some(first) = self.deferred.values().copied().min().filter(|_| !self.retrying) else {
-            return false;
+    /// Where a disk resumes; `None` if it is done.
+    pub(super) fn cursor(&self, disk: DiskId) -> Option<Cursor> {
+        let (group, after) =
+            self.cursors.get(&disk.to_string()).cloned().unwrap_or(Some((self.group, None)))?;
+        let fragment = |text: String| {
+            let mut bytes = [0; 32];
+            hex::decode_to_slice(text, &mut bytes).ok()?;
+            FragmentId::from_bytes(&bytes)
         };
-        (self.retrying, self.group, self.slot, self.after) = (true, first, 0, None);
-        true
+        Some(Cursor { group, after: after.and_then(fragment) })
+    }
+
+    pub(super) fn set_cursor(&mut self, disk: DiskId, cursor: Option<Cursor>) {
+        let disk = disk.to_string();
+        if self.cursors.len() < CURSORS_MAX || self.cursors.contains_key(&disk) {
+            let saved = |Cursor { group, after }| (group, after.map(|id| hex::encode(id.to_bytes())));
+            self.cursors.insert(disk, cursor.map(saved));
+        }
     }
 
     pub(super) fn finish(&mut self, now: u64) {
@@ -122,5 +108,35 @@ impl ScrubState {
         let beside = path.with_extension("new");
         std::fs::write(&beside, serde_json::to_vec(self).map_err(std::io::Error::other)?)?;
         std::fs::rename(&beside, path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Cursor, DiskId, FragmentId, ScrubState};
+
+    #[test]
+    fn a_pass_of_release_0_3_resumes_no_later_than_it_stopped() {
+        let (deferred, other) = (DiskId([1; 16]), DiskId([2; 16]));
+        let text =
+            format!(r#"{{"passes":2,"group":9,"slot":1,"deferred":{{"{deferred}":4}},"retrying":false}}"#);
+        let state = serde_json::from_str::<ScrubState>(&text).expect("a state").upgraded();
+        assert_eq!(
+            [deferred, other].map(|disk| state.cursor(disk)),
+            [Some(Cursor { group: 4, after: None }); 2]
+        );
+    }
+
+    #[test]
+    fn the_state_of_any_number_of_disks_fits_into_a_record() {
+        let mut state = ScrubState { group: 7, ..ScrubState::default() };
+        let cursor = Some(Cursor { group: u32::MAX, after: FragmentId::from_bytes(&[0; 32]) });
+        let disk = |n: u128| DiskId(n.to_be_bytes());
+        (0..2_000).for_each(|n| state.set_cursor(disk(n), cursor));
+        assert!(serde_json::to_vec(&state).expect("JSON").len() <= namespace::RECORD_VALUE_MAX);
+        assert_eq!(
+            [0, 1_999].map(|n| state.cursor(disk(n))),
+            [cursor, Some(Cursor { group: 7, after: None })]
+        );
     }
 }

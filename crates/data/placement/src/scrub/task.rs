@@ -16,7 +16,7 @@ use types::Feature;
 
 use super::control::Shared;
 use super::schedule::{Schedule, Turn};
-use super::{Scrub, ScrubControl, ScrubState, Scrubbed};
+use super::{RETRY, Scrub, ScrubControl, ScrubState, Scrubbed};
 use crate::Driver;
 
 /// The key of the record with the [`ScrubState`].
@@ -28,14 +28,11 @@ const SAVE_EVERY: Duration = Duration::from_secs(60);
 /// How long a save may take. A deposed leader cannot save, and must not be kept from stopping.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A disk that takes longer than this for one step is deferred.
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The interval at which the progress is shown while disks are read. It has a cursor for each, so not after every step.
+const SHOW_EVERY: Duration = Duration::from_millis(100);
 
 /// How long the end of a pass waits for deferred disks.
 const DISK_PATIENCE: Duration = Duration::from_secs(600);
-
-/// The backoff after a failure, and the interval at which disks and settings are looked at.
-const RETRY: Duration = Duration::from_secs(2);
 
 /// A running scrub.
 pub struct Scrubbing {
@@ -144,19 +141,27 @@ impl Task {
     async fn work(&mut self) {
         let shared = Arc::clone(&self.shared);
         let mut saved_at = shared.clock.elapsed();
-        let (mut schedule, mut scheduled_at) = (shared.schedule(), saved_at);
+        let (mut schedule, mut scheduled_at, mut shown_at) = (self.schedule(), saved_at, saved_at);
         loop {
             // Do not recompute the schedule for every step: it sums the usage of all slots.
             if shared.clock.elapsed().saturating_sub(scheduled_at) >= RETRY {
-                (schedule, scheduled_at) = (shared.schedule(), shared.clock.elapsed());
+                (schedule, scheduled_at) = (self.schedule(), shared.clock.elapsed());
             }
             let passes = self.scrub.state().passes;
-            let (pause, waiting) = match schedule.turn(self.scrub.state(), shared.now()) {
-                Turn::Read => self.read(&schedule).await,
+            let turn = schedule.turn(self.scrub.state(), shared.now());
+            if turn != Turn::Read {
+                self.scrub.halt();
+            }
+            let (pause, waiting) = match turn {
+                Turn::Read => self.read().await,
                 Turn::Paused => (SAVE_EVERY, None),
                 Turn::NotDue(seconds) | Turn::OutsideWindow(seconds) => (Duration::from_secs(seconds), None),
             };
-            shared.shown.send_replace((self.scrub.state().clone(), waiting));
+            let is_reading = pause.is_zero() && !self.scrub.running.is_empty();
+            if !is_reading || shared.clock.elapsed().saturating_sub(shown_at) >= SHOW_EVERY {
+                shown_at = shared.clock.elapsed();
+                shared.shown.send_replace((self.scrub.state().clone(), waiting));
+            }
             if self.scrub.state().passes > passes
                 || shared.clock.elapsed().saturating_sub(saved_at) >= SAVE_EVERY
             {
@@ -168,15 +173,24 @@ impl Task {
             tokio::select! {
                 biased;
                 // Both waits are cancel safe: a pause has no effect, and a notification stays pending.
-                () = shared.changed.notified() => schedule = shared.schedule(),
+                () = shared.changed.notified() => schedule = self.schedule(),
+                () = std::future::ready(()), if pause.is_zero() => {}
                 () = shared.clock.sleep(pause.min(SAVE_EVERY)) => {}
             }
         }
     }
 
+    /// Computes the schedule, and paces the disks by it.
+    fn schedule(&mut self) -> Arc<Schedule> {
+        let schedule = Arc::new(self.shared.schedule());
+        self.scrub.pace = Some((Arc::clone(&self.shared.clock), Arc::clone(&schedule)));
+        schedule
+    }
+
     /// Takes a step if possible. Returns the pause until the next one, and what the scrub is waiting for.
-    async fn read(&mut self, schedule: &Schedule) -> (Duration, Option<String>) {
+    async fn read(&mut self) -> (Duration, Option<String>) {
         if self.scrub.has_no_disks() {
+            self.scrub.halt();
             return (RETRY, Some("waiting for disks: none can be reached".to_string()));
         }
         let (began, now) = (self.shared.clock.elapsed(), self.shared.now());
@@ -185,19 +199,15 @@ impl Task {
         {
             return (RETRY, Some(format!("waiting for disk {disk}, which is unavailable")));
         }
-        let Ok(step) = timeout(STEP_TIMEOUT, self.scrub.step(now)).await else {
-            self.scrub.timed_out(now);
-            return (RETRY, None);
-        };
+        // Dropping the wait loses no step. The settings and the deferred disks need a look even while all readers hang.
+        let Ok(step) = timeout(RETRY, self.scrub.step(now)).await else { return (Duration::ZERO, None) };
         let was_failing = std::mem::replace(&mut self.failing, step.is_err());
         match step {
             Ok(Scrubbed::Pass) => {
                 self.waiting_since = None;
                 (Duration::ZERO, None)
             }
-            Ok(Scrubbed::Bytes(bytes)) => {
-                (schedule.pause(bytes, self.shared.clock.elapsed().saturating_sub(began)), None)
-            }
+            Ok(Scrubbed::Bytes(_)) => (Duration::ZERO, None),
             Err(error) => {
                 if !was_failing {
                     tracing::warn!(%error, "a scrub step failed; retrying");

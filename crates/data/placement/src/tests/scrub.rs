@@ -9,6 +9,7 @@ use clock::{Clock, SimClock, SystemClock};
 use device::IoError;
 use extents::memory::MemoryPlacement;
 use extents::{Group, Slot};
+use futures_util::FutureExt;
 use meta_client::{MetaFuture, MetaService};
 use namespace::{Answer, Envelope, Query, Reply};
 use status::admin::AdminAnswer;
@@ -16,6 +17,7 @@ use status::scrub::{ScrubIntensity, ScrubPhase, ScrubRequest, ScrubStatus};
 use store::FragmentStore;
 use types::{GroupId, LayoutId, Nanos};
 
+use super::gated::Gated;
 use super::{Cluster, LEN, fragment};
 use crate::{AbsenceTimeouts, Driver, Scrub, ScrubState, Scrubbed, Scrubbing};
 
@@ -77,16 +79,25 @@ async fn a_pass_goes_on_after_a_restart_and_reads_each_byte_once() {
 }
 
 #[tokio::test]
-async fn the_rate_follows_what_is_stored() {
+async fn all_disks_are_read_at_once_and_a_stalled_one_delays_no_other() {
     let cluster = Cluster::new().await;
-    let scrub = scrub(&cluster, ScrubState::default());
-    assert_eq!(scrub.rate(Duration::from_secs(7 * 86_400)), 1 << 20, "a small disk");
     let mount = cluster.mount().await;
-    let full = vec![1; 1 << 20];
-    for _ in 0..20 {
-        mount.extents.seal(&full).await.expect("sealed");
+    for n in 0..300 {
+        mount.file(&format!("f{n}"), &mount.seal().await).await;
     }
-    assert!(scrub.rate(Duration::from_secs(5)) > 4 << 20);
+    let (mut groups, stalled) = (cluster.groups.clone(), Gated::new(Arc::clone(&cluster.stores[0]), true));
+    groups[0].slots[0].store = Some(stalled.clone());
+    let mut scrub = Scrub::new(MemoryPlacement::of(groups), cluster.service(), ScrubState::default());
+    for _ in 0..100 {
+        let step = scrub.step(77).now_or_never();
+        assert_ne!(step, Some(Ok(Scrubbed::Pass)));
+    }
+    let other = cluster.stores[1].fragments() as u64;
+    assert!(other > 0 && stalled.begun.load(Ordering::Relaxed) == 1);
+    assert_eq!(scrub.state().fragments, other);
+    stalled.permits.add_permits(300);
+    pass(&mut scrub).await;
+    assert_eq!(stalled.begun.load(Ordering::Relaxed), cluster.stores[0].fragments());
 }
 
 #[tokio::test]
@@ -105,7 +116,7 @@ async fn a_failing_disk_is_retried_at_the_end_and_holds_up_no_other() {
     cluster.stores[0].set_broken(true);
     pass(&mut scrub).await;
     assert_eq!((scrub.state().bad_in_pass, scrub.state().skipped_disks), (1, 1));
-    while !scrub.state().retrying {
+    while !scrub.state().cursors.values().any(Option::is_none) {
         assert_ne!(scrub.step(77).await.expect("a step"), Scrubbed::Pass);
     }
     cluster.stores[0].set_broken(false);
