@@ -20,8 +20,17 @@ use crate::view::{GroupView, View};
 /// Bytes that one step relocates to one group, if there are other groups.
 pub(crate) const STEP_BYTES: u64 = 16 << 20;
 
+/// The fewest and the most groups between which one step of a job moves data.
+const AT_ONCE_MIN: usize = 4;
+const AT_ONCE_MAX: usize = 128;
+
 /// The most favored groups that are tried for an extent.
 const TRIED_MAX: usize = 64;
+
+/// How many groups one step of a job may empty or fill, which gives each disk about one of them.
+pub(crate) fn groups_at_once(view: &View) -> usize {
+    (view.disks.iter().filter(|disk| disk.works).count() / 3).clamp(AT_ONCE_MIN, AT_ONCE_MAX)
+}
 
 /// The extents that are to move to one group.
 pub(crate) struct Batch<'a> {

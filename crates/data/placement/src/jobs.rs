@@ -22,7 +22,7 @@ use types::{Feature, VolumeId};
 
 use crate::background::Pace;
 use crate::cleanup::SweepError;
-use crate::destinations::STEP_BYTES;
+use crate::destinations::{STEP_BYTES, groups_at_once};
 use crate::driver::Driver;
 use crate::plan::moves;
 use crate::plan::targets::{Targets, best_substitute, group_instead_of, open_groups, room, room_in_exchange};
@@ -32,9 +32,6 @@ use crate::stats::PlacementStats;
 use crate::view::{GroupView, View};
 use bucket_waits::BucketWaits;
 use emptying::{Emptying, Purpose, Request};
-
-/// The most groups that are emptied at a time because no disk has space for a whole slot.
-const EMPTIED_MAX: usize = 4;
 
 /// Whether the jobs have more work to do immediately.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -154,7 +151,7 @@ impl Jobs {
             open_groups(view, from.redundancy()).any(has_room)
         });
         stuck.sort_by_key(|from| view.copies_held(from));
-        stuck.truncate(EMPTIED_MAX);
+        stuck.truncate(groups_at_once(view));
         let share = stuck.len() as u64;
         let requests = stuck.into_iter().map(|from| {
             // Small extents may fit where a large one does not.

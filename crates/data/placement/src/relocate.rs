@@ -14,6 +14,7 @@ use extents::Group;
 use futures_util::future::join_all;
 use namespace::{BucketChange, ExtentRow, PlacementChange, SlotState};
 use store::{BucketError, DiskId, Fetch, FetchError, FragmentStore, PutError, ReadError, Recode, Source};
+use tokio::sync::Semaphore;
 use types::{BLOCK, Errno, FragmentId, FragmentKind, GroupId, LayoutId, Redundancy};
 
 use crate::copies;
@@ -21,8 +22,12 @@ use crate::driver::{Driver, DriverError};
 use crate::offload::RecallError;
 use crate::stats::{PlacementStats, add};
 
-/// Extents that are copied concurrently: group commit makes them durable with one flush.
+/// Extents that are copied to one group concurrently: group commit makes them durable with one flush.
 const AT_ONCE: usize = 8;
+
+/// The most extents that come from the bucket at a time, for all groups. Only these pass through this process; agents limit
+/// the memory of the other copies.
+const RECALLS_MAX: usize = 32;
 
 /// The outcome of relocating a batch of extents.
 #[derive(Clone, Copy, Default, Debug)]
@@ -68,11 +73,12 @@ pub(crate) fn footprint(row: &ExtentRow, scheme: Redundancy) -> u64 {
 pub(crate) struct Relocator {
     driver: Arc<Driver>,
     stats: Arc<PlacementStats>,
+    recalls: Semaphore,
 }
 
 impl Relocator {
     pub(crate) fn new(driver: Arc<Driver>, stats: Arc<PlacementStats>) -> Relocator {
-        Relocator { driver, stats }
+        Relocator { driver, stats, recalls: Semaphore::new(RECALLS_MAX) }
     }
 
     /// Closes the open layout if it may have leftovers, so that those can be deleted. A running relocation is deferred by that.
@@ -232,6 +238,7 @@ impl Relocator {
         let from = self.driver.group(row.group);
         if row.blob.is_some() && from.as_ref().is_none_or(|from| from.copies_held() == 0) {
             let slots: Vec<usize> = (0..to.slots.len()).collect();
+            let _turn = self.recalls.acquire().await;
             return match self.driver.recall(row, to, layout, &slots).await {
                 Ok(()) => Copied::Done,
                 Err(RecallError::Read(BucketError::Lost(_))) if from.is_none() => Copied::Lost,

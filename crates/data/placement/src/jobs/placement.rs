@@ -15,7 +15,7 @@ use super::labels::{self, Position};
 use super::redundancy::MOUNTS_FOLLOW;
 use super::{Jobs, JobsStep};
 use crate::admin::space::FILLED_MAX_PERCENT;
-use crate::destinations::{Destinations, STEP_BYTES};
+use crate::destinations::{Destinations, STEP_BYTES, groups_at_once};
 use crate::driver::{Driver, DriverError};
 use crate::extent_policy::{ExtentPolicies, ExtentPolicy, Misplaced, Samples};
 use crate::records::{Goal, Job, RATE_LIMIT};
@@ -24,9 +24,6 @@ use crate::view::{GroupView, View};
 
 /// Extent rows that are read per step.
 const LOOK: u32 = 2_048;
-
-/// The stored bytes that one step moves, unless there is a rate limit.
-const MOVED_MAX: u64 = 4 * STEP_BYTES;
 
 /// The most passes of a job, and the pause between them. Together they outlast the restart of an agent.
 const PASSES_MAX: u32 = 4;
@@ -311,7 +308,8 @@ fn plan<'a>(
     run: &mut Run,
     destinations: &mut Destinations<'a>,
 ) -> Option<ExtentId> {
-    let limit = if driver.record::<u64>(RATE_LIMIT).is_some() { STEP_BYTES } else { MOVED_MAX };
+    let groups = if driver.record::<u64>(RATE_LIMIT).is_some() { 1 } else { groups_at_once(view) };
+    let limit = groups as u64 * STEP_BYTES;
     let (mut policies, mut planned) = (ExtentPolicies::new(driver), 0);
     for row in rows.iter().filter(|row| !row.is_offloaded()) {
         let Some(from) = view.find_group(row.group) else { continue };

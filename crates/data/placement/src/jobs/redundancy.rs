@@ -20,7 +20,7 @@ use crate::admin::space::{FILLED_MAX_PERCENT, room_for_copies, stored_size};
 use crate::cleanup::SweepError;
 use crate::copies::fragments;
 use crate::demand::Pool;
-use crate::destinations::Destinations;
+use crate::destinations::{Destinations, groups_at_once};
 use crate::driver::{BY_CLUSTER, Driver, DriverError, Progress};
 use crate::extent_policy::{ExtentPolicies, ExtentPolicy};
 use crate::family::Family;
@@ -32,8 +32,8 @@ use crate::view::{GroupView, View};
 /// Extent rows that are read per step.
 const LOOK: u32 = 2_048;
 
-/// The most groups that receive extents at a time.
-const TARGETS_MAX: usize = 32;
+/// Up to this many groups receive extents at a time, and more in a large cluster.
+const TARGETS_MIN: usize = 32;
 
 /// The time that mounts get to notice the change, and to commit what they wrote before.
 pub(super) const MOUNTS_FOLLOW: Duration = Duration::from_secs(10);
@@ -236,7 +236,11 @@ impl Jobs {
         let grows = rows
             .iter()
             .any(|row| has(row).is_some_and(|has| stored_size(row, has) < stored_size(row, scheme)));
-        let most = if self.driver.record::<u64>(RATE_LIMIT).is_some() { 1 } else { TARGETS_MAX };
+        let most = if self.driver.record::<u64>(RATE_LIMIT).is_some() {
+            1
+        } else {
+            groups_at_once(view).max(TARGETS_MIN)
+        };
         let (mut destinations, mut has_targets) = (Destinations::new(view), false);
         let (mut batches, mut rest) = (Vec::new(), rows.as_slice());
         for rule in rules_for(view, &policy, first, scheme) {
