@@ -5,6 +5,7 @@
 //! [`online`] compares the two through the running leader, or through a running `holdfast up`.
 
 mod bucket;
+mod on_disks;
 pub mod online;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,7 @@ use serde::Serialize;
 use store::DiskId;
 use types::{ByteSize, ExtentId, VolumeId};
 
+use self::on_disks::OnDisks;
 use crate::damage::{self, Damage};
 use crate::{Terminal, runtime};
 
@@ -298,7 +300,7 @@ async fn check_extents(
     let mut corrupt = BTreeSet::new();
     for volume in volumes(rows)? {
         let mut progress = terminal.progress("extents");
-        let mut live: Vec<ExtentRow> = Vec::new();
+        let mut on_disks = 0;
         namespace::extents(rows, volume, &mut |row, alive| {
             findings.uses_bucket |= alive && row.blob.is_some();
             match alive {
@@ -307,14 +309,16 @@ async fn check_extents(
                     findings.offloaded_extents += 1;
                     faults.note(row.id, 1, missing.spares(&row).into(), 0);
                 }
-                true => live.push(row),
+                true => on_disks += 1,
                 false => {}
             }
             true
         })
         .context("cannot read the extents")?;
-        for (done, row) in live.iter().enumerate() {
-            progress(done as u64, live.len() as u64);
+        let (mut live, mut done) = (OnDisks::new(rows, volume), 0);
+        while let Some(row) = &live.next_extent()? {
+            progress(done, on_disks);
+            done += 1;
             let problems = placement::verify::extent(groups, row).await;
             // It was deleted or evicted after the restored backup. The next start reads it from the bucket.
             let is_freed =

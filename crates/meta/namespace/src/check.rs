@@ -4,19 +4,25 @@ mod backup_plans;
 mod backups;
 mod data;
 mod deleted;
+mod extents;
+mod files;
 mod footprint;
+mod history;
 mod holds;
 mod intents;
 mod lineage;
+mod links;
 mod locks;
 mod objects;
 mod owners;
 mod projects;
 mod replication;
+mod scan;
+mod table;
 mod tree;
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 use types::{Feature, VolumeId};
@@ -28,19 +34,14 @@ use crate::row;
 use crate::row::cluster::{Clock, Counters, Disk, Group, Node, Restored, VolumeName};
 use crate::row::data::Extent;
 use crate::row::deletion::{Deletion, DeletionPhase};
-use crate::row::inode::Inode;
 use crate::row::placement::{Closed, Level, OpenLayout, Record};
 use crate::row::volume::Volume;
 use crate::rows::{Rows, RowsError};
 use crate::snapshots::layered::Layered;
 use crate::volume_key;
-use crate::wire::Wire;
 
 /// The most problems that one check reports. The first ones are the most useful.
 pub const PROBLEMS_MAX: usize = 1_000;
-
-/// The number of rows between two calls of a check's `progress` callback.
-const PROGRESS: u64 = 4_096;
 
 /// An inconsistency, which no sequence of commands should be able to produce.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -148,8 +149,8 @@ pub enum Fault {
 /// map rows do not overlap, extents have the right reference counts, and no row is orphaned. Volume 0 checks the
 /// cluster-wide rows.
 ///
-/// It reads every row once, and keeps the volume's inodes in memory. `progress` is called with the number of rows read
-/// so far.
+/// It reads each row a few times, and again for each snapshot that has it. It needs about 40 bytes of memory for each
+/// inode or for each extent, whichever are more. `progress` is called with the number of rows read so far.
 ///
 /// # Errors
 /// The store cannot read a row. Rows with wrong content are returned as problems instead, at most [`PROBLEMS_MAX`].
@@ -158,7 +159,16 @@ pub fn check(
     volume: VolumeId,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Vec<Problem>, RowsError> {
-    let mut check = Check { rows, id: volume, progress, read: 0, problems: Vec::new() };
+    check_in_windows(rows, volume, files::WINDOW, progress)
+}
+
+fn check_in_windows(
+    rows: &dyn Rows,
+    volume: VolumeId,
+    window: usize,
+    progress: &mut dyn FnMut(u64),
+) -> Result<Vec<Problem>, RowsError> {
+    let mut check = Check { rows, id: volume, window, progress, read: 0, problems: Vec::new() };
     if volume == keys::CLUSTER {
         check.cluster()?;
     } else {
@@ -190,29 +200,12 @@ pub fn extents(
 struct Check<'a> {
     rows: &'a dyn Rows,
     id: VolumeId,
+    /// The number of inodes in a [`files::Window`].
+    window: usize,
     progress: &'a mut dyn FnMut(u64),
     read: u64,
     problems: Vec<Problem>,
 }
-
-/// An inode, with the counts and flags that the check has collected for it from other rows.
-struct Seen {
-    inode: Inode,
-    names: u32,
-    subdirs: u32,
-    pointers: u32,
-    allocated: u64,
-    xattrs: u64,
-    xattr_bytes: u64,
-    inline: bool,
-    target: bool,
-    pinned: bool,
-    condemned: bool,
-    tail: row::reclaim::Tail,
-    has_tail: bool,
-}
-
-type Inodes = BTreeMap<u64, Seen>;
 
 impl Check<'_> {
     fn problem(&mut self, key: &[u8], fault: Fault) {
@@ -227,47 +220,6 @@ impl Check<'_> {
         if stored != counted {
             self.problem(key, Fault::Miscounted { field, stored, counted });
         }
-    }
-
-    /// Reads one row. If it cannot be decoded, reports that and returns `None`.
-    fn one<T: Wire>(&mut self, key: &[u8]) -> Result<Option<T>, RowsError> {
-        let Some(value) = self.rows.get(key)? else { return Ok(None) };
-        match row::body(&value) {
-            Ok(row) => Ok(Some(row)),
-            Err(why) => {
-                self.problem(key, Fault::Unreadable(why.to_string()));
-                Ok(None)
-            }
-        }
-    }
-
-    /// Calls `each` with every row of a kind, and reports the rows whose key or body is malformed.
-    fn each<T: Wire>(&mut self, kind: u8, each: impl FnMut(&mut Self, &[u8], T)) -> Result<(), RowsError> {
-        self.each_under(keys::prefix(self.id, kind), each)
-    }
-
-    /// As [`Check::each`], for the keys that start with `prefix`.
-    fn each_under<T: Wire>(
-        &mut self,
-        prefix: Vec<u8>,
-        mut each: impl FnMut(&mut Self, &[u8], T),
-    ) -> Result<(), RowsError> {
-        let rows = self.rows;
-        rows.scan(&prefix, &keys::after(&prefix), false, &mut |key, value| {
-            self.read += 1;
-            if self.read.is_multiple_of(PROGRESS) {
-                (self.progress)(self.read);
-            }
-            if crate::describe::key_name(key).is_none() {
-                self.problem(key, Fault::UnknownKind);
-                return true;
-            }
-            match row::body(value) {
-                Ok(row) => each(self, key, row),
-                Err(why) => self.problem(key, Fault::Unreadable(why.to_string())),
-            }
-            true
-        })
     }
 
     fn cluster(&mut self) -> Result<(), RowsError> {
@@ -355,11 +307,12 @@ impl Check<'_> {
         if let Some(deletion) = &deletion {
             self.deleted(&volume, deletion)?;
         }
-        let mut named = BTreeMap::new();
+        // Without snapshots and clones, only the current files refer to the extents.
+        let (is_plain, mut references) = (lineage.is_none(), None);
         // Skip the files during a rollback, because the current rows are inconsistent until its last step.
         if deletion.is_none() && lineage.as_ref().is_none_or(|lineage| lineage.rollback.is_none()) {
             let present = Layered::present(self.rows, self.id)?;
-            named = self.through(&present, |check| check.files(&volume))?;
+            references = self.through(&present, |check| check.files(&volume, is_plain))?;
             self.block_file(&present, &volume);
         }
         let has_snapshots = deletion.as_ref().is_none_or(|deletion| deletion.phase == DeletionPhase::Files);
@@ -369,11 +322,9 @@ impl Check<'_> {
         if !deletion::holds_data(&volume.name) {
             return Ok(());
         }
-        if lineage.is_some() || deletion.is_some() {
-            named = self.shared_references(lineage.as_ref())?;
-        }
-        self.count_backup_holds(&mut named)?;
-        self.extents(named)
+        let mut references = references.map_or_else(|| self.shared_references(lineage.as_ref()), Ok)?;
+        self.count_backup_holds(&mut references)?;
+        self.extents(references)
     }
 
     /// Checks that a block volume has its file, unless a replication is replacing it.
@@ -390,34 +341,11 @@ impl Check<'_> {
     /// Runs checks over another view of the volume's rows.
     fn through<T>(&mut self, rows: &dyn Rows, checks: impl FnOnce(&mut Check<'_>) -> T) -> T {
         let problems = core::mem::take(&mut self.problems);
-        let mut check = Check { rows, id: self.id, progress: self.progress, read: self.read, problems };
+        let (id, window, read) = (self.id, self.window, self.read);
+        let mut check = Check { rows, id, window, progress: self.progress, read, problems };
         let result = checks(&mut check);
         (self.read, self.problems) = (check.read, check.problems);
         result
-    }
-
-    /// Checks the files of the volume's current state or of one snapshot. Returns their references to extents.
-    fn files(&mut self, volume: &Volume) -> Result<BTreeMap<types::ExtentId, data::Named>, RowsError> {
-        let key = keys::volume(self.id);
-        let mut inodes = self.inodes(volume)?;
-        self.holds(volume, &mut inodes)?;
-        self.names(volume, &mut inodes)?;
-        self.reachable(&inodes);
-        let named = self.data(&mut inodes)?;
-        self.intents(&inodes)?;
-        let mut used = 0;
-        for (ino, seen) in &inodes {
-            let key = keys::inode(self.id, types::Ino(*ino));
-            self.compare(&key, "allocated", seen.inode.allocated, seen.allocated);
-            self.compare(&key, "xattr bytes", u64::from(seen.inode.xattr_bytes), seen.xattr_bytes);
-            used += seen.allocated;
-        }
-        self.projects(volume, &inodes)?;
-        self.accounts(volume, &inodes)?;
-        self.attribute_bytes(&inodes)?;
-        self.compare(&key, "used", volume.used, used);
-        self.compare(&key, "inodes", volume.inodes, inodes.len() as u64);
-        Ok(named)
     }
 
     /// Reports rows of the volume whose kind is unknown.

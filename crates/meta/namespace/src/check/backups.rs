@@ -1,10 +1,9 @@
 //! Checks the rows of protected backups.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use types::ExtentId;
 
-use super::data::Named;
+use super::extents::References;
 use super::{Check, Fault};
 use crate::backups::rows::{self, BackupState, Totals, class};
 use crate::keys::{self, KeyReader};
@@ -32,7 +31,7 @@ impl Check<'_> {
     }
 
     /// Adds the references from backup holds to the counted references of the volume's extents.
-    pub(super) fn count_backup_holds(&self, named: &mut BTreeMap<ExtentId, Named>) -> Result<(), RowsError> {
+    pub(super) fn count_backup_holds(&self, references: &mut References) -> Result<(), RowsError> {
         let (prefix, mut backups) = (rows::prefix(class::BACKUP), Vec::new());
         self.rows.scan(&prefix, &keys::after(&prefix), false, &mut |key, _| {
             backups.push(keys::last_u64(key));
@@ -42,7 +41,7 @@ impl Check<'_> {
             let prefix = rows::holds_in(number, self.id);
             self.rows.scan(&prefix, &keys::after(&prefix), false, &mut |key, _| {
                 if let Some(id) = rows::held_extent(key) {
-                    named.entry(id).or_default().add(0, 0);
+                    references.add(id, 0, 0);
                 }
                 true
             })?;

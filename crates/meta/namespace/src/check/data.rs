@@ -1,37 +1,27 @@
-//! Checks inline data, map rows and extents.
+//! Checks inline data and map rows.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-use types::{EXTENT_MAX, ExtentId, FILE_SIZE_MAX, Ino};
+use types::{EXTENT_MAX, FILE_SIZE_MAX, Ino};
 
+use super::extents::References;
+use super::files::{Inodes, Window};
 use super::tree::numbers;
-use super::{Check, Fault, Inodes};
-use crate::keys::{self, class, kind};
+use super::{Check, Fault};
+use crate::keys::{self, kind};
 use crate::limits::INLINE_MAX;
 use crate::query::FileKind;
-use crate::row::data::{Extent, Inline, Map, MapData, units};
+use crate::row::data::{Inline, Map, MapData, units};
 use crate::row::inode;
-
 use crate::rows::RowsError;
 
-/// The counted references to one extent: their number, their total length, and the highest offset that they reach.
-#[derive(Default)]
-pub(super) struct Named {
-    refs: u64,
-    live: u64,
-    end: u64,
-}
-
-impl Named {
-    pub(super) fn add(&mut self, offset: u32, len: u64) {
-        (self.refs, self.live) = (self.refs + 1, self.live.saturating_add(len));
-        self.end = self.end.max(len.saturating_add(offset.into()));
-    }
-}
-
 impl Check<'_> {
-    /// Checks the inline rows and the map rows. Returns the references to extents.
-    pub(super) fn data(&mut self, inodes: &mut Inodes) -> Result<BTreeMap<ExtentId, Named>, RowsError> {
-        self.each(kind::INLINE, |check, key, row: Inline| {
+    /// Checks the inline rows and the map rows, and counts their references to extents.
+    pub(super) fn data(
+        &mut self,
+        window: &Window,
+        inodes: &mut Inodes,
+        references: Option<&mut References>,
+    ) -> Result<(), RowsError> {
+        self.each_in(&window.keys(self.id, kind::INLINE), |check, key, row: Inline| {
             let Some(seen) = inodes.get_mut(&keys::last_u64(key)) else {
                 return check.problem(key, Fault::NoInode);
             };
@@ -47,13 +37,17 @@ impl Check<'_> {
                 self.problem(&keys::inode(self.id, Ino(*ino)), Fault::WrongFlag);
             }
         }
-        self.maps(inodes)
+        self.maps(window, inodes, references)
     }
 
-    fn maps(&mut self, inodes: &mut Inodes) -> Result<BTreeMap<ExtentId, Named>, RowsError> {
-        let mut named: BTreeMap<ExtentId, Named> = BTreeMap::new();
+    fn maps(
+        &mut self,
+        window: &Window,
+        inodes: &mut Inodes,
+        mut references: Option<&mut References>,
+    ) -> Result<(), RowsError> {
         let mut before = (0, 0);
-        self.each(kind::MAP, |check, key, row: Map| {
+        self.each_in(&window.keys(self.id, kind::MAP), |check, key, row: Map| {
             let (ino, start) = numbers(key);
             let Some(seen) = inodes.get_mut(&ino) else { return check.problem(key, Fault::NoInode) };
             let Some(end) = start.checked_add(row.len).filter(|end| row.len > 0 && *end <= FILE_SIZE_MAX)
@@ -79,42 +73,14 @@ impl Check<'_> {
                 if end > seen.inode.size && !cut && !seen.condemned {
                     check.problem(key, Fault::BehindEnd);
                 }
-                named.entry(id).or_default().add(offset, row.len);
+                if let Some(references) = &mut references {
+                    references.add(id, offset, row.len);
+                }
             }
             if row.generation > seen.inode.map_gen || seen.inode.kind != FileKind::File {
                 check.problem(key, Fault::WrongFlag);
             }
-        })?;
-        Ok(named)
-    }
-
-    /// Checks the extent rows against the counted references and the list of dead extents.
-    pub(super) fn extents(&mut self, mut named: BTreeMap<ExtentId, Named>) -> Result<(), RowsError> {
-        let mut dead = BTreeSet::new();
-        self.each(kind::EXTENT, |check, key, row: Extent| {
-            let Some(id) = keys::extent_of(key) else { return };
-            let counted = named.remove(&id).unwrap_or_default();
-            check.compare(key, "references", u64::from(row.refs), counted.refs);
-            check.compare(key, "live bytes", row.live, counted.live);
-            if counted.end > u64::from(row.plain_len) {
-                check.problem(key, Fault::NoExtent(id));
-            }
-            if row.refs == 0 {
-                dead.insert(id);
-            }
-        })?;
-        for id in named.into_keys() {
-            self.problem(&keys::extent(id), Fault::NoExtent(id));
-        }
-        self.each_under(keys::reclaim_class(self.id, class::DEAD_EXTENT), |check, key, _: AnyBody| {
-            if !keys::extent_of(key).is_some_and(|id| dead.remove(&id)) {
-                check.problem(key, Fault::ListedAlive);
-            }
-        })?;
-        for id in dead {
-            self.problem(&keys::extent(id), Fault::DeadUnlisted);
-        }
-        Ok(())
+        })
     }
 }
 

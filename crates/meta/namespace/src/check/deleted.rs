@@ -1,7 +1,5 @@
 //! Checks a deleted volume. Its rows are being removed, so only the accounting of space must be consistent.
 
-use alloc::collections::BTreeSet;
-
 use super::data::AnyBody;
 use super::{Check, Fault};
 use crate::keys::{self, class, kind};
@@ -33,26 +31,21 @@ impl Check<'_> {
         self.compare(&key, "used", volume.used, used);
         self.compare(&key, "inodes", volume.inodes, inodes);
 
-        let (mut dead, mut counted) = (BTreeSet::new(), 0);
+        let (mut counted, mut lost) = (0, None);
         self.each(kind::EXTENT, |check, key, row: Extent| {
             let has_counted = deletion.has_counted(key);
             counted += u64::from(has_counted);
-            if row.refs == 0 {
-                dead.extend(keys::extent_of(key));
-            } else if has_counted {
+            if row.refs > 0 && has_counted {
                 check.problem(key, Fault::WrongState);
             }
+            lost = lost.take().or(check.listed_if_dead(key, &row).err());
         })?;
         self.compare(&keys::deletion(self.id), "extents", deletion.extents, counted);
         self.each(kind::RECLAIM, |check, key, _: AnyBody| {
-            let mut is_dead = || keys::extent_of(key).is_some_and(|id| dead.remove(&id));
-            if key[keys::PREFIX] == class::DEAD_EXTENT && !is_dead() {
-                check.problem(key, Fault::ListedAlive);
+            if key[keys::PREFIX] == class::DEAD_EXTENT {
+                lost = lost.take().or(check.dead_if_listed(key).err());
             }
         })?;
-        for id in dead {
-            self.problem(&keys::extent(id), Fault::DeadUnlisted);
-        }
-        Ok(())
+        lost.map_or(Ok(()), Err)
     }
 }

@@ -4,18 +4,26 @@ use alloc::collections::BTreeSet;
 use types::SessionId;
 
 use super::data::AnyBody;
+use super::files::{Inodes, Window};
 use super::tree::numbers;
-use super::{Check, Fault, Inodes};
+use super::{Check, Fault};
 use crate::keys::{self, class, kind};
 use crate::row::reclaim::{DeadSession, Tail};
 use crate::row::session::{Pinned, Session, Slot, Writer};
 use crate::row::volume::Volume;
 use crate::rows::RowsError;
 
+/// The sessions that may own rows.
+pub(super) struct Sessions {
+    /// The open sessions, and the closed ones whose rows are still being reclaimed.
+    known: BTreeSet<SessionId>,
+    /// These and the staging session of a two-way volume, which has no row.
+    with_staging: BTreeSet<SessionId>,
+}
+
 impl Check<'_> {
-    /// Checks sessions, command slots, writer rows, pins, locks, and all reclaim rows except dead extents.
-    pub(super) fn holds(&mut self, volume: &Volume, inodes: &mut Inodes) -> Result<(), RowsError> {
-        // The open sessions, and the closed ones whose rows are still being reclaimed.
+    /// Checks sessions, command slots, locks, and that all reclaim rows can be decoded.
+    pub(super) fn sessions(&mut self, volume: &Volume) -> Result<Sessions, RowsError> {
         let mut sessions = BTreeSet::new();
         self.each(kind::SESSION, |check, key, row: Session| {
             let id = SessionId(keys::last_u64(key));
@@ -32,33 +40,12 @@ impl Check<'_> {
         self.each(kind::FENCED, |_, _, _: crate::FenceRecord| {})?;
         let mut lost = None;
         self.each(kind::RECLAIM, |check, key, _: AnyBody| {
-            let id = keys::last_u64(key);
-            match key[keys::PREFIX] {
-                class::INODE => match inodes.get_mut(&id) {
-                    Some(seen) if seen.inode.nlink == 0 => seen.condemned = true,
-                    _ => check.problem(key, Fault::HeldWithName),
-                },
-                class::TAIL => match (inodes.get_mut(&id), check.one::<Tail>(key)) {
-                    (Some(seen), Ok(Some(tail))) => {
-                        let top = seen.inode.map_gen;
-                        let sorted =
-                            tail.cuts.is_sorted_by(|a, b| a.from < b.from && a.generation < b.generation);
-                        if !sorted || tail.cuts.iter().any(|cut| cut.generation > top) {
-                            check.problem(key, Fault::WrongFlag);
-                        }
-                        seen.has_tail = true;
-                        seen.tail = tail;
-                    }
-                    (None, Ok(_)) => check.problem(key, Fault::NoInode),
-                    (_, Ok(None)) => {}
-                    (_, Err(error)) => lost = Some(error),
-                },
-                class::SESSION => match check.one::<DeadSession>(key) {
-                    Ok(_) if sessions.insert(SessionId(id)) => {}
+            if key[keys::PREFIX] == class::SESSION {
+                match check.one::<DeadSession>(key) {
+                    Ok(_) if sessions.insert(SessionId(keys::last_u64(key))) => {}
                     Ok(_) => check.problem(key, Fault::NoSession),
                     Err(error) => lost = Some(error),
-                },
-                _ => {}
+                }
             }
         })?;
         self.each(kind::SLOT, |check, key, _: Slot| {
@@ -66,8 +53,47 @@ impl Check<'_> {
                 check.problem(key, Fault::NoSession);
             }
         })?;
-        self.each(kind::WRITER, |check, key, row: Writer| {
-            if !sessions.contains(&row.session) {
+        lost.map_or(Ok(()), Err)?;
+        let known = sessions.clone();
+        sessions.extend(crate::two_way::is_two_way(self.rows, self.id)?.then_some(crate::two_way::STAGING));
+        self.locks(&sessions)?;
+        Ok(Sessions { known, with_staging: sessions })
+    }
+
+    /// Checks the reclaim rows, writer rows and pins of inodes.
+    pub(super) fn holds(
+        &mut self,
+        window: &Window,
+        sessions: &Sessions,
+        inodes: &mut Inodes,
+    ) -> Result<(), RowsError> {
+        let (id, mut lost) = (self.id, None);
+        let of_class = |class| window.keys_under(keys::reclaim_class(id, class));
+        self.reread(&of_class(class::INODE), |check, key, _: AnyBody| {
+            match inodes.get_mut(&keys::last_u64(key)) {
+                Some(seen) if seen.inode.nlink == 0 => seen.condemned = true,
+                _ => check.problem(key, Fault::HeldWithName),
+            }
+        })?;
+        self.reread(&of_class(class::TAIL), |check, key, _: AnyBody| {
+            match (inodes.get_mut(&keys::last_u64(key)), check.one::<Tail>(key)) {
+                (Some(seen), Ok(Some(tail))) => {
+                    let top = seen.inode.map_gen;
+                    let sorted =
+                        tail.cuts.is_sorted_by(|a, b| a.from < b.from && a.generation < b.generation);
+                    if !sorted || tail.cuts.iter().any(|cut| cut.generation > top) {
+                        check.problem(key, Fault::WrongFlag);
+                    }
+                    seen.has_tail = true;
+                    seen.tail = tail;
+                }
+                (None, Ok(_)) => check.problem(key, Fault::NoInode),
+                (_, Ok(None)) => {}
+                (_, Err(error)) => lost = Some(error),
+            }
+        })?;
+        self.each_in(&window.keys(id, kind::WRITER), |check, key, row: Writer| {
+            if !sessions.known.contains(&row.session) {
                 check.problem(key, Fault::NoSession);
             }
             match inodes.get(&keys::last_u64(key)) {
@@ -76,9 +102,8 @@ impl Check<'_> {
                 None => check.problem(key, Fault::NoInode),
             }
         })?;
-        sessions.extend(crate::two_way::is_two_way(self.rows, self.id)?.then_some(crate::two_way::STAGING));
-        self.each(kind::PINNED, |check, key, row: Pinned| {
-            if row.sessions.is_empty() || row.sessions.iter().any(|id| !sessions.contains(id)) {
+        self.each_in(&window.keys(id, kind::PINNED), |check, key, row: Pinned| {
+            if row.sessions.is_empty() || row.sessions.iter().any(|id| !sessions.with_staging.contains(id)) {
                 check.problem(key, Fault::NoSession);
             }
             match inodes.get_mut(&keys::last_u64(key)) {
@@ -86,7 +111,6 @@ impl Check<'_> {
                 _ => check.problem(key, Fault::HeldWithName),
             }
         })?;
-        lost.map_or(Ok(()), Err)?;
-        self.locks(&sessions)
+        lost.map_or(Ok(()), Err)
     }
 }

@@ -3,17 +3,18 @@
 use alloc::collections::BTreeSet;
 use types::{Dseq, Ino};
 
+use super::files::{Inodes, Window};
 use super::tree::numbers;
-use super::{Check, Fault, Inodes};
+use super::{Check, Fault};
 use crate::intent::{Intent, Marker};
 use crate::keys::{self, kind};
 use crate::rows::RowsError;
 
 impl Check<'_> {
     /// Checks each intent (`Z`) against its inode, and that exactly the files with intents have a marker row (`R`).
-    pub(super) fn intents(&mut self, inodes: &Inodes) -> Result<(), RowsError> {
+    pub(super) fn intents(&mut self, window: &Window, inodes: &Inodes) -> Result<(), RowsError> {
         let mut logged = BTreeSet::new();
-        self.each(kind::INTENT, |check, key, row: Intent| {
+        self.each_in(&window.keys(self.id, kind::INTENT), |check, key, row: Intent| {
             let (ino, last) = numbers(key);
             logged.insert(ino);
             let fault = match inodes.get(&ino).map(|seen| &seen.inode) {
@@ -29,7 +30,7 @@ impl Check<'_> {
             };
             check.problem(key, fault);
         })?;
-        self.each(kind::LOGGED, |check, key, _: Marker| {
+        self.each_in(&window.keys(self.id, kind::LOGGED), |check, key, _: Marker| {
             if !logged.remove(&keys::last_u64(key)) {
                 check.problem(key, Fault::BadIntent("marker belongs to a file without intents"));
             }

@@ -1,11 +1,11 @@
-//! Checks snapshots and clones: the catalog, old row versions, the change index, and the content of each snapshot.
+//! Checks snapshots and clones: the catalog, the content of each snapshot, and the extents that they share.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
-use types::ExtentId;
 
-use super::data::{AnyBody, Named};
+use super::data::AnyBody;
+use super::extents::References;
 use super::{Check, Fault};
 use crate::footprint;
 use crate::keys::{self, KeyReader, class, kind};
@@ -16,8 +16,8 @@ use crate::row::snapshot::{Lineage, Pruning, Snapshot};
 use crate::row::volume::AttributeBytes;
 use crate::rows::{Rows, RowsError};
 use crate::snapshots::answer::descendants;
-use crate::snapshots::keys::{entry, indexed, is_versioned, local, of_indexed, of_version, version};
-use crate::snapshots::layered::{Layered, TOMBSTONE};
+use crate::snapshots::keys::{entry, is_versioned, local};
+use crate::snapshots::layered::Layered;
 use crate::snapshots::{self, Retention, SnapshotId, Trashed, catalog};
 
 impl Check<'_> {
@@ -66,7 +66,7 @@ impl Check<'_> {
             self.compare(&snapshots::keys::snapshot(snapshot_id), "clones", snapshot.clones.into(), counted);
             let frozen = Frozen::new(Layered::at(rows, id, lineage, *number)?, snapshot_id, snapshot);
             let first = self.problems.len();
-            self.through(&frozen, |check| check.files(&snapshot.volume).map(drop))?;
+            self.through(&frozen, |check| check.files(&snapshot.volume, false).map(drop))?;
             for problem in &mut self.problems[first..] {
                 problem.row = format!("{} in snapshot {}", problem.row, snapshot.name.escape_ascii());
             }
@@ -74,70 +74,11 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Checks that each old row version belongs to a snapshot and is in the change index, and that the index has no
-    /// other entries.
-    fn history(&mut self, lineage: &Lineage, numbers: &[u64]) -> Result<(), RowsError> {
-        let (rows, id) = (self.rows, self.id);
-        let is_pruning = catalog::pruning(rows, id)?.is_some();
-        let is_indexed = |number: u64| lineage.oldest > 0 && number > lineage.oldest;
-        let mut expected = Vec::new();
-        let prefix = keys::prefix(id, kind::HISTORY);
-        rows.scan(&prefix, &keys::after(&prefix), false, &mut |key, value| {
-            match of_version(key).filter(|(local, _)| is_versioned(local) && value != TOMBSTONE) {
-                Some((local, died)) => {
-                    let born = row::born(value);
-                    if !is_pruning && !numbers.iter().any(|number| (born..died).contains(number)) {
-                        self.problem(key, Fault::UnseenVersion);
-                    }
-                    expected.extend(
-                        [born, died]
-                            .into_iter()
-                            .filter(|at| is_indexed(*at))
-                            .map(|at| indexed(id, local, at)),
-                    );
-                }
-                None => self.problem(key, Fault::UnknownKind),
-            }
-            true
-        })?;
-        for of_kind in snapshots::keys::VERSIONED {
-            rows.scan(
-                &keys::prefix(id, of_kind),
-                &keys::prefix(id, of_kind + 1),
-                false,
-                &mut |key, value| {
-                    if value != TOMBSTONE && is_indexed(row::born(value)) {
-                        expected.push(indexed(id, local(key), row::born(value)));
-                    }
-                    true
-                },
-            )?;
-        }
-        expected.sort_unstable();
-        expected.dedup();
-        let mut found = alloc::vec![false; expected.len()];
-        self.each(kind::INDEX, |check, key, _: row::Empty| {
-            match expected.binary_search_by(|one| one[..].cmp(key)) {
-                Ok(at) => found[at] = true,
-                Err(_) if is_pruning => {}
-                Err(_) => check.problem(key, Fault::StrayIndexEntry),
-            }
-        })?;
-        for (key, _) in expected.iter().zip(found).filter(|(_, found)| !found) {
-            let row = of_indexed(key).map(|(local, number)| version(id, &local, number));
-            self.problem(row.as_deref().unwrap_or(key), Fault::MissingIndexEntry);
-        }
-        Ok(())
-    }
-
     /// Counts the references to this volume's extents from all stored map rows, current and old, of the volume and its
     /// clones.
-    pub(super) fn shared_references(
-        &mut self,
-        lineage: Option<&Lineage>,
-    ) -> Result<BTreeMap<ExtentId, Named>, RowsError> {
+    pub(super) fn shared_references(&mut self, lineage: Option<&Lineage>) -> Result<References, RowsError> {
         let (rows, id) = (self.rows, self.id);
-        let (mut named, mut foreign) = (BTreeMap::<ExtentId, Named>::new(), BTreeMap::new());
+        let (mut references, mut foreign) = (self.no_references()?, BTreeMap::new());
         for volume in descendants(rows, id)?.into_iter().chain([id]) {
             for prefix in
                 [keys::prefix(volume, kind::MAP), keys::with(volume, kind::HISTORY, &[&[kind::MAP]])]
@@ -148,7 +89,7 @@ impl Check<'_> {
                         row::body(value)
                     {
                         if extent.volume == id {
-                            named.entry(extent).or_default().add(offset, len);
+                            references.add(extent, offset, len);
                         } else if volume == id {
                             foreign.entry(extent.volume).or_insert_with(|| (key.to_vec(), extent));
                         }
@@ -166,7 +107,7 @@ impl Check<'_> {
                 self.problem(&key, Fault::NoExtent(extent));
             }
         }
-        Ok(named)
+        Ok(references)
     }
 }
 

@@ -1,13 +1,14 @@
 //! Checks the quota accounts of users and groups.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use types::{Accounting, Ino};
+use types::Accounting;
 
-use super::{Check, Fault, Inodes};
+use super::{Check, Fault};
 use crate::keys;
-use crate::owners::{self, OwnerKind, rows};
+use crate::owners::{Owner, OwnerKind, rows};
 use crate::row::Empty;
 use crate::row::account::{Account, Usage};
+use crate::row::project::Use;
 use crate::row::volume::Volume;
 use crate::rows::RowsError;
 use crate::tx::NOTHING;
@@ -15,11 +16,12 @@ use crate::tx::NOTHING;
 impl Check<'_> {
     /// Checks that each account equals the sum of its counted inodes, and that the index lists exactly the owners with
     /// a quota.
-    pub(super) fn accounts(&mut self, volume: &Volume, inodes: &Inodes) -> Result<(), RowsError> {
-        let (accounting, mut sums, mut indexed) = (volume.accounting(), BTreeMap::new(), BTreeSet::new());
-        for (_, seen) in inodes.iter().filter(|(ino, _)| accounting.covers(Ino(**ino))) {
-            owners::tally(&mut sums, &seen.inode);
-        }
+    pub(super) fn accounts(
+        &mut self,
+        volume: &Volume,
+        mut sums: BTreeMap<Owner, Use>,
+    ) -> Result<(), RowsError> {
+        let (accounting, mut indexed) = (volume.accounting(), BTreeSet::new());
         self.each_under(rows::index(self.id), |_, key, _: Empty| indexed.extend(rows::owner_of_key(key)))?;
         if indexed.is_empty() == accounting.has_quotas() {
             self.problem(&keys::volume(self.id), Fault::WrongState);

@@ -5,17 +5,27 @@ use alloc::vec::Vec;
 use types::Ino;
 
 use super::data::AnyBody;
+use super::files::Seen;
+use super::scan::Keys;
+use super::table::Table;
 use super::tree::numbers;
-use super::{Check, Fault, Inodes};
+use super::{Check, Fault};
 use crate::keys::{self, class, kind};
 use crate::query::{FileKind, QuotaState};
 use crate::replication::quotas::Limits;
+use crate::row::inode::Inode;
 use crate::row::names::Dentry;
 use crate::row::project::{NONE, Project, Unvisited, Use};
 use crate::row::volume::Volume;
 use crate::rows::RowsError;
 
 type Projects = BTreeMap<Ino, Project>;
+
+/// The projects of a volume, with the usage that has been counted for them.
+pub(super) struct Quotas {
+    projects: Projects,
+    counted: BTreeMap<Ino, Use>,
+}
 
 /// A project and all projects that enclose it, innermost first. `None` if one of them is missing or they form a cycle.
 fn chain(projects: &Projects, label: Ino) -> Option<Vec<Ino>> {
@@ -41,34 +51,47 @@ fn is_stray(projects: &Projects, label: Ino, within: Ino, is_noted: bool) -> boo
 }
 
 impl Check<'_> {
-    /// Checks the project rows, the project labels of inodes, and the queue of the quota walk.
-    pub(super) fn projects(&mut self, volume: &Volume, inodes: &Inodes) -> Result<(), RowsError> {
+    /// Reads the project rows, and checks the queue of the quota walk and the project labels of inodes.
+    pub(super) fn quotas(&mut self, volume: &Volume) -> Result<Quotas, RowsError> {
         let mut projects = Projects::new();
         self.each(kind::PROJECT, |_, key, row: Project| {
             projects.insert(Ino(keys::last_u64(key)), row);
         })?;
         self.each(kind::SUSPENDED_QUOTA, |_, _, _: Limits| {})?;
-        let unvisited = self.unvisited(inodes)?;
-        let mut counted: BTreeMap<Ino, Use> = BTreeMap::new();
-        for (ino, seen) in inodes {
-            let label = seen.inode.project;
-            let Some(chain) = chain(&projects, label) else {
-                self.problem(&keys::inode(self.id, Ino(*ino)), Fault::NoProject(label));
-                continue;
-            };
-            for at in chain {
-                let sum = counted.entry(at).or_insert(Use { bytes: 0, inodes: 0 });
-                sum.bytes = sum.bytes.saturating_add(seen.allocated);
-                sum.inodes += 1;
-            }
+        let unvisited = self.unvisited()?;
+        // The volume must be marked as counting exactly while the walk has directories left.
+        if (volume.counting != NONE) == unvisited.is_empty() {
+            self.problem(&keys::volume(self.id), Fault::WrongState);
         }
-        for (at, project) in &projects {
+        if !projects.is_empty() {
+            self.labels(volume, &projects, &unvisited)?;
+        }
+        Ok(Quotas { projects, counted: BTreeMap::new() })
+    }
+
+    /// Counts the inode with this key toward its project, and those that enclose it.
+    pub(super) fn charge_projects(&mut self, quotas: &mut Quotas, key: &[u8], seen: &Seen) {
+        let label = seen.inode.project;
+        let Some(chain) = chain(&quotas.projects, label) else {
+            return self.problem(key, Fault::NoProject(label));
+        };
+        for at in chain {
+            let sum = quotas.counted.entry(at).or_insert(Use { bytes: 0, inodes: 0 });
+            sum.bytes = sum.bytes.saturating_add(seen.allocated);
+            sum.inodes += 1;
+        }
+    }
+
+    /// Checks the project rows, once all inodes are counted.
+    pub(super) fn project_totals(&mut self, volume: &Volume, quotas: &Quotas) -> Result<(), RowsError> {
+        let Quotas { projects, counted } = quotas;
+        for (at, project) in projects {
             let key = keys::of_inode(self.id, kind::PROJECT, *at);
             let sum = counted.get(at).copied().unwrap_or(Use { bytes: 0, inodes: 0 });
             self.compare(&key, "bytes", project.bytes, sum.bytes);
             self.compare(&key, "inodes", project.inodes, sum.inodes);
-            let dir = inodes.get(&at.0).filter(|seen| seen.inode.is_dir() && seen.inode.nlink > 0);
-            let labelled = dir.is_some_and(|seen| seen.inode.project == *at);
+            let dir = self.peek::<Inode>(&keys::inode(self.id, *at))?;
+            let labelled = dir.is_some_and(|dir| dir.is_dir() && dir.nlink > 0 && dir.project == *at);
             let right = match project.state {
                 QuotaState::Counting => labelled && volume.counting == *at,
                 QuotaState::Set => labelled && volume.counting != *at,
@@ -79,15 +102,11 @@ impl Check<'_> {
                 self.problem(&key, Fault::WrongState);
             }
         }
-        // The volume must be marked as counting exactly while the walk has directories left.
-        if (volume.counting != NONE) == unvisited.is_empty() {
-            self.problem(&keys::volume(self.id), Fault::WrongState);
-        }
-        if projects.is_empty() { Ok(()) } else { self.labels(volume, inodes, &projects, &unvisited) }
+        Ok(())
     }
 
     /// Checks and returns the directories that the quota walk has yet to visit.
-    fn unvisited(&mut self, inodes: &Inodes) -> Result<BTreeSet<u64>, RowsError> {
+    fn unvisited(&mut self) -> Result<BTreeSet<u64>, RowsError> {
         let mut unvisited = BTreeSet::new();
         let mut lost = None;
         self.each(kind::RECLAIM, |check, key, _: AnyBody| {
@@ -95,8 +114,10 @@ impl Check<'_> {
                 return;
             }
             let dir = keys::last_u64(key);
-            if inodes.get(&dir).is_some_and(|seen| !seen.inode.is_dir()) {
-                check.problem(key, Fault::WrongState);
+            match check.peek::<Inode>(&keys::inode(check.id, Ino(dir))) {
+                Ok(Some(inode)) if !inode.is_dir() => check.problem(key, Fault::WrongState),
+                Ok(_) => {}
+                Err(error) => lost = Some(error),
             }
             unvisited.insert(dir);
             if let Err(error) = check.one::<Unvisited>(key) {
@@ -110,7 +131,6 @@ impl Check<'_> {
     fn labels(
         &mut self,
         volume: &Volume,
-        inodes: &Inodes,
         projects: &Projects,
         unvisited: &BTreeSet<u64>,
     ) -> Result<(), RowsError> {
@@ -120,11 +140,14 @@ impl Check<'_> {
             Some(project) => (Some(volume.counting), project.outer),
             None => (None, NONE),
         };
+        let mut labels = Table::new();
+        self.reread(&Keys::under(keys::prefix(self.id, kind::INODE)), |_, key, inode: Inode| {
+            labels.push(keys::last_u64(key), inode.project);
+        })?;
         self.each(kind::DENTRY, |check, key, row: Dentry| {
-            let (Some(dir), Some(child)) = (inodes.get(&numbers(key).0), inodes.get(&row.ino.0)) else {
+            let (Some(&of_dir), Some(&label)) = (labels.get(numbers(key).0), labels.get(row.ino.0)) else {
                 return;
             };
-            let (label, of_dir) = (child.inode.project, dir.inode.project);
             let counts_for = match label == row.ino {
                 true => projects.get(&label).map_or(NONE, |project| project.outer),
                 false => label,

@@ -1,5 +1,8 @@
 //! Deletes or corrupts each row of a consistent volume in turn, and expects fsck to notice.
 
+mod heap;
+mod size;
+
 use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -20,7 +23,7 @@ fn problems(rows: &MemoryRows) -> Vec<super::Problem> {
 
 #[test]
 fn no_row_can_be_lost_unseen() {
-    let rows = varied();
+    let rows = varied_world().rows;
     assert_eq!(problems(&rows), []);
     // No other row depends on rows of these kinds, so their loss cannot be detected.
     let alone = [kind::CLOCK, kind::NODE, kind::RESTORED, kind::WRITER, kind::SLOT, kind::SESSION];
@@ -41,7 +44,7 @@ fn no_row_can_be_lost_unseen() {
 
 #[test]
 fn rows_that_cannot_be_read_are_named() {
-    let rows = varied();
+    let rows = varied_world().rows;
     for (key, value) in &rows.0 {
         let mut torn = rows.clone();
         torn.0.insert(key.clone(), value[..value.len() - 1].to_vec());
@@ -60,7 +63,7 @@ fn rows_that_cannot_be_read_are_named() {
 
 #[test]
 fn a_quota_in_a_state_that_it_cannot_have_is_seen() {
-    let rows = varied();
+    let rows = varied_world().rows;
     let mut states = 0;
     for (key, value) in rows.0.iter().filter(|(key, _)| key[5] == kind::PROJECT) {
         let project: Project = row::body(value).unwrap();
@@ -77,7 +80,7 @@ fn a_quota_in_a_state_that_it_cannot_have_is_seen() {
 
 #[test]
 fn a_bent_byte_of_any_row_stops_nothing() {
-    let rows = varied();
+    let rows = varied_world().rows;
     let mut kinds: BTreeMap<u8, usize> = BTreeMap::new();
     for (key, value) in &rows.0 {
         let of_kind = kinds.entry(key[5]).or_default();
@@ -99,7 +102,7 @@ fn a_bent_byte_of_any_row_stops_nothing() {
 
 #[test]
 fn progress_counts_every_row_of_the_volume() {
-    let rows = varied();
+    let rows = varied_world().rows;
     let mut read = 0;
     check(&rows, VolumeId(1), &mut |rows| read = rows).unwrap();
     let own = rows.0.keys().filter(|key| key[1..5] == [0, 0, 0, 1]).count() as u64;
@@ -107,7 +110,7 @@ fn progress_counts_every_row_of_the_volume() {
 }
 
 /// Builds a consistent volume with rows of many kinds.
-fn varied() -> MemoryRows {
+fn varied_world() -> World {
     let mut world = World::new();
     world.restored();
     let cred = Cred { uid: 0, gid: 0 };
@@ -149,5 +152,5 @@ fn varied() -> MemoryRows {
         let lock = Lock { owner, handle: 3, pid: 4, range: LockRange::whole(true) };
         world.run(Command::Lock { ino: big, lock, request: id, waits: true });
     }
-    world.rows
+    world
 }
