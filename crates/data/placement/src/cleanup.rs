@@ -78,13 +78,13 @@ pub(crate) struct Sorted {
 
 pub(crate) async fn sort(service: &dyn MetaService, listed: &[FragmentInfo]) -> Result<Sorted, SweepError> {
     let ids: BTreeSet<ExtentId> = listed.iter().map(|fragment| fragment.id.extent).collect();
-    let Answer::Garbage(garbage) =
-        service.read(Query::Garbage { ids: ids.iter().copied().collect() }).await?
-    else {
+    // Nearly all are alive, and it takes several lookups to prove that an extent is garbage.
+    let rows = copies::live_rows(service, ids.iter().copied()).await?;
+    let ids = ids.into_iter().filter(|id| !rows.contains_key(id)).collect();
+    let Answer::Garbage(garbage) = service.read(Query::Garbage { ids }).await? else {
         return Err(DriverError::Protocol.into());
     };
     let garbage: BTreeSet<ExtentId> = garbage.into_iter().collect();
-    let rows = copies::live_rows(service, ids.difference(&garbage).copied()).await?;
     Ok(Sorted {
         orphans: listed.iter().filter(|fragment| garbage.contains(&fragment.id.extent)).copied().collect(),
         live: listed
@@ -179,7 +179,8 @@ impl Cleanup<'_> {
             live.iter().filter(|(fragment, row)| is_home(fragment.id, row)).map(|(_, row)| row),
         );
         live.retain(|(fragment, row)| !is_home(fragment.id, row) || self.gathers(row.group));
-        if live.len() > COMPARED {
+        // A search makes no pauses, so a shorter step would only look up the rest of the page again.
+        if live.len() > COMPARED && !matches!(self.scope, Scope::Gather(_)) {
             live.truncate(COMPARED);
             last = live.last().map(|(fragment, _)| fragment.id);
         }

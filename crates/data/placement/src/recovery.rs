@@ -5,6 +5,7 @@ mod rehome;
 mod removal;
 mod restore;
 mod salvage;
+mod search;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,12 +42,15 @@ pub(crate) struct Recovery {
     removal: removal::State,
     relocator: Relocator,
     rest: Option<restore::Rest>,
+    /// What the last job `restore`, which has this ID, need not search again.
+    searched: (u64, search::Searched),
 }
 
 impl Recovery {
     pub(crate) fn new(driver: Arc<Driver>, stats: Arc<PlacementStats>) -> Recovery {
         let relocator = Relocator::new(Arc::clone(&driver), Arc::clone(&stats));
-        Recovery { driver, stats, failed: None, removal: removal::State::default(), relocator, rest: None }
+        let (removal, searched) = Default::default();
+        Recovery { driver, stats, failed: None, removal, relocator, rest: None, searched }
     }
 
     /// Does what is due. One part that fails does not hold up the others.

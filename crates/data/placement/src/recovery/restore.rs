@@ -14,7 +14,8 @@ use store::DiskId;
 use types::ByteSize;
 
 use super::rehome::fragments_at_home;
-use super::salvage::Search;
+use super::salvage::Salvage;
+use super::search::{Restoring, Search, Searched};
 use super::{Recovery, each_extent_in};
 use crate::cleanup::SweepError;
 use crate::driver::{BY_CLUSTER, Driver, DriverError, Progress};
@@ -98,7 +99,7 @@ impl Recovery {
             .is_some_and(|rest| self.driver.elapsed() < rest.until && rest.working == working(view))
     }
 
-    /// Searches all disks once, and makes the data that has moved readable again.
+    /// Searches what is left of all disks, and makes the data that has moved readable again.
     pub(super) async fn restore(&mut self, job: &Job) -> Result<(), SweepError> {
         let (view, began) = (self.driver.view(), self.driver.elapsed());
         if !view.disks.iter().any(|disk| disk.works) && !view.groups.is_empty() {
@@ -110,7 +111,12 @@ impl Recovery {
         let stranded =
             view.groups.iter().filter(|group| view.is_stranded(group)).map(|group| group.id).collect();
         let before = self.stats.counts().recovered_bytes;
-        let search = self.salvage().run(&stranded, Some(&self.relocator), &|| false).await?.search;
+        if self.searched.0 != job.id() {
+            self.searched = (job.id(), Searched::default());
+        }
+        let restoring = Restoring { relocator: &self.relocator, searched: &mut self.searched.1 };
+        let salvage = Salvage { driver: &self.driver, stats: &self.stats };
+        let search = salvage.run(&stranded, Some(restoring), &|| false).await?.search;
         let found = self.stats.counts().recovered_bytes - before;
         let now = self.driver.view();
         // An erasure code gets one slot back in each round, and is readable only with enough of them.

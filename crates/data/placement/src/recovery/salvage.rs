@@ -13,14 +13,13 @@ use store::{DiskId, FragmentStore};
 use types::GroupId;
 
 use super::each_extent_in;
-use super::rehome::{Unplaced, rehome};
-use crate::cleanup::{Cleanup, Scope, SweepError};
+use super::search::{Restoring, Search};
+use crate::cleanup::SweepError;
 use crate::copies;
 use crate::driver::Driver;
 use crate::plan::targets::{Purpose, Targets};
 use crate::presence::Successors;
 use crate::records::RESTORE_COMPLETE;
-use crate::relocate::Relocator;
 use crate::stats::PlacementStats;
 use crate::view::View;
 
@@ -33,14 +32,6 @@ pub(super) struct Salvaged {
     /// Groups for which there is no disk.
     pub(super) without_target: usize,
     pub(super) search: Search,
-}
-
-/// How far a search of the disks got.
-#[derive(Default, Debug)]
-pub(super) struct Search {
-    /// The disks that were searched completely.
-    pub(super) disks: BTreeSet<DiskId>,
-    pub(super) unplaced: Unplaced,
 }
 
 /// The disk that receives a group's copies.
@@ -57,15 +48,15 @@ pub(super) struct Salvage<'a> {
 }
 
 impl Salvage<'_> {
-    /// Salvages `groups`. With a `relocator`, the strays of all other groups are looked at too, and homeless ones get
+    /// Salvages `groups`. With `restoring`, the strays of all other groups are looked at too, and homeless ones get
     /// another group. `accepts_loss` is asked at the end.
     pub(super) async fn run(
         &self,
         groups: &BTreeSet<GroupId>,
-        relocator: Option<&Relocator>,
+        restoring: Option<Restoring<'_>>,
         accepts_loss: &(dyn Fn() -> bool + Sync),
     ) -> Result<Salvaged, SweepError> {
-        let search_all = relocator.is_some();
+        let search_all = restoring.is_some();
         if groups.is_empty() && !search_all {
             return Ok(Salvaged::default());
         }
@@ -83,7 +74,7 @@ impl Salvage<'_> {
         // Until all data was found after a restore, copies may lie in any group.
         let has_moved =
             search_all || self.driver.record(RESTORE_COMPLETE).unwrap_or(0) != self.driver.state().restored;
-        let search = self.gather(&view, &targets.keys().copied().collect(), has_moved, relocator).await?;
+        let search = self.gather(&view, &targets.keys().copied().collect(), has_moved, restoring).await?;
         let missing = self.count_missing(&targets).await?;
         let mut salvaged =
             Salvaged { without_target: groups.len() - targets.len(), search, ..Salvaged::default() };
@@ -130,70 +121,6 @@ impl Salvage<'_> {
             self.driver.try_change(command).await?;
         }
         Ok(())
-    }
-
-    /// Searches every disk that answers, retired ones too.
-    async fn gather(
-        &self,
-        view: &View,
-        groups: &BTreeSet<GroupId>,
-        everywhere: bool,
-        relocator: Option<&Relocator>,
-    ) -> Result<Search, SweepError> {
-        let mut search = Search::default();
-        for (disk, store) in self.driver.stores() {
-            let usage = self.driver.measure_disk(disk).await;
-            // Without its usage, the groups that were created after a backup are unknown.
-            let mut is_complete = usage.is_some();
-            let searched: Vec<GroupId> = match usage {
-                Some(usage) => {
-                    usage.keys().copied().filter(|group| everywhere || groups.contains(group)).collect()
-                }
-                None if everywhere => view.groups.iter().map(|group| group.id).collect(),
-                None => groups.iter().copied().collect(),
-            };
-            // A disk that is given up on purpose may well be one that cannot be read.
-            let is_optional = view
-                .find_disk(disk)
-                .is_some_and(|disk| view.disks[disk].is_failing() || !view.disks[disk].works);
-            for group in searched {
-                let cleanup = Cleanup {
-                    driver: self.driver,
-                    stats: self.stats,
-                    disk,
-                    group,
-                    scope: Scope::Gather(groups),
-                };
-                let mut after = None;
-                loop {
-                    let examined = match cleanup.step(after).await {
-                        Ok(examined) => examined,
-                        Err(SweepError::List(_) | SweepError::Read(_) | SweepError::Delete(_))
-                            if is_optional =>
-                        {
-                            is_complete = false;
-                            break;
-                        }
-                        Err(error) => return Err(error),
-                    };
-                    // A step skips a disk that has left or failed.
-                    let now = self.driver.presence().store(disk);
-                    is_complete &= now.is_some_and(|now| Arc::ptr_eq(&now, &store) && !now.has_failed());
-                    if let Some(relocator) = relocator {
-                        for stray in examined.homeless {
-                            rehome(self.driver, relocator, stray, &mut search.unplaced).await?;
-                        }
-                    }
-                    tokio::task::yield_now().await;
-                    after = examined.last;
-                    if after.is_none() {
-                        break;
-                    }
-                }
-            }
-            search.disks.extend(is_complete.then_some(disk));
-        }
-        Ok(search)
     }
 
     /// For each group, the live extents that its target and the bucket lack, and their bytes.

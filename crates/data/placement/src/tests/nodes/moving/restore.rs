@@ -11,6 +11,8 @@ use super::full::{COPY, DISK, says};
 use super::{LEN, MINUTE, Mount, Nodes, SECOND, id};
 use crate::copies;
 use crate::records::uuid;
+use crate::recovery::Recovery;
+use crate::stats::{Counts, PlacementStats};
 use crate::tests::put;
 
 impl Nodes {
@@ -54,6 +56,15 @@ impl Nodes {
                 let (put, data) = put(id, Epoch(1), &[1; 100]);
                 disk.put(put, data).await.expect("stored");
             }
+        }
+    }
+
+    /// Runs only the task that searches, once per second.
+    async fn search(&self, recovery: &mut Recovery, seconds: u32) {
+        for _ in 0..seconds {
+            self.driver.measure().await;
+            self.pass(SECOND).await;
+            recovery.step().await.expect("a step");
         }
     }
 
@@ -132,6 +143,46 @@ async fn the_search_waits_for_a_disk_only_while_that_may_hold_missing_data() {
         if returns {
             nodes.assert_complete(&mount, &rows).await;
         }
+    }
+}
+
+#[tokio::test]
+async fn a_waiting_search_examines_no_fragment_twice() {
+    for files in [10, 100] {
+        let (mut nodes, mount, rows) = Nodes::with_files(2, &[10, 20], files).await;
+        nodes.add(30, DISK).await;
+        nodes.move_unrecorded(&rows[..1], &[30], 1).await;
+        nodes.driver.left(id(30));
+        nodes.mark_restored();
+        let stats = Arc::<PlacementStats>::default();
+        let mut recovery = Recovery::new(Arc::clone(&nodes.driver), Arc::clone(&stats));
+        nodes.search(&mut recovery, 30).await;
+        let job = nodes.latest(JobKind::Restore);
+        assert!(says(&job, JobState::Running, "is unavailable and may hold 1 extent"), "{job:?}");
+        let copies = 2 * (files as u64 - 1);
+        assert_eq!(stats.counts().listed, copies);
+
+        nodes.arrive(30).await;
+        nodes.search(&mut recovery, 3).await;
+        assert_eq!(nodes.latest(JobKind::Restore).state, JobState::Done);
+        assert_eq!(stats.counts().listed, copies + 1, "only the disk that has returned");
+        nodes.assert_complete(&mount, &rows).await;
+    }
+}
+
+#[tokio::test]
+async fn each_stray_is_looked_up_once() {
+    for files in [10, 100] {
+        let (mut nodes, _mount, rows) = Nodes::with_files(1, &[10], files).await;
+        nodes.add(20, 1 << 30).await;
+        nodes.move_unrecorded(&rows, &[20], 1).await;
+        nodes.mark_restored();
+        let stats = Arc::<PlacementStats>::default();
+        let mut recovery = Recovery::new(Arc::clone(&nodes.driver), Arc::clone(&stats));
+        nodes.search(&mut recovery, 3).await;
+        assert_eq!(nodes.latest(JobKind::Restore).state, JobState::Done);
+        let Counts { listed, recovered_bytes, .. } = stats.counts();
+        assert_eq!((listed, recovered_bytes), (files as u64, (files * LEN) as u64));
     }
 }
 
