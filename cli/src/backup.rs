@@ -19,7 +19,7 @@ use daemon::admin_client::is_served;
 use daemon::data_dir::{DataDir, admin_socket, sync_dir};
 use daemon::routes;
 use daemon::runtime::on_this_thread;
-use metadata::{Backup, Head, Offline, ReadError, Reader, Totals, last_backup};
+use metadata::{Backup, Head, Headroom, Offline, ReadError, Reader, Totals, last_backup};
 use recovery::backup_file::{STANDARD_STREAM, verify};
 use status::Report;
 use status::api::BackupFile;
@@ -138,7 +138,14 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
     if let Source::Served(server @ Server::Local(_), _) = &source {
         target.not_within(&runtime.block_on(server.report())?)?;
     }
-    target.write(|out| source.read(&runtime, |part| out.write_all(part)).map(drop))?;
+    let headroom = args.server.data().map(|data| target.headroom(data)).transpose()?;
+    target.write(|out| {
+        let take = |part: &[u8]| {
+            headroom.iter().try_for_each(|headroom| headroom.check(part.len()))?;
+            out.write_all(part)
+        };
+        source.read(&runtime, take).map(drop)
+    })?;
     let replaced = File::open(&target.file).ok().and_then(|file| Some(*Reader::open(file).ok()?.head()));
     let (head, totals) = target.finish()?;
     let protected = source.protect(&runtime, &head, &target.file, args.protect_days);
@@ -269,6 +276,13 @@ impl Target {
             ),
             None => Ok(()),
         }
+    }
+
+    /// The space that the backup must leave to the metadata in `data`.
+    fn headroom(&self, data: &Path) -> anyhow::Result<Headroom> {
+        let dir = self.file.parent().context("the backup path has no parent directory")?;
+        Headroom::for_manual_backup(data, dir)
+            .with_context(|| format!("cannot get the free space of {}", dir.display()))
     }
 
     /// Writes the backup under the temporary name and syncs it.

@@ -1,6 +1,8 @@
 //! Backups: all rows of one moment in one file.
 
+mod columns;
 mod format;
+pub(crate) mod headroom;
 mod merge;
 mod read;
 #[cfg(test)]
@@ -10,13 +12,15 @@ mod write;
 use std::io;
 
 use namespace::{NAMESPACE_TABLE, Rows, RowsError};
-use types::Nanos;
+use types::{Feature, Nanos};
 
 pub use format::Head;
+pub use headroom::Headroom;
 pub use read::{ReadError, Reader, Row};
 pub use write::{BackupError, Totals};
 
 use crate::offline::Offline;
+use format::Encoding;
 use write::Writer;
 
 /// Called with each row, until it returns `false`.
@@ -28,10 +32,15 @@ type Visit = Box<dyn FnOnce(Each<'_>) -> Result<(), RowsError> + Send>;
 /// The rows of one moment, to be written into a backup.
 pub struct Backup {
     head: Head,
+    encoding: Encoding,
     visit: Visit,
 }
 
 impl Backup {
+    fn new(head: Head, visit: Visit) -> Backup {
+        Backup { head, encoding: Encoding::Plain, visit }
+    }
+
     /// Of rows that are frozen.
     pub(crate) fn of_frozen(head: Head, rows: meta_raft::FrozenRows) -> Backup {
         let visit = |each: Each<'_>| {
@@ -43,17 +52,17 @@ impl Backup {
             }
             Ok(())
         };
-        Backup { head, visit: Box::new(visit) }
+        Backup::new(head, Box::new(visit))
     }
 
     /// Of the frozen rows of all partitions, by number. It is the backup of a cluster with one partition.
     pub(crate) fn of_partitions(head: Head, partitions: Vec<meta_raft::FrozenRows>) -> Backup {
-        Backup { head, visit: Box::new(|each| merge::visit(partitions, each)) }
+        Backup::new(head, Box::new(|each| merge::visit(partitions, each)))
     }
 
     /// The same for a recovery point, which keeps the partitions' cluster rows apart: see [`namespace::key_in_point`].
     pub(crate) fn of_point(head: Head, partitions: Vec<meta_raft::FrozenRows>) -> Backup {
-        Backup { head, visit: Box::new(|each| merge::visit_apart(partitions, each)) }
+        Backup::new(head, Box::new(|each| merge::visit_apart(partitions, each)))
     }
 
     /// Of a service that does not run, as its next start would find it; `None` if it never held anything.
@@ -62,13 +71,21 @@ impl Backup {
         // If the row is unreadable, writing the backup fails on it too.
         let level = namespace::feature_level(&offline).unwrap_or(namespace::FEATURE_LEVEL);
         let visit = move |each: Each<'_>| offline.scan(&FIRST, &END, false, each);
-        Some(Backup { head: Head { cluster, position, made, level }, visit: Box::new(visit) })
+        Some(Backup::new(Head { cluster, position, made, level }, Box::new(visit)))
     }
 
     /// A backup without rows.
     #[cfg(test)]
     pub(crate) fn empty(head: Head) -> Backup {
-        Backup { head, visit: Box::new(|_| Ok(())) }
+        Backup::new(head, Box::new(|_| Ok(())))
+    }
+
+    /// Has the rows compressed, unless a release that could not read them may still restore this backup.
+    pub(crate) fn compressed(self) -> Backup {
+        match Feature::CompressedBackups.is_in(self.head.level) {
+            true => Backup { encoding: Encoding::Compressed, ..self },
+            false => self,
+        }
     }
 
     /// What it will be a backup of.
@@ -79,7 +96,7 @@ impl Backup {
     /// Gives the backup's bytes to `out`, at most about 1 MiB at a time. Blocks on the disk and as long as `out` does;
     /// holds one chunk in memory. The service goes on meanwhile.
     pub fn write(self, out: &mut dyn FnMut(Vec<u8>) -> io::Result<()>) -> Result<Totals, BackupError> {
-        let mut writer = Writer::begin(&self.head, out)?;
+        let mut writer = Writer::begin(&self.head, self.encoding, out)?;
         let mut failed = None;
         (self.visit)(&mut |key, value| {
             failed = writer.row(key, value).err();

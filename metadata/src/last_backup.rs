@@ -15,7 +15,7 @@ const NOTE: &str = "last-backup.json";
 /// The last backup that was made.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LastBackup {
-    /// When, in seconds since 1970.
+    /// When it was made, or last found to be current, in seconds since 1970.
     pub made: i64,
     /// The last entry of the log that is in it.
     pub entry: u64,

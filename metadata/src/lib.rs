@@ -23,7 +23,7 @@
 //! | `disk` | a slow or hung disk: its latency, and the end of a leadership because of it |
 //! | `backup`, `restore`, `recover` | backups, restores, and recovery from the loss of a quorum |
 //! | `last_backup` | the record of the last backup |
-//! | `scheduled` | scheduled backups: when they are due, and which are kept |
+//! | `scheduled` | scheduled backups: when they are due or needless, and which are kept |
 //! | `protection` | which backups are protected from compaction and deduplication, and the limit on the space that they hold |
 //! | `owner` | which kind of process a data directory belongs to |
 //! | `tuning` | options that tests override |
@@ -59,7 +59,7 @@ mod stats;
 mod stretch;
 mod tuning;
 
-pub use backup::{Backup, BackupError, Head, ReadError, Reader, Row, Totals};
+pub use backup::{Backup, BackupError, Head, Headroom, ReadError, Reader, Row, Totals};
 pub use fencing::{FenceError, Fencing, SILENT};
 pub use folder::{CreateError, OpenError, Options};
 pub use map::{Used, UsedKind};

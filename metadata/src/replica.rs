@@ -179,6 +179,17 @@ impl Replica {
         self.0.partition.stats().applied.map_or(0, |position| position.index)
     }
 
+    /// The index of the last entry whose changes are in its rows.
+    pub(crate) fn visible(&self) -> u64 {
+        self.0.rows.applied().position.map_or(0, |position| position.index)
+    }
+
+    /// The index of the last entry that may have [outdated backups](namespace::outdates_backups).
+    pub(crate) fn last_change(&self) -> u64 {
+        let installed = self.installed().map_or(0, |position| position.index);
+        self.0.last_change.load(Ordering::Relaxed).max(installed)
+    }
+
     /// The position of the last snapshot that has replaced its rows.
     pub(crate) fn installed(&self) -> Option<Position> {
         self.0.rows.installed()

@@ -32,6 +32,8 @@ pub(crate) struct Running {
     pub(crate) partition: Partition<LsmRows>,
     pub(crate) rows: Arc<LsmRows>,
     changed_keys: Arc<ChangedKeys>,
+    /// No later log entry than this one has [outdated backups](namespace::outdates_backups).
+    pub(crate) last_change: Arc<AtomicU64>,
     pub(crate) watch: Arc<Watch>,
     pub(crate) disks: Arc<Disks>,
     pub(crate) watchdog: Watchdog,
@@ -115,7 +117,14 @@ impl Running {
         let next = rows.applied().position.map_or(0, |last| last.index + 1);
         let changed_keys = Arc::new(ChangedKeys::open(&folder.path, &rows.view(), next));
         let (guard, recorded, synced) = (watch.clone(), changed_keys.clone(), changed_keys.clone());
-        rows.record_with(Box::new(move |index, batch| recorded.record(index, batch)));
+        let last_change = Arc::new(AtomicU64::new(next.saturating_sub(1)));
+        let noted = last_change.clone();
+        rows.record_with(Box::new(move |index, batch| {
+            recorded.record(index, batch);
+            if batch.iter().any(|(key, _)| namespace::outdates_backups(key)) {
+                noted.store(index, Ordering::Relaxed);
+            }
+        }));
         rows.before_sync(Box::new(move || {
             synced.sync();
             guard.make_room()
@@ -231,6 +240,7 @@ impl Running {
             partition,
             rows: kept,
             changed_keys,
+            last_change,
             latency: Arc::default(),
             intent_bytes: AtomicU64::new(0),
             other_trash: AtomicU64::new(0),

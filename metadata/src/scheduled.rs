@@ -2,13 +2,14 @@
 //!
 //! Every replica backs up its own rows, so a change of leader does not affect the schedule, and the backups survive as
 //! long as one directory does. The newest file in the directory tells when the next backup is due, so a restart does not
-//! affect it either.
+//! affect it either. A backup that would have the same files as the last one is skipped.
 
 mod directory;
 mod download;
 mod leader;
 #[cfg(test)]
 mod tests;
+mod unchanged;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -22,6 +23,9 @@ use types::Nanos;
 
 use self::directory::Directory;
 pub(crate) use self::leader::Leader;
+pub(crate) use self::unchanged::Positions;
+use self::unchanged::Written;
+use crate::last_backup::LastBackup;
 use crate::{Backup, Filesystem, Replica, last_backup};
 
 /// How often a replica that cannot back up yet looks again.
@@ -106,13 +110,14 @@ impl ScheduledBackups {
     async fn run(self, directory: Arc<Directory>, leader: Leader, replica: Weak<Replica>) {
         // The backups that are gone, until the leader knows it.
         let mut deleted = Vec::new();
+        let mut last = None;
         while let Some(replica) = replica.upgrade() {
             if !is_current(&replica) {
                 drop(replica);
                 tokio::time::sleep(POLL).await;
                 continue;
             }
-            let done = self.back_up_if_due(&directory, &leader, &replica, &mut deleted).await;
+            let done = self.back_up_if_due(&directory, &leader, &replica, &mut last, &mut deleted).await;
             self.note(done.as_ref().err().map(|error| format!("{error:#}")));
             let mut pause = done.unwrap_or(RETRY).min(directory.schedule.interval).min(RENEWAL);
             if let Err(error) = renew(&directory, &leader, &replica, &mut deleted).await {
@@ -133,6 +138,7 @@ impl ScheduledBackups {
         directory: &Arc<Directory>,
         leader: &Leader,
         replica: &Arc<Replica>,
+        last: &mut Option<Written>,
         deleted: &mut Vec<u64>,
     ) -> anyhow::Result<Duration> {
         let now = SystemClock::new().now();
@@ -140,11 +146,20 @@ impl ScheduledBackups {
             return Ok(wait);
         }
         let mut files = in_directory(directory, move |directory| directory.backups(now)).await?;
+        if let Some(((head, file), last)) = files.first().zip(last.as_ref())
+            && *head == last.head
+            && last.is_current(replica, now)
+        {
+            // The age in the status is how much a restore could lose.
+            let note = LastBackup { made: now.secs(), entry: head.position.index, file: file.clone() };
+            in_directory(directory, move |directory| last_backup::store(&directory.data, &note)).await?;
+            return Ok(directory.schedule.interval);
+        }
         let (taken, is_protectable) = (crate::backup::taken_at(now), leader::has_protection(replica));
         // A backup without protection is far better than none.
         let protected = if is_protectable { leader.begin(replica, taken).await } else { Ok(()) };
         let written = async {
-            let source = Arc::clone(replica);
+            let (source, positions) = (Arc::clone(replica), Positions::of(replica));
             let backup =
                 in_directory(directory, move |directory| Ok(source.backup(directory.cluster, now)?)).await?;
             let file = [(*backup.head(), directory.path_of(backup.head()))];
@@ -153,7 +168,8 @@ impl ScheduledBackups {
                 // Before the long write: until now, all rewritten data is held. If this fails, `renew` repeats it.
                 let _ = leader.report(replica, &file, Vec::new()).await;
             }
-            in_directory(directory, move |directory| write(directory, backup)).await
+            in_directory(directory, move |directory| write(directory, backup)).await?;
+            anyhow::Ok(Written { head: file[0].0, positions })
         };
         let written = written.await;
         // Even a failed request may have begun a protection, which would not cover these rows.
@@ -167,7 +183,7 @@ impl ScheduledBackups {
         self.failures.lock().unprotected = unprotected;
         let gone = in_directory(directory, move |_| Ok(directory::gone(files))).await;
         deleted.extend(gone.unwrap_or_default());
-        written?;
+        *last = Some(written?);
         Ok(directory.schedule.interval)
     }
 

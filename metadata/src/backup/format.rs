@@ -8,8 +8,11 @@ use crate::Position;
 /// The version of a backup at feature level 0.
 const WITHOUT_LEVEL: u32 = 1;
 
-/// The newest version that this program reads: with a feature level above 0. Release 0.1 refuses it.
-pub(super) const VERSION: u32 = 2;
+/// The version of a backup at a feature level above 0. Release 0.1 refuses it.
+const WITH_LEVEL: u32 = 2;
+
+/// The newest version that this program reads, whose chunks are compressed.
+pub(super) const VERSION: u32 = 3;
 
 pub(super) const MAGIC: &[u8; 8] = b"HFMBKP01";
 pub(super) const CHUNK: &[u8; 4] = b"HFMC";
@@ -30,6 +33,9 @@ pub(super) const ROW_HEAD_BYTES: usize = 6;
 /// Bytes of rows that a chunk has at most: more is damage, so that a reader's memory is bounded.
 pub(super) const CHUNK_MAX: usize = 1 << 20;
 
+/// Bytes that the compressed rows of a chunk have at most. Zstandard adds a little to data that it cannot compress.
+pub(super) const COMPRESSED_MAX: usize = CHUNK_MAX + CHUNK_MAX / 128;
+
 /// What a backup is of.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Head {
@@ -41,6 +47,13 @@ pub struct Head {
     pub made: Nanos,
     /// The feature level that a program must support to restore it.
     pub level: u32,
+}
+
+/// How the chunks of a backup store their rows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Encoding {
+    Plain,
+    Compressed,
 }
 
 /// Why a head is not one.
@@ -59,11 +72,20 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(std::array::from_fn(|i| bytes[at + i]))
 }
 
+/// The lengths of key and value in the head of a row.
+pub(super) fn row_lengths(head: &[u8]) -> (usize, usize) {
+    (u16::from_le_bytes([head[0], head[1]]).into(), u32_at(head, 2) as usize)
+}
+
 impl Head {
-    pub(super) fn encode(&self) -> [u8; HEAD_BYTES] {
+    pub(super) fn encode(&self, encoding: Encoding) -> [u8; HEAD_BYTES] {
         let mut bytes = [0; HEAD_BYTES];
         bytes[..8].copy_from_slice(MAGIC);
-        let version = if self.level == 0 { WITHOUT_LEVEL } else { VERSION };
+        let version = match encoding {
+            Encoding::Plain if self.level == 0 => WITHOUT_LEVEL,
+            Encoding::Plain => WITH_LEVEL,
+            Encoding::Compressed => VERSION,
+        };
         bytes[8..12].copy_from_slice(&version.to_le_bytes());
         bytes[16..32].copy_from_slice(&self.cluster);
         bytes[32..40].copy_from_slice(&self.position.term.to_le_bytes());
@@ -75,7 +97,7 @@ impl Head {
         bytes
     }
 
-    pub(super) fn decode(bytes: &[u8; HEAD_BYTES]) -> Result<Head, HeadError> {
+    pub(super) fn decode(bytes: &[u8; HEAD_BYTES]) -> Result<(Head, Encoding), HeadError> {
         if !bytes.starts_with(MAGIC) {
             return Err(HeadError::Foreign);
         }
@@ -84,24 +106,26 @@ impl Head {
         if crc32c(&unsealed) != u32_at(bytes, 12) {
             return Err(HeadError::Damaged);
         }
-        let reserved = match u32_at(bytes, 8) {
-            WITHOUT_LEVEL => 56,
-            VERSION => 60,
+        let (reserved, encoding) = match u32_at(bytes, 8) {
+            WITHOUT_LEVEL => (56, Encoding::Plain),
+            WITH_LEVEL => (60, Encoding::Plain),
+            VERSION => (60, Encoding::Compressed),
             version => return Err(HeadError::Newer(version)),
         };
         if bytes[reserved..].iter().any(|byte| *byte != 0) {
             return Err(HeadError::Damaged);
         }
-        Ok(Head {
+        let head = Head {
             cluster: std::array::from_fn(|i| bytes[16 + i]),
             position: Position { term: u64_at(bytes, 32), index: u64_at(bytes, 40) },
             made: Nanos(u64_at(bytes, 48) as i64),
             level: u32_at(bytes, 56),
-        })
+        };
+        Ok((head, encoding))
     }
 }
 
-/// The head of a chunk whose rows are `rows` in number and `body`.
+/// The head of a chunk with this many rows, which are stored as `body`.
 pub(super) fn chunk_head(number: u64, rows: u32, body: &[u8]) -> [u8; CHUNK_HEAD_BYTES] {
     let mut head = [0; CHUNK_HEAD_BYTES];
     head[..4].copy_from_slice(CHUNK);

@@ -6,9 +6,10 @@ use checksum::crc32c;
 use namespace::FEATURE_LEVEL;
 use xxhash_rust::xxh3::Xxh3;
 
+use super::columns;
 use super::format::{
-    CHUNK, CHUNK_HEAD_BYTES, CHUNK_MAX, END, END_BYTES, HEAD_BYTES, Head, HeadError, ROW_HEAD_BYTES, VERSION,
-    chunk_crc, u32_at, u64_at,
+    CHUNK, CHUNK_HEAD_BYTES, CHUNK_MAX, COMPRESSED_MAX, END, END_BYTES, Encoding, HEAD_BYTES, Head,
+    HeadError, ROW_HEAD_BYTES, VERSION, chunk_crc, row_lengths, u32_at, u64_at,
 };
 use super::write::Totals;
 
@@ -62,6 +63,7 @@ pub type Row = (Vec<u8>, Vec<u8>);
 pub struct Reader<R> {
     from: R,
     head: Head,
+    encoding: Encoding,
     sum: Xxh3,
     at: u64,
     chunks: u64,
@@ -81,7 +83,7 @@ impl<R: Read> Reader<R> {
         if got < HEAD_BYTES {
             return Err(ReadError::Short { at: got as u64 });
         }
-        let head = Head::decode(&bytes).map_err(|error| match error {
+        let (head, encoding) = Head::decode(&bytes).map_err(|error| match error {
             HeadError::Foreign => ReadError::Foreign,
             HeadError::Damaged => ReadError::Damaged { at: 0, what: "header checksum mismatch" },
             HeadError::Newer(version) => ReadError::Newer { version },
@@ -92,7 +94,7 @@ impl<R: Read> Reader<R> {
         let mut sum = Xxh3::new();
         sum.update(&bytes);
         let at = HEAD_BYTES as u64;
-        Ok(Reader { from, head, sum, at, chunks: 0, rows: 0, last_key: Vec::new(), ended: false })
+        Ok(Reader { from, head, encoding, sum, at, chunks: 0, rows: 0, last_key: Vec::new(), ended: false })
     }
 
     /// What it is a backup of.
@@ -119,7 +121,8 @@ impl<R: Read> Reader<R> {
             return Ok(None);
         }
         let len = u32_at(&head, 20) as usize;
-        if !head.starts_with(CHUNK) || len > CHUNK_MAX {
+        let len_max = if self.encoding == Encoding::Compressed { COMPRESSED_MAX } else { CHUNK_MAX };
+        if !head.starts_with(CHUNK) || len > len_max {
             return Err(damaged("invalid chunk header"));
         }
         let mut body = vec![0; len];
@@ -130,7 +133,11 @@ impl<R: Read> Reader<R> {
         if u64_at(&head, 8) != self.chunks {
             return Err(damaged("the chunk is out of sequence"));
         }
-        let rows = rows(&body).filter(|rows| rows.len() == u32_at(&head, 16) as usize);
+        let count = u32_at(&head, 16) as usize;
+        if self.encoding == Encoding::Compressed {
+            body = columns::decompress(&body, count).ok_or(damaged("the rows cannot be decompressed"))?;
+        }
+        let rows = rows(&body).filter(|rows| rows.len() == count);
         let rows = rows.ok_or(damaged("the rows do not match the chunk header"))?;
         for (key, _) in &rows {
             if *key <= self.last_key {
@@ -192,8 +199,9 @@ fn rows(mut body: &[u8]) -> Option<Vec<Row>> {
     let mut rows = Vec::new();
     while !body.is_empty() {
         let (head, rest) = body.split_at_checked(ROW_HEAD_BYTES)?;
-        let (key, rest) = rest.split_at_checked(usize::from(u16::from_le_bytes([head[0], head[1]])))?;
-        let (value, rest) = rest.split_at_checked(u32_at(head, 2) as usize)?;
+        let (key_len, value_len) = row_lengths(head);
+        let (key, rest) = rest.split_at_checked(key_len)?;
+        let (value, rest) = rest.split_at_checked(value_len)?;
         rows.push((key.to_vec(), value.to_vec()));
         body = rest;
     }

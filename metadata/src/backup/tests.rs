@@ -1,6 +1,6 @@
 use types::Nanos;
 
-use super::format::{END_BYTES, HEAD_BYTES};
+use super::format::{END_BYTES, Encoding, HEAD_BYTES};
 use super::write::Writer;
 use super::{Head, ReadError, Reader, Row, Totals};
 use crate::Position;
@@ -9,13 +9,19 @@ fn head() -> Head {
     Head { cluster: [9; 16], position: Position { term: 3, index: 77 }, made: Nanos(1_234_567_890), level: 0 }
 }
 
+const ENCODINGS: [Encoding; 2] = [Encoding::Plain, Encoding::Compressed];
+
 fn written(rows: &[Row]) -> (Vec<u8>, Totals) {
+    written_as(rows, Encoding::Plain)
+}
+
+fn written_as(rows: &[Row], encoding: Encoding) -> (Vec<u8>, Totals) {
     let mut bytes = Vec::new();
     let mut out = |chunk: Vec<u8>| {
         bytes.extend(chunk);
         Ok(())
     };
-    let mut writer = Writer::begin(&head(), &mut out).unwrap();
+    let mut writer = Writer::begin(&head(), encoding, &mut out).unwrap();
     for (key, value) in rows {
         writer.row(key, value).unwrap();
     }
@@ -39,10 +45,10 @@ fn row(n: u32, len: usize) -> Row {
 
 #[test]
 fn what_is_written_is_read() {
-    for count in [0, 1, 2, 1000] {
+    for (count, encoding) in [0, 1, 2, 1000].into_iter().flat_map(|count| ENCODINGS.map(|one| (count, one))) {
         // The larger ones fill a chunk alone.
         let rows: Vec<Row> = (0..count).map(|n| row(n, if n % 100 == 7 { 300_000 } else { 900 })).collect();
-        let (bytes, totals) = written(&rows);
+        let (bytes, totals) = written_as(&rows, encoding);
         assert_eq!(totals, Totals { rows: u64::from(count), bytes: bytes.len() as u64 });
         let (found, read, seen) = read(&bytes).unwrap();
         assert_eq!((found, seen), (head(), totals));
@@ -64,7 +70,10 @@ fn the_bytes_are_the_documented_ones() {
 #[test]
 fn every_flipped_bit_and_every_cut_is_noticed() {
     let rows: Vec<Row> = (0..3).map(|n| row(n, 20)).collect();
-    let (bytes, _) = written(&rows);
+    ENCODINGS.into_iter().for_each(|encoding| assert_damage_is_noticed(written_as(&rows, encoding).0));
+}
+
+fn assert_damage_is_noticed(bytes: Vec<u8>) {
     for at in 0..bytes.len() * 8 {
         let mut rotten = bytes.clone();
         rotten[at / 8] ^= 1 << (at % 8);
@@ -98,11 +107,11 @@ fn parts_that_are_missing_or_swapped_are_noticed_though_each_is_whole() {
 #[test]
 fn a_newer_format_and_a_foreign_file_are_told_apart() {
     let (mut bytes, _) = written(&[]);
-    bytes[8] = 3;
+    bytes[8] = 4;
     bytes[12..16].fill(0);
     let crc = checksum::crc32c(&bytes[..HEAD_BYTES]);
     bytes[12..16].copy_from_slice(&crc.to_le_bytes());
-    assert!(matches!(read(&bytes), Err(ReadError::Newer { version: 3 })));
+    assert!(matches!(read(&bytes), Err(ReadError::Newer { version: 4 })));
     assert!(matches!(read(b""), Err(ReadError::Foreign)));
     assert!(matches!(read(&[0; 200]), Err(ReadError::Foreign)));
 }
@@ -110,12 +119,13 @@ fn a_newer_format_and_a_foreign_file_are_told_apart() {
 #[test]
 fn a_feature_level_has_a_version_that_release_0_1_refuses() {
     let raised = Head { level: 1, ..head() };
-    let bytes = raised.encode();
+    let bytes = raised.encode(Encoding::Plain);
     assert_eq!((bytes[8], &bytes[56..]), (2, &[1, 0, 0, 0, 0, 0, 0, 0][..]));
     assert_eq!(Reader::open(&bytes[..]).map(|reader| *reader.head()).ok(), Some(raised));
-    let later = Head { level: namespace::FEATURE_LEVEL + 1, ..head() }.encode();
+    let later = Head { level: namespace::FEATURE_LEVEL + 1, ..head() }.encode(Encoding::Plain);
     assert!(matches!(read(&later), Err(ReadError::Level { .. })));
 }
 
+mod compressed;
 mod restore;
 mod service;

@@ -5,7 +5,8 @@ use std::io;
 use namespace::RowsError;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::format::{CHUNK_HEAD_BYTES, CHUNK_MAX, Head, ROW_HEAD_BYTES, chunk_head, end};
+use super::columns;
+use super::format::{CHUNK_MAX, Encoding, Head, ROW_HEAD_BYTES, chunk_head, end};
 
 /// Bytes of rows with which a chunk is written. One more row always fits what a reader takes.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -39,8 +40,9 @@ pub struct Totals {
 /// A backup on its way to `out`, which is given a chunk at a time.
 pub(super) struct Writer<'a> {
     out: &'a mut dyn FnMut(Vec<u8>) -> io::Result<()>,
+    encoding: Encoding,
     sum: Xxh3,
-    /// The chunk that is being filled, its head left free.
+    /// The rows of the chunk that is being filled.
     chunk: Vec<u8>,
     rows_in_chunk: u32,
     chunks: u64,
@@ -50,17 +52,18 @@ pub(super) struct Writer<'a> {
 impl<'a> Writer<'a> {
     pub(super) fn begin(
         head: &Head,
+        encoding: Encoding,
         out: &'a mut dyn FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<Writer<'a>> {
-        let chunk = vec![0; CHUNK_HEAD_BYTES];
-        let mut writer =
-            Writer { out, sum: Xxh3::new(), chunk, rows_in_chunk: 0, chunks: 0, totals: Totals::default() };
-        writer.put(head.encode().to_vec())?;
+        let (sum, chunk, totals) = (Xxh3::new(), Vec::new(), Totals::default());
+        let mut writer = Writer { out, encoding, sum, chunk, rows_in_chunk: 0, chunks: 0, totals };
+        let head = head.encode(encoding);
+        writer.sum.update(&head);
+        writer.put(head.to_vec())?;
         Ok(writer)
     }
 
     fn put(&mut self, bytes: Vec<u8>) -> io::Result<()> {
-        self.sum.update(&bytes);
         self.totals.bytes += bytes.len() as u64;
         (self.out)(bytes)
     }
@@ -86,12 +89,18 @@ impl<'a> Writer<'a> {
     }
 
     fn chunk(&mut self) -> io::Result<()> {
-        let mut chunk = std::mem::replace(&mut self.chunk, vec![0; CHUNK_HEAD_BYTES]);
-        let head = chunk_head(self.chunks, self.rows_in_chunk, &chunk[CHUNK_HEAD_BYTES..]);
-        chunk[..CHUNK_HEAD_BYTES].copy_from_slice(&head);
+        let compressed = (self.encoding == Encoding::Compressed).then(|| columns::compress(&self.chunk));
+        let compressed = compressed.transpose()?;
+        let body = compressed.as_ref().unwrap_or(&self.chunk);
+        let head = chunk_head(self.chunks, self.rows_in_chunk, body);
+        let stored = [&head[..], body].concat();
+        // The sum is of the plain rows, so that a reader also verifies their decompression.
+        self.sum.update(&head);
+        self.sum.update(&self.chunk);
+        self.chunk.clear();
         self.chunks += 1;
         self.rows_in_chunk = 0;
-        self.put(chunk)
+        self.put(stored)
     }
 
     /// Writes what is left, and the end.

@@ -294,3 +294,4 @@ async fn what_only_the_lost_majority_gave_out_is_not_given_out_again() {
 
 mod level;
 mod restored;
+mod unchanged;

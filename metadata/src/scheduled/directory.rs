@@ -2,17 +2,17 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use daemon::data_dir::sync_dir;
-use types::{ByteSize, Nanos};
+use types::Nanos;
 
 use super::BackupSchedule;
-use crate::{Backup, FreeSpace, Head, ReadError, Reader};
+use crate::{Backup, FreeSpace, Head, Headroom, ReadError, Reader};
 
 const PREFIX: &str = "holdfast-metadata-";
 const SUFFIX: &str = ".backup";
@@ -22,10 +22,6 @@ const PARTIAL: &str = ".holdfast-partial-";
 
 /// A partial file that has not changed for this long was left by a crash. A newer one may be another replica's.
 const ABANDONED: Duration = Duration::from_secs(600);
-
-/// The space that backups leave free if they share the metadata's filesystem: far more than the metadata needs to stay
-/// writable.
-pub(super) const RESERVE: u64 = 1 << 30;
 
 /// The directory of one schedule.
 pub(super) struct Directory {
@@ -52,12 +48,10 @@ impl Directory {
         let cannot = || format!("cannot write a backup to {}", dir.display());
         // Only the owner can read the file, and it is removed unless it is renamed.
         let mut partial = tempfile::Builder::new().prefix(PARTIAL).tempfile_in(dir).with_context(cannot)?;
-        let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).with_context(cannot);
-        let shares_filesystem = device(dir)? == device(&self.data)?;
-        let written = backup.write(&mut |part| {
-            if shares_filesystem {
-                self.check_space(part.len() as u64)?;
-            }
+        let headroom =
+            Headroom::for_schedule(&self.data, dir, Arc::clone(&self.free)).with_context(cannot)?;
+        let written = backup.compressed().write(&mut |part| {
+            headroom.check(part.len())?;
             partial.write_all(&part)
         });
         written.with_context(cannot)?;
@@ -73,17 +67,6 @@ impl Directory {
     /// Where a backup is once it is complete.
     pub(super) fn path_of(&self, head: &Head) -> PathBuf {
         self.schedule.dir.join(format!("{PREFIX}{}{SUFFIX}", head.time()))
-    }
-
-    fn check_space(&self, bytes: u64) -> io::Result<()> {
-        if self.free.free(&self.data)? >= RESERVE + bytes {
-            return Ok(());
-        }
-        Err(io::Error::other(format!(
-            "it would leave less than {} free for the metadata; free up space, keep fewer backups, or use \
-             another filesystem",
-            ByteSize(RESERVE)
-        )))
     }
 
     /// Deletes abandoned partial files, and the backups beyond `keep`.

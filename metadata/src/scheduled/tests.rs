@@ -6,7 +6,8 @@ use std::{fs, io};
 use types::Nanos;
 
 use super::BackupSchedule;
-use super::directory::{Directory, RESERVE};
+use super::directory::Directory;
+use crate::backup::headroom::SCHEDULED_RESERVE;
 use crate::{Backup, FreeSpace, Head, Position};
 
 const HOUR: i64 = 3_600_000_000_000;
@@ -71,10 +72,24 @@ fn only_old_backups_of_this_history_are_deleted() {
 fn a_backup_leaves_room_for_the_metadata() {
     let tmp = tempfile::tempdir().unwrap();
     directory(tmp.path(), u64::MAX).add(Backup::empty(head(1, 1))).unwrap();
-    let full = directory(tmp.path(), RESERVE);
+    let rows = tmp.path().join("meta/partitions/1/meta/rows");
+    fs::create_dir_all(&rows).unwrap();
+    fs::File::create(rows.join("table")).unwrap().set_len(5 << 30).unwrap();
+    let full = directory(tmp.path(), SCHEDULED_RESERVE + (5 << 30));
     let error = format!("{:#}", full.add(Backup::empty(head(2, 2))).unwrap_err());
     assert!(error.contains("free up space"), "{error}");
     assert_eq!(names(&full), [name(1)], "no partial file is left");
+    directory(tmp.path(), SCHEDULED_RESERVE + (5 << 30) + 1_000).add(Backup::empty(head(2, 2))).unwrap();
+}
+
+#[test]
+fn backups_are_compressed_only_once_a_rollback_is_impossible() {
+    let tmp = tempfile::tempdir().unwrap();
+    let versions = [0, 1, 2, 3].map(|level| {
+        let backup = Backup::empty(Head { level, ..head(level.into(), 1) });
+        fs::read(directory(tmp.path(), u64::MAX).add(backup).unwrap()).unwrap()[8]
+    });
+    assert_eq!(versions, [1, 2, 2, 3]);
 }
 
 #[test]

@@ -85,6 +85,8 @@ pub enum Feature {
     ReplicationGaps,
     /// A volume keeps the wrapped keys that mounts have replaced.
     EarlierKeys,
+    /// Scheduled metadata backups are compressed.
+    CompressedBackups,
 }
 
 impl Feature {
@@ -128,7 +130,7 @@ impl Feature {
             | Feature::RollbackHolds
             | Feature::ArrivalPolicies
             | Feature::ReplicationGaps => 2,
-            Feature::EarlierKeys => 3,
+            Feature::EarlierKeys | Feature::CompressedBackups => 3,
         }
     }
 

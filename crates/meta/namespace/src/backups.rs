@@ -27,6 +27,7 @@ use types::{Errno, Feature};
 use self::rows::{BackupState, Totals, class};
 use crate::bucket::Lookup;
 use crate::command::Reply;
+use crate::keys::{KeyReader, kind};
 use crate::level::has_feature;
 use crate::overlay::Overlay;
 use crate::query::Query;
@@ -40,6 +41,21 @@ pub const PROTECTED_BACKUPS_MAX: usize = 6_000;
 
 /// The prefix of the leader's records about protected backups. A restore deletes them.
 pub const BACKUP_RECORDS: &str = "backup/";
+
+/// The prefixes of the records that change while the cluster is idle, and that a restore can do without: the protection of
+/// backups, and the positions of the sweep and the scrub.
+const ROUTINE_RECORDS: [&str; 3] = [BACKUP_RECORDS, "sweep", "scrub/progress"];
+
+/// Whether a change of the row with this key makes earlier backups out of date.
+pub fn outdates_backups(key: &[u8]) -> bool {
+    let Some((keys::CLUSTER, kind, mut rest)) = KeyReader::open(key) else { return true };
+    let name = rest.rest();
+    match kind {
+        kind::CLOCK | kind::BACKUP => false,
+        kind::RECORD => !ROUTINE_RECORDS.iter().any(|prefix| name.starts_with(prefix.as_bytes())),
+        _ => true,
+    }
+}
 
 /// A change of the backups that a partition protects. All are idempotent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -148,7 +148,7 @@ pub use backups::release::forget_backups;
 pub use backups::rows::BackupState;
 pub use backups::{
     BACKUP_RECORDS, BackupChange, BackupHolds, PROTECTED_BACKUPS_MAX, lookup_backup_holds,
-    lookup_backup_records,
+    lookup_backup_records, outdates_backups,
 };
 pub use bounds::{MESSAGE_MAX, TooMany};
 pub use bucket::change::BucketChange;
