@@ -2,7 +2,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `launch` | starts the processes of all harnesses: the binary, its tuning and clock, certificates, output, readiness |
+//! | `launch` | starts the processes of all harnesses: the binary, its tuning, clock and cores, certificates, output, readiness |
 //! | `net` | network namespaces and their switch; links that can be cut, delayed and limited |
 //! | `disk` | a simulated disk that can be slow, hang or lose its power |
 //! | `http` | requests to admin sockets, metrics and the console |

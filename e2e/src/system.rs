@@ -49,6 +49,7 @@ pub mod s3;
 pub mod semantics;
 pub mod shared;
 pub mod sites;
+pub mod size;
 pub mod sizing;
 pub mod smb;
 pub mod snapshots;

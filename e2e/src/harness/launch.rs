@@ -50,6 +50,16 @@ impl Launcher {
         Ok(self)
     }
 
+    /// Makes servers and their libraries see so many cores. This compiles a library into `dir`, and excludes a shifted clock.
+    pub fn with_cores(mut self, cores: u32, dir: &Path) -> anyhow::Result<Launcher> {
+        let (source, library) = (dir.join("cores.c"), dir.join("cores.so"));
+        std::fs::write(&source, include_str!("cores.c")).context("write the library's source")?;
+        let flags = ["-shared", "-fPIC", &format!("-DCORES={cores}"), "-o"];
+        shell::read(Command::new("cc").args(flags).args([&library, &source]))?;
+        self.variables.push(("LD_PRELOAD", library.display().to_string()));
+        Ok(self)
+    }
+
     /// The command of a server, without arguments. It runs in the caller's network unless `network` is given.
     pub fn command(&self, network: Option<&Netns>) -> Command {
         let mut command =

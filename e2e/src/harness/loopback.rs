@@ -196,6 +196,15 @@ impl Daemon {
     pub fn metric(&self, prefix: &str) -> anyhow::Result<f64> {
         http::metric(self.metrics, prefix)
     }
+
+    /// The sum of the samples of the metric with exactly this name, which must exist.
+    pub fn counter(&self, name: &str) -> anyhow::Result<u64> {
+        let page = http::scrape(self.metrics)?;
+        let samples = page.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+        let values = samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+        let sum = values.reduce(|sum, value| sum + value);
+        Ok(sum.with_context(|| format!("the metric {name} is missing"))? as u64)
+    }
 }
 
 impl Drop for Daemon {

@@ -16,8 +16,8 @@ use random::Random;
 use tooling::tree;
 
 pub use backups::run as from_backups;
-use clients::Clients;
-use server::Server;
+pub(super) use clients::{Clients, Running};
+pub(super) use server::Server;
 pub use snapshots::run as from_snapshots;
 
 use super::ways::Way;

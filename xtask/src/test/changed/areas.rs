@@ -47,7 +47,7 @@ const AREAS: &[(&str, Reach, &str)] = &[
     (
         "crates/admin/",
         Everything,
-        "api volumes snapshots doctor console export promtool bench cluster::migrate",
+        "api volumes snapshots doctor console export promtool bench size::row-store cluster::migrate",
     ),
     ("crates/mount/", Gate, MOUNTS),
     ("client/", Gate, MOUNTS),
@@ -69,10 +69,9 @@ const AREAS: &[(&str, Reach, &str)] = &[
     ("e2e/src/system/", Gate, ""),
 ];
 
-const MOUNTS: &str =
-    "shared strict cached fsx pjdfstest postgres block limits read-cache kernels xfstests memory intents";
-const METADATA: &str = "nodes shared snapshots quota join host sizing intents sim-bugs";
-const DATA: &str = "nodes placement policies bucket read-cache space sim sim-bugs";
+const MOUNTS: &str = "shared strict cached fsx pjdfstest postgres block limits read-cache kernels xfstests memory intents size::background";
+const METADATA: &str = "nodes shared snapshots quota join host size sizing intents sim-bugs";
+const DATA: &str = "nodes placement policies bucket read-cache size space sim sim-bugs";
 
 /// A row of [`AREAS`].
 pub struct Area {
