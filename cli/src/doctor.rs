@@ -71,7 +71,10 @@ fn report(args: &DoctorArgs) -> anyhow::Result<Option<Severity>> {
     findings.retain(|found| {
         args.check.is_empty() || args.check.contains(&found.check) || found.check == INCOMPLETE
     });
-    let notes = if checks.contains(&"mounts") { ::doctor::notes(&overview) } else { Vec::new() };
+    let mut notes = if checks.contains(&"mounts") { ::doctor::notes(&overview) } else { Vec::new() };
+    if checks.contains(&"replica-lag") {
+        notes.extend(::doctor::replica_notes(&overview));
+    }
     match args.json {
         true => print_json(&serde_json::json!({
             "checks": checks, "findings": findings, "not_checked": not_checked, "notes": notes,

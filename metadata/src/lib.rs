@@ -13,6 +13,7 @@
 //! | `changed` | which volumes have changed, and the list of all volumes in memory |
 //! | `changed_keys` | the journal of changed keys, with which a new leader continues the recovery points |
 //! | `replica` | one of several replicas: leadership and its transfer |
+//! | `lag` | which replicas stay behind the leader, and whether they gain on it |
 //! | `stretch` | two data centers with a witness: which replica should lead |
 //! | `partitions` | the partitions other than 0: their replicas, their leaders, and routing among them |
 //! | `rpc_service` | the server for other processes: authorization by role, deduplication of retried commands |
@@ -38,6 +39,7 @@ mod changed_keys;
 mod disk;
 mod fencing;
 mod folder;
+mod lag;
 pub mod last_backup;
 mod map;
 mod offline;

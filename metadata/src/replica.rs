@@ -17,6 +17,7 @@ use types::{Epoch, Nanos};
 use crate::backup::Backup;
 use crate::disk::group::{self, Disks};
 use crate::folder::{CreateError, Folder, OpenError, Options};
+use crate::lag::Lags;
 use crate::partitions::local::Siblings;
 use crate::running::Running;
 use crate::service::Service;
@@ -67,6 +68,7 @@ impl Replica {
         if request == group::QUESTION {
             return Ok(self.disks().answer());
         }
+        self.lags().note_received(&request);
         self.0.partition.answer(request).await
     }
 
@@ -118,6 +120,11 @@ impl Replica {
     /// The watch on the disks of its group.
     pub(crate) fn disks(&self) -> &Disks {
         &self.0.disks
+    }
+
+    /// The watch on the lags in its group.
+    pub(crate) fn lags(&self) -> &Lags {
+        &self.0.lags
     }
 
     /// The disks of the members, by their IDs. A follower that has a leader knows only its own.

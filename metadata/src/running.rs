@@ -21,6 +21,7 @@ use crate::disk::group::Disks;
 use crate::disk::watchdog::Watchdog;
 use crate::disk::{Disk, TimedLog};
 use crate::folder::{Folder, OpenError, Options};
+use crate::lag::Lags;
 use crate::partitions::local::Siblings;
 use crate::reclaim::{Deleted, reclaim};
 use crate::service::{GROUP, unanswered};
@@ -36,6 +37,7 @@ pub(crate) struct Running {
     pub(crate) last_change: Arc<AtomicU64>,
     pub(crate) watch: Arc<Watch>,
     pub(crate) disks: Arc<Disks>,
+    pub(crate) lags: Arc<Lags>,
     pub(crate) watchdog: Watchdog,
     /// In partition 0, the replicas of the other partitions in this process.
     pub(crate) siblings: Siblings,
@@ -113,6 +115,8 @@ impl Running {
         folder.guard_level(&disk, &rows)?;
         let watch = Arc::new(Watch::new(&folder, &options));
         let disks = Arc::new(Disks::new(shared.unwrap_or_else(|| Arc::new(Disk::of(&folder.path)))));
+        let lags = Arc::new(Lags::default());
+        let others = others.map(|group| Group { peers: lags.watching(group.peers), ..group });
         let peers = others.as_ref().map(|group| Arc::clone(&group.peers));
         let next = rows.applied().position.map_or(0, |last| last.index + 1);
         let changed_keys = Arc::new(ChangedKeys::open(&folder.path, &rows.view(), next));
@@ -135,6 +139,7 @@ impl Running {
         let thread = std::thread::Builder::new().name("metadata".into());
         let body = {
             let (deleted, changed, disks) = (deleted.clone(), changed.clone(), disks.clone());
+            let lags = lags.clone();
             move || {
                 // The group has one log: a call that waits for this thread waits for the log.
                 inline_poll::wait_here();
@@ -194,6 +199,7 @@ impl Running {
                     if let Some(peers) = peers {
                         meta_raft::spawn(watch.clone().run_in_group(partition.clone(), disks.clone()));
                         meta_raft::spawn(disks.run(partition.clone(), peers, watch.clone()));
+                        meta_raft::spawn(lags.run(partition.clone()));
                     }
                     if options.reclaim {
                         meta_raft::spawn(reclaim_when_leading(
@@ -236,6 +242,7 @@ impl Running {
         })?;
         Ok(Running {
             disks,
+            lags,
             watchdog,
             partition,
             rows: kept,

@@ -111,6 +111,8 @@ pub struct CloseError {
 pub struct NodeAgent {
     disks: Vec<Disk>,
     keep_free_percent: u8,
+    /// The watch on the default disk file, if that is the only disk.
+    pub(crate) file_size: Option<crate::file_size::Watch>,
 }
 
 /// One open disk.
@@ -162,7 +164,7 @@ pub async fn format(
 impl NodeAgent {
     /// An agent without disks. The disk files that are added leave this share of their filesystems free.
     pub fn keeping_free(keep_free_percent: u8) -> NodeAgent {
-        NodeAgent { disks: Vec::new(), keep_free_percent }
+        NodeAgent { disks: Vec::new(), keep_free_percent, file_size: None }
     }
 
     /// Opens the disks at `paths`, runs crash recovery, and starts serving them. Call it within a tokio
@@ -215,6 +217,7 @@ impl NodeAgent {
         let (gone, kept) =
             std::mem::take(&mut self.disks).into_iter().partition(|disk| ids.contains(&disk.store.disk()));
         self.disks = kept;
+        self.file_size.take_if(|_| self.disks.is_empty());
         NodeAgent { disks: gone, ..NodeAgent::default() }.close().await
     }
 
@@ -251,6 +254,7 @@ impl NodeAgent {
     /// operations in flight.
     #[border::boxed]
     pub async fn close(self) -> Result<(), CloseError> {
+        drop(self.file_size);
         let mut first = Ok(());
         for disk in self.disks {
             first = first.and(disk.close().await);

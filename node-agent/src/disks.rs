@@ -12,9 +12,9 @@ use store::{ClusterId, DiskId, FormatOptions, OpenError};
 use types::ByteSize;
 use uuid::Uuid;
 
-use crate::NodeAgent;
 use crate::agent::check_not_overwritten;
 use crate::plan::{DiskPlan, is_same};
+use crate::{NodeAgent, file_size};
 
 /// Checks that the disks of a new data directory are blank. Changes nothing.
 #[border::boxed]
@@ -156,6 +156,12 @@ pub async fn open(
         let here = |record: &&DiskRecord| same_place(dir, record, disk.path());
         let Some(record) = dir.identity().disks.iter().find(here) else { continue };
         record.must_be(disk.path(), disk.store().disk())?;
+    }
+    if let ([DiskPlan::MakeGrowing(..) | DiskPlan::File(_, None)], [disk]) = (plans, agent.disks())
+        && dir.identity().disks.iter().all(|record| record.path.is_relative())
+    {
+        agent.file_size =
+            Some(file_size::watch(disk.path().to_owned(), disk.store().clone(), keep_free_percent));
     }
     Ok(agent)
 }

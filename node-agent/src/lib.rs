@@ -12,6 +12,7 @@
 //! | `disks` | creates, formats, grows and opens the planned disks |
 //! | `agent`, `driving`, `hang`, `slow` | the open disks, their I/O threads, and detection of hung and slow I/O |
 //! | `keep_free` | shrinks disk files whose filesystems run short |
+//! | `file_size` | warns when the default disk file should be enlarged |
 //! | `report` | the disks in the status document |
 //! | `offline` | read-only access to the disks of a stopped data directory |
 
@@ -19,6 +20,7 @@ mod agent;
 pub mod devices;
 pub mod disks;
 mod driving;
+mod file_size;
 mod hang;
 mod keep_free;
 pub mod offline;

@@ -10,7 +10,7 @@ use types::ByteSize;
 pub const CAPACITY_MIN: ByteSize = ByteSize(256 << 20);
 
 /// The lower bound for the default capacity, which applies if the user specifies none.
-const CAPACITY_DEFAULT_MIN: ByteSize = ByteSize(1 << 30);
+pub(crate) const CAPACITY_DEFAULT_MIN: ByteSize = ByteSize(1 << 30);
 
 /// The free space that a disk file must leave on its filesystem, for the metadata log and database.
 const BESIDE: u64 = device::KEPT_FREE;

@@ -60,6 +60,17 @@ groups:
             Run `holdfast doctor --data DIR --check quorum`.
           runbook_url: docs/operate/runbooks.md#holdfastquorumatrisk
 
+      - alert: HoldfastReplicaStuck
+        expr: max by (job, address) (holdfast_raft_replica_stuck) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A metadata replica does not catch up.
+          description: >-
+            The replica at {{ $labels.address }} responds, but stays behind the leader, so it cannot stand in for another.
+            Run `holdfast doctor --data DIR --check replica-lag`.
+          runbook_url: docs/operate/runbooks.md#holdfastreplicastuck
+
       - alert: HoldfastMetadataNearFull
         expr: max by (job, address) (holdfast_raft_replica_short_of_space) == 1
         for: 2m

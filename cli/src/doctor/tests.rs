@@ -176,6 +176,17 @@ fn a_full_cache_and_a_volume_at_its_limit_are_no_findings_but_the_limit_is_expla
 }
 
 #[test]
+fn a_replica_that_is_catching_up_is_no_finding_but_is_explained() {
+    for (state, words) in [("receiving", "is receiving all rows"), ("catching-up", "is catching up")] {
+        let mut world = World::healthy();
+        world.metadata().replicas[2].lag = parsed(json!({"state": state, "seconds": 3600, "transfers": 1}));
+        assert_eq!(world.on_kubernetes(), []);
+        let notes = ::doctor::replica_notes(&world.overview);
+        assert!(matches!(&notes[..], [note] if note.contains(words)), "{notes:?}");
+    }
+}
+
+#[test]
 fn each_planted_fault_is_named_with_its_claims_and_its_command() {
     let mut wrong = Vec::new();
     for (expected, command, plant) in faults::ALL {

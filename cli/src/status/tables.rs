@@ -201,6 +201,11 @@ pub fn replica_table(replicas: &[ReplicaReport]) -> Table {
     let mut table = Table::new(&["REPLICA", "ADDRESS", "STATE", "BEHIND"]);
     for replica in replicas {
         let behind = replica.behind.map_or("-".to_string(), |entries| format!("{entries} entries"));
+        let behind = match replica.lag {
+            Some(lag) if replica.behind.is_some() => format!("{behind}, {lag}"),
+            Some(lag) => lag.to_string(),
+            None => behind,
+        };
         table.row([replica.id.clone(), replica.address.clone(), replica.state.to_string(), behind]);
     }
     table

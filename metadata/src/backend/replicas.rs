@@ -29,24 +29,28 @@ pub fn all(replica: &Replica) -> Vec<ReplicaReport> {
     let (_, all) = replica.replicas();
     let disks = replica.known_disks();
     let newest = all.iter().filter_map(|one| one.has).max();
-    let one = |one: &Member| ReplicaReport {
-        id: id(one),
-        address: one.address.clone(),
-        state: match one {
+    let one = |one: &Member| {
+        let state = match one {
             Member { leads: true, .. } => ReplicaState::Leads,
             Member { silent: Some(silent), .. } if *silent > SILENT => ReplicaState::Away,
             Member { id, .. } if disks.get(id).is_some_and(|disk| disk.is_hung()) => ReplicaState::Away,
             Member { votes: true, .. } => ReplicaState::Follows,
             Member { .. } => ReplicaState::Learns,
-        },
-        behind: newest.zip(one.has).map(|(newest, has)| newest - has),
-        short_of_space: replica.is_short_of_space(one.id),
-        disk: disks.get(&one.id).cloned(),
+        };
+        ReplicaReport {
+            id: id(one),
+            address: one.address.clone(),
+            state,
+            behind: newest.zip(one.has).map(|(newest, has)| newest - has),
+            lag: replica.lags().of(one.id).filter(|_| !disks.get(&one.id).is_some_and(|disk| disk.is_hung())),
+            short_of_space: replica.is_short_of_space(one.id),
+            disk: disks.get(&one.id).cloned(),
+        }
     };
     all.iter().map(one).collect()
 }
 
-/// The warning about replicas that are unreachable or short of space, if there are any.
+/// The warning about replicas that are unreachable, stuck or short of space, if there are any.
 pub fn lacking(replicas: &[ReplicaReport]) -> Vec<Problem> {
     let those = |is: fn(&ReplicaReport) -> bool| {
         let found = replicas.iter().filter(|one| is(one));
@@ -64,7 +68,13 @@ pub fn lacking(replicas: &[ReplicaReport]) -> Vec<Problem> {
             format!("metadata: the replica at {at} is short of space; free up space on its filesystem");
         Problem::new(Code::ReplicaShortOfSpace, message)
     });
-    away.into_iter().chain(short).collect()
+    let stuck = those(ReplicaReport::is_stuck).map(|at| {
+        let message = format!(
+            "metadata: the replica at {at} does not catch up with the leader; stop no other replica, and run `holdfast doctor`"
+        );
+        Problem::new(Code::ReplicaStuck, message)
+    });
+    away.into_iter().chain(stuck).chain(short).collect()
 }
 
 /// The state of a replica that is not the leader.
@@ -74,6 +84,10 @@ pub fn state_of_follower(replica: &Replica) -> (UpState, Problem) {
         Some(leader) => {
             let message = format!("this replica follows the leader at {leader}");
             (UpState::Ready, Problem::new(Code::Follower, message).about(leader))
+        }
+        None if members.configs.is_empty() && replica.lags().is_receiving() => {
+            let why = "this replica is receiving all rows from the leader; a restart would begin that again";
+            (UpState::Failed, Problem::new(Code::ReplicaEmpty, why))
         }
         None if members.configs.is_empty() => {
             let why = "this replica is empty and is waiting for the others; all replicas must be running to \
@@ -101,6 +115,7 @@ mod tests {
             address: address.into(),
             state,
             behind: None,
+            lag: None,
             short_of_space: false,
             disk: None,
         };

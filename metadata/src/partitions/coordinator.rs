@@ -327,6 +327,7 @@ mod tests {
                     _ => ReplicaState::Follows,
                 },
                 behind: Some(0),
+                lag: None,
                 short_of_space: false,
                 disk: Some(MetadataDisk {
                     on_probation: at.to_ascii_uppercase() == away,

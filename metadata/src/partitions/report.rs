@@ -66,6 +66,11 @@ impl Coordinator {
             for replica in &mut report.replicas {
                 let lag = counterpart(replica, &standing.replicas).and_then(|other| other.behind);
                 replica.behind = replica.behind.zip(lag).map(|(own, other)| own.max(other));
+                // A voter of partition 0 may still be a learner here.
+                let here = standing.replicas.iter().filter(|other| other.address == replica.address);
+                let lags = here.filter_map(|other| other.lag).chain(replica.lag);
+                let worst = lags.max_by_key(|lag| (lag.is_stuck(), lag.seconds));
+                replica.lag = worst.filter(|_| replica.state != ReplicaState::Away || replica.lag.is_some());
             }
         }
         MetadataReport { partitions: Some(self.report()), ..report }

@@ -2,6 +2,7 @@
 
 use daemon::data_dir::{DataDir, SetupState};
 use daemon::filesystems;
+use status::disk_file;
 use status::members::Member;
 use status::problem::{Code, Problem};
 
@@ -39,5 +40,11 @@ pub fn of_members(members: &[Member]) -> impl Iterator<Item = Problem> + use<> {
         warning(Code::VolatileStorage, "data or metadata", "is stored in memory, so a reboot erases it");
     let cramped =
         warning(Code::DiskCannotGrow, "the disk file", "cannot grow, because its filesystem is too full");
-    volatile.into_iter().chain(cramped)
+    let problems = members.iter().flat_map(|member| {
+        let own = member.stats.iter().flat_map(|stats| &stats.filesystem_problems);
+        own.map(|problem| (member.node.as_str(), problem))
+    });
+    let small = disk_file::of_nodes(problems)
+        .map(|(nodes, gib)| disk_file::problem(&format!("the disk file on {nodes}"), gib));
+    volatile.into_iter().chain(cramped).chain(small)
 }

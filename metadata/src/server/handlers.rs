@@ -207,7 +207,8 @@ impl Metadata for RpcHandlers {
                 Some(pages) => pages.gather().await,
                 None => None,
             };
-            serde_json::to_vec(&live.map(|live| live.report)).expect("a report serializes to JSON")
+            let report = live.map(|live| daemon::sizing::with_sizing(live.report));
+            serde_json::to_vec(&report).expect("a report serializes to JSON")
         })
     }
 

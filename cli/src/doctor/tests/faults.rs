@@ -108,6 +108,13 @@ pub const ALL: &[Fault] = &[
     ("space Warning [db web]", "disk rebalance", |w| {
         fill_ssd(w, json!({"locality": "preferred", "node": "n0", "deviceClass": "any"}))
     }),
+    ("replica-lag Warning [db web]", "ssh n2 iostat", |w| {
+        w.metadata().replicas[2].lag = parsed(json!({"state": "stalled", "seconds": 120, "transfers": 0}))
+    }),
+    ("replica-lag Warning [db web], space Warning [db web]", "ssh n2 df", |w| {
+        w.metadata().replicas[2].lag = parsed(json!({"state": "receiving", "seconds": 30, "transfers": 3}));
+        w.metadata().replicas[2].short_of_space = true;
+    }),
     ("metadata-disks Warning [db web]", "ssh n1 iostat", |w| {
         w.metadata().replicas[1].disk = parsed(json!({"node": "n1", "state": "slow"}))
     }),
@@ -270,6 +277,10 @@ pub const ALL: &[Fault] = &[
     }),
     ("filesystems Failure []", "ssh n1 df", |w| {
         w.client().filesystem_problems = vec![Problem::new(Code::DiskCannotGrow, "18% stay free")]
+    }),
+    ("filesystems Warning []", "--set cluster.storage.directory.size=30Gi", |w| {
+        (w.report().disks[1].free_bytes, w.report().disks[0].free_bytes) = (19, 90);
+        w.client().filesystem_problems = vec![status::disk_file::problem("disk-0", 30)];
     }),
     ("kernels Failure [db]", "kubectl drain n1", |w| w.client().kernel = "5.4.0-42-generic".into()),
     ("kernels Failure []", "kubectl drain n0", |w| w.kubernetes.nodes[0].kernel = "4.18.0".into()),

@@ -108,7 +108,7 @@ pub fn describe() -> SizingReport {
 }
 
 /// Adds that to the report of this process.
-pub(crate) fn with_sizing(report: Report) -> Report {
+pub fn with_sizing(report: Report) -> Report {
     Report { sizing: Some(describe()), ..report }
 }
 

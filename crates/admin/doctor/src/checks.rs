@@ -3,6 +3,7 @@
 //! | module | has |
 //! |---|---|
 //! | `metadata` | whether the facts are complete, the quorum, backups |
+//! | `replica_lag` | metadata replicas that do not catch up |
 //! | `metadata_disks` | slow and hung disks under the metadata |
 //! | `data` | copies, disks, space, corruption |
 //! | `readability` | files and snapshots that cannot be read; data below its policy |
@@ -13,7 +14,7 @@
 //! | `replication` | other sites, recovery points, conflicts |
 //! | `gateways` | Gateway resources that are not ready |
 //! | `nodes` | silent nodes, the storage network, certificates, versions, clocks, kernels |
-//! | `filesystems` | directories in memory; disk files that cannot grow |
+//! | `filesystems` | directories in memory; disk files that cannot grow, or should be enlarged |
 //! | `claims` | mounts, full claims, pending claims |
 //! | `keys` | encrypted volumes whose keys cannot be rotated |
 //! | `block` | nodes without loop devices; devices that a node keeps open |
@@ -37,6 +38,7 @@ mod nodes;
 mod placement;
 mod read_cache;
 mod readability;
+mod replica_lag;
 mod replication;
 mod stretch;
 mod volume_backups;
@@ -78,6 +80,7 @@ const fn on_kubernetes(name: &'static str, run: fn(&Facts<'_>, &mut Vec<Draft>))
 pub const CHECKS: &[Check] = &[
     everywhere("quorum", metadata::quorum),
     everywhere(INCOMPLETE, metadata::api),
+    everywhere("replica-lag", replica_lag::stuck),
     everywhere("metadata-disks", metadata_disks::disks),
     everywhere("stretch", stretch::stretch),
     everywhere("copies", data::copies),

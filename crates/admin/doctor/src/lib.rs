@@ -10,7 +10,7 @@
 //! | `checks` | the table of checks, and their functions |
 //! | `facts`, `kubernetes` | the input of the checks; its part from the Kubernetes API server |
 //! | `commands` | the command lines that findings suggest |
-//! | `notes` | volumes that are slow because they are at their limits |
+//! | `notes` | volumes that are slow because they are at their limits; replicas that are catching up |
 //! | `redact` | the removal of credentials from a support bundle |
 
 mod checks;
@@ -25,7 +25,7 @@ use status::overview::Overview;
 
 pub use crate::checks::{CHECKS, Check, INCOMPLETE, capacity_warning, examine};
 pub use crate::facts::Facts;
-pub use crate::notes::notes;
+pub use crate::notes::{notes, replica_notes};
 
 /// The findings outside Kubernetes. [`Facts`] describes `command` and `flags`.
 pub fn of_overview(overview: &Overview, command: &str, flags: &str) -> Vec<Finding> {

@@ -1,7 +1,8 @@
-//! Explanations of slowness that is intended. They are no findings, because nobody has to act.
+//! Explanations of slowness that is intended, or that ends by itself. They are no findings, because nobody has to act.
 
 use std::cmp::Reverse;
 
+use status::ReplicaReport;
 use status::overview::{Claim, Overview};
 use types::{ByteSize, OptionKind, VOLUME_OPTIONS};
 
@@ -18,6 +19,19 @@ pub fn notes(overview: &Overview) -> Vec<String> {
         format!("other volumes at their limits: {rest}; `holdfast top --sort throttled` lists them")
     });
     limited.into_iter().take(NOTES_MAX).map(at_limit).chain(rest).collect()
+}
+
+/// A sentence for each metadata replica that is behind, but not stuck.
+pub fn replica_notes(overview: &Overview) -> Vec<String> {
+    let replicas = overview.report.iter().flat_map(|report| &report.metadata).flat_map(|all| &all.replicas);
+    let note = |replica: &ReplicaReport| {
+        let lag = replica.lag.filter(|lag| !lag.is_stuck())?;
+        Some(format!(
+            "the metadata replica at {} is {lag}; restart no replica until it has caught up",
+            replica.address
+        ))
+    };
+    replicas.filter_map(note).collect()
 }
 
 fn at_limit(claim: &Claim) -> String {

@@ -26,6 +26,8 @@
 //! | `sessions`, `locks` | entries of the session and lock listings |
 //! | `leases` | the leases of shared mounts, and the files that are contended |
 //! | `metadata_disk` | the disk under a metadata replica: its latency, and whether it hangs |
+//! | `lag` | a metadata replica that stays behind its leader |
+//! | `disk_file` | the warning that a disk file is nearly full, although its filesystem has room |
 //! | `partitions` | the partitions of the metadata |
 //! | `stretch` | two data centers with a witness: the setting, its state and its weaknesses |
 //! | `quota` | the quota request and its response |
@@ -57,9 +59,11 @@ mod certificate;
 pub mod conflict;
 pub mod damage;
 pub mod devices;
+pub mod disk_file;
 pub mod finding;
 pub mod keys;
 pub mod kubernetes;
+pub mod lag;
 mod leases;
 pub mod location;
 mod locks;

@@ -489,6 +489,9 @@ pub struct ReplicaReport {
     /// Entries of the log that it lacks. Only the leader knows them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub behind: Option<u64>,
+    /// Set while it responds but stays behind, in any partition. Only the leader knows that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lag: Option<crate::lag::ReplicaLag>,
     /// Its filesystem is nearly full. Only the leader knows that of others.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub short_of_space: bool,

@@ -288,6 +288,18 @@ impl Request {
     }
 }
 
+/// The ID of the transfer of all rows that an encoded request belongs to; `None` for any other request. Reads only its head.
+pub fn transfer_of(request: &[u8]) -> Option<u64> {
+    let (kind, _, mut rest) = opened(request).ok()?;
+    match kind {
+        5 => {}
+        10 => _ = rest.number(4).ok()?,
+        _ => return None,
+    }
+    ballot(&mut rest).ok()?;
+    rest.number(8).ok()
+}
+
 impl Part {
     fn put(&self, bytes: &mut Vec<u8>) {
         if self.level > 0 {

@@ -63,6 +63,17 @@ tests:
       - {expr: *firing, eval_time: 10m, exp_samples: [{labels: '{alertname="HoldfastQuorumAtRisk"}', value: 1}]}
       - {expr: *firing, eval_time: 15m}
 
+  - name: a replica does not catch up
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_raft_replica_stuck{job="holdfast", instance="m0", address="m2"}', values: 0x4 1x7 0}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m}
+      - {expr: *firing, eval_time: 10m, exp_samples: [{labels: '{alertname="HoldfastReplicaStuck"}', value: 1}]}
+      - {expr: *firing, eval_time: 13m}
+
   - name: a replica is short of space
     interval: 1m
     input_series:

@@ -74,6 +74,9 @@ fn replicas(gauges: &mut Gauges<'_>, replicas: &[ReplicaReport]) {
         Some((one.state != ReplicaState::Away).into())
     });
     gauge("raft_replica_lag_entries", "Log entries that the replica lacks", |one| one.behind);
+    gauge("raft_replica_stuck", "1 if the replica responds, but does not catch up", |one| {
+        Some(one.is_stuck().into())
+    });
     gauge("raft_replica_short_of_space", "1 if the filesystem of the replica is nearly full", |one| {
         Some(one.short_of_space.into())
     });

@@ -171,6 +171,7 @@ fn full() -> Report {
         address: "b:1".into(),
         state: status::ReplicaState::Away,
         behind: Some(12),
+        lag: None,
         short_of_space: false,
         disk: None,
     };

@@ -184,15 +184,19 @@ pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             .max_by_key(|claim| claim.reclaimable_bytes);
         let words = held_most
             .map_or("volume list".into(), |claim| format!("snapshot list {}", shell_word(&claim.title())));
+        let add =
+            "add a disk (docs/operate/nodes-and-disks.md#add-a-node-or-a-disk), or choose what to delete";
+        let (advice, command) = match super::filesystems::small_files(facts) {
+            Some(enlarge) => (enlarge.advice, enlarge.command),
+            None => (add.into(), facts.holdfast(&words)),
+        };
         found.push(Draft {
             code: Code::LowSpace,
             severity: failure_if(is_full),
             summary,
             cause,
-            advice:
-                "add a disk (docs/operate/nodes-and-disks.md#add-a-node-or-a-disk), or choose what to delete"
-                    .into(),
-            command: facts.holdfast(&words),
+            advice,
+            command,
             claims: facts.all_claims(),
         });
         return;
@@ -200,8 +204,9 @@ pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     // A rebalance cannot relieve a class or a node whose volumes may not leave it. The check `placement` reports those.
     let shortages = super::placement::shortages(facts, report);
     let full = usable().filter(|disk| capacity_warning(disk.free_bytes, disk.data_bytes).is_some());
-    let full = full
-        .filter(|disk| !disk.node.as_deref().is_some_and(|node| super::filesystems::is_cramped(facts, node)));
+    let full = full.filter(|disk| {
+        !disk.node.as_deref().is_some_and(|node| super::filesystems::is_explained(facts, node))
+    });
     for disk in full.filter(|disk| !shortages.iter().any(|shortage| shortage.covers(disk))) {
         found.push(Draft {
             code: Code::UnevenDisks,

@@ -88,6 +88,8 @@ codes! {
     VolatileStorage = "volatile-storage",
     /// A disk file cannot grow, because it leaves the rest of its filesystem to other programs.
     DiskCannotGrow = "disk-cannot-grow",
+    /// A default disk file is nearly full, although its filesystem has room. The field `size_gib` says for how much.
+    DiskFileSmall = "disk-file-small",
     /// A data disk is busy with very few operations.
     DiskSlow = "disk-slow",
 
@@ -100,6 +102,8 @@ codes! {
     NoQuorum = "no-quorum",
     /// A metadata replica does not respond.
     ReplicaAway = "replica-away",
+    /// A metadata replica responds, but does not catch up with the leader.
+    ReplicaStuck = "replica-stuck",
     /// This replica is empty, and waits for the others.
     ReplicaEmpty = "replica-empty",
     /// This replica was removed from its group.

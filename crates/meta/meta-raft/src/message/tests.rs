@@ -138,3 +138,15 @@ fn noise_is_no_message_or_the_one_that_it_is() {
     }
     assert!(refused > 10_000, "{refused}");
 }
+
+#[test]
+fn the_parts_of_a_transfer_are_recognized() {
+    let ballot = Ballot { committed: true, term: 4, node: 1 };
+    for level in [0, 2] {
+        let position = at(4, 9);
+        let part = Part { ballot, snapshot: 77, number: 5, position, level, rows: Vec::new(), end: None };
+        assert_eq!(super::transfer_of(&Request::Rows(part).to_bytes(HEAD)), Some(77));
+    }
+    let heartbeat = Request::Append { ballot, before: None, committed: None, entries: Vec::new() };
+    assert_eq!(super::transfer_of(&heartbeat.to_bytes(HEAD)), None);
+}
