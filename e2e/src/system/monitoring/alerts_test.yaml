@@ -105,9 +105,9 @@ tests:
       - {series: 'holdfast_metadata_disk_state{job="holdfast", instance="m0", disk_node="n2", device="sda", state="hung"}', values: 0x16 1x2 0}
     promql_expr_test:
       - {expr: *firing, eval_time: 14m}
-      - {expr: *firing, eval_time: 15m, exp_samples: [{labels: '{alertname="HoldfastMetadataDiskSlow"}', value: 1}]}
+      - {expr: *firing, eval_time: 15m, exp_samples: [{labels: '{alertname="HoldfastMetadataDiskSlow", disk_node="n2"}', value: 1}]}
       - {expr: *firing, eval_time: 17m}
-      - {expr: *firing, eval_time: 18m, exp_samples: [{labels: '{alertname="HoldfastMetadataDiskHung"}', value: 1}]}
+      - {expr: *firing, eval_time: 18m, exp_samples: [{labels: '{alertname="HoldfastMetadataDiskHung", disk_node="n2"}', value: 1}]}
       - {expr: *firing, eval_time: 20m}
 
   - name: a client is down, and then not ready
