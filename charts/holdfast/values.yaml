@@ -182,6 +182,7 @@ cluster:
     # If empty, it is chosen from the threads, the node's RAM and the memory limit.
     memory: ""
     # Resource requests and limits of each replica. If empty, it requests 100m CPU and 256Mi of memory.
+    # Without a memory request or limit here, the operator raises the request as the cache fills.
     resources: {}
     # Nodes on which new replicas can be placed. If empty, all nodes are eligible.
     nodeSelector: {}
@@ -228,6 +229,7 @@ cluster:
     # If empty, it is chosen from the threads, the node's RAM and the memory limit.
     memory: ""
     # Resource requests and limits of each agent. If empty, it requests 100m CPU and 128Mi of memory.
+    # Without a memory request or limit here, the operator raises the request with the data on the node.
     resources: {}
     # Tolerations of the agent pods. The default tolerates all taints.
     tolerations:

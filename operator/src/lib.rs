@@ -111,6 +111,8 @@ struct Operator {
     /// The PersistentVolumes of the volumes that are about to be deleted.
     references: provisioner::references::Shared,
     previous_nodes: cluster::node_list::Previous,
+    agent_update: parking_lot::Mutex<cluster::agent_update::Progress>,
+    silences: cluster::metadata::Silences,
     unmanaged: cluster::adopt::Unmanaged,
     health: volume::health::Reported,
     /// The Leases of all nodes.
@@ -126,6 +128,8 @@ impl Operator {
             caches: Caches::new(&client, &settings.namespace),
             references: provisioner::references::Shared::default(),
             previous_nodes: cluster::node_list::Previous::default(),
+            agent_update: parking_lot::Mutex::default(),
+            silences: cluster::metadata::Silences::default(),
             unmanaged: cluster::adopt::Unmanaged::default(),
             health: volume::health::Reported::default(),
             client,

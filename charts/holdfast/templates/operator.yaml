@@ -77,10 +77,14 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [list, create]
-  # The operator updates metadata pods by deleting them one at a time.
+  # The operator updates metadata pods and agents by deleting them one at a time.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, delete]
+  # It raises their memory requests as the data grows, without a restart.
+  - apiGroups: [""]
+    resources: [pods/resize]
+    verbs: [patch]
   {{- if $drainProtection }}
   # The guard pods, which make drains wait.
   - apiGroups: [""]

@@ -66,11 +66,11 @@ pub fn wait_ready(cluster: &Cluster) -> anyhow::Result<()> {
     let of_namespace = ["--namespace", NAMESPACE];
     let ready = [&["wait", "clusters.holdfast.io/holdfast", "--for=condition=Ready"], &of_namespace[..]];
     cluster.wait(READY_MAX, &ready.concat()).with_context(|| cluster.explain(NAMESPACE))?;
-    for kind in ["deployment", "daemonset"] {
+    for kind in ["deployment", "daemonset/holdfast-csi", "daemonset/holdfast-client"] {
         let rollout = [&["rollout", "status", kind], &of_namespace[..]].concat();
         cluster.wait(READY_MAX, &rollout).with_context(|| cluster.explain(NAMESPACE))?;
     }
-    // The operator updates the pods of the metadata itself: `rollout status` knows nothing of them.
+    // The operator updates the metadata pods and the agents itself: `rollout status` knows nothing of them.
     let phase = ["wait", "clusters.holdfast.io/holdfast", "--for=jsonpath={.status.phase}=Ready"];
     cluster.wait(READY_MAX, &[&phase, &of_namespace[..]].concat()).with_context(|| cluster.explain(NAMESPACE))
 }

@@ -6,7 +6,7 @@ use k8s_api::{Snapshot, Volume};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, ConfigMap, Container, Node, NodeStatus, PersistentVolume,
-    PersistentVolumeClaim, PersistentVolumeSpec, Pod, PodSpec, ResourceRequirements,
+    PersistentVolumeClaim, PersistentVolumeSpec, Pod, PodSpec,
 };
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::CSINode;
@@ -58,6 +58,10 @@ impl Trim for Node {
                 all
             }),
             node_info: status.node_info,
+            allocatable: status.allocatable.map(|mut all| {
+                all.retain(|resource, _| resource == "memory");
+                all
+            }),
             ..NodeStatus::default()
         });
     }
@@ -117,9 +121,7 @@ impl Trim for Pod {
         let trimmed = |one: &Container| Container {
             name: one.name.clone(),
             image: one.image.clone(),
-            resources: one.resources.as_ref().and_then(|all| all.requests.clone()).map(|requests| {
-                ResourceRequirements { requests: Some(requests), ..ResourceRequirements::default() }
-            }),
+            resources: one.resources.clone(),
             ..Container::default()
         };
         self.spec = self.spec.take().map(|spec| PodSpec {

@@ -2,7 +2,7 @@
 
 use k8s_api::Cluster;
 use kube::ResourceExt;
-use status::released;
+use status::{disk_file, released};
 
 use crate::cluster::observe::PodProblem;
 use crate::cluster::report::{Disk, Report};
@@ -12,6 +12,18 @@ pub fn capacity_warning(report: &Report) -> Option<(String, bool)> {
     let sum =
         |of: fn(&Disk) -> u64| report.disks.iter().filter(|disk| disk.is_measured()).map(of).sum::<u64>();
     doctor::capacity_warning(sum(|disk| disk.free_bytes), sum(|disk| disk.data_bytes))
+}
+
+/// The warning about disk files that are nearly full although their filesystems have room, and what to do.
+pub fn larger_disk_files(report: &Report) -> Option<(String, String)> {
+    let (problem, gib) =
+        report.problems.iter().find_map(|one| Some((one, disk_file::suggested_gib(one)?)))?;
+    let next = format!(
+        "the nodes' filesystems have room for larger disk files: set the chart value {} to {gib}Gi; see \
+         docs/install/directories.md#enlarge-the-disk-file",
+        disk_file::CHART_VALUE
+    );
+    Some((problem.message.clone(), next))
 }
 
 /// What to do about a disk that an agent refuses to use.

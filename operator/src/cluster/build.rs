@@ -34,6 +34,7 @@ pub use self::object_store::{add_web_identity_token, agent_secret, agent_secret_
 pub use self::pods::METRICS_PORT;
 pub use self::read_cache::{is_host_path, read_cache};
 pub use self::scheduling::{is_in_zones_of, is_supported, nodes_with_label, pod_options};
+pub use self::sizing::base_memory;
 pub use self::workloads::{daemon_set, erase_daemon_set, stateful_set};
 
 /// The port of the metadata service.

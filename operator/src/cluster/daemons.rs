@@ -1,7 +1,7 @@
-//! Pure logic for updating a DaemonSet while some of its nodes are NotReady.
+//! Pure logic that surveys the pods of a DaemonSet whose pods the operator replaces itself.
 //!
-//! Kubernetes counts the pod of a NotReady node against `maxUnavailable` for as long as the node is away, so its rolling
-//! update stops. The operator then replaces the pods on the other nodes itself.
+//! It always does so for the agents. For the other DaemonSets it does so while a node is NotReady: Kubernetes counts that node's
+//! pod against `maxUnavailable` for as long as the node is away, so its rolling update stops.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +19,12 @@ const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 /// The label with the value of that annotation when the pod was created.
 const POD_GENERATION: &str = "pod-template-generation";
 
+/// The label that identifies a pod's template. After a rollback, pods of an earlier generation have the current one.
+const POD_REVISION: &str = "controller-revision-hash";
+
+/// The annotation of a DaemonSet with a generation of its template, and the nodes whose pods did not work before they got it.
+pub const EXCUSED: &str = "holdfast.io/down-before-update";
+
 /// A pod to replace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outdated {
@@ -26,8 +32,21 @@ pub struct Outdated {
     pub name: String,
     /// The pod's UID.
     pub uid: Option<String>,
-    /// Whether deleting it interrupts a service.
+}
+
+/// A Ready node that has or should have a pod.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Daemon {
+    /// The node's name.
+    pub node: String,
+    /// Its pod, if that has an earlier template and is not terminating.
+    pub outdated: Option<Outdated>,
+    /// Whether it has a ready pod.
     pub is_ready: bool,
+    /// Whether that has been ready for `minReadySeconds`.
+    pub is_settled: bool,
+    /// Whether the node is in [`EXCUSED`].
+    pub is_excused: bool,
 }
 
 /// The pods of a DaemonSet. The counts cover only Ready nodes.
@@ -43,8 +62,31 @@ pub struct Survey {
     pub updated: i32,
     /// Nodes whose pod is ready.
     pub ready: i32,
-    /// The pod to replace next. `None` if all are updated, or if the previous replacement has not finished.
-    pub next: Option<Outdated>,
+    /// The generation of the template.
+    pub generation: String,
+    /// The Ready nodes.
+    pub daemons: Vec<Daemon>,
+}
+
+impl Survey {
+    /// The pod to replace next, if the data does not matter. `None` if all are updated, or if the previous replacement has not
+    /// finished.
+    pub fn next(&self) -> Option<&Outdated> {
+        let is_settled = self.daemons.iter().all(|daemon| daemon.is_settled);
+        // Replacing a pod that is not ready costs nothing, and the new template may fix it.
+        self.daemons
+            .iter()
+            .filter(|daemon| is_settled || !daemon.is_ready)
+            .find_map(|daemon| daemon.outdated.as_ref())
+    }
+
+    /// The value of [`EXCUSED`] with one more node.
+    pub fn excusing(&self, node: &str) -> String {
+        let others = self.daemons.iter().filter(|daemon| daemon.is_excused && daemon.node != node);
+        let words =
+            [self.generation.as_str(), node].into_iter().chain(others.map(|daemon| daemon.node.as_str()));
+        words.collect::<Vec<_>>().join(" ")
+    }
 }
 
 /// Surveys the `pods` of a DaemonSet.
@@ -55,30 +97,38 @@ pub fn survey(set: &DaemonSet, pods: &[Pod], nodes: &[Node], settings: &Settings
     for (node, pod) in pods.iter().filter_map(|pod| Some((node_of(pod)?, pod))) {
         by_node.entry(node.clone()).or_default().push(pod);
     }
-    let (mut survey, mut outdated, mut is_settled) = (Survey::default(), Vec::new(), true);
+    let generation = set.annotations().get(TEMPLATE_GENERATION);
+    let is_newest = |pod: &Pod| pod.labels().get(POD_GENERATION) == generation;
+    let revision = pods.iter().filter(|pod| is_newest(pod)).find_map(|pod| pod.labels().get(POD_REVISION));
+    let is_updated =
+        |pod: &Pod| is_newest(pod) || (revision.is_some() && pod.labels().get(POD_REVISION) == revision);
+    let mut words = set.annotations().get(EXCUSED).into_iter().flat_map(|value| value.split(' '));
+    let is_current = words.next() == generation.map(String::as_str);
+    let excused: BTreeSet<&str> = words.filter(|_| is_current).collect();
+    let mut survey = Survey { generation: generation.cloned().unwrap_or_default(), ..Survey::default() };
     for node in nodes.iter().filter(|node| nodes::is_node_ready(node)) {
-        let here = by_node.remove(&node.name_any()).unwrap_or_default();
+        let name = node.name_any();
+        let here = by_node.remove(&name).unwrap_or_default();
         if here.is_empty() && !template.is_some_and(|template| should_run(template, node, settings)) {
             continue;
         }
         survey.wanted += 1;
         survey.there += i32::from(!here.is_empty());
-        let Some(pod) = here.into_iter().find(|pod| pod.metadata.deletion_timestamp.is_none()) else {
-            is_settled = false;
-            continue;
-        };
-        let ready_for = ready_seconds(pod, now);
+        let pod = here.into_iter().find(|pod| pod.metadata.deletion_timestamp.is_none());
+        let ready_for = pod.and_then(|pod| ready_seconds(pod, now));
         survey.ready += i32::from(ready_for.is_some());
-        is_settled &= ready_for.is_some_and(|seconds| seconds >= min_ready);
-        if pod.labels().get(POD_GENERATION) == set.annotations().get(TEMPLATE_GENERATION) {
-            survey.updated += 1;
-        } else {
-            outdated.push(Outdated { name: pod.name_any(), uid: pod.uid(), is_ready: ready_for.is_some() });
-        }
+        survey.updated += i32::from(pod.is_some_and(is_updated));
+        survey.daemons.push(Daemon {
+            outdated: pod
+                .filter(|pod| !is_updated(pod))
+                .map(|pod| Outdated { name: pod.name_any(), uid: pod.uid() }),
+            is_ready: ready_for.is_some(),
+            is_settled: ready_for.is_some_and(|seconds| seconds >= min_ready),
+            is_excused: excused.contains(name.as_str()),
+            node: name,
+        });
     }
     survey.away = by_node.into_keys().collect();
-    // Replacing a pod that is not ready costs nothing, and the new template may fix it.
-    survey.next = outdated.into_iter().find(|pod| is_settled || !pod.is_ready);
     survey
 }
 
@@ -176,7 +226,7 @@ pub mod tests {
     fn pods_on_ready_nodes_are_replaced_one_at_a_time() {
         let next = |a: Option<Pod>| {
             let pods: Vec<Pod> = [pod("dead", 1, None), pod("b", 1, Some(0))].into_iter().chain(a).collect();
-            of(&pods).next.map(|pod| pod.name)
+            of(&pods).next().map(|pod| pod.name.clone())
         };
         assert_eq!(next(Some(pod("a", 1, Some(0)))).as_deref(), Some("on-a"));
         let mut terminating = pod("a", 1, Some(0));
@@ -185,14 +235,30 @@ pub mod tests {
             assert_eq!(next(unfinished.clone()), None, "{unfinished:?}");
         }
         assert_eq!(next(Some(pod("a", 2, Some(90)))).as_deref(), Some("on-b"));
-        let broken = of(&[pod("a", 1, Some(0)), pod("b", 1, None)]).next;
-        assert_eq!(broken.map(|pod| pod.name).as_deref(), Some("on-b"));
+        let broken = of(&[pod("a", 1, Some(0)), pod("b", 1, None)]);
+        assert_eq!(broken.next().map(|pod| pod.name.as_str()), Some("on-b"));
     }
 
     #[test]
     fn a_pod_on_a_dead_node_does_not_count() {
         let done = of(&[pod("a", 2, Some(0)), pod("b", 2, Some(0)), pod("dead", 1, None)]);
         let away = ["dead".to_owned()].into();
-        assert_eq!(done, Survey { away, wanted: 2, there: 2, updated: 2, ready: 2, next: None });
+        assert_eq!(done.next(), None);
+        assert_eq!(done, Survey { away, wanted: 2, there: 2, updated: 2, ready: 2, ..done.clone() });
+    }
+
+    #[test]
+    fn a_rollback_spares_the_pods_that_still_have_its_template() {
+        let updated = |revision: &str| {
+            let mut pods = [pod("a", 2, Some(0)), pod("b", 0, Some(0))];
+            for (pod, revision) in pods.iter_mut().zip(["good", revision]) {
+                pod.metadata
+                    .labels
+                    .get_or_insert_default()
+                    .insert(super::POD_REVISION.into(), revision.into());
+            }
+            of(&pods).updated
+        };
+        assert_eq!((updated("good"), updated("broken")), (2, 1));
     }
 }

@@ -1,6 +1,7 @@
 //! Observes the StatefulSet and pods of the metadata replicas, and executes the step that [`Group::next`] chooses.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
 use anyhow::anyhow;
 use k8s_api::Cluster;
@@ -9,6 +10,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{DeleteParams, ListParams, PostParams, Preconditions};
 use kube::{Api, ResourceExt};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::Operator;
@@ -23,6 +25,24 @@ use crate::metadata_client::MetadataClient;
 
 /// The pod label that identifies the StatefulSet revision.
 const REVISION: &str = "controller-revision-hash";
+
+/// Since when every report of a leader has called a replica away, by pod ordinal.
+#[derive(Default)]
+pub struct Silences(Mutex<BTreeMap<usize, Instant>>);
+
+impl Silences {
+    /// Sets `silent_seconds` of each replica. Without a leader, nobody knows which of them respond.
+    fn measure(&self, replicas: &mut [Replica], has_leader: bool, now: Instant) {
+        let mut known = self.0.lock();
+        let before = std::mem::take(&mut *known);
+        for replica in replicas.iter_mut().filter(|replica| has_leader && replica.state == MemberState::Away)
+        {
+            let since = before.get(&replica.number).copied().unwrap_or(now);
+            known.insert(replica.number, since);
+            replica.silent_seconds = i64::try_from((now - since).as_secs()).unwrap_or(i64::MAX);
+        }
+    }
+}
 
 /// The number of replicas that the spec asks for.
 pub fn requested_replicas(cluster: &Cluster) -> Option<i64> {
@@ -167,10 +187,14 @@ impl Topology<'_> {
                 has_old_claim: pv.is_some_and(|pv| pv.has_old_claim),
                 state: member.map_or(MemberState::Away, |member| member.state),
                 behind: member.and_then(|member| member.behind),
+                lag: member.and_then(|member| member.lag),
+                silent_seconds: 0,
             }
         };
+        let mut replicas: Vec<Replica> = (0..plan.pods).map(replica).collect();
+        operator.silences.measure(&mut replicas, !members.is_empty(), Instant::now());
         Ok(Group {
-            replicas: (0..plan.pods).map(replica).collect(),
+            replicas,
             members,
             wanted,
             is_initialized: self.pvs.initialized,
@@ -270,6 +294,7 @@ fn members(report: Option<&Report>, addresses: &[String]) -> Vec<Member> {
         state: one.state.into(),
         // The leader reports the largest lag in the partitions that have a leader. In any other, the lag is unknown.
         behind: one.behind.filter(|_| !report.is_some_and(partitions::lack_a_leader)),
+        lag: one.lag,
     };
     all.into_iter().flatten().map(member).collect()
 }
@@ -335,6 +360,19 @@ mod tests {
         let lag =
             |count| members(Some(&crate::cluster::partitions::tests::report(count, 2, &[])), &[])[1].behind;
         assert_eq!((lag(1), lag(2)), (Some(3), None));
+    }
+
+    #[test]
+    fn a_silence_ends_with_any_answer_and_with_the_leader() {
+        use MemberState::{Away, Learns};
+        let (silences, began) = (super::Silences::default(), std::time::Instant::now());
+        let reports = [(Away, true), (Away, true), (Learns, true), (Away, true), (Away, false), (Away, true)];
+        let seconds = (0..).zip(reports).map(|(second, (state, has_leader))| {
+            let mut replicas = [super::Replica { state, ..Default::default() }];
+            silences.measure(&mut replicas, has_leader, began + std::time::Duration::from_secs(second));
+            replicas[0].silent_seconds
+        });
+        assert_eq!(seconds.collect::<Vec<_>>(), [0, 1, 0, 0, 0, 0]);
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! The `Cluster` controller. It validates the spec ([`validate`]), places the metadata replicas ([`metadata_volumes`]),
-//! applies the desired objects ([`build`], [`rollout`]), observes the actual state ([`observe`]) and updates the status
+//! applies the desired objects ([`build`], [`rollout`], [`agent_update`]), observes the actual state ([`observe`]) and updates the status
 //! ([`status`]). [`maintenance`] makes drains wait for the data ([`drains`], [`guards`]) and passes requests on to the
 //! metadata leader ([`storage_nodes`], [`disk_drains`], [`scrub`], [`partitions`], [`stretch`]). [`ca_rotation`] replaces the CA.
+//! [`memory`] raises the pods' memory requests.
 
 pub mod adopt;
 mod advice;
+pub mod agent_update;
 pub mod authority;
 mod backup_claim;
 mod bucket;
@@ -18,7 +20,8 @@ mod drains;
 mod erase;
 mod guards;
 mod maintenance;
-mod metadata;
+mod memory;
+pub mod metadata;
 mod metadata_volumes;
 pub mod node_list;
 mod node_watch;
@@ -127,7 +130,10 @@ async fn reconcile(cluster: Arc<Cluster>, operator: Arc<Operator>) -> Result<Act
     };
     let status = status::of(&cluster, &observed);
     set_status(&api, cluster.as_ref(), &operator.known_status("Cluster", &status).await).await?;
-    let shows_progress = !status.jobs.is_empty() || status.drains.iter().any(|drain| !drain.allowed);
+    let shows_progress = !status.jobs.is_empty()
+        || status.drains.iter().any(|drain| !drain.allowed)
+        || status::update_waiting(&observed).is_some()
+        || observed.group.replicas.iter().any(|replica| replica.lag.is_some());
     if shows_progress {
         // New progress in the status triggers the next reconcile at once.
         tokio::time::sleep(PROGRESS_INTERVAL).await;
@@ -238,6 +244,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     if let Ok(report) = &report {
         service.set_free_bytes(report);
         rollback::pin(stored, report, operator).await;
+        memory::follow(cluster, report, &nodes, operator).await;
     }
     if report.is_ok() && !pvs.initialized {
         pvs.mark_initialized(operator).await?;

@@ -16,7 +16,7 @@ use crate::Operator;
 use crate::api::ApiError;
 use crate::cache::list;
 use crate::cluster::build::{self, Component};
-use crate::cluster::daemons::{self, Outdated, Survey};
+use crate::cluster::daemons::{self, Survey};
 use crate::cluster::nodes;
 
 /// An annotation that the operator changes to reset the backoff of a workload whose pods are rejected.
@@ -58,22 +58,33 @@ pub struct Rollout {
     pub is_observed: bool,
     /// Whether its update is waiting for another workload.
     pub is_due: bool,
-    /// Whether its update is waiting because the next pod may have the last available copy of some data.
-    pub is_held: bool,
+    /// What else its update is waiting for.
+    pub waiting: Option<Waiting>,
+    /// Updated pods that are not ready, and did not work before the update either.
+    pub excused: i32,
     /// Whether it is a DaemonSet with the strategy [`ON_DELETE`].
     pub is_on_delete: bool,
     /// The nodes that have a pod of this DaemonSet and are not Ready.
     pub away: BTreeSet<String>,
-    /// The pod of this DaemonSet that the operator has to replace next, because Kubernetes will not.
-    pub next: Option<Outdated>,
+    /// The pods of this DaemonSet, if the operator may have to replace one, because Kubernetes will not.
+    pub survey: Option<Survey>,
     /// The `dataDir` of this DaemonSet.
     pub data_dir: Option<String>,
 }
 
+/// What an update waits for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Waiting {
+    /// Completes the sentence "the update is waiting, because".
+    pub why: String,
+    /// What to do, if it may not continue by itself.
+    pub next: Option<String>,
+}
+
 impl Rollout {
-    /// Whether every pod is updated and ready.
+    /// Whether every pod is updated, and ready if that can be expected.
     pub fn is_done(&self) -> bool {
-        self.is_updated() && self.ready == self.wanted
+        self.is_updated() && self.ready + self.excused == self.wanted
     }
 
     /// Whether every pod has the current template, ready or not.
@@ -200,17 +211,21 @@ async fn daemon_rollout(operator: &Operator, name: String, nodes: &[Node]) -> Re
             .is_some_and(|strategy| strategy.type_.as_deref() == Some(ON_DELETE)),
         ..Rollout::default()
     };
-    if !rollout.is_on_delete && nodes.iter().all(nodes::is_node_ready) {
+    if (!rollout.is_on_delete || rollout.is_done()) && nodes.iter().all(nodes::is_node_ready) {
         return Ok(rollout);
     }
     let labels = spec.selector.match_labels.unwrap_or_default();
-    let Survey { away, wanted, there, updated, ready, next } = survey(&set, &labels, nodes, operator).await?;
-    if !rollout.is_on_delete && away.is_empty() {
+    let survey = survey(&set, &labels, nodes, operator).await?;
+    if (!rollout.is_on_delete || rollout.is_done()) && survey.away.is_empty() {
         return Ok(rollout);
     }
+    let Survey { wanted, there, updated, ready, .. } = survey;
+    let excused =
+        survey.daemons.iter().filter(|one| one.is_excused && one.outdated.is_none() && !one.is_ready);
+    let (away, excused) = (survey.away.clone(), count(excused));
     // Until the controller has seen the new template, it would recreate a pod from the old one.
-    let next = next.filter(|_| rollout.is_observed);
-    Ok(Rollout { away, wanted, there, updated, ready, next, ..rollout })
+    let survey = rollout.is_observed.then_some(survey);
+    Ok(Rollout { away, wanted, there, updated, ready, excused, survey, ..rollout })
 }
 
 /// Surveys the pods of a DaemonSet, which have these labels. Only a direct read may choose a pod to replace: the cache can
@@ -226,7 +241,9 @@ async fn survey(
         all.retain(|pod| labels.iter().all(|(key, value)| pod.labels().get(key) == Some(value)));
         of(&all.into_iter().map(Arc::unwrap_or_clone).collect::<Vec<_>>())
     });
-    if let Some(survey) = cached.filter(|survey| survey.next.is_none()) {
+    if let Some(survey) =
+        cached.filter(|survey| survey.daemons.iter().all(|daemon| daemon.outdated.is_none()))
+    {
         return Ok(survey);
     }
     let selector: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();

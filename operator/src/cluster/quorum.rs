@@ -5,6 +5,7 @@ use k8s_api::{Cluster, ClusterPhase, ReplicaStatus};
 use crate::cluster::build;
 use crate::cluster::metadata::requested_replicas;
 use crate::cluster::nodes::NodeState;
+use crate::cluster::observe::Waiting;
 use crate::cluster::replicas::{Group, LAG_MAX, MemberState, Replica};
 use crate::cluster::status::{Assessment, assessment};
 
@@ -103,13 +104,38 @@ pub fn degraded(group: &Group) -> Option<Assessment> {
     Some(assessment(ClusterPhase::Degraded, "TooFewNodes", message, Some(next)))
 }
 
+/// What the update of the replicas waits for.
+pub fn update_waiting(group: &Group) -> Option<Waiting> {
+    let by_hand =
+        "or accept a pause of all file operations, and delete the outdated metadata pods one at a time";
+    if group.is_update_held() {
+        let why = "restarting another metadata replica would lose the quorum".to_owned();
+        return Some(Waiting {
+            why,
+            next: Some(format!("bring back or replace the unavailable nodes, {by_hand}")),
+        });
+    }
+    let replica = group.update()?.err()?;
+    let state = match (replica.lag, replica.behind) {
+        (Some(lag), _) => lag.to_string(),
+        _ if replica.state == MemberState::Away => "not responding yet".to_owned(),
+        (None, Some(behind)) if behind > LAG_MAX => format!("{behind} entries behind"),
+        _ => "not ready yet".to_owned(),
+    };
+    let is_stuck = replica.lag.is_some_and(|lag| lag.is_stuck());
+    let next = is_stuck.then(|| format!("follow `kubectl holdfast doctor --check replica-lag`, {by_hand}"));
+    Some(Waiting { why: format!("metadata replica {} is {state}", replica.number), next })
+}
+
 /// The progress towards the desired number of replicas.
 pub fn resizing(group: &Group) -> Option<Assessment> {
     let (pods, wanted) = (group.replicas.len(), group.wanted);
     let learns = group.replicas.iter().filter(|replica| replica.state == MemberState::Learns).count();
     (pods != wanted || learns > 0).then(|| {
         let voters = pods - learns;
-        let message = format!("scaling the metadata service from {voters} to {wanted} voting replicas");
+        let mut message = format!("scaling the metadata service from {voters} to {wanted} voting replicas");
+        let lag = |replica: &Replica| Some(format!("; replica {} is {}", replica.number, replica.lag?));
+        message.extend(group.replicas.iter().filter_map(lag));
         assessment(ClusterPhase::Updating, "Resizing", message, None)
     })
 }

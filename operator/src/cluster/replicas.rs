@@ -7,6 +7,7 @@
 //! temporary replicas share a node if they have to.
 
 use status::ReplicaState;
+use status::lag::ReplicaLag;
 
 use crate::cluster::departure::Departure;
 use crate::cluster::nodes::NodeState;
@@ -19,6 +20,9 @@ pub const LAG_MAX: u64 = 1_000;
 
 /// A replica is replaced after it has been unavailable for this many seconds.
 const AWAY_MAX: i64 = 600;
+
+/// An outdated pod that runs counts as not serving once it has had no leader for this many seconds. An election takes less.
+const LEADERLESS_MAX: i64 = 60;
 
 /// A member's Raft role as the leader sees it, highest first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
@@ -69,6 +73,8 @@ pub struct Member {
     pub state: MemberState,
     /// The lag in log entries, if the leader knows it.
     pub behind: Option<u64>,
+    /// What it is doing, if it stays behind. Release 0.3 does not report that.
+    pub lag: Option<ReplicaLag>,
 }
 
 /// The pod of a replica.
@@ -119,6 +125,10 @@ pub struct Replica {
     pub state: MemberState,
     /// The lag in log entries, if the leader knows it.
     pub behind: Option<u64>,
+    /// What it is doing, if it stays behind.
+    pub lag: Option<ReplicaLag>,
+    /// For how long every report of a leader has called it away.
+    pub silent_seconds: i64,
 }
 
 impl Replica {
@@ -136,12 +146,16 @@ impl Replica {
         // A pod with an old claim is the member that is being replaced.
         let is_up =
             !self.has_old_claim && self.pod.as_ref().is_some_and(|pod| pod.is_ready && !pod.is_terminating);
-        is_up && self.state != MemberState::Away && self.behind.is_some_and(|behind| behind <= LAG_MAX)
+        let is_current = self.lag.is_none() && self.behind.is_some_and(|behind| behind <= LAG_MAX);
+        is_up && self.state != MemberState::Away && is_current
     }
 
     /// For how long its node or its pod has not been ready, in seconds.
     fn away_seconds(&self) -> i64 {
-        let pod = self.pod.as_ref().filter(|pod| !pod.is_ready).map_or(0, |pod| pod.unready_seconds);
+        let pod = self.pod.as_ref().filter(|pod| !pod.is_ready).map_or(0, |pod| {
+            // A new replica is not ready while it receives all rows, however long that takes.
+            if pod.is_running { pod.unready_seconds.min(self.silent_seconds) } else { pod.unready_seconds }
+        });
         match self.host {
             NodeState::Ready => pod,
             NodeState::NotReady(seconds) => pod.max(seconds),
@@ -328,14 +342,26 @@ impl Group {
         if let Some((replica, _)) = pods().find(|(replica, pod)| is_stale(replica, pod)) {
             return Some(Step::Recreate(replica.number));
         }
+        self.update()?.ok().map(Step::Recreate)
+    }
+
+    /// The replica that an update restarts next, or else the one that it waits for. `None` if no pod is outdated.
+    pub fn update(&self) -> Option<Result<usize, &Replica>> {
+        let pods = self.replicas.iter().filter_map(|replica| Some((replica, replica.pod.as_ref()?)));
         // Skip pods on NotReady nodes: they may still be serving, and a replacement could not start.
-        let outdated =
-            || pods().filter(|(_, pod)| !pod.is_updated && !pod.is_terminating && !pod.is_node_unready);
-        // Restarting a pod that is not running or has no metadata costs nothing, and the new template may fix it.
-        if let Some((replica, _)) = outdated().find(|(_, pod)| !pod.is_running || !self.is_initialized) {
-            return Some(Step::Recreate(replica.number));
+        let outdated = pods.filter(|(_, pod)| !pod.is_updated && !pod.is_terminating && !pod.is_node_unready);
+        // Restarting a pod that does not serve or has no metadata costs nothing, and the new template may fix it.
+        let is_idle = |replica: &Replica, pod: &PodState| match self.members.is_empty() {
+            _ if !pod.is_running || !self.is_initialized => true,
+            true => !pod.is_ready && pod.unready_seconds >= LEADERLESS_MAX,
+            false => {
+                !pod.is_ready && replica.silent_seconds >= LEADERLESS_MAX && self.has_quorum_without(replica)
+            }
+        };
+        if let Some((replica, _)) = outdated.clone().find(|(replica, pod)| is_idle(replica, pod)) {
+            return Some(Ok(replica.number));
         }
-        let (next, _) = outdated()
+        let (next, _) = outdated
             .min_by_key(|(replica, _)| (replica.is_healthy(), replica.state == MemberState::Leads))?;
         // Ignore replicas that have not joined yet: they may be waiting for this very pod.
         let is_member = |one: &Replica| {
@@ -343,11 +369,14 @@ impl Group {
             members.len() == 0
                 || members.any(|member| member.number.is_none_or(|number| number == one.number))
         };
-        let others = self.replicas.iter().filter(|one| one.number != next.number && is_member(one));
-        // A replica on a dead node may never catch up, so it only has to leave a quorum.
-        let mut lagging = others.filter(|one| !one.is_healthy());
-        let is_safe = lagging.all(|one| one.host != NodeState::Ready && self.has_quorum_without(next));
-        is_safe.then_some(Step::Recreate(next.number))
+        // A replica that is stuck or on a dead node may never catch up, so it only has to leave a quorum.
+        let has_quorum = self.has_quorum_without(next)
+            && self.is_majority(|one| one.number != next.number && one.is_healthy());
+        let is_spared = |one: &Replica| {
+            has_quorum && (one.host != NodeState::Ready || one.lag.is_some_and(|lag| lag.is_stuck()))
+        };
+        let mut others = self.replicas.iter().filter(|one| one.number != next.number && is_member(one));
+        Some(others.find(|one| !one.is_healthy() && !is_spared(one)).map_or(Ok(next.number), Err))
     }
 
     /// Whether an update waits because replicas on dead nodes leave no other replica to spare.

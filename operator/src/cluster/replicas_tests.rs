@@ -1,3 +1,5 @@
+use status::lag::{LagState, ReplicaLag};
+
 use super::{Group, Member, MemberState, PodState, Replica, Step, wanted};
 use crate::cluster::nodes::NodeState;
 
@@ -18,6 +20,7 @@ pub fn healthy(pods: usize) -> Group {
         number: Some(number),
         state: state(number),
         behind: Some(0),
+        lag: None,
     };
     Group {
         replicas: (0..pods).map(replica).collect(),
@@ -227,4 +230,54 @@ fn an_update_spares_a_pod_whose_kubelet_is_silent_and_begins_with_one_that_is_no
         .for_each(|pod| pod.is_updated = false);
     group.replicas[2].state = MemberState::Away;
     assert_eq!(group.next(), Some(Step::Recreate(2)));
+}
+
+fn outdated(pods: usize) -> Group {
+    let mut group = healthy(pods);
+    group.replicas.iter_mut().flat_map(|replica| &mut replica.pod).for_each(|pod| pod.is_updated = false);
+    group
+}
+
+#[test]
+fn an_update_waits_for_a_replica_that_is_behind_unless_it_is_stuck_and_a_quorum_remains() {
+    for (pods, state, next) in
+        [(5, LagState::Receiving, Err(1)), (5, LagState::Stalled, Ok(2)), (3, LagState::Stalled, Err(1))]
+    {
+        let mut group = outdated(pods);
+        group.replicas[1] = healthy(pods).replicas.remove(1);
+        group.replicas[1].lag = Some(ReplicaLag { state, seconds: 3_600, transfers: 1 });
+        let update = group.update().expect("an update").map_err(|replica| replica.number);
+        assert_eq!((update, group.next()), (next, next.ok().map(Step::Recreate)), "{state} among {pods}");
+    }
+}
+
+#[test]
+fn replicas_that_run_a_broken_image_are_rolled_back_without_waiting_for_each_other() {
+    let next = |pods, has_leader: bool, seconds| {
+        let mut group = outdated(pods);
+        for number in [1, 2] {
+            lose(&mut group, number, NodeState::Ready);
+            group.replicas[number].pod =
+                Some(PodState { is_running: true, unready_seconds: seconds, ..PodState::default() });
+            group.replicas[number].silent_seconds = seconds;
+        }
+        group.members.retain(|_| has_leader);
+        group.next()
+    };
+    for (pods, has_leader) in [(3, false), (5, true)] {
+        assert_eq!([59, 60].map(|seconds| next(pods, has_leader, seconds)), [None, Some(Step::Recreate(1))]);
+    }
+}
+
+#[test]
+fn a_replica_that_has_received_rows_for_an_hour_is_not_replaced_for_a_missed_heartbeat() {
+    let next = |silent_seconds| {
+        let mut group = healthy(3);
+        lose(&mut group, 1, NodeState::Ready);
+        let pod =
+            PodState { is_running: true, is_updated: true, unready_seconds: 3_600, ..PodState::default() };
+        (group.replicas[1].pod, group.replicas[1].silent_seconds) = (Some(pod), silent_seconds);
+        group.next()
+    };
+    assert_eq!([3, 600].map(next), [None, Some(Step::Replace(1))]);
 }

@@ -42,6 +42,9 @@ pub struct Report {
     /// The bucket, if there is one.
     #[serde(default)]
     pub bucket: Option<super::bucket::Bucket>,
+    /// The leader's memory. Release 0.3 does not send it.
+    #[serde(default)]
+    pub sizing: Option<status::sizing::SizingReport>,
 }
 
 /// A subset of [`status::admin::PlacementReport`].
@@ -92,16 +95,16 @@ pub struct Data {
     pub at_risk: bool,
     /// The number of placement group slots that are being rebuilt.
     pub slots_filling: u64,
+    /// The number of slots whose disk is away.
+    pub slots_absent: u64,
+    /// Bytes copied so far to the slots that are being rebuilt.
+    pub fill_done_bytes: u64,
+    /// Bytes that these slots lacked.
+    pub fill_total_bytes: u64,
+    /// Bytes that this leader has copied to slots.
+    pub filled_bytes: u64,
     /// The placement groups that should have several copies and have exactly one.
     pub groups_on_last_copy: u64,
-}
-
-impl Data {
-    /// Whether agents should not restart yet: some data is down to its last copy, and a rebuild or the return of a node can
-    /// change that. Otherwise the update itself may be the repair, for example if it adds a disk.
-    pub fn holds_agents(&self, is_a_node_away: bool) -> bool {
-        self.groups_on_last_copy > 0 && (is_a_node_away || self.slots_filling > 0)
-    }
 }
 
 /// A subset of [`status::DiskReport`].
@@ -118,6 +121,8 @@ pub struct Disk {
     pub data_bytes: u64,
     /// The unused part of that capacity.
     pub free_bytes: u64,
+    /// The number of fragments on it.
+    pub fragments: u64,
 }
 
 impl Disk {
@@ -208,12 +213,26 @@ mod tests {
             at_risk: true,
             slots_filling: 3,
             groups_on_last_copy: 2,
+            slots_absent: 6,
+            fill_done_bytes: 7,
+            fill_total_bytes: 8,
+            filled_bytes: 9,
             ..DataReport::default()
         };
         let read: Data = serde_json::from_value(json!(data)).expect("data");
         assert_eq!(
             read,
-            Data { copies: 5, copies_now: 4, at_risk: true, slots_filling: 3, groups_on_last_copy: 2 }
+            Data {
+                copies: 5,
+                copies_now: 4,
+                at_risk: true,
+                slots_filling: 3,
+                groups_on_last_copy: 2,
+                slots_absent: 6,
+                fill_done_bytes: 7,
+                fill_total_bytes: 8,
+                filled_bytes: 9
+            }
         );
         let (jobs, draining_disks, drained_disks) =
             (vec![crate::progress::tests::job()], vec![Uuid::nil()], vec![Uuid::max()]);
@@ -235,7 +254,7 @@ mod tests {
             data_bytes: 9,
             free_bytes: 4,
             withheld_bytes: 0,
-            fragments: 0,
+            fragments: 3,
             checkpoints: 0,
             hung: false,
         };
@@ -247,7 +266,8 @@ mod tests {
                 class: disk.class,
                 state: Some(disk.state),
                 data_bytes: 9,
-                free_bytes: 4
+                free_bytes: 4,
+                fragments: 3
             }
         );
     }

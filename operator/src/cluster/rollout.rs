@@ -1,25 +1,30 @@
 //! The rolling update: the order of the workloads, and who replaces the pods of a DaemonSet.
 //!
-//! Kubernetes normally replaces them. It cannot do so while a node is NotReady ([`daemons`]), and it does not know whether
-//! an agent has the last copy of some data. An update that begins in such a state gets the strategy `OnDelete` until the
-//! state ends, and the operator deletes the pods.
+//! The operator always replaces the agents itself, because Kubernetes does not know whether the data is whole ([`agent_update`]).
+//! Kubernetes replaces the clients, but cannot while a node is NotReady ([`daemons`]). An update that begins then gets the
+//! strategy `OnDelete` until the node is back.
 //!
 //! `OnDelete` also spares the client on a node that is merely cut off. Its CSI driver is already marked for deletion, and the
 //! node would lose its mounts if both pods stopped when it returns.
 //!
+//! [`agent_update`]: crate::cluster::agent_update
 //! [`daemons`]: crate::cluster::daemons
+
+use std::time::Instant;
 
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use kube::{Api, ResourceExt};
+use serde_json::json;
 
 use crate::Operator;
 use crate::api::{ApiError, MANAGER, owned_by};
+use crate::cluster::agent_update::{Agents, Next};
 use crate::cluster::apply_owned;
 use crate::cluster::build::{self, Component, Plan};
-use crate::cluster::daemons::Outdated;
-use crate::cluster::observe::{self, Availability, ON_DELETE, Rollout};
+use crate::cluster::daemons::{EXCUSED, Outdated, Survey};
+use crate::cluster::observe::{self, Availability, ON_DELETE, Rollout, Waiting};
 use crate::cluster::report::Report;
 
 /// Updates one workload at a time: metadata first, clients last. Clients never update at the same time as the CSI
@@ -33,7 +38,7 @@ pub async fn roll_out(
 ) -> Result<Vec<Rollout>, ApiError> {
     let mut rollouts = Vec::new();
     let driver = observe::driver(operator, availability.nodes).await?;
-    if let Some(pod) = driver.as_ref().and_then(|driver| driver.next.as_ref()) {
+    if let Some(pod) = driver.as_ref().and_then(|driver| driver.survey.as_ref()?.next()) {
         replace(pod, operator).await?;
     }
     let mut is_turn = true;
@@ -45,8 +50,6 @@ pub async fn roll_out(
             rollouts.push(Rollout { is_due: true, ..before });
             continue;
         }
-        let may_restart = part != Component::Agent
-            || report.is_some_and(|report| !report.data.holds_agents(!before.away.is_empty()));
         apply_owned(operator, plan.cluster, build::service_account(plan.cluster, part)).await?;
         if part == Component::Metadata {
             apply_owned(operator, plan.cluster, build::stateful_set(plan)).await?;
@@ -64,7 +67,7 @@ pub async fn roll_out(
                 rollouts.push(Rollout { is_due: true, ..before });
                 continue;
             }
-            let needs_care = before.exists && (!before.away.is_empty() || !may_restart);
+            let needs_care = part == Component::Client && !before.away.is_empty();
             if needs_care && (before.is_on_delete || changes_template(plan, &set, operator).await?) {
                 set.spec.get_or_insert_default().update_strategy.get_or_insert_default().type_ =
                     Some(ON_DELETE.into());
@@ -72,10 +75,12 @@ pub async fn roll_out(
             apply_owned(operator, plan.cluster, set).await?;
         }
         let mut after = observe::rollout(operator, plan.cluster, part, availability).await?;
-        match &after.next {
-            Some(pod) if may_restart || !pod.is_ready => replace(pod, operator).await?,
-            Some(_) => after.is_held = true,
-            None => {}
+        if let Some(survey) = &after.survey {
+            if part == Component::Agent {
+                after.waiting = update_agents(&after.name, survey, report, operator).await?;
+            } else if let Some(pod) = survey.next() {
+                replace(pod, operator).await?;
+            }
         }
         // A new workload does not delay the others, unless it takes over the pods of an earlier one.
         let has_pods = before.exists || part == Component::Metadata && plan.initialized;
@@ -84,6 +89,36 @@ pub async fn roll_out(
     }
     rollouts.extend(driver);
     Ok(rollouts)
+}
+
+/// Replaces the next agent of the DaemonSet `name`, or returns what that waits for.
+async fn update_agents(
+    name: &str,
+    survey: &Survey,
+    report: Option<&Report>,
+    operator: &Operator,
+) -> Result<Option<Waiting>, ApiError> {
+    let (generation, is_a_node_away) = (survey.generation.as_str(), !survey.away.is_empty());
+    let agents = Agents { generation, all: &survey.daemons, is_a_node_away, report };
+    let next = operator.agent_update.lock().next(agents, Instant::now());
+    match next {
+        Next::Done => {}
+        Next::Wait(waiting) => return Ok(Some(waiting)),
+        Next::Replace(pod) => replace(pod, operator).await?,
+        Next::Excuse(node) => excuse(name, survey, node, operator).await?,
+        Next::Repair(node, pod) => {
+            excuse(name, survey, node, operator).await?;
+            replace(pod, operator).await?;
+        }
+    }
+    Ok(None)
+}
+
+/// Adds a node to [`EXCUSED`]. Once its old pod is gone, nothing else would tell a later operator that it did not work.
+async fn excuse(name: &str, survey: &Survey, node: &str, operator: &Operator) -> Result<(), ApiError> {
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {EXCUSED: survey.excusing(node)}}}));
+    let patched = operator.api::<DaemonSet>().patch(name, &PatchParams::default(), &patch).await;
+    patched.map(drop).map_err(|why| ApiError::new::<DaemonSet>("annotate", name, why))
 }
 
 /// Whether applying `set` would change its pod template. A dry run tells, because the API server fills in defaults.
@@ -108,82 +143,5 @@ async fn replace(pod: &Outdated, operator: &Operator) -> Result<(), ApiError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use k8s_api::{Cluster, ClusterSpec};
-    use serde_json::{Value, json};
-    use uuid::Uuid;
-
-    use super::roll_out;
-    use crate::cluster::build::{Component, Plan};
-    use crate::cluster::daemons::tests::{daemon_set, node, pod};
-    use crate::cluster::observe::{self, Availability, Rollout};
-    use crate::cluster::report::Report;
-    use crate::mock_api::MockApi;
-
-    /// Reconciles the agents on the nodes a, b and c once. Returns the strategy, the deleted pods and the rollout.
-    async fn update(is_c_ready: bool, generation: u8, data: &Value) -> (String, Vec<String>, Rollout) {
-        let (api, operator) = MockApi::start().await;
-        api.reply("GET daemonsets/hf-agent", daemon_set("hf-agent"));
-        api.list(
-            "pods",
-            json!([pod("a", generation, Some(0)), pod("b", generation, Some(0)), pod("c", 1, None)]),
-        );
-        let nodes = [node("a", true), node("b", true), node("c", is_c_ready)];
-        let availability = Availability { nodes: &nodes, lost_replicas: &[] };
-        let cluster = Cluster::new("hf", ClusterSpec::default());
-        let plan = Plan {
-            cluster: &cluster,
-            settings: &operator.settings,
-            id: Uuid::nil(),
-            identity: String::new(),
-            authority: "",
-            initialized: true,
-            replicas: &vec![String::new(); 3],
-            pods: 3,
-        };
-        let report: Report = serde_json::from_value(json!({"version": "1", "state": "ready", "data": data}))
-            .expect("a report");
-        let before = observe::rollout(&operator, &cluster, Component::Agent, availability).await;
-        let found = vec![(Component::Agent, before.expect("a rollout"))];
-        let mut after =
-            roll_out(&plan, found, availability, Some(&report), &operator).await.expect("rollouts");
-        let changes = api.changes();
-        let applied =
-            changes.iter().find(|change| change.what == "PATCH daemonsets/hf-agent").expect("an apply");
-        let strategy = applied.body["spec"]["updateStrategy"]["type"].as_str().expect("a strategy");
-        let deleted = changes.iter().filter_map(|change| change.what.strip_prefix("DELETE pods/"));
-        (strategy.to_owned(), deleted.map(str::to_owned).collect(), after.remove(0))
-    }
-
-    #[tokio::test]
-    async fn an_update_passes_a_dead_node() {
-        // One volume is meant to have a single copy.
-        let data = json!({"at_risk": true, "copies_now": 1, "groups_on_last_copy": 0});
-        let (strategy, deleted, rollout) = update(false, 1, &data).await;
-        assert_eq!(
-            (strategy.as_str(), deleted, rollout.is_done()),
-            ("OnDelete", vec!["on-a".to_owned()], false)
-        );
-        let (_, deleted, rollout) = update(false, 2, &data).await;
-        assert!(deleted.is_empty() && rollout.is_done(), "{deleted:?}, {rollout:?}");
-    }
-
-    #[tokio::test]
-    async fn an_update_does_not_restart_the_last_copy() {
-        let (strategy, deleted, rollout) = update(false, 1, &json!({"groups_on_last_copy": 4})).await;
-        assert_eq!((strategy.as_str(), deleted.len(), rollout.is_held), ("OnDelete", 0, true));
-        let rebuilding = json!({"groups_on_last_copy": 4, "slots_filling": 1});
-        assert_eq!(update(true, 1, &rebuilding).await.0, "OnDelete");
-    }
-
-    #[tokio::test]
-    async fn an_update_that_may_add_the_missing_disk_does_not_wait() {
-        assert_eq!(update(true, 1, &json!({"groups_on_last_copy": 4})).await.0, "RollingUpdate");
-    }
-
-    #[tokio::test]
-    async fn kubernetes_updates_a_healthy_cluster() {
-        let (strategy, deleted, _) = update(true, 1, &json!({})).await;
-        assert_eq!((strategy.as_str(), deleted.len()), ("RollingUpdate", 0));
-    }
-}
+#[path = "rollout_tests.rs"]
+mod tests;

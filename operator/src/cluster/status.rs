@@ -9,9 +9,9 @@ use types::ByteSize;
 use uuid::Uuid;
 
 use crate::api::{set, set_ready};
-use crate::cluster::advice::{about_disks, capacity_warning, next_action};
+use crate::cluster::advice::{about_disks, capacity_warning, larger_disk_files, next_action};
 use crate::cluster::maintenance::{self, Maintenance};
-use crate::cluster::observe::{PodProblem, Rollout};
+use crate::cluster::observe::{PodProblem, Rollout, Waiting};
 use crate::cluster::replicas::Group;
 use crate::cluster::report::{Disk, Report};
 use crate::cluster::{authority, partitions, quorum};
@@ -98,13 +98,11 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
         None if observed.erasing.is_some() => Vec::new(),
         None => before.drains,
     };
-    if let Some(why) = held_update(observed) {
+    if let Some(Waiting { why, next }) = update_waiting(observed) {
         assessment.message = format!("{}; the update is waiting, because {why}", assessment.message);
-        let next = assessment
-            .next
-            .take()
-            .unwrap_or_else(|| "bring back or replace the unavailable nodes".to_owned());
-        assessment.next = Some(format!("{next}; see docs/operate/upgrade.md#upgrade-while-a-node-is-down"));
+        let next = assessment.next.take().or(next);
+        assessment.next =
+            next.map(|next| format!("{next}; see docs/operate/upgrade.md#what-an-update-waits-for"));
     }
     let waiting = maintenance::waiting(&drains);
     // A drain is what the user is watching, but an outage or an invalid spec matters more.
@@ -194,14 +192,11 @@ fn missed_nodes(observed: &Observed) -> impl Iterator<Item = &String> {
     agents(observed).into_iter().flat_map(|set| &set.away).filter(may_have_data)
 }
 
-/// Why an update cannot continue safely.
-fn held_update(observed: &Observed) -> Option<&'static str> {
+/// What an update waits for.
+pub fn update_waiting(observed: &Observed) -> Option<Waiting> {
     observed.report.as_ref()?;
-    if observed.group.is_update_held() {
-        return Some("restarting another metadata replica would lose the quorum");
-    }
-    let is_held = observed.rollouts.iter().any(|set| set.is_held);
-    is_held.then_some("restarting an agent could take down the last available copy of some data")
+    quorum::update_waiting(&observed.group)
+        .or_else(|| observed.rollouts.iter().find_map(|set| set.waiting.clone()))
 }
 
 fn agents(observed: &Observed) -> Option<&Rollout> {
@@ -350,7 +345,9 @@ fn assess_serving(
     if let Some(changing) = quorum::resizing(&observed.group) {
         return changing;
     }
-    if let Some(why) = &report.why {
+    // Disk files that should be enlarged are reported with the free space.
+    let larger = larger_disk_files(report);
+    if let Some(why) = report.why.as_ref().filter(|_| larger.is_none() || report.problems.len() > 1) {
         return assessment(ClusterPhase::Degraded, "Attention", why.clone(), about_disks(report, cluster));
     }
     if report.data.at_risk || report.data.slots_filling > 0 {
@@ -383,7 +380,7 @@ fn assess_serving(
     if let Some((message, is_full)) = capacity_warning(report) {
         let (phase, reason) =
             if is_full { (ClusterPhase::Degraded, "Full") } else { (ClusterPhase::Ready, "NearFull") };
-        let next = "add nodes or disks, or delete unneeded data".to_owned();
+        let next = larger.map_or("add nodes or disks, or delete unneeded data".to_owned(), |(_, next)| next);
         return assessment(phase, reason, message, Some(next));
     }
     if !observed.unknown_fields.is_empty() {
@@ -408,6 +405,9 @@ fn assess_serving(
         let next =
             "remove spec.erase, or set it to status.clusterID to erase all data permanently".to_owned();
         return assessment(ClusterPhase::Ready, "NotConfirmed", message, Some(next));
+    }
+    if let Some((message, next)) = larger {
+        return assessment(ClusterPhase::Ready, "NearFull", message, Some(next));
     }
     assessment(ClusterPhase::Ready, "Serving", quorum::serving(&observed.group), None)
 }

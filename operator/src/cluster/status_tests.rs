@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use super::{Blocked, Observed, of};
 use crate::cluster::nodes::NodeState;
-use crate::cluster::observe::{PodProblem, Rollout};
+use crate::cluster::observe::{PodProblem, Rollout, Waiting};
 use crate::cluster::replicas::{Group, Member, MemberState, Replica};
 use crate::cluster::report::{Data, Disk, Placement, Report};
 
@@ -58,6 +58,7 @@ fn serving() -> Observed {
         state: Some(DiskState::Ok),
         data_bytes: 10 << 30,
         free_bytes: 9 << 30,
+        fragments: 0,
     };
     let report = Report {
         version: "1.2.3".into(),
@@ -69,6 +70,7 @@ fn serving() -> Observed {
         metadata: None,
         placement: Placement::default(),
         bucket: None,
+        sizing: None,
     };
     Observed {
         id: Some(Uuid::from_u128(7)),
@@ -129,9 +131,9 @@ fn a_not_ready_node_degrades_the_cluster_only_if_it_holds_data() {
     let mut observed = with("c", 2);
     assert_eq!(summary(&observed), (ClusterPhase::Degraded, "2/3".into()));
     assert!(says(&observed).1.contains("storage node c is NotReady"));
-    observed.rollouts[1].is_held = true;
-    assert!(says(&observed).1.contains("the update is waiting"));
-    (observed.rollouts[1].is_held, observed.maintenance.empty_nodes) = (false, vec!["c".into()]);
+    observed.rollouts[1].waiting = Some(Waiting { why: "of the data".into(), next: None });
+    assert!(says(&observed).1.ends_with("; the update is waiting, because of the data"));
+    (observed.rollouts[1].waiting, observed.maintenance.empty_nodes) = (None, vec!["c".into()]);
     assert_eq!(summary(&observed), (ClusterPhase::Ready, "2/2".into()));
 }
 
@@ -457,5 +459,35 @@ fn an_upgraded_cluster_in_memory_stays_ready_without_volumes() {
         let status = of(&cluster, &observed);
         assert_eq!((status.phase, status.conditions[0].status.as_str()), (ClusterPhase::Degraded, "True"));
         cluster.status = Some(status);
+    }
+}
+
+#[test]
+fn an_update_names_the_replica_that_it_waits_for() {
+    let mut observed = Observed { group: crate::cluster::replicas::tests::healthy(3), ..serving() };
+    observed.group.replicas[0].pod.as_mut().expect("a pod").is_updated = false;
+    observed.group.replicas[2].lag =
+        Some(status::lag::ReplicaLag { state: status::lag::LagState::Receiving, seconds: 600, transfers: 1 });
+    let (_, message, next) = says(&observed);
+    assert!(
+        message.ends_with("because metadata replica 2 is receiving all rows (behind for 10 min)"),
+        "{message}"
+    );
+    assert_eq!(next, None);
+}
+
+#[test]
+fn disk_files_that_can_be_enlarged_come_with_the_value_to_raise() {
+    for (full, free_bytes, phase) in
+        [(1, 1 << 30, ClusterPhase::Ready), (3, 1 << 30, ClusterPhase::Ready), (3, 0, ClusterPhase::Degraded)]
+    {
+        let mut observed = serving();
+        let (report, problem) =
+            (observed.report.as_mut().expect("a report"), status::disk_file::problem("it", 16));
+        (report.why, report.problems) = (Some(problem.message.clone()), vec![problem]);
+        report.disks[..full].iter_mut().for_each(|disk| disk.free_bytes = free_bytes);
+        let (actual, _, next) = says(&observed);
+        assert_eq!(actual, phase);
+        assert!(next.expect("advice").contains("cluster.storage.directory.size to 16Gi"));
     }
 }

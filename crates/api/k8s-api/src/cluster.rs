@@ -173,7 +173,8 @@ pub struct Metadata {
     /// request. Default: chosen from the threads, the node's RAM and the memory limit.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "spelling::optional_size")]
     pub memory: Option<Quantity>,
-    /// Resource requests and limits of each replica. Default: requests of 100m CPU and 256Mi of memory.
+    /// Resource requests and limits of each replica. Default: requests of 100m CPU and 256Mi of memory. Without a memory
+    /// request or limit here, the operator raises the request as the cache fills.
     #[serde(default, skip_serializing_if = "Resources::is_default")]
     pub resources: Resources,
     /// Scheduled backups of the metadata. Default: none.
@@ -220,7 +221,8 @@ pub struct Storage {
     /// request. Default: chosen from the threads, the node's RAM and the memory limit.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "spelling::optional_size")]
     pub memory: Option<Quantity>,
-    /// Resource requests and limits of each agent. Default: requests of 100m CPU and 128Mi of memory.
+    /// Resource requests and limits of each agent. Default: requests of 100m CPU and 128Mi of memory. Without a memory
+    /// request or limit here, the operator raises the request with the data on the node.
     #[serde(default, skip_serializing_if = "Resources::is_default")]
     pub resources: Resources,
 }

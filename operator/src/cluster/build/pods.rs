@@ -343,7 +343,7 @@ pub(super) fn readiness_probe() -> Probe {
 /// Requests and limits from the spec. The default requests cover an idle component plus some headroom.
 pub(super) fn resources(specified: Option<&Resources>, component: Component) -> ResourceRequirements {
     let Some(specified) = specified.filter(|specified| !specified.is_default()) else {
-        return requests("100m", if component == Component::Agent { "128Mi" } else { "256Mi" });
+        return requests("100m", default_memory(component));
     };
     let convert = |all: &BTreeMap<String, Quantity>| {
         let converted = all.iter().map(|(name, value)| (name.clone(), resource::Quantity(value.to_string())));
@@ -354,6 +354,10 @@ pub(super) fn resources(specified: Option<&Resources>, component: Component) -> 
         limits: convert(&specified.limits),
         ..ResourceRequirements::default()
     }
+}
+
+pub(super) fn default_memory(component: Component) -> &'static str {
+    if component == Component::Agent { "128Mi" } else { "256Mi" }
 }
 
 fn requests(cpu: &str, memory: &str) -> ResourceRequirements {

@@ -205,11 +205,11 @@ fn only_what_serves_mounts_is_privileged() {
 }
 
 #[test]
-fn a_rolling_update_leaves_each_agent_time_to_catch_up() {
+fn kubernetes_replaces_no_agent_by_itself() {
     with_plan(ClusterSpec::default(), |plan| {
         let spec = workload(plan, Component::Agent)["spec"].clone();
         assert_eq!(spec["minReadySeconds"], 10);
-        assert_eq!(spec["updateStrategy"]["type"], "RollingUpdate", "for `kubectl rollout status`");
+        assert_eq!(spec["updateStrategy"]["type"], "OnDelete");
     });
 }
 

@@ -18,9 +18,8 @@ use crate::api::{quantities, string_map};
 use crate::cluster::metadata_volumes::VOLUME_SIZE;
 use crate::settings::Settings;
 
-/// How long a restarted agent gets to copy the writes that it missed before a rolling update restarts the next agent,
-/// which may hold the only complete copy.
-const CATCH_UP_SECONDS: i32 = 10;
+/// How long an agent must have been ready before the leader's report about its disks is taken to be current.
+const SETTLE_SECONDS: i32 = 10;
 
 /// The StatefulSet of the metadata service.
 pub fn stateful_set(plan: &Plan<'_>) -> StatefulSet {
@@ -49,14 +48,19 @@ pub fn daemon_set(plan: &Plan<'_>, component: Component) -> DaemonSet {
     assert_ne!(component, Component::Metadata, "the metadata service runs as a StatefulSet");
     let one_at_a_time =
         RollingUpdateDaemonSet { max_unavailable: Some(IntOrString::Int(1)), max_surge: None };
+    let update_strategy = match component {
+        // The operator deletes each outdated agent itself, once the data is whole.
+        Component::Agent => DaemonSetUpdateStrategy { type_: Some("OnDelete".into()), rolling_update: None },
+        _ => DaemonSetUpdateStrategy {
+            type_: Some("RollingUpdate".into()),
+            rolling_update: Some(one_at_a_time),
+        },
+    };
     let spec = DaemonSetSpec {
         selector: selector(plan.cluster, component.as_str()),
         template: template(plan, component),
-        update_strategy: Some(DaemonSetUpdateStrategy {
-            type_: Some("RollingUpdate".into()),
-            rolling_update: Some(one_at_a_time),
-        }),
-        min_ready_seconds: (component == Component::Agent).then_some(CATCH_UP_SECONDS),
+        update_strategy: Some(update_strategy),
+        min_ready_seconds: (component == Component::Agent).then_some(SETTLE_SECONDS),
         ..DaemonSetSpec::default()
     };
     DaemonSet { metadata: component_meta(plan.cluster, component.as_str()), spec: Some(spec), status: None }
