@@ -87,6 +87,8 @@ pub enum Feature {
     EarlierKeys,
     /// Scheduled metadata backups are compressed.
     CompressedBackups,
+    /// Reclaim keeps its position in the map of every deleted file, not only in a clone.
+    ReclaimCursors,
 }
 
 impl Feature {
@@ -130,7 +132,7 @@ impl Feature {
             | Feature::RollbackHolds
             | Feature::ArrivalPolicies
             | Feature::ReplicationGaps => 2,
-            Feature::EarlierKeys | Feature::CompressedBackups => 3,
+            Feature::EarlierKeys | Feature::CompressedBackups | Feature::ReclaimCursors => 3,
         }
     }
 

@@ -36,7 +36,7 @@
 //! | `projects`, `owners`, `footprint` | directory quotas; user and group quotas; the limits on a volume's inodes and attribute bytes |
 //! | `essential` | the commands that a service without free space still accepts |
 //! | `lock`, `locks` | advisory file locks: request and info types; owners and the wait queue |
-//! | `reclaim`, `leaving`, `deletion` | garbage collection of files and extents; the space that it will free; volume deletion |
+//! | `reclaim`, [`dead_extents`], `leaving`, `deletion` | garbage collection of files and extents; paging through the dead ones; the space that it will free; volume deletion |
 //! | `snapshots` | snapshots, clones, rollback and the trash |
 //! | [`two_way`] | transactions, the ledger and the queries of two-way replication |
 //! | [`replication`] | one-way replication: roles, the stream of a snapshot diff, and its import |
@@ -73,6 +73,7 @@ mod command_table;
 mod commit;
 mod copy;
 mod cycle;
+pub mod dead_extents;
 mod deletion;
 mod describe;
 mod encoding;

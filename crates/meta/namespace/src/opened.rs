@@ -25,6 +25,8 @@ pub struct OpenSession {
     pub leases: Lease,
     /// Whether it belongs to a mount or a gateway.
     pub kind: crate::SessionKind,
+    /// Each of its extents with a lower counter is committed or abandoned.
+    pub settled: u64,
 }
 
 /// The query for the rows of a volume's sessions, which [`open_sessions`] decodes.
@@ -51,7 +53,8 @@ pub fn open_sessions(volume: VolumeId, rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Ve
     let one = |(key, value): &(Vec<u8>, Vec<u8>)| {
         let session: Session = row::parse(key, value)?;
         let info = session.info(volume, SessionId(keys::last_u64(key)));
-        Ok(OpenSession { info, is_shared: session.is_shared, leases: session.leases, kind: session.kind() })
+        let Session { is_shared, leases, settled, .. } = session;
+        Ok(OpenSession { info, is_shared, leases, kind: session.kind(), settled })
     };
     rows.iter().map(one).collect()
 }

@@ -21,13 +21,14 @@
 
 use alloc::format;
 use alloc::vec::Vec;
-use types::{Dseq, ExtentId, Grant, Ino, SessionId, VolumeId};
+use types::{Dseq, ExtentId, Feature, Grant, Ino, SessionId, VolumeId};
 
 use crate::command::Reply;
 use crate::deletion;
 use crate::footprint;
 use crate::intent;
 use crate::keys::{self, KeyReader, class, kind};
+use crate::level::has_feature;
 use crate::locks;
 use crate::map::MapEdit;
 use crate::overlay::Overlay;
@@ -149,15 +150,16 @@ fn inode_rows(tx: &mut Tx<'_, '_>, ino: Ino, max: usize) -> Outcome<usize> {
     let mut edit = MapEdit::begin(tx, ino)?;
     if inode.may_have_map() {
         let maps = keys::of_inode(tx.id, kind::MAP, ino);
-        // In a clone, each deleted row leaves a tombstone that a new scan would have to skip. So the position is saved
-        // in `cookie`, which an unlinked inode does not use.
-        let mut next = if tx.is_clone { inode.cookie } else { 0 };
+        // Each deleted row leaves a tombstone that a new scan would have to skip. So the position is saved in `cookie`, which
+        // an unlinked inode does not use. A file that has no more rows than one step takes never needs it.
+        let has_cursors = |tx: &Tx<'_, '_>| has_feature(tx.over, Feature::ReclaimCursors);
+        let mut next = if tx.is_clone || inode.cookie > 0 && has_cursors(tx)? { inode.cookie } else { 0 };
         for (key, row) in some::<Map>(tx, &keys::map(tx.id, ino, next), &keys::after(&maps), max)? {
             next = keys::last_u64(&key);
             edit.remove(tx, next, &row);
             used += 1;
         }
-        if tx.is_clone {
+        if tx.is_clone || used == max && has_cursors(tx)? {
             tx.stored_inode(ino)?.into_iter().for_each(|inode| inode.cookie = next);
         }
     }

@@ -24,6 +24,7 @@ mod service;
 mod shared;
 mod snapshots;
 mod time;
+mod tombstones;
 mod uses;
 mod volume_keys;
 
