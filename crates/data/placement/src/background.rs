@@ -21,16 +21,12 @@ use crate::stats::{PlacementStats, add};
 use crate::strays::StrayFragments;
 use crate::sweep::Sweep;
 
-/// The first sweeps follow each other faster: fragments of an earlier engine are known to be garbage only after the failover of its
-/// mounts.
-const SWEEP_AGAIN: Duration = Duration::from_secs(2);
-
 /// Intervals of the background tasks, and how far they yield to foreground I/O.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Pace {
     /// The interval between searches for dead extents, after a search found none.
     pub reclaim_every: Duration,
-    /// The interval between sweeps over all fragments. It is shorter just after a start.
+    /// The pause between two rounds of the sweep over all fragments, and the longest pause within one.
     pub sweep_every: Duration,
     /// The interval between checks for failed disks and for slots to fill.
     pub watch_every: Duration,
@@ -140,16 +136,9 @@ impl Loops {
     }
 
     async fn sweep(mut self, mut sweep: Sweep) {
-        let Pace { sweep_every, between_steps, .. } = self.pace;
-        let (mut trouble, mut next) = (None, SWEEP_AGAIN.min(sweep_every));
+        let mut trouble = None;
         loop {
-            let outcome = sweep.step().await.map(|is_over| match is_over {
-                true => {
-                    let longer = (next * 8).min(sweep_every);
-                    std::mem::replace(&mut next, longer)
-                }
-                false => between_steps,
-            });
+            let outcome = sweep.advance(&self.pace).await;
             let pause = self.judge("sweeping fragments", outcome, &mut trouble);
             if self.pause(pause).await {
                 return;

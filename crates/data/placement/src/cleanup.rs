@@ -21,12 +21,13 @@ use store::{
     BucketError, DeleteError, DiskId, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, PutError,
     ReadError, Recode, Source,
 };
-use types::{ExtentId, FragmentId, FragmentKind, GroupId, LayoutId};
+use types::{BLOCK, ExtentId, FragmentId, FragmentKind, GroupId, LayoutId};
 
 use crate::copies;
 use crate::driver::{Driver, DriverError};
 use crate::extent_policy::ExtentPolicies;
 use crate::stats::{PlacementStats, add};
+use crate::sweep::ranges::Ranges;
 use crate::view::above_reserve;
 
 /// Fragments that are listed per step.
@@ -99,6 +100,8 @@ pub(crate) async fn sort(service: &dyn MetaService, listed: &[FragmentInfo]) -> 
 pub(crate) enum Scope<'a> {
     /// All of them.
     All,
+    /// Those of these extents, among at most so many that are listed.
+    Within(&'a Ranges, usize),
     /// Only those of slots that the disk does not have. If there are none, the metadata service is not asked.
     OtherSlots,
     /// All of them, and every copy of an extent of these groups goes to the slots that are being filled.
@@ -119,8 +122,12 @@ enum Use {
 pub(crate) struct Examined {
     /// The cursor, or `None` at the end of the group.
     pub(crate) last: Option<FragmentId>,
-    /// Whether strays had to stay.
+    /// The number of fragments in scope up to the cursor, and the disk space of those that stay.
+    pub(crate) count: usize,
+    pub(crate) bytes: u64,
+    /// Whether strays had to stay, or fragments were skipped, and their extents.
     pub(crate) has_left_some: bool,
+    pub(crate) left: Vec<ExtentId>,
     /// The fragments that were not examined, because their metadata partition has no leader.
     pub(crate) skipped: usize,
     /// The strays whose extent lacks a copy at its recorded location, where there is no room for it.
@@ -136,6 +143,20 @@ pub(crate) struct Cleanup<'a> {
     pub(crate) scope: Scope<'a>,
 }
 
+impl Driver {
+    /// The index of the slot that a group is moving, and the disk that receives it.
+    pub(crate) fn successor(&self, group: GroupId) -> Option<(usize, DiskId)> {
+        let state = self.state();
+        let successor = state.closed[state.closed.binary_search_by_key(&group, |(id, _)| *id).ok()?].1?;
+        Some((usize::from(successor.index), DiskId(successor.disk)))
+    }
+}
+
+/// The disk space that fragments take.
+fn space_of(fragments: &[FragmentInfo]) -> u64 {
+    fragments.iter().map(|fragment| BLOCK + u64::from(fragment.stored_len).next_multiple_of(BLOCK)).sum()
+}
+
 impl Cleanup<'_> {
     /// Deals with the next fragments. An interrupted step leaves nothing to undo.
     pub(crate) async fn step(&self, after: Option<FragmentId>) -> Result<Examined, SweepError> {
@@ -145,20 +166,35 @@ impl Cleanup<'_> {
         // safely.
         let group = self.driver.group(self.group);
         let own_slot = self.own_slot(group.as_ref());
-        let mut listed = store.list(self.group, after, LISTED).await?;
+        let most = if let Scope::Within(_, most) = self.scope { most.min(LISTED) } else { LISTED };
+        let mut listed = store.list(self.group, after, most).await?;
         let mut last = listed.last().map(|last| last.id);
         match self.scope {
             Scope::OtherSlots => listed.retain(|fragment| Some(fragment.id.index) != own_slot),
-            _ => add(&self.stats.listed, listed.len() as u64),
+            Scope::Within(ranges, _) => listed.retain(|fragment| ranges.contains(fragment.id.extent)),
+            Scope::All | Scope::Gather(_) => {}
         }
+        if !matches!(self.scope, Scope::OtherSlots) {
+            add(&self.stats.listed, listed.len() as u64);
+        }
+        let (mut count, mut bytes) = (listed.len(), space_of(&listed));
         // A search for lost data must see every fragment, so it waits for a partition without a leader.
-        let count = listed.len();
-        if !matches!(self.scope, Scope::Gather(_)) {
-            listed.retain(|fragment| self.driver.service().is_reachable(fragment.id.extent.volume));
-        }
-        let skipped = count - listed.len();
+        let is_skipped = |fragment: &mut FragmentInfo| {
+            !matches!(self.scope, Scope::Gather(_))
+                && !self.driver.service().is_reachable(fragment.id.extent.volume)
+        };
+        let mut left: Vec<_> = listed.extract_if(.., is_skipped).map(|fragment| fragment.id.extent).collect();
+        let skipped = left.len();
         if listed.is_empty() {
-            return Ok(Examined { last, has_left_some: skipped > 0, skipped, homeless: Vec::new() });
+            return Ok(Examined {
+                last,
+                count,
+                bytes,
+                has_left_some: skipped > 0,
+                left,
+                skipped,
+                homeless: Vec::new(),
+            });
         }
         // Read the open layout before the rows: no row can move to a layout that is already closed.
         let open = self.driver.open_layout().await?;
@@ -183,6 +219,8 @@ impl Cleanup<'_> {
         if live.len() > COMPARED && !matches!(self.scope, Scope::Gather(_)) {
             live.truncate(COMPARED);
             last = live.last().map(|(fragment, _)| fragment.id);
+            let rest = &listed[listed.partition_point(|fragment| Some(fragment.id) <= last)..];
+            (count, bytes) = (count - rest.len(), bytes - space_of(rest));
         }
         let (mut replaced, mut homeless) = (Vec::new(), Vec::new());
         for some in live.chunks(AT_ONCE) {
@@ -221,23 +259,22 @@ impl Cleanup<'_> {
             add(&self.stats.orphan_bytes, orphans.iter().map(|orphan| u64::from(orphan.stored_len)).sum());
             tracing::debug!(group = %self.group, disk = %self.disk, fragments = orphans.len(), "deleted unneeded fragments");
         }
-        let has_left_some = skipped > 0
-            || live.iter().any(|(fragment, row)| !is_home(fragment.id, row) && !orphans.contains(fragment));
-        Ok(Examined { last, has_left_some, skipped, homeless })
+        let strays =
+            live.iter().filter(|(fragment, row)| !is_home(fragment.id, row) && !orphans.contains(fragment));
+        let bytes = bytes.saturating_sub(space_of(&orphans));
+        left.extend(strays.map(|(_, row)| row.id));
+        Ok(Examined { last, count, bytes, has_left_some: !left.is_empty(), left, skipped, homeless })
     }
 
     /// The index of the slot that the disk has, or is the successor of.
     fn own_slot(&self, group: Option<&Group>) -> Option<u8> {
         let slot = group?.slots.iter().position(|slot| slot.disk == self.disk).map(|index| index as u8);
         slot.or_else(|| {
-            self.successor(self.group).filter(|(_, disk)| *disk == self.disk).map(|(index, _)| index as u8)
+            self.driver
+                .successor(self.group)
+                .filter(|(_, disk)| *disk == self.disk)
+                .map(|(index, _)| index as u8)
         })
-    }
-
-    fn successor(&self, group: GroupId) -> Option<(usize, DiskId)> {
-        let state = self.driver.state();
-        let successor = state.closed[state.closed.binary_search_by_key(&group, |(id, _)| *id).ok()?].1?;
-        Some((usize::from(successor.index), DiskId(successor.disk)))
     }
 
     fn gathers(&self, group: GroupId) -> bool {
@@ -253,7 +290,7 @@ impl Cleanup<'_> {
     ) -> Result<(), SweepError> {
         let filling = group.present().filter(|(_, slot)| slot.state == SlotState::Filling);
         let receivers: Vec<_> =
-            filling.map(|(index, slot)| (index, slot.disk)).chain(self.successor(group.id)).collect();
+            filling.map(|(index, slot)| (index, slot.disk)).chain(self.driver.successor(group.id)).collect();
         for (index, disk) in receivers {
             let to = self.driver.presence().store(disk);
             let Some(to) = to.filter(|_| self.driver.presence().works(disk)) else { continue };
@@ -372,7 +409,7 @@ impl Cleanup<'_> {
         }
         let wanted = home.present().filter(|(_, slot)| slot.state == SlotState::In || gathers);
         let mut wanted: Vec<(usize, DiskId)> = wanted.map(|(index, slot)| (index, slot.disk)).collect();
-        wanted.extend(self.successor(home.id).filter(|_| gathers));
+        wanted.extend(self.driver.successor(home.id).filter(|_| gathers));
         let (mut has_all, mut is_damaged, mut is_homeless) = (is_whole, false, false);
         for (index, disk) in wanted {
             let to = self.driver.presence().store(disk).filter(|store| !store.has_failed());

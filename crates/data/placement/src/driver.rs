@@ -39,6 +39,7 @@ use crate::demand::{Demand, Pool};
 use crate::plan::{self, Step};
 use crate::presence::{AbsenceTimeouts, FragmentsStamp, Presence};
 use crate::records::Records;
+use crate::scans::ScanBudget;
 use crate::view::{Sources, View};
 
 /// The queue of bad copies for repair. One that does not fit is found again by the next read.
@@ -60,6 +61,7 @@ pub struct Driver {
     presence: Lock<Presence>,
     redundancy: Lock<Schemes>,
     hints: Lock<Hints>,
+    scans: Arc<ScanBudget>,
     pub(crate) offload: Lock<crate::Offload>,
     /// The groups with their true epochs.
     groups: Lock<Arc<Vec<Group>>>,
@@ -186,6 +188,7 @@ impl Driver {
             service,
             patience,
             presence: Lock::new(Presence::new(patience, clock.elapsed())),
+            scans: Arc::new(ScanBudget::new(Arc::clone(&clock))),
             clock,
             copies,
             state: Lock::default(),
@@ -500,6 +503,11 @@ impl Driver {
     pub(crate) fn scheme_for(&self, row: &namespace::ExtentRow) -> Option<Redundancy> {
         let wanted = self.redundancy.lock().volumes.get(&row.id.volume)?.redundancy_for(row.codec.label());
         Some(wanted?.for_extent(row.stored_len))
+    }
+
+    /// The budget that all background scans of this leader share.
+    pub fn scans(&self) -> &Arc<ScanBudget> {
+        &self.scans
     }
 
     pub(crate) fn timeouts(&self) -> AbsenceTimeouts {

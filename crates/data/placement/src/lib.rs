@@ -19,7 +19,7 @@
 //! | `recovery` | groups without a complete slot, the search after a restore, and the removal of empty groups |
 //! | `scrub`, `repair` | scrub: every copy is read within a period, to find bit rot; bad copies are replaced by good ones |
 //! | `reclaim`, `cleanup`, `sweep`, `strays` | garbage collection: dead extents; which other fragments may go; the tasks that look for those |
-//! | `background`, `stats` | the background tasks and their rate limits; their counters |
+//! | `background`, `scans`, `stats` | the background tasks and their rate limits; the budget of all scans; their counters |
 //! | `check`, `verify`, `copies` | what can be read, and with how many copies; the checksums of a stopped machine; finding and comparing stored copies |
 
 mod admin;
@@ -47,6 +47,7 @@ mod records;
 mod recovery;
 mod relocate;
 mod repair;
+mod scans;
 mod scrub;
 mod stats;
 mod strays;
@@ -67,6 +68,7 @@ pub use presence::{AbsenceTimeouts, FragmentsStamp};
 pub use provisioner::GroupProvisioner;
 pub use reclaim::{Reclaim, ReclaimError};
 pub use repair::{Repair, RepairError, Repaired};
+pub use scans::{Scan, ScanBudget};
 pub use scrub::{Scrub, ScrubControl, ScrubError, ScrubState, Scrubbed, Scrubbing};
 pub use stats::{Counts, PlacementStats};
 pub use strays::StrayFragments;

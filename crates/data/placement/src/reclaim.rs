@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
 use meta_client::{CallError, MetaService, VolumeWatch};
-use namespace::{Answer, Command, Envelope, ExtentRow, Query, Reply};
-use store::DeleteError;
+use namespace::{Answer, Command, Envelope, ExtentRow, Query, Reply, dead_extents};
+use store::{DeleteError, DiskId};
 use tokio::sync::Mutex;
 use types::{Errno, ExtentId, GroupId, VolumeId};
 
@@ -16,6 +16,9 @@ use crate::stats::{PlacementStats, add};
 
 /// The most dead extents of one volume per step.
 const BATCH: u32 = 512;
+
+/// A cursor is dropped after this many batches that were not full, because extents before it may have died meanwhile.
+const SHORT_BATCHES_MAX: u32 = 16;
 
 /// Why a step failed. It can be retried.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -43,8 +46,22 @@ pub struct Reclaim {
     driver: Arc<Driver>,
     service: Arc<dyn MetaService>,
     stats: Arc<PlacementStats>,
+    backlog: Mutex<Backlog>,
+}
+
+#[derive(Default)]
+struct Backlog {
     /// The volumes that may have dead extents.
-    watch: Mutex<VolumeWatch>,
+    watch: VolumeWatch,
+    /// The volumes with more than a batch of them.
+    cursors: BTreeMap<VolumeId, Cursor>,
+}
+
+/// The position in a long list of dead extents. Listing from its start would pass the tombstones of all earlier batches.
+#[derive(Clone, Copy)]
+struct Cursor {
+    after: ExtentId,
+    short_batches: u32,
 }
 
 /// The extents of one step.
@@ -58,15 +75,16 @@ struct Tally {
 impl Reclaim {
     /// Creates the reclaim task for the groups of `driver`.
     pub fn new(driver: Arc<Driver>, service: Arc<dyn MetaService>, stats: Arc<PlacementStats>) -> Reclaim {
-        Reclaim { driver, service, stats, watch: Mutex::default() }
+        Reclaim { driver, service, stats, backlog: Mutex::default() }
     }
 
     /// Reclaims at most 512 dead extents of each volume. Returns how many; 0 when there is nothing to do. A disk or a volume that
     /// fails holds up only its own extents, and is reported if nothing else could be done.
     pub async fn step(&self) -> Result<u64, ReclaimError> {
-        let (mut watch, mut tally) = (self.watch.lock().await, Tally::default());
+        let (mut backlog, mut tally) = (self.backlog.lock().await, Tally::default());
+        let Backlog { watch, cursors } = &mut *backlog;
         for (volume, _) in watch.changed(self.service.as_ref()).await? {
-            let outcome = match self.dead(volume).await {
+            let outcome = match self.next_batch(volume, cursors).await {
                 Ok(dead) if dead.is_empty() => {
                     watch.done(volume);
                     continue;
@@ -92,28 +110,48 @@ impl Reclaim {
         let mut groups: BTreeMap<GroupId, Vec<ExtentRow>> = BTreeMap::new();
         dead.into_iter().for_each(|row| groups.entry(row.group).or_default().push(row));
         let deleted = join_all(groups.iter().map(|(group, rows)| self.delete(*group, rows))).await;
-        let mut ids = Vec::new();
-        for (rows, deleted) in groups.values().zip(deleted) {
-            match deleted {
-                Ok(true) => ids.extend(rows.iter().map(|row| row.id)),
-                Ok(false) => tally.out_of_reach += rows.len() as u64,
-                Err(_) if is_blocking => ids.extend(rows.iter().map(|row| row.id)),
-                Err(error) => tally.failure = Some(error.into()),
-            }
+        let (mut ids, mut undeleted) = (Vec::new(), Vec::new());
+        for ((group, rows), deleted) in groups.iter().zip(deleted) {
+            let missed = match deleted {
+                Ok(Some(missed)) => missed,
+                Ok(None) => {
+                    tally.out_of_reach += rows.len() as u64;
+                    continue;
+                }
+                Err(_) if is_blocking => self
+                    .driver
+                    .group(*group)
+                    .iter()
+                    .flat_map(|group| &group.slots)
+                    .map(|slot| slot.disk)
+                    .collect(),
+                Err(error) => {
+                    tally.failure = Some(error.into());
+                    continue;
+                }
+            };
+            ids.extend(rows.iter().map(|row| row.id));
+            undeleted.extend(missed.into_iter().map(|disk| (disk, rows)));
         }
         if !ids.is_empty() {
             let count = ids.len() as u64;
             self.drop_rows(ids).await?;
             tally.freed += count;
         }
+        for (disk, rows) in undeleted {
+            self.driver.note_undeleted(disk, rows.iter().map(|row| row.id));
+        }
         Ok(())
     }
 
-    /// Deletes the fragments of dead extents of a group. `false` if one of its disks is worth waiting for.
-    async fn delete(&self, group: GroupId, rows: &[ExtentRow]) -> Result<bool, DeleteError> {
+    /// Deletes the fragments of dead extents of a group. Returns the disks that were left out, or `None` if one of them is
+    /// worth waiting for.
+    async fn delete(&self, group: GroupId, rows: &[ExtentRow]) -> Result<Option<Vec<DiskId>>, DeleteError> {
         // A group that was removed had no fragments.
-        let Some(group) = self.driver.group(group) else { return Ok(true) };
-        let mut is_done = true;
+        let Some(group) = self.driver.group(group) else { return Ok(Some(Vec::new())) };
+        // A disk that is taking over a slot may have copied the fragments already.
+        let (mut is_done, mut missed) =
+            (true, Vec::from_iter(self.driver.successor(group.id).map(|(_, disk)| disk)));
         for (index, slot) in group.slots.iter().enumerate() {
             let is_given_up = self.driver.presence().is_given_up(slot.disk, self.driver.elapsed());
             match slot.store.as_ref().filter(|_| slot.is_present() && !is_given_up) {
@@ -122,17 +160,50 @@ impl Reclaim {
                         .delete(rows.iter().map(|row| group.fragment(row.id, row.layout, index)).collect())
                         .await?
                 }
-                None => is_done &= is_given_up || !slot.is_present(),
+                None => {
+                    is_done &= is_given_up || !slot.is_present();
+                    missed.push(slot.disk);
+                }
             }
         }
-        Ok(is_done)
+        Ok(is_done.then_some(missed))
     }
 
-    async fn dead(&self, volume: VolumeId) -> Result<Vec<ExtentRow>, ReclaimError> {
-        match self.service.read(Query::DeadExtents { volume, max: BATCH }).await? {
-            Answer::Extents(rows) => Ok(rows),
+    /// The next dead extents of a volume. Empty only if it has none at all.
+    async fn next_batch(
+        &self,
+        volume: VolumeId,
+        cursors: &mut BTreeMap<VolumeId, Cursor>,
+    ) -> Result<Vec<ExtentRow>, ReclaimError> {
+        if let Some(Cursor { after, short_batches }) = cursors.remove(&volume) {
+            let ids = dead_extents::listed(&self.rows(dead_extents::list(volume, Some(after), BATCH)).await?);
+            if let Some(&after) = ids.last() {
+                let rows = self.rows(dead_extents::rows_of(&ids)).await?;
+                let dead = dead_extents::decode(&rows).map_err(|_| ReclaimError::Protocol)?;
+                let short_batches = short_batches + u32::from(ids.len() < BATCH as usize);
+                if !dead.is_empty() {
+                    cursors.extend(
+                        (short_batches < SHORT_BATCHES_MAX)
+                            .then_some((volume, Cursor { after, short_batches })),
+                    );
+                    return Ok(dead);
+                }
+            }
+        }
+        let dead = match self.service.read(Query::DeadExtents { volume, max: BATCH }).await? {
+            Answer::Extents(rows) => rows,
             // The volume was deleted meanwhile.
-            Answer::Failed(Errno::ENOENT | Errno::ESTALE) => Ok(Vec::new()),
+            Answer::Failed(Errno::ENOENT | Errno::ESTALE) => Vec::new(),
+            _ => return Err(ReclaimError::Protocol),
+        };
+        let last = dead.get(BATCH as usize - 1);
+        cursors.extend(last.map(|last| (volume, Cursor { after: last.id, short_batches: 0 })));
+        Ok(dead)
+    }
+
+    async fn rows(&self, query: Query) -> Result<Vec<(Vec<u8>, Vec<u8>)>, ReclaimError> {
+        match self.service.read(query).await? {
+            Answer::Rows(rows) => Ok(rows),
             _ => Err(ReclaimError::Protocol),
         }
     }

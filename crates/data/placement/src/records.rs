@@ -20,8 +20,9 @@ const JOB: &str = "job/";
 /// The key of the rate limit of jobs, in bytes per second.
 pub(crate) const RATE_LIMIT: &str = "rate-limit";
 
-/// The key of the group at which the sweep resumes.
-pub(crate) const SWEEP: &str = "sweep";
+/// The key of the sweep's progress, and the one that releases up to 0.3 use.
+pub(crate) const SWEEP: &str = "sweep/progress";
+pub(crate) const SWEEP_OF_OLD_RELEASES: &str = "sweep";
 
 /// The key of the last restore for which a job was started.
 pub(crate) const RESTORE: &str = "restore";

@@ -180,10 +180,21 @@ impl Relocator {
     /// Evicts extents that are in the bucket: removes the disk location from their rows, then deletes their fragments.
     /// Returns `false` if some rows have changed. The sweep deletes any leftovers.
     pub(crate) async fn evict(&self, rows: &[ExtentRow]) -> Result<bool, DriverError> {
-        self.driver.change(PlacementChange::Bucket(BucketChange::Evict { extents: rows.to_vec() })).await?;
-        let now = copies::live_rows(self.driver.service(), rows.iter().map(|row| row.id)).await?;
-        let mut evicted = BTreeMap::<GroupId, Vec<ExtentRow>>::new();
+        let changed = async {
+            self.driver
+                .change(PlacementChange::Bucket(BucketChange::Evict { extents: rows.to_vec() }))
+                .await?;
+            copies::live_rows(self.driver.service(), rows.iter().map(|row| row.id)).await
+        };
+        let now = changed.await;
         // Reclaim cannot find the fragments of an evicted extent that has died since, and the sweep can.
+        for row in rows.iter().filter(|row| !now.as_ref().is_ok_and(|now| now.contains_key(&row.id))) {
+            for slot in self.driver.group(row.group).iter().flat_map(|group| &group.slots) {
+                self.driver.note_undeleted(slot.disk, [row.id]);
+            }
+        }
+        let now = now?;
+        let mut evicted = BTreeMap::<GroupId, Vec<ExtentRow>>::new();
         for row in rows.iter().filter(|row| now.get(&row.id).is_some_and(ExtentRow::is_offloaded)) {
             evicted.entry(row.group).or_default().push(*row);
         }
@@ -328,10 +339,15 @@ impl Relocator {
         let group = &group;
         let deletes = group.slots.iter().enumerate().map(|(index, slot)| async move {
             let ids = rows.iter().map(|row| group.fragment(row.id, row.layout, index)).collect();
-            match slot.store.as_ref().filter(|store| !store.has_failed()) {
+            let store = slot.store.as_ref().filter(|store| !store.has_failed());
+            let is_deleted = match store {
                 Some(store) => store.delete(ids).await.is_ok(),
-                None => true,
+                None => false,
+            };
+            if !is_deleted {
+                self.driver.note_undeleted(slot.disk, rows.iter().map(|row| row.id));
             }
+            is_deleted || store.is_none()
         });
         join_all(deletes).await.into_iter().all(|is_done| is_done)
     }

@@ -7,6 +7,7 @@ mod loops;
 mod nodes;
 mod replicas;
 mod scrub;
+mod sweep;
 mod verify;
 
 use std::sync::Arc;
@@ -109,7 +110,8 @@ impl Mount {
         let Ok(Reply::Attr(attr)) = self.session.call(create).await else { panic!("no file") };
         let grant = Command::GrantWrite { ino: attr.ino };
         let Ok(Reply::Granted(grant)) = self.session.call(grant).await else { panic!("no grant") };
-        let segment = Segment { start: 0, len: LEN as u32, extent: extent.id, offset: 0 };
+        let segment =
+            Segment { start: 0, len: extent.plain_len.min(LEN as u32), extent: extent.id, offset: 0 };
         let commit = Commit {
             ino: attr.ino,
             grant,

@@ -52,7 +52,7 @@ fn status(lab: &Lab) -> anyhow::Result<Value> {
 /// Waits until so many large files take `percent` of their size, within 5 %.
 fn takes(lab: &Lab, files: usize, percent: usize) -> anyhow::Result<()> {
     let (expected, mut found) = (files * SIZE * percent / 100, 0);
-    // Fragments that an outage leaves behind may stay until the third sweep, after about 150 s.
+    // Fragments that an outage leaves behind may stay for a minute after it.
     let waited = until(2 * BACKGROUND_MAX, "the space of the policy", || {
         found = used(&status(lab)?)?;
         Ok(found.abs_diff(expected) <= expected / 20)

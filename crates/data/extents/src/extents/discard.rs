@@ -1,5 +1,5 @@
-//! Promptly frees the space of extents that will never be committed, instead of leaving it to the periodic
-//! garbage sweep.
+//! Promptly frees the space of extents that will never be committed, instead of leaving it to the garbage
+//! sweep.
 
 use namespace::ExtentRow;
 

@@ -131,6 +131,10 @@ impl Outage {
         outage
     }
 
+    pub(super) fn unreadable(&self) -> Vec<GroupId> {
+        self.groups.iter().filter(|(_, (is_readable, _))| !is_readable).map(|(id, _)| *id).collect()
+    }
+
     /// Whether a strict volume on this node can neither be read nor written.
     pub(super) fn lacks_node(&self, node: &str) -> bool {
         !self.pinned_nodes.contains(node)

@@ -1,10 +1,12 @@
 //! The leader's check in the background, whose results `status`, `doctor`, `snapshot list` and `policy get` show at no cost.
 //!
-//! A pass checks the volumes whose rows have changed, and all of them if the disks have. The pause after it grows with the rows that it
-//! has read, so it takes a small share of the leader's time. Every result says whether the disks have changed since.
+//! A pass checks the volumes whose rows have changed, and all of them if the disks have; `schedule` says how soon. Every result says
+//! whether the disks have changed since.
 //!
 //! Between two changes of the disks, new rows name only data that was just made durable. So a result without faults stays true, and
 //! only a result with faults can be outdated, by a deletion or a repair. Those are checked again sooner.
+
+mod schedule;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -12,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use extents::Group;
-use meta_client::VolumeWatch;
 use namespace::VolumeInfo;
 use parking_lot::Mutex;
 use status::admin::{CheckPage, FileFault, NodeState};
@@ -20,27 +21,17 @@ use status::damage::{Condition, DamagedBackup, Readability, SnapshotData, Stored
 use status::location::DataLocation;
 use status::snapshot::SnapshotReport;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use types::{ObjectId, VolumeId};
 
+#[cfg(test)]
+pub(crate) use self::schedule::Backlog;
 use super::health::Probe;
 use super::location::{self, Disks, Impact, Outage};
 use super::tally::{self, Checked};
 use crate::driver::{Driver, DriverError};
 use crate::offload::Ownership;
 use crate::records::Job;
-
-/// The pause after a pass: a base time, plus a time for each row read. It is cut to a tenth if the disks change, if a
-/// fragment cannot be repaired, or while any volume has a fault.
-const PAUSE: Duration = Duration::from_secs(5);
-const PAUSE_PER_ROW: Duration = Duration::from_millis(1);
-const URGENT_DIVISOR: u32 = 10;
-
-/// How often a pause looks whether the disks have changed.
-const POLL: Duration = Duration::from_secs(1);
-
-/// A volume counts as this many more rows.
-const VOLUME_ROWS: usize = 20;
 
 /// A request checks a volume on the spot, unless that has more rows or takes longer than this.
 const ON_DEMAND_ROWS_MAX: usize = 200_000;
@@ -68,7 +59,11 @@ struct State {
     disks: Arc<Disks>,
     /// Counts the changes of the situation.
     generation: u64,
-    /// Each result with the generation in which its check began.
+    /// The generation in which the groups or the bucket have last changed.
+    disks_changed: u64,
+    /// The generation in which a group has last become unreadable or readable, or the bucket has changed.
+    readability_changed: u64,
+    /// Each result with the last generation for which it is known to hold.
     volumes: BTreeMap<VolumeId, (u64, Checked)>,
     by_name: HashMap<String, VolumeId>,
     last_pass: Option<Pass>,
@@ -79,6 +74,8 @@ struct Pass {
     began: u64,
     generation: u64,
     skipped: u64,
+    /// Some result may be wrong, and its check waits for the budget.
+    has_deferred: bool,
     /// Every metadata partition has listed its volumes.
     knew_all_volumes: bool,
 }
@@ -134,32 +131,31 @@ impl State {
         }
     }
 
-    fn is_due(&self, id: VolumeId, suspects: &BTreeSet<VolumeId>) -> bool {
-        let Some((generation, checked)) = self.volumes.get(&id) else { return true };
-        let has_changed = |(ancestor, then): &(VolumeId, Option<tally::Tally>)| {
-            suspects.contains(ancestor)
-                || self.volumes.get(ancestor).map(|(_, now)| &now.own) != then.as_ref()
-        };
-        *generation != self.generation
-            || checked.may_improve
-            || suspects.contains(&id)
-            || checked.ancestors.iter().any(has_changed)
+    /// The last generation for which a result holds. One without faults does not depend on why data may return.
+    fn holds_until(&self, generation: u64, checked: &Checked) -> u64 {
+        if generation >= self.disks_changed && !checked.has_faults() { self.generation } else { generation }
+    }
+
+    fn change_to(&mut self, situation: Situation) {
+        self.generation += 1;
+        let known = self.situation.as_ref().filter(|known| known.bucket == situation.bucket);
+        if !known.is_some_and(|known| Arc::ptr_eq(&known.groups, &situation.groups)) {
+            let outage = Outage::of(&situation.groups);
+            if known.is_none() || outage.unreadable() != self.outage.unreadable() {
+                self.readability_changed = self.generation;
+            }
+            (self.outage, self.disks_changed) = (outage, self.generation);
+        }
+        self.situation = Some(situation);
+        let mut volumes = std::mem::take(&mut self.volumes);
+        volumes.values_mut().for_each(|(until, checked)| *until = self.holds_until(*until, checked));
+        self.volumes = volumes;
     }
 }
 
 /// Whether a fault is still reported. An "unavailable" result is obsolete once the disks have changed.
 fn is_shown(fault: FileFault, is_current: bool) -> bool {
     is_current || fault != FileFault::Unavailable
-}
-
-/// The state carried from one pass to the next.
-#[derive(Default)]
-pub(crate) struct Backlog {
-    watch: VolumeWatch,
-    volumes: BTreeMap<VolumeId, VolumeInfo>,
-    changed: BTreeSet<VolumeId>,
-    /// The disks as the last pass knew them.
-    disks: Arc<Disks>,
 }
 
 /// The latest results for all volumes.
@@ -201,32 +197,6 @@ impl Monitor {
         Monitor { driver, state: Mutex::default() }
     }
 
-    async fn run(self: Arc<Self>) {
-        let (mut backlog, mut pause) = (Backlog::default(), Duration::ZERO);
-        loop {
-            let began = Instant::now();
-            sleep(POLL.max(pause / URGENT_DIVISOR)).await;
-            while began.elapsed() < self.shortened(pause)
-                && self.is_current()
-                && self.driver.hints().lacks_fragments.is_empty()
-            {
-                sleep(POLL).await;
-            }
-            let rows = self.pass(&mut backlog).await.unwrap_or_else(|error| {
-                tracing::debug!(%error, "cannot check the volumes; retrying");
-                self.state.lock().last_pass.iter_mut().for_each(|pass| pass.knew_all_volumes = false);
-                0
-            });
-            pause = PAUSE.max(PAUSE_PER_ROW * u32::try_from(rows).unwrap_or(u32::MAX));
-        }
-    }
-
-    /// How much of a pause is taken while the disks stay as they are.
-    pub(crate) fn shortened(&self, pause: Duration) -> Duration {
-        let has_faults = self.state.lock().volumes.values().any(|(_, checked)| checked.may_improve);
-        if has_faults { pause.min(PAUSE.max(pause / URGENT_DIVISOR)) } else { pause }
-    }
-
     /// Looks at the disks as the driver knows them, and returns the current generation.
     fn observe(&self) -> u64 {
         let (groups, may_return) = (self.driver.snapshot(), Probe::new(&self.driver, None).may_return);
@@ -247,62 +217,15 @@ impl Monitor {
             Arc::ptr_eq(&known.groups, &groups) && known.may_return == may_return && known.bucket == bucket
         };
         if !state.situation.as_ref().is_some_and(is_same) {
-            state.outage = Outage::of(&groups);
-            state.situation = Some(Situation { groups, may_return, bucket });
-            state.generation += 1;
+            state.change_to(Situation { groups, may_return, bucket });
         }
         state.generation
     }
 
-    fn is_current(&self) -> bool {
+    /// The last pass, if it has covered all volumes and the disks have not changed since.
+    fn current_pass(&self) -> Option<Pass> {
         let generation = self.observe();
-        self.state.lock().last_pass.is_some_and(|pass| pass.generation == generation && pass.knew_all_volumes)
-    }
-
-    /// Checks the volumes that are due, ancestors before their clones. Returns the rows that it has read.
-    pub(crate) async fn pass(&self, backlog: &mut Backlog) -> Result<usize, DriverError> {
-        let (began, generation, service) = (self.driver.wall(), self.observe(), self.driver.service());
-        for (id, volume) in backlog.watch.changed(service).await? {
-            backlog.watch.done(id);
-            if let Some(volume) = volume.filter(VolumeInfo::holds_data) {
-                backlog.volumes.insert(id, volume);
-                backlog.changed.insert(id);
-            } else {
-                backlog.volumes.remove(&id);
-                backlog.changed.remove(&id);
-                self.state.lock().forget(id);
-            }
-        }
-        let disks = self.learn_disks();
-        if std::mem::replace(&mut backlog.disks, Arc::clone(&disks)) != disks {
-            backlog.changed.extend(backlog.volumes.keys());
-        }
-        let suspects = std::mem::take(&mut self.driver.hints().lacks_fragments);
-        let (mut rows, mut skipped) = (0, 0);
-        for (id, volume) in &backlog.volumes {
-            if self.state.lock().is_due(*id, &suspects) {
-                backlog.changed.insert(*id);
-            }
-            if !service.is_reachable(*id) {
-                skipped += 1;
-            } else if backlog.changed.contains(id) {
-                match self.check(volume, false).await {
-                    Ok(read) => {
-                        rows += read + VOLUME_ROWS;
-                        backlog.changed.remove(id);
-                    }
-                    Err(error) => {
-                        tracing::debug!(volume = %id, %error, "cannot check a volume; retrying");
-                        skipped += 1;
-                    }
-                }
-            }
-        }
-        // A partition that this leader has never reached lists no volumes, but makes this query fail.
-        let knew_before = self.state.lock().last_pass.is_some_and(|pass| pass.knew_all_volumes);
-        let knew_all_volumes = knew_before || self.driver.volume_after(VolumeId(u32::MAX)).await.is_ok();
-        self.state.lock().last_pass = Some(Pass { began, generation, skipped, knew_all_volumes });
-        Ok(rows)
+        self.state.lock().last_pass.filter(|pass| pass.generation == generation && pass.knew_all_volumes)
     }
 
     fn learn_disks(&self) -> Arc<Disks> {
@@ -320,6 +243,7 @@ impl Monitor {
         let (rows, mut state) = (checked.rows, self.state.lock());
         state.forget(volume.id);
         state.by_name.insert(checked.name.clone(), volume.id);
+        let generation = state.holds_until(generation, &checked);
         state.volumes.insert(volume.id, (generation, checked));
         Ok(rows)
     }
@@ -399,7 +323,8 @@ impl Monitor {
 
     /// The sums over all volumes. It reads no rows and asks no disk.
     pub fn report(&self) -> Readability {
-        let (is_current, state) = (self.is_current(), self.state.lock());
+        let is_current = self.current_pass().is_some_and(|pass| !pass.has_deferred);
+        let state = self.state.lock();
         let mut report = Readability {
             checked_at: state.last_pass.map(|pass| pass.began),
             is_current,

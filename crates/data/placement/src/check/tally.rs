@@ -82,6 +82,13 @@ pub(super) struct Checked {
     pub(super) rows: usize,
 }
 
+impl Checked {
+    /// Whether some extent that it has written or uses cannot be read.
+    pub(super) fn has_faults(&self) -> bool {
+        self.own.has_faults || self.stored.damage.is_some()
+    }
+}
+
 /// Checks a volume. `tally_of` gives the own tally of an ancestor, if that still exists.
 ///
 /// Unless `is_exact`, a clone's files are not walked while its ancestors have no faults and only the clone's own redundancy. It then

@@ -29,6 +29,8 @@ pub(crate) struct Hints {
     pub(crate) unclean: BTreeSet<(DiskId, GroupId)>,
     /// Pairs of disk and group for which the disk has no slot, and was found to hold no live extent.
     pub(crate) cleaned: BTreeSet<(DiskId, GroupId)>,
+    /// See [`Driver::note_undeleted`].
+    pub(crate) undeleted: BTreeMap<DiskId, crate::sweep::ranges::Ranges>,
     /// A disk that has arrived is being searched for fragments that belong elsewhere.
     pub(crate) is_searching_disk: bool,
     /// Volumes with an absent or corrupt fragment that could not be replaced.

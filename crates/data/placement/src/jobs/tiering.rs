@@ -1,7 +1,8 @@
 //! Moves extents between the disks, the bucket, the cold redundancy and the cold class, as their volume's tier and their temperature ask.
 //!
-//! A pass reads the extent rows once an hour, and sooner when something has changed. Extents that were just uploaded, or have turned hot
-//! in the bucket, need not wait for it.
+//! A pass reads all extent rows when a tier or the bucket has changed. Data also cools with time, so the volumes that have tiers are
+//! read again once an hour, within the budget of all scans. Extents that were just uploaded, or have turned hot in the bucket, need
+//! not wait for a pass.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use crate::driver::{Cold, DriverError, TierMap};
 use crate::extent_policy::{ExtentPolicies, ExtentPolicy};
 use crate::offload::Ownership;
 use crate::plan::tiers::{Move, Place, decide, rules_after};
+use crate::scans::{Scan, ScanBudget};
 use crate::view::{GroupView, View};
 use crate::{copies, temperature};
 
@@ -62,6 +64,8 @@ pub(super) struct State {
     /// The next rows of the pass that is running.
     cursor: Option<(VolumeId, Option<ExtentId>)>,
     next_pass: Duration,
+    /// The volumes that keep all data on the disks, and were found with none in the bucket. Hourly passes skip them.
+    untiered: BTreeSet<VolumeId>,
     /// Something in this pass has to be tried again.
     is_unfinished: bool,
     /// While the disks are too full: the temperature up to which data leaves them.
@@ -69,6 +73,34 @@ pub(super) struct State {
     /// The bytes that this pass may still evict early to relieve the disks.
     excess: u64,
     is_full: bool,
+}
+
+impl State {
+    /// Moves the cursor to the next volume of the pass, or ends the pass.
+    fn continue_after(&mut self, volume: VolumeId, now: Duration) {
+        let mut later = self.inputs.0.range(volume..).map(|(other, _)| *other);
+        self.cursor =
+            later.find(|other| *other > volume && !self.untiered.contains(other)).map(|next| (next, None));
+        if self.cursor.is_some() {
+            return;
+        }
+        if self.excess > 0 {
+            self.pressure = self.pressure.map(|_| Temperature::Hot);
+        }
+        let pause = if self.is_unfinished { PASS_AGAIN } else { PASS_EVERY };
+        // A pass that finds nothing to send away must not take all of the leader's time.
+        let pressed = if self.excess > 0 && self.pressure == Some(Temperature::Hot) {
+            3 * PASS_PRESSED
+        } else {
+            PASS_PRESSED
+        };
+        self.next_pass = now + self.pressure.map_or(pause, |_| pressed);
+    }
+}
+
+/// Whether a volume keeps all data on the disks, whatever its temperature.
+fn is_local(tiers: &TierMap, volume: VolumeId) -> bool {
+    tiers.get(&volume) == Some(&(Tier::Local, Cold::default()))
 }
 
 /// What triggered the examination of some extents.
@@ -102,11 +134,15 @@ impl Jobs {
         let excess = self.measure_pressure(inputs.0.values().any(|(tier, _)| *tier == Tier::Tier));
         let has_urgent = self.settle_urgent(view).await?;
         let state = &mut self.tiering;
-        if state.cursor.is_none() && (now >= state.next_pass || needs_pass(&state.inputs, &inputs)) {
-            state.cursor = inputs.0.keys().next().map(|volume| (*volume, None));
-            (state.inputs, state.is_unfinished, state.excess) = (inputs, false, excess);
-        } else if state.cursor.is_none() {
+        if state.cursor.is_none() {
+            let has_changed = state.next_pass.is_zero() || needs_pass(&state.inputs, &inputs);
+            let has_budget = self.driver.scans().allows(Scan::Tiering, ScanBudget::ALL_VOLUMES);
             state.inputs = inputs;
+            if has_changed || now >= state.next_pass && (has_budget || state.pressure.is_some()) {
+                state.untiered.retain(|volume| !has_changed && is_local(&state.inputs.0, *volume));
+                (state.is_unfinished, state.excess) = (false, excess);
+                state.continue_after(VolumeId(0), now);
+            }
         }
         let Some((volume, after)) = state.cursor.filter(|_| !self.driver.is_throttled()) else {
             return Ok(if has_urgent { JobsStep::More } else { JobsStep::Idle });
@@ -115,23 +151,17 @@ impl Jobs {
         let PlacementAnswer::Extents { rows, next } = self.driver.ask(query).await? else {
             return Err(DriverError::Protocol);
         };
+        self.driver.scans().charge(Scan::Tiering, ScanBudget::ALL_VOLUMES, rows.len());
+        if after.is_none() && is_local(&self.tiering.inputs.0, volume) {
+            self.tiering.untiered.insert(volume);
+        }
+        if rows.iter().any(|row| row.blob.is_some()) {
+            self.tiering.untiered.remove(&volume);
+        }
         let next = self.settle(view, rows, Occasion::Pass).await?.or(next);
-
-        let state = &mut self.tiering;
-        let later = state.inputs.0.range(volume..).map(|(other, _)| other).find(|other| **other > volume);
-        state.cursor = next.map(|next| (volume, Some(next))).or(later.map(|volume| (*volume, None)));
-        if state.cursor.is_none() {
-            if state.excess > 0 {
-                state.pressure = state.pressure.map(|_| Temperature::Hot);
-            }
-            let pause = if state.is_unfinished { PASS_AGAIN } else { PASS_EVERY };
-            // A pass that finds nothing to send away must not take all of the leader's time.
-            let pressed = if state.excess > 0 && state.pressure == Some(Temperature::Hot) {
-                3 * PASS_PRESSED
-            } else {
-                PASS_PRESSED
-            };
-            state.next_pass = now + state.pressure.map_or(pause, |_| pressed);
+        match next {
+            Some(next) => self.tiering.cursor = Some((volume, Some(next))),
+            None => self.tiering.continue_after(volume, now),
         }
         Ok(JobsStep::More)
     }

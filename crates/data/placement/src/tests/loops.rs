@@ -230,3 +230,23 @@ async fn idle_volumes_cost_no_queries() {
     }
     assert_eq!(reads[0], reads[1]);
 }
+
+#[tokio::test]
+async fn extents_that_die_behind_the_cursor_are_reclaimed_too() {
+    let cluster = Cluster::new().await;
+    let mount = cluster.mount().await;
+    for n in 0..700 {
+        let extent = mount.seal().await;
+        mount.file(&n.to_string(), &extent).await;
+    }
+    for n in 1..700 {
+        mount.remove(&cluster, &n.to_string()).await;
+    }
+    let (reclaim, _) = reclaim(&cluster).await;
+    assert_eq!(reclaim.step().await, Ok(512));
+    mount.remove(&cluster, "0").await;
+    for freed in [699 - 512, 1, 0] {
+        assert_eq!(reclaim.step().await, Ok(freed));
+    }
+    assert_eq!(cluster.fragments(), 0);
+}

@@ -12,12 +12,12 @@ use store::FragmentStore;
 use types::{Epoch, Ino, Nanos, VolumeId, VolumeOptions};
 
 use super::{Mount, Nodes, SECOND, id};
-use crate::check::Monitor;
 use crate::check::corrupt::TRUSTED_FOR;
 use crate::check::monitor::Backlog;
+use crate::check::{Monitor, Monitoring};
 use crate::records::uuid;
 use crate::tests::CRED;
-use crate::{Repair, Repaired, Scrub, ScrubState, Scrubbed};
+use crate::{Repair, Repaired, Scan, Scrub, ScrubState, Scrubbed};
 
 impl Nodes {
     /// The lists of all pages of a check.
@@ -220,6 +220,53 @@ async fn the_monitor_follows_the_disks_and_spares_idle_volumes() {
 }
 
 #[tokio::test]
+async fn only_danger_makes_the_monitor_exceed_the_budget() {
+    let (nodes, mount, rows) = Nodes::with_files(1, &[10], 2).await;
+    let (monitor, mut backlog) = (Monitor::new(Arc::clone(&nodes.driver)), Backlog::default());
+    monitor.pass(&mut backlog).await.expect("checked");
+    // As if the volume were large, and had just been checked for each reason.
+    let exhaust = |scan| nodes.driver.scans().charge(scan, nodes.cluster.volume, 10_000_000);
+    [Scan::Health, Scan::Recheck].into_iter().for_each(exhaust);
+    mount.remove(&nodes.cluster, "f1").await;
+    assert_eq!(monitor.pass(&mut backlog).await, Ok(0));
+
+    let repair = Repair::new(Arc::clone(&nodes.driver), nodes.cluster.service(), Arc::default());
+    let bad = nodes.drop_copy(&rows[0]).await;
+    assert_eq!(repair.mend(bad).await, Ok(Repaired::Absent));
+    monitor.pass(&mut backlog).await.expect("checked");
+    assert_eq!(monitor.report().lost_files, 1);
+    exhaust(Scan::Damage);
+    assert_eq!(repair.mend(bad).await, Ok(Repaired::Absent));
+    assert_eq!(monitor.pass(&mut backlog).await, Ok(0), "reading a lost file again and again costs no more");
+
+    nodes.destroy(10);
+    monitor.pass(&mut backlog).await.expect("checked");
+    assert_eq!((monitor.report().is_current, monitor.report().unavailable_files), (true, 1));
+}
+
+#[tokio::test]
+async fn a_disk_that_fails_unreported_wakes_the_monitor() {
+    let (nodes, _mount, _) = Nodes::with_files(1, &[10], 1).await;
+    let monitoring = Monitoring::start(Arc::clone(&nodes.driver));
+    for unavailable in [0, 1] {
+        let is_known = || {
+            let report = monitoring.monitor.report();
+            report.is_current && report.unavailable_files == unavailable
+        };
+        let known = async {
+            while !is_known() {
+                tokio::time::sleep(SECOND / 100).await;
+            }
+        };
+        tokio::time::timeout(60 * SECOND, known).await.expect("a check");
+        for scan in [Scan::Health, Scan::Recheck] {
+            nodes.driver.scans().charge(scan, nodes.cluster.volume, 10_000_000);
+        }
+        nodes.disks[&10].set_broken(true);
+    }
+}
+
+#[tokio::test]
 async fn a_backup_whose_kept_data_is_lost_is_named_until_it_is_released() {
     let (nodes, mount, rows) = Nodes::with_files(1, &[10], 2).await;
     nodes.driver.raise_level(2).await.expect("raised");
@@ -229,7 +276,7 @@ async fn a_backup_whose_kept_data_is_lost_is_named_until_it_is_released() {
     }
     let (monitor, mut backlog) = (Monitor::new(Arc::clone(&nodes.driver)), Backlog::default());
     monitor.pass(&mut backlog).await.expect("checked");
-    assert_eq!(monitor.shortened(1_000 * SECOND), 1_000 * SECOND);
+    assert_eq!(monitor.pass(&mut backlog).await, Ok(0));
 
     // Compaction moves the first file to a new extent, and the old one is lost.
     nodes.drop_copy(&rows[0]).await;
@@ -242,7 +289,7 @@ async fn a_backup_whose_kept_data_is_lost_is_named_until_it_is_released() {
     assert_eq!((named(&page), &page.backups[..]), (vec!["v /f1".to_owned()], &lost[..]));
     monitor.pass(&mut backlog).await.expect("checked");
     assert_eq!(monitor.report().backups, lost);
-    assert_eq!(monitor.shortened(1_000 * SECOND), 100 * SECOND, "a fault is checked again sooner");
+    assert_ne!(monitor.pass(&mut backlog).await, Ok(0), "a fault is checked again");
 
     assert_eq!(change(BackupChange::Release(7)), Reply::Left(0));
     monitor.pass(&mut backlog).await.expect("checked");
