@@ -18,7 +18,7 @@ use crate::output::{self, note, print, print_line};
 use crate::progress::StatusLine;
 use crate::server::{Server, UNEXPECTED, print_json};
 use crate::table::Table;
-use crate::text::{count, escaped, time};
+use crate::text::{count, escaped, measured, time};
 use crate::volume;
 
 /// Runs a subcommand of `snapshot`.
@@ -91,12 +91,17 @@ async fn show(server: &Server, snapshots: &[SnapshotReport], json: bool) -> anyh
             time(snapshot.created),
             ByteSize(snapshot.used_bytes).to_string(),
             snapshot.inodes.to_string(),
-            ByteSize(snapshot.exclusive_bytes).to_string(),
+            exclusive(snapshot).unwrap_or_else(|| "not measured yet".to_owned()),
             snapshot.clones.to_string(),
             note.to_owned(),
         ]);
     }
     print(server.with_claims(table, snapshots.iter().map(|snapshot| &snapshot.volume)).await?)
+}
+
+/// What deleting a snapshot would free, if the leader has measured that.
+fn exclusive(snapshot: &SnapshotReport) -> Option<String> {
+    (!snapshot.exclusive_pending).then(|| measured(snapshot.exclusive_bytes, snapshot.exclusive_age_seconds))
 }
 
 async fn diff(server: &Server, from: &SnapshotName, to: Option<&str>, json: bool) -> anyhow::Result<()> {
@@ -207,7 +212,8 @@ async fn delete(
         };
         server.ask(AdminRequest::Snapshot(request)).await?;
     }
-    let (freed, clones) = (ByteSize(found.exclusive_bytes), count(found.clones.into(), "clone"));
+    let freed = exclusive(&found).unwrap_or_else(|| "the data that only it holds".to_owned());
+    let clones = count(found.clones.into(), "clone");
     match (dry_run, found.clones) {
         (true, 0) => print_line(format_args!("{snapshot}: deleting it would free {freed}")),
         (true, _) => print_line(format_args!(

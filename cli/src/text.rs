@@ -1,6 +1,7 @@
 //! Formatting of values for people.
 
 pub use status::text::{count, escaped, span, time};
+use types::ByteSize;
 
 /// Formats an error and its causes as one line, omitting causes that the text already contains.
 pub fn sentence(error: &anyhow::Error) -> String {
@@ -14,6 +15,14 @@ pub fn sentence(error: &anyhow::Error) -> String {
         }
     }
     escaped(&text.replace('\n', " "))
+}
+
+/// A size from a measurement, with its age unless it is recent.
+pub(crate) fn measured(bytes: u64, age_seconds: Option<u64>) -> String {
+    match age_seconds {
+        Some(age @ 10..) => format!("{} (as of {} ago)", ByteSize(bytes), span(age)),
+        _ => ByteSize(bytes).to_string(),
+    }
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use crate::args::{CloneSource, VolumeArgs, VolumeTarget, VolumeWhat};
 use crate::output::{note, print, print_line};
 use crate::server::{Server, UNEXPECTED, print_json};
 use crate::table::Table;
+use crate::text::measured;
 
 /// Runs a subcommand of `volume`.
 pub fn run(args: &VolumeArgs) -> anyhow::Result<ExitCode> {
@@ -131,9 +132,10 @@ fn show(volume: VolumeReport, json: bool) -> anyhow::Result<()> {
 /// The number of a volume's snapshots, and what they hold.
 fn snapshots(volume: &VolumeReport) -> String {
     match (volume.snapshots, volume.held_bytes) {
+        (count, _) if volume.held_pending => format!("{count}, not measured yet"),
         (0, 0) => "-".to_owned(),
         (count, 0) => count.to_string(),
-        (count, held) => format!("{count} holding {}", ByteSize(held)),
+        (count, held) => format!("{count} holding {}", measured(held, volume.held_age_seconds)),
     }
 }
 

@@ -163,6 +163,7 @@ impl Backend {
             lease_server: self.leases.get().cloned(),
             scrub: self.scrub.control(),
             meter: self.meter.clone(),
+            measurements: self.snapshots.measurements(),
             readability: self.readability.monitor.clone(),
             protector: self.protector(),
             volume_backups: self.volume_backups(),

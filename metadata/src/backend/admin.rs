@@ -25,6 +25,7 @@ pub struct Admin {
     pub(super) lease_server: Option<Arc<lease_server::LeaseServer>>,
     pub(super) scrub: ScrubControl,
     pub(super) meter: Arc<volumes::Meter>,
+    pub(super) measurements: Arc<volumes::Measurements>,
     pub(super) protector: Option<Arc<crate::protection::Protector>>,
     pub(super) readability: Arc<placement::check::Monitor>,
     pub(super) volume_backups: Option<Arc<backup_plans::Registry>>,
@@ -59,7 +60,8 @@ impl Admin {
             AdminRequest::ModifyVolume(request) => self.modify(&call.by, request).await,
             AdminRequest::Snapshot(request) => {
                 let service = self.service().await;
-                let admin = SnapshotAdmin { service: service.as_ref(), installation: &self.installation };
+                let (installation, measurements) = (&self.installation, Some(self.measurements.as_ref()));
+                let admin = SnapshotAdmin { service: service.as_ref(), installation, measurements };
                 let mut answer = admin.handle(&call.by, request).await;
                 if let AdminAnswer::Snapshots { snapshots } = &mut answer {
                     self.readability.describe(snapshots);
@@ -105,6 +107,7 @@ impl Admin {
             is_stretched,
             disks,
             driver,
+            measurements: Some(&self.measurements),
         })
     }
 

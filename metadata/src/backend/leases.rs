@@ -93,12 +93,13 @@ impl Backend {
     /// Puts the lease server in front of `service`. All mounts must use the result. Scheduled snapshots begin, since they need it too.
     pub fn lease_to_mounts(&self, service: Arc<dyn MetaService>) -> Arc<dyn MetaService> {
         let start = || {
-            self.meter.start(self.route(Arc::clone(&service), Access::Background));
+            let budget = self.driver.scans();
+            self.meter.start(self.route(Arc::clone(&service), Access::Background), Arc::clone(budget));
             let (server, driver) = (LeaseServer::start(service), Arc::clone(&self.driver));
             let space = move || volumes::DiskSpace::of(&driver);
             let meter = Arc::downgrade(&self.meter);
             self.driver.set_meter(move |volume| Some(meter.upgrade()?.of(volume)?.stored_bytes));
-            self.snapshots.start(self.route(server.clone(), Access::Background), space);
+            self.snapshots.start(self.route(server.clone(), Access::Background), Arc::clone(budget), space);
             server
         };
         self.leases.get_or_init(start).clone()

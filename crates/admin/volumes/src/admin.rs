@@ -20,6 +20,7 @@ use crate::size::{FixedSizes, allowed_capacity, capacity_for, in_blocks, size_of
 use crate::snapshots::catalog::Entry;
 use crate::snapshots::clones::{self, NewClone};
 use crate::snapshots::early_purge::DiskSpace;
+use crate::snapshots::held::{FigureReader, Figures, Measurements};
 use crate::snapshots::taking::has_level;
 use crate::snapshots::{text, trash};
 
@@ -55,6 +56,8 @@ pub struct VolumeAdmin<'a> {
     pub disks: DiskSpace,
     /// Knows the nodes and classes of the disks. Without it, the size `max` counts all disks.
     pub driver: Option<&'a placement::Driver>,
+    /// What the snapshots of large volumes hold. Without it, a listing leaves that open.
+    pub measurements: Option<&'a Measurements>,
 }
 
 impl VolumeAdmin<'_> {
@@ -91,10 +94,13 @@ impl VolumeAdmin<'_> {
     }
 
     async fn listing(&self, entries: &[Entry]) -> anyhow::Result<AdminAnswer> {
-        let mut volumes = Vec::new();
+        let (mut volumes, mut reader) = (Vec::new(), FigureReader::new(self.service, self.measurements));
         for entry in entries {
+            let Figures { measurement, age_seconds } = reader.read(entry).await?;
             volumes.push(VolumeReport {
-                held_bytes: entry.held(self.service).await?.total,
+                held_bytes: measurement.as_ref().map_or(0, |measurement| measurement.space.total),
+                held_age_seconds: age_seconds,
+                held_pending: measurement.is_none(),
                 ..self.describe(entry).await?
             });
         }
@@ -400,6 +406,8 @@ impl VolumeAdmin<'_> {
             read_only: volume.options.is_read_only,
             snapshots: entry.snapshots().count() as u64,
             held_bytes: 0,
+            held_age_seconds: None,
+            held_pending: false,
             limit_inodes: volume.inode_limit(),
             source,
             source_unflushed: is_flushed == Some(false),

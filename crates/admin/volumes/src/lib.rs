@@ -40,6 +40,7 @@ pub use meter::Meter;
 pub use size::{FixedSizes, capacity_for, set_size, size_of};
 pub use snapshots::admin::SnapshotAdmin;
 pub use snapshots::early_purge::DiskSpace;
+pub use snapshots::held::Measurements;
 pub use snapshots::keeper::Keeper;
 
 /// The name of the volume API's socket in the directory of `--run`.

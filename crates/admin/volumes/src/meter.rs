@@ -1,7 +1,7 @@
 //! Measures the disk space that each volume takes after erasure coding, compression and deduplication.
 //!
 //! No counter follows it, since jobs and snapshots change it without the volume's knowledge. The leader reads the extent rows
-//! of the volumes that have changed instead, in a small share of its time.
+//! of the volumes that have changed instead, within the budget of its scans.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -10,17 +10,20 @@ use std::time::Duration;
 use meta_client::{MetaService, VolumeWatch};
 use namespace::{Answer, ExtentRow, PlacementAnswer, PlacementQuery, Query, VolumeInfo};
 use parking_lot::Mutex;
+use placement::{Scan, ScanBudget};
 use status::volume::DataSize;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use types::{BLOCK, GroupId, Redundancy, VolumeId};
 
-/// The pause between two passes, and how many times longer than a pass it is at least.
+/// The pause between two passes.
 const PAUSE: Duration = Duration::from_secs(5);
-const IDLE_FACTOR: u32 = 200;
 
 /// Rows that one query reads. Other tasks run between two queries.
 const LOOK: u32 = 1_024;
+
+/// A query counts as this many more rows.
+const QUERY_ROWS: usize = 20;
 
 /// See the module.
 #[derive(Default)]
@@ -31,20 +34,18 @@ pub struct Meter {
 
 impl Meter {
     /// Starts to measure, once, until [`Meter::stop`] or until the meter is dropped.
-    pub fn start(self: &Arc<Self>, service: Arc<dyn MetaService>) {
+    pub fn start(self: &Arc<Self>, service: Arc<dyn MetaService>, budget: Arc<ScanBudget>) {
         let meter = Arc::downgrade(self);
         let run = async move {
             let mut watch = VolumeWatch::default();
             loop {
-                // This query is not timed, because it may wait for an election.
-                let (changed, began) = (watch.changed(service.as_ref()).await, Instant::now());
-                if let Ok(changed) = changed
-                    && let Some(measured) = measure(service.as_ref(), &mut watch, changed).await
+                if let Ok(changed) = watch.changed(service.as_ref()).await
+                    && let Some(measured) = measure(service.as_ref(), &budget, &mut watch, changed).await
                     && let Some(meter) = meter.upgrade()
                 {
                     meter.record(measured);
                 }
-                sleep(PAUSE.max(began.elapsed() * IDLE_FACTOR)).await;
+                sleep(PAUSE).await;
             }
         };
         self.task.get_or_init(|| tokio::spawn(run));
@@ -91,13 +92,18 @@ impl Drop for Meter {
 /// The new figures of some volumes; `None` for one that holds no data any more.
 type Measured = Vec<(VolumeId, Option<DataSize>)>;
 
-/// One pass over the volumes that have changed; `None` if the service does not answer. A volume that fails is left for the next.
+/// One pass over the volumes that have changed; `None` if the service does not answer. A volume that fails, or has no
+/// budget, is left for a later one.
 async fn measure(
     service: &dyn MetaService,
+    budget: &ScanBudget,
     watch: &mut VolumeWatch,
-    changed: Vec<(VolumeId, Option<VolumeInfo>)>,
+    mut changed: Vec<(VolumeId, Option<VolumeInfo>)>,
 ) -> Option<Measured> {
     let mut measured = Vec::new();
+    changed.retain(|(id, volume)| {
+        !volume.as_ref().is_some_and(VolumeInfo::holds_data) || budget.allows(Scan::StoredBytes, *id)
+    });
     if changed.is_empty() {
         return Some(measured);
     }
@@ -107,7 +113,7 @@ async fn measure(
     for (id, volume) in changed {
         let mut size = None;
         if let Some(volume) = volume.filter(VolumeInfo::holds_data) {
-            let Some(stored_bytes) = stored_bytes(service, id, &schemes).await else { continue };
+            let Some(stored_bytes) = stored_bytes(service, budget, id, &schemes).await else { continue };
             size = Some(DataSize { logical_bytes: volume.used, stored_bytes });
         }
         measured.push((id, size));
@@ -118,6 +124,7 @@ async fn measure(
 
 async fn stored_bytes(
     service: &dyn MetaService,
+    budget: &ScanBudget,
     volume: VolumeId,
     schemes: &HashMap<GroupId, Redundancy>,
 ) -> Option<u64> {
@@ -125,6 +132,7 @@ async fn stored_bytes(
     loop {
         let query = PlacementQuery::Extents { volume, after, look: LOOK };
         let PlacementAnswer::Extents { rows, next } = ask(service, query).await? else { return None };
+        budget.charge(Scan::StoredBytes, volume, rows.len() + QUERY_ROWS);
         // An extent in a group that is newer than this pass is counted by the next one.
         bytes += rows.iter().filter_map(|row| Some(footprint(row, *schemes.get(&row.group)?))).sum::<u64>();
         tokio::task::yield_now().await;

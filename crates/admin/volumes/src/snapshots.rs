@@ -2,7 +2,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `catalog` | reading volumes, their snapshots and the space that those hold |
+//! | `catalog`, `held` | reading volumes and their snapshots; the space that those hold |
 //! | `taking`, `clones`, `trash` | the operations, with the reasons for which they are refused |
 //! | `admin`, `requests` | the requests of `holdfast snapshot`, and those of the volume API |
 //! | `keeper`, `schedule`, `tended` | what the leader does by itself, and for which volumes |
@@ -12,6 +12,7 @@ pub(crate) mod admin;
 pub(crate) mod catalog;
 pub(crate) mod clones;
 pub(crate) mod early_purge;
+pub(crate) mod held;
 pub(crate) mod keeper;
 pub(crate) mod requests;
 mod schedule;

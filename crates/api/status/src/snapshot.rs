@@ -92,6 +92,12 @@ pub struct SnapshotReport {
     pub inodes: u64,
     /// The data that nothing else holds, which deleting it would free.
     pub exclusive_bytes: u64,
+    /// The age of `exclusive_bytes`, if the volume has changed too much to be measured for this request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exclusive_age_seconds: Option<u64>,
+    /// The leader has not measured `exclusive_bytes` yet, which is 0 until then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub exclusive_pending: bool,
     /// Whether its files can be read, as of the leader's last check.
     #[serde(default = "crate::damage::SnapshotData::unchecked")]
     pub data: crate::damage::SnapshotData,
@@ -114,7 +120,7 @@ pub struct ChangedFile {
     pub modified: bool,
 }
 
-/// The snapshots, clones and the trash of all volumes. The figures can be a minute old.
+/// The snapshots, clones and the trash of all volumes. The figures are measured in the background.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SnapshotSummary {

@@ -128,6 +128,12 @@ pub struct VolumeReport {
     pub snapshots: u64,
     /// The data that only its snapshots hold, before replication.
     pub held_bytes: u64,
+    /// The age of `held_bytes`, if the volume has changed too much to be measured for this request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_age_seconds: Option<u64>,
+    /// The leader has not measured `held_bytes` yet, which is 0 until then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub held_pending: bool,
     /// The snapshot that it reads, as `VOLUME@SNAPSHOT`, if it is a clone that is not flattened.
     pub source: Option<String>,
     /// That snapshot lacks the unsynced writes of a mount.

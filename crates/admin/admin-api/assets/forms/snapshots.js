@@ -1,7 +1,7 @@
 // Forms that take, restore and delete snapshots.
 
 import { action } from "../actions.js";
-import { bytes, dateTime } from "../format.js";
+import { bytes, dateTime, duration, newer } from "../format.js";
 import { isKubernetes, titleOf, volumeTitle } from "../store.js";
 import { checkName, stamp } from "./inputs.js";
 
@@ -48,11 +48,18 @@ export function rollBack({ volume, name, number_exact, created }, claim) {
   });
 }
 
-export const deleteSnapshot = ({ volume, name, number_exact, created, exclusive_bytes }) =>
+/** What deleting a snapshot would free, or `unknown` if the leader has not measured that yet. */
+export function freedBy(snapshot, unknown) {
+  if (newer(snapshot, "exclusive_pending", false)) return unknown;
+  const age = newer(snapshot, "exclusive_age_seconds");
+  return bytes(snapshot.exclusive_bytes) + (age < 10 ? "" : ` (as of ${duration(age)} ago)`);
+}
+
+export const deleteSnapshot = (snapshot, { volume, name, number_exact, created } = snapshot) =>
   action({
     label: "Delete",
     subject: `snapshot ${volumeTitle(volume)}@${name}`,
-    about: `Deleting it frees ${bytes(exclusive_bytes)} and cannot be undone. Its clones are not affected.`,
+    about: `Deleting it frees ${freedBy(snapshot, "the data that only it holds")} and cannot be undone. Its clones are not affected.`,
     confirm: name,
     words: ["snapshot", "delete", `${volumeTitle(volume)}@${name}`],
     request: { type: "snapshot", action: "delete", volume, name, number_exact, created, bypass_kubernetes: false },

@@ -2,7 +2,7 @@
 
 import { h } from "../dom.js";
 import { bytes, capital, plural } from "../format.js";
-import { deleteSnapshot, rollBack } from "../forms/snapshots.js";
+import { deleteSnapshot, freedBy, rollBack } from "../forms/snapshots.js";
 import { clone } from "../forms/volumes.js";
 import { claimNoun, findClaim, volumeTitle, watch } from "../store.js";
 import { numberColumn, table } from "../table.js";
@@ -38,7 +38,7 @@ export function snapshotTable(snapshots, claim) {
       },
       numberColumn("Taken", "created", moment),
       numberColumn("Data", "used_bytes", bytes),
-      numberColumn("Deleting frees", "exclusive_bytes", bytes),
+      { ...numberColumn("Deleting frees", "exclusive_bytes", bytes), cell: (row) => freedBy(row, "Not measured yet") },
       { title: "Actions", kind: "buttons", cell: (row) => !row.deleted && actions(row, findClaim(row.volume)) },
     ],
     search: !claim && ((row) => [row.name, row.volume, volumeTitle(row.volume)]),

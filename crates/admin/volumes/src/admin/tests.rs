@@ -47,6 +47,7 @@ impl Bench {
             failure_domains: 2,
             is_stretched: false,
             driver: None,
+            measurements: None,
             disks,
         }
     }

@@ -2,7 +2,7 @@
 
 use meta_client::MetaService;
 use namespace::{
-    Answer, FileChange, FileKind, HeldSpace, Query, SnapshotAnswer, SnapshotId, SnapshotInfo, SnapshotQuery,
+    Answer, FileChange, FileKind, Query, SnapshotAnswer, SnapshotId, SnapshotInfo, SnapshotQuery,
 };
 use status::admin::AdminAnswer;
 use status::snapshot::{ChangedFile, SnapshotReport, SnapshotRequest};
@@ -10,6 +10,7 @@ use types::Errno;
 use volume_api::{ErrorCode, Refusal};
 
 use super::catalog::Entry;
+use super::held::{FigureReader, Figures, Measurements};
 use super::{Done, refused, taking, text, unavailable, unexpected};
 use crate::admin::InstallationInfo;
 use crate::admin::errors::refusal;
@@ -26,6 +27,8 @@ pub struct SnapshotAdmin<'a> {
     pub service: &'a dyn MetaService,
     /// The installation.
     pub installation: &'a InstallationInfo,
+    /// What the snapshots of large volumes hold. Without it, a listing leaves that open.
+    pub measurements: Option<&'a Measurements>,
 }
 
 impl SnapshotAdmin<'_> {
@@ -80,10 +83,10 @@ impl SnapshotAdmin<'_> {
     }
 
     async fn list(&self, entries: Vec<Entry>) -> Done<AdminAnswer> {
-        let mut snapshots = Vec::new();
+        let (mut snapshots, mut reader) = (Vec::new(), FigureReader::new(self.service, self.measurements));
         for entry in &entries {
-            let held = entry.held(self.service).await?;
-            snapshots.extend(entry.catalog.snapshots.iter().map(|snapshot| report(entry, snapshot, &held)));
+            let held = reader.read(entry).await?;
+            snapshots.extend(entry.catalog.snapshots.iter().map(|snapshot| listed(entry, snapshot, &held)));
         }
         Ok(AdminAnswer::Snapshots { snapshots })
     }
@@ -100,11 +103,11 @@ impl SnapshotAdmin<'_> {
             }
             entries.push(entry);
         }
-        taking::take(self.service, name, &entries).await?;
+        taking::take(self.service, name, &entries, self.measurements).await?;
         let mut snapshots = Vec::new();
         for entry in entries {
             let entry = Entry::by_id(self.service, entry.volume.id).await?;
-            snapshots.push(report(&entry, entry.snapshot_named(name)?, &HeldSpace::default()));
+            snapshots.push(report(&entry, entry.snapshot_named(name)?));
         }
         Ok(AdminAnswer::Snapshots { snapshots })
     }
@@ -167,7 +170,19 @@ fn creation_time(snapshot: &SnapshotInfo) -> u64 {
     snapshot.time.unix_secs()
 }
 
-fn report(entry: &Entry, snapshot: &SnapshotInfo, held: &HeldSpace) -> SnapshotReport {
+fn listed(entry: &Entry, snapshot: &SnapshotInfo, held: &Figures) -> SnapshotReport {
+    let measurement = held.measurement.as_ref().filter(|measurement| measurement.covers(snapshot.number));
+    let exclusive = measurement.and_then(|measurement| measurement.space.exclusive.get(&snapshot.number));
+    SnapshotReport {
+        exclusive_bytes: exclusive.copied().unwrap_or(0),
+        exclusive_age_seconds: measurement.and(held.age_seconds),
+        exclusive_pending: measurement.is_none(),
+        ..report(entry, snapshot)
+    }
+}
+
+/// The report of a snapshot that holds nothing of its own, as a new one does.
+fn report(entry: &Entry, snapshot: &SnapshotInfo) -> SnapshotReport {
     SnapshotReport {
         volume: entry.name(),
         name: text(&snapshot.name),
@@ -180,7 +195,9 @@ fn report(entry: &Entry, snapshot: &SnapshotInfo, held: &HeldSpace) -> SnapshotR
         used_bytes: snapshot.used,
         inodes: snapshot.inodes,
         data: status::damage::SnapshotData::Unchecked,
-        exclusive_bytes: held.exclusive.get(&snapshot.number).copied().unwrap_or(0),
+        exclusive_bytes: 0,
+        exclusive_age_seconds: None,
+        exclusive_pending: false,
     }
 }
 

@@ -1,16 +1,11 @@
-//! Reads volumes, their snapshots, and the space that those hold.
+//! Reads volumes and their snapshots.
 
 use meta_client::MetaService;
-use namespace::{
-    Answer, Catalog, HeldSpace, HeldTally, Query, SnapshotAnswer, SnapshotInfo, SnapshotQuery, VolumeInfo,
-};
+use namespace::{Answer, Catalog, Query, SnapshotAnswer, SnapshotInfo, SnapshotQuery, VolumeInfo};
 use types::{Errno, VolumeId};
 use volume_api::{ErrorCode, Refusal};
 
 use super::{Done, text, unavailable, unexpected};
-
-/// Old versions that one query reads. Other tasks run between two queries.
-const LOOK: u32 = 1024;
 
 /// A volume with its catalog.
 #[derive(Clone)]
@@ -99,39 +94,10 @@ impl Entry {
             .find(|snapshot| snapshot.number == number)
             .ok_or_else(|| Refusal::new(ErrorCode::NotFound, why))
     }
-
-    /// Measures the space that the snapshots hold. The cost follows the changes that they have outlived.
-    pub(crate) async fn held(&self, service: &dyn MetaService) -> Done<HeldSpace> {
-        self.held_by(service, self.catalog.snapshots.iter().map(|snapshot| snapshot.number).collect()).await
-    }
-
-    /// The bytes that count toward the snapshot limit. Users cannot delete the snapshots of replications and backup plans, so
-    /// those do not.
-    pub(crate) async fn held_under_limit(&self, service: &dyn MetaService) -> Done<u64> {
-        let counted = self.catalog.snapshots.iter().filter(|snapshot| !is_held(&snapshot.name));
-        Ok(self.held_by(service, counted.map(|snapshot| snapshot.number).collect()).await?.total)
-    }
-
-    async fn held_by(&self, service: &dyn MetaService, numbers: Vec<u64>) -> Done<HeldSpace> {
-        let mut next = (!numbers.is_empty()).then(Vec::new);
-        let mut tally = HeldTally::new(numbers);
-        while let Some(cursor) = next {
-            let query = Query::Snapshots(SnapshotQuery::Held { volume: self.volume.id, cursor, look: LOOK });
-            match service.read(query).await.map_err(unavailable)? {
-                Answer::Snapshots(SnapshotAnswer::Held { references, next: following }) => {
-                    references.into_iter().for_each(|reference| tally.add(reference));
-                    next = following;
-                }
-                other => return Err(unexpected(other)),
-            }
-            tokio::task::yield_now().await;
-        }
-        Ok(tally.finish())
-    }
 }
 
 /// Whether a snapshot is named `replication-ID` or `two-way-TURN`, as replications name theirs, or belongs to a backup plan.
-fn is_held(name: &[u8]) -> bool {
+pub(super) fn is_held(name: &[u8]) -> bool {
     let turn = name.strip_prefix(namespace::two_way::SNAPSHOT_PREFIX.as_bytes());
     is_point(name, "replication-")
         || is_of_plan(name)

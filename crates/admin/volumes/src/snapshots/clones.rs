@@ -101,7 +101,7 @@ pub(crate) async fn create(service: &dyn MetaService, source: &Entry, new: NewCl
         "{TEMPORARY}{:016x}",
         getrandom::u64().map_err(|error| Refusal::new(ErrorCode::Failed, error))?
     );
-    taking::take(service, &temporary, std::slice::from_ref(source)).await?;
+    taking::take(service, &temporary, std::slice::from_ref(source), None).await?;
     let source = Entry::by_id(service, source.volume.id).await?;
     let snapshot = source.snapshot_named(&temporary)?;
     let id = SnapshotId { volume: source.volume.id, number: snapshot.number };

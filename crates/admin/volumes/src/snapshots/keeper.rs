@@ -10,6 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use meta_client::MetaService;
 use namespace::{SnapshotChange, SnapshotId};
 use parking_lot::{Mutex, MutexGuard};
+use placement::{Scan, ScanBudget};
 use status::problem::{CAUSE, Code, Problem};
 use status::released;
 use status::snapshot::SnapshotSummary;
@@ -20,12 +21,16 @@ use types::VolumeId;
 use super::catalog::Entry;
 use super::clones::{self, TEMPORARY, TEMPORARY_MAX};
 use super::early_purge::{self, DiskSpace};
+use super::held::{Measurement, Measurements};
 use super::tended::Tended;
 use super::{Done, run, schedule, taking};
 
 /// The pause between two looks at the volumes, and how many times longer than a look it is at least.
 const PASS: Duration = Duration::from_secs(2);
 const IDLE_FACTOR: u32 = 50;
+
+/// A measurement counts as this many more rows.
+const VOLUME_ROWS: usize = 20;
 
 /// The longest pause of the schedules. A look can also be slow because it has waited for an election.
 const PASS_MAX: Duration = Duration::from_secs(10);
@@ -46,6 +51,7 @@ const SCHEDULES_MAX: usize = 64;
 #[derive(Default)]
 pub struct Keeper {
     stats: Arc<SnapshotStats>,
+    measurements: Arc<Measurements>,
     task: OnceLock<JoinHandle<()>>,
 }
 
@@ -55,8 +61,8 @@ struct SnapshotStats(Mutex<State>);
 #[derive(Default)]
 struct State {
     summary: SnapshotSummary,
-    /// The volumes with snapshots, and what those hold.
-    held: HashMap<VolumeId, u64>,
+    /// The volumes with snapshots.
+    with_snapshots: HashSet<VolumeId>,
     failures: BTreeMap<VolumeId, Problem>,
 }
 
@@ -68,16 +74,21 @@ impl SnapshotStats {
 
 impl Keeper {
     /// Starts the work, once. `service` must be able to flush mounts.
-    pub fn start(&self, service: Arc<dyn MetaService>, space: impl Fn() -> DiskSpace + Send + 'static) {
-        let stats = Arc::clone(&self.stats);
+    pub fn start(
+        &self,
+        service: Arc<dyn MetaService>,
+        budget: Arc<ScanBudget>,
+        space: impl Fn() -> DiskSpace + Send + 'static,
+    ) {
+        let (stats, measurements) = (Arc::clone(&self.stats), self.measurements());
         self.task.get_or_init(|| {
             tokio::spawn(async move {
                 let service = service.as_ref();
                 let has_trash = || stats.state().summary.trashed_volumes > 0;
                 let purged = || stats.state().summary.purged_early += 1;
                 tokio::join!(
-                    keep(service, &stats),
-                    measure(service, &stats),
+                    keep(service, &stats, &measurements),
+                    measure(service, &budget, &measurements),
                     early_purge::make_room(service, space, has_trash, purged)
                 );
             })
@@ -95,16 +106,21 @@ impl Keeper {
         let problems: Vec<Problem> = state.failures.values().cloned().collect();
         let failing_schedules = problems.iter().map(released::text).collect();
         SnapshotSummary {
-            held_bytes: state.held.values().sum(),
+            held_bytes: self.measurements.total(),
             failing_schedules,
             problems,
             ..state.summary.clone()
         }
     }
 
+    /// What the snapshots of each volume held when it was last measured.
+    pub fn measurements(&self) -> Arc<Measurements> {
+        Arc::clone(&self.measurements)
+    }
+
     /// Whether a volume had snapshots at the last look.
     pub fn has_any(&self, volume: VolumeId) -> bool {
-        self.stats.state().held.contains_key(&volume)
+        self.stats.state().with_snapshots.contains(&volume)
     }
 }
 
@@ -123,7 +139,7 @@ struct Timers {
     waiting: HashMap<SnapshotId, Instant>,
 }
 
-async fn keep(service: &dyn MetaService, stats: &SnapshotStats) {
+async fn keep(service: &dyn MetaService, stats: &SnapshotStats, measurements: &Measurements) {
     let (mut timers, mut running, mut next) = (Timers::default(), HashSet::new(), Instant::now());
     let mut tended = Tended::default();
     let mut schedules = FuturesUnordered::<BoxFuture<'_, (VolumeId, String, Done<()>)>>::new();
@@ -149,8 +165,9 @@ async fn keep(service: &dyn MetaService, stats: &SnapshotStats) {
                 next = Instant::now() + SCHEDULES_AGAIN;
             } else if running.insert(volume) {
                 let entry = entry.clone();
-                schedules
-                    .push(Box::pin(async move { (volume, name, schedule::run(service, entry, now).await) }));
+                schedules.push(Box::pin(async move {
+                    (volume, name, schedule::run(service, measurements, entry, now).await)
+                }));
             }
         }
     }
@@ -174,7 +191,9 @@ fn note_schedule(stats: &SnapshotStats, volume: VolumeId, name: &str, result: Do
 }
 
 fn count(stats: &SnapshotStats, entries: &[&Entry]) {
-    let State { summary, failures, .. } = &mut *stats.state();
+    let State { summary, with_snapshots, failures } = &mut *stats.state();
+    let has_snapshots = entries.iter().filter(|entry| !entry.catalog.snapshots.is_empty());
+    *with_snapshots = has_snapshots.map(|entry| entry.volume.id).collect();
     let trashed = || entries.iter().filter(|entry| entry.catalog.trashed.is_some());
     summary.snapshots = entries.iter().map(|entry| entry.snapshots().count() as u64).sum();
     summary.clones =
@@ -250,27 +269,31 @@ async fn is_still_trashed(service: &dyn MetaService, entry: &Entry) -> Done<bool
     Ok(Entry::get(service, entry.volume.id).await?.is_some_and(|now| since(&now) == since(entry)))
 }
 
-/// Measures what snapshots hold when their volume changes, in a small share of the time.
-async fn measure(service: &dyn MetaService, stats: &SnapshotStats) {
-    let (mut tended, mut measured) = (Tended::default(), HashMap::new());
+/// Measures what snapshots hold when their volume has changed, as far as the budget allows.
+async fn measure(service: &dyn MetaService, budget: &ScanBudget, measurements: &Measurements) {
+    let (mut tended, mut outdated) = (Tended::default(), HashSet::new());
     loop {
-        // The refresh is not timed, because it may wait for an election.
-        let (changed, began) = (tended.refresh(service).await, Instant::now());
-        if let Ok(changed) = changed {
-            let (last, mut held) = (std::mem::take(&mut measured), HashMap::new());
-            for (id, entry) in tended.entries.iter().filter(|(_, entry)| !entry.catalog.snapshots.is_empty())
-            {
+        let looked = Instant::now();
+        if let Ok(changed) = tended.refresh(service).await {
+            let has_snapshots = |entry: &Entry| !entry.catalog.snapshots.is_empty();
+            measurements.retain(|id| tended.entries.get(id).is_some_and(has_snapshots));
+            outdated.retain(|id| tended.entries.contains_key(id));
+            for (&id, entry) in tended.entries.iter().filter(|(_, entry)| has_snapshots(entry)) {
                 // The references to a shared extent are counted in the ancestor that wrote it.
-                let is_idle = !entry.catalog.ancestors.iter().chain([id]).any(|id| changed.contains(id));
-                let bytes = match last.get(id) {
-                    Some(bytes) if is_idle => Some(*bytes),
-                    _ => entry.held(service).await.ok().map(|held| held.total),
-                };
-                measured.extend(bytes.map(|bytes| (*id, bytes)));
-                held.insert(*id, bytes.unwrap_or(0));
+                if entry.catalog.ancestors.iter().chain([&id]).any(|id| changed.contains(id)) {
+                    outdated.insert(id);
+                }
+                let is_current = !outdated.contains(&id) && measurements.confirm(id, looked);
+                if !is_current
+                    && budget.allows(Scan::HeldBytes, id)
+                    && let Ok(Some(measurement)) = Measurement::take(service, entry, usize::MAX).await
+                {
+                    budget.charge(Scan::HeldBytes, id, measurement.rows + VOLUME_ROWS);
+                    measurements.record(id, measurement, looked);
+                    outdated.remove(&id);
+                }
             }
-            stats.state().held = held;
         }
-        sleep(PASS.max(began.elapsed() * IDLE_FACTOR)).await;
+        sleep(PASS).await;
     }
 }

@@ -24,7 +24,7 @@ pub(crate) async fn take(service: &dyn MetaService, name: &str, volumes: &[u32])
     for volume in volumes {
         entries.push(Entry::by_id(service, VolumeId(*volume)).await?);
     }
-    taking::take(service, name, &entries).await?;
+    taking::take(service, name, &entries, None).await?;
     for volume in volumes {
         snapshots.extend(find(service, Some(*volume), Some(name)).await?);
     }

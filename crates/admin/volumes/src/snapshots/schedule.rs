@@ -6,6 +6,7 @@ use namespace::SnapshotId;
 use types::{Period, calendar};
 
 use super::catalog::Entry;
+use super::held::Measurements;
 use super::{AUTOMATIC, Done, taking};
 
 fn prefix(interval: Period) -> String {
@@ -42,10 +43,16 @@ pub(super) fn has_work(entry: &Entry, now: u64) -> bool {
 }
 
 /// Takes the snapshots that are due, and deletes those that have expired.
-pub(super) async fn run(service: &dyn MetaService, mut entry: Entry, now: u64) -> Done<()> {
+pub(super) async fn run(
+    service: &dyn MetaService,
+    measurements: &Measurements,
+    mut entry: Entry,
+    now: u64,
+) -> Done<()> {
     let (volume, mut taken) = (entry.volume.id, Ok(()));
     for name in due(&entry, now) {
-        taken = taken.and(taking::take(service, &name, std::slice::from_ref(&entry)).await);
+        taken =
+            taken.and(taking::take(service, &name, std::slice::from_ref(&entry), Some(measurements)).await);
     }
     entry = Entry::by_id(service, volume).await?;
     for number in expired(&entry) {

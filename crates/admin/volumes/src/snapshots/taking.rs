@@ -12,6 +12,7 @@ use types::{ByteSize, Errno, Feature, SessionId};
 use volume_api::{ErrorCode, Refusal};
 
 use super::catalog::Entry;
+use super::held::{self, Measurements};
 use super::{AUTOMATIC, Done, check_name, refused, run, text, unavailable};
 
 /// How long, and how often, a rollback waits for the last mount's session to be reclaimed.
@@ -28,7 +29,12 @@ pub(crate) fn check_chosen_name(name: &str) -> Done<()> {
 }
 
 /// Takes a snapshot of each volume at the same instant, after their mounts have flushed. Succeeds if all have it already.
-pub(crate) async fn take(service: &dyn MetaService, name: &str, volumes: &[Entry]) -> Done<()> {
+pub(crate) async fn take(
+    service: &dyn MetaService,
+    name: &str,
+    volumes: &[Entry],
+    measurements: Option<&Measurements>,
+) -> Done<()> {
     let invalid = |why: String| Err(Refusal::new(ErrorCode::Invalid, why));
     if !(1..=GROUP_VOLUMES_MAX).contains(&volumes.len()) {
         return invalid(format!("a snapshot needs 1 to {GROUP_VOLUMES_MAX} volumes, not {}", volumes.len()));
@@ -65,7 +71,7 @@ pub(crate) async fn take(service: &dyn MetaService, name: &str, volumes: &[Entry
     }
     require_level(service).await?;
     for entry in volumes {
-        check_room(service, entry).await?;
+        check_room(service, entry, measurements).await?;
     }
     let flushed = try_join_all(volumes.iter().map(|entry| flush(service, entry))).await?;
     let volumes = volumes.iter().map(|entry| entry.volume.id).zip(flushed).collect();
@@ -98,7 +104,11 @@ async fn require_level(service: &dyn MetaService) -> Done<()> {
     run(service, nothing).await?.map(drop).map_err(|errno| refused("take a snapshot", errno))
 }
 
-async fn check_room(service: &dyn MetaService, entry: &Entry) -> Done<()> {
+async fn check_room(
+    service: &dyn MetaService,
+    entry: &Entry,
+    measurements: Option<&Measurements>,
+) -> Done<()> {
     entry.check_in_use()?;
     let name = entry.name();
     if entry.snapshots().count() >= SNAPSHOTS_MAX {
@@ -106,7 +116,7 @@ async fn check_room(service: &dyn MetaService, entry: &Entry) -> Done<()> {
         return Err(Refusal::new(ErrorCode::Full, why));
     }
     let Some(limit) = entry.catalog.retention.held_limit else { return Ok(()) };
-    let held = entry.held_under_limit(service).await?;
+    let held = held::under_limit(service, measurements, entry, limit).await?;
     let why = format!(
         "the snapshots of volume {name} hold {}, more than its snapshot limit of {}; delete some, or raise the limit",
         ByteSize(held),

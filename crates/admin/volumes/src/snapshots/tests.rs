@@ -118,7 +118,9 @@ impl World {
     /// Starts a keeper, on disks of 100 GiB of which `free` is free.
     fn keeper(&self, free: &Arc<AtomicU64>) -> Keeper {
         let (keeper, free) = (Keeper::default(), Arc::clone(free));
-        keeper.start(Arc::clone(&self.service), move || disks(free.load(Ordering::Relaxed), true));
+        keeper.start(Arc::clone(&self.service), Arc::default(), move || {
+            disks(free.load(Ordering::Relaxed), true)
+        });
         keeper
     }
 }
@@ -228,7 +230,16 @@ async fn a_schedule_keeps_its_counts_and_spares_other_snapshots() {
     let names_after = async |hours: &[u64]| {
         for hour in hours {
             let entry = world.entry(volume).await.expect("the volume");
-            assert_eq!(schedule::run(world.service.as_ref(), entry, hour * 3_600 + 59).await, Ok(()));
+            assert_eq!(
+                schedule::run(
+                    world.service.as_ref(),
+                    &crate::Measurements::default(),
+                    entry,
+                    hour * 3_600 + 59
+                )
+                .await,
+                Ok(())
+            );
         }
         world
             .entry(volume)
@@ -369,6 +380,7 @@ async fn the_list_says_whether_a_volume_would_get_its_time_in_the_trash() {
             is_stretched: false,
             failure_domains: 1,
             driver: None,
+            measurements: None,
             disks,
         };
         let answer = admin.handle("test", VolumeRequest::List).await;
@@ -385,7 +397,7 @@ async fn while_a_disk_is_away_the_trash_gives_way_only_when_the_others_are_full(
         let (world, keeper) = (World::new(), Keeper::default());
         let volume = world.used_volume("a").await;
         assert_eq!(world.ask(Request::Delete { volume }).await, Ok(Answer::Done));
-        keeper.start(Arc::clone(&world.service), move || disks(free, false));
+        keeper.start(Arc::clone(&world.service), Arc::default(), move || disks(free, false));
         sleep(Duration::from_secs(60)).await;
         assert_eq!(world.is_trashed(volume).await, is_kept, "with {free} bytes free");
     }
@@ -397,7 +409,10 @@ async fn the_trash_stays_if_other_programs_would_get_all_its_space() {
         let (world, keeper) = (World::new(), Keeper::default());
         let volume = world.used_volume("a").await;
         assert_eq!(world.ask(Request::Delete { volume }).await, Ok(Answer::Done));
-        keeper.start(Arc::clone(&world.service), move || crate::DiskSpace { shortfall, ..disks(0, true) });
+        keeper.start(Arc::clone(&world.service), Arc::default(), move || crate::DiskSpace {
+            shortfall,
+            ..disks(0, true)
+        });
         sleep(Duration::from_secs(60)).await;
         assert_eq!(world.is_trashed(volume).await, is_kept, "{shortfall} bytes short");
     }
@@ -435,7 +450,7 @@ async fn idle_volumes_cost_the_keeper_and_the_meter_no_queries() {
         }
         // Space is short, so it also searches the trash.
         let keeper = world.keeper(&Arc::new(AtomicU64::new(0)));
-        meter.start(Arc::clone(&world.service));
+        meter.start(Arc::clone(&world.service), Arc::default());
         sleep(Duration::from_millis(10_050)).await;
         let before = world.rows.reads();
         sleep(Duration::from_secs(60)).await;

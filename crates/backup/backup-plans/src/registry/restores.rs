@@ -171,6 +171,7 @@ impl Registry {
             failure_domains: self.driver.nodes().await.map_err(unavailable)?,
             disks: DiskSpace::of(&self.driver),
             driver: Some(&self.driver),
+            measurements: None,
         };
         let mut refusal = unavailable("unexpected answer to the creation of the volume");
         for omission in OMISSIONS {

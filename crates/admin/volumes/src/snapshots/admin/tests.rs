@@ -30,7 +30,9 @@ impl Bench {
     async fn ask(&self, request: SnapshotRequest) -> AdminAnswer {
         let installation =
             InstallationInfo { fixed_sizes: None, is_kubernetes: false, node_name: Box::new(|_| None) };
-        SnapshotAdmin { service: self.0.as_ref(), installation: &installation }.handle("test", request).await
+        SnapshotAdmin { service: self.0.as_ref(), installation: &installation, measurements: None }
+            .handle("test", request)
+            .await
     }
 
     async fn list(&self) -> Vec<SnapshotReport> {
