@@ -90,6 +90,10 @@ impl Vfs {
     pub(crate) fn moved(&self, before: u64, attr: &Attr) {
         self.quotas.moved(attr.project, before, attr.allocated);
         self.space.moved(before, attr.allocated);
+        // The first data of a file replaces none.
+        if before > 0 && attr.allocated > 0 {
+            self.compaction.note_changed_file(attr.ino);
+        }
     }
 
     /// Charges for a command that allocates a range of a file, and waits for space if needed. On a shared mount the service checks

@@ -4,7 +4,7 @@
 //! Extents are immutable, and one is freed only when no file refers to any part of it. So small overwrites
 //! waste disk space, and lengthen file maps.
 //!
-//! A *walk* scans map rows, either of the whole volume or of recently written ranges. It finds *windows*,
+//! A *walk* scans map rows, of what the mount has changed or of the whole volume. It finds *windows*,
 //! aligned 1 MiB ranges of a file, that would take less space or fewer rows as one extent. Each window is
 //! read, sealed into new extents, and committed with a compare-and-swap on its map rows. No lock is held: a
 //! concurrent write wins, and the new extents are discarded. The only effect on readers is that an extent may
@@ -122,6 +122,8 @@ pub(crate) struct Compaction {
     failed: AtomicU64,
     /// Windows that have had small writes since they were last examined.
     written: Mutex<BTreeSet<(Ino, u64)>>,
+    /// Files whose data has changed since they were last examined.
+    changed: Mutex<BTreeSet<Ino>>,
     device: Device,
 }
 
@@ -147,6 +149,7 @@ impl Compaction {
             lost: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             written: Mutex::default(),
+            changed: Mutex::default(),
             device: Device::default(),
         }
     }
@@ -215,7 +218,7 @@ impl Compaction {
                 Ok(pause) => pause,
                 Err(errno) => {
                     tracing::debug!(%errno, "pausing compaction");
-                    compactor.rest_long(self.volume.clock.elapsed())
+                    self.rest_long(&mut compactor)
                 }
             };
             let pause = if self.is_waited_for() { pause.min(Duration::from_millis(1)) } else { pause };

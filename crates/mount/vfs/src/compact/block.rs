@@ -84,6 +84,7 @@ impl Compaction {
     }
 
     fn note_change(&self, ino: Ino, note: impl FnOnce(&mut Heat)) {
+        self.note_changed_file(ino);
         let has_work = self.device.update(|state| {
             state.ino = Some(ino);
             note(&mut state.heat);

@@ -4,9 +4,11 @@ use std::time::Duration;
 use clock::Clock;
 use types::Ino;
 
-use super::{BUSY_WAITS, Compactor, Last, Need, REST, REST_UNHURRIED, WRITTEN_MAX};
+use super::{
+    BUSY_WAITS, CHANGED_MAX, Compactor, LOOK, Last, Need, REST, REST_UNHURRIED, Survey, WRITTEN_MAX,
+};
 use crate::Handle;
-use crate::tests::bench::Bench;
+use crate::tests::bench::{Bench, Sizes};
 
 const PAGE: u64 = 4096;
 
@@ -40,7 +42,7 @@ async fn one_walk(bench: &Bench, compactor: &mut Compactor, mut between: impl Fn
     }
 }
 
-/// A compactor that has just finished a long full walk, so that the next one is far off.
+/// A compactor that has just finished a long walk over files and a page of the survey, so that the next ones are far off.
 fn rested(bench: &Bench) -> Compactor {
     let last = Last {
         ended: bench.clock.elapsed(),
@@ -48,7 +50,8 @@ fn rested(bench: &Bench) -> Compactor {
         scanned: Duration::ZERO,
         rewritten: 0,
     };
-    Compactor { last: Some(last), ..Compactor::default() }
+    let survey = Survey { next: None, last: Some((last.ended, LOOK)) };
+    Compactor { last: Some(last), survey, ..Compactor::default() }
 }
 
 #[tokio::test]
@@ -132,7 +135,7 @@ async fn waiting_for_a_quiet_moment_makes_no_rest_longer() {
     assert_eq!(bench.vfs.stats().compaction.windows, 4, "it never came to its turn");
     let now = bench.clock.elapsed();
     assert!(now - began > Duration::from_secs(4), "there was nothing to wait for");
-    let last = compactor.last.as_ref().expect("it was over everything");
+    let last = compactor.last.as_ref().expect("it was over the file");
     let all = [Need::Little, Need::Some].map(|need| last.rests_until(need) - now);
     assert_eq!((all, compactor.rests_until - now), ([REST_UNHURRIED[0], Duration::ZERO], REST[0]));
 }
@@ -147,6 +150,69 @@ async fn what_is_remembered_is_bounded_and_an_error_rests() {
     small.vfs.compaction.written_in_pieces(Ino(7), 128 << 10, &[0]);
     assert!(small.vfs.compaction.written().is_empty(), "it has too few rows");
     let mut compactor = Compactor::default();
-    assert_eq!(compactor.rest_long(Duration::ZERO), REST[1]);
-    assert!(compactor.walk.is_none() && compactor.paused_until == REST[1]);
+    assert_eq!(bench.vfs.compaction.rest_long(&mut compactor), REST[1]);
+    assert!(compactor.walk.is_none() && compactor.paused_until == bench.clock.elapsed() + REST[1]);
+    (0..2 * CHANGED_MAX as u64).for_each(|ino| bench.vfs.compaction.note_changed_file(Ino(ino)));
+    assert_eq!(bench.vfs.compaction.changed.lock().len(), CHANGED_MAX);
+}
+
+/// Runs the compactor for some minutes, and returns the most rows that its scans can have read.
+async fn rows_scanned(bench: &Bench, compactor: &mut Compactor, minutes: u64) -> u32 {
+    let (end, mut rows) = (bench.clock.elapsed() + Duration::from_secs(60 * minutes), 0);
+    while bench.clock.elapsed() < end {
+        let scanning = compactor.walk.as_ref().filter(|walk| walk.found.is_empty());
+        rows += scanning.and_then(|walk| walk.next()).map_or(0, |(_, look)| look);
+        bench.clock.advance(bench.vfs.compaction.step(compactor).await.expect("a step"));
+    }
+    rows
+}
+
+#[tokio::test]
+async fn idle_rows_cost_nothing_but_the_survey_which_still_reaches_them_all() {
+    let mut costs = Vec::new();
+    for pages in [2, 6] {
+        let mut bench = Bench::new().await;
+        let (busy, _) = whole(&bench, "busy", 1 << 20).await;
+        let (idle, handle) = bench.create("idle").await;
+        for n in 1..=u64::from(pages * LOOK) {
+            bench.write(idle, handle, n * 2 * PAGE, &[1; 64]).await.expect("write");
+            if n % 128 == 0 {
+                bench.fsync(idle, handle).await.expect("fsync");
+            }
+        }
+        // Only the survey can find this, because the next mount does not know of it.
+        let (last, _) = whole(&bench, "last", 1 << 20).await;
+        bench.truncate(last, 64 << 10).await.expect("truncate");
+        bench.vfs.wait_durable().await.expect("durable");
+        bench.power_cut().await;
+
+        let mut compactor = Compactor::default();
+        let fresh = rows_scanned(&bench, &mut compactor, 2).await;
+        bench.truncate(busy, 64 << 10).await.expect("truncate");
+        bench.vfs.wait_durable().await.expect("durable");
+        costs.push((fresh, rows_scanned(&bench, &mut compactor, 3).await));
+        assert_eq!(bench.vfs.stats().compaction.windows, 1, "the changed file is compacted");
+        rows_scanned(&bench, &mut compactor, 60).await;
+        assert_eq!(bench.vfs.stats().compaction.windows, 2);
+    }
+    assert!(costs[0] == costs[1] && costs[0].0 == LOOK && costs[0].1 < LOOK, "{costs:?}");
+}
+
+#[tokio::test]
+async fn idle_waste_is_examined_once_more_when_space_runs_short() {
+    let bench = Bench::sized(Sizes { disk: 32 << 20, ..Sizes::default() }).await;
+    let (ino, _) = whole(&bench, "wasteful", 1 << 20).await;
+    bench.truncate(ino, 800 << 10).await.expect("truncate");
+    bench.vfs.wait_durable().await.expect("durable");
+    let survey = Survey { next: None, last: Some((bench.clock.elapsed(), 1 << 20)) };
+    let mut compactor = Compactor { survey, ..Compactor::default() };
+    assert!(rows_scanned(&bench, &mut compactor, 2).await > 0);
+    assert_eq!(bench.vfs.stats().compaction.windows, 0, "there is plenty of space");
+    for n in 0..26 {
+        whole(&bench, &n.to_string(), 1 << 20).await;
+    }
+    assert_eq!(bench.vfs.compaction.need(), Need::Some);
+    rows_scanned(&bench, &mut compactor, 1).await;
+    assert_eq!(bench.vfs.stats().compaction.windows, 1);
+    assert_eq!(rows_scanned(&bench, &mut compactor, 10).await, 0);
 }
