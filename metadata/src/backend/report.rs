@@ -216,6 +216,8 @@ pub fn metadata(dir: &DataDir, service: &Service, replica: Option<&Replica>) -> 
         log_used_bytes: stats.log_used,
         log_bytes: stats.log_capacity,
         purges: stats.purges,
+        backlog_bytes: stats.backlog_bytes,
+        rows_read: stats.rows_read,
         disk: Some(service.disk()),
         replicas,
         volumes: 0,

@@ -38,6 +38,8 @@ pub fn blank_report() -> Report {
         log_used_bytes: 4096,
         log_bytes: 8192,
         purges: 1,
+        backlog_bytes: 0,
+        rows_read: 0,
         replicas: Vec::new(),
         volumes: 3,
         volumes_deleted: 2,

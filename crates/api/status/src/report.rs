@@ -436,6 +436,12 @@ pub struct MetadataReport {
     pub log_bytes: u64,
     /// How often the log was purged since the start.
     pub purges: u64,
+    /// Bytes of purged entries that the leader keeps for replicas that lag.
+    #[serde(default)]
+    pub backlog_bytes: u64,
+    /// Rows that were looked up or scanned since the start.
+    #[serde(default)]
+    pub rows_read: u64,
     /// The disk of this process's logs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<crate::metadata_disk::MetadataDisk>,

@@ -7,11 +7,11 @@
 //! | module | has |
 //! |---|---|
 //! | `partition` | a running replica: elections, leader lease, group commit, backpressure, membership changes, checkpoints; `partition.rs` lists its modules |
-//! | `log`, `record` | the write-ahead log: group commit, recovery, truncation, purge; record encoding |
+//! | `log`, `record` | the write-ahead log: group commit, recovery, truncation, purge, the backlog for lagging replicas; record encoding |
 //! | `machine` | the replicated state machine: log entries are applied as batches of rows |
 //! | `rows`, `lsm_rows` | the row store: its interface; the LSM tree on disk |
 //! | `snapshot`, `seed` | snapshots for lagging replicas; logs that start from a snapshot, for a new replica, a restore or quorum recovery |
-//! | `network`, `message` | RPC between replicas: timeouts and retries; encoding of votes, entries and snapshots |
+//! | `network`, `message` | RPC between replicas: timeouts and retries, replay of the backlog; encoding of votes, entries and snapshots |
 //! | `members` | voters and learners, with their addresses |
 //! | `stop` | partition shutdown and its reason |
 //! | `runtime` | the async runtime under openraft: one thread, deterministic in simulations |
@@ -49,7 +49,7 @@ pub use partition::{
     PartitionStats, Setup, Space, Unanswered, entries, open,
 };
 pub use record::{Ballot, Payload, Position, Record};
-pub use rows::{Applied, FormatError, Row, RowStore, RowView, Stage, SyncError};
+pub use rows::{Applied, FormatError, Row, RowStore, RowView, Scratch, ScratchRoom, Stage, SyncError};
 pub use runtime::{Executor, Host, draw, sleep, spawn};
 pub use seed::{begin_log, make_only, seed_log, seeded};
 pub use sim_rows::{SimFrozen, SimRows, SimStaged, SimView};

@@ -13,7 +13,7 @@
 //!
 //! Once the rows are synced up to some entry, openraft purges the log up to that entry. The purge mark and the
 //! current vote are then written again at the end of the log, so that the space before the oldest remaining entry can
-//! be freed.
+//! be freed. The leader first saves the entries that a lagging replica needs (`backlog.rs`).
 //!
 //! # Invariants
 //!
@@ -30,13 +30,15 @@
 //! entries are missing.
 
 mod backend;
+mod backlog;
 mod journal;
 mod recover;
 mod storage;
 mod writer;
 
 pub use backend::{LogBackend, LogError, MemoryLog, Recovered};
+pub(crate) use backlog::Followers;
 pub use journal::JournalLog;
-pub(crate) use recover::Contents;
+pub(crate) use recover::{Contents, Span};
 pub(crate) use storage::GroupLog;
 pub(crate) use writer::{LogShared, QUEUE, write_log};

@@ -10,7 +10,7 @@
 //!
 //! - A sync makes only whole batches durable. The memtable is rotated under the same lock that a commit holds.
 //! - A read view sees only whole batches. All writes of a batch share one sequence number, which becomes readable
-//!   after the last insert (`generation.rs`).
+//!   after the last insert (`generation.rs`, `view.rs`).
 //! - A view never returns rows of a later batch. Views pin memtables and old tables, so they expire after a few
 //!   syncs. An expired view returns errors, and its caller retries with a new view.
 //! - After a failed sync, every later sync fails too, because the state on disk is unknown.
@@ -23,35 +23,42 @@
 //!
 //! # Additions to lsm-tree
 //!
-//! `check.rs` verifies the manifest's checksum before the tree is opened. `room.rs` limits compaction to the free
-//! space.
+//! `settings.rs` configures the tree, and `check.rs` verifies the manifest's checksum before it is opened. `merges.rs`
+//! chooses the compactions, which run on a thread of their own unless `room.rs` has to fit them into the free space.
+//! `tombstones.rs` lets short-lived rows vanish early.
 
 mod check;
 mod frozen;
 mod generation;
 mod level;
+mod merges;
 mod place;
 mod room;
+mod settings;
 mod staged;
+mod tombstones;
+mod view;
 
+use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use lsm_tree::AbstractTree;
 use namespace::{Batch, ChangeLog, Rows, RowsError};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::record::Position;
-use crate::rows::{Applied, RowStore, SyncError};
+use crate::rows::{Applied, RowStore, Scratch, ScratchRoom, SyncError};
 pub use check::RowsOpenError;
 pub use frozen::FrozenRows;
 use generation::Generation;
-pub use generation::LsmView;
 pub use level::LevelGuard;
 use place::Generations;
 pub use place::rows_folder;
 pub use room::Room;
 pub use staged::StagedRows;
+pub use view::LsmView;
 
 /// The first key after table 0, which holds each replica's local state.
 const FIRST: [u8; 1] = [1];
@@ -68,6 +75,8 @@ pub struct LsmRows {
     newest: AtomicU64,
     log: [u8; 16],
     room: OnceLock<MakeRoom>,
+    /// The free bytes that the last sync found, beyond those that must stay free.
+    spare: AtomicU64,
     level_guard: OnceLock<LevelGuard>,
     observer: RwLock<Option<Observer>>,
     recorder: OnceLock<Recorder>,
@@ -99,13 +108,14 @@ impl LsmRows {
         let generation = Generation::open(&place.folder(number), number, log)?;
         // Delete the other generations only after the current one has opened successfully.
         place.tidy(number).map_err(|source| RowsOpenError::Io { path: path.to_path_buf(), source })?;
-        let (now, newest) = (RwLock::new(Arc::new(generation)), AtomicU64::new(number));
+        let (now, newest) = (RwLock::new(generation), AtomicU64::new(number));
         Ok(LsmRows {
             now,
             place,
             newest,
             log,
             room: OnceLock::new(),
+            spare: AtomicU64::new(0),
             level_guard: OnceLock::new(),
             observer: RwLock::default(),
             recorder: OnceLock::new(),
@@ -158,7 +168,7 @@ impl LsmRows {
         self.now().is_deferred()
     }
 
-    /// Waits for a running sync to finish. Nothing is then written to the store's directory until the next sync.
+    /// Waits for a running sync to finish, and abandons a running compaction. Nothing is then written to the store's directory until the next sync.
     pub fn quiesce(&self) {
         self.now().quiesce();
     }
@@ -168,7 +178,17 @@ impl LsmRows {
     }
 
     fn make_room(&self) -> Room {
-        self.room.get().map_or(Room::Plenty, |make_room| make_room())
+        let room = self.room.get().map_or(Room::Plenty, |make_room| make_room());
+        if let Room::Measured { free, keep, .. } = room {
+            self.spare.store(free.saturating_sub(keep), Ordering::Relaxed);
+        }
+        room
+    }
+}
+
+impl Drop for LsmRows {
+    fn drop(&mut self) {
+        self.quiesce();
     }
 }
 
@@ -178,7 +198,7 @@ impl RowStore for LsmRows {
     type Staged = StagedRows;
 
     fn view(&self) -> LsmView {
-        Generation::view(&self.now())
+        LsmView::open(&self.now())
     }
 
     fn applied(&self) -> Applied {
@@ -214,16 +234,18 @@ impl RowStore for LsmRows {
     }
 
     fn install(&self, staged: StagedRows, applied: Applied) -> Result<(), SyncError> {
-        let new = Arc::new(staged.finish(applied)?);
-        self.check_level(&Generation::view(&new)).map_err(SyncError::Level)?;
+        let new = staged.finish(applied)?;
+        self.check_level(&LsmView::open(&new)).map_err(SyncError::Level)?;
         let number = new.number;
         let switched = self.place.sync_names().and_then(|()| self.place.switch(number));
         switched.map_err(|source| SyncError::Io { path: self.place.folder(number), source })?;
+        new.views.rows_read.fetch_add(self.rows_read(), Ordering::Relaxed);
         let mut now = self.now.write();
         let old = std::mem::replace(&mut *now, new);
         drop(now);
         self.changes().forget();
         old.is_replaced();
+        old.quiesce();
         Ok(())
     }
 
@@ -233,6 +255,18 @@ impl RowStore for LsmRows {
 
     fn unsynced_bytes(&self) -> u64 {
         self.now().unsynced_bytes()
+    }
+
+    fn rows_read(&self) -> u64 {
+        self.now().views.rows_read.load(Ordering::Relaxed)
+    }
+
+    fn scratch(&self) -> io::Result<Box<dyn Scratch>> {
+        Ok(Box::new(self.place.unnamed_file()?))
+    }
+
+    fn scratch_room(&self) -> ScratchRoom {
+        ScratchRoom { free: self.spare.load(Ordering::Relaxed), rows: self.now().tree.disk_space() }
     }
 }
 

@@ -1,5 +1,7 @@
 //! The network between replicas: requests, timeouts and the sending of snapshots, over any transport.
 
+mod replay;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::marker::PhantomData;
@@ -22,9 +24,10 @@ use crate::log::LogShared;
 use crate::machine::Snapshot;
 use crate::message::{Candidate, Head, Request, Response};
 use crate::raft_types::{Types, payload_of};
+use crate::record::{Ballot, Position};
 use crate::rows::RowStore;
 use crate::runtime::Rt;
-use crate::snapshot::Sending;
+use crate::snapshot::{Sending, last_in};
 
 /// How long a follower may take to make entries durable before they are sent again. A busy disk can need seconds.
 /// Entries that arrive twice are written only once.
@@ -177,6 +180,24 @@ impl<R: RowStore> Network<R> {
         }
     }
 
+    /// Sends a snapshot that ends at entry `last`, and returns the replica's vote.
+    async fn send_rows(&self, mut sending: Sending<R>, last: Position) -> Result<Ballot, Unreachable> {
+        while let Some(part) = sending.next().await? {
+            let sender = part.ballot;
+            match self.send_part(&Request::Rows(part)).await? {
+                Response::Taken => {}
+                Response::Installed(ballot) if ballot == sender => {
+                    self.log.backlog.note_reached(self.to, last);
+                    return Ok(ballot);
+                }
+                Response::Installed(ballot) | Response::Higher(ballot) => return Ok(ballot),
+                Response::Refused(why) => return Err(Unreachable(why)),
+                other => return Err(Unreachable(format!("unexpected response {other:?}"))),
+            }
+        }
+        Err(Unreachable("it did not confirm the complete snapshot".into()))
+    }
+
     async fn candidate(
         &self,
         request: Request,
@@ -222,7 +243,7 @@ impl<R: RowStore> RaftNetworkV2<Types> for Network<R> {
             }
         };
         let answered = match Rt::select2(given_up, self.ask(&request, APPEND_WITHIN)).await {
-            // These entries are about to be purged, so openraft will send a snapshot instead.
+            // These entries are about to be purged, so openraft will ask for a snapshot instead.
             Select2::First(()) => {
                 Err(NetworkError::new(&Unreachable("it lags too far behind to catch up from the log".into()))
                     .into())
@@ -263,17 +284,13 @@ impl<R: RowStore> RaftNetworkV2<Types> for Network<R> {
         let Snapshot::Frozen { rows, level } = snapshot.snapshot else {
             return Err(unreachable(&Unreachable("this snapshot has no rows".into())).into());
         };
-        let mut sending = Sending::<R>::new((&vote).into(), &snapshot.meta, rows, level);
+        let (ballot, last) = ((&vote).into(), last_in(&snapshot.meta));
+        let _transfer = self.log.backlog.transfer(self.to, last);
         let send = async {
-            while let Some(part) = sending.next().await? {
-                match self.send_part(&Request::Rows(part)).await? {
-                    Response::Taken => {}
-                    Response::Installed(ballot) | Response::Higher(ballot) => return Ok(ballot),
-                    Response::Refused(why) => return Err(Unreachable(why)),
-                    other => return Err(Unreachable(format!("unexpected response {other:?}"))),
-                }
+            match self.replay(ballot, last).await? {
+                Some(ballot) => Ok(ballot),
+                None => self.send_rows(Sending::new(ballot, &snapshot.meta, rows, level), last).await,
             }
-            Err(Unreachable("it did not confirm the complete snapshot".into()))
         };
         match Rt::select2(cancel, send).await {
             Select2::First(closed) => Err(closed.into()),

@@ -138,6 +138,10 @@ pub struct PartitionStats {
     pub log_capacity: u64,
     /// The approximate size of the row changes that are not durable yet.
     pub unsynced_bytes: u64,
+    /// The bytes of purged entries that the leader keeps for lagging replicas.
+    pub backlog_bytes: u64,
+    /// The number of rows that were looked up or scanned since the partition was opened.
+    pub rows_read: u64,
     /// The feature level of the rows; 0 if they cannot be read.
     pub feature_level: u32,
 }
@@ -354,7 +358,9 @@ impl<R: RowStore> Partition<R> {
             leads: told.current_leader == Some(*id) && !self.leads.is_blocked(),
             has: match (&told.replication, *id == self.id) {
                 (_, true) => told.last_log_index,
-                (Some(all), false) => all.get(id).and_then(|has| has.map(|has| has.index())),
+                (Some(all), false) => {
+                    all.get(id).and_then(|has| has.map(|has| has.index())).max(self.log.backlog.reached(*id))
+                }
                 (None, false) => None,
             },
             silent: told.heartbeat.as_ref().filter(|_| *id != self.id).map(|all| {
@@ -413,6 +419,8 @@ impl<R: RowStore> Partition<R> {
             log_used,
             log_capacity,
             unsynced_bytes: self.rows.unsynced_bytes(),
+            backlog_bytes: self.log.backlog.bytes(),
+            rows_read: self.rows.rows_read(),
             feature_level: self.rows.feature_level().unwrap_or(0),
         }
     }

@@ -1,7 +1,9 @@
 //! The interface of the row store: consistent read views, atomic batches and snapshots. Commits become durable only
 //! through a separate sync.
 
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use namespace::{Batch, Rows, RowsError, Write};
@@ -167,6 +169,34 @@ pub trait Stage: Send + 'static {
     fn sync(&mut self) -> Result<(), SyncError>;
 }
 
+/// A temporary file on the filesystem of the rows. Dropping it frees its space. All of this blocks on disk I/O.
+pub trait Scratch: Send + Sync + 'static {
+    /// Writes `bytes` at `offset`. They never become durable.
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+
+    /// Fills `bytes` from `offset`.
+    fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()>;
+}
+
+impl Scratch for File {
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write_all_at(bytes, offset)
+    }
+
+    fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        self.read_exact_at(bytes, offset)
+    }
+}
+
+/// The sizes that limit the use of [`Scratch`] files.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ScratchRoom {
+    /// The free bytes on the filesystem at the last sync.
+    pub free: u64,
+    /// The bytes of the synced rows.
+    pub rows: u64,
+}
+
 /// An ordered key-value store that is changed by atomic batches.
 ///
 /// A committed batch stays in memory until the next sync. A crash loses only whole batches, and only the most recent
@@ -224,4 +254,13 @@ pub trait RowStore: Send + Sync + 'static {
 
     /// The approximate size of the changes that are not synced yet.
     fn unsynced_bytes(&self) -> u64;
+
+    /// The number of rows that closed views have looked up or scanned since the store was opened.
+    fn rows_read(&self) -> u64;
+
+    /// Creates a temporary file. Blocks on disk I/O.
+    fn scratch(&self) -> io::Result<Box<dyn Scratch>>;
+
+    /// How much room there is for temporary files.
+    fn scratch_room(&self) -> ScratchRoom;
 }

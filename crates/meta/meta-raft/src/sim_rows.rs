@@ -1,13 +1,14 @@
 //! A row store in memory that loses what was not synced, for simulations.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 
 use namespace::{Batch, Rows, RowsError, Write};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::record::Position;
-use crate::rows::{Applied, Row, RowStore, RowView, Stage, SyncError};
+use crate::rows::{Applied, Row, RowStore, RowView, Scratch, ScratchRoom, Stage, SyncError};
 
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -35,6 +36,8 @@ struct Shared {
     /// The number of syncs that succeed before one fails without effect, as in a power cut.
     fail_after: Option<u64>,
     syncs: u64,
+    /// The room for temporary files.
+    free: u64,
 }
 
 /// The recorded contents of the store after each sync and after each batch.
@@ -103,6 +106,11 @@ impl SimRows {
         self.lock().fail_after = Some(n);
     }
 
+    /// Sets the room for temporary files. There is none at first.
+    pub fn set_free(&self, bytes: u64) {
+        self.lock().free = bytes;
+    }
+
     /// How many syncs have succeeded.
     pub fn syncs(&self) -> u64 {
         self.lock().syncs
@@ -162,6 +170,23 @@ impl Stage for SimStaged {
 
     fn sync(&mut self) -> Result<(), SyncError> {
         Ok(())
+    }
+}
+
+/// A simulated temporary file.
+#[derive(Default)]
+struct SimScratch(Mutex<Vec<u8>>);
+
+impl Scratch for SimScratch {
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut all = self.0.lock();
+        all.resize(offset as usize, 0);
+        all.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        io::Read::read_exact(&mut self.0.lock().get(offset as usize..).unwrap_or_default(), bytes)
     }
 }
 
@@ -266,5 +291,18 @@ impl RowStore for SimRows {
 
     fn unsynced_bytes(&self) -> u64 {
         self.lock().unsynced
+    }
+
+    /// They are not counted.
+    fn rows_read(&self) -> u64 {
+        0
+    }
+
+    fn scratch(&self) -> io::Result<Box<dyn Scratch>> {
+        Ok(Box::new(SimScratch::default()))
+    }
+
+    fn scratch_room(&self) -> ScratchRoom {
+        ScratchRoom { free: self.lock().free, rows: 0 }
     }
 }

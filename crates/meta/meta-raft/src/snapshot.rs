@@ -1,4 +1,4 @@
-//! Snapshot transfer: sends all rows to a replica that can no longer catch up from the leader's log.
+//! Snapshot transfer: sends all rows to a replica that can no longer catch up from the leader's log or backlog.
 //!
 //! The sender iterates over a frozen copy of the rows in key order, and sends one part at a time. Every part carries
 //! a random transfer ID and a sequence number. The last part adds the membership and the total number of rows.
@@ -51,6 +51,11 @@ pub(crate) fn members_in(meta: &SnapshotMetaOf<Types>) -> Members {
     members_of(stored.membership(), stored.log_id().map(Into::into))
 }
 
+/// The last entry that a snapshot covers.
+pub(crate) fn last_in(meta: &SnapshotMetaOf<Types>) -> Position {
+    meta.last_log_id.map_or(Position { term: 0, index: 0 }, Into::into)
+}
+
 impl<R: RowStore> Sending<R> {
     pub(crate) fn new(
         ballot: Ballot,
@@ -58,8 +63,7 @@ impl<R: RowStore> Sending<R> {
         rows: R::Frozen,
         level: u32,
     ) -> Sending<R> {
-        let position = meta.last_log_id.map_or(Position { term: 0, index: 0 }, Into::into);
-        let members = members_in(meta);
+        let (position, members) = (last_in(meta), members_in(meta));
         Sending { ballot, snapshot: draw(), number: 0, position, level, members, count: 0, rows: Some(rows) }
     }
 

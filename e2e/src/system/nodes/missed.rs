@@ -1,4 +1,4 @@
-//! A replica of the metadata that was away for more commands than the log has: it gets all rows instead, and counts again.
+//! A replica of the metadata that was away for more commands than the log has, and whose leader has changed: it gets all rows instead, and counts again.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -53,6 +53,9 @@ fn misses(commands: u64, lab: &mut Lab) -> anyhow::Result<()> {
     fs::write(mount.join("0"), "moved").context("make a file")?;
     lab.stop(&target(&away)?)?;
     rename(&mount, 0..commands)?;
+    // The leader's backlog ends with it.
+    lab.stop(&target(&leader)?)?;
+    lab.resume(&target(&leader)?)?;
     lab.resume(&target(&away)?)?;
     until(REPLACED_WITHIN, "three replicas that have everything", || is_whole(lab, 3))?;
     ensure!(fs::read(&pointer).ok() != before, "void: the log had all that {away} missed");

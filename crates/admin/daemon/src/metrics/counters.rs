@@ -151,6 +151,8 @@ fn of_metadata(registry: &mut Registry, report: &Report) {
         "partition",
         raft(|m| m.synced),
     );
+    let help = "Metadata rows looked up or scanned since startup";
+    counter(registry, "metadata_rows_read", help, None, "partition", raft(|m| m.rows_read));
     let help = "Sessions fenced after a node failure or evicted manually";
     counter(registry, "sessions_fenced", help, None, "partition", raft(|m| m.fenced_sessions));
     let help = "Scheduled metadata backups that failed since startup";

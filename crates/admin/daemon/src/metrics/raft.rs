@@ -29,6 +29,8 @@ pub(super) fn register(gauges: &mut Gauges<'_>, report: &Report) {
     gauges.each("raft_log_size", "Size of the Raft log", Some(Unit::Bytes), "partition", &raft, |m| {
         voter(m.log_bytes)
     });
+    let help = "Purged log entries that the leader keeps for replicas that lag";
+    gauges.each("raft_backlog", help, Some(Unit::Bytes), "partition", &raft, |m| voter(m.backlog_bytes));
     gauges
         .each("volumes", "Number of volumes, mounted or not", None, "partition", &raft, |m| voter(m.volumes));
     gauges.each("volumes_deleted", "Deleted volumes that still use space", None, "partition", &raft, |m| {

@@ -3,8 +3,31 @@
 use std::collections::VecDeque;
 
 use super::{LogError, Recovered};
-use crate::raft_types::{EntryT, entry_of};
-use crate::record::{Ballot, Position, Record};
+use crate::raft_types::{EntryT, entry_of, payload_of};
+use crate::record::{Ballot, Payload, Position, Record};
+
+/// The most entries that one request for replication carries.
+pub(super) const SPAN_ENTRIES: usize = 64;
+
+/// The most bytes of entries in it, unless a single entry is larger.
+pub(super) const SPAN_BYTES: u64 = 1 << 20;
+
+/// Consecutive entries for one request, with the position of the entry before them.
+pub(crate) struct Span {
+    pub(crate) before: Option<Position>,
+    pub(crate) entries: Vec<(Position, Payload)>,
+}
+
+impl Span {
+    pub(crate) fn index_after(position: Option<Position>) -> u64 {
+        position.map_or(0, |position| position.index + 1)
+    }
+
+    /// The index after its last entry.
+    pub(crate) fn end(&self) -> u64 {
+        Span::index_after(self.before) + self.entries.len() as u64
+    }
+}
 
 /// An entry that is in the log.
 #[derive(Clone)]
@@ -47,6 +70,35 @@ impl Contents {
     /// The last entry, purged ones included.
     pub(crate) fn last(&self) -> Option<Position> {
         self.entries.back().map(|logged| logged.entry.log_id.into()).or(self.purged)
+    }
+
+    /// The entries in `from..to` that are in the log: at most `max`, with at most `max_bytes` unless the first is larger.
+    pub(crate) fn range(
+        &self,
+        from: u64,
+        to: u64,
+        max: usize,
+        max_bytes: u64,
+    ) -> impl Iterator<Item = &EntryT> {
+        let at = |index: u64| index.saturating_sub(self.first()).min(self.entries.len() as u64) as usize;
+        let mut bytes = 0;
+        let fits = move |(taken, logged): &(usize, &Logged)| {
+            bytes += logged.bytes;
+            bytes <= max_bytes || *taken == 0
+        };
+        let entries = self.entries.range(at(from)..at(to.max(from))).take(max);
+        entries.enumerate().take_while(fits).map(|(_, logged)| &logged.entry)
+    }
+
+    /// The entries from index `from` on, up to index `upto` at most. `None` if that first one is not among them.
+    pub(crate) fn span(&self, from: u64, upto: u64) -> Option<Span> {
+        let before = match from.checked_sub(self.first())? {
+            0 => self.purged,
+            at => Some(self.entries.get(at as usize - 1)?.entry.log_id.into()),
+        };
+        let entries = self.range(from, upto + 1, SPAN_ENTRIES, SPAN_BYTES);
+        let entries: Vec<_> = entries.map(|entry| (entry.log_id.into(), payload_of(entry))).collect();
+        (!entries.is_empty()).then_some(Span { before, entries })
     }
 
     /// Removes the entries after `keep`, or all entries if `keep` is `None`.

@@ -11,16 +11,10 @@ use openraft::{LogState, OptionalSend};
 use planted_bugs::Bug;
 use tokio::sync::{mpsc, oneshot};
 
-use super::recover::{Contents, Logged};
+use super::recover::{Contents, Logged, SPAN_BYTES, SPAN_ENTRIES};
 use super::writer::{Done, Job, LogShared};
 use crate::raft_types::{EntryT, LogIdT, Types, VoteT, payload_of};
 use crate::record::{Position, Record};
-
-/// The maximum number of entries that one read for replication returns.
-const READ_ENTRIES: usize = 64;
-
-/// The maximum number of bytes that one read for replication returns, unless a single entry is larger.
-const READ_BYTES: u64 = 1 << 20;
 
 /// The log of one group.
 #[derive(Clone)]
@@ -80,8 +74,6 @@ impl GroupLog {
     }
 
     fn range(&self, range: impl RangeBounds<u64>, max: usize, max_bytes: u64) -> Vec<EntryT> {
-        let contents = self.shared.contents();
-        let first = contents.first();
         let from = match range.start_bound() {
             Bound::Included(at) => *at,
             Bound::Excluded(at) => at + 1,
@@ -92,18 +84,7 @@ impl GroupLog {
             Bound::Excluded(at) => *at,
             Bound::Unbounded => u64::MAX,
         };
-        let from = (from.max(first) - first).min(contents.entries.len() as u64) as usize;
-        let to = to.saturating_sub(first).min(contents.entries.len() as u64) as usize;
-        let mut bytes = 0;
-        let mut entries = Vec::with_capacity(to.saturating_sub(from).min(max));
-        for logged in contents.entries.range(from..to.max(from)).take(max) {
-            bytes += logged.bytes;
-            if bytes > max_bytes && !entries.is_empty() {
-                break;
-            }
-            entries.push(logged.entry.clone());
-        }
-        entries
+        self.shared.contents().range(from, to, max, max_bytes).cloned().collect()
     }
 }
 
@@ -127,7 +108,7 @@ impl RaftLogReader<Types> for GroupLog {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<EntryT>, io::Error> {
-        Ok(self.range(start..end, READ_ENTRIES, READ_BYTES))
+        Ok(self.range(start..end, SPAN_ENTRIES, SPAN_BYTES))
     }
 }
 

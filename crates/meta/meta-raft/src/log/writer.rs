@@ -10,6 +10,7 @@ use openraft_rt::AsyncRuntime;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::backlog::Backlog;
 use super::recover::Contents;
 use super::{LogBackend, LogError};
 use crate::raft_types::Types;
@@ -56,8 +57,9 @@ pub(crate) struct LogShared {
     pub(crate) purges: AtomicU64,
     /// The last entry that the most recently installed snapshot covers.
     pub(crate) installed: watch::Sender<Option<Position>>,
-    /// The first index that is still replicated from the log. A replica that needs an earlier entry gets a snapshot.
+    /// The first index that is still replicated from the log. Earlier entries come from the backlog.
     pub(crate) sent_from: watch::Sender<u64>,
+    pub(crate) backlog: Backlog,
 }
 
 impl LogShared {
@@ -72,6 +74,7 @@ impl LogShared {
             purges: AtomicU64::new(0),
             installed: watch::Sender::new(None),
             sent_from: watch::Sender::new(0),
+            backlog: Backlog::default(),
         })
     }
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use lsm_tree::{AbstractTree, Guard, IterGuardImpl};
 use namespace::RowsError;
 
-use super::generation::{Generation, unreadable};
+use super::generation::Generation;
+use super::view::{LsmView, unreadable};
 use crate::rows::{Applied, Row, RowView};
 
 type Tables = Box<dyn DoubleEndedIterator<Item = IterGuardImpl> + Send>;
@@ -36,12 +37,13 @@ pub(super) fn freeze(
     to: &[u8],
 ) -> Result<(Applied, FrozenRows), RowsError> {
     loop {
-        let view = Generation::view(of);
-        let applied = Applied::read(&view);
-        // The iterator pins its tables when it is created. The view protects them only until then.
-        let rows = of.tree.range(from..to, view.key.0, None);
-        if !view.is_ended() {
-            return Ok((applied?, FrozenRows { rows, _of: Arc::clone(of) }));
+        let view = LsmView::open(of);
+        let frozen = Applied::read(&view).and_then(|applied| {
+            let rows = view.read(|tree, seqno| tree.range(from..to, seqno, None))?;
+            Ok((applied, FrozenRows { rows, _of: Arc::clone(of) }))
+        });
+        if frozen.is_ok() || !view.is_ended() {
+            return frozen;
         }
     }
 }

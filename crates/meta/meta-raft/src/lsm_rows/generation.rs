@@ -1,26 +1,38 @@
 //! One generation of the row store: an LSM tree that is in use until the next snapshot is installed.
 
-use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::JoinHandle;
 
-use lsm_tree::compaction::Leveled;
-use lsm_tree::{AbstractTree, AnyTree, Cache, Config, Guard, SequenceNumberCounter};
+use lsm_tree::{AbstractTree, AnyTree, Memtable, SequenceNumberCounter};
 use namespace::{Batch, Rows, RowsError, Write};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{Room, RowsOpenError, check, room};
+use super::settings::{self, Interrupt};
+use super::view::{LsmView, Views};
+use super::{Room, RowsOpenError, check, merges, room, tombstones};
 use crate::record::Position;
-use crate::rows::{Applied, INSTALLED_KEY, LOG_KEY, RowView, SyncError, read_position};
+use crate::rows::{Applied, INSTALLED_KEY, LOG_KEY, SyncError, read_position};
 
-/// The size of the block cache in bytes: with the default memory budget, and the upper limit.
-const CACHE: u64 = 32 << 20;
-const CACHE_MAX: u64 = 4 << 30;
+/// With this many runs in level 0, a sync waits for the merges. Every run slows reads down.
+const RUNS_BEHIND: usize = 20;
 
-/// The number of syncs after which a read view expires. For each sync, an open view pins a memtable and superseded
-/// tables.
-const VIEW_SYNCS: u64 = 3;
+/// What a sync leaves for the next one.
+#[derive(Default)]
+struct Syncs {
+    has_failed: bool,
+    /// The thread that runs the merges which a sync found due.
+    merging: Option<JoinHandle<lsm_tree::Result<()>>>,
+}
+
+impl Syncs {
+    fn wait_for_merges(&mut self) -> lsm_tree::Result<()> {
+        let Some(thread) = self.merging.take() else { return Ok(()) };
+        thread.join().unwrap_or_else(|_| Err(io::Error::other("a compaction panicked").into()))
+    }
+}
 
 /// An LSM tree of rows in one directory.
 pub(super) struct Generation {
@@ -34,9 +46,12 @@ pub(super) struct Generation {
     /// Views read the versions below this sequence number. The tree's own visibility counter cannot be used, because
     /// any flush or compaction advances it past a half-inserted batch.
     committed: AtomicU64,
-    views: Views,
-    /// Serializes syncs. The value is `true` once a sync has failed.
-    sync: Mutex<bool>,
+    /// The sealed memtable, until its table is part of the tree.
+    flushing: Mutex<Option<Arc<Memtable>>>,
+    pub(super) views: Views,
+    /// Serializes syncs.
+    syncs: Mutex<Syncs>,
+    interrupt: Interrupt,
     /// The log position up to which the rows are durable.
     synced: Mutex<Applied>,
     /// Whether the last sync was skipped for lack of disk space.
@@ -52,17 +67,17 @@ impl Generation {
     /// caller must sync the parent directory.
     pub(super) fn create(path: &Path, log: [u8; 16]) -> Result<(), RowsOpenError> {
         std::fs::create_dir(path).map_err(|source| RowsOpenError::Io { path: path.to_path_buf(), source })?;
-        let rows = Generation::open_tree(path, 0)?;
+        let rows = Arc::new(Generation::open_tree(path, 0)?);
         let identity = Batch::from([(LOG_KEY.to_vec(), Write::Put(log.to_vec()))]);
         rows.commit(identity, Applied::default()).map_err(|error| rows.damaged(error))?;
         rows.sync(|| Room::Plenty).map_err(|source| RowsOpenError::FirstSync { source }).map(drop)
     }
 
     /// Opens the tree as of its last sync, and checks that it belongs to the log with ID `log`.
-    pub(super) fn open(path: &Path, number: u64, log: [u8; 16]) -> Result<Generation, RowsOpenError> {
+    pub(super) fn open(path: &Path, number: u64, log: [u8; 16]) -> Result<Arc<Generation>, RowsOpenError> {
         check::manifest(path)?;
         let rows = Arc::new(Generation::open_tree(path, number)?);
-        let view = Generation::view(&rows);
+        let view = LsmView::open(&rows);
         let damaged = |error: RowsError| rows.damaged(error);
         let of = view.get(&LOG_KEY).map_err(damaged)?;
         if of.as_deref() != Some(&log) {
@@ -75,13 +90,13 @@ impl Generation {
         rows.synced = Mutex::new(applied.clone());
         *rows.batch.get_mut() = applied;
         rows.installed = installed;
-        Ok(rows)
+        Ok(Arc::new(rows))
     }
 
     fn open_tree(path: &Path, number: u64) -> Result<Generation, RowsOpenError> {
         let (seqno, visible) = (SequenceNumberCounter::default(), SequenceNumberCounter::default());
-        let tree = Config::new(path, seqno.clone(), visible.clone())
-            .use_cache(Arc::new(Cache::with_capacity_bytes(budget::sizing().plan.scale(CACHE, CACHE_MAX))))
+        let interrupt = Interrupt::default();
+        let tree = settings::config(path, seqno.clone(), visible.clone(), interrupt.clone())
             .open()
             .map_err(|error| RowsOpenError::of(path, error))?;
         let committed = tree.get_highest_seqno().map_or(0, |highest| highest + 1);
@@ -95,7 +110,9 @@ impl Generation {
             batch: Mutex::default(),
             committed: AtomicU64::new(committed),
             views: Views::default(),
-            sync: Mutex::new(false),
+            flushing: Mutex::default(),
+            syncs: Mutex::default(),
+            interrupt,
             synced: Mutex::default(),
             deferred: AtomicBool::new(false),
             installed: None,
@@ -112,9 +129,17 @@ impl Generation {
         self.replaced.store(true, Ordering::Release);
     }
 
-    /// Waits until no sync is under way.
+    /// Waits until no sync is under way, and abandons the merge that runs in the background.
     pub(super) fn quiesce(&self) {
-        drop(self.sync.lock());
+        let mut syncs = self.syncs.lock();
+        self.interrupt.set(true);
+        syncs.has_failed |= syncs.wait_for_merges().is_err();
+        self.interrupt.set(false);
+    }
+
+    /// Views that are opened now read the versions below this sequence number.
+    pub(super) fn committed(&self) -> u64 {
+        self.committed.load(Ordering::Acquire)
     }
 
     fn lock(&self) -> MutexGuard<'_, Applied> {
@@ -124,9 +149,9 @@ impl Generation {
     /// The lowest sequence number at which any view reads. Compaction may discard versions that were superseded
     /// before it.
     fn watermark(&self) -> u64 {
-        let oldest = self.views.lock().keys().next().map(|(seqno, _)| *seqno);
-        let committed = self.committed.load(Ordering::Acquire);
-        oldest.map_or(committed, |oldest| oldest.min(committed))
+        // In this order: a view that opens in between reads at `committed` or later.
+        let committed = self.committed();
+        self.views.oldest().map_or(committed, |oldest| oldest.min(committed))
     }
 
     fn failed(&self, error: lsm_tree::Error) -> SyncError {
@@ -135,20 +160,6 @@ impl Generation {
             lsm_tree::Error::Io(source) => SyncError::Io { path, source },
             error => SyncError::Damaged { path, detail: error.to_string() },
         }
-    }
-
-    /// Opens a read view of the rows as of the last batch.
-    pub(super) fn view(this: &Arc<Generation>) -> LsmView {
-        let number = this.views.next.fetch_add(1, Ordering::Relaxed);
-        let ended = Arc::new(AtomicBool::new(false));
-        let mut open = this.views.lock();
-        // Read `committed` under the lock, so that a watermark computed before this view is registered cannot exceed
-        // the view's sequence number.
-        let key = (this.committed.load(Ordering::Acquire), number);
-        let since = this.views.syncs.load(Ordering::Relaxed);
-        open.insert(key, OpenView { since, ended: ended.clone() });
-        drop(open);
-        LsmView { rows: Arc::clone(this), key, ended }
     }
 
     pub(super) fn applied(&self) -> Applied {
@@ -161,12 +172,16 @@ impl Generation {
         assert!(batch.is_sorted_by(|a, b| a.0 < b.0), "a batch has each key once, in order");
         let seqno = self.seqno.next();
         debug_assert!(
-            seqno >= self.committed.load(Ordering::Acquire),
+            seqno >= self.committed(),
             "a batch is invisible to views until all its rows are inserted"
         );
+        let flushing = self.flushing.lock().clone();
         for (key, write) in batch {
             match write {
                 Write::Put(value) => self.tree.insert(key, value, seqno),
+                Write::Delete if tombstones::may_be_weak(&self.tree, flushing.as_deref(), &key) => {
+                    self.tree.remove_weak(key, seqno)
+                }
                 Write::Delete => self.tree.remove(key, seqno),
             };
         }
@@ -177,54 +192,98 @@ impl Generation {
 
     /// Makes the committed batches durable and returns the synced position. Calls `make_room` first to learn the free
     /// space.
-    pub(super) fn sync(&self, make_room: impl FnOnce() -> Room) -> Result<Applied, SyncError> {
-        let mut failed = self.sync.lock();
-        if *failed {
+    pub(super) fn sync(self: &Arc<Self>, make_room: impl Fn() -> Room) -> Result<Applied, SyncError> {
+        let mut syncs = self.syncs.lock();
+        if syncs.has_failed {
             return Err(SyncError::Poisoned);
         }
         // Mark the sync as failed until it completes, so that a panic also poisons the store.
-        *failed = true;
+        syncs.has_failed = true;
         self.views.end_old();
-        let flushed = self.write_tables(make_room()).map_err(|error| self.failed(error))?;
+        let flushed = self.write_tables(&mut syncs, make_room).map_err(|error| self.failed(error))?;
         self.deferred.store(flushed.is_none(), Ordering::Relaxed);
         let mut synced = self.synced.lock();
         if let Some(applied) = flushed {
             *synced = applied;
         }
-        *failed = false;
+        syncs.has_failed = false;
         Ok(synced.clone())
     }
 
-    /// Flushes and compacts as far as `room` allows. Returns the log position that is now durable, or `None` if the
+    /// Flushes and compacts as far as the room allows. Returns the log position that is now durable, or `None` if the
     /// flush does not fit.
-    fn write_tables(&self, room: Room) -> lsm_tree::Result<Option<Applied>> {
+    fn write_tables(
+        self: &Arc<Self>,
+        syncs: &mut Syncs,
+        make_room: impl Fn() -> Room,
+    ) -> lsm_tree::Result<Option<Applied>> {
+        let mut room = make_room();
+        if syncs.merging.as_ref().is_some_and(|thread| !thread.is_finished()) {
+            if room.background_budget(&self.tree) > 0 && self.tree.l0_run_count() < RUNS_BEHIND {
+                return Ok(Some(self.flush()?.0));
+            }
+            syncs.wait_for_merges()?;
+            room = make_room();
+        }
+        syncs.wait_for_merges()?;
         let Room::Measured { free, keep, shrink } = room else {
             let (applied, _) = self.flush()?;
             if room == Room::Plenty {
-                self.tree.compact(Arc::new(Leveled::default()), self.watermark())?;
+                self.merge_all(u64::MAX)?;
             }
             return Ok(Some(applied));
         };
         if !room::takes_a_run(&self.tree) {
-            room::compact(&self.tree, free.saturating_sub(keep), self.watermark())?;
-            self.release_tables()?;
+            self.merge_within(free.saturating_sub(keep))?;
             // The compaction may have changed the free space, so the next sync measures it again.
             return Ok(None);
         }
         let Some(left) = free.checked_sub(room::flush_bytes(&self.tree)) else { return Ok(None) };
+        let (budget, background_budget) = (left.saturating_sub(keep), room.background_budget(&self.tree));
         let (applied, flushed) = self.flush()?;
-        let budget = left.saturating_sub(keep);
-        let shrinks = shrink && self.tree.tombstone_count() > 0;
-        if shrinks {
+        if shrink && self.tree.tombstone_count() > 0 {
             room::drop_dead_tables(&self.tree, flushed)?;
-        }
-        if !(shrinks && room::rewrite(&self.tree, budget, flushed, self.watermark())?) {
-            room::compact(&self.tree, budget, self.watermark())?;
-        }
-        if shrink {
+            room::rewrite(&self.tree, budget, flushed, self.watermark())?;
             self.release_tables()?;
         }
+        match merges::next(&self.tree, u64::MAX) {
+            Some(due) if due.bytes <= background_budget => {
+                let (rows, thread) =
+                    (Arc::clone(self), std::thread::Builder::new().name("meta-merge".into()));
+                syncs.merging = Some(thread.spawn(move || rows.merge_all(background_budget))?);
+            }
+            Some(_) => self.merge_within(budget)?,
+            None if shrink => self.release_tables()?,
+            None => {}
+        }
         Ok(Some(applied))
+    }
+
+    /// Runs the merges that are due, while they write at most `budget` bytes together. A view may keep their input on
+    /// the disk.
+    fn merge_all(&self, mut budget: u64) -> lsm_tree::Result<()> {
+        while let Some(merge) = merges::next(&self.tree, budget) {
+            budget -= merge.bytes;
+            // Otherwise the tree would delete the old tables under the lock that every read takes.
+            let _old_tables = self.tree.current_version();
+            let merged = merge.run(&self.tree, self.watermark());
+            if self.interrupt.is_set() {
+                break;
+            }
+            merged?;
+            self.release_tables()?;
+        }
+        Ok(())
+    }
+
+    /// Runs one merge that fits in `budget` bytes, if any does. It must not run beside a flush.
+    fn merge_within(&self, budget: u64) -> lsm_tree::Result<()> {
+        if let Some(merge) =
+            merges::next(&self.tree, budget).or_else(|| merges::within_top(&self.tree, budget))
+        {
+            merge.run(&self.tree, self.watermark())?;
+        }
+        self.release_tables()
     }
 
     /// Flushes the memtable. Returns the log position that is now durable, and the sequence number at which exactly
@@ -232,10 +291,11 @@ impl Generation {
     fn flush(&self) -> lsm_tree::Result<(Applied, u64)> {
         let (applied, flushed) = {
             let applied = self.lock();
-            self.tree.rotate_memtable();
-            (applied.clone(), self.committed.load(Ordering::Acquire))
+            *self.flushing.lock() = self.tree.rotate_memtable();
+            (applied.clone(), self.committed())
         };
         self.tree.flush(&self.tree.get_flush_lock(), self.watermark().min(flushed))?;
+        *self.flushing.lock() = None;
         Ok((applied, flushed))
     }
 
@@ -266,100 +326,5 @@ impl Drop for Generation {
             // If this fails, the next start removes the directory.
             let _ = std::fs::remove_dir_all(&self.path);
         }
-    }
-}
-
-/// The open read views, keyed by their sequence number and a unique ID.
-#[derive(Default)]
-struct Views {
-    open: Mutex<BTreeMap<(u64, u64), OpenView>>,
-    next: AtomicU64,
-    syncs: AtomicU64,
-}
-
-struct OpenView {
-    since: u64,
-    ended: Arc<AtomicBool>,
-}
-
-impl Views {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(u64, u64), OpenView>> {
-        self.open.lock()
-    }
-
-    /// Counts one sync, and expires the views that have been open for more than `VIEW_SYNCS` syncs.
-    fn end_old(&self) {
-        let now = self.syncs.fetch_add(1, Ordering::Relaxed) + 1;
-        self.lock().retain(|_, view| {
-            let keep = now - view.since <= VIEW_SYNCS;
-            if !keep {
-                view.ended.store(true, Ordering::Release);
-            }
-            keep
-        });
-    }
-}
-
-/// A consistent read view of the rows as of one batch.
-pub struct LsmView {
-    pub(super) rows: Arc<Generation>,
-    pub(super) key: (u64, u64),
-    ended: Arc<AtomicBool>,
-}
-
-impl LsmView {
-    fn check(&self) -> Result<(), RowsError> {
-        if self.ended.load(Ordering::Acquire) {
-            return Err(RowsError(format!(
-                "the read view is stale after {VIEW_SYNCS} syncs of the metadata store"
-            )));
-        }
-        Ok(())
-    }
-}
-
-impl Drop for LsmView {
-    fn drop(&mut self) {
-        self.rows.views.lock().remove(&self.key);
-    }
-}
-
-pub(super) fn unreadable(error: lsm_tree::Error) -> RowsError {
-    RowsError(format!("cannot read the metadata store: {error}"))
-}
-
-impl Rows for LsmView {
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
-        let value = self.rows.tree.get(key, self.key.0).map_err(unreadable)?;
-        // Check for expiry after the read, because a view that expired meanwhile may have read rows of a later batch.
-        self.check()?;
-        Ok(value.map(|value| value.to_vec()))
-    }
-
-    fn scan(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        backward: bool,
-        each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), RowsError> {
-        if from >= to {
-            return Ok(());
-        }
-        let mut range = self.rows.tree.range(from..to, self.key.0, None);
-        while let Some(row) = if backward { range.next_back() } else { range.next() } {
-            let (key, value) = row.into_inner().map_err(unreadable)?;
-            self.check()?;
-            if !each(&key, &value) {
-                break;
-            }
-        }
-        self.check()
-    }
-}
-
-impl RowView for LsmView {
-    fn is_ended(&self) -> bool {
-        self.ended.load(Ordering::Acquire)
     }
 }

@@ -82,6 +82,11 @@ impl Generations {
         }
     }
 
+    /// Creates a file beside the generations that has no name, so that no crash can leave it behind.
+    pub(super) fn unnamed_file(&self) -> io::Result<File> {
+        tempfile::tempfile_in(self.base.parent().unwrap_or(&self.base))
+    }
+
     /// Deletes the directories of all generations except `current`.
     pub(super) fn tidy(&self, current: u64) -> io::Result<()> {
         let (Some(parent), Some(name)) = (self.base.parent(), self.base.file_name()) else { return Ok(()) };

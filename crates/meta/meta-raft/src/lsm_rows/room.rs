@@ -1,22 +1,15 @@
 //! Compaction that fits the free space. A merge needs room for its output before it frees its input, and a sync that runs
 //! out of space stops the replica.
 
-use std::sync::Arc;
-
-use lsm_tree::compaction::{Choice, CompactionStrategy, Leveled, PullDown};
 use lsm_tree::{AbstractTree, AnyTree, Guard, Result, SeqNo};
+
+use super::merges::{MANIFEST_BYTES, TABLE_BYTES};
 
 /// The manifest stores the number of runs of a level in one byte, and each flush adds a run to level 0.
 const RUNS_MAX: usize = 200;
 
-/// The number of runs at which level 0 is merged on its own if the regular compaction does not fit.
-const RUNS_MERGED: usize = 4;
-
-/// Room for a new manifest, and for the fixed parts of a table.
-const MANIFEST_BYTES: u64 = 256 << 10;
-
-/// The size of the tables that a compaction writes, as in [`Leveled`].
-const TABLE_BYTES: u64 = 64 << 20;
+/// The room that merges in the background leave for the flushes beside them.
+const FLUSHES_BYTES: u64 = 512 << 20;
 
 /// An upper bound on the table space that a row needs in addition to its key and value.
 const ROW_BYTES: u64 = 16;
@@ -24,7 +17,7 @@ const ROW_BYTES: u64 = 16;
 /// The free space that a sync finds on its filesystem.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Room {
-    /// There is enough space to flush and compact.
+    /// There is enough space to flush and compact. The sync waits for both.
     Plenty,
     /// There is enough space to flush. Compaction is postponed.
     Short,
@@ -39,6 +32,19 @@ pub enum Room {
     },
 }
 
+impl Room {
+    /// The bytes that merges may write while syncs continue. With less room they run within a sync, which measures the
+    /// space before each.
+    pub(super) fn background_budget(self, tree: &AnyTree) -> u64 {
+        match self {
+            Room::Measured { free, keep, shrink: false } => {
+                free.saturating_sub(keep).saturating_sub(flush_bytes(tree) + FLUSHES_BYTES) / 2
+            }
+            Room::Measured { .. } | Room::Plenty | Room::Short => 0,
+        }
+    }
+}
+
 /// Estimates the disk space that flushing the memtable needs.
 pub(super) fn flush_bytes(tree: &AnyTree) -> u64 {
     let rows = tree.active_memtable().size();
@@ -48,31 +54,6 @@ pub(super) fn flush_bytes(tree: &AnyTree) -> u64 {
 /// Whether level 0 can take another run.
 pub(super) fn takes_a_run(tree: &AnyTree) -> bool {
     tree.l0_run_count() < RUNS_MAX
-}
-
-/// Runs the next regular compaction if it writes at most `budget` bytes. Otherwise it keeps level 0 short.
-pub(super) fn compact(tree: &AnyTree, budget: u64, watermark: SeqNo) -> Result<()> {
-    let (version, regular) = (tree.current_version(), Leveled::default());
-    let bytes = match regular.choose(&version, tree.tree_config(), &Default::default()) {
-        Choice::Merge(input) => {
-            let tables = version.iter_tables().filter(|table| input.table_ids.contains(&table.id()));
-            tables.map(|table| table.metadata.file_size).sum()
-        }
-        Choice::DoNothing => return Ok(()),
-        Choice::Move(_) | Choice::Drop(_) => 0,
-    };
-    if bytes + MANIFEST_BYTES <= budget {
-        return tree.compact(Arc::new(regular), watermark);
-    }
-    let top = version.l0().size();
-    if version.l0().run_count() < RUNS_MERGED || top + MANIFEST_BYTES > budget {
-        return Ok(());
-    }
-    // A level 0 that grew beyond the budget could never be merged again, so a large one moves to the lowest empty level
-    // that lies above all other tables.
-    let empty = version.iter_levels().skip(1).take_while(|level| level.is_empty()).count() as u8;
-    let to = if top > budget.min(2 * TABLE_BYTES) / 4 { empty } else { 0 };
-    tree.compact(Arc::new(PullDown(0, to)), watermark)
 }
 
 /// Removes the tables that contain only deleted rows, which needs no free space.
@@ -97,17 +78,17 @@ pub(super) fn drop_dead_tables(tree: &AnyTree, flushed: SeqNo) -> Result<()> {
     Ok(())
 }
 
-/// Rewrites the store without its deleted rows, if the others fit in `budget` bytes. Returns whether they did.
-pub(super) fn rewrite(tree: &AnyTree, budget: u64, flushed: SeqNo, watermark: SeqNo) -> Result<bool> {
+/// Rewrites the store without its deleted rows, if the others fit in `budget` bytes.
+pub(super) fn rewrite(tree: &AnyTree, budget: u64, flushed: SeqNo, watermark: SeqNo) -> Result<()> {
     let mut bytes = MANIFEST_BYTES;
     for row in tree.iter(flushed, None) {
         let (key, value) = row.into_inner()?;
         bytes += (key.len() + value.len()) as u64 + ROW_BYTES;
         if bytes + bytes / 16 > budget {
-            return Ok(false);
+            return Ok(());
         }
     }
-    tree.major_compact(TABLE_BYTES, watermark).map(|()| true)
+    tree.major_compact(TABLE_BYTES, watermark)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use namespace::{Batch, RowsError, Write};
 
@@ -17,7 +18,7 @@ const UNSYNCED: u64 = 16 << 20;
 /// A generation of the row store that is being filled from a snapshot and is not current yet.
 pub struct StagedRows {
     /// `None` once it is installed.
-    rows: Option<Generation>,
+    rows: Option<Arc<Generation>>,
     path: PathBuf,
     log: [u8; 16],
 }
@@ -39,7 +40,7 @@ impl StagedRows {
     }
 
     /// Records `applied` as the position of the rows, makes them durable, and reopens the tree as a restart would.
-    pub(super) fn finish(mut self, applied: Applied) -> Result<Generation, SyncError> {
+    pub(super) fn finish(mut self, applied: Applied) -> Result<Arc<Generation>, SyncError> {
         let Some(rows) = self.rows.take() else { return Err(SyncError::Poisoned) };
         let number = rows.number;
         let installed = applied.position.map(|at| (INSTALLED_KEY.to_vec(), Write::Put(position_row(at))));

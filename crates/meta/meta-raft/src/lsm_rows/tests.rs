@@ -1,3 +1,5 @@
+mod size;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -148,10 +150,13 @@ fn a_view_stands_still_and_ends_after_some_syncs() {
         rows.sync().unwrap();
         assert_eq!(number(&view, n % 2 == 0), (2, 50));
     }
+    // The tree now drops the version that the view has read.
+    let (next, applied) = batch(6);
+    rows.commit(next, applied).unwrap();
     rows.sync().unwrap();
     assert!(view.get(&[1, 0, 0, 0, 0]).is_err());
     assert!(view.scan(&[1], &[2], false, &mut |_, _| true).is_err());
-    check(&rows, 5);
+    check(&rows, 6);
 }
 
 #[test]

@@ -14,13 +14,14 @@
 //!
 //! openraft purges only what a snapshot covers, so each checkpoint is reported to it as a snapshot without rows. A
 //! standalone replica purges everything up to the checkpoint. A replicated group keeps some older entries, so that a
-//! replica that was briefly away can catch up without a snapshot.
+//! replica that was briefly away can catch up from the log. Before each purge, the leader adds the entries that a replica
+//! lacks to its backlog (`log/backlog.rs`).
 //!
 //! A slow replica must not fill the leader's log, so the limits tighten as the log grows:
 //!
 //! 1. Above a quarter of the capacity, the older entries are no longer kept.
 //! 2. Above half, the leader stops sending the older half of its entries, because openraft does not purge entries
-//!    that it is sending. A replica that needs them gets a snapshot.
+//!    that it is sending. A replica that needs them gets them from the backlog.
 //! 3. Above three quarters, new commands wait (`batcher.rs`).
 
 use std::sync::Arc;
@@ -28,11 +29,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::Raft;
-use openraft_rt::{AsyncRuntime, Select3};
+use openraft_rt::{AsyncRuntime, Select3, WatchReceiver};
 use tokio::sync::{Notify, Semaphore, mpsc};
 
 use super::{Counts, Order};
-use crate::log::GroupLog;
+use crate::log::{Followers, GroupLog};
 use crate::machine::{Machine, Progress, StateMachine};
 use crate::raft_types::Types;
 use crate::record::Position;
@@ -54,7 +55,7 @@ pub struct CheckpointPolicy {
 
 impl Default for CheckpointPolicy {
     fn default() -> CheckpointPolicy {
-        CheckpointPolicy { bytes: 16 << 20, commands: 4_000, span: Duration::from_secs(1) }
+        CheckpointPolicy { bytes: 16 << 20, commands: 4_000, span: Duration::from_secs(10) }
     }
 }
 
@@ -117,8 +118,25 @@ impl<R: RowStore, M: StateMachine> Checkpointer<R, M> {
                 self.checkpoint().await;
             } else if self.needs_purge_retry() {
                 self.purge().await;
+            } else if self.storage.shared.backlog.bytes() > 0 {
+                self.update_backlog(None).await;
             }
         }
+    }
+
+    /// Drops from the backlog what no replica needs, and adds the entries up to index `upto` that one does.
+    async fn update_backlog(&self, upto: Option<u64>) {
+        let followers = {
+            let metrics = self.raft.metrics();
+            let told = metrics.borrow_watched();
+            told.replication.as_ref().map(|replicas| {
+                let others = replicas.iter().filter(|(id, _)| **id != told.id);
+                let next = others.map(|(id, has)| (*id, has.map(|has| has.index() + 1))).collect();
+                Followers { term: told.current_term, next }
+            })
+        };
+        let log = &self.storage.shared;
+        log.backlog.keep(log, &self.rows, followers.as_ref(), upto).await;
     }
 
     fn synced(&self) -> Option<Position> {
@@ -176,6 +194,7 @@ impl<R: RowStore, M: StateMachine> Checkpointer<R, M> {
         // purged entries.
         let upto = upto.max(self.storage.shared.sent_from.borrow().saturating_sub(1));
         if (is_filling || self.kept > 0) && upto > 0 {
+            self.update_backlog(Some(upto)).await;
             let purged = self.raft.trigger().purge_log(upto).await;
             purged.map_err(|error| error.to_string())?;
         }

@@ -17,7 +17,7 @@ use types::{ByteOffset, Nanos};
 
 use super::net::{Net, Seen};
 
-/// The log: small, so that it is purged, and a replica that was away needs a snapshot.
+/// The log: small, so that it is purged, and a replica that was away needs the backlog or a snapshot.
 const SHAPE: LogGeometry = LogGeometry {
     at: ByteOffset(0),
     bytes: 24 * (64 << 10),
@@ -111,6 +111,8 @@ impl Machine {
         let clock = Arc::new(Skewed { clock: clock.clone(), ahead_ms: AtomicI64::new(0) });
         let (net, trouble) = (net.clone(), Arc::clone(trouble));
         let (id, busy_until) = (draw() | 2, BusyUntil::default());
+        // No backlog, one that overflows, or one that always suffices.
+        rows.set_free([0, 8 << 10, 1 << 30][(id >> 8) as usize % 3]);
         Machine { address, id, disk, rows, clock, busy_until, host: None, net, trouble }
     }
 

@@ -135,6 +135,23 @@ fn level_0_stays_short_while_the_regular_compaction_does_not_fit() {
 }
 
 #[test]
+fn level_0_does_not_outgrow_the_room_to_merge_it() {
+    let mut store = Store::new();
+    store.commit(0..128, &large());
+    for _ in 0..4 {
+        store.commit(0..1, &large());
+        store.sync(Room::Plenty);
+    }
+    // These are twice the room, and no merge with the last level fits.
+    for first in (0..96).step_by(6) {
+        store.commit(first..first + 6, &large());
+        store.sync(free(3 * MIB, false));
+    }
+    assert!(lsm_tree::AbstractTree::l0_run_count(&store.rows.now().tree) <= 4);
+    assert_eq!(store.reopen(), 128);
+}
+
+#[test]
 fn syncs_are_deferred_before_level_0_overflows_the_manifest() {
     let mut store = Store::new();
     let no_compaction = Room::Measured { free: 2 * MANIFEST_BYTES, keep: u64::MAX, shrink: false };

@@ -327,4 +327,5 @@ fn a_replica_does_not_serve_alone() {
     });
 }
 
+mod backlog;
 mod lags;
