@@ -141,6 +141,9 @@ pub struct Maintenance {
     pub series: SeriesId,
     /// The plan that writes it.
     pub plan: Option<PlanRef>,
+    /// Whether a plan has begun its first backup, whose packs are then renewed too.
+    #[serde(default)]
+    pub is_begun: bool,
     /// Whether to renew its locks.
     pub renews: bool,
     /// Whether to delete what has expired, and to verify the rest.

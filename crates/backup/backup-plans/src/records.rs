@@ -1,6 +1,6 @@
 //! The replicated records. Times are seconds since 1970, and *numbers* are milliseconds since then.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use backup::upkeep::Verification;
 use backup_format::{BackupId, ManifestName, SeriesId};
@@ -75,9 +75,23 @@ impl Records {
         match self.series.get(&series_name(&plan.spec.target, taken.series)) {
             None => first_locks_end,
             Some(series) if plan.series == Some(taken.series) => series.locked_until,
-            // Its writer was unknown, so the renewals have skipped its packs if it stalled for long.
+            // A worker of release 0.3 has skipped its packs if it stalled for long.
             Some(series) => series.locked_until.min(first_locks_end),
         }
+    }
+
+    /// The new values of [`SeriesRecord::is_begun`] in a target. If not all plans' rows were read, no series loses that protection.
+    pub(crate) fn first_backup_changes(
+        &self,
+        target: &str,
+        begun: &BTreeSet<String>,
+        is_complete: bool,
+    ) -> Vec<(String, bool)> {
+        let change = |(name, series): (&String, &SeriesRecord)| {
+            let is_begun = begun.contains(name) || series.is_begun && !is_complete;
+            (is_begun != series.is_begun).then(|| (name.clone(), is_begun))
+        };
+        self.series_of(target).filter_map(change).collect()
     }
 
     /// The series that a plan writes.
@@ -137,6 +151,8 @@ pub(crate) struct SeriesRecord {
     /// When it was last verified.
     pub(crate) verified: Option<u64>,
     pub(crate) verification: Verification,
+    /// At the last survey of its target, a plan was taking its first backup.
+    pub(crate) is_begun: bool,
     /// Its plan was deleted before its first backup, so that nobody will use its packs.
     pub(crate) is_discarded: bool,
     /// Its plan was deleted after a backup, so that no later one will build on its newest.

@@ -122,12 +122,11 @@ impl Context {
         let live =
             newest.as_ref().map(|newest| Live { newest, schedule: &schedule, in_use: &in_use, damaged });
         if renews {
-            locked_until = target
-                .upkeep
-                .renew(series, live.as_ref())
-                .await
-                .map_err(of_backup)?
-                .map(types::Nanos::unix_secs);
+            let renewed = match live {
+                None if work.is_begun => target.upkeep.renew_begun(series).await,
+                _ => target.upkeep.renew(series, live.as_ref()).await,
+            };
+            locked_until = renewed.map_err(of_backup)?.map(types::Nanos::unix_secs);
         }
         if is_daily {
             let swept = match plan.filter(|_| newest.is_some()) {

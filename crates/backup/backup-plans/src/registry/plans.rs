@@ -163,7 +163,9 @@ impl Registry {
             self.change_series(&name, abandon).await?;
         }
         let Some(series) = unfinished else { return Ok(()) };
-        let discard = |series: &mut SeriesRecord| (series.is_discarded, series.maintained) = (true, 0);
+        let discard = |series: &mut SeriesRecord| {
+            (series.is_begun, series.is_discarded, series.maintained) = (false, true, 0)
+        };
         self.change_series(&series_name(&plan.spec.target, series), discard).await
     }
 

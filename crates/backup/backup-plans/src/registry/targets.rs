@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use backup::upkeep::Verification;
 use backup_format::SeriesId;
+use futures_util::future::join_all;
 use status::problem::{Code, Problem};
 use status::text::listed;
 use status::volume_backup::{TargetSpec, VolumeBackupAnswer as Answer};
 
-use super::{Registry, not_found};
+use super::{Registry, not_found, step};
 use crate::protocol::{Finding, Subject};
-use crate::records::{SeriesRecord, TargetRecord, series_name};
+use crate::records::{PlanRecord, SeriesRecord, TargetRecord, series_name};
 use crate::require;
 use crate::state::State;
 use crate::validate::{self, TARGETS_MAX};
@@ -100,9 +101,43 @@ impl Registry {
             for series in present.iter().filter(|series| self.get::<SeriesRecord>(series).is_none()) {
                 self.put(series, SeriesRecord::default()).await?;
             }
+            if locked_until.is_some() {
+                self.note_first_backups(name).await?;
+            }
         }
         let surveyed = Some(self.now().secs());
         self.put(name, TargetRecord { surveyed, is_writable, locked_until, ..self.target(name)? }).await
+    }
+
+    /// Records in which of a target's series a plan is taking the first backup. Only the plans' rows know that.
+    async fn note_first_backups(&self, target: &str) -> Result<(), Problem> {
+        let rows: Vec<_> = {
+            let state = self.state.lock();
+            state
+                .records
+                .plans
+                .values()
+                .filter(|plan| plan.spec.target == target)
+                .map(PlanRecord::row)
+                .collect()
+        };
+        let (mut begun, mut is_complete) = (BTreeSet::new(), true);
+        // All at once, so that a partition that is down costs one timeout.
+        let read =
+            |row| step(async move { Ok(backup::unfinished_series(self.service.as_ref(), &row).await) });
+        let reads: Vec<_> = rows.into_iter().map(read).collect();
+        for read in join_all(reads).await {
+            match read {
+                Ok(Ok(series)) => begun.extend(series.map(|series| series_name(target, series))),
+                Ok(Err(error)) if error.kind == backup::ErrorKind::NotFound => {}
+                _ => is_complete = false,
+            }
+        }
+        let changes = self.state.lock().records.first_backup_changes(target, &begun, is_complete);
+        for (name, is_begun) in changes {
+            self.change_series(&name, |series| series.is_begun = is_begun).await?;
+        }
+        Ok(())
     }
 
     /// Makes the next renewal of each series early enough for the objects that are written with this lock.

@@ -35,6 +35,7 @@ impl State {
                 Work::Maintain(Maintenance {
                     series,
                     plan: records.writer_of(series).map(reference),
+                    is_begun: record.is_begun,
                     renews,
                     // A renewal has its own slots, and must not occupy them with a verification.
                     is_daily: is_daily && !renews,

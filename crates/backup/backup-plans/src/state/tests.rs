@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use backup_format::{BackupId, ManifestName, SeriesId};
@@ -285,4 +285,22 @@ fn a_first_backup_that_has_stalled_does_not_rely_on_the_renewals_before_its_end(
     assert_eq!(locked_until(&state), Some(START + 2 * HOUR), "a survey has found its packs");
     complete(&mut state, "t-0", at(0));
     assert_eq!(locked_until(&state), Some(START + 9 * HOUR), "renewals include the packs of later backups");
+}
+
+#[test]
+fn a_renewal_includes_a_first_backup_for_as_long_as_a_plan_may_be_taking_it() {
+    let (mut state, name) = (cluster(&[("t", 0)]), series_name("t", SeriesId(7)));
+    state.records.targets.get_mut("t").expect("the target").spec.lock_seconds = Some(HOUR);
+    state.records.series.insert(name.clone(), SeriesRecord::default());
+    let (none, begun) = (BTreeSet::new(), BTreeSet::from([name.clone()]));
+    for (found, is_complete, expected) in
+        [(&none, false, false), (&begun, false, true), (&none, false, true), (&none, true, false)]
+    {
+        for (name, is_begun) in state.records.first_backup_changes("t", found, is_complete) {
+            state.records.series.get_mut(&name).expect("the series").is_begun = is_begun;
+        }
+        let task = state.task(TaskId { subject: Subject::Series(name.clone()), number: 1 }, at(0));
+        let Some(Work::Maintain(work)) = task.map(|task| task.work) else { panic!("no renewal") };
+        assert_eq!((work.renews, work.is_begun), (true, expected));
+    }
 }

@@ -50,6 +50,21 @@ impl Upkeep {
     /// if a plan of this cluster writes the series.
     #[border::boxed]
     pub async fn renew(&self, series: SeriesId, live: Option<&Live<'_>>) -> Result<Option<Nanos>, Error> {
+        self.renew_series(series, live, live.is_some()).await
+    }
+
+    /// The same for a series whose first backup a plan of this cluster has begun. Its packs stay locked however long it stalls.
+    #[border::boxed]
+    pub async fn renew_begun(&self, series: SeriesId) -> Result<Option<Nanos>, Error> {
+        self.renew_series(series, None, true).await
+    }
+
+    async fn renew_series(
+        &self,
+        series: SeriesId,
+        live: Option<&Live<'_>>,
+        has_writer: bool,
+    ) -> Result<Option<Nanos>, Error> {
         let (Some(lock), Some(until)) = (self.lock, self.lock_end(self.clock.now())) else { return Ok(None) };
         let (mut survey, mut expired) = (self.survey(series, false).await?, BTreeSet::new());
         if let Some(live) = live {
@@ -78,7 +93,7 @@ impl Upkeep {
         // A backup may take longer than the locks of its first packs last.
         let newest = live.map(|live| *live.newest).or(survey.newest());
         let is_recent = last_unfinished(&packs, newest).is_some_and(|last| after(last, lock) > survey.now);
-        if live.is_some() || (is_recent && survey.marks.deleted_through().is_none()) {
+        if has_writer || (is_recent && survey.marks.deleted_through().is_none()) {
             let unfinished = packs.iter().filter(|(pack, _)| is_unfinished(**pack, newest));
             let oldest =
                 unfinished.filter_map(|(_, all)| all.iter().find(|version| !version.is_delete_marker));

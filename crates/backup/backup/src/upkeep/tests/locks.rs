@@ -131,6 +131,20 @@ async fn the_packs_of_a_backup_stay_locked_however_long_it_stalls() {
 }
 
 #[tokio::test]
+async fn the_packs_of_a_first_backup_stay_locked_however_long_it_stalls() {
+    let mut rig = Rig::new(Kind::Locking, "none").await;
+    let stalled = rig.upload().await;
+    for _ in 0..12 {
+        rig.clock.advance(LOCK / 2);
+        delete_all_versions(&rig).await;
+        rig.upkeep.renew_begun(SERIES).await.unwrap();
+        rig.upkeep.renew_marker().await.unwrap();
+    }
+    rig.publish(stalled).await;
+    check_protected(&rig, &[1]).await;
+}
+
+#[tokio::test]
 async fn unfinished_packs_without_a_known_writer_are_renewed_only_while_they_are_recent() {
     let mut rig = Rig::new(Kind::Locking, "none").await;
     rig.upload().await;
