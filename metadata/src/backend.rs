@@ -35,7 +35,7 @@ use crate::{OnFailure, Options, Service};
 
 pub use admin::Admin;
 pub(crate) use admin::to_its_end;
-pub(crate) use leases::{HeldLeases, held_leases, lease_report};
+pub(crate) use leases::{HeldLeases, PartitionLeases, lease_report};
 pub use overview::Survey;
 
 /// The metadata service, and what looks after the disks.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use lease_server::{LateHolder, Lateness, LeaseServer, Outcome};
+use lease_server::{LateHolder, Lateness, LeaseServer, Outcome, VolumeLeases};
 use meta_client::MetaService;
 use namespace::{Answer, Query, WHOLE_VOLUME};
 use serde::{Deserialize, Serialize};
@@ -27,9 +27,18 @@ pub(crate) struct HeldLeases {
     contended: Vec<(u64, u32)>,
 }
 
-/// The leases of one partition's shared mounts, by volume.
-pub(crate) fn held_leases(server: &LeaseServer) -> BTreeMap<u32, HeldLeases> {
-    let shared = server.leases_by_volume().into_iter().filter(|(_, leases)| !leases.sessions.is_empty());
+/// The leases of one partition.
+#[derive(Default)]
+pub(crate) struct PartitionLeases {
+    pub(crate) report: LeaseReport,
+    /// The sessions that were fenced because of a lease.
+    pub(crate) fenced: u64,
+    /// The leases of its shared mounts, by volume.
+    pub(crate) held: BTreeMap<u32, HeldLeases>,
+}
+
+fn held_leases(volumes: Vec<(VolumeId, VolumeLeases)>) -> BTreeMap<u32, HeldLeases> {
+    let shared = volumes.into_iter().filter(|(_, leases)| !leases.sessions.is_empty());
     let held = shared.map(|(volume, leases)| {
         let sessions = leases.sessions.iter().map(|one| (one.session.0, (one.read, one.write)));
         let contended = leases.contended.iter().take(CONTENDED_MAX).map(|one| (one.ino.0, one.recalls));
@@ -38,10 +47,10 @@ pub(crate) fn held_leases(server: &LeaseServer) -> BTreeMap<u32, HeldLeases> {
     held.collect()
 }
 
-/// The figures of leases, and the number of sessions that were fenced because of one. Late holders have the numbers of their
-/// volumes and nodes instead of names, which only partition 0 knows.
-pub(crate) fn lease_report(server: &LeaseServer) -> (LeaseReport, u64) {
-    let stats = server.stats();
+/// Walks the lease tables once. Late holders have the numbers of their volumes and nodes instead of names, which only partition 0
+/// knows.
+pub(crate) fn lease_report(server: &LeaseServer) -> PartitionLeases {
+    let (stats, volumes) = server.stats_and_leases();
     let report = LeaseReport {
         read: stats.read_leases,
         write: stats.write_leases,
@@ -57,7 +66,7 @@ pub(crate) fn lease_report(server: &LeaseServer) -> (LeaseReport, u64) {
         expired: stats.expired,
         blocked_files: stats.blocked_files,
     };
-    (report, stats.fenced)
+    PartitionLeases { report, fenced: stats.fenced, held: held_leases(volumes) }
 }
 
 fn late_report(LateHolder { volume, node, late, stalled, ended }: LateHolder) -> LateHolderReport {
@@ -118,9 +127,9 @@ impl Backend {
     }
 
     /// [`lease_report`] of partition 0, with the late holders of all partitions by name.
-    pub(super) fn lease_report(&self) -> (LeaseReport, u64) {
-        let Some(server) = self.leases.get() else { return Default::default() };
-        let (mut report, fenced) = lease_report(server);
+    pub(super) fn lease_report(&self) -> PartitionLeases {
+        let Some(server) = self.leases.get() else { return PartitionLeases::default() };
+        let PartitionLeases { mut report, fenced, held } = lease_report(server);
         report.late_holders.extend(self.partitions.iter().flat_map(|partitions| partitions.late_holders()));
         if !report.late_holders.is_empty() {
             let volumes = self.service.volumes().unwrap_or_default();
@@ -136,14 +145,16 @@ impl Backend {
                 holder.session = format!("{}/{}", holder.volume, holder.session);
             }
         }
-        (report, fenced)
+        PartitionLeases { report, fenced, held }
     }
 
     /// Adds to each session its leases, and the contended files and late holders of its volume.
     pub async fn with_leases(&self, mut sessions: Vec<SessionReport>) -> Vec<SessionReport> {
-        let Some(server) = self.leases.get() else { return sessions };
-        let late_holders = self.lease_report().0.late_holders;
-        let mut by_volume = held_leases(server);
+        if self.leases.get().is_none() {
+            return sessions;
+        }
+        let PartitionLeases { report: LeaseReport { late_holders, .. }, held: mut by_volume, .. } =
+            self.lease_report();
         by_volume.extend(self.partitions.iter().flat_map(|partitions| partitions.held_leases()));
         let volumes = self.service.volumes().unwrap_or_default();
         for of_volume in sessions.chunk_by_mut(|a, b| a.volume == b.volume) {

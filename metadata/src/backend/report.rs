@@ -251,7 +251,7 @@ pub fn with_volumes(report: MetadataReport, backend: &Backend) -> MetadataReport
         true => volumes_deleted += 1,
         false => volumes += 1,
     });
-    let (leases, fenced) = backend.lease_report();
+    let super::PartitionLeases { report: leases, fenced, .. } = backend.lease_report();
     MetadataReport {
         volumes,
         volumes_deleted,

@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 
 use super::exchange::{Briefing, Standing};
 use super::look_up;
-use crate::backend::{held_leases, lease_report, replicas};
+use crate::backend::{PartitionLeases, lease_report, replicas};
 use crate::session_ends::SessionEnds;
 use crate::{Caller, Fencing, MetaRpcService, Replica, Role, Service};
 
@@ -197,7 +197,7 @@ impl PartitionLeader {
             let replica = Arc::clone(&self.replica);
             tokio::spawn(async move { replica.hand_over_to(&address).await });
         }
-        let (leases, fenced) = lease_report(&self.leases);
+        let PartitionLeases { report: leases, fenced, held } = lease_report(&self.leases);
         let standing = Standing {
             term: self.service.term().unwrap_or(0),
             serial,
@@ -205,7 +205,7 @@ impl PartitionLeader {
             applied: self.replica.applied(),
             replicas: replicas::all(&self.replica),
             leases,
-            held: held_leases(&self.leases),
+            held,
             fenced: fenced + self.fencing.fenced(),
             intent_bytes,
             read_only: self.service.read_only(),

@@ -96,10 +96,15 @@ impl LeaseServer {
         Arc::new(LeaseServer(server))
     }
 
-    /// The counters, and the leases of all volumes.
+    /// The counters, and the totals of all volumes' leases.
     pub fn stats(&self) -> LeaseStats {
-        let volumes: Vec<_> = self.0.all().iter().map(|volume| volume.report()).collect();
-        self.0.common.counters.with_held(&volumes)
+        self.stats_and_leases().0
+    }
+
+    /// The same, and the leases of each volume that has been used under this leader.
+    pub fn stats_and_leases(&self) -> (LeaseStats, Vec<(VolumeId, VolumeLeases)>) {
+        let volumes: Vec<_> = self.0.all().iter().map(|volume| (volume.id, volume.report())).collect();
+        (self.0.common.counters.with_held(&volumes), volumes)
     }
 
     /// Lets the log show the names of nodes instead of their numbers.
@@ -115,11 +120,6 @@ impl LeaseServer {
     /// The sessions of all volumes that keep others waiting, or did so in the last ten minutes.
     pub fn late_holders(&self) -> Vec<LateHolder> {
         self.0.all().iter().flat_map(|volume| volume.late_holders()).collect()
-    }
-
-    /// The leases of each volume that has been used under this leader.
-    pub fn leases_by_volume(&self) -> Vec<(VolumeId, VolumeLeases)> {
-        self.0.all().iter().map(|volume| (volume.id, volume.report())).collect()
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leases::Contended;
-use types::SessionId;
+use types::{SessionId, VolumeId};
 
 /// Counters since this replica became the leader, and the leases that are held now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -87,8 +87,8 @@ impl Counter {
 }
 
 impl Counters {
-    pub(crate) fn with_held(&self, volumes: &[VolumeLeases]) -> LeaseStats {
-        let sessions = || volumes.iter().flat_map(|volume| &volume.sessions);
+    pub(crate) fn with_held(&self, volumes: &[(VolumeId, VolumeLeases)]) -> LeaseStats {
+        let sessions = || volumes.iter().flat_map(|(_, volume)| &volume.sessions);
         LeaseStats {
             read_grants: self.read_grants.get(),
             write_grants: self.write_grants.get(),
@@ -102,7 +102,7 @@ impl Counters {
             fenced: self.fenced.get(),
             read_leases: sessions().map(|session| session.read).sum(),
             write_leases: sessions().map(|session| session.write).sum(),
-            blocked_files: volumes.iter().map(|volume| volume.blocked_files).sum(),
+            blocked_files: volumes.iter().map(|(_, volume)| volume.blocked_files).sum(),
         }
     }
 }
