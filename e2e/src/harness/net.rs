@@ -18,7 +18,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tooling::shell;
 
 pub use proxy::{Link, Proxy};
-pub use wan::Wan;
+pub use wan::{Wan, open_tun};
 
 /// A network namespace, by the path of its file.
 pub struct Netns(pub PathBuf);

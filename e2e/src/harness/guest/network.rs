@@ -30,6 +30,7 @@ pub struct Network {
 impl Network {
     /// Creates the namespace and enters it.
     pub fn enter() -> anyhow::Result<Network> {
+        crate::harness::net::open_tun()?;
         let previous =
             File::open("/proc/thread-self/ns/net").context("open the current network namespace")?;
         let namespace = Namespaces::create(&["--net"], "echo started; read -r _", &[])?;

@@ -15,8 +15,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use tooling::tally::Missing;
 
 use super::Switch;
 
@@ -84,10 +85,20 @@ impl Drop for Wan {
     }
 }
 
+/// Opens the driver of TAP devices. Without it, the test is skipped.
+pub fn open_tun() -> anyhow::Result<File> {
+    let tun = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open("/dev/net/tun");
+    tun.map_err(|error| match error.raw_os_error() {
+        Some(libc::ENOENT | libc::ENODEV) => {
+            Missing("/dev/net/tun is missing; run `modprobe tun`".into()).into()
+        }
+        _ => anyhow::Error::from(error).context("open /dev/net/tun"),
+    })
+}
+
 /// Creates a TAP device in this thread's network. It exists as long as the file is open.
 fn open_tap(name: &str) -> anyhow::Result<File> {
-    let tap = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open("/dev/net/tun");
-    let tap = tap.context("open /dev/net/tun")?;
+    let tap = open_tun()?;
     // A `struct ifreq`: the name, and then the flags.
     let mut request = [0_u8; size_of::<libc::ifreq>()];
     request[..name.len()].copy_from_slice(name.as_bytes());
