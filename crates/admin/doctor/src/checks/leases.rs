@@ -77,7 +77,13 @@ fn problem(facts: &Facts<'_>, holder: &LateHolderReport) -> Draft {
     let advice = match holder.outcome {
         None => {
             let evict = facts.holdfast(&format!("session evict {}", shell_word(&holder.session)));
-            format!("{check}; `{evict}` ends the wait at once, and loses the node's unsynced writes")
+            let delete = match has_stalled {
+                true => {
+                    "; to give up a file, end the programs on all nodes that have it open, and then delete it"
+                }
+                false => "",
+            };
+            format!("{check}{delete}; `{evict}` ends the wait at once, and loses the node's unsynced writes")
         }
         Some(_) => format!("{check}; this finding clears 10 minutes after the wait"),
     };
