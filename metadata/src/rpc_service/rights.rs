@@ -212,6 +212,7 @@ pub(super) fn check_lease(caller: &Caller, request: &LeaseRequest) -> Result<(),
         LeaseAction::Poll { .. }
         | LeaseAction::Join { .. }
         | LeaseAction::AwaitFlush { .. }
+        | LeaseAction::ListMarks { .. }
         | LeaseAction::Pace { .. } => 0,
     };
     if count > LEASES_PER_MESSAGE {

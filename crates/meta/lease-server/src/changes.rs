@@ -15,7 +15,7 @@ use namespace::{
 use types::{Ino, SessionId, VolumeId};
 
 use crate::server::Server;
-use crate::stalled::{Unstored, needed_contents};
+use crate::stalled::{Unstored, needs_contents};
 use crate::volume::{Admission, Volume};
 
 /// How a command is sent to the wrapped service.
@@ -205,7 +205,7 @@ async fn claim(
     let mut request = |inodes: Vec<(Ino, Access)>| {
         let first = claimed.len();
         claimed.extend(inodes.iter().map(|(ino, _)| *ino));
-        let contents = needed_contents(command, &claimed[first..]).to_vec();
+        let contents = if needs_contents(command) { claimed[first..].to_vec() } else { Vec::new() };
         Request { session, inodes, passes_blocked, contents, ..Request::default() }
     };
     let changed = targets.changed.iter().map(|ino| (*ino, Access::Change));

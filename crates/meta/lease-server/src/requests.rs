@@ -46,6 +46,9 @@ impl Server {
                 volume.with(|table, now| table.mark(session, (generation, number), &stalled, &ended, now));
                 Ok(if volume.is_open(session).await? { LeaseResponse::Done } else { LeaseResponse::Fenced })
             }
+            LeaseAction::ListMarks { first, last } => Ok(LeaseResponse::Marks(volume.with(|table, _| {
+                table.marks_in(first, last, session).take(namespace::LEASES_PER_MESSAGE).collect()
+            }))),
             LeaseAction::AwaitFlush { flushed, waits } => match volume.is_open(session).await? {
                 true => Ok(volume.flushes.poll(flushed, waits).await),
                 false => Ok(LeaseResponse::Fenced),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use namespace::{Attr, BufferedWrites, Command, RenameMode, Reply};
+use namespace::{Attr, BufferedWrites, Command, Reply};
 use types::{Ino, SessionId};
 
 use crate::volume::Volume;
@@ -43,23 +43,17 @@ impl Unstored {
     }
 }
 
-/// The files among `inos` whose buffered writes must be committed before a command: it depends on them, or their commit would
-/// undo it. `inos` are either the command's own inodes, or those that its names refer to.
-pub(crate) fn needed_contents<'a>(command: &Command, inos: &'a [Ino]) -> &'a [Ino] {
-    let needs_all = match command {
-        Command::ForRequest { command, .. } => return needed_contents(&command.0, inos),
-        Command::Link { .. } | Command::Unlink { .. } | Command::RemoveXattr { .. } => false,
-        Command::Rename { mode: RenameMode::Exchange, .. } => true,
-        // A file that may still be lost must not replace one that is whole.
-        Command::Rename { mode: RenameMode::Replace | RenameMode::Whiteout, .. } if inos.len() == 2 => {
-            return &inos[..1];
-        }
-        Command::Rename { .. } => false,
+/// Whether the buffered writes of a command's files must be committed before it: it depends on them, or their commit would undo it.
+pub(crate) fn needs_contents(command: &Command) -> bool {
+    match command {
+        Command::ForRequest { command, .. } => needs_contents(&command.0),
+        Command::Unlink { .. } | Command::RemoveXattr { .. } => false,
+        // The mount waits before it sends these. A command that waited here would run even if the writes were lost.
+        Command::Link { .. } | Command::Rename { .. } => false,
         Command::SetAttr { set, .. } => {
             set.size.is_some() || set.mtime.is_some() || set.mode.is_some_and(|mode| mode & SET_ID_BITS != 0)
         }
         Command::SetXattr { name, .. } => name == CAPABILITY,
         _ => true,
-    };
-    if needs_all { inos } else { &[] }
+    }
 }

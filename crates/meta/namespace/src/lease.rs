@@ -138,6 +138,13 @@ pub enum LeaseAction {
         /// The files whose writes are durable by now, or that are deleted.
         ended: Vec<Ino>,
     },
+    /// Asks for the marks of other sessions on a range of inodes, and recalls nothing: `Marks`. Release 0.3 refuses this request.
+    ListMarks {
+        /// The first inode of the range.
+        first: Ino,
+        /// Its last inode.
+        last: Ino,
+    },
 }
 
 /// An inode that an operation reads or changes.
@@ -215,6 +222,8 @@ pub enum LeaseResponse {
     Busy,
     /// The volume, and how fast the mount may work.
     Pace(Pace),
+    /// The first [`LEASES_PER_MESSAGE`] marks of the range, by ascending inode.
+    Marks(Vec<Mark>),
 }
 
 /// Whether the mounts of a volume have flushed.
@@ -244,6 +253,7 @@ wire_enum!(LeaseAction {
     12 => MakeWay { uses, waits },
     13 => Pace { demand },
     14 => Mark { number, stalled, ended },
+    15 => ListMarks { first, last },
 });
 wire_enum!(LeaseResponse {
     0 => Done,
@@ -257,6 +267,7 @@ wire_enum!(LeaseResponse {
     8 => Flushed(result),
     12 => Busy,
     13 => Pace(pace),
+    15 => Marks(marks),
 });
 
 /// Records the highest lease that a shared session may hold.

@@ -38,9 +38,14 @@ wire_struct!(Mark { ino, writes });
 wire_struct!(BufferedWrites { grant, last, end, bytes, time, keeps_mtime, kill_priv });
 
 impl BufferedWrites {
+    /// Whether a file with these attributes still lacks some of the writes. After a newer grant, that cannot be told.
+    pub fn are_missing_from(&self, attr: &Attr) -> bool {
+        self.grant == attr.grant && self.last > attr.applied
+    }
+
     /// Changes the file's attributes as the commit will, unless they include it already. The allocated bytes are an estimate.
     pub fn foresee_commit(&self, attr: &mut Attr) {
-        if self.grant != attr.grant || self.last <= attr.applied {
+        if !self.are_missing_from(attr) {
             return;
         }
         attr.size = attr.size.max(self.end.min(FILE_SIZE_MAX));

@@ -46,6 +46,9 @@ impl SharedMount {
     #[border::boxed]
     pub async fn serve_direct(&self, op: Op, ctx: Ctx) -> Result<Outcome, Errno> {
         let removes = matches!(op, Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. });
+        if matches!(op, Op::Rename { .. } | Op::Link { .. }) {
+            self.vfs.prepare_naming(&op, ctx).await?;
+        }
         let outcome = match op {
             Op::StatFs { ino } => Box::pin(self.statfs(ino)).await?,
             op if op.is_non_idempotent() => Box::pin(self.run_with_room(op, ctx)).await?,

@@ -159,13 +159,14 @@ impl SharedMount {
     }
 
     pub(crate) async fn link(&self, ctx: Ctx, ino: Ino, place: Place) -> Result<Outcome, Errno> {
+        let op = Op::Link { ino, parent: place.parent.ino(), name: place.name.clone() };
+        self.vfs.prepare_naming(&op, ctx).await?;
         let (_entering, stamp) = (self.entering.begin(), self.leases().stamp());
         // linkat(2) of an unlinked file is ENOENT. The kernel checks that itself, but does not know of an unlink on another mount.
         if self.before.is_none() && !self.references.is_nameless(ino) && self.attr(ino).await?.nlink == 0 {
             return Err(Errno::ENOENT);
         }
-        let outcome =
-            self.run(Op::Link { ino, parent: place.parent.ino(), name: place.name.clone() }, ctx).await?;
+        let outcome = self.run(op, ctx).await?;
         self.references.set_nameless(ino, false);
         self.invalidate_beside_alias(&place).await;
         self.entered(ctx, outcome, Some(place), stamp)
@@ -189,6 +190,8 @@ impl SharedMount {
     ) -> Result<Outcome, Errno> {
         let (parent, name) = (old.parent.ino(), old.name.clone());
         let (new_parent, new_name) = (new.parent.ino(), new.name.clone());
+        let op = Op::Rename { parent, name, new_parent, new_name, flags };
+        self.vfs.prepare_naming(&op, ctx).await?;
         let _renaming = self.renaming.begin();
         let mut moves: Vec<(NodeId, &Place, &Place)> = Vec::new();
         if let Some(id) = self.dentry_at(&old).await? {
@@ -202,8 +205,7 @@ impl SharedMount {
         let stamp = self.leases().stamp();
         // Before the rename: a recall that comes right after it must find the dentries under their new names.
         moves.iter().for_each(|(id, from, to)| self.lifetimes.note_move(*id, from, to));
-        let outcome =
-            self.run_with_room(Op::Rename { parent, name, new_parent, new_name, flags }, ctx).await?;
+        let outcome = self.run_with_room(op, ctx).await?;
         for &(id, from, to) in &moves {
             self.end_moved_name(id, from, to, stamp).await;
         }

@@ -33,7 +33,7 @@ const STALLED_PATIENCE: Duration = Duration::from_millis(20);
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(4);
 
-/// How often files are checked for having been stored or marked.
+/// The shortest pause between two checks whether files are stored or marked.
 const CHECK: Duration = Duration::from_millis(50);
 
 /// The work that outlasts the return of its leases.
@@ -104,17 +104,24 @@ impl SharedMount {
     /// Ends each mark as soon as its file is stored, until the session is over.
     pub(crate) async fn end_marks(&self) -> SessionError {
         loop {
-            self.stalls.marked.notified().await;
-            while self.leases().has_marks() {
-                sleep(CHECK).await;
-                let mut stored = self.leases().marked();
-                stored.retain(|ino| !self.has_unstored_data(*ino));
-                if !stored.is_empty()
-                    && let Err(error) = self.vfs.client().end_marks(&stored).await
-                {
-                    return error;
+            // Before the check, so that no commit is missed.
+            let freed = self.vfs.until_writes_are_freed();
+            let (stalled, stored): (Vec<Ino>, Vec<Ino>) =
+                self.leases().marked().into_iter().partition(|ino| self.has_unstored_data(*ino));
+            if !stored.is_empty()
+                && let Err(error) = self.vfs.client().end_marks(&stored).await
+            {
+                return error;
+            }
+            // Nothing signals that the kernel has written its pages.
+            if stalled.iter().all(|ino| !self.may_have_dirty_pages(*ino) && self.vfs.is_dirty(*ino)) {
+                // Both are safe to drop, because the check follows either way. Not every commit frees memory at once.
+                tokio::select! {
+                    () = self.stalls.marked.notified() => {}
+                    _ = timeout(PATIENCE, freed), if !stalled.is_empty() => {}
                 }
             }
+            sleep(CHECK).await;
         }
     }
 

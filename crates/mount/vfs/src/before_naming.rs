@@ -5,6 +5,7 @@
 //! intent or commit is journaled first: a small file waits for nothing, and a large one only for the disks.
 //!
 //! The wait comes before the change begins. It holds no name lock and no lease, and its caller can be killed.
+//! `shared::other_writers` has the same rule for the writes of other mounts.
 
 use std::collections::HashMap;
 
@@ -41,20 +42,31 @@ impl Vfs {
         }
     }
 
-    /// Walks up from the dirty files, so that the cost does not depend on the size of `dir`.
     async fn journal_content_below(&self, dir: Ino, parent: Ino) -> Result<(), Errno> {
+        let dirty = self.arena.dirty(usize::MAX).iter().map(|dirty| dirty.ino).collect();
+        let files = self.files_below(dir, parent, dirty).await?;
+        let journaled = stream::iter(files).map(|ino| self.journal_content(ino));
+        let results: Vec<_> = journaled.buffer_unordered(files_at_once()).collect().await;
+        results.into_iter().collect()
+    }
+
+    /// Those of `files` that may be below `dir`. Walks up from them, so that the cost does not depend on the size of `dir`.
+    pub(crate) async fn files_below(
+        &self,
+        dir: Ino,
+        parent: Ino,
+        files: Vec<Ino>,
+    ) -> Result<Vec<Ino>, Errno> {
         let mut known = HashMap::from([(Ino::ROOT, false), (parent, false), (dir, true)]);
-        let mut files = Vec::new();
-        for dirty in self.arena.dirty(usize::MAX) {
-            match self.may_be_below(dirty.ino, &mut known).await {
-                Ok(true) => files.push(dirty.ino),
+        let mut below = Vec::new();
+        for file in files {
+            match self.may_be_below(file, &mut known).await {
+                Ok(true) => below.push(file),
                 Ok(false) | Err(Errno::ENOENT | Errno::ESTALE) => {}
                 Err(errno) => return Err(errno),
             }
         }
-        let journaled = stream::iter(files).map(|ino| self.journal_content(ino));
-        let results: Vec<_> = journaled.buffer_unordered(files_at_once()).collect().await;
-        results.into_iter().collect()
+        Ok(below)
     }
 
     /// The answer in `known` for the file's nearest ancestor. The directories on the way are added.

@@ -60,6 +60,11 @@ impl Changes {
         }
     }
 
+    /// Whether a request's caller was interrupted.
+    pub(crate) fn is_unwanted(&self, unique: u64) -> bool {
+        self.map().get(&unique).is_some_and(|change| change.unwanted)
+    }
+
     /// Whether a request's change has begun. `None` if the request is not registered.
     #[cfg(test)]
     pub(crate) fn has_begun(&self, unique: u64) -> Option<bool> {

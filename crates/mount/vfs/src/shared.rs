@@ -9,6 +9,7 @@
 //! | `write_through` | writes that are durable when they return |
 //! | `replay` | replay of the intents that another shared mount has left behind |
 //! | `stalled` | the writes of files whose leases are returned without a flush |
+//! | `other_writers` | renames, links and syncs that wait for the stalled files of other mounts |
 //! | `loss`, `unreported` | changes lost with a fenced session; losses that no call has reported |
 //! | `inherited` | the replies of fenced sessions, which the arena keeps |
 //! | `privileges` | removal of file capabilities when data changes |
@@ -18,6 +19,7 @@ mod buffer;
 mod compact;
 mod inherited;
 mod loss;
+mod other_writers;
 mod privileges;
 mod replay;
 mod stalled;

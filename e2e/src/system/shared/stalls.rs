@@ -108,19 +108,23 @@ impl Case {
         for name in ["exported", "mapped"] {
             write(&mut writer, &ours.join(name), 0, true)?;
         }
+        fs::create_dir(ours.join("spool"))?;
         let mapped = writer.open(&ours.join("mapped"), Access::ReadWrite)?;
         writer.call(Call::Map(mapped, LEN))?;
         writer.call(Call::Store(mapped, 0, &content(1, LEN)))?;
 
         self.set_fault(lab, true)?;
         let end = Instant::now() + Duration::from_secs(self.seconds);
-        (0..FILES)
-            .try_for_each(|number| write(&mut writer, &ours.join(number.to_string()), number, false))?;
+        for number in 0..FILES {
+            let dir = if number == 2 { ours.join("spool") } else { ours.clone() };
+            write(&mut writer, &dir.join(number.to_string()), number, false)?;
+        }
         let verifier = nfs::File::open(lab, GATEWAY, "exported")?.write(&content(2, 2 * LEN))?;
         let mut renaming = Command::new("mv").args([ours.join("0"), ours.join("renamed")]).spawn()?;
         reader.begin(Call::Cat(&theirs.join("1")))?;
         let mut longest = list(lab, &mut lister)?;
-        in_time(Command::new("mv").args([theirs.join("2"), theirs.join("moved")]))?;
+        // In a directory of its own, which Linux locks on that node for as long as the rename waits.
+        let mut moving = Command::new("mv").args(["2", "moved"]).current_dir(theirs.join("spool")).spawn()?;
         in_time(Command::new("rm").arg(theirs.join("3")))?;
         callers_can_be_killed(&theirs)?;
         if self.kills_leader {
@@ -129,7 +133,7 @@ impl Case {
         }
         until(2 * WAIT_MAX, "`doctor` to name the node and its files", || {
             let printed = doctor.run(&format!("{} || true", doctor.line("doctor --check lease-holders")))?;
-            Ok([&format!("node-{WRITER} has not stored"), "/moved", "/exported"]
+            Ok([&format!("node-{WRITER} has not stored"), "/spool/2", "/exported"]
                 .iter()
                 .all(|words| printed.contains(words)))
         })?;
@@ -140,12 +144,15 @@ impl Case {
             }
             sleep(Duration::from_secs(1));
         }
+        ensure!(moving.try_wait()?.is_none(), "the reader's rename did not wait for the content");
         self.set_fault(lab, false)?;
 
         ensure!(reader.finish()? == Ok(content(1, LEN)), "the read that waited has failed, or is wrong");
         ensure!(reader.longest().as_secs() >= self.seconds / 2, "void: a read did not wait for the agents");
         ensure!(renaming.wait()?.success(), "the writer's rename has failed");
-        let named = [("renamed", 0, LEN), ("moved", 2, LEN), ("mapped", 1, LEN), ("exported", 2, 2 * LEN)];
+        ensure!(moving.wait()?.success(), "the reader's rename has failed");
+        let named =
+            [("renamed", 0, LEN), ("spool/moved", 2, LEN), ("mapped", 1, LEN), ("exported", 2, 2 * LEN)];
         let numbered = (4..FILES).map(|number| (number.to_string(), number, LEN));
         for (name, seed, len) in numbered.chain(named.map(|(name, seed, len)| (name.to_owned(), seed, len))) {
             ensure!(fs::read(theirs.join(&name))? == content(seed, len), "the file {name} differs");

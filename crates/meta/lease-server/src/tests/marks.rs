@@ -49,6 +49,25 @@ async fn a_mark_needs_a_write_lease_and_ignores_late_requests() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_mount_can_list_the_marks_of_others() {
+    let (_world, holder, other) = stalled().await;
+    let (before, after) = (Ino(FILE.0 - 1), Ino(FILE.0 + 1));
+    for (mount, first, last, count) in [
+        (&other, FILE, FILE, 1),
+        (&other, before, after, 1),
+        (&other, before, before, 0),
+        (&other, after, before, 0),
+        (&holder, FILE, FILE, 0),
+    ] {
+        let marks = vec![Mark { ino: FILE, writes: None }; count];
+        assert_eq!(
+            mount.ask(LeaseAction::ListMarks { first, last }).await,
+            Some(LeaseResponse::Marks(marks))
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_mark_ends_with_its_mounts_silence_also_under_a_new_leader() {
     for changes_leader in [false, true] {
         let (world, holder, other) = stalled().await;

@@ -70,6 +70,12 @@ impl Table {
         Some(self.holders.get(&self.staller(ino, except)?)?.marks.get(&ino)?.mark)
     }
 
+    /// The marks that sessions other than `except` have on the files from `first` to `last`, in that order.
+    pub fn marks_in(&self, first: Ino, last: Ino, except: SessionId) -> impl Iterator<Item = Mark> {
+        let marked = self.stalled.range(first..).take_while(move |(ino, _)| **ino <= last);
+        marked.filter_map(move |(ino, _)| self.mark_on(*ino, Some(except)))
+    }
+
     /// The stalled files of a session.
     pub fn stalled_files(&self, session: SessionId) -> impl Iterator<Item = Ino> {
         self.holders.get(&session).into_iter().flat_map(|holder| holder.marks.keys().copied())

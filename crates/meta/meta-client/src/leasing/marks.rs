@@ -1,4 +1,4 @@
-//! The requests that set and end the marks on a mount's stalled files.
+//! The requests that set and end the marks on a mount's stalled files, and list those of other mounts.
 
 use namespace::{LEASES_PER_MESSAGE, LeaseAction, LeaseResponse, Mark};
 use tokio::sync::MutexGuard;
@@ -28,6 +28,27 @@ impl Leases {
     /// All files that it has marked.
     pub fn marked(&self) -> Vec<Ino> {
         self.state().holdings.marked().iter().copied().collect()
+    }
+
+    /// The marks of other mounts on the files from `first` to `last`. A leader of release 0.3 has none.
+    ///
+    /// # Errors
+    /// If the session is over.
+    #[border::boxed]
+    pub async fn marks_of_others(&self, mut first: Ino, last: Ino) -> Result<Vec<Mark>, SessionError> {
+        let mut marks = Vec::new();
+        loop {
+            let page = match self.ask(0, LeaseAction::ListMarks { first, last }).await {
+                Ok(LeaseResponse::Marks(page)) => page,
+                Ok(_) | Err(SessionError::Call(CallError::Refused(_))) => return Ok(marks),
+                Err(error) => return Err(error),
+            };
+            marks.extend_from_slice(&page);
+            match page.get(LEASES_PER_MESSAGE - 1) {
+                Some(mark) if mark.ino < last => first = Ino(mark.ino.0 + 1),
+                _ => return Ok(marks),
+            }
+        }
     }
 
     pub(crate) async fn marking(&self) -> Marking<'_> {

@@ -126,6 +126,7 @@ fn lease_messages_have_the_bytes_of_the_format() {
             LeaseAction::Pace { demand: Some(namespace::Demand { wanted: [4, 5, 6].into(), held: None }) },
             vec![13, 1, 4, 0, 0, 0, 5, 0, 0, 0, 6, 0, 0, 0, 0],
         ),
+        (LeaseAction::ListMarks { first: Ino(4), last: Ino(5) }, [&[15][..], &word(4), &word(5)].concat()),
         (LeaseAction::Join { leader: 4 }, [&[2][..], &word(4)].concat()),
         (
             LeaseAction::Acquire { inos: vec![Ino(4)], lease: Lease::Write, for_pages: false },
@@ -149,6 +150,10 @@ fn lease_messages_have_the_bytes_of_the_format() {
     for (response, body) in [
         (LeaseResponse::Fenced, vec![2]),
         (LeaseResponse::Busy, vec![12]),
+        (
+            LeaseResponse::Marks(vec![namespace::Mark { ino: Ino(4), writes: None }]),
+            [&[15, 1, 0, 0, 0][..], &word(4), &[0]].concat(),
+        ),
         (LeaseResponse::Reset { leader: 4, had_leases: true }, [&[3][..], &word(4), &[1]].concat()),
         (LeaseResponse::Recalls(vec![downgrade]), [&[4][..], &downgrades].concat()),
         (

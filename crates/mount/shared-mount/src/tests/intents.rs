@@ -25,7 +25,7 @@ impl World {
         (world, writer)
     }
 
-    async fn evict(&self, mount: &Mount) {
+    pub(super) async fn evict(&self, mount: &Mount) {
         let command =
             Command::CloseSession { volume: self.volume, session: mount.shared.session().info().session };
         let closed = self.leases.as_ref().expect("a lease server").call(Envelope { slot: None, command });

@@ -1,5 +1,7 @@
 //! Recalls of files whose writes cannot be stored.
 
+mod naming;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,6 +65,10 @@ fn rename(name: &str, new_name: &str) -> Op {
     Op::Rename { parent, name: name.into(), new_parent: parent, new_name: new_name.into(), flags }
 }
 
+fn unlink(name: &str) -> Op {
+    Op::Unlink { parent: Ino::ROOT, name: name.into() }
+}
+
 fn set_attr(ino: Ino, set: SetAttr) -> Op {
     Op::SetAttr { ino, set, kill_priv: false, by_path: false }
 }
@@ -73,11 +79,7 @@ async fn only_the_content_of_a_stalled_file_waits_and_nothing_is_lost() {
     let ino = files[0].0;
     let shown = soon(reader.lookup(Ino::ROOT, "first")).await.expect("it exists");
     assert_eq!((shown.size, size(&reader, files[1].0).await), (100_000, 100_000));
-    assert_eq!(soon(reader.run(rename("first", "moved"))).await, Ok(Outcome::Done));
-    assert_eq!(
-        soon(reader.run(Op::Unlink { parent: Ino::ROOT, name: "third".into() })).await,
-        Ok(Outcome::Done)
-    );
+    assert_eq!(soon(reader.run(unlink("third"))).await, Ok(Outcome::Done));
     let chmod = soon(reader.run(set_attr(ino, SetAttr { mode: Some(0o600), ..SetAttr::default() }))).await;
     assert!(matches!(chmod, Ok(Outcome::Attr { attr, .. }) if attr.size == 100_000), "{chmod:?}");
     assert!(soon(writer.read(ino, 0, 1 << 20)).await == Ok(pattern(100_000, 1)), "the writer has the data");
@@ -93,7 +95,7 @@ async fn only_the_content_of_a_stalled_file_waits_and_nothing_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sync_an_append_and_a_replacing_rename_follow_the_stalled_writes() {
+async fn a_sync_and_an_append_follow_the_stalled_writes() {
     let (world, reader, _writer, files) = cut_off(&["file"]).await;
     assert_eq!(size(&reader, files[0].0).await, 100_000);
     assert_eq!(after_the_stall(&world, fsync(&reader, files[0])).await, Ok(Outcome::Done));
@@ -101,10 +103,6 @@ async fn a_sync_an_append_and_a_replacing_rename_follow_the_stalled_writes() {
     let (world, reader, _writer, files) = cut_off(&["file"]).await;
     assert_eq!(after_the_stall(&world, reader.append(files[0].0, b"end")).await, Ok(3));
     assert!(reader.read(files[0].0, 0, 1 << 20).await == Ok([pattern(100_000, 1), b"end".to_vec()].concat()));
-
-    let (world, reader, _writer, _) = cut_off(&["new"]).await;
-    reader.create("old").await;
-    assert_eq!(after_the_stall(&world, reader.run(rename("new", "old"))).await, Ok(Outcome::Done));
 }
 
 #[tokio::test(start_paused = true)]
@@ -130,10 +128,7 @@ async fn deleting_a_stalled_file_frees_its_writes_and_ends_its_mark() {
     let (world, reader, writer, files) = cut_off(&["file"]).await;
     let (ino, handle) = files[0];
     assert_eq!(writer.run(Op::Release { ino, handle }).await, Ok(Outcome::Done));
-    assert_eq!(
-        soon(reader.run(Op::Unlink { parent: Ino::ROOT, name: "file".into() })).await,
-        Ok(Outcome::Done)
-    );
+    assert_eq!(soon(reader.run(unlink("file"))).await, Ok(Outcome::Done));
     writer.forget(ino).await;
     for (mount, is_kept) in [(&writer, true), (&reader, false)] {
         soon(mount.shared.tidy()).await;
@@ -149,6 +144,34 @@ async fn deleting_a_stalled_file_frees_its_writes_and_ends_its_mark() {
     sleep(SOON).await;
     assert!(!writer.shared.is_over());
     world.check();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_keeps_a_deleted_file_stalled_until_it_gives_up() {
+    for gives_up in [false, true] {
+        let (world, reader, writer, files) = cut_off(&["file"]).await;
+        let (ino, handle) = files[0];
+        assert_eq!(writer.run(Op::Release { ino, handle }).await, Ok(Outcome::Done));
+        soon(reader.lookup(Ino::ROOT, "file")).await.expect("it exists");
+        // The read of a killed program stays in the engine.
+        let mut read = Box::pin(reader.read(ino, 0, 1 << 20));
+        assert!(timeout(SOON, &mut read).await.is_err());
+        assert_eq!(soon(writer.run(unlink("file"))).await, Ok(Outcome::Done));
+        writer.forget(ino).await;
+        if gives_up {
+            reader.forget(ino).await;
+        }
+        for mount in [&writer, &reader, &writer] {
+            soon(mount.shared.tidy()).await;
+            world.check();
+        }
+        if gives_up {
+            assert_eq!(soon(read).await, Err(Errno::ESTALE));
+            assert!(!writer.shared.leases().has_marks());
+        } else {
+            assert!(after_the_stall(&world, read).await == Ok(pattern(100_000, 1)));
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -210,9 +233,9 @@ async fn a_stat_under_an_expired_lease_waits_only_until_stuck_pages_are_marked()
     let (writer, ino, _stuck) = with_stuck_page(&world).await;
     writer.shared.leases().invalidate();
     assert!(writer.shared.leases().is_doubtful(ino));
-    // The rename takes the whole lease away, as a new join would.
-    let renamed = soon(reader.run(rename("mapped", "moved")));
-    assert_eq!(tokio::join!(size(&writer, ino), renamed), (3, Ok(Outcome::Done)));
+    // The removal takes the whole lease away, as a new join would.
+    let removed = soon(reader.run(unlink("mapped")));
+    assert_eq!(tokio::join!(size(&writer, ino), removed), (3, Ok(Outcome::Done)));
     assert!(writer.shared.leases().is_marked(ino));
 }
 

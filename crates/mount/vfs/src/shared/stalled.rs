@@ -1,15 +1,19 @@
 //! The buffered writes of files whose leases are being returned, or were returned without a flush.
 
-use namespace::{Answer, BufferedWrites, InodeUse, Lease, Mark, Query, WHOLE_VOLUME};
+use namespace::{Answer, BufferedWrites, Mark, Query, WHOLE_VOLUME};
 use types::{Errno, Ino};
 
-use crate::node::Node;
 use crate::vfs::Vfs;
 
 impl Vfs {
     /// Whether a file has buffered writes.
     pub fn is_dirty(&self, ino: Ino) -> bool {
         self.arena.summary(ino).is_some()
+    }
+
+    /// Resolves when the memory of buffered writes is freed after this call, and at some other times.
+    pub fn until_writes_are_freed(&self) -> impl Future<Output = ()> + Send + '_ {
+        self.volume.freed.notified()
     }
 
     /// The files with buffered writes among those whose leases are being returned; all of them for [`WHOLE_VOLUME`].
@@ -42,23 +46,6 @@ impl Vfs {
             kill_priv: state.kill_priv.is_some(),
         });
         Mark { ino, writes }
-    }
-
-    /// Waits until other mounts have stored the writes that the file's attributes have shown here. A sync covers those too.
-    pub(crate) async fn wait_for_other_writers(&self, node: &Node) -> Result<(), Errno> {
-        let is_stored = {
-            let state = node.state();
-            state.attr().is_some_and(|attr| Some(attr.version()) == state.leased.written_through)
-        };
-        // No lease is granted on a file that another mount has marked.
-        let may_be_stalled =
-            self.leases().is_some_and(|leases| leases.is_supported() && !leases.holds(node.ino, Lease::Read));
-        if may_be_stalled && !is_stored && !self.is_dirty(node.ino) {
-            let waited =
-                Box::pin(self.client().session().make_way(vec![InodeUse::content(node.ino)], true)).await;
-            waited.map_err(|error| self.session_failed(&error))?;
-        }
-        Ok(())
     }
 
     /// Frees the buffered writes of a stalled file if no name and no mount refers to it any more. A flush that is still waiting

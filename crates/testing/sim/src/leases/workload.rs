@@ -221,7 +221,8 @@ impl<'a> Application<'a> {
         synced
     }
 
-    /// Whether a loss of unsynced changes explains an error: it is reported, or the inode itself was lost.
+    /// Whether a loss of unsynced changes explains an error: it is reported, the call has waited for those changes, or the
+    /// inode itself was lost.
     fn is_explained(&self, name: &str, errno: Errno) -> bool {
         let is_report = errno == Errno::EIO && ["fsync", "close"].contains(&name);
         let has_lost = |loss: &Loss| loss.mount == self.mount.number && loss.from <= Instant::now();
@@ -231,7 +232,10 @@ impl<'a> Application<'a> {
         if is_explained && is_report {
             self.world.saw("reported losses");
         }
+        let may_have_waited =
+            self.tolerates_losses && errno == Errno::EIO && ["fsync", "rename"].contains(&name);
         is_explained
+            || may_have_waited && self.world.fences().iter().any(|loss| loss.mount != self.mount.number)
     }
 
     /// Whether the kernel may have answered a call that `began` then from a lifetime that a late caller has started. The promises
