@@ -12,7 +12,7 @@ use extents::Group;
 use futures_util::future::join_all;
 use namespace::{ExtentRow, SlotState};
 use store::{DiskId, ExtentKey, FragmentInfo, FragmentStore, ReadError};
-use types::{ExtentId, GroupId};
+use types::{ExtentId, FragmentId, GroupId};
 
 use crate::cleanup::{self, Sorted, SweepError};
 use crate::comparison::{self, Comparison};
@@ -103,6 +103,7 @@ impl Audit {
         }
         let Sorted { orphans: mut decided, live } =
             cleanup::sort(self.driver.service(), &self.uncommitted).await?;
+        delete_orphans(&self.driver, &decided).await;
         for (fragment, row) in live {
             if let Some(group) = self.driver.group(row.group).filter(|_| copies::is_at(fragment.id, &row))
                 && lacking(&self.driver, &group, &members(&self.driver, &group), &row).await != Ok(None)
@@ -163,16 +164,30 @@ async fn compare(
             return Ok((None, Vec::new()));
         }
     }
-    for member in &members {
-        let own = orphans.iter().map(|orphan| orphan.id).filter(|id| usize::from(id.index) == member.index);
-        let own: Vec<_> = own.collect();
-        if !own.is_empty() {
-            member.store.delete(own).await?;
-        }
-    }
+    delete_orphans(driver, &orphans).await;
     let gone: BTreeSet<ExtentId> = orphans.iter().map(|orphan| orphan.id.extent).collect();
     uneven.retain(|fragment| !rows.contains_key(&fragment.id.extent) && !gone.contains(&fragment.id.extent));
     Ok((rest, uneven))
+}
+
+/// Deletes fragments of extents that are gone from the disks of their slots. What fails is left to the sweep, so that it does not
+/// hold up the comparison.
+async fn delete_orphans(driver: &Driver, orphans: &[FragmentInfo]) {
+    let mut by_disk: BTreeMap<DiskId, Vec<FragmentId>> = BTreeMap::new();
+    for id in orphans.iter().map(|orphan| orphan.id) {
+        let Some(group) = driver.group(id.group) else { continue };
+        let Some(slot) = group.slots.get(usize::from(id.index)) else { continue };
+        by_disk.entry(slot.disk).or_default().push(id);
+    }
+    for (disk, ids) in by_disk {
+        let store = driver.presence().store(disk);
+        if let Some(store) = store
+            && store.delete(ids.clone()).await.is_ok()
+        {
+            continue;
+        }
+        driver.note_undeleted(disk, ids.iter().map(|id| id.extent));
+    }
 }
 
 /// A disk that lacks its copy of a committed extent, which the others can supply.
