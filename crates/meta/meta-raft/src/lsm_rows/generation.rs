@@ -5,11 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
 use lsm_tree::{AbstractTree, AnyTree, Memtable, SequenceNumberCounter};
 use namespace::{Batch, Rows, RowsError, Write};
 use parking_lot::{Mutex, MutexGuard};
 
+use super::merges::Load;
 use super::settings::{self, Interrupt};
 use super::view::{LsmView, Views};
 use super::{Room, RowsOpenError, check, merges, room, tombstones};
@@ -19,10 +21,14 @@ use crate::rows::{Applied, INSTALLED_KEY, LOG_KEY, SyncError, read_position};
 /// With this many runs in level 0, a sync waits for the merges. Every run slows reads down.
 const RUNS_BEHIND: usize = 20;
 
+/// The load is light if flushes are at least this far apart.
+const LIGHT_LOAD: Duration = Duration::from_secs(5);
+
 /// What a sync leaves for the next one.
 #[derive(Default)]
 struct Syncs {
     has_failed: bool,
+    began: Option<Instant>,
     /// The thread that runs the merges which a sync found due.
     merging: Option<JoinHandle<lsm_tree::Result<()>>>,
 }
@@ -217,7 +223,8 @@ impl Generation {
         syncs: &mut Syncs,
         make_room: impl Fn() -> Room,
     ) -> lsm_tree::Result<Option<Applied>> {
-        let mut room = make_room();
+        let is_light = syncs.began.replace(Instant::now()).is_none_or(|last| last.elapsed() >= LIGHT_LOAD);
+        let (load, mut room) = (if is_light { Load::Light } else { Load::Busy }, make_room());
         if syncs.merging.as_ref().is_some_and(|thread| !thread.is_finished()) {
             if room.background_budget(&self.tree) > 0 && self.tree.l0_run_count() < RUNS_BEHIND {
                 return Ok(Some(self.flush()?.0));
@@ -229,7 +236,7 @@ impl Generation {
         let Room::Measured { free, keep, shrink } = room else {
             let (applied, _) = self.flush()?;
             if room == Room::Plenty {
-                self.merge_all(u64::MAX)?;
+                self.merge_all(load, u64::MAX)?;
             }
             return Ok(Some(applied));
         };
@@ -246,11 +253,11 @@ impl Generation {
             room::rewrite(&self.tree, budget, flushed, self.watermark())?;
             self.release_tables()?;
         }
-        match merges::next(&self.tree, u64::MAX) {
+        match merges::next(&self.tree, load, u64::MAX) {
             Some(due) if due.bytes <= background_budget => {
                 let (rows, thread) =
                     (Arc::clone(self), std::thread::Builder::new().name("meta-merge".into()));
-                syncs.merging = Some(thread.spawn(move || rows.merge_all(background_budget))?);
+                syncs.merging = Some(thread.spawn(move || rows.merge_all(load, background_budget))?);
             }
             Some(_) => self.merge_within(budget)?,
             None if shrink => self.release_tables()?,
@@ -261,8 +268,8 @@ impl Generation {
 
     /// Runs the merges that are due, while they write at most `budget` bytes together. A view may keep their input on
     /// the disk.
-    fn merge_all(&self, mut budget: u64) -> lsm_tree::Result<()> {
-        while let Some(merge) = merges::next(&self.tree, budget) {
+    fn merge_all(&self, load: Load, mut budget: u64) -> lsm_tree::Result<()> {
+        while let Some(merge) = merges::next(&self.tree, load, budget) {
             budget -= merge.bytes;
             // Otherwise the tree would delete the old tables under the lock that every read takes.
             let _old_tables = self.tree.current_version();
@@ -279,7 +286,7 @@ impl Generation {
     /// Runs one merge that fits in `budget` bytes, if any does. It must not run beside a flush.
     fn merge_within(&self, budget: u64) -> lsm_tree::Result<()> {
         if let Some(merge) =
-            merges::next(&self.tree, budget).or_else(|| merges::within_top(&self.tree, budget))
+            merges::next(&self.tree, Load::Busy, budget).or_else(|| merges::last_resort(&self.tree, budget))
         {
             merge.run(&self.tree, self.watermark())?;
         }

@@ -9,7 +9,7 @@
 //!
 //! | level | is merged down when it has |
 //! |---|---|
-//! | 0 | four tables |
+//! | 0 | four tables, or 1 MiB under a light load |
 //! | 1 | 1 MiB |
 //! | 2 | 24 MiB |
 //! | the first one in use from 3 on | 256 MiB, and each further one ten times as much |
@@ -44,6 +44,15 @@ const GROWTH: u8 = 10;
 /// Room for a new manifest, and for the fixed parts of a table.
 pub(super) const MANIFEST_BYTES: u64 = 256 << 10;
 
+/// How often the store is flushed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Load {
+    /// More flushes will soon share the cost of a merge.
+    Busy,
+    /// What a burst has left in level 0 would wait long for them.
+    Light,
+}
+
 /// A compaction that is due.
 pub(super) struct Merge {
     strategy: Arc<dyn CompactionStrategy>,
@@ -64,12 +73,15 @@ impl Merge {
 
 /// The first compaction that is due and needs at most `budget` bytes. Lower levels come first, so that each merge finds
 /// its destination within its limit.
-pub(super) fn next(tree: &AnyTree, budget: u64) -> Option<Merge> {
+pub(super) fn next(tree: &AnyTree, load: Load, budget: u64) -> Option<Merge> {
     let version = tree.current_version();
     let mut levels = Levels([0; LAST + 1]);
     levels.0.iter_mut().zip(version.iter_levels()).for_each(|(bytes, level)| *bytes = level.size());
     let is_due = |level: &usize| match level {
-        0 => version.l0().table_count() >= TOP_TABLES.into(),
+        0 => {
+            version.l0().table_count() >= TOP_TABLES.into()
+                || load == Load::Light && levels.0[0] > BUFFER_BYTES[0]
+        }
         _ => levels.0[*level] > levels.buffer_limit(*level),
     };
     let is_one_run = |level| version.level(level).is_some_and(|level| level.is_disjoint());
@@ -77,17 +89,26 @@ pub(super) fn next(tree: &AnyTree, budget: u64) -> Option<Merge> {
     leveled(tree, &levels).into_iter().chain(whole).find(|merge| merge.bytes <= budget)
 }
 
-/// Merges the runs of level 0 into one, as a last resort when nothing else fits. No flush may run beside it: the result
-/// would hide the newer rows.
-pub(super) fn within_top(tree: &AnyTree, budget: u64) -> Option<Merge> {
+/// Keeps level 0 short when no merge that is due fits. A level that grew beyond the budget could never be merged again,
+/// so rows move to empty levels while there are any. No flush may run beside it: a merge within level 0 would hide the
+/// newer rows.
+pub(super) fn last_resort(tree: &AnyTree, budget: u64) -> Option<Merge> {
     let version = tree.current_version();
-    let bytes = version.l0().size();
-    // A level 0 that grew beyond the budget could never be merged again, so a large one moves to the lowest empty level
-    // that lies above all other tables.
-    let empty = version.iter_levels().skip(1).take_while(|level| level.is_empty()).count() as u8;
-    let to = if bytes > budget.min(2 * TABLE_BYTES) / 4 { empty } else { 0 };
-    let merge = Merge::new(PullDown(0, to), bytes);
-    (version.l0().run_count() >= TOP_TABLES.into() && merge.bytes <= budget).then_some(merge)
+    let lowest_empty_below = |level: usize| {
+        level + version.iter_levels().skip(level + 1).take_while(|next| next.is_empty()).count()
+    };
+    let (buffer, bytes) = (DEEP - 1, version.l0().size());
+    let can_move =
+        version.level(buffer).is_some_and(|level| level.is_disjoint()) && lowest_empty_below(buffer) > buffer;
+    let merge = if can_move {
+        Merge::new(MoveDown(buffer as u8, lowest_empty_below(buffer) as u8), 0)
+    } else if version.l0().run_count() >= TOP_TABLES.into() {
+        let is_large = bytes > budget.min(2 * TABLE_BYTES) / 4;
+        Merge::new(PullDown(0, if is_large { lowest_empty_below(0) as u8 } else { 0 }), bytes)
+    } else {
+        return None;
+    };
+    Some(merge).filter(|merge| merge.bytes <= budget)
 }
 
 /// What the leveled compaction would do among the deep levels. It may also move a flush that overlaps nothing, which

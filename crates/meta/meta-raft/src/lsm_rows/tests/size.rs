@@ -11,6 +11,7 @@ use random::Random;
 use test_support::settings::histories;
 
 use super::{LOG, new_rows};
+use crate::lsm_rows::merges::{self, Load};
 use crate::lsm_rows::{LsmRows, Room};
 use crate::record::Position;
 use crate::rows::{Applied, RowStore};
@@ -61,6 +62,17 @@ fn small_syncs_write_no_more_beside_ten_times_the_rows() {
         io_of("wchar:", || trickle(1 << 21))
     });
     assert!(large <= 2 * small && large < 1 << 20, "{small} and {large} bytes");
+}
+
+#[test]
+fn what_a_burst_leaves_is_merged_when_the_load_is_light() {
+    let (_folder, path) = new_rows();
+    let rows = LsmRows::open(&path, LOG).unwrap();
+    let is_due = |load| merges::next(&rows.now().tree, load, u64::MAX).is_some();
+    write(&rows, 0..10, &Write::Put(vec![7; 3_000]));
+    assert!(!is_due(Load::Light));
+    write(&rows, 0..1_000, &Write::Put(vec![7; 3_000]));
+    assert_eq!((is_due(Load::Busy), is_due(Load::Light)), (false, true));
 }
 
 #[test]
