@@ -21,7 +21,14 @@ struct World {
 
 fn agent(node: &str, is_updated: bool) -> Daemon {
     let outdated = (!is_updated).then(|| Outdated { name: node.into(), uid: None });
-    Daemon { node: node.into(), outdated, is_ready: true, is_settled: true, is_excused: false }
+    Daemon {
+        node: node.into(),
+        outdated,
+        is_ready: true,
+        is_settled: true,
+        is_waiting: false,
+        is_excused: false,
+    }
 }
 
 impl World {

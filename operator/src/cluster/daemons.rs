@@ -45,6 +45,8 @@ pub struct Daemon {
     pub is_ready: bool,
     /// Whether that has been ready for `minReadySeconds`.
     pub is_settled: bool,
+    /// Whether a container of its pod waits to start, as after a crash.
+    pub is_waiting: bool,
     /// Whether the node is in [`EXCUSED`].
     pub is_excused: bool,
 }
@@ -78,6 +80,11 @@ impl Survey {
             .iter()
             .filter(|daemon| is_settled || !daemon.is_ready)
             .find_map(|daemon| daemon.outdated.as_ref())
+    }
+
+    /// An outdated pod that does not run, and so holds no mount.
+    pub fn next_broken(&self) -> Option<&Outdated> {
+        self.daemons.iter().filter(|daemon| daemon.is_waiting).find_map(|daemon| daemon.outdated.as_ref())
     }
 
     /// The value of [`EXCUSED`] with one more node.
@@ -124,6 +131,7 @@ pub fn survey(set: &DaemonSet, pods: &[Pod], nodes: &[Node], settings: &Settings
                 .map(|pod| Outdated { name: pod.name_any(), uid: pod.uid() }),
             is_ready: ready_for.is_some(),
             is_settled: ready_for.is_some_and(|seconds| seconds >= min_ready),
+            is_waiting: pod.is_some_and(is_waiting),
             is_excused: excused.contains(name.as_str()),
             node: name,
         });
@@ -142,6 +150,11 @@ pub fn node_of(pod: &Pod) -> Option<&String> {
         let mut fields = terms.iter().flat_map(|term| term.match_fields.iter().flatten());
         fields.find(|field| field.key == "metadata.name")?.values.as_ref()?.first()
     })
+}
+
+fn is_waiting(pod: &Pod) -> bool {
+    let mut containers = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+    containers.any(|container| container.state.as_ref().is_some_and(|state| state.waiting.is_some()))
 }
 
 /// How long a pod has been ready, or `None` if it is not.

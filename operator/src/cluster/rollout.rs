@@ -43,10 +43,11 @@ pub async fn roll_out(
     }
     let mut is_turn = true;
     for (part, before) in found {
-        if part == Component::Client {
-            is_turn &= driver.as_ref().is_none_or(Rollout::is_done);
-        }
-        if before.exists && !is_turn {
+        let awaits_driver = part == Component::Client && !driver.as_ref().is_none_or(Rollout::is_done);
+        // A CSI pod that alone holds mounts waits for a client. So clients that do not run cannot wait for the driver.
+        let only_repairs = is_turn && awaits_driver && before.exists && before.ready < before.wanted;
+        is_turn &= !awaits_driver;
+        if before.exists && !is_turn && !only_repairs {
             rollouts.push(Rollout { is_due: true, ..before });
             continue;
         }
@@ -67,7 +68,7 @@ pub async fn roll_out(
                 rollouts.push(Rollout { is_due: true, ..before });
                 continue;
             }
-            let needs_care = part == Component::Client && !before.away.is_empty();
+            let needs_care = part == Component::Client && (only_repairs || !before.away.is_empty());
             if needs_care && (before.is_on_delete || changes_template(plan, &set, operator).await?) {
                 set.spec.get_or_insert_default().update_strategy.get_or_insert_default().type_ =
                     Some(ON_DELETE.into());
@@ -78,7 +79,7 @@ pub async fn roll_out(
         if let Some(survey) = &after.survey {
             if part == Component::Agent {
                 after.waiting = update_agents(&after.name, survey, report, operator).await?;
-            } else if let Some(pod) = survey.next() {
+            } else if let Some(pod) = if only_repairs { survey.next_broken() } else { survey.next() } {
                 replace(pod, operator).await?;
             }
         }

@@ -4,18 +4,21 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::roll_out;
+use crate::Operator;
 use crate::cluster::build::{Component, Plan};
 use crate::cluster::daemons::EXCUSED;
 use crate::cluster::daemons::tests::{daemon_set, node, pod};
 use crate::cluster::observe::{self, Availability, Rollout};
 use crate::cluster::report::Report;
 use crate::mock_api::MockApi;
+use crate::settings::Settings;
 
 /// A DaemonSet on the nodes a, b and c.
 struct Case {
     part: Component,
     pods: [Pod; 3],
     is_c_ready: bool,
+    is_driver_updating: bool,
     /// The section of the leader's report.
     data: Value,
     excused: &'static str,
@@ -33,15 +36,26 @@ impl Case {
     /// Ready agents of these generations of the template, of which 2 is the current one.
     fn agents([a, b, c]: [u8; 3]) -> Case {
         let pods = [pod("a", a, Some(0)), pod("b", b, Some(0)), pod("c", c, Some(0))];
-        Case { part: Component::Agent, pods, is_c_ready: true, data: json!({}), excused: "" }
+        Case {
+            part: Component::Agent,
+            pods,
+            is_c_ready: true,
+            is_driver_updating: false,
+            data: json!({}),
+            excused: "",
+        }
     }
 
     async fn reconcile(self) -> Outcome {
         let (api, operator) = MockApi::start().await;
+        let csi_daemonset = self.is_driver_updating.then(|| "csi".to_owned());
+        let settings = Settings { namespace: "storage".into(), csi_daemonset, ..Settings::default() };
+        let operator = Operator::new(operator.client.clone(), settings);
+        api.reply("GET daemonsets/csi", daemon_set("csi"));
         let name = format!("hf-{}", self.part.as_str());
         let mut set = daemon_set(&name);
         set["metadata"]["annotations"][EXCUSED] = json!(self.excused);
-        if self.part == Component::Agent {
+        if self.part == Component::Agent || self.is_driver_updating {
             set["spec"]["updateStrategy"] = json!({"type": "OnDelete"});
         }
         api.reply(&format!("GET daemonsets/{name}"), set);
@@ -132,4 +146,18 @@ async fn an_agent_that_was_down_before_is_recorded_and_does_not_hold_back_the_cl
 async fn kubernetes_updates_the_clients_of_a_healthy_cluster() {
     let outcome = Case { part: Component::Client, ..Case::agents([1, 1, 1]) }.reconcile().await;
     assert_eq!((outcome.strategy, outcome.deleted.len()), (json!("RollingUpdate"), 0));
+}
+
+#[tokio::test]
+async fn only_a_client_that_does_not_run_is_updated_before_the_driver_is_done() {
+    for (state, deleted) in [("waiting", vec!["on-b".to_owned()]), ("running", Vec::new())] {
+        let mut case = Case { part: Component::Client, is_driver_updating: true, ..Case::agents([1, 1, 1]) };
+        let container = json!({
+            "name": "client", "image": "", "imageID": "", "ready": false, "restartCount": 3, "state": {state: {}},
+        });
+        case.pods[1].status =
+            serde_json::from_value(json!({"containerStatuses": [container]})).expect("a status");
+        let outcome = case.reconcile().await;
+        assert_eq!((outcome.strategy, outcome.deleted), (json!("OnDelete"), deleted));
+    }
 }
