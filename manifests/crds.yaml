@@ -469,7 +469,7 @@ spec:
                     nullable: true
                     type: integer
                   resources:
-                    description: 'Resource requests and limits of each replica. Default: requests of 100m CPU and 256Mi of memory.'
+                    description: 'Resource requests and limits of each replica. Default: requests of 100m CPU and 256Mi of memory. Without a memory request or limit here, the operator raises the request as the cache fills.'
                     properties:
                       limits:
                         additionalProperties:
@@ -883,7 +883,7 @@ spec:
                     nullable: true
                     type: string
                   resources:
-                    description: 'Resource requests and limits of each agent. Default: requests of 100m CPU and 128Mi of memory.'
+                    description: 'Resource requests and limits of each agent. Default: requests of 100m CPU and 128Mi of memory. Without a memory request or limit here, the operator raises the request with the data on the node.'
                     properties:
                       limits:
                         additionalProperties:

@@ -1,4 +1,4 @@
-# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 7ebd8eca
+# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 001dd9fa
 ---
 apiVersion: v1
 kind: Namespace
@@ -461,10 +461,14 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [list, create]
-  # The operator updates metadata pods by deleting them one at a time.
+  # The operator updates metadata pods and agents by deleting them one at a time.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, delete]
+  # It raises their memory requests as the data grows, without a restart.
+  - apiGroups: [""]
+    resources: [pods/resize]
+    verbs: [patch]
   # The guard pods, which make drains wait.
   - apiGroups: [""]
     resources: [pods]

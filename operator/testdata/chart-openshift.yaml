@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 78c69226
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum b13ae4e4
 ---
 apiVersion: v1
 kind: Namespace
@@ -479,10 +479,14 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [list, create]
-  # The operator updates metadata pods by deleting them one at a time.
+  # The operator updates metadata pods and agents by deleting them one at a time.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, delete]
+  # It raises their memory requests as the data grows, without a restart.
+  - apiGroups: [""]
+    resources: [pods/resize]
+    verbs: [patch]
   # The guard pods, which make drains wait.
   - apiGroups: [""]
     resources: [pods]
