@@ -181,7 +181,7 @@ fn killed_callers(scratch: &Path) -> anyhow::Result<()> {
     let up = Up::in_folder(scratch, "1GiB");
     let served = up.start()?;
     let engine = served.engine()?;
-    engine.signal(Signal::STOP);
+    engine.freeze(WITHIN)?;
     // Also one whose process ids mean nothing here.
     for words in [&["stat"][..], &["unshare", "--pid", "--fork", "--kill-child", "stat"]] {
         let mut command = Command::new(words[0]);

@@ -11,6 +11,8 @@ use anyhow::{Context, ensure};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
+use crate::harness::wait::until;
+
 /// A process that cannot be taken for another one.
 pub struct Process {
     /// Its id.
@@ -22,6 +24,17 @@ impl Process {
     /// Sends a signal; one that is gone needs none.
     pub fn signal(&self, signal: Signal) {
         let _ = pidfd_send_signal(&self.life, signal);
+    }
+
+    /// Sends SIGSTOP, and waits until every thread has stopped. Until then, one may still take a request.
+    pub fn freeze(&self, at_most: Duration) -> anyhow::Result<()> {
+        self.signal(Signal::STOP);
+        until(at_most, "all threads stopped", || {
+            let threads = fs::read_dir(format!("/proc/{}/task", self.pid)).context("list its threads")?;
+            let mut states =
+                threads.flatten().filter_map(|one| fs::read_to_string(one.path().join("status")).ok());
+            Ok(states.all(|status| status.contains("State:\tT")))
+        })
     }
 
     /// `kill -9`, and waits until its last thread is gone.
