@@ -19,8 +19,8 @@ use crate::api::reason;
 use crate::cluster::build::{self, Component};
 use crate::cluster::report::Report;
 
-/// The memory that a fragment takes in the index of its disk.
-const BYTES_PER_FRAGMENT: u64 = 110;
+/// The memory that a fragment takes in the index of its disk, after many deletions.
+const BYTES_PER_FRAGMENT: u64 = 64;
 
 /// Raised requests are multiples of this.
 const STEP: u64 = 256 << 20;
@@ -141,9 +141,9 @@ mod tests {
     async fn an_agent_requests_what_the_fragments_of_its_own_node_need() {
         for (request, fragments, expected) in [
             ("128Mi", 100_000, None),
-            ("128Mi", 5_000_000, Some("1280Mi")),
-            ("1280Mi", 5_700_000, None),
-            ("1280Mi", 6_000_000, Some("1536Mi")),
+            ("128Mi", 8_600_000, Some("1280Mi")),
+            ("1280Mi", 9_800_000, None),
+            ("1280Mi", 10_300_000, Some("1536Mi")),
             ("1280Mi", 0, None),
             // Half of the node.
             ("128Mi", 50_000_000, Some("4096Mi")),
@@ -157,7 +157,7 @@ mod tests {
     #[tokio::test]
     async fn a_replica_requests_what_the_leader_uses() {
         assert_eq!(resized(json!({}), "metadata", requesting("256Mi"), 0).await.as_deref(), Some("1024Mi"));
-        assert_eq!(resized(json!({}), "client", requesting("256Mi"), 5_000_000).await, None);
+        assert_eq!(resized(json!({}), "client", requesting("256Mi"), 8_600_000).await, None);
     }
 
     #[tokio::test]
@@ -170,7 +170,7 @@ mod tests {
             (json!({"memory": "1Gi"}), requesting("1Gi"), Some("2304Mi")),
             (json!({}), limited, Some("768Mi")),
         ] {
-            let raised = resized(json!({"storage": storage}), "agent", resources, 5_000_000).await;
+            let raised = resized(json!({"storage": storage}), "agent", resources, 8_600_000).await;
             assert_eq!(raised.as_deref(), expected, "{storage}");
         }
     }
