@@ -13,7 +13,8 @@
 //!   after the last insert (`generation.rs`, `view.rs`).
 //! - A view never returns rows of a later batch. Views pin memtables and old tables, so they expire after a few
 //!   syncs. An expired view returns errors, and its caller retries with a new view.
-//! - After a failed sync, every later sync fails too, because the state on disk is unknown.
+//! - After a failed sync, every later sync fails too, because the state on disk is unknown. Lack of space only
+//!   defers a sync (`generation/sync.rs`).
 //!
 //! # Snapshots
 //!
@@ -220,7 +221,12 @@ impl RowStore for LsmRows {
     }
 
     fn sync(&self) -> Result<Applied, SyncError> {
-        self.now().sync(|| self.make_room())
+        let rows = self.now();
+        match self.room.get() {
+            Some(_) => rows.sync(|| self.make_room()),
+            // Nobody watches the space, or would repeat a deferred sync.
+            None => rows.sync_now(Room::Plenty).map(|()| rows.synced()),
+        }
     }
 
     fn freeze(&self) -> Result<(Applied, FrozenRows), RowsError> {

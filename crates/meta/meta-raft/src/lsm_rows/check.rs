@@ -51,11 +51,11 @@ impl RowsOpenError {
     }
 }
 
-/// Compares the manifest with its checksum: `current` is `u64 number | u128 xxh3-128 of file v<number> | u8 0`.
+/// Compares the manifest with its checksum, and returns its number. `current` is `u64 number | u128 xxh3-128 of file v<number> | u8 0`.
 ///
 /// lsm-tree would treat a directory without `current` as a new, empty tree. A store's directory is put to use only
 /// when it is complete, so a missing file means damage.
-pub(super) fn manifest(path: &Path) -> Result<(), RowsOpenError> {
+pub(super) fn manifest(path: &Path) -> Result<u64, RowsOpenError> {
     let read = |name: &str| {
         let file = path.join(name);
         std::fs::read(&file).map_err(|source| RowsOpenError::Io { path: file, source })
@@ -74,5 +74,5 @@ pub(super) fn manifest(path: &Path) -> Result<(), RowsOpenError> {
     if xxhash_rust::xxh3::xxh3_128(&read(&name)?) != sum {
         return Err(damaged(&name, "checksum mismatch"));
     }
-    Ok(())
+    Ok(number)
 }

@@ -1,5 +1,4 @@
-//! Compaction that fits the free space. A merge needs room for its output before it frees its input, and a sync that runs
-//! out of space stops the replica.
+//! Compaction that fits the free space. A merge needs room for its output before it frees its input.
 
 use lsm_tree::{AbstractTree, AnyTree, Guard, Result, SeqNo};
 
@@ -33,21 +32,28 @@ pub enum Room {
 }
 
 impl Room {
+    /// This measurement, with the request to shrink that came with an earlier one.
+    pub(super) fn with_request_of(mut self, earlier: Room) -> Room {
+        if let (Room::Measured { shrink, .. }, Room::Measured { shrink: true, .. }) = (&mut self, earlier) {
+            *shrink = true;
+        }
+        self
+    }
+
     /// The bytes that merges may write while syncs continue. With less room they run within a sync, which measures the
     /// space before each.
-    pub(super) fn background_budget(self, tree: &AnyTree) -> u64 {
+    pub(super) fn background_budget(self, unsynced: u64) -> u64 {
         match self {
             Room::Measured { free, keep, shrink: false } => {
-                free.saturating_sub(keep).saturating_sub(flush_bytes(tree) + FLUSHES_BYTES) / 2
+                free.saturating_sub(keep).saturating_sub(flush_bytes(unsynced) + FLUSHES_BYTES) / 2
             }
             Room::Measured { .. } | Room::Plenty | Room::Short => 0,
         }
     }
 }
 
-/// Estimates the disk space that flushing the memtable needs.
-pub(super) fn flush_bytes(tree: &AnyTree) -> u64 {
-    let rows = tree.active_memtable().size();
+/// Estimates the disk space that flushing `rows` bytes of memtables needs.
+pub(super) fn flush_bytes(rows: u64) -> u64 {
     rows + rows / 8 + MANIFEST_BYTES
 }
 

@@ -48,7 +48,7 @@ impl StagedRows {
         committed.map_err(|error| damaged(&self.path, error))?;
         // Skip compaction, because Raft is blocked until the snapshot is installed. Earlier syncs have compacted the
         // rows.
-        rows.sync(|| Room::Short)?;
+        rows.sync_now(Room::Short)?;
         drop(rows);
         Generation::open(&self.path, number, self.log).map_err(|error| unopened(&self.path, &error))
     }
@@ -68,14 +68,14 @@ impl Stage for StagedRows {
         let batch: Batch = rows.into_iter().map(|(key, value)| (key, Write::Put(value))).collect();
         staged.commit(batch, Applied::default()).map_err(|error| damaged(&self.path, error))?;
         if staged.unsynced_bytes() >= UNSYNCED {
-            staged.sync(|| Room::Plenty)?;
+            staged.sync_now(Room::Plenty)?;
         }
         Ok(())
     }
 
     fn sync(&mut self) -> Result<(), SyncError> {
         let Some(staged) = &self.rows else { return Err(SyncError::Poisoned) };
-        staged.sync(|| Room::Plenty).map(drop)
+        staged.sync_now(Room::Plenty)
     }
 }
 

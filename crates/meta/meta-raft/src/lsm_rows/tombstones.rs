@@ -7,16 +7,19 @@
 //! version elsewhere. It is therefore used only if one memtable or table has all versions of the row: these stay
 //! together in every later merge.
 
+use std::sync::Arc;
+
 use lsm_tree::table::filter::standard_bloom::Builder;
 use lsm_tree::{AbstractTree, AnyTree, Memtable, SeqNo};
 
 use super::merges::DEEP;
 
-/// Whether a weak tombstone is safe and useful for `key`. `flushing` is the sealed memtable, if there is one. The
-/// caller keeps the active one from being sealed.
-pub(super) fn may_be_weak(tree: &AnyTree, flushing: Option<&Memtable>, key: &[u8]) -> bool {
+/// Whether a weak tombstone is safe and useful for `key`. The caller keeps the active memtable from joining the
+/// `sealed` ones.
+pub(super) fn may_be_weak(tree: &AnyTree, sealed: &[Arc<Memtable>], key: &[u8]) -> bool {
     let has_key = |memtable: &Memtable| usize::from(memtable.get(key, SeqNo::MAX).is_some());
-    let mut places = has_key(&tree.active_memtable()) + flushing.map_or(0, has_key);
+    let mut places =
+        has_key(&tree.active_memtable()) + sealed.iter().map(|rows| has_key(rows)).sum::<usize>();
     let (version, hash) = (tree.current_version(), Builder::get_hash(key));
     for (level, runs) in version.iter_levels().enumerate() {
         // An old row is not worth the reads: its tombstone has to sink to it anyway.

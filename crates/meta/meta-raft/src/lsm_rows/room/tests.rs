@@ -88,6 +88,53 @@ fn a_sync_that_does_not_fit_is_deferred() {
     assert_eq!(store.reopen(), 32);
 }
 
+/// As if another program had filled the filesystem after the measurement: the tables are written, but no manifest is.
+fn fail_manifest(store: &Store, ahead: u64) -> PathBuf {
+    let next =
+        store.path.join(format!("v{}", crate::lsm_rows::check::manifest(&store.path).unwrap() + ahead));
+    std::os::unix::fs::symlink("/dev/full", &next).unwrap();
+    next
+}
+
+#[test]
+fn a_flush_that_runs_out_of_space_is_deferred_and_leaves_no_table() {
+    let mut store = Store::new();
+    let full = fail_manifest(&store, 1);
+    for numbers in [0..32, 32..64] {
+        store.commit(numbers, &large());
+        assert_eq!((store.sync(free(64 * MIB, false)), store.rows.is_deferred()), (0, true));
+        assert!(store.disk_bytes() < MIB, "{}", store.disk_bytes());
+    }
+    assert!(store.rows.unsynced_bytes() > 4 * MIB);
+    store.commit(0..1, &Write::Delete);
+    std::fs::remove_file(full).unwrap();
+    assert_eq!((store.sync(free(64 * MIB, false)), store.rows.is_deferred()), (3, false));
+    assert_eq!(store.reopen(), 63);
+}
+
+#[test]
+fn a_merge_that_runs_out_of_space_leaves_no_table_and_is_repeated() {
+    // Within the sync, and beside it.
+    for room in [free(64 * MIB, false), free(4096 * MIB, false)] {
+        let mut store = Store::new();
+        for first in [0, 32, 64] {
+            store.commit(first..first + 32, &large());
+            store.sync(Room::Short);
+        }
+        store.commit(96..128, &large());
+        let full = fail_manifest(&store, 2);
+        assert_eq!(store.sync(room), 4);
+        while !store.rows.is_deferred() {
+            store.sync(room);
+        }
+        assert!(store.disk_bytes() < 9 * MIB, "{}", store.disk_bytes());
+        std::fs::remove_file(full).unwrap();
+        store.commit(0..1, &Write::Delete);
+        assert_eq!((store.sync(Room::Plenty), store.rows.is_deferred()), (5, false));
+        assert_eq!(store.reopen(), 127);
+    }
+}
+
 #[test]
 fn deleted_rows_give_their_space_back_if_the_rest_fits() {
     let mut store = Store::new();
