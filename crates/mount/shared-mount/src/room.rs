@@ -56,18 +56,28 @@ impl SharedMount {
         Box::pin(self.wait_for_reclaim(tries)).await
     }
 
-    /// As [`SharedMount::run`], for an operation that may need space or quota.
+    /// As [`SharedMount::run`], for an operation that may need space or quota, and gives the kernel no
+    /// reference. It may wait for a stalled file, so it must not hold up the release of orphans.
     pub(crate) async fn run_with_room(&self, op: Op, ctx: Ctx) -> Result<Outcome, Errno> {
-        self.enter_with_room(op, ctx).await.map(|(outcome, _)| outcome)
+        self.retry_for_room(op, ctx, || ()).await.map(|(outcome, ())| outcome)
     }
 
     /// Like [`SharedMount::run_with_room`], for an operation whose reply gives the kernel a reference. Returns the
     /// in-flight guard of the successful attempt. No guard is held while waiting, because reclaim waits for all such
     /// guards.
     pub(crate) async fn enter_with_room(&self, op: Op, ctx: Ctx) -> Result<(Outcome, Flight<'_>), Errno> {
+        self.retry_for_room(op, ctx, || self.entering.begin()).await
+    }
+
+    async fn retry_for_room<G>(
+        &self,
+        op: Op,
+        ctx: Ctx,
+        guard: impl Fn() -> G,
+    ) -> Result<(Outcome, G), Errno> {
         let mut tries = 0;
         loop {
-            let entry = self.entering.begin();
+            let entry = guard();
             let error = match self.run(op.clone(), ctx).await {
                 Ok(outcome) => return Ok((outcome, entry)),
                 Err(error) => error,
