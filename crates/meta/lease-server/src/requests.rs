@@ -47,7 +47,7 @@ impl Server {
                 Ok(if volume.is_open(session).await? { LeaseResponse::Done } else { LeaseResponse::Fenced })
             }
             LeaseAction::ListMarks { first, last } => Ok(LeaseResponse::Marks(volume.with(|table, _| {
-                table.marks_in(first, last, session).take(namespace::LEASES_PER_MESSAGE).collect()
+                table.marks_in(first, last, session, namespace::LEASES_PER_MESSAGE).collect()
             }))),
             LeaseAction::AwaitFlush { flushed, waits } => match volume.is_open(session).await? {
                 true => Ok(volume.flushes.poll(flushed, waits).await),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use budget::Shares;
 use leases::{Event, Request, Table, Ticket, Verdict};
 use meta_client::CallError;
-use namespace::Envelope;
+use namespace::{Answer, Envelope, Query};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
@@ -152,6 +152,11 @@ impl Volume {
     /// Drops a closed session's leases and notifies its mount. Files with intents from that session are blocked first.
     pub(crate) async fn remove(self: &Arc<Self>, session: SessionId) -> Result<(), CallError> {
         self.find_blocked().await?;
+        if self.with(|table, now| table.may_lose_writes(session, now))
+            && let Answer::Time(time) = self.common.service.read(Query::Time).await?
+        {
+            self.with(|table, now| table.note_loss(session, time, now));
+        }
         self.late().note_closed(session);
         self.with(|table, now| table.remove(session, now));
         if let Some(poll) = self.state().polls.remove(&session) {

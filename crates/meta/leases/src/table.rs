@@ -3,7 +3,7 @@
 //! A read lease lets a mount cache an inode, and a write lease lets it buffer changes. A lease on `WHOLE_VOLUME` covers
 //! many inodes at once. A request that conflicts with another session's lease recalls that lease and waits
 //! (`admission`) until the lease is returned, or until its holder has timed out (`deadlines`). A holder that cannot
-//! store its writes keeps only their files' content (`marks`).
+//! store its writes keeps only their files' content (`marks`). If it is closed, they are remembered for a while (`losses`).
 //!
 //! Messages can be delayed or repeated, so two counters order them:
 //!
@@ -20,6 +20,7 @@
 
 mod admission;
 mod deadlines;
+mod losses;
 mod marks;
 mod scopes;
 
@@ -34,6 +35,7 @@ use types::{Ino, SessionId};
 pub use self::admission::{Access, Request, Ticket, Verdict};
 use self::deadlines::{Demand, Recall};
 pub use self::deadlines::{Late, Lateness, Renewal};
+use self::losses::Losses;
 use self::marks::Marked;
 pub use self::scopes::ScopeChange;
 use self::scopes::Scoping;
@@ -116,6 +118,7 @@ pub struct Table {
     blocked: BTreeMap<Ino, Duration>,
     /// The session that has marked each stalled file.
     stalled: BTreeMap<Ino, SessionId>,
+    losses: Losses,
     waiting: VecDeque<(Ticket, Request)>,
     /// Changes that were admitted and may not be applied yet.
     running: BTreeMap<Ticket, Request>,
@@ -309,6 +312,7 @@ impl Table {
     pub fn tick(&mut self, now: Duration) {
         self.contention.prune(now);
         self.expire_late_readers(now);
+        self.forget_old_losses(now);
         self.advance(now);
     }
 

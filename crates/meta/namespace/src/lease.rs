@@ -12,7 +12,7 @@ use crate::keys;
 use crate::pace::{Demand, Pace};
 use crate::query::{Answer, Query};
 use crate::row::session::Session;
-use crate::stalled::Mark;
+use crate::stalled::{FoundMark, Mark};
 use crate::tx::{Fail, Outcome, Tx};
 use crate::wire::{wire_enum, wire_struct};
 
@@ -138,7 +138,8 @@ pub enum LeaseAction {
         /// The files whose writes are durable by now, or that are deleted.
         ended: Vec<Ino>,
     },
-    /// Asks for the marks of other sessions on a range of inodes, and recalls nothing: `Marks`. Release 0.3 refuses this request.
+    /// Asks for the marks of other sessions on a range of inodes, and for those that were lost lately: `Marks`. It recalls
+    /// nothing. Release 0.3 refuses this request.
     ListMarks {
         /// The first inode of the range.
         first: Ino,
@@ -223,7 +224,7 @@ pub enum LeaseResponse {
     /// The volume, and how fast the mount may work.
     Pace(Pace),
     /// The first [`LEASES_PER_MESSAGE`] marks of the range, by ascending inode.
-    Marks(Vec<Mark>),
+    Marks(Vec<FoundMark>),
 }
 
 /// Whether the mounts of a volume have flushed.

@@ -249,7 +249,7 @@ pub use snapshots::{
     HeldTally, OldReference, Retention, SNAPSHOTS_MAX, SnapshotAnswer, SnapshotChange, SnapshotId,
     SnapshotInfo, SnapshotQuery, Trashed,
 };
-pub use stalled::{BufferedWrites, Mark};
+pub use stalled::{BufferedWrites, FoundMark, Mark};
 pub use targets::{TargetName, Targets};
 pub use time::{is_far_ahead, next_time};
 pub use types::FEATURE_LEVEL;

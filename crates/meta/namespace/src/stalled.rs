@@ -15,6 +15,15 @@ pub struct Mark {
     pub writes: Option<BufferedWrites>,
 }
 
+/// A mark of another mount, as the leader lists it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct FoundMark {
+    /// The mark. If its mount was lost before it could set one, the writes are `None`.
+    pub mark: Mark,
+    /// When its session was closed, if it has been.
+    pub lost_at: Option<Nanos>,
+}
+
 /// What the commit of a file's buffered writes will do to its attributes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct BufferedWrites {
@@ -35,6 +44,7 @@ pub struct BufferedWrites {
 }
 
 wire_struct!(Mark { ino, writes });
+wire_struct!(FoundMark { mark, lost_at });
 wire_struct!(BufferedWrites { grant, last, end, bytes, time, keeps_mtime, kill_priv });
 
 impl BufferedWrites {

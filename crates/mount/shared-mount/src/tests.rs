@@ -131,6 +131,8 @@ struct Mount {
     extents: Arc<Extents>,
     arena: OwnedFd,
     unique: AtomicU64,
+    /// The task that polls for recalls.
+    polls: Option<tokio::task::JoinHandle<()>>,
 }
 
 impl World {
@@ -182,9 +184,9 @@ impl World {
             None => self.service.clone(),
         };
         let session = SharedSession::open(service, self.volume, 7, 1).await.expect("a session");
-        let mount = self.over(session, consistency, None).await;
+        let mut mount = self.over(session, consistency, None).await;
         if self.leases.is_some() {
-            tokio::spawn(Arc::clone(&mount.shared).run_leases());
+            mount.polls = Some(tokio::spawn(Arc::clone(&mount.shared).run_leases()));
             while mount.shared.leases().position().0 as u32 == 0 {
                 tokio::task::yield_now().await;
             }
@@ -255,7 +257,13 @@ impl World {
         let notify = page_cache.unwrap_or_else(|| Arc::new(|_| Box::pin(std::future::ready(Vec::new()))));
 
         let parts = Parts { vfs, clock, before, prune_kernel, notify, expires_names: true, open_files };
-        Mount { shared: Arc::new(SharedMount::new(parts)), extents, arena: kept, unique: AtomicU64::new(2) }
+        Mount {
+            shared: Arc::new(SharedMount::new(parts)),
+            extents,
+            arena: kept,
+            unique: AtomicU64::new(2),
+            polls: None,
+        }
     }
 
     /// Failover: the process that served a mount has died, and another one resumes.
@@ -285,6 +293,10 @@ impl World {
 }
 
 impl Mount {
+    fn fall_silent(&self) {
+        self.polls.as_ref().expect("it takes leases").abort();
+    }
+
     fn ctx(&self, uid: u32) -> Ctx {
         let unique = self.unique.fetch_add(2, Ordering::Relaxed);
         Ctx { cred: Cred { uid, gid: uid }, pid: 0, unique, resent: false }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use namespace::{Command, Downgrade, Flushed, InodeUse, Lease, LeaseAction, LeaseResponse, Mark};
+use namespace::{Command, Downgrade, Flushed, FoundMark, InodeUse, Lease, LeaseAction, LeaseResponse, Mark};
 use tokio::time::{sleep, timeout};
 use types::Ino;
 
@@ -59,7 +59,7 @@ async fn a_mount_can_list_the_marks_of_others() {
         (&other, after, before, 0),
         (&holder, FILE, FILE, 0),
     ] {
-        let marks = vec![Mark { ino: FILE, writes: None }; count];
+        let marks = vec![FoundMark { mark: Mark { ino: FILE, writes: None }, lost_at: None }; count];
         assert_eq!(
             mount.ask(LeaseAction::ListMarks { first, last }).await,
             Some(LeaseResponse::Marks(marks))

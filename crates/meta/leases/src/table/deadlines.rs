@@ -129,6 +129,10 @@ impl Holder {
         }
     }
 
+    pub(super) fn is_silent(&self, now: Duration) -> bool {
+        self.is_being_fenced || self.heard.is_none_or(|heard| now >= heard + SILENT)
+    }
+
     fn oldest_recall(&self) -> Option<&Recall> {
         self.recalls.values().min_by_key(|recall| recall.issued)
     }

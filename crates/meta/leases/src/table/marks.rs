@@ -17,7 +17,7 @@ use super::{Holder, Table};
 /// A mark of a session.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Marked {
-    mark: Mark,
+    pub(super) mark: Mark,
     /// The generation that set it. It ends when a later one joins.
     generation: u64,
     since: Duration,
@@ -71,7 +71,12 @@ impl Table {
     }
 
     /// The marks that sessions other than `except` have on the files from `first` to `last`, in that order.
-    pub fn marks_in(&self, first: Ino, last: Ino, except: SessionId) -> impl Iterator<Item = Mark> {
+    pub(super) fn live_marks_in(
+        &self,
+        first: Ino,
+        last: Ino,
+        except: SessionId,
+    ) -> impl Iterator<Item = Mark> {
         let marked = self.stalled.range(first..).take_while(move |(ino, _)| **ino <= last);
         marked.filter_map(move |(ino, _)| self.mark_on(*ino, Some(except)))
     }
@@ -89,10 +94,11 @@ impl Table {
 
     /// Whether a mark rules out a lease. Its own session may still cache the file.
     pub(super) fn is_withheld_by_mark(&self, session: SessionId, ino: Ino, lease: Lease) -> bool {
-        match ino {
+        let is_marked = match ino {
             WHOLE_VOLUME => !self.stalled.is_empty(),
             ino => self.staller(ino, (lease < Lease::Write).then_some(session)).is_some(),
-        }
+        };
+        is_marked || self.is_withheld_by_loss(ino, lease)
     }
 
     /// Whether a request for a file's content must wait for a mark. Fences the mark's session if it has fallen silent.

@@ -1,6 +1,6 @@
 //! The requests that set and end the marks on a mount's stalled files, and list those of other mounts.
 
-use namespace::{LEASES_PER_MESSAGE, LeaseAction, LeaseResponse, Mark};
+use namespace::{FoundMark, LEASES_PER_MESSAGE, LeaseAction, LeaseResponse, Mark};
 use tokio::sync::MutexGuard;
 use types::Ino;
 
@@ -30,12 +30,13 @@ impl Leases {
         self.state().holdings.marked().iter().copied().collect()
     }
 
-    /// The marks of other mounts on the files from `first` to `last`. A leader of release 0.3 has none.
+    /// The marks of other mounts on the files from `first` to `last`, and those that were lost lately. A leader of
+    /// release 0.3 has none.
     ///
     /// # Errors
     /// If the session is over.
     #[border::boxed]
-    pub async fn marks_of_others(&self, mut first: Ino, last: Ino) -> Result<Vec<Mark>, SessionError> {
+    pub async fn marks_of_others(&self, mut first: Ino, last: Ino) -> Result<Vec<FoundMark>, SessionError> {
         let mut marks = Vec::new();
         loop {
             let page = match self.ask(0, LeaseAction::ListMarks { first, last }).await {
@@ -45,7 +46,7 @@ impl Leases {
             };
             marks.extend_from_slice(&page);
             match page.get(LEASES_PER_MESSAGE - 1) {
-                Some(mark) if mark.ino < last => first = Ino(mark.ino.0 + 1),
+                Some(FoundMark { mark, .. }) if mark.ino < last => first = Ino(mark.ino.0 + 1),
                 _ => return Ok(marks),
             }
         }

@@ -151,8 +151,11 @@ fn lease_messages_have_the_bytes_of_the_format() {
         (LeaseResponse::Fenced, vec![2]),
         (LeaseResponse::Busy, vec![12]),
         (
-            LeaseResponse::Marks(vec![namespace::Mark { ino: Ino(4), writes: None }]),
-            [&[15, 1, 0, 0, 0][..], &word(4), &[0]].concat(),
+            LeaseResponse::Marks(vec![namespace::FoundMark {
+                mark: namespace::Mark { ino: Ino(4), writes: None },
+                lost_at: Some(types::Nanos(5)),
+            }]),
+            [&[15, 1, 0, 0, 0][..], &word(4), &[0, 1], &word(5)].concat(),
         ),
         (LeaseResponse::Reset { leader: 4, had_leases: true }, [&[3][..], &word(4), &[1]].concat()),
         (LeaseResponse::Recalls(vec![downgrade]), [&[4][..], &downgrades].concat()),

@@ -147,25 +147,20 @@ async fn deleting_a_stalled_file_frees_its_writes_and_ends_its_mark() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_killed_truncation_keeps_no_deleted_file_stalled() {
+async fn a_waiting_truncation_keeps_no_deleted_file_stalled() {
     let (world, reader, writer, files) = cut_off(&["cut", "other"]).await;
-    for ((ino, handle), name) in files.iter().copied().zip(["cut", "other"]) {
-        assert_eq!(writer.run(Op::Release { ino, handle }).await, Ok(Outcome::Done));
-        assert_eq!(soon(reader.run(unlink(name))).await, Ok(Outcome::Done));
-    }
-    let (ctx, set) = (writer.ctx(0), SetAttr { size: Some(0), ..SetAttr::default() });
-    let mut truncation = Box::pin(writer.shared.serve(set_attr(files[0].0, set), ctx));
+    let (ino, handle) = files[1];
+    assert_eq!(writer.run(Op::Release { ino, handle }).await, Ok(Outcome::Done));
+    let set = SetAttr { size: Some(0), ..SetAttr::default() };
+    let mut truncation = Box::pin(reader.run(set_attr(files[0].0, set)));
     assert!(timeout(SOON, &mut truncation).await.is_err());
-    assert_eq!(writer.shared.interrupt(ctx.unique, true), Some(Err(Errno::EINTR)));
-    for (ino, _) in &files {
-        writer.forget(*ino).await;
-    }
+    assert_eq!(soon(reader.run(unlink("other"))).await, Ok(Outcome::Done));
+    writer.forget(ino).await;
     for mount in [&writer, &reader, &writer] {
         soon(mount.shared.tidy()).await;
         world.check();
     }
-    sleep(SOON).await;
-    assert!(!writer.shared.leases().has_marks());
+    assert!(!writer.shared.vfs.is_dirty(ino) && writer.shared.vfs.is_dirty(files[0].0));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,11 +1,11 @@
 //! Another mount gives a stalled file a new name.
 
-use namespace::NewKind;
+use namespace::{NewKind, SetAttr};
 use tokio::time::{sleep, timeout};
 use types::{Consistency, Errno, Ino};
 use vfs::{Filesystem, Op, Outcome, RenameFlags};
 
-use super::{LONG, SOON, after_the_stall, cut_off, fsync, rename, size, soon, unlink};
+use super::{LONG, SOON, after_the_stall, cut_off, fsync, rename, set_attr, size, soon, unlink};
 use crate::tests::{Mount, World, pattern};
 
 async fn mkdir(mount: &Mount, parent: Ino, name: &str) -> Ino {
@@ -61,6 +61,52 @@ async fn a_new_name_waits_for_the_content_and_is_refused_if_that_is_lost() {
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_was_queued_until_after_the_loss_is_refused_too() {
+    for (way, is_touched) in (0..4).flat_map(|way| [(way, false), (way, true)]) {
+        let (world, _, writer, files) = cut_off(&["tmp"]).await;
+        let (mover, ino) = (world.mount_as(Consistency::Cached).await, files[0].0);
+        mover.create("old").await;
+        assert_eq!(size(&mover, ino).await, 100_000);
+        world.evict(&writer).await;
+        assert_eq!(size(&mover, ino).await, 0);
+        let publish = || soon(mover.run(publications(ino)[way].clone()));
+        assert_eq!(publish().await, Err(Errno::EIO));
+        assert_eq!(soon(fsync(&mover, files[0])).await, Ok(Outcome::Done));
+        if is_touched {
+            world.clock.advance(SOON);
+            let set = SetAttr { mode: Some(0o600), ..SetAttr::default() };
+            assert!(soon(mover.run(set_attr(ino, set))).await.is_ok());
+        } else {
+            sleep(LONG).await;
+        }
+        assert!(publish().await.is_ok());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_empty_file_of_a_silent_writer_replaces_no_data() {
+    let world = World { level: 2, ..World::new() }.with_leases();
+    let mover = world.mount_as(Consistency::Cached).await;
+    let old = mover.create("old").await;
+    assert_eq!(mover.write(old.0, 0, b"good").await, Ok(4));
+    assert_eq!(fsync(&mover, old).await, Ok(Outcome::Done));
+    let writer = world.mount_as(Consistency::Cached).await;
+    let (tmp, _) = (writer.create("tmp").await, writer.create("empty").await);
+    writer.shared.vfs.client().sync().await.expect("the mover can find them");
+    world.store.set_hung(true);
+    assert_eq!(writer.write(tmp.0, 0, &pattern(100_000, 1)).await, Ok(100_000));
+    writer.fall_silent();
+    // The kernel's lookup waits until the writer is fenced.
+    let found = mover.run(Op::Lookup { parent: Ino::ROOT, name: "tmp".into() }).await;
+    assert!(matches!(found, Ok(Outcome::Entry { attr, .. }) if attr.size == 0), "{found:?}");
+    assert_eq!(soon(mover.run(rename("tmp", "old"))).await, Err(Errno::EIO));
+    assert_eq!(soon(mover.run(rename("empty", "new"))).await, Ok(Outcome::Done));
+    assert_eq!(size(&mover, old.0).await, 4);
+    sleep(LONG).await;
+    assert_eq!(soon(mover.run(rename("tmp", "old"))).await, Ok(Outcome::Done));
 }
 
 #[tokio::test(start_paused = true)]
