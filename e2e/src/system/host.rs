@@ -121,6 +121,8 @@ fn shared_space(machine: &Machine) -> anyhow::Result<()> {
     machine.kill(first)?;
     let (_agent, client) = (start(machine, &agent)?, start(machine, CLIENT)?);
     ensure!(free_per_mille()? >= 152, "the restart has filled the holes");
+    // The killed agent may not have reported the deletion, and the report of the new one takes up to two seconds.
+    says(machine, "[ $(($(stat -fc '%a * %S' /mnt/v))) -gt 8000000 ] && echo has room", "has room")?;
     machine.run("cmp kept /mnt/v/kept; dd if=kept of=/mnt/v/new bs=1M conv=fsync")?;
     machine.stop(client)
 }
