@@ -26,7 +26,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use rustix::process::Signal;
 use types::block::FILE_NAME;
 
 use super::policies::{used, with_volume};
@@ -50,7 +49,7 @@ fn with_block_volume(up: &mut Up, name: &str, flags: &str) -> anyhow::Result<Pat
 
 /// Kills an engine at a moment when each of these devices is waiting for it.
 fn kill_under_io(engine: &Process, devices: &[&LoopDevice]) -> anyhow::Result<()> {
-    engine.signal(Signal::STOP);
+    engine.freeze(DEADLINE)?;
     let waited = devices.iter().try_for_each(|device| {
         wait::until(DEADLINE, "saw a request in flight", || Ok(device.in_flight()? > 0))
     });

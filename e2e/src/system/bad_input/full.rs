@@ -93,7 +93,7 @@ fn stays_readable(
     let engine = served.engine()?;
     fs::write(&loose, "").context("write while there is space")?;
     // A running engine would release its reserve meanwhile, and the filler would take that too.
-    engine.signal(Signal::STOP);
+    engine.freeze(WITHIN)?;
     let filled = filesystem::fill(disk, 0);
     engine.signal(Signal::CONT);
     filled?;

@@ -8,7 +8,6 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
-use rustix::process::Signal;
 
 use super::{DEADLINE, MIB, POLL, kill_under_io, sectors, with_block_volume};
 use crate::harness::child::OwnedChild;
@@ -34,7 +33,7 @@ pub fn kill_engine(dir: &Path, _seed: u64) -> anyhow::Result<()> {
     group.add(writer.id())?;
 
     let (engine, mut input) = (served.engine()?, writer.stdin.take().context("the writer has no input")?);
-    engine.signal(Signal::STOP);
+    engine.freeze(DEADLINE)?;
     let filled = input.write_all(b"\n").context("start the writer").and_then(|()| {
         POLL.until(DEADLINE, "saw dirty pages", || {
             Ok(device.in_flight()? > 0 && group.unwritten_bytes()? > MIB)

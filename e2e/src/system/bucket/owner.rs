@@ -91,7 +91,7 @@ fn copy(dir: &Path, s3: &S3) -> anyhow::Result<()> {
     let ((up, served), other) = (machine(dir, s3)?, other_machine(dir, s3)?);
     // The pause makes the copy consistent, like a snapshot of a virtual machine.
     let engine = served.engine()?;
-    engine.signal(Signal::STOP);
+    engine.freeze(BACKGROUND_MAX)?;
     let copied =
         shell::read(Command::new("cp").args(["-a", "--sparse=always"]).arg(&up.data).arg(&other.data));
     engine.signal(Signal::CONT);

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use rustix::process::Signal;
 use tooling::{shell, tree};
 
 use super::applications::Pause;
@@ -67,7 +66,7 @@ impl Bench {
                 self.next_after(&engine)?.kill(SERVED_WITHIN)?;
             }
             Fault::Stop => {
-                engine.signal(Signal::STOP);
+                engine.freeze(SERVED_WITHIN)?;
                 std::thread::sleep(STOPPED);
                 engine.kill(SERVED_WITHIN)?;
             }

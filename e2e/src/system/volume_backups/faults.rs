@@ -42,7 +42,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 fn copy(machine: &Machine, dir: &Path) -> anyhow::Result<Machine> {
     fs::create_dir(dir)?;
     let engine = machine.served.engine()?;
-    engine.signal(Signal::STOP);
+    engine.freeze(DEADLINE)?;
     let copied =
         shell::read(Command::new("cp").args(["-a", "--sparse=always"]).arg(&machine.up.data).arg(dir));
     engine.signal(Signal::CONT);
