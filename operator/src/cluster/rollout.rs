@@ -27,8 +27,8 @@ use crate::cluster::daemons::{EXCUSED, Outdated, Survey};
 use crate::cluster::observe::{self, Availability, ON_DELETE, Rollout, Waiting};
 use crate::cluster::report::Report;
 
-/// Updates one workload at a time: metadata first, clients last. Clients never update at the same time as the CSI
-/// driver, because a mount survives only while one of the two is running. Missing workloads are created immediately.
+/// Updates one workload at a time: metadata first, clients last. Running clients never update at the same time as the
+/// CSI driver, because a mount survives only while one of the two is running. Missing workloads are created immediately.
 pub async fn roll_out(
     plan: &Plan<'_>,
     found: Vec<(Component, Rollout)>,
