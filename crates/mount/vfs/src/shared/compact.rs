@@ -3,7 +3,7 @@
 //! Once a second a mount checks the windows (1 MiB file ranges) to which it has made small writes, and
 //! rewrites those that have more or emptier extents than they need. The thresholds are higher while a window
 //! is still being written. A mount that writes also walks slowly over the whole volume, to find windows that
-//! it or other mounts have missed.
+//! it or other mounts have missed. It hurries only while it finds some, or after it had too many to note.
 
 mod rewrite;
 
@@ -31,7 +31,7 @@ const NEEDLESS_ROWS: u32 = 32;
 /// As [`NEEDLESS_ROWS`], for a window that is still being written.
 const NEEDLESS_ROWS_BUSY: u32 = 256;
 
-/// How many calls of [`Vfs::compact_shared`] pass between two walks.
+/// How many calls of [`Vfs::compact_shared`] pass between two steps of a walk that does not hurry.
 const WALK_REST: u32 = 60;
 
 /// A window of a file, identified by inode and start offset.
@@ -52,9 +52,14 @@ struct Noted {
     due: VecDeque<(Window, bool)>,
     /// Where the walk over the volume continues, if one is in progress.
     walk: Option<(Ino, u64)>,
-    /// The calls since the last walk, and whether this mount has written since that walk began.
+    /// The calls since the last step.
     rested: u32,
+    /// Whether this mount has written since the walk began, and whether it could not note all windows.
     has_written: bool,
+    has_missed: bool,
+    /// Whether the walk began because of missed windows, and whether its last step found work.
+    seeks_missed: bool,
+    has_found: bool,
 }
 
 impl Pieces {
@@ -67,7 +72,9 @@ impl Pieces {
         let mut noted = self.noted();
         noted.has_written = true;
         // Inline data has no extent.
-        let room = if attr.size > BLOCK { WINDOWS_MAX.saturating_sub(noted.written.len()) } else { 0 };
+        let starts = if attr.size > BLOCK { starts } else { &[] };
+        let room = WINDOWS_MAX.saturating_sub(noted.written.len());
+        noted.has_missed |= starts.len() > room;
         noted.written.extend(starts.iter().take(room).map(|start| window_at(attr.ino, *start)));
     }
 }
@@ -86,13 +93,16 @@ impl Noted {
 
     /// Where the walk continues now. `None` if no walk is due, or too many windows already wait.
     fn walk_from(&mut self) -> Option<(Ino, u64)> {
-        if self.walk.is_none() {
-            self.rested = self.rested.saturating_add(1);
-            if self.rested >= WALK_REST && self.has_written {
-                (self.walk, self.rested, self.has_written) = (Some((Ino(0), 0)), 0, false);
-            }
+        self.rested = self.rested.saturating_add(1);
+        let is_rested = self.rested >= WALK_REST;
+        if self.walk.is_none() && is_rested && self.has_written {
+            (self.walk, self.has_written) = (Some((Ino(0), 0)), false);
+            self.seeks_missed = std::mem::take(&mut self.has_missed);
         }
-        self.walk.filter(|_| self.again.len() < WINDOWS_MAX)
+        let is_due = is_rested || self.has_found || self.seeks_missed || self.has_missed;
+        let from = self.walk.filter(|_| is_due && self.again.len() < WINDOWS_MAX)?;
+        self.rested = 0;
+        Some(from)
     }
 }
 
@@ -141,6 +151,7 @@ impl Vfs {
         let (weighed, next) = self.scattered(from).await?;
         let found = weighed.iter().filter(|one| is_worth_it(one, false));
         let mut noted = self.pieces.noted();
+        noted.has_found = found.clone().next().is_some();
         noted.again.extend(found.map(|one| window_at(one.ino, one.start)));
         noted.walk = next;
         Ok(())
@@ -156,5 +167,21 @@ impl Vfs {
             Answer::Scattered { windows, next } => Ok((windows, next)),
             other => Err(errno::of_wrong_answer(&other)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Ino, Noted, WALK_REST};
+
+    #[test]
+    fn a_walk_hurries_only_with_a_reason() {
+        let steps = |mut noted: Noted| (0..10 * WALK_REST).filter_map(|_| noted.walk_from()).count() as u32;
+        let walking = || Noted { walk: Some((Ino(5), 0)), ..Noted::default() };
+        assert_eq!(steps(Noted::default()), 0);
+        assert_eq!(steps(Noted { has_written: true, ..Noted::default() }), 10);
+        assert_eq!(steps(Noted { has_found: true, ..walking() }), 10 * WALK_REST);
+        assert_eq!(steps(Noted { has_missed: true, ..walking() }), 10 * WALK_REST);
+        assert!(steps(Noted { has_written: true, has_missed: true, ..Noted::default() }) > 9 * WALK_REST);
     }
 }
