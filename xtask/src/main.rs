@@ -7,8 +7,9 @@
 //! | `dev_build` | the one dev build that all tests share |
 //! | `sim`, `e2e` | the simulator and the system tests, which are programs of their own |
 //! | `release`, `dist`, `licenses` | all files of a release; its archive; the licenses of the dependencies |
-//! | `manifests`, `docs` | generated manifests; generated reference pages |
+//! | `manifests`, `docs`, `book` | generated manifests; generated reference pages; the manual as a site |
 
+mod book;
 mod check;
 mod dev_build;
 mod dist;
@@ -73,6 +74,8 @@ enum Command {
     Manifests,
     /// Generate the CRDs and the references for commands, chart values and resources.
     Docs,
+    /// Write the manual as a searchable site to target/book.
+    Book,
 }
 
 fn main() -> ExitCode {
@@ -95,6 +98,7 @@ fn main() -> ExitCode {
         Command::Release(args) => release::run(&args),
         Command::Manifests => manifests::run(),
         Command::Docs => docs::run(),
+        Command::Book => book::run(),
     };
     tooling::pin::remove_all();
     match done {

@@ -9,6 +9,8 @@ use anyhow::{Context, bail};
 use crate::{go_tools, setup, shell};
 
 const COSIGN: &str = "3.0.4";
+const MDBOOK: &str = "0.5.2";
+const MDBOOK_MERMAID: &str = "0.17.0";
 const MINIO: &str = "2025.01.20.14.49.07";
 
 /// The version of [`prometheus`].
@@ -27,6 +29,12 @@ pub fn cosign() -> anyhow::Result<PathBuf> {
 /// Returns the path of a `prometheus` that discovers targets in Kubernetes, which Debian leaves out.
 pub fn prometheus() -> anyhow::Result<PathBuf> {
     program("prometheus", "prometheus", PROMETHEUS)
+}
+
+/// Returns the directory of `mdbook` and `mdbook-mermaid`, or `None` if micromamba cannot install them.
+pub fn mdbook() -> anyhow::Result<Option<PathBuf>> {
+    let packages = [format!("mdbook={MDBOOK}"), format!("mdbook-mermaid={MDBOOK_MERMAID}")];
+    prebuilt(&format!("mdbook-{MDBOOK}-mermaid-{MDBOOK_MERMAID}"), &packages)
 }
 
 fn program(name: &str, package: &str, version: &str) -> anyhow::Result<PathBuf> {
