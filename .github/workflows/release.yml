@@ -60,6 +60,11 @@ jobs:
       - run: apt-get update && apt-get install --yes --no-install-recommends binutils-aarch64-linux-gnu busybox-static skopeo
       - uses: azure/setup-helm@v4
       - uses: sigstore/cosign-installer@v4.0.0
+      # It installs mdBook, which builds the manual.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       # In a step of its own, so that no build script sees the key.
       - run: cargo build --locked --package xtask
       - name: Write, sign and push the release

@@ -25,7 +25,7 @@ use self::binary::Binary;
 use self::publish::{Registry, Signer};
 pub use self::source::Source;
 use crate::test::results::Results;
-use crate::{dist, licenses};
+use crate::{book, dist, licenses};
 
 /// The file with the checksums of all others.
 const CHECKSUMS: &str = "SHA256SUMS";
@@ -89,6 +89,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let signer = args.key.as_deref().map(|key| Signer::new(key, work)).transpose()?;
     let registry = args.push.then(|| Registry::open(&args.registry, &helm, args.replace)).transpose()?;
     let output = empty_output(args.output.as_deref())?;
+    let manual = format!("holdfast-{VERSION}-manual");
+    book::write(&work.join(&manual))?;
+    dist::pack(work, &manual, &output)?;
 
     let programs = image::programs(&args.binary, &[Architecture::Amd64, Architecture::Arm64])?;
     let binaries = binary::prepare(&programs, work)?;
