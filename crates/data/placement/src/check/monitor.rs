@@ -22,7 +22,7 @@ use status::location::DataLocation;
 use status::snapshot::SnapshotReport;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use types::{ObjectId, VolumeId};
+use types::{GroupId, ObjectId, VolumeId};
 
 #[cfg(test)]
 pub(crate) use self::schedule::Backlog;
@@ -63,6 +63,9 @@ struct State {
     disks_changed: u64,
     /// The generation in which a group has last become unreadable or readable, or the bucket has changed.
     readability_changed: u64,
+    /// The same for each group, and for the bucket, which concerns all volumes.
+    group_changed: BTreeMap<GroupId, u64>,
+    bucket_changed: u64,
     /// Each result with the last generation for which it is known to hold.
     volumes: BTreeMap<VolumeId, (u64, Checked)>,
     by_name: HashMap<String, VolumeId>,
@@ -89,19 +92,36 @@ impl State {
         }
     }
 
+    /// The groups in which a volume had data at its check, and perhaps some others.
+    fn groups_of<'a>(&'a self, checked: &'a Checked) -> impl Iterator<Item = &'a GroupId> {
+        let ancestors = checked.ancestors.iter().filter_map(|(id, _)| Some(&self.volumes.get(id)?.1));
+        let owners = ancestors.chain([checked]).filter(|_| checked.used_groups.is_none());
+        checked.used_groups.iter().flatten().chain(owners.flat_map(|owner| &owner.own_groups))
+    }
+
+    fn impact(&self, checked: &Checked) -> Impact {
+        self.outage.impact(self.groups_of(checked), &self.disks, &self.removed_nodes)
+    }
+
+    /// Whether one of a volume's groups has become unreadable or readable after this generation, or the bucket has changed.
+    fn has_readability_changed(&self, generation: u64, checked: &Checked) -> bool {
+        let is_later = |group| self.group_changed.get(group).is_some_and(|changed| *changed > generation);
+        generation < self.readability_changed
+            && (generation < self.bucket_changed
+                || self.groups_of(checked).chain(&checked.own_groups).any(is_later))
+    }
+
+    /// Whether the files that a check has found unavailable still are. Other disks may have come and gone since.
+    fn is_outage_unchanged(&self, generation: u64, checked: &Checked) -> bool {
+        generation == self.generation
+            || checked.has_faults()
+                && !self.has_readability_changed(generation, checked)
+                && self.impact(checked).condition == Condition::Unavailable
+    }
+
     /// A volume's condition with the disks as they are now, and the nodes whose absence is the reason.
     fn condition(&self, checked: &Checked, is_current: bool) -> (Condition, Vec<String>) {
-        let Impact { condition: of_groups, mut away_nodes, is_given_up } = match &checked.used_groups {
-            Some(groups) => self.outage.impact(groups.iter(), &self.disks, &self.removed_nodes),
-            None => {
-                let ancestors = checked.ancestors.iter().filter_map(|(id, _)| Some(&self.volumes.get(id)?.1));
-                self.outage.impact(
-                    ancestors.chain([checked]).flat_map(|owner| &owner.own_groups),
-                    &self.disks,
-                    &self.removed_nodes,
-                )
-            }
-        };
+        let Impact { condition: of_groups, mut away_nodes, is_given_up } = self.impact(checked);
         // The check may be older than all data of a strict volume, but its node is known.
         let away_home = checked.strict_node.as_ref().filter(|node| self.outage.lacks_node(node));
         away_nodes.extend(away_home.filter(|node| !away_nodes.contains(node)).cloned());
@@ -141,9 +161,14 @@ impl State {
         let known = self.situation.as_ref().filter(|known| known.bucket == situation.bucket);
         if !known.is_some_and(|known| Arc::ptr_eq(&known.groups, &situation.groups)) {
             let outage = Outage::of(&situation.groups);
-            if known.is_none() || outage.unreadable() != self.outage.unreadable() {
+            let [before, now] = [&self.outage, &outage].map(|one| BTreeSet::from_iter(one.unreadable()));
+            if known.is_none() {
+                self.bucket_changed = self.generation;
+            }
+            if known.is_none() || before != now {
                 self.readability_changed = self.generation;
             }
+            self.group_changed.extend(before.symmetric_difference(&now).map(|id| (*id, self.generation)));
             (self.outage, self.disks_changed) = (outage, self.generation);
         }
         self.situation = Some(situation);
@@ -153,9 +178,9 @@ impl State {
     }
 }
 
-/// Whether a fault is still reported. An "unavailable" result is obsolete once the disks have changed.
-fn is_shown(fault: FileFault, is_current: bool) -> bool {
-    is_current || fault != FileFault::Unavailable
+/// Whether a fault is still reported. An "unavailable" result is obsolete once its outage has changed.
+fn is_shown(fault: FileFault, is_same_outage: bool) -> bool {
+    is_same_outage || fault != FileFault::Unavailable
 }
 
 /// The latest results for all volumes.
@@ -239,8 +264,13 @@ impl Monitor {
         let tally_of =
             |id: VolumeId| self.state.lock().volumes.get(&id).map(|(_, checked)| checked.own.clone());
         let disks = Arc::clone(&self.state.lock().disks);
-        let checked = tally::check(&probe, volume, &disks, tally_of, is_exact).await?;
+        let mut checked = tally::check(&probe, volume, &disks, tally_of, is_exact).await?;
         let (rows, mut state) = (checked.rows, self.state.lock());
+        if let Some((until, old)) = state.volumes.get(&volume.id)
+            && (*until, old.may_improve, old.files) == (generation, checked.may_improve, checked.files)
+        {
+            checked.unchanged_since = old.unchanged_since;
+        }
         state.forget(volume.id);
         state.by_name.insert(checked.name.clone(), volume.id);
         let generation = state.holds_until(generation, &checked);
@@ -266,7 +296,8 @@ impl Monitor {
         let (now, state) = (self.observe(), self.state.lock());
         let (generation, checked) = state.volumes.get(&volume)?;
         let is_current = *generation == now;
-        let damage = checked.stored.damage.clone().filter(|damage| is_shown(damage.fault, is_current));
+        let is_same_outage = state.is_outage_unchanged(*generation, checked);
+        let damage = checked.stored.damage.clone().filter(|damage| is_shown(damage.fault, is_same_outage));
         let (condition, away_nodes) = state.condition(checked, is_current);
         let mut stored = StoredData {
             is_current,
@@ -301,7 +332,9 @@ impl Monitor {
             // A newer snapshot contains the files that were checked, and data that was written since.
             let is_covered = snapshot.number <= checked.newest || checked.stored.damage.is_none();
             snapshot.data = match checked.snapshots.get(&snapshot.number) {
-                Some(fault) if is_shown(*fault, *generation == now) => (*fault).into(),
+                Some(fault) if is_shown(*fault, state.is_outage_unchanged(*generation, checked)) => {
+                    (*fault).into()
+                }
                 None if is_covered && *generation == now => SnapshotData::Readable,
                 _ => SnapshotData::Unchecked,
             };
@@ -310,9 +343,11 @@ impl Monitor {
 
     /// The first few files that cannot be read. The status omits them, because not everyone who may see it may see file names.
     pub fn damaged_files(&self) -> CheckPage {
-        let (now, state) = (self.observe(), self.state.lock());
+        self.observe();
+        let state = self.state.lock();
         let files = state.volumes.values().flat_map(|(generation, checked)| {
-            checked.named.iter().filter(move |file| is_shown(file.fault, *generation == now))
+            let is_same_outage = state.is_outage_unchanged(*generation, checked);
+            checked.named.iter().filter(move |file| is_shown(file.fault, is_same_outage))
         });
         CheckPage {
             files: files.take(LISTED_MAX).cloned().collect(),
@@ -333,16 +368,18 @@ impl Monitor {
         };
         let (mut damaged, mut reasons) = (Vec::new(), BTreeSet::new());
         for (id, (generation, checked)) in &state.volumes {
-            let is_current = *generation == state.generation;
+            let is_same_outage = state.is_outage_unchanged(*generation, checked);
             let misplaced =
                 checked.stored.location.as_ref().filter(|at| at.wrong_class_bytes + at.remote_bytes > 0);
             if misplaced.is_some_and(|location| self.with_jobs(*id, location.clone()).is_stuck()) {
                 report.misplaced_volumes += 1;
                 report.misplaced.extend((report.misplaced.len() < LISTED_MAX).then(|| checked.name.clone()));
             }
-            report.backups.extend(checked.backups.iter().filter(|backup| is_shown(backup.fault, is_current)));
+            report
+                .backups
+                .extend(checked.backups.iter().filter(|backup| is_shown(backup.fault, is_same_outage)));
             reasons.extend(&checked.may_return);
-            let shown = |damage: &&VolumeDamage| is_shown(damage.fault, is_current);
+            let shown = |damage: &&VolumeDamage| is_shown(damage.fault, is_same_outage);
             let Some(damage) = checked.stored.damage.as_ref().filter(shown) else { continue };
             let [lost, missing, unavailable] = checked.files;
             report.lost_files += lost;

@@ -78,6 +78,8 @@ pub(super) struct Checked {
     pub(super) may_return: Vec<String>,
     /// Whether the result can improve although neither its rows nor the groups change.
     pub(super) may_improve: bool,
+    /// Since when the checks have found the same, in seconds since 1970.
+    pub(super) unchanged_since: u64,
     /// The rows that were read.
     pub(super) rows: usize,
 }
@@ -179,6 +181,7 @@ pub(super) async fn check(
     let fewest = if damage.is_some() { Some(0) } else { used.copies.values().min().copied() };
     Ok(Checked {
         may_improve: own.has_faults || damage.is_some() || is_below || is_degraded,
+        unchanged_since: checked_at,
         stored: StoredData {
             checked_at,
             is_current: true,

@@ -1,8 +1,8 @@
 //! When the monitor checks which volume.
 //!
-//! A volume is checked at once, whatever that costs, if it has no result yet, or if a group has become unreadable or readable
-//! since. All other checks wait for the [`ScanBudget`](crate::ScanBudget). Each kind of reason has a debt of its own, so the
-//! checks of a busy volume delay none that a fault calls for.
+//! A volume is checked at once, whatever that costs, if it has no result yet, or if one of its groups has become unreadable or
+//! readable since. All other checks wait for the [`ScanBudget`](crate::ScanBudget). Each kind of reason has a debt of its own, so
+//! the checks of a busy volume delay none that a fault calls for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use types::VolumeId;
 
 use super::{Monitor, Pass, State};
 use crate::check::location::{Disks, Outage};
-use crate::check::tally::Tally;
+use crate::check::tally::{Checked, Tally};
 use crate::driver::DriverError;
 use crate::scans::Scan;
 
@@ -28,6 +28,9 @@ const POLL: Duration = Duration::from_secs(1);
 
 /// A volume counts as this many more rows.
 const VOLUME_ROWS: usize = 20;
+
+/// A result that stays bad is checked again at this rate, in case a repair has improved it.
+const STANDING_ROWS_PER_SECOND: u64 = 100;
 
 /// The state carried from one pass to the next.
 #[derive(Default)]
@@ -42,8 +45,12 @@ pub(crate) struct Backlog {
 }
 
 impl State {
-    fn is_urgent(&self, id: VolumeId) -> bool {
-        self.volumes.get(&id).is_none_or(|(generation, _)| *generation < self.readability_changed)
+    /// A volume that has changed since its check may have data in any group.
+    fn is_urgent(&self, id: VolumeId, has_changed: bool) -> bool {
+        self.volumes.get(&id).is_none_or(|(generation, checked)| {
+            has_changed && *generation < self.readability_changed
+                || self.has_readability_changed(*generation, checked)
+        })
     }
 
     fn is_outdated(&self, id: VolumeId) -> bool {
@@ -59,15 +66,28 @@ impl State {
     }
 
     /// Whether a volume's result may be wrong although its own rows have not changed.
-    fn needs_recheck(&self, id: VolumeId) -> bool {
+    fn needs_recheck(&self, id: VolumeId, now: u64) -> bool {
         let has_changed = |(ancestor, then): &(VolumeId, Option<Tally>)| {
             self.volumes.get(ancestor).map(|(_, now)| &now.own) != then.as_ref()
         };
         self.is_outdated(id)
-            || self
-                .volumes
-                .get(&id)
-                .is_some_and(|(_, checked)| checked.may_improve || checked.ancestors.iter().any(has_changed))
+            || self.volumes.get(&id).is_some_and(|(_, checked)| {
+                self.may_have_improved(checked, now) || checked.ancestors.iter().any(has_changed)
+            })
+    }
+
+    /// A new fault is often repaired soon, so the pause grows with its age. Not so if a disk is away, whose return changes the groups.
+    fn may_have_improved(&self, checked: &Checked, now: u64) -> bool {
+        let pause = || {
+            let longest = checked.rows as u64 / STANDING_ROWS_PER_SECOND;
+            match self.impact(checked).condition {
+                Condition::Healthy => {
+                    longest.min(checked.stored.checked_at.abs_diff(checked.unchanged_since) / 2)
+                }
+                _ => longest,
+            }
+        };
+        checked.may_improve && now.abs_diff(checked.stored.checked_at) >= pause()
     }
 }
 
@@ -119,7 +139,7 @@ impl Monitor {
         {
             let mut state = self.state.lock();
             if unreadable != state.outage.unreadable() {
-                state.situation = None;
+                state.situation.iter_mut().for_each(|known| known.groups = Arc::default());
             }
         }
         self.observe();
@@ -195,12 +215,12 @@ impl Monitor {
     /// The scan that pays for checking a volume now, or `None` if there is no reason or no budget.
     fn due_scan(&self, id: VolumeId, backlog: &Backlog) -> Option<Scan> {
         let state = self.state.lock();
-        if state.is_urgent(id) {
+        if state.is_urgent(id, backlog.changed.contains(&id)) {
             return Some(Scan::Health);
         }
         let reasons = [
             (Scan::Health, backlog.changed.contains(&id)),
-            (Scan::Recheck, state.needs_recheck(id)),
+            (Scan::Recheck, state.needs_recheck(id, self.driver.wall())),
             (Scan::Damage, backlog.suspects.contains(&id)),
         ];
         let is_due = |(scan, applies): &(Scan, bool)| *applies && self.driver.scans().allows(*scan, id);

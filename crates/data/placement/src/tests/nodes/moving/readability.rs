@@ -245,6 +245,26 @@ async fn only_danger_makes_the_monitor_exceed_the_budget() {
 }
 
 #[tokio::test]
+async fn an_outage_costs_one_check_and_stays_listed_while_other_disks_come_and_go() {
+    let (mut nodes, _mount, _) = Nodes::with_files(1, &[10], 300).await;
+    let (monitor, mut backlog) = (Monitor::new(Arc::clone(&nodes.driver)), Backlog::default());
+    nodes.destroy(10);
+    monitor.pass(&mut backlog).await.expect("checked");
+    assert_eq!(monitor.pass(&mut backlog).await, Ok(0));
+    nodes.clock.advance(10 * SECOND);
+    assert_ne!(monitor.pass(&mut backlog).await, Ok(0), "it is repeated slowly");
+
+    for scan in [Scan::Health, Scan::Recheck] {
+        nodes.driver.scans().charge(scan, nodes.cluster.volume, 10_000_000);
+    }
+    nodes.add(20, 64 << 20).await;
+    nodes.run(SECOND).await;
+    monitor.pass(&mut backlog).await.expect("checked");
+    let report = monitor.report();
+    assert_eq!((report.is_current, report.unavailable_files), (false, 300));
+}
+
+#[tokio::test]
 async fn a_disk_that_fails_unreported_wakes_the_monitor() {
     let (nodes, _mount, _) = Nodes::with_files(1, &[10], 1).await;
     let monitoring = Monitoring::start(Arc::clone(&nodes.driver));
