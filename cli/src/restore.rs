@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use recovery::KEEP;
+use placement::KEPT_AFTER_RESTORE;
 use recovery::restore::{FromBucket, Outcome, Source, Target};
 
 use crate::args::RestoreArgs;
@@ -37,7 +37,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     }
     print_line(format_args!(
         "data written since the backup stays on the disks for {} hours, in case you need to restore another backup",
-        KEEP.as_secs() / 3600
+        KEPT_AFTER_RESTORE.as_secs() / 3600
     ))?;
     match target {
         Target::OneMachine(report) => print(report),

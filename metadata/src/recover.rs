@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clock::{Clock, SystemClock};
 use device::Backend;
@@ -15,9 +14,6 @@ use crate::folder::{CreateError, Folder, Header, OpenError, draw_id};
 use crate::offline::{OfflineError, Replayed};
 use crate::partitions::local;
 use crate::service::{GROUP, Service};
-
-/// So long what only the others knew stays on the disks: one of them may be found again, with a longer log.
-const KEEP: Duration = Duration::from_secs(24 * 3600);
 
 /// Why a replica is not the only one now. It can be tried again.
 #[derive(Debug, thiserror::Error)]
@@ -145,7 +141,7 @@ fn recover_partition(data: &Path) -> Result<Position, RecoverError> {
 /// A log entry that passes over numbers, as after a restore from a backup. No disk can be asked here, so `epoch` and the
 /// margins of that command have to be enough.
 fn pass_over(time: Nanos, epoch: Epoch) -> Vec<u8> {
-    let keep_until = Nanos(time.0.saturating_add(KEEP.as_nanos() as i64));
+    let keep_until = Nanos(time.0.saturating_add(placement::KEPT_AFTER_RESTORE.as_nanos() as i64));
     let command = Command::Restored { epoch, sessions: Vec::new(), keep_until };
     namespace::encode_entry(&Entry { time, commands: vec![Envelope { slot: None, command }] })
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use meta_client::MetaService;
@@ -10,9 +9,6 @@ use metadata::{Offline, Options, Restored, Service};
 use namespace::{Answer, Command, Envelope, Query, Reply};
 use tokio::runtime::Runtime;
 use types::{Epoch, Nanos, SessionId, VolumeId};
-
-/// How long data written since the backup stays on the disks: long enough to notice that the wrong backup was restored.
-pub const KEEP: Duration = Duration::from_secs(24 * 3600);
 
 /// The highest session IDs and epoch found on the disks.
 #[derive(Default)]
@@ -71,7 +67,7 @@ async fn pass_over(service: &Service, seen: Seen, now: Nanos) -> anyhow::Result<
         Answer::Time(last) => now.max(last),
         other => bail!("{cannot}: unexpected response from the metadata service: {other:?}"),
     };
-    let keep_until = Nanos(now.0.saturating_add(KEEP.as_nanos() as i64));
+    let keep_until = Nanos(now.0.saturating_add(placement::KEPT_AFTER_RESTORE.as_nanos() as i64));
     let command = Command::Restored { epoch, sessions: sessions.into_iter().collect(), keep_until };
     let passed = "cannot skip the session IDs and epochs used since the backup";
     match service.call(Envelope { slot: None, command }).await.context(passed)? {

@@ -27,7 +27,6 @@ mod unpack;
 use anyhow::Context;
 use tokio::runtime::Runtime;
 
-pub use advance::KEEP;
 pub use terminal::{Progress, Terminal};
 
 /// The node of a new directory until `metadata serve` reads the real one from its certificate.

@@ -72,4 +72,4 @@ pub use scans::{Scan, ScanBudget};
 pub use scrub::{Scrub, ScrubControl, ScrubError, ScrubState, Scrubbed, Scrubbing};
 pub use stats::{Counts, PlacementStats};
 pub use strays::StrayFragments;
-pub use sweep::Sweep;
+pub use sweep::{KEPT_AFTER_RESTORE, Sweep};

@@ -9,6 +9,7 @@
 //! | A session settles extents, whose puts may have failed. | those | within a minute |
 //! | A disk misses a deletion or a visit, or a stray has to stay. | those | within a minute, if the disk works |
 //! | The leader changes. | those that the last leader had yet to visit | at once |
+//! | The metadata is restored. | all | when the data of the lost history is no longer kept |
 //!
 //! A slow `round` over all fragments finds whatever else there is.
 
@@ -58,6 +59,10 @@ const SAVE_ROUND_EVERY: Duration = Duration::from_secs(3_600);
 /// The most ranges that fit into a record. After a change of the leader, the round finds the garbage of any others.
 const SAVED_RANGES_MAX: usize = 768;
 
+/// How long the fragments from before a restore or a recovery stay on the disks without a row. That is long enough to
+/// notice that the wrong backup was restored, or to find a replica with a longer log.
+pub const KEPT_AFTER_RESTORE: Duration = Duration::from_secs(24 * 3_600);
+
 /// What the next leader continues with. A small cluster has no such record, because its next leader sweeps all of it at once.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -65,6 +70,16 @@ struct Progress {
     round: Option<Position>,
     /// The extents that some disk was not visited for yet.
     unvisited: Vec<[String; 2]>,
+    restore: Restore,
+}
+
+/// The last restore that a sweep has seen.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Restore {
+    epoch: u32,
+    /// When all disks are visited for it, in seconds since 1970. `None` once that has begun.
+    visit_at: Option<u64>,
 }
 
 /// The search of one disk for some extents.
@@ -84,6 +99,7 @@ pub struct Sweep {
     stats: Arc<PlacementStats>,
     round: Round,
     sessions: Sessions,
+    restore: Restore,
     visit: Option<Visit>,
     /// The disks take turns, in the order of their IDs.
     last_visited: Option<DiskId>,
@@ -107,6 +123,7 @@ impl Sweep {
             stats,
             round: Round::default(),
             sessions: Sessions::default(),
+            restore: Restore::default(),
             visit: None,
             last_visited: None,
             due: BTreeMap::new(),
@@ -118,8 +135,8 @@ impl Sweep {
             next_save: now,
             saved_at: now,
         };
-        if let Some(Progress { round, unvisited }) = progress {
-            sweep.round = Round::resumed(round);
+        if let Some(Progress { round, unvisited, restore }) = progress {
+            (sweep.round, sweep.restore) = (Round::resumed(round), restore);
             sweep.visit_all_disks(&Ranges::from_text(&unvisited));
         }
         sweep
@@ -142,6 +159,8 @@ impl Sweep {
         }
         if now >= self.next_save {
             self.next_save = now + SAVE_EVERY;
+            // The save that follows also advances the log's time, by which the fragments are kept.
+            self.follow_restore();
             // Garbage is freed even while the metadata is read-only.
             if let Err(error) = self.save(now).await {
                 tracing::debug!(%error, "cannot save the progress of the sweep; retrying");
@@ -157,6 +176,16 @@ impl Sweep {
             return Ok(pause.min(BUDGET_POLL));
         }
         Ok(if self.step_visit().await? { pace.between_steps } else { pause })
+    }
+
+    fn follow_restore(&mut self) {
+        let (epoch, now) = (self.driver.state().restored, self.driver.wall());
+        if epoch != self.restore.epoch {
+            self.restore = Restore { epoch, visit_at: Some(now + KEPT_AFTER_RESTORE.as_secs() + 1) };
+        }
+        if self.restore.visit_at.take_if(|at| now >= *at).is_some() {
+            self.visit_all_disks(&Ranges::everything());
+        }
     }
 
     fn visit_all_disks(&mut self, ranges: &Ranges) {
@@ -252,9 +281,9 @@ impl Sweep {
             .for_each(|ranges| unvisited.add_all(ranges));
         unvisited.shrink_to(SAVED_RANGES_MAX);
         let unvisited = unvisited.to_text().take(SAVED_RANGES_MAX).collect();
-        let progress = Progress { round: self.round.position(), unvisited };
+        let progress = Progress { round: self.round.position(), unvisited, restore: self.restore };
         let is_due = self.driver.record::<Progress>(SWEEP).is_none_or(|saved| {
-            saved.unvisited != progress.unvisited
+            (&saved.unvisited, saved.restore) != (&progress.unvisited, progress.restore)
                 || saved != progress && now >= self.saved_at + SAVE_ROUND_EVERY
         });
         if is_due {

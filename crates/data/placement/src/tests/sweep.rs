@@ -6,7 +6,7 @@ use std::time::Duration;
 use clock::{Clock, SimClock};
 use namespace::Command;
 use store::{DiskId, FragmentStore};
-use types::Nanos;
+use types::{Epoch, Nanos};
 
 use super::{Cluster, Mount, fragment, put};
 use crate::sweep::round::UNPACED;
@@ -130,4 +130,22 @@ async fn a_new_leader_continues_the_round_and_the_visits() {
     assert_eq!((bench.others(), bench.stats.counts().sweeps), (0, 0));
     bench.sweep.round().await.expect("a round");
     assert_eq!(bench.stats.counts().listed as usize, bench.idle + 1, "the round has repeated nothing");
+}
+
+#[tokio::test]
+async fn all_disks_are_visited_once_when_a_restore_keeps_nothing_any_more() {
+    let (mut bench, _mount) = Bench::new().await;
+    bench.cluster.service.run(Command::Restored {
+        epoch: Epoch(1),
+        sessions: Vec::new(),
+        keep_until: Nanos(0),
+    });
+    // Each wait is followed by a new leader, and by the round's first steps.
+    for (wait, visits) in [(0, false), (86_000, false), (500, true), (0, false)] {
+        bench.clock.advance(Duration::from_secs(wait));
+        bench.driver = lead(&bench.cluster, &bench.clock).await;
+        bench.sweep = Sweep::new(Arc::clone(&bench.driver), Arc::clone(&bench.stats));
+        let examined = bench.run(60).await;
+        assert_eq!(examined >= bench.idle, visits, "{examined} fragments after {wait} s");
+    }
 }
