@@ -11,7 +11,7 @@ mod leader;
 mod tests;
 mod unchanged;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use types::Nanos;
 use self::directory::Directory;
 pub(crate) use self::leader::Leader;
 pub(crate) use self::unchanged::Positions;
-use self::unchanged::Written;
+use self::unchanged::{Stamp, Written};
 use crate::last_backup::LastBackup;
 use crate::{Backup, Filesystem, Replica, last_backup};
 
@@ -149,6 +149,7 @@ impl ScheduledBackups {
         if let Some(((head, file), last)) = files.first().zip(last.as_ref())
             && *head == last.head
             && last.is_current(replica, now)
+            && stamp_of(directory, file).await.is_some_and(|stamp| Some(stamp) == last.stamp)
         {
             // The age in the status is how much a restore could lose.
             let note = LastBackup { made: now.secs(), entry: head.position.index, file: file.clone() };
@@ -169,7 +170,7 @@ impl ScheduledBackups {
                 let _ = leader.report(replica, &file, Vec::new()).await;
             }
             in_directory(directory, move |directory| write(directory, backup)).await?;
-            anyhow::Ok(Written { head: file[0].0, positions })
+            anyhow::Ok(Written { head: file[0].0, positions, stamp: stamp_of(directory, &file[0].1).await })
         };
         let written = written.await;
         // Even a failed request may have begun a protection, which would not cover these rows.
@@ -219,6 +220,11 @@ async fn in_directory<T: Send + 'static>(
 ) -> anyhow::Result<T> {
     let directory = Arc::clone(directory);
     tokio::task::spawn_blocking(move || work(&directory)).await?
+}
+
+async fn stamp_of(directory: &Arc<Directory>, file: &Path) -> Option<Stamp> {
+    let file = file.to_owned();
+    in_directory(directory, move |_| Ok(Stamp::of(&file))).await.ok().flatten()
 }
 
 /// Blocks.

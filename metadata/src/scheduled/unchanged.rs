@@ -1,7 +1,8 @@
 //! Tells whether the last backup is still current, without reading any rows.
 
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use types::Nanos;
 
@@ -33,10 +34,23 @@ fn partitions(replica: &Arc<Replica>) -> impl Iterator<Item = Option<Arc<Replica
     std::iter::once(Some(Arc::clone(replica))).chain(others.map(|number| replica.siblings().filled(number)))
 }
 
+/// The length and the modification time of a file. They show that something has damaged a backup, without reading it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Stamp(u64, SystemTime);
+
+impl Stamp {
+    /// Blocks.
+    pub(super) fn of(file: &Path) -> Option<Stamp> {
+        let found = file.metadata().ok()?;
+        Some(Stamp(found.len(), found.modified().ok()?))
+    }
+}
+
 /// The last backup that this process has written.
 pub(super) struct Written {
     pub(super) head: Head,
     pub(super) positions: Positions,
+    pub(super) stamp: Option<Stamp>,
 }
 
 impl Written {
@@ -49,5 +63,20 @@ impl Written {
         Duration::from_nanos(now.0.abs_diff(self.head.made.0)) < CURRENT_FOR
             && self.positions.are_current(replica)
             && (!leader::has_protection(replica) || is_protected())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Stamp;
+
+    #[test]
+    fn a_cut_file_has_another_stamp_even_with_its_old_time() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        file.as_file().set_len(200).expect("written");
+        let whole = Stamp::of(file.path()).expect("a stamp");
+        assert!(Stamp::of(file.path()) == Some(whole));
+        file.as_file().set_len(100).and_then(|()| file.as_file().set_modified(whole.1)).expect("cut");
+        assert!(Stamp::of(file.path()) != Some(whole));
     }
 }
