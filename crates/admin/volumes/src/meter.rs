@@ -1,7 +1,8 @@
 //! Measures the disk space that each volume takes after erasure coding, compression and deduplication.
 //!
 //! No counter follows it, since jobs and snapshots change it without the volume's knowledge. The leader reads the extent rows
-//! of the volumes that have changed instead, within the budget of its scans.
+//! of the volumes that have changed instead, within the budget of its scans. A volume that has grown or shrunk by much does not
+//! wait for the budget, because decisions depend on the figure. That costs no more than the change did.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -14,7 +15,7 @@ use placement::{Scan, ScanBudget};
 use status::volume::DataSize;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
-use types::{BLOCK, GroupId, Redundancy, VolumeId};
+use types::{BLOCK, COPIES_MAX, GroupId, Redundancy, VolumeId};
 
 /// The pause between two passes.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -24,6 +25,9 @@ const LOOK: u32 = 1_024;
 
 /// A query counts as this many more rows.
 const QUERY_ROWS: usize = 20;
+
+/// A volume is measured at once if its files differ from the last measurement by more than this fraction (1/n).
+const OUTDATED_BY: u64 = 4;
 
 /// See the module.
 #[derive(Default)]
@@ -38,9 +42,11 @@ impl Meter {
         let meter = Arc::downgrade(self);
         let run = async move {
             let mut watch = VolumeWatch::default();
+            let last = |id| meter.upgrade()?.of(id);
             loop {
                 if let Ok(changed) = watch.changed(service.as_ref()).await
-                    && let Some(measured) = measure(service.as_ref(), &budget, &mut watch, changed).await
+                    && let Some(measured) =
+                        measure(service.as_ref(), &budget, &mut watch, changed, &last).await
                     && let Some(meter) = meter.upgrade()
                 {
                     meter.record(measured);
@@ -99,10 +105,16 @@ async fn measure(
     budget: &ScanBudget,
     watch: &mut VolumeWatch,
     mut changed: Vec<(VolumeId, Option<VolumeInfo>)>,
+    last: &(dyn Fn(VolumeId) -> Option<DataSize> + Sync),
 ) -> Option<Measured> {
     let mut measured = Vec::new();
     changed.retain(|(id, volume)| {
-        !volume.as_ref().is_some_and(VolumeInfo::holds_data) || budget.allows(Scan::StoredBytes, *id)
+        let Some(volume) = volume.as_ref().filter(|volume| volume.holds_data()) else { return true };
+        // Snapshots can make the scan far longer than the files alone would.
+        let scanned = |size: DataSize| size.logical_bytes.max(size.stored_bytes / u64::from(COPIES_MAX));
+        let is_outdated =
+            |size: DataSize| volume.used.abs_diff(size.logical_bytes) > scanned(size) / OUTDATED_BY;
+        budget.allows(Scan::StoredBytes, *id) || last(*id).is_some_and(is_outdated)
     });
     if changed.is_empty() {
         return Some(measured);

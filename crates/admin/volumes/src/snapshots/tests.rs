@@ -46,7 +46,11 @@ impl World {
 
     /// A volume that uses 1 MiB.
     async fn used_volume(&self, name: &str) -> u32 {
-        let SessionInfo { volume, session, epoch, .. } = self.mount(self.volume(name));
+        self.fill(self.volume(name)).await
+    }
+
+    async fn fill(&self, volume: u32) -> u32 {
+        let SessionInfo { volume, session, epoch, .. } = self.mount(volume);
         let (cred, mode) = (Cred { uid: 0, gid: 0 }, FallocateMode::Allocate);
         let create = Command::Create {
             parent: Ino::ROOT,
@@ -464,6 +468,18 @@ async fn idle_volumes_cost_the_keeper_and_the_meter_no_queries() {
         assert_eq!(meter.total().map(|size| size.logical_bytes), Some(MIB));
     }
     assert_eq!(reads[0], reads[1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_change_is_measured_without_budget() {
+    let (world, meter) = (World::new(), Arc::new(crate::Meter::default()));
+    let (volume, budget) = (world.volume("v"), Arc::<placement::ScanBudget>::default());
+    meter.start(Arc::clone(&world.service), Arc::clone(&budget));
+    sleep(Duration::from_secs(10)).await;
+    budget.charge(placement::Scan::StoredBytes, VolumeId(volume), 1 << 40);
+    world.fill(volume).await;
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(meter.total().map(|size| size.logical_bytes), Some(MIB));
 }
 
 #[tokio::test(start_paused = true)]
