@@ -7,8 +7,9 @@ use std::io::{self, IsTerminal, Write};
 use request_id::RequestId;
 use tracing_subscriber::EnvFilter;
 
-/// The default filter. openraft's info messages are useful only to its developers.
-const DEFAULT: &str = "info,openraft=warn";
+/// The default filter. openraft's info messages are useful only to its developers. It warns of each failed heartbeat,
+/// ten times a second, although replication reports the same failure.
+const DEFAULT: &str = "info,openraft=warn,openraft::core::heartbeat=error";
 
 /// Added to every filter. s3s logs valid signatures, and each mistake of a client as an error.
 const NEVER: &str = "s3s=off";

@@ -65,7 +65,7 @@ You can omit the `B`, as in `10Gi` or `10G`. A single lowercase letter, as in `1
 
 | Variable | Default | Description |
 |---|---|---|
-| `HOLDFAST_LOG` | `info,openraft=warn` | Log filter, for example `debug` or `vfs=debug,info`. See [Logs](../troubleshooting.md#logs). |
+| `HOLDFAST_LOG` | `info,openraft=warn,openraft::core::heartbeat=error` | Log filter, for example `debug` or `vfs=debug,info`. See [Logs](../troubleshooting.md#logs). |
 | `HOLDFAST_THREADS`, `HOLDFAST_MEMORY` | automatic | Used by a server that is not given `--threads` or `--memory`. See [Threads and memory](../install/threads-and-memory.md). |
 | `HOLDFAST_PORTMAPPER` | none | Used by an NFS gateway that is given neither `--portmapper` nor `--no-portmapper`. |
 | `HOLDFAST_RDMA` | `auto` | With `off`, the process uses only TCP. See [RDMA](../operate/rdma.md). |
