@@ -6,7 +6,7 @@ mod features;
 mod folders;
 mod invariants;
 mod layers;
-mod links;
+pub mod links;
 mod maps;
 mod markdown;
 mod messages;

@@ -4,11 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
 use super::{contents, markdown};
+use crate::verify::links;
 
 /// The manual's folder in the checkout.
 pub const MANUAL: &str = "docs";
@@ -63,17 +64,7 @@ pub fn place(file: &Path) -> PathBuf {
 
 /// The file of the checkout that a link in `page` names.
 pub fn resolve(page: &Path, target: &str) -> PathBuf {
-    let mut path = page.parent().map(Path::to_owned).unwrap_or_default();
-    for part in Path::new(target.split_once('#').map_or(target, |(file, _)| file)).components() {
-        match part {
-            Component::ParentDir => {
-                path.pop();
-            }
-            Component::Normal(name) => path.push(name),
-            _ => {}
-        }
-    }
-    path
+    links::resolve(page, target.split_once('#').map_or(target, |(file, _)| file))
 }
 
 /// What the target of a link in `page` becomes in the site.

@@ -73,7 +73,7 @@ fn has_heading(page: &str, name: &str) -> bool {
 }
 
 /// The path from the root that `link` in `page` means.
-fn resolve(page: &Path, link: &str) -> PathBuf {
+pub fn resolve(page: &Path, link: &str) -> PathBuf {
     let mut path = PathBuf::new();
     for part in page.parent().unwrap_or(Path::new("")).join(link).components() {
         match part {
