@@ -40,16 +40,25 @@ const ROUTES: [&str; 8] = [
 
 type Step = fn(&mut Customer) -> anyhow::Result<()>;
 
-const STEPS: [(&str, Step); 9] = [
-    ("start the database", Customer::start_database),
-    ("restart each agent", Customer::restart_agents),
-    ("restart each replica", Customer::restart_replicas),
-    ("restart the client's engine", Customer::restart_engine),
-    ("replace a replica", Customer::replace_replica),
-    ("take a metadata backup", Customer::back_up),
-    ("restore a metadata backup", Customer::restore),
-    ("delete the large volume", |customer| customer.cluster.purge()),
-    ("check the database", Customer::stop_database),
+/// What a step requires of a run that selects only some steps.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Needs {
+    /// It runs even if it is not selected.
+    Always,
+    OneReplica,
+    ThreeReplicas,
+}
+
+const STEPS: [(&str, Needs, Step); 9] = [
+    ("start the database", Needs::Always, Customer::start_database),
+    ("restart each agent", Needs::OneReplica, Customer::restart_agents),
+    ("restart each replica", Needs::ThreeReplicas, Customer::restart_replicas),
+    ("restart the client's engine", Needs::OneReplica, Customer::restart_engine),
+    ("replace a replica", Needs::ThreeReplicas, Customer::replace_replica),
+    ("take a metadata backup", Needs::OneReplica, Customer::back_up),
+    ("restore a metadata backup", Needs::ThreeReplicas, Customer::restore),
+    ("delete the large volume", Needs::OneReplica, |customer| customer.cluster.purge()),
+    ("check the database", Needs::Always, Customer::stop_database),
 ];
 
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
@@ -57,7 +66,10 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         std::env::var(FILES_VARIABLE).map_or(Ok(run.count(100_000, 10_000_000)), |text| text.parse::<u64>());
     let files = files.with_context(|| format!("{FILES_VARIABLE} must be a number"))?;
     let data = Synthetic { files, ..Synthetic::default() };
-    let mut shape = Shape { replicas: 3, agents: 3, is_full_size: true, ..Shape::with(data) };
+    let needs_three =
+        STEPS.iter().any(|(name, needs, _)| *needs == Needs::ThreeReplicas && tally.selects(name));
+    let replicas = if needs_three { 3 } else { 1 };
+    let mut shape = Shape { replicas, agents: 3, is_full_size: true, ..Shape::with(data) };
     shape.patience += Duration::from_millis(files);
     let began = Instant::now();
     let cluster = Cluster::start(run.scratch("customer")?, shape)?;
@@ -69,7 +81,11 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         longest_sync: Duration::ZERO,
         peak_kib: BTreeMap::new(),
     };
-    for (name, step) in STEPS {
+    for (name, needs, step) in STEPS {
+        if needs != Needs::Always && !tally.selects(name) {
+            tally.test(STAGE, name, || Ok(()));
+            continue;
+        }
         let has_ended = tally.prerequisite(STAGE, name, || step(&mut customer));
         customer.note_memory();
         if !has_ended {
