@@ -24,7 +24,7 @@
 //! | `console` | `holdfast console`; the pages are in the crate `admin-api` |
 //! | `site`, `replication`, `conflict` | the commands that connect sites and replicate volumes between them |
 //! | `token`, `join` | `holdfast token`; the flags `--init` and `--join` |
-//! | `commits`, `upgrade` | `holdfast bench-commits`; `holdfast client upgrade` |
+//! | `commits`, `upgrade`, `abandon` | `holdfast bench-commits`; `holdfast client upgrade` and `abandon` |
 //! | `backup`, `restore`, `export`, `replicas`, `partitions` | `holdfast metadata`: backup, restore, export; listing, removal and recovery of replicas; partitions |
 //! | `bucket`, `heat`, `rebuild` | the commands of these names; the flags of a bucket as options |
 //! | `terminal` | progress and questions for the crate `recovery`, which does the work of checks, restores and rebuilds |
@@ -38,6 +38,7 @@
 // Both panic when their reader has gone away: see `output`.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod abandon;
 pub mod advice;
 pub mod args;
 pub mod backup;
@@ -101,7 +102,7 @@ mod volume_backup;
 
 use std::process::ExitCode;
 
-use crate::args::{Args, Command, CsiDriverArgs, MetadataWhat};
+use crate::args::{Args, ClientWhat, Command, CsiDriverArgs, MetadataWhat};
 
 /// Runs the command line and returns the exit code: 0 for success, 1 for a failure or problems found, 2 for a usage
 /// error.
@@ -113,7 +114,10 @@ pub fn run() -> ExitCode {
         Command::Up(args) => up::run(&args),
         Command::Holder(args) => up::hold(&args),
         Command::Engine(args) => up::serve(&args),
-        Command::Client(args) => upgrade::run(&args.what),
+        Command::Client(args) => match args.what {
+            ClientWhat::Upgrade { data, binary } => upgrade::run(&data, binary.as_deref()),
+            ClientWhat::Abandon { run, yes } => abandon::run(&run, yes),
+        },
         Command::Agent(args) => serve::agent(*args),
         Command::Gateway(args) => gateway::run(&args.what),
         Command::Cert(args) => cert::run(&args.what),

@@ -8,14 +8,12 @@ use anyhow::{Context, bail};
 use daemon::data_dir::{check_data_dir, holder_socket, socket_path};
 use holder::{HolderClient, HolderClientError, Role};
 
-use crate::args::ClientWhat;
 use crate::output::print_line;
 
 /// Returns when the new binary is serving. Fails if the old binary keeps or resumes serving.
-pub fn run(what: &ClientWhat) -> anyhow::Result<ExitCode> {
-    let ClientWhat::Upgrade { data, binary } = what;
+pub fn run(data: &Path, binary: Option<&Path>) -> anyhow::Result<ExitCode> {
     check_data_dir(data)?;
-    let program = find(binary.as_deref())?;
+    let program = find(binary)?;
     let began = Instant::now();
     let client = HolderClient::connect(&socket_path(holder_socket(data)), Role::Standby);
     let mut client = client.with_context(|| {

@@ -290,6 +290,19 @@ pub enum ClientWhat {
         #[arg(long, value_name = "PATH")]
         binary: Option<PathBuf>,
     },
+    /// Give up the mounts that a terminating pod keeps for its successor.
+    ///
+    /// Run it in that pod with `kubectl exec`. Writes that were not synced are lost. The command refuses mounts that are
+    /// being served.
+    Abandon {
+        /// The directory that the client and the CSI driver share.
+        #[arg(long, value_name = "DIR", default_value = "/run/holdfast")]
+        run: PathBuf,
+
+        /// Do not ask for confirmation.
+        #[arg(long, short)]
+        yes: bool,
+    },
 }
 
 #[cfg(test)]

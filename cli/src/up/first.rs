@@ -19,9 +19,10 @@ pub fn run() -> anyhow::Result<ExitCode> {
         Signals::new([SIGCHLD, SIGHUP, SIGINT, SIGTERM]).context("cannot install signal handlers")?;
     // An engine whose holder was killed becomes a child of this process.
     let _ = set_child_subreaper(Pid::from_raw(1)); // without it another process reaps them
-    let mut holder = start()?;
+    let (mut holder, mut is_stopping) = (start()?, false);
     for signal in signals.forever() {
         if signal != SIGCHLD {
+            is_stopping |= signal != SIGHUP;
             tell(&holder, signal);
             continue;
         }
@@ -37,7 +38,13 @@ pub fn run() -> anyhow::Result<ExitCode> {
                 signal = status.terminating_signal(),
                 "the holder was killed; starting a new one"
             );
+            // Kubelet sends SIGTERM only once. The new holder inherits the mask, and unblocks the signal when it can handle it.
+            process::block_signals();
             holder = start()?;
+            process::unblock_signals();
+            if is_stopping {
+                tell(&holder, SIGTERM);
+            }
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -49,7 +56,7 @@ fn start() -> anyhow::Result<Child> {
     Command::new(program).args(words).spawn().context("cannot start the holder")
 }
 
-/// Forwards a signal to the holder. A dead holder is restarted and does not receive it.
+/// Forwards a signal to the holder.
 fn tell(holder: &Child, signal: i32) {
     let signal = [Signal::HUP, Signal::INT, Signal::TERM].into_iter().find(|one| one.as_raw() == signal);
     if let (Some(signal), Some(pid)) = (signal, Pid::from_raw(holder.id() as i32)) {

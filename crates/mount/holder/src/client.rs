@@ -201,6 +201,12 @@ impl HolderClient {
         self.order(&Message::Replace { program: program.to_path_buf() }, None)
     }
 
+    /// Makes a holder that only waits for a successor close its descriptors. That ends the mounts, and loses their
+    /// buffered writes. Only for a standby that has not called [`HolderClient::take`].
+    pub fn abandon(mut self) -> Result<(), HolderClientError> {
+        self.order(&Message::Abandon, None)
+    }
+
     /// Returns a duplicate of the connection, to be used only with poll(2). It reports `POLLHUP` when the holder
     /// dies.
     pub fn life(&self) -> Result<OwnedFd, HolderClientError> {

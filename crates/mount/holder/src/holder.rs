@@ -22,7 +22,7 @@
 //! Buffered writes exist only in the arenas, so the holder stays until an engine has flushed them. If it is asked to
 //! stop while no engine serves, it first waits for an engine to start. A second request gives up and loses the
 //! writes. A holder whose mounts belong to another process instead stays until a standby has a copy of all
-//! descriptors.
+//! descriptors, or until an administrator abandons them.
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -64,7 +64,7 @@ pub enum Ended {
     Failed(String),
     /// Another holder has taken over.
     Succeeded,
-    /// The holder was asked twice to stop while no engine was serving. Any remaining mounts return errors.
+    /// The holder was asked to abandon its mounts, or twice to stop, while no engine was serving. Any remaining mounts return errors.
     GivenUp,
     /// The holder was asked to stop, and its engine has ended. A standby has all descriptors, unless no mount was served.
     HandedOver,
@@ -140,6 +140,7 @@ pub(crate) struct Holder {
     /// Whether a stop was requested while no engine was serving.
     pub(crate) stopping_idle: bool,
     pub(crate) succeeded: bool,
+    pub(crate) abandoned: bool,
     /// Whether this holder starts engines. A standby does not, and leaves that to its successor.
     pub(crate) starts_engines: bool,
     hands_over: bool,
@@ -195,6 +196,7 @@ impl Holder {
             stopping: false,
             stopping_idle: false,
             succeeded: false,
+            abandoned: false,
             starts_engines: true,
             hands_over: options.hands_over,
             leaving: false,
@@ -232,6 +234,10 @@ impl Holder {
             if self.succeeded {
                 tracing::info!("another holder has taken over");
                 return Ok(Ended::Succeeded);
+            }
+            if self.abandoned {
+                tracing::warn!("abandoned the mounts on request; their buffered writes are lost");
+                return Ok(Ended::GivenUp);
             }
             if self.renewing {
                 return Ok(Ended::Renews(self.program.path.clone(), self.kept.clone()));
@@ -382,6 +388,11 @@ impl Holder {
                 "waiting for another standby to take over the mounts; they will be lost if this process is killed first"
             );
         }
+    }
+
+    /// Whether no engine runs, and this holder will start none.
+    pub(crate) fn waits_for_successor(&self) -> bool {
+        self.engine.is_none() && (self.leaving || !self.starts_engines)
     }
 
     /// When an unfinished handover ends all the same. Never while this process may have the only copy of accepted writes.

@@ -65,6 +65,12 @@ impl Holder {
                 self.replace(id, program.clone())?;
                 return Ok(None);
             }
+            (Message::Abandon, Some(Role::Standby)) if !self.follows(id) => {
+                if !self.waits_for_successor() {
+                    return Err("the mounts are still being served".to_string());
+                }
+                self.abandoned = true;
+            }
             (Message::Ready, _) if engine => self.serves(),
             (Message::Bye { failed }, _) if engine => self.bye = Some(failed.clone()),
             _ => return Err("the message is not allowed from this peer or in this state".to_string()),

@@ -48,6 +48,7 @@ pub fn run_standby(socket: &Path, tell: impl Fn(Stored)) {
             "the holder is gone; keeping its mounts until a new holder starts"
         );
         match stand_in(socket.to_path_buf(), kept) {
+            Ok(Ended::GivenUp) => tell(Stored::Nothing),
             Ok(_) => tracing::info!("another holder has taken over the mounts"),
             Err(HoldError::AnotherHolds) => tracing::info!("another holder is already running"),
             Err(error) => tracing::error!(%error, "the standby failed and no longer holds the mounts"),
@@ -76,7 +77,7 @@ fn follow(socket: &Path, tell: &impl Fn(Stored)) -> Option<FdStore> {
 
 /// Acts as a passive holder on `socket` until a new holder takes over.
 fn stand_in(socket: PathBuf, kept: FdStore) -> Result<Ended, HoldError> {
-    // Nothing is ever written to this socket, so only a successor stops the passive holder.
+    // Nothing is ever written to this socket, so no signal stops the passive holder.
     let (stop, _silent) = UnixStream::pair().map_err(crate::begin::system("socketpair(2)"))?;
     let options = Options {
         program: PathBuf::new(),

@@ -88,6 +88,8 @@ messages! {
     12 Succeed;
     /// Asks the holder to upgrade the engine to another executable.
     13 Replace { program: PathBuf };
+    /// Asks a holder that only waits for a successor to give its mounts up.
+    14 Abandon;
 }
 
 /// An error in decoding a message.

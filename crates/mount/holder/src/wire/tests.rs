@@ -37,6 +37,7 @@ fn all() -> Vec<Message> {
         Message::Bye { failed: Some("disk".into()) },
         Message::Done,
         Message::Succeed,
+        Message::Abandon,
         Message::Replace { program: "/bin/b".into() },
     ]
 }

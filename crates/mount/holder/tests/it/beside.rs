@@ -3,6 +3,7 @@
 
 use std::fs;
 
+use holder::{HolderClient, HolderClientError, Role};
 use rustix::process::Signal;
 
 use crate::parts::HANDS_OVER;
@@ -89,4 +90,38 @@ fn told_to_stop_a_holder_ends_at_once_if_a_standby_has_all() {
     keeps(&scene, "All");
     scene.holder("successor");
     scene.look();
+}
+
+fn abandon(scene: &Scene) -> Result<(), HolderClientError> {
+    HolderClient::connect(&scene.socket(), Role::Standby)?.abandon()
+}
+
+#[test]
+fn a_holder_abandons_its_mounts_only_while_it_waits_for_a_standby() {
+    let Some(mut scene) = scene() else { return };
+    fs::write(scene.folder.join(HANDS_OVER), "").expect("written");
+    let holder = scene.holder("holder").id() as i32;
+    scene.wait_for_engines(1);
+    assert!(matches!(abandon(&scene), Err(HolderClientError::Refused(_))));
+    scene.look();
+    signal(holder, Signal::TERM);
+    scene.wait("it looks for a holder", || scene.log().contains("waiting for another standby"));
+    abandon(&scene).expect("abandoned");
+    scene.holders[0].wait().expect("it ends");
+    assert!(scene.log().contains("abandoned the mounts"), "{}", scene.log());
+}
+
+#[test]
+fn a_standby_abandons_mounts_that_no_engine_serves() {
+    let Some(mut scene) = scene() else { return };
+    let holder = scene.holder("holder").id() as i32;
+    scene.holder("beside");
+    let engine = scene.wait_for_engines(1);
+    keeps(&scene, "Copy");
+    signal(holder, Signal::KILL);
+    scene.wait("the engine found it", || scene.log().contains("adopted a running engine"));
+    assert!(matches!(abandon(&scene), Err(HolderClientError::Refused(_))));
+    signal(engine, Signal::KILL);
+    scene.wait("it gives the mounts up", || abandon(&scene).is_ok());
+    keeps(&scene, "Nothing");
 }
