@@ -43,7 +43,7 @@ A dangerous command asks first if standard input is a terminal. `--yes` or `-y` 
 | `volume purge`; `volume delete` if the trash would not keep the volume | Type the volume's name. | Needs `--yes`. |
 | `volume set`, `policy set` and `policy unset`, if they lower the redundancy to one copy | Type the volume's name. | Proceeds. |
 | `disk fail --accept-data-loss` | Type the disk's ID or path. | Proceeds. |
-| `volume delete`, `key delete`, `session evict`, `replication delete`, `bucket take-over`, `bucket change-key` | Answer `y`. | Needs `--yes`. |
+| `volume delete`, `key delete`, `session evict`, `client abandon`, `replication delete`, `bucket take-over`, `bucket change-key` | Answer `y`. | Needs `--yes`. |
 | `rebuild`, `metadata restore --bucket` | Answer `y`. | Needs `--yes` if the bucket's owner is running. |
 | `snapshot delete`, `disk fail`, `conflict resolve`, `replication promote --force` | Answer `y`. | Proceeds. |
 | `metadata release`, `remove`, `recover`, and `partitions` with a higher `--count` | Answer `y`. | Proceeds. |

@@ -20,7 +20,8 @@ const VERBS: [(&str, &[&str]); 4] = [
 ];
 
 /// The commands that cannot be undone, or that disrupt applications.
-const CONFIRMED: [&str; 26] = [
+const CONFIRMED: [&str; 27] = [
+    "client abandon",
     "key delete",
     "backup target add",
     "backup target set",

@@ -104,7 +104,9 @@ fn manual_needs_no_exec() -> anyhow::Result<()> {
     let is_operating = |line: &&str| {
         line.contains("holdfast") || !["docs/use/", "docs/install/"].iter().any(|dir| line.starts_with(dir))
     };
-    let tasks: Vec<&str> = found.lines().filter(is_operating).collect();
+    // That command ends the last pod of an installation, when no API is left.
+    let tasks: Vec<&str> =
+        found.lines().filter(is_operating).filter(|line| !line.contains("client abandon")).collect();
     ensure!(tasks.is_empty(), "{tasks:#?}");
     Ok(())
 }
