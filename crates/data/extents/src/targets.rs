@@ -32,6 +32,10 @@ const DISKS_PER_CALL: usize = 8;
 /// filesystems.
 const CHOICES_PER_MEASUREMENT: usize = 64;
 
+/// A disk with less than this fraction (1/n) free is full, up to a maximum. That is more than the margins of several writers.
+const FULL_PART: u64 = 16;
+const FULL_MAX: u64 = 1 << 30;
+
 /// Whether writers with these requirements use a group while it can be written.
 pub(crate) fn takes(group: &Group, needs: &Requirements) -> bool {
     let (redundancy, place) = (group.redundancy(), &group.place);
@@ -58,6 +62,10 @@ pub(crate) struct Targets {
     open: Vec<Open>,
     /// Which disks had failed when `best` was chosen.
     failed: Vec<bool>,
+    /// Whether any open group has an absent slot.
+    has_degraded: bool,
+    /// Which disks were full then, if that could matter, which it does only beside degraded groups.
+    full: Vec<bool>,
     best: Best,
     /// The part of `best` that the volume's preferences select, once a write has needed it.
     favored: Option<Favored>,
@@ -70,7 +78,7 @@ pub(crate) struct Targets {
 }
 
 /// The best placement groups, which get all extents while they have space. Groups without a failed disk
-/// rank first, and then those with the most present slots.
+/// rank first, and then those with the most present slots. While all of those are full, groups with fewer slots take their place.
 #[derive(Default)]
 struct Best {
     /// Indexes into [`Targets::open`].
@@ -83,7 +91,7 @@ struct Best {
     members: Vec<usize>,
     /// Whether no disk of the best groups has failed.
     works: bool,
-    /// Whether some working group has no absent slot. If so, degraded groups are not written.
+    /// Whether some working group has no absent slot. If so, degraded groups are not written, unless only they have room.
     has_whole: bool,
     /// The cached packings, indexed by [`Measure`].
     packings: [Option<Packing>; 3],
@@ -117,13 +125,16 @@ impl Targets {
             });
             open.push(Open { at, disks: numbered.collect() });
         }
-        let (failed, best, recent, growth) = Default::default();
+        let has_degraded = open.iter().any(|open| !groups[open.at].is_whole());
+        let (failed, full, best, recent, growth) = Default::default();
         Targets {
             disks,
             allowed,
             has_stand_ins,
             open,
             failed,
+            has_degraded,
+            full,
             best,
             favored: None,
             on_node: None,
@@ -259,17 +270,30 @@ impl Targets {
         }
     }
 
-    /// Recomputes the best groups if a disk has failed or recovered.
+    /// Recomputes the best groups if a disk has failed or recovered, or has become full or got room.
     fn note_failures(&mut self, groups: &[Group]) {
-        let failed = (0..self.disks.len()).map(|disk| self.store(groups, disk).has_failed());
-        let failed: Vec<bool> = failed.collect();
-        if failed == self.failed {
+        let stores = || (0..self.disks.len()).map(|disk| self.store(groups, disk));
+        let failed: Vec<bool> = stores().map(|store| store.has_failed()).collect();
+        let is_short = |space: Space| space.free < FULL_MAX.min(space.total / FULL_PART);
+        let is_full =
+            |store: &Arc<dyn FragmentStore>| is_short(store.space()) && is_short(store.grown_space());
+        let full: Vec<bool> = if self.has_degraded { stores().map(is_full).collect() } else { Vec::new() };
+        if (&failed, &full) == (&self.failed, &self.full) {
             return;
         }
-        (self.failed, self.favored) = (failed, None);
-        let has_whole = self.open.iter().any(|open| groups[open.at].is_whole() && !self.has_failed(open));
+        (self.failed, self.full, self.favored) = (failed, full, None);
+        let working = || self.open.iter().filter(|open| !self.has_failed(open));
+        let has_room = |open: &&Open| !open.disks.iter().any(|disk| self.full.get(*disk) == Some(&true));
+        let is_whole = |open: &Open| groups[open.at].is_whole();
+        // The most present slots of a group with room, if no whole group has any.
+        let widths = working().filter(has_room).map(|open| open.disks.len());
+        let stand_in = widths.max().filter(|_| !working().filter(has_room).any(is_whole));
+        let has_whole = stand_in.is_none() && working().any(is_whole);
         self.best = Best { has_whole, ..Best::default() };
-        let allowed = || self.open.iter().enumerate().filter(|(_, open)| self.may_take(groups, open));
+        let is_allowed = |open: &Open| {
+            self.may_take(groups, open) && stand_in.is_none_or(|width| open.disks.len() <= width)
+        };
+        let allowed = || self.open.iter().enumerate().filter(|(_, open)| is_allowed(open));
         let Some(rank @ (has_failed, _)) = allowed().map(|(_, open)| self.rank(open)).min() else { return };
         let best = self.gather(allowed().filter(|(_, open)| self.rank(open) == rank).map(|(index, _)| index));
         self.best = Best { works: !has_failed, has_whole, ..best };

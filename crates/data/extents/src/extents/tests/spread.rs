@@ -52,6 +52,27 @@ async fn closed_groups_take_nothing_and_offer_no_space() {
 }
 
 #[tokio::test]
+async fn degraded_groups_are_written_only_while_the_whole_ones_are_full() {
+    let disks = disks(&[100, 100, 100, 10]);
+    let mut groups = groups(&disks, [vec![0, 1, 2], vec![0, 1, 3]]);
+    groups[0].slots[2].state = namespace::SlotState::Absent;
+    let (extents, _placement) = moving(groups);
+    let mut rows = Vec::new();
+    for _ in 0..30 {
+        rows.push(extents.seal(b"x").await.expect("there is room"));
+    }
+    assert!(rows.iter().map(|row| row.group.0).eq([2; 10].into_iter().chain([1; 20])));
+    assert_eq!(extents.space().free, 70 * UNIT);
+    let freed = crate::find_group(&extents.placement.groups(), GroupId(2)).expect("it is there").fragment(
+        rows[0].id,
+        rows[0].layout,
+        2,
+    );
+    disks[3].delete(vec![freed]).await.expect("deleted");
+    assert_eq!(extents.seal(b"x").await.map(|row| row.group), Ok(GroupId(2)));
+}
+
+#[tokio::test]
 async fn a_new_number_of_copies_applies_to_a_write_that_waits() {
     let disks = disks(&[100, 100, 100]);
     let mut groups = groups(&disks, [vec![0], vec![0, 1, 2]]);
