@@ -223,6 +223,9 @@ impl Vfs {
     /// Changes an inode's attributes. The caller holds the node's `size` lock exclusively.
     async fn change_attr(&self, ctx: Ctx, node: &Node, set: SetAttr, kill_priv: bool) -> Result<Attr, Errno> {
         let no_flush = node.flush.lock().await;
+        if let Some(size) = set.size {
+            Box::pin(self.free_beyond_end(ctx, node, &no_flush, size)).await?;
+        }
         let dirty = self.arena.summary(node.ino);
         let emptied = set.size == Some(0);
         // Buffered writes beyond the new size must be committed first, or their commit would extend the file

@@ -228,7 +228,7 @@ impl Vfs {
     }
 
     /// The bytes that the file already has allocated in a range, counted in whole blocks.
-    async fn allocated_in(&self, ino: Ino, range: &Range<u64>) -> Result<u64, Errno> {
+    pub(crate) async fn allocated_in(&self, ino: Ino, range: &Range<u64>) -> Result<u64, Errno> {
         const SEGMENTS: u32 = 256;
         let end = range.end.next_multiple_of(BLOCK);
         let (mut at, mut bytes) = (range.start / BLOCK * BLOCK, 0);

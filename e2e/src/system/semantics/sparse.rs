@@ -16,6 +16,7 @@ pub const ALL: &[Behaviour] = &[
     ("holes_and_data_are_found_before_and_after_a_flush", holes),
     ("tar_archives_a_sparse_file_that_was_written_at_odd_offsets", archived),
     ("space_that_is_set_aside_is_a_hole_that_is_paid_for", set_aside),
+    ("truncating_to_the_same_size_frees_preallocated_space", trimmed),
     ("a_punched_hole_reads_as_zeros_and_gives_its_space_back", punched),
     ("truncate_and_growth_read_as_zeros", grown),
     ("a_copied_range_is_equal_and_its_own", copied),
@@ -91,6 +92,26 @@ fn set_aside(place: &Place) -> anyhow::Result<()> {
         attr.len(),
         attr.blocks()
     );
+    Ok(())
+}
+
+fn trimmed(place: &Place) -> anyhow::Result<()> {
+    for (name, is_synced) in [("buffered", false), ("synced", true)] {
+        let file = create(place, name)?;
+        fallocate(&file, FallocateFlags::KEEP_SIZE, 0, 4 * MIB)?;
+        file.write_all_at(&[7; 10_000], 0)?;
+        if is_synced {
+            file.sync_all()?;
+        }
+        file.set_len(10_000)?;
+        file.sync_all()?;
+        let (allocated, mut bytes) = (file.metadata()?.blocks() * 512, [0; 10_000]);
+        file.read_exact_at(&mut bytes, 0)?;
+        ensure!(
+            allocated <= 16_384 && bytes == [7; 10_000],
+            "the {name} file has {allocated} bytes allocated"
+        );
+    }
     Ok(())
 }
 

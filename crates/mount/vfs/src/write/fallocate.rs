@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use namespace::{Answer, Attr, Command, FallocateMode, Query, Reply, SetAttr};
+use namespace::{Answer, Attr, Command, FallocateMode, FileKind, Query, Reply, SetAttr};
 use tokio::sync::MutexGuard;
 use types::{BLOCK, Errno, FILE_SIZE_MAX, Ino};
 
@@ -106,6 +106,31 @@ impl Vfs {
             self.volume.call(Command::SetAttr { ino, set, kill_priv, applied: None, cred }).await?;
         }
         done
+    }
+
+    /// Before a truncation to the present size, frees what is preallocated beyond it, as ext4 and XFS do. The service does that only
+    /// when a file shrinks, and does not know the size that buffered writes have given it.
+    pub(crate) async fn free_beyond_end(
+        &self,
+        ctx: Ctx,
+        node: &Node,
+        no_flush: &MutexGuard<'_, ()>,
+        size: u64,
+    ) -> Result<(), Errno> {
+        let (attr, buffered) = (self.known_attr(node).await?, self.arena.summary(node.ino));
+        let beyond = size.next_multiple_of(BLOCK)..FILE_SIZE_MAX / BLOCK * BLOCK;
+        let is_trim =
+            attr.kind == FileKind::File && size == buffered.map_or(0, |dirty| dirty.end).max(attr.size);
+        if !is_trim || attr.allocated == 0 || beyond.is_empty() || self.is_block() {
+            return Ok(());
+        }
+        // The map of an empty or inline file is not shown, but its allocation tells.
+        let is_certain = attr.size <= BLOCK && attr.allocated > attr.size.next_multiple_of(BLOCK);
+        if !is_certain && self.allocated_in(node.ino, &beyond).await? == 0 {
+            return Ok(());
+        }
+        let (ctx, mode) = (Ctx { unique: 0, ..ctx }, FallocateMode::PunchHole);
+        self.run_steps(Call { ctx, node, no_flush, mode, kill_priv: false }, &beyond).await
     }
 
     /// Frees the stored data of a range whose buffered writes found no space, and flushes them then. A discard is the only way
