@@ -105,7 +105,26 @@ pub async fn open_volume(
         tokio::time::sleep(LOOK).await;
         limit = capacity_for(service, redundancy).await?;
     }
+    if !is_alone {
+        let fits = capacity_for(service, redundancy_in_effect(service, &options).await?).await?;
+        limit = if fits > 0 { fits } else { limit };
+    }
     make_volume(service, name, limit, options, Affinity::Any).await
+}
+
+/// In a cluster, a volume that sets no redundancy is written to the widest groups of whole copies.
+async fn redundancy_in_effect(
+    service: &dyn MetaService,
+    options: &VolumeOptions,
+) -> anyhow::Result<Redundancy> {
+    let Answer::Groups(groups) =
+        service.read(Query::Groups).await.context("cannot list the placement groups")?
+    else {
+        bail!("cannot list the placement groups: unexpected response from the metadata service")
+    };
+    let copies = groups.iter().map(|group| group.redundancy()).filter(|scheme| !scheme.is_coded());
+    let widest = copies.max_by_key(|scheme| scheme.width());
+    Ok(options.redundancy.or(widest).unwrap_or(Redundancy::copies(1)))
 }
 
 /// Returns the named volume, creating it with `limit` bytes if it does not exist.
