@@ -22,16 +22,20 @@ const BUSY: Duration = Duration::from_millis(20);
 /// A new leader gives the replicas this many seconds to report their scheduled backups, since the cluster may have been off for long.
 pub(super) const REPORTS_WITHIN: u64 = 900;
 
-/// Holds may take this fraction of the disks, and leave as much free.
-const SHARE_DIVISOR: u64 = 10;
+/// Holds may take this fraction of the disks. Repacking holds two or three bytes for each one that is overwritten, so with backups
+/// of a day, this lets a tenth of the data change daily on disks that are 60 % full.
+const SHARE_DIVISOR: u64 = 5;
+
+/// Holds leave this fraction of the disks free.
+const RESERVE_DIVISOR: u64 = 20;
 
 /// The most backups of one partition whose release takes a step in one round.
 const RELEASES_MAX: usize = 16;
 
 /// The most bytes that may be held, when `held` of the used ones are.
 pub(super) fn limit(space: Space, held: u64) -> u64 {
-    let share = space.total / SHARE_DIVISOR;
-    share.min(held.saturating_add(space.free).saturating_sub(share))
+    let room = held.saturating_add(space.free).saturating_sub(space.total / RESERVE_DIVISOR);
+    room.min(space.total / SHARE_DIVISOR)
 }
 
 impl Protector {
