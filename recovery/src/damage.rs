@@ -224,6 +224,7 @@ pub(crate) mod tests {
             stored_len: 1,
             content_crc: 0,
             blob: Some(BlobRef { object: ObjectId(1), offset: 0 }),
+            packed: None,
         }
     }
 

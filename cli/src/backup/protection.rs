@@ -117,7 +117,7 @@ pub fn release(args: &ReleaseArgs) -> anyhow::Result<ExitCode> {
 /// The space that protected backups hold, in a line. `None` if there are none.
 pub fn summary(protection: BackupProtection) -> Option<String> {
     let BackupProtection { backups, held_bytes, limit_bytes, rewrites_paused } = protection;
-    let paused = "; compaction of their data is paused until there is room, or `holdfast metadata release` ends their protection";
+    let paused = "; compaction and repacking of their data are paused until there is room, or `holdfast metadata release` ends their protection";
     (backups > 0 || held_bytes > 0).then(|| {
         format!(
             "{}: {} of rewritten data is kept for them, of at most {}{}",

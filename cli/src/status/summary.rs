@@ -31,7 +31,11 @@ fn notices(report: &Report) -> String {
     let paused = paused.map(|_| "the scrub is paused; `holdfast scrub resume` continues it".to_string());
     let no_disks = (report.placement.is_some() && report.disks.is_empty())
         .then(|| "the cluster has no disks yet; start `holdfast agent` on each storage node".to_string());
-    for line in [report.why.clone(), follower_notice(report), no_disks, zones(&placement), paused]
+    let old = Some(&report.data.repacking_waits_for).filter(|nodes| !nodes.is_empty());
+    let old = old.map(|nodes| {
+        format!("repacking waits for the upgrade of the clients on {}", status::text::listed(nodes))
+    });
+    for line in [report.why.clone(), follower_notice(report), no_disks, zones(&placement), paused, old]
         .into_iter()
         .flatten()
     {
@@ -46,7 +50,9 @@ fn metadata_text(metadata: &MetadataReport) -> String {
         metadata.backup_protection.and_then(crate::backup::protection::summary).map(|line| line + "\n");
     let size = metadata.data_size.filter(|size| size.stored_bytes > 0).map(|size| {
         let (logical, stored) = (ByteSize(size.logical_bytes), ByteSize(size.stored_bytes));
-        format!("{logical} of file data takes {stored} on the disks\n")
+        let parts = Some(size.parts).filter(|parts| parts.total() > 0);
+        let parts = parts.map(|parts| format!("used space: {parts}\n")).unwrap_or_default();
+        format!("{logical} of file data takes {stored} on the disks\n{parts}")
     });
     let kept = Some(kept_text(&metadata.snapshots));
     [level_text(metadata), Some(slow_disks_text(metadata)), blocked_text(metadata), protection, size, kept]

@@ -60,6 +60,7 @@ fn usage(claim: &Claim) -> Vec<(&'static str, String)> {
         ("health", claim.why.iter().fold(claim.health.to_string(), |health, why| format!("{health}: {why}"))),
     ];
     let Some(volume) = &claim.details else { return fields };
+    let parts = claim.policy.as_ref().and_then(|policy| policy.data_size);
     let percent = claim.used_bytes as f64 * 100.0 / volume.limit_bytes.max(1) as f64;
     fields.extend([
         ("mode", types::block::mode(volume.block).to_owned()),
@@ -70,6 +71,7 @@ fn usage(claim: &Claim) -> Vec<(&'static str, String)> {
         ),
         ("used", format!("{} ({percent:.0}%)", size(claim.used_bytes))),
         ("stored", claim.stored_bytes.map_or("not measured yet".to_owned(), size)),
+        ("disk space", parts.map(|size| size.parts.to_string()).unwrap_or_default()),
         ("reclaimable", size(claim.reclaimable_bytes)),
         ("at its limit", Vec::from_iter(claim.at_limits()).join(", ")),
         ("inodes", volume.inodes.to_string()),

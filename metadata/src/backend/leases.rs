@@ -103,7 +103,8 @@ impl Backend {
     pub fn lease_to_mounts(&self, service: Arc<dyn MetaService>) -> Arc<dyn MetaService> {
         let start = || {
             let budget = self.driver.scans();
-            self.meter.start(self.route(Arc::clone(&service), Access::Background), Arc::clone(budget));
+            let background = self.route(Arc::clone(&service), Access::Background);
+            self.meter.start(background, Arc::clone(budget), self.snapshots.measurements());
             let (server, driver) = (LeaseServer::start(service), Arc::clone(&self.driver));
             let space = move || volumes::DiskSpace::of(&driver);
             let meter = Arc::downgrade(&self.meter);

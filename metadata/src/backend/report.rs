@@ -45,6 +45,9 @@ pub async fn placed(
     (data.groups, data.slots_stuck) =
         (all.len() as u64, (backend.driver.stuck_slots() as u64).min(data.slots_absent));
     data.copies_max = demand.most_copies();
+    if backend.driver.has(types::Feature::Repacking) {
+        data.repacking_waits_for = backend.driver.clients_without_carriers();
+    }
     let (state, problems) = safety::judge(
         &mut data,
         groups,
@@ -139,7 +142,11 @@ fn disk(slots: &[&Slot], row: &DiskRow, open: Option<&DiskReport>) -> DiskReport
     let uuid = Uuid::from_bytes(row.disk);
     let ceded = store.map_or(0, |store| store.space().total.saturating_sub(store.grown_space().total));
     let known = match open {
-        Some(disk) => disk.clone(),
+        // As for other nodes, the allocator's reserve is no part of the size. It would look like used space.
+        Some(disk) => DiskReport {
+            data_bytes: store.map_or(disk.data_bytes, |store| store.grown_space().total),
+            ..disk.clone()
+        },
         None => DiskReport {
             uuid,
             node: None,
@@ -183,6 +190,8 @@ fn data(groups: &[Group], (copies_now, copies): (u64, u64), stats: &placement::P
         repaired: counts.repaired,
         recent_bad_copies: stats.recent_bad_copies(),
         reclaimed: counts.dead_extents,
+        repacked_bytes: counts.repacked_bytes,
+        repacking_waits_for: Vec::new(),
         readability: None,
     }
 }
@@ -252,12 +261,16 @@ pub fn with_volumes(report: MetadataReport, backend: &Backend) -> MetadataReport
         false => volumes += 1,
     });
     let super::PartitionLeases { report: leases, fenced, .. } = backend.lease_report();
+    let mut data_size = backend.meter.total();
+    if let Some(size) = &mut data_size {
+        size.parts.pending_bytes = backend.driver.used_bytes().saturating_sub(size.parts.total());
+    }
     MetadataReport {
         volumes,
         volumes_deleted,
         leases,
         snapshots: backend.snapshots.summary(),
-        data_size: backend.meter.total(),
+        data_size,
         backup_protection: backend.protector().and_then(|protector| protector.summary()),
         fenced_sessions: report.fenced_sessions + fenced,
         ..report

@@ -74,6 +74,24 @@ export function meter(part, whole, tone) {
 export const usage = (part, whole, tone, show = bytes) =>
   h(".usage", show(part), h("span.muted", ` of ${show(whole)}`), meter(part, whole, tone));
 
+const SPACE_PARTS = {
+  Files: "files_bytes",
+  Snapshots: "snapshots_bytes",
+  Trash: "trash_bytes",
+  "Held for metadata backups": "holds_bytes",
+  "Dead bytes": "dead_bytes",
+  Overhead: "overhead_bytes",
+  "Being written or freed": "pending_bytes",
+};
+
+/** The used disk space by what it holds. A server of release 0.3 does not report it. */
+export function spaceCard(size) {
+  const parts = Object.entries(SPACE_PARTS).map(([label, field]) => [label, size?.parts?.[field] ?? 0]);
+  const total = parts.reduce((all, [, part]) => all + part, 0);
+  const rows = parts.map(([label, part]) => [label, part > 0 && usage(part, total, "busy")]);
+  return total > 0 && card("Used disk space", h("small", "With all copies"), facts(Object.fromEntries(rows)));
+}
+
 /** A time relative to the server's clock. */
 export function moment(at) {
   const age = watch("overview").at - at;

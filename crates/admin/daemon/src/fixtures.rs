@@ -45,7 +45,11 @@ pub fn blank_report() -> Report {
         volumes_deleted: 2,
         fenced_sessions: 1,
         snapshots: status::snapshot::SnapshotSummary { snapshots: 3, ..Default::default() },
-        data_size: Some(status::volume::DataSize { logical_bytes: 4096, stored_bytes: 8192 }),
+        data_size: Some(status::volume::DataSize {
+            logical_bytes: 4096,
+            stored_bytes: 8192,
+            parts: Default::default(),
+        }),
         leases: status::LeaseReport {
             read: 5,
             write: 2,

@@ -35,6 +35,8 @@ pub struct Tuning {
     pub away_ms: Option<u64>,
     /// Milliseconds after which a volume with preferred locality follows its mount to another node.
     pub follow_ms: Option<u64>,
+    /// 1: any waste is repacked, however little.
+    pub repack_all: Option<u64>,
     /// Bytes of intents per second that the metadata service admits; 0 disables the intent log.
     pub intent_rate: Option<u64>,
     /// Milliseconds after which an upgraded machine raises its feature level.
@@ -67,7 +69,8 @@ impl Tuning {
     /// The intervals of the placement driver's background tasks.
     pub fn pace(&self) -> Pace {
         let usual = Pace::default();
-        Pace { follow_after: self.follow_ms.map_or(usual.follow_after, Duration::from_millis), ..usual }
+        let follow_after = self.follow_ms.map_or(usual.follow_after, Duration::from_millis);
+        Pace { follow_after, repacks_all: self.repack_all == Some(1), ..usual }
     }
 
     /// How disks are driven.
@@ -94,6 +97,7 @@ impl Tuning {
                 "cold_ms" => &mut tuning.cold_ms,
                 "away_ms" => &mut tuning.away_ms,
                 "follow_ms" => &mut tuning.follow_ms,
+                "repack_all" => &mut tuning.repack_all,
                 "intent_rate" => &mut tuning.intent_rate,
                 "rollback_ms" => &mut tuning.rollback_ms,
                 "bucket_grace_ms" => &mut tuning.bucket_grace_ms,

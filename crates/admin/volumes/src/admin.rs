@@ -416,7 +416,7 @@ impl VolumeAdmin<'_> {
             snapshot_schedule: entry.schedule().to_string(),
             snapshot_limit_bytes: catalog.retention.held_limit,
             trash_retention_seconds,
-            early_purge: self.disks.outlook(volume).filter(|_| uses_trash),
+            early_purge: self.disks.outlook(entry).filter(|_| uses_trash),
             backups: None,
             deleted_at: catalog.trashed.map(|trashed| trashed.since.unix_secs()),
             trash_seconds_left: catalog.trashed.map(|trashed| trashed.seconds_left),

@@ -15,6 +15,7 @@
 //! | `volume_backup` | requests about volume backups, their targets, plans and restores, and their state |
 //! | `damage` | what can be read, and with how many copies |
 //! | `location` | where the data of a volume is, and the space of each device class |
+//! | `space` | what the used space of the disks holds |
 //! | `bucket` | the state of the bucket, and the temperature of data |
 //! | `activity` | the read cache of a process; the hits, limits and waits of each volume |
 //! | `cache` | the request that empties read caches |
@@ -83,6 +84,7 @@ pub mod scrub;
 mod sessions;
 pub mod sizing;
 pub mod snapshot;
+pub mod space;
 pub mod stretch;
 pub mod text;
 pub mod token;

@@ -354,6 +354,12 @@ pub struct DataReport {
     pub recent_bad_copies: Vec<BadCopyReport>,
     /// Extents that nothing names any more and whose bytes were freed since the start.
     pub reclaimed: u64,
+    /// Bytes that repacking has copied since the start, before redundancy.
+    #[serde(default)]
+    pub repacked_bytes: u64,
+    /// The nodes whose clients are too old for repacking, and keep it from beginning in further volumes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub repacking_waits_for: Vec<String>,
     /// What cannot be read. Only the process that places the data reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub readability: Option<crate::damage::Readability>,

@@ -178,4 +178,7 @@ pub struct DataSize {
     pub logical_bytes: u64,
     /// The disk space of all copies and shards, including those that only snapshots hold.
     pub stored_bytes: u64,
+    /// The same with the headers of the fragments, by what it holds. Release 0.3 does not report it.
+    #[serde(default)]
+    pub parts: crate::space::SpaceParts,
 }

@@ -134,11 +134,17 @@ pub enum Bug {
     StalledWritesDiscarded = 62,
     /// A mount does not tell a new leader of its stalled files.
     MarksNotRepeated = 63,
+    /// The pages that only old versions of map rows use are not counted.
+    HistoryUsesUncounted = 64,
+    /// An extent moves into a carrier although a page that was left out has come into use again.
+    RepackIgnoresRevivedPages = 65,
+    /// Repacking frees an extent that a protected backup names.
+    RepackTakesNoHold = 66,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 63] = [
+    pub const ALL: [Bug; 66] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -202,6 +208,9 @@ impl Bug {
         Bug::ResolutionWidensAccess,
         Bug::StalledWritesDiscarded,
         Bug::MarksNotRepeated,
+        Bug::HistoryUsesUncounted,
+        Bug::RepackIgnoresRevivedPages,
+        Bug::RepackTakesNoHold,
     ];
 
     /// Whether the bug shows only with several Raft replicas.
@@ -231,9 +240,10 @@ impl Bug {
         (Bug::GrantDuringChange as u8..=Bug::WriterNotFenced as u8).contains(&(self as u8))
     }
 
-    /// Whether the bug is in snapshots or clones. The crate `snapshot-model` catches these bugs.
+    /// Whether the bug is in snapshots, clones or repacking. The crate `snapshot-model` catches these bugs.
     pub fn is_in_snapshots(self) -> bool {
         (Bug::CloneHoldsNothing as u8..=Bug::PruneIgnoresOlderSnapshots as u8).contains(&(self as u8))
+            || (Bug::HistoryUsesUncounted as u8..=Bug::RepackTakesNoHold as u8).contains(&(self as u8))
     }
 
     /// Whether the bug is in the bucket sync. The crate `bucket-model` catches these bugs.

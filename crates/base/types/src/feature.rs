@@ -89,6 +89,8 @@ pub enum Feature {
     CompressedBackups,
     /// Reclaim keeps its position in the map of every deleted file, not only in a clone.
     ReclaimCursors,
+    /// The use of each page is counted, and the dead bytes of extents are freed by repacking.
+    Repacking,
 }
 
 impl Feature {
@@ -132,7 +134,10 @@ impl Feature {
             | Feature::RollbackHolds
             | Feature::ArrivalPolicies
             | Feature::ReplicationGaps => 2,
-            Feature::EarlierKeys | Feature::CompressedBackups | Feature::ReclaimCursors => 3,
+            Feature::EarlierKeys
+            | Feature::CompressedBackups
+            | Feature::ReclaimCursors
+            | Feature::Repacking => 3,
         }
     }
 

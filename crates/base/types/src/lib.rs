@@ -38,6 +38,7 @@ mod ids;
 pub mod limits;
 mod option_kind;
 mod option_table;
+mod pages;
 mod path_policy;
 mod placement;
 mod printable;
@@ -62,6 +63,7 @@ pub use ids::{
 };
 pub use option_kind::OptionKind;
 pub use option_table::{OptionStorage, VOLUME_OPTIONS, VolumeOption};
+pub use pages::{PAGES_MAX, PageSet};
 pub use path_policy::{Labels, PathPolicy, PathSummary, label_bits, labels_from_bits};
 pub use placement::{DeviceClass, Spread, VolumeLocality};
 pub use printable::printable;

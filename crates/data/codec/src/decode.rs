@@ -3,10 +3,10 @@
 use std::ops::Range;
 
 use aws_lc_rs::aead::{Aad, LessSafeKey};
-use types::Compression;
+use types::{Codec, Compression};
 
 use crate::compress::decompress;
-use crate::frames::{Frame, Frames, PREFIX, TAG};
+use crate::frames::{Frame, Frames, PREFIX};
 use crate::volume_key::{VolumeKey, nonce};
 
 /// Why stored bytes cannot be decoded.
@@ -88,7 +88,7 @@ impl FrameDecoder {
     /// Fills `plain` with the frame's whole plaintext. `None` if the frame is damaged.
     fn decode<'a>(&'a mut self, frame: &Frame, mut body: &'a [u8], plain: &mut [u8]) -> Option<()> {
         if let Some(cipher) = &self.cipher {
-            let (sealed, tag) = body.split_at_checked(body.len().checked_sub(TAG as usize)?)?;
+            let (sealed, tag) = body.split_at_checked(body.len().checked_sub(Codec::TAG as usize)?)?;
             let open = |to: &mut [u8]| {
                 cipher.open_separate_gather(nonce(frame.number), Aad::empty(), sealed, tag, to).ok()
             };

@@ -4,7 +4,7 @@ use aws_lc_rs::aead::Aad;
 use types::{BLOCK, Codec, Compression, EXTENT_MAX};
 
 use crate::compress::{compress, room_for};
-use crate::frames::{FRAME, Frames, PREFIX, TAG, UNIT, id_of};
+use crate::frames::{FRAME, Frames, PREFIX, id_of};
 use crate::volume_key::{VolumeKey, nonce, random};
 
 /// After two consecutive incompressible frames, compression is tried on only one frame in this many.
@@ -25,14 +25,14 @@ pub struct Encoded {
 /// If `plain` is longer than an extent.
 pub fn encode(compression: Compression, key: Option<&VolumeKey>, plain: &[u8]) -> Option<Encoded> {
     assert!(plain.len() as u64 <= EXTENT_MAX, "an extent of {} bytes", plain.len());
-    let tag = if key.is_some() { TAG as usize } else { 0 };
+    let tag = if key.is_some() { Codec::TAG as usize } else { 0 };
     let compressed = compressed(compression, plain, tag);
     let Some(key) = key else { return compressed };
     let Encoded { mut codec, mut stored } = compressed.unwrap_or_else(|| {
         let mut stored = Vec::with_capacity(plain.len() + BLOCK as usize);
         for frame in plain.chunks(BLOCK as usize) {
             stored.extend_from_slice(frame);
-            stored.extend_from_slice(&[0; TAG as usize]);
+            stored.extend_from_slice(&[0; Codec::TAG as usize]);
         }
         Encoded { codec: Codec::PLAIN, stored }
     });
@@ -56,7 +56,7 @@ fn compressed(method: Compression, plain: &[u8], tag: usize) -> Option<Encoded> 
     let (mut codec, mut stored) = (Codec::numbered(id_of(method)), Vec::with_capacity(plain.len()));
     let (mut room, mut misses) = (vec![0; room_for(FRAME as usize)], 0);
     for (number, frame) in plain.chunks(FRAME as usize).enumerate() {
-        let padded = |len: usize| (PREFIX + len + tag).next_multiple_of(UNIT as usize);
+        let padded = |len: usize| (PREFIX + len + tag).next_multiple_of(Codec::UNIT as usize);
         let is_tried = misses < 2 || number % SAMPLE == 0;
         let len = is_tried.then(|| compress(method, frame, &mut room)).flatten();
         // A smaller gain is not worth decompressing the frame for each read.
@@ -70,7 +70,7 @@ fn compressed(method: Compression, plain: &[u8], tag: usize) -> Option<Encoded> 
         stored.extend_from_slice(&(len as u16).to_le_bytes());
         stored.extend_from_slice(&room[..len]);
         stored.resize(end, 0);
-        (codec.frames[number], misses) = ((padded(len) / UNIT as usize) as u8, 0);
+        (codec.frames[number], misses) = ((padded(len) / Codec::UNIT as usize) as u8, 0);
     }
     let blocks = |len: usize| len.div_ceil(BLOCK as usize);
     (blocks(stored.len()) < blocks(plain.len())).then_some(Encoded { codec, stored })

@@ -2,21 +2,15 @@
 
 use std::ops::Range;
 
-use types::{BLOCK, Codec, Compression, EXTENT_MAX, FRAMES_MAX};
+use types::{Codec, Compression, EXTENT_MAX, PageSet};
 
 use crate::decode::DecodeError;
 
 /// The plaintext of a frame of a compressed extent. Other extents have frames of one block.
-pub const FRAME: u32 = (EXTENT_MAX / FRAMES_MAX as u64) as u32;
-
-/// A compressed frame is padded to a multiple of this, so that its size fits into a byte of the row.
-pub(crate) const UNIT: u32 = 128;
+pub const FRAME: u32 = Codec::COMPRESSED_FRAME;
 
 /// The length of the compressed bytes precedes them.
 pub(crate) const PREFIX: usize = size_of::<u16>();
-
-/// The authentication tag follows each encrypted frame.
-pub(crate) const TAG: u32 = 16;
 
 /// The bits of a codec's number for each method.
 pub(crate) fn id_of(compression: Compression) -> u32 {
@@ -48,12 +42,28 @@ impl<'a> Frames<'a> {
     /// # Errors
     /// This release does not know the codec, or the lengths do not fit it.
     pub fn of(codec: &'a Codec, plain_len: u32, stored_len: u32) -> Result<Frames<'a>, DecodeError> {
+        let frames = Frames::whole(codec, plain_len)?;
+        if codec.fits(plain_len, stored_len) { Ok(frames) } else { Err(DecodeError::Damaged) }
+    }
+
+    /// As [`Frames::of`], where the stored length is not known: that of a repacked extent is its carrier's.
+    ///
+    /// # Errors
+    /// This release does not know the codec, or no extent is so long.
+    pub fn whole(codec: &'a Codec, plain_len: u32) -> Result<Frames<'a>, DecodeError> {
         let methods = [Compression::None, Compression::Lz4, Compression::Zstd];
         let compression =
             methods.into_iter().find(|method| id_of(*method) == codec.method() & !Codec::SALTED);
         let frames = Frames { codec, compression: compression.ok_or(DecodeError::UnknownCodec)?, plain_len };
-        let fits = u64::from(plain_len) <= EXTENT_MAX && frames.stored(&(0..plain_len)).end == stored_len;
-        if fits { Ok(frames) } else { Err(DecodeError::Damaged) }
+        if u64::from(plain_len) <= EXTENT_MAX { Ok(frames) } else { Err(DecodeError::Damaged) }
+    }
+
+    /// As [`Frames::stored`], if only the frames of the `kept` pages are stored. They must include the range.
+    pub fn packed(&self, kept: &PageSet, range: &Range<u32>) -> Range<u32> {
+        let (stored, number) = (self.stored(range), range.start / self.size());
+        let within = if self.is_plain() { range.start % self.size() } else { 0 };
+        let start = self.codec.packed_before(self.plain_len, kept, number) + within;
+        start..start + stored.len() as u32
     }
 
     /// Whether the stored bytes are the plaintext.
@@ -78,23 +88,14 @@ impl<'a> Frames<'a> {
     }
 
     fn size(&self) -> u32 {
-        if self.codec.is_compressed() { FRAME } else { BLOCK as u32 }
+        self.codec.frame_size()
     }
 
-    fn frame(&self, number: u32) -> Frame {
-        let (size, tag) = (self.size(), if self.codec.is_encrypted() { TAG } else { 0 });
-        let units =
-            |number: u32| if self.codec.is_compressed() { self.codec.frames[number as usize] } else { 0 };
-        let stored_len = |number, plain_len| match units(number) {
-            0 => plain_len + tag,
-            units => u32::from(units) * UNIT,
-        };
-        let plain = number * size..self.plain_len.min((number + 1) * size);
-        let start = match self.codec.is_compressed() {
-            true => (0..number).map(|earlier| stored_len(earlier, size)).sum(),
-            false => number * (size + tag),
-        };
-        let stored = start..start + stored_len(number, plain.end - plain.start);
-        Frame { number, plain, stored, is_compressed: units(number) > 0 }
+    pub(crate) fn frame(&self, number: u32) -> Frame {
+        let plain = number * self.size()..self.plain_len.min((number + 1) * self.size());
+        let len = |number| self.codec.frame_len(self.plain_len, number);
+        let start = if self.codec.is_compressed() { (0..number).map(len).sum() } else { number * len(0) };
+        let is_compressed = self.codec.is_compressed() && self.codec.frames[number as usize] > 0;
+        Frame { number, plain, stored: start..start + len(number), is_compressed }
     }
 }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `frames` | where the frames of an extent lie |
 //! | `encode`, `decode` | the two directions |
+//! | `thin` | the frames that survive repacking |
 //! | `compress` | LZ4 and Zstandard for one frame |
 //! | `volume_key` | a volume's key, and what is derived from it |
 //! | `master_keys` | the user's keys, which protect those of volumes |
@@ -20,6 +21,7 @@ mod master_keys;
 mod recovery_key;
 #[cfg(test)]
 mod tests;
+mod thin;
 mod volume_key;
 
 pub use decode::{DecodeError, decode, decode_into};
@@ -27,4 +29,5 @@ pub use encode::{Encoded, encode};
 pub use frames::{FRAME, Frames};
 pub use master_keys::{KeyError, MasterKeys, version_of};
 pub use recovery_key::RecoveryKey;
+pub use thin::thin;
 pub use volume_key::{VolumeKey, fingerprint};

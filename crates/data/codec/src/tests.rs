@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use proptest::prelude::{any, prop, proptest};
-use types::{Codec, Compression};
+use types::{Codec, Compression, PageSet};
 
 use crate::{
     DecodeError, Encoded, FRAME, Frames, KeyError, MasterKeys, VolumeKey, decode, encode, fingerprint,
@@ -47,6 +47,28 @@ proptest! {
             let found = read(&encoded, key.as_ref(), len, ends[0] as u32..ends[1] as u32);
             assert!(found.as_deref() == Ok(&plain[ends[0]..ends[1]]), "{method}");
             assert!(!is_encrypted || !encoded.stored.windows(15).any(|window| window == b"known plaintext"));
+        }
+    }
+
+    #[test]
+    fn the_pages_that_two_thinnings_keep_read_back(pattern: u32, len in 1_usize..200_000, sets: [u64; 2], is_encrypted: bool) {
+        let (plain, key) = (plaintext(pattern, len), is_encrypted.then(VolumeKey::generate));
+        let pages = |bits: u64| (0..len.div_ceil(4096) as u32).filter(move |page| bits >> page & 1 == 1);
+        for method in METHODS {
+            let mut encoded = encode(method, key.as_ref(), &plain).unwrap_or(Encoded { codec: Codec::PLAIN, stored: plain.clone() });
+            let mut kept = PageSet::whole(len as u32);
+            for bits in [sets[0], sets[0] & sets[1]] {
+                let used: PageSet = pages(bits).collect();
+                let (codec, stored) = crate::thin(&encoded.codec, len as u32, &encoded.stored, &kept, &used).expect("it is whole");
+                assert!(stored.len() <= encoded.stored.len() && stored.len() as u32 == codec.packed_len(len as u32, &used));
+                (encoded, kept) = (Encoded { codec, stored }, used);
+                let frames = Frames::whole(&codec, len as u32).expect("the codec is known");
+                for range in pages(bits).map(|page| page * 4096..(len as u32).min((page + 1) * 4096)) {
+                    let Range { start, end } = frames.packed(&kept, &range);
+                    let found = decode(&frames, key.as_ref(), &range, encoded.stored[start as usize..end as usize].to_vec());
+                    assert!(found.as_deref() == Ok(&plain[range.start as usize..range.end as usize]), "{method}");
+                }
+            }
         }
     }
 

@@ -1,4 +1,4 @@
-//! The background tasks (reclaim, sweep, failure detection, re-replication, repair, jobs), and their rate limits.
+//! The background tasks (reclaim, repacking, sweep, failure detection, re-replication, repair, jobs), and their rate limits.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use crate::driver::Driver;
 use crate::jobs::{Jobs, JobsStep};
 use crate::reclaim::Reclaim;
 use crate::recovery::Recovery;
+use crate::repack::{Repack, RepackStep};
 use crate::repair::{Repair, Repaired};
 use crate::stats::{PlacementStats, add};
 use crate::strays::StrayFragments;
@@ -39,6 +40,8 @@ pub struct Pace {
     pub after_failure: Duration,
     /// How long an exclusive mount must stay on another node until a volume with preferred locality follows it.
     pub follow_after: Duration,
+    /// Whether any waste at all is repacked. Tests with little data need that.
+    pub repacks_all: bool,
 }
 
 impl Default for Pace {
@@ -51,6 +54,7 @@ impl Default for Pace {
             yields: 3,
             after_failure: Duration::from_secs(5),
             follow_after: Duration::from_secs(300),
+            repacks_all: false,
         }
     }
 }
@@ -76,6 +80,7 @@ impl Background {
         let (stop, stopped) = watch::channel(false);
         let loops = Loops { clock, pace, stats: Arc::clone(&stats), stopped };
         let reclaim = Reclaim::new(Arc::clone(&driver), Arc::clone(&service), Arc::clone(&stats));
+        let repack = Repack::new(Arc::clone(&driver), Arc::clone(&stats)).taking_all(pace.repacks_all);
         let sweep = Sweep::new(Arc::clone(&driver), Arc::clone(&stats));
         let strays = StrayFragments::new(Arc::clone(&driver), Arc::clone(&stats));
         let jobs = Jobs::new(Arc::clone(&driver), Arc::clone(&stats)).following_after(pace.follow_after);
@@ -84,6 +89,7 @@ impl Background {
         let repair = Repair::new(Arc::clone(&driver), service, Arc::clone(&stats));
         let loops = vec![
             tokio::spawn(loops.clone().reclaim(reclaim)),
+            tokio::spawn(loops.clone().repack(repack, Arc::clone(&driver))),
             tokio::spawn(loops.clone().sweep(sweep)),
             tokio::spawn(loops.clone().strays(strays, Arc::clone(&driver))),
             tokio::spawn(loops.clone().watch(Arc::clone(&driver))),
@@ -129,6 +135,23 @@ impl Loops {
             let outcome =
                 reclaim.step().await.map(|freed| if freed > 0 { between_steps } else { reclaim_every });
             let pause = self.judge("freeing dead extents", outcome, &mut trouble);
+            if self.pause(pause).await {
+                return;
+            }
+        }
+    }
+
+    async fn repack(mut self, mut repack: Repack, driver: Arc<Driver>) {
+        let Pace { reclaim_every, between_steps, .. } = self.pace;
+        let mut trouble = None;
+        loop {
+            let (began, served) = (self.clock.elapsed(), driver.served());
+            let outcome = repack.step().await.map(|step| match step {
+                RepackStep::Idle => reclaim_every,
+                RepackStep::More => between_steps.max(self.yielding(&driver, began, served)),
+                RepackStep::Urgent => between_steps,
+            });
+            let pause = self.judge("repacking extents", outcome, &mut trouble);
             if self.pause(pause).await {
                 return;
             }

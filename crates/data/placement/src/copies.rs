@@ -1,4 +1,4 @@
-//! Stored copies and shards: comparing one with the row of its extent, and finding them on any disk.
+//! Stored copies and shards: writing them, comparing one with the row of its extent, and finding them on any disk.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use extents::{Group, Slot};
 use futures_util::future::join_all;
 use meta_client::MetaService;
 use namespace::{Answer, ExtentRow, Query, SlotState};
-use store::{Checked, FetchError, ReadError, Source};
+use store::{Checked, DiskId, FetchError, Put, PutError, ReadError, Source};
 use types::{ExtentId, FragmentId, FragmentKind, LayoutId, Redundancy, SHARDS_MAX};
 
 use crate::driver::{Driver, DriverError};
@@ -35,6 +35,26 @@ pub(crate) fn sources_in(group: &Group, extent: ExtentId, layout: LayoutId) -> V
     let source =
         |(index, slot): (usize, &Slot)| Some((slot.store.clone()?, group.fragment(extent, layout, index)));
     slots.into_iter().filter_map(source).collect()
+}
+
+/// Writes the fragments of some slots of a group from an extent's stored bytes, in place of any that are there.
+pub(crate) async fn put(
+    extent: ExtentId,
+    layout: LayoutId,
+    stored: &[u8],
+    to: &Group,
+    slots: &[usize],
+) -> Result<(), (DiskId, PutError)> {
+    let fragments = store::fragments_of(stored, FragmentKind::needing(to.needed), slots);
+    let stored_len = to.redundancy().fragment_len(stored.len() as u32);
+    let puts = slots.iter().zip(fragments).map(|(index, bytes)| async move {
+        let (slot, block_crcs) = (&to.slots[*index], block_crcs(&bytes));
+        let (id, content_crc) = (to.fragment(extent, layout, *index), content_crc(&block_crcs));
+        let put = Put { id, epoch: to.epoch, stored_len, content_crc, block_crcs };
+        let put = async { slot.store.as_ref().ok_or(device::IoError::Gone)?.replace(put, vec![bytes]).await };
+        put.await.map_err(|error| (slot.disk, error))
+    });
+    join_all(puts).await.into_iter().collect()
 }
 
 /// The slots whose shard of an extent can be read, but is not what the row's checksum and the other shards say. All of them if no

@@ -14,6 +14,7 @@ mod jobs;
 mod options;
 mod publish;
 mod rows;
+pub(crate) mod space;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
@@ -107,16 +108,6 @@ pub(crate) struct Schemes {
     pub(crate) mirrored: BTreeSet<VolumeId>,
     pub(crate) tiers: options::Tiers,
     followed: options::Followed,
-}
-
-/// The result of [`Driver::usable_space`].
-pub struct UsableSpace {
-    /// The space of the working disks, as the volumes with the most copies can use it.
-    pub available: store::Space,
-    /// Whether those are all disks that hold data.
-    pub has_all_disks: bool,
-    /// How many bytes must be deleted before more is free, because disk files return them to their filesystems.
-    pub shortfall: u64,
 }
 
 impl Driver {
@@ -441,33 +432,6 @@ impl Driver {
     /// The disks that can be reached, those without a slot among them.
     pub(crate) fn stores(&self) -> Stores {
         self.presence().stores()
-    }
-
-    /// The space of the working disks.
-    pub fn usable_space(&self) -> UsableSpace {
-        let (view, mut nodes) = (self.view(), BTreeMap::new());
-        let is_usable = |disk: &crate::view::DiskView| disk.works && view.is_in_use(disk);
-        for disk in view.disks.iter().filter(|disk| is_usable(disk)) {
-            let (total, free, shortfall) = nodes.entry(disk.node).or_insert((0, 0, u64::MAX));
-            *total += disk.space.total;
-            *free += disk.space.free;
-            *shortfall = disk.store.as_ref().map_or(0, |store| store.shortfall()).min(*shortfall);
-        }
-        let widest = view.schemes.iter().rfind(|scheme| !scheme.is_coded());
-        let copies = widest.map_or(1, |widest| nodes.len().min(widest.width()));
-        let (totals, free, mut shortfalls): (Vec<u64>, Vec<u64>, Vec<u64>) = nodes.into_values().collect();
-        shortfalls.sort_unstable();
-        UsableSpace {
-            available: store::Space {
-                total: extents::capacity(totals, copies),
-                free: extents::capacity(free, copies),
-            },
-            has_all_disks: view
-                .disks
-                .iter()
-                .all(|disk| disk.in_slots == 0 || disk.is_abandoned() || is_usable(disk)),
-            shortfall: shortfalls.into_iter().take(copies).max().unwrap_or(0),
-        }
     }
 
     /// The number of copies of volumes that set none. In a cluster their mounts write to the widest groups, and the

@@ -19,6 +19,7 @@
 //! | `recovery` | groups without a complete slot, the search after a restore, and the removal of empty groups |
 //! | `scrub`, `repair` | scrub: every copy is read within a period, to find bit rot; bad copies are replaced by good ones |
 //! | `reclaim`, `cleanup`, `sweep`, `strays` | garbage collection: dead extents; which other fragments may go; the tasks that look for those |
+//! | `repack` | frees the dead bytes of extents |
 //! | `background`, `scans`, `stats` | the background tasks and their rate limits; the budget of all scans; their counters |
 //! | `check`, `verify`, `copies` | what can be read, and with how many copies; the checksums of a stopped machine; finding and comparing stored copies |
 
@@ -46,6 +47,7 @@ mod reclaim;
 mod records;
 mod recovery;
 mod relocate;
+mod repack;
 mod repair;
 mod scans;
 mod scrub;
@@ -61,12 +63,14 @@ mod view;
 pub use backfill::{Backfill, BackfillError, BackfillStep};
 pub use background::{Background, Pace};
 pub use cleanup::SweepError;
-pub use driver::{Driver, DriverError, UsableSpace};
+pub use driver::space::{Area, UsableSpace};
+pub use driver::{Driver, DriverError};
 pub use feasibility::explain_unplaceable;
 pub use offload::{BlobSearch, BlobsSearched, DRILL, IsNeeded, Offload, OrderHandler, Ownership, Readable};
 pub use presence::{AbsenceTimeouts, FragmentsStamp};
 pub use provisioner::GroupProvisioner;
 pub use reclaim::{Reclaim, ReclaimError};
+pub use repack::{Repack, RepackStep};
 pub use repair::{Repair, RepairError, Repaired};
 pub use scans::{Scan, ScanBudget};
 pub use scrub::{Scrub, ScrubControl, ScrubError, ScrubState, Scrubbed, Scrubbing};

@@ -11,8 +11,8 @@ use futures_util::future::join_all;
 use namespace::{BucketChange, ExtentRow, PlacementChange};
 use parking_lot::MutexGuard;
 use status::admin::{AdminAnswer, BucketOrder};
-use store::{BucketError, BucketMover, Checksummed, DiskId, Origin, Put, PutError, Reader};
-use types::{ExtentId, FragmentKind, LayoutId, ObjectId, VolumeId};
+use store::{BucketError, BucketMover, Checksummed, DiskId, Origin, PutError, Reader};
+use types::{ExtentId, LayoutId, ObjectId, VolumeId};
 
 use crate::copies;
 use crate::driver::{Driver, DriverError};
@@ -226,20 +226,8 @@ impl Driver {
         slots: &[usize],
     ) -> Result<(), RecallError> {
         let stored = self.read_blob(row, row.stored_len).await.map_err(RecallError::Read)?;
-        let fragments = store::fragments_of(&stored, FragmentKind::needing(to.needed), slots);
-        let puts = slots.iter().zip(fragments).map(|(index, bytes)| async move {
-            let (slot, block_crcs) = (&to.slots[*index], checksum::block_crcs(&bytes));
-            let put = Put {
-                id: to.fragment(row.id, layout, *index),
-                epoch: to.epoch,
-                stored_len: to.redundancy().fragment_len(row.stored_len),
-                content_crc: checksum::content_crc(&block_crcs),
-                block_crcs,
-            };
-            let put =
-                async { slot.store.as_ref().ok_or(device::IoError::Gone)?.replace(put, vec![bytes]).await };
-            put.await.map_err(|error| RecallError::Put(slot.disk, error))
-        });
-        join_all(puts).await.into_iter().collect()
+        copies::put(row.id, layout, &stored, to, slots)
+            .await
+            .map_err(|(disk, error)| RecallError::Put(disk, error))
     }
 }

@@ -30,6 +30,7 @@ pub struct PlacementStats {
     pub(crate) fill_total: AtomicU64,
     pub(crate) moved_bytes: AtomicU64,
     pub(crate) recovered_bytes: AtomicU64,
+    pub(crate) repacked_bytes: AtomicU64,
 }
 
 /// A snapshot of the counters.
@@ -69,6 +70,8 @@ pub struct Counts {
     pub moved_bytes: u64,
     /// Stored bytes of the missing copies that were made from strays.
     pub recovered_bytes: u64,
+    /// Stored bytes of the carriers that repacking has written, before redundancy.
+    pub repacked_bytes: u64,
 }
 
 impl PlacementStats {
@@ -109,6 +112,7 @@ impl PlacementStats {
             fill_total: now(&self.fill_total),
             moved_bytes: now(&self.moved_bytes),
             recovered_bytes: now(&self.recovered_bytes),
+            repacked_bytes: now(&self.repacked_bytes),
         }
     }
 }

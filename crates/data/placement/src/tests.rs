@@ -5,6 +5,7 @@ mod comparison;
 mod gated;
 mod loops;
 mod nodes;
+mod repack;
 mod replicas;
 mod scrub;
 mod sweep;

@@ -289,6 +289,7 @@ impl Mount {
             stored_len: 1,
             content_crc: 0,
             blob: None,
+            packed: None,
         };
         let content = Content::Segments { extents: vec![extent], segments: Vec::new() };
         let (grant, applied) = (types::Grant(1), types::Dseq(1));

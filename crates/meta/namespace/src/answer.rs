@@ -12,6 +12,7 @@ use crate::limits::INLINE_MAX;
 use crate::locks::answer as locks;
 use crate::map;
 use crate::names;
+use crate::packing;
 use crate::placement;
 use crate::projects;
 use crate::query::{Answer, DirEntry, DiskRow, ExtentRow, FileKind, GroupRow, MapSegment, Query, QuotaState};
@@ -312,7 +313,7 @@ pub(crate) fn segments(
                 MapData::Extent { id, offset } => {
                     let extent: Extent =
                         row::get(rows, &keys::extent(id))?.ok_or_else(|| lost("extent", ino))?;
-                    Some((extent.row(id), offset))
+                    Some((packing::readable(rows, id, &extent)?, offset))
                 }
             };
             segments.push(MapSegment { start: *start, len: row.len, data });
@@ -495,9 +496,12 @@ fn garbage(rows: &dyn Rows, ids: &[ExtentId]) -> Outcome<Answer> {
         let cannot_be_committed = match row::get::<Volume>(rows, &keys::volume(id.volume))? {
             Some(volume) => match row::get::<Session>(rows, &keys::session(id.volume, id.session))? {
                 Some(session) => id.counter < session.settled,
-                // A closed session commits nothing more. If the session was never opened, the ID is suspect, so keep
-                // the extent.
-                None => id.session.0 > 0 && id.session < volume.next_session,
+                None => match packing::rows::if_begun(rows, id.volume)? {
+                    Some(totals) if totals.session == id.session => id.counter < totals.settled,
+                    // A closed session commits nothing more. If the session was never opened, the ID is suspect, so
+                    // keep the extent.
+                    _ => id.session.0 > 0 && id.session < volume.next_session,
+                },
             },
             // The volume was deleted, or was created after the backup from which the metadata was restored.
             None => id.volume != keys::CLUSTER && id.volume < next_volume,
@@ -506,7 +510,8 @@ fn garbage(rows: &dyn Rows, ids: &[ExtentId]) -> Outcome<Answer> {
             Some(restored) => restored.keeps(rows, id.volume, id.session)?,
             None => false,
         };
-        if cannot_be_committed && !kept && rows.get(&keys::extent(*id))?.is_none() {
+        let is_vacated = |value: Vec<u8>| row::body::<Extent>(&value).is_ok_and(|extent| extent.is_vacated());
+        if cannot_be_committed && !kept && rows.get(&keys::extent(*id))?.is_none_or(is_vacated) {
             garbage.push(*id);
         }
     }
@@ -527,7 +532,7 @@ fn stored_rows(rows: &dyn Rows, from: &[u8], to: &[u8], max: usize) -> Outcome<A
 fn extent_rows(rows: &dyn Rows, ids: &[ExtentId]) -> Outcome<Answer> {
     let mut extents = Vec::new();
     for id in ids {
-        let row = row::get::<Extent>(rows, &keys::extent(*id))?.filter(|extent| extent.refs > 0);
+        let row = row::get::<Extent>(rows, &keys::extent(*id))?.filter(Extent::is_stored);
         if let Some(extent) = row
             && deletion::has_data(rows, id.volume)?
         {

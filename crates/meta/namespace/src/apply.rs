@@ -15,8 +15,8 @@ use crate::snapshots::{self, catalog};
 use crate::tx::{Fail, Outcome, Tx};
 use crate::{
     attrs, block, cluster, commit, copy, deletion, fallocate, footprint, gateway, groups, intent, journal,
-    keys, lease, locks, names, owners, placement, projects, reclaim, remove, rename, restored, rewrite, row,
-    sessions, slots, time, write, xattrs,
+    keys, lease, locks, names, owners, packing, placement, projects, reclaim, remove, rename, restored,
+    rewrite, row, sessions, slots, time, write, xattrs,
 };
 
 /// Computes the row changes of a log entry, and the reply to each of its commands.
@@ -32,8 +32,20 @@ pub fn apply(rows: &dyn Rows, entry: &Entry) -> Result<(Batch, Vec<Reply>), Rows
     over.put(keys::clock(), row::value(&Clock { last: now }));
     over.set_savepoint();
     let mut replies = Vec::with_capacity(entry.commands.len());
-    for envelope in &entry.commands {
-        replies.push(slots::once(&mut over, now, envelope)?);
+    let mut run_all = |over: &mut Overlay<'_>, commands: &[Envelope]| {
+        for envelope in commands {
+            replies.push(slots::once(over, now, envelope)?);
+        }
+        packing::account::settle(over)
+    };
+    // The counts of repacking follow a whole run of commands. A command that reads them begins a new run.
+    let mut runs = entry.commands.chunk_by(|_, next| !packing::needs_counts(&next.command));
+    run_all(&mut over, runs.next().unwrap_or_default())?;
+    for commands in runs {
+        let mut later = Overlay::new(&over);
+        run_all(&mut later, commands)?;
+        let batch = later.into_batch();
+        over.extend(batch);
     }
     Ok((over.into_batch(), replies))
 }

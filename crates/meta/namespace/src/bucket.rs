@@ -119,7 +119,7 @@ pub fn stored_extents(ids: impl Iterator<Item = ExtentId>) -> Lookup<Vec<(Extent
         let extents = rows
             .iter()
             .filter_map(|(key, value)| Some((keys::extent_of(key)?, row::parse::<Extent>(key, value))));
-        extents.map(|(id, extent)| extent.map(|extent| (extent.row(id), extent.refs > 0))).collect()
+        extents.map(|(id, extent)| extent.map(|extent| (extent.row(id), extent.is_stored()))).collect()
     };
     (Query::RowsAt { keys: ids.map(keys::extent).collect() }, parse)
 }
@@ -181,7 +181,9 @@ impl RowChange {
             Some((false, kind::EXTENT)) => match (keys::extent_of(key), write) {
                 (Some(id), Write::Delete) => RowChange::ExtentDropped(id),
                 (Some(id), Write::Put(value)) => row::body::<Extent>(value)
-                    .map_or(RowChange::Content, |extent| RowChange::Extent(extent.row(id), extent.refs > 0)),
+                    .map_or(RowChange::Content, |extent| {
+                        RowChange::Extent(extent.row(id), extent.is_stored())
+                    }),
                 (None, _) => RowChange::Content,
             },
             Some(_) => RowChange::Content,

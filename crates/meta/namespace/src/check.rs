@@ -15,6 +15,7 @@ mod links;
 mod locks;
 mod objects;
 mod owners;
+mod packing;
 mod projects;
 mod replication;
 mod scan;
@@ -136,6 +137,8 @@ pub enum Fault {
     BadReplication(&'static str),
     #[error("the backup plan {0}")]
     BadBackupPlan(&'static str),
+    #[error("the extent {0}")]
+    BadPacking(&'static str),
     #[error("the row belongs to a backup that is not protected")]
     NoBackup,
     #[error(
@@ -193,7 +196,7 @@ pub fn extents(
     let has_files = deletion::has_data(rows, volume)?;
     let prefix = keys::prefix(volume, kind::EXTENT);
     row::scan(rows, &prefix, &keys::after(&prefix), false, &mut |key, extent: Extent| {
-        keys::extent_of(key).is_none_or(|id| each(extent.row(id), has_files && extent.refs > 0))
+        keys::extent_of(key).is_none_or(|id| each(extent.row(id), has_files && extent.is_stored()))
     })
 }
 
@@ -324,6 +327,7 @@ impl Check<'_> {
         }
         let mut references = references.map_or_else(|| self.shared_references(lineage.as_ref()), Ok)?;
         self.count_backup_holds(&mut references)?;
+        self.packing(&mut references)?;
         self.extents(references)
     }
 
@@ -382,6 +386,7 @@ impl Check<'_> {
             kind::LEDGER,
             kind::FINGERPRINT,
             kind::FINGERPRINTED,
+            kind::PACKING,
         ]
         .into();
         let mut from = keys::prefix(self.id, 0);

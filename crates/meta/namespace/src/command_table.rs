@@ -185,6 +185,7 @@ fn of_placement(change: &PlacementChange) -> Spec {
         PlacementChange::Partitions(..) => of(Feature::Partitions, None),
         PlacementChange::Backups(..) => of(Feature::BackupHolds, None),
         PlacementChange::Keys { volume, .. } => of(Feature::EarlierKeys, Some(*volume)),
+        PlacementChange::Packing { volume, .. } => of(Feature::Repacking, Some(*volume)),
         PlacementChange::AddPinnedGroup { .. } => of(Feature::Locality, None),
         PlacementChange::PutRecord { .. }
         | PlacementChange::CloseGroup { .. }

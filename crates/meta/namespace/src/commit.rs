@@ -11,7 +11,7 @@
 //!   duplicate, and is acknowledged without any effect.
 //! - A new extent must belong to the sending session, and must not be below the session's settled mark. Below the mark,
 //!   an agent may already have deleted its fragments as garbage.
-//! - An existing extent must still have references, because a dead one may already be deleted.
+//! - An existing extent must still have references and all pages of the segment, because dead ones may already be deleted.
 //! - Every new extent must be used by a segment. Otherwise it would have no references and yet never be reclaimed.
 //!
 //! No space limit refuses a commit, because the application was told long ago that its writes succeeded. A commit also
@@ -189,21 +189,11 @@ pub(crate) fn bring_in(
         if has_bad_length || lacks_group(tx, new.group)? || tx.get::<Extent>(&key)?.is_some() {
             return Err(Errno::EINVAL.into());
         }
-        if known.is_empty() {
-            crate::backups::holds::mark(tx, id)?;
+        // A mount does not cache backup rows, so its prediction skips them.
+        if known.is_empty() && !tx.is_prediction {
+            crate::backups::holds::mark(tx.over, id)?;
         }
-        let row = Extent {
-            group: new.group,
-            layout: new.layout,
-            codec: new.codec,
-            plain_len: new.plain_len,
-            stored_len: new.stored_len,
-            content_crc: new.content_crc,
-            refs: 0,
-            live: 0,
-            blob: None,
-        };
-        tx.put(key, &row);
+        tx.put(key, &Extent::new(new));
         known.insert(id, (new.plain_len, false));
     }
     Ok(known)
@@ -232,7 +222,7 @@ pub(crate) fn check_extents(
             }
             None if id.volume == tx.id => {
                 let row: Extent = tx.get(&keys::extent(id))?.ok_or(Errno::EINVAL)?;
-                if row.refs == 0 {
+                if !row.may_be_mapped(segment.offset, segment.len.into()) {
                     return Err(Errno::ESTALE.into());
                 }
                 row.plain_len

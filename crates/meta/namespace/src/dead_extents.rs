@@ -35,7 +35,7 @@ pub fn decode(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<ExtentRow>, RowsError> 
     let mut dead = Vec::with_capacity(rows.len());
     for (key, value) in rows {
         let extent: Extent = row::parse(key, value)?;
-        dead.extend(keys::extent_of(key).filter(|_| extent.refs == 0).map(|id| extent.row(id)));
+        dead.extend(keys::extent_of(key).filter(|_| !extent.is_stored()).map(|id| extent.row(id)));
     }
     Ok(dead)
 }

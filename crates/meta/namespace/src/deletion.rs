@@ -203,17 +203,19 @@ fn mark_extents_dead(
 }
 
 /// The key ranges of all the volume's rows, except the volume row, extent rows, the list of dead extents and the
-/// deletion row.
-fn ranges(id: VolumeId) -> [(Vec<u8>, Vec<u8>); 4] {
+/// deletion row. If clones may share the extents, the rows of repacking stay too.
+fn ranges(id: VolumeId, may_be_shared: bool) -> [(Vec<u8>, Vec<u8>); 5] {
     let first = keys::prefix(id, 0);
     let end = keys::after(&first[..keys::PREFIX - 1]);
     let (extents, volume) = (keys::prefix(id, kind::EXTENT), keys::volume(id));
     let (dead, deletion) = (keys::reclaim_class(id, class::DEAD_EXTENT), keys::deletion(id));
+    let packing = keys::prefix(id, kind::PACKING);
     [
         (first, extents.clone()),
         (keys::after(&extents), dead),
         (keys::after(&deletion), volume.clone()),
-        (keys::after(&volume), end),
+        (keys::after(&volume), packing.clone()),
+        (if may_be_shared { keys::after(&packing) } else { packing }, end),
     ]
 }
 
@@ -226,7 +228,7 @@ fn delete_rows(
 ) -> Outcome<()> {
     let key = keys::volume(id);
     let mut volume: Volume = row::get(over, &key)?.ok_or(Errno::ENOENT)?;
-    for (from, to) in ranges(id) {
+    for (from, to) in ranges(id, holds_data(&volume.name)) {
         // Start at the cursor. A scan from the beginning would have to skip the store's tombstones of all rows deleted
         // so far.
         let from = from.max(deletion.cursor.clone());
@@ -254,6 +256,16 @@ fn delete_rows(
     Ok(())
 }
 
+/// Counts a new extent, which repacking may add to a deleted volume whose data clones still read.
+pub(crate) fn added(over: &mut Overlay<'_>, id: ExtentId) -> Outcome<()> {
+    match row::get::<Deletion>(over, &keys::deletion(id.volume))? {
+        Some(deletion) if deletion.has_counted(&keys::extent(id)) => {
+            store(over, id.volume, &Deletion { extents: deletion.extents + 1, ..deletion })
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Updates the progress of volume deletions after the rows of these dead extents were dropped.
 pub(crate) fn dropped(over: &mut Overlay<'_>, ids: &[ExtentId]) -> Outcome<()> {
     for ids in ids.chunk_by(|a, b| a.volume == b.volume) {
@@ -274,6 +286,11 @@ fn store(over: &mut Overlay<'_>, id: VolumeId, deletion: &Deletion) -> Outcome<(
     }
     let volume: Volume = row::get(over, &keys::volume(id))?.ok_or(Errno::ENOENT)?;
     for key in [keys::volume_name(&volume.name), keys::volume(id), keys::deletion(id)] {
+        over.delete(key);
+    }
+    // Without extents, little more than the totals is left.
+    let packing = keys::prefix(id, kind::PACKING);
+    for (key, _) in first_rows(over, &packing, &keys::after(&packing), usize::MAX)? {
         over.delete(key);
     }
     Ok(trash::forget_bytes(over, id)?)

@@ -12,6 +12,7 @@ use crate::intent::{Intent, Marker};
 use crate::keys::{KeyReader, class, kind};
 use crate::locks::keys::LockKey;
 use crate::owners::rows::{is_index_key, owner_of_key};
+use crate::packing::{rows as packing_rows, uses::Uses};
 use crate::query::GroupSlot;
 use crate::replication::{Replication, quotas::Limits, stored::Membership};
 use crate::row;
@@ -65,6 +66,12 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
             Some(backup_rows::class::TOTALS) => body::<backup_rows::Totals>(value),
             Some(backup_rows::class::BACKUP) => body::<crate::BackupState>(value),
             _ => body::<u64>(value),
+        },
+        kind::PACKING => match rest.byte() {
+            Some(packing_rows::class::TOTALS) => body::<packing_rows::Totals>(value),
+            Some(packing_rows::class::USES) => body::<Uses>(value),
+            Some(packing_rows::class::MEMBERS) => body::<Vec<types::ExtentId>>(value),
+            _ => with::<row::Empty>(value, |_| "to repack".to_string()),
         },
         kind::CLOSED => body::<Closed>(value),
         kind::RECORD => with::<Record>(value, |row| row.value.escape_ascii().to_string()),
@@ -212,6 +219,7 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::BUCKET => "bucket".to_string(),
         kind::FLOOR => "object floor".to_string(),
         kind::BACKUP => backup_rows::key_name(&mut rest)?,
+        kind::PACKING => packing_rows::key_name(&mut rest)?,
         kind::OBJECT => format!("object {}", types::ObjectId(rest.u64()?)),
         kind::COVERED => format!("data of volume {}", rest.u32()?),
         kind::CLOSED => format!("closed group {}", rest.u32()?),

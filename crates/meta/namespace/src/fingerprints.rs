@@ -10,7 +10,7 @@ use crate::command::Reply;
 use crate::keys::{self, kind};
 use crate::overlay::Overlay;
 use crate::query::Query;
-use crate::row::{self, data::Extent};
+use crate::row::{self, data::Extent, data::Role};
 use crate::rows::RowsError;
 
 use crate::tx::Outcome;
@@ -57,7 +57,9 @@ pub(crate) fn index(
         return Err(Errno::EINVAL.into());
     }
     for (fingerprint, id) in extents {
-        if row::get::<Extent>(over, &keys::extent(*id))?.is_some_and(|extent| extent.refs > 0) {
+        if row::get::<Extent>(over, &keys::extent(*id))?
+            .is_some_and(|extent| extent.refs > 0 && extent.role == Role::Plain)
+        {
             forget(over, *id)?;
             over.put(by_fingerprint(volume, fingerprint), row::value(id));
             over.put(by_extent(*id), row::value(fingerprint));

@@ -71,6 +71,7 @@ pub(crate) mod kind {
     pub(crate) const SUSPENDED_QUOTA: u8 = b's';
     pub(crate) const FENCED: u8 = b'j';
     pub(crate) const LEASE_SCOPE: u8 = b'e';
+    pub(crate) const PACKING: u8 = b'_';
 }
 
 /// Classes of reclaim rows: the byte that follows the kind in their keys.

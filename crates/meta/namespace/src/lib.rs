@@ -29,6 +29,7 @@
 //! | `block` | the one file of a block volume, and the commands that would endanger it |
 //! | `gateway` | the kinds of sessions that gateways have; the conditional replacement of a file |
 //! | `rewrite`, `scattered` | compaction: committing it, and finding candidates |
+//! | `packing` | repacking: the use of each page, carriers and their members |
 //! | `backups` | holds that keep compacted extents alive for a metadata backup |
 //! | `policy`, `fingerprints`, `volume_key` | state that mounts store for a storage policy: the index for deduplication; the wrapped key of an encrypted volume |
 //! | `path_policies` | the storage policies of directories and files |
@@ -107,6 +108,7 @@ mod orphans;
 mod overlay;
 mod owners;
 mod pace;
+mod packing;
 mod partitions;
 mod path_policies;
 mod placement;
@@ -201,7 +203,7 @@ pub use lease::{
 };
 pub use lease_scope::{InoRanges, LeaseScope, lease_scopes, rows_of_lease_scopes};
 pub use level::{feature_level, level_in, row_of_level, shows_feature};
-pub use located::{live_extent, row_of_extent, volume_of_extent_query};
+pub use located::{Located, locate, row_of_extent, volume_of_extent_query};
 pub use lock::{Lock, LockInfo, LockKind, LockOwner, LockRange};
 pub use locks::answer::{
     HeldLock, LockedFile, granted_requests, granted_to, held_locks, is_granted_to, locked_by, locked_files,
@@ -219,6 +221,9 @@ pub use owners::rows::{
 };
 pub use owners::{Owner, OwnerKind, OwnerLimits};
 pub use pace::{Demand, LimitShares, Pace};
+pub use packing::candidates::{Candidate, Survivor, Waste};
+pub use packing::rows::{ExtentSpace, FILL_PARTS, member_and_carrier, new_carrier};
+pub use packing::{Carrier, MEMBERS_MAX, Moved, PackingChange};
 pub use partitions::combined::{Combined, combine_row, forget_partitions};
 pub use partitions::objects::{lookup_floor, lookup_objects, lookup_record, postpone_death};
 pub use partitions::points::{KeyHome, key_in_point, merge_partitions};
@@ -235,7 +240,7 @@ pub use placement::{
 pub use policy::PolicyChange;
 pub use query::{
     Answer, Attr, DirEntry, DiskRow, ExtentRow, FileKind, Found, FragmentedWindow, GroupRow, GroupSlot,
-    MapSegment, Query, QuotaInfo, QuotaState, SessionInfo, SlotState, VolumeInfo,
+    MapSegment, Packed, Query, QuotaInfo, QuotaState, SessionInfo, SlotState, VolumeInfo,
 };
 pub use reclaim::needs_reclaim;
 pub use reply::Unplaceable;

@@ -34,6 +34,20 @@ impl<'a> Overlay<'a> {
         self.change(key, Write::Delete);
     }
 
+    pub(crate) fn extend(&mut self, batch: Batch) {
+        batch.into_iter().for_each(|(key, write)| self.change(key, write));
+    }
+
+    /// The rows without the changes.
+    pub(crate) fn stored(&self) -> &'a dyn Rows {
+        self.rows
+    }
+
+    /// The changes, in key order.
+    pub(crate) fn changes(&self) -> impl Iterator<Item = (&Vec<u8>, &Write)> {
+        self.changes.iter()
+    }
+
     fn change(&mut self, key: Vec<u8>, write: Write) {
         if self.once {
             self.changes.insert(key, write);

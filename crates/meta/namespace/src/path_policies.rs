@@ -30,7 +30,8 @@ pub struct Relabel {
     pub extent: ExtentId,
     /// Both its labels, as [`types::label_bits`] gives them.
     pub label: u16,
-    /// If set, the label changes only if the extent has exactly this many references.
+    /// If set, the label changes only if the extent has exactly this many references. For a carrier, those are the
+    /// references of its members.
     pub references: Option<u32>,
 }
 
@@ -88,9 +89,14 @@ pub(crate) fn renew(over: &mut Overlay<'_>, volume: VolumeId) -> Outcome<()> {
 pub(crate) fn relabel(over: &mut Overlay<'_>, changes: &[Relabel]) -> Outcome<()> {
     let forgets_fingerprints = has_feature(over, Feature::SharedRedundancy)?;
     for change in changes {
-        let key = keys::extent(change.extent);
+        let Some(holder) = crate::packing::holder_row(over, change.extent)? else { continue };
+        let key = keys::extent(holder.id);
         let Some(extent) = row::get::<Extent>(over, &key)? else { continue };
-        if extent.refs > 0 && change.references.is_none_or(|references| references == extent.refs) {
+        let has_all = match change.references {
+            Some(references) => references == crate::packing::references(over, holder.id, &extent)?,
+            None => true,
+        };
+        if extent.refs > 0 && has_all {
             let (redundancy, class) = types::labels_from_bits(change.label);
             let codec = extent.codec.labeled(redundancy).with_class(class);
             // A fingerprint includes the label. If it stayed in the index, new data that needs the old redundancy would

@@ -161,6 +161,13 @@ pub enum PlacementChange {
         /// The change.
         change: crate::KeyChange,
     },
+    /// Repacks extents. Needs feature level 3.
+    Packing {
+        /// The volume that wrote them.
+        volume: VolumeId,
+        /// The change.
+        change: crate::PackingChange,
+    },
     /// Adds a pinned group: `Group`. It has one slot, and holds only the data of volumes that are bound to the disk's node. Needs
     /// feature level 2. Otherwise as [`Command::AddGroup`](crate::Command).
     AddPinnedGroup {
@@ -252,6 +259,15 @@ pub enum PlacementQuery {
         /// The volume.
         volume: VolumeId,
     },
+    /// [`PlacementAnswer::Waste`]. It needs feature level 3.
+    Waste {
+        /// The volume.
+        volume: VolumeId,
+        /// Empty, or the `next` of the previous page.
+        cursor: Vec<u8>,
+        /// The number of candidates to examine; 0 for the totals alone.
+        look: u32,
+    },
 }
 
 /// The answer to a [`PlacementQuery`].
@@ -292,6 +308,8 @@ pub enum PlacementAnswer {
     Backups(Vec<u64>),
     /// Whether the volume is a block volume that has lost its file.
     LacksBlockFile(bool),
+    /// The dead bytes of a volume, and the extents that are worth repacking.
+    Waste(crate::Waste),
 }
 
 /// The groups and disks of a cluster at one moment.
@@ -318,6 +336,6 @@ pub struct FilePart {
     pub ino: Ino,
     /// The length of the part.
     pub len: u64,
-    /// The extent.
+    /// The extent, or its carrier if it was repacked.
     pub extent: ExtentRow,
 }

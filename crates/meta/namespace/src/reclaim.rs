@@ -32,7 +32,7 @@ use crate::level::has_feature;
 use crate::locks;
 use crate::map::MapEdit;
 use crate::overlay::Overlay;
-use crate::query::FileKind;
+use crate::query::{ExtentRow, FileKind};
 use crate::row;
 use crate::row::data::{Extent, Map};
 use crate::row::deletion::{Deletion, DeletionPhase};
@@ -291,17 +291,20 @@ fn from_cursor<T: Wire>(
     Ok(rows)
 }
 
-/// Deletes the rows of dead extents whose fragments have been deleted. An extent that still has references is skipped.
+/// Deletes the rows of dead extents whose fragments have been deleted. A member that is in use loses only the location of its own copy.
 pub(crate) fn drop_extents(over: &mut Overlay<'_>, ids: &[ExtentId]) -> Outcome<Reply> {
     let mut dropped = Vec::new();
     for id in ids {
         let key = keys::extent(*id);
-        if let Some(extent) = row::get::<Extent>(over, &key)?.filter(|extent| extent.refs == 0) {
-            crate::bucket::change::release(over, &extent)?;
+        let Some(extent) = row::get::<Extent>(over, &key)?.filter(Extent::is_reclaimable) else { continue };
+        crate::bucket::change::release(over, &extent)?;
+        over.delete(keys::dead_extent(*id));
+        crate::fingerprints::forget(over, *id)?;
+        if extent.refs == 0 {
             over.delete(key);
-            over.delete(keys::dead_extent(*id));
-            crate::fingerprints::forget(over, *id)?;
             dropped.push(*id);
+        } else {
+            over.put(key, row::value(&Extent { group: ExtentRow::NO_GROUP, blob: None, ..extent }));
         }
     }
     deletion::dropped(over, &dropped)?;

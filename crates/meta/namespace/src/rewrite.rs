@@ -46,7 +46,7 @@ pub(crate) fn rewrite(
         }
         edit.remove(tx, segment.start, &row);
     }
-    holds::take(tx, from.iter().map(|segment| segment.extent))?;
+    holds::take(tx.over, from.iter().map(|segment| segment.extent))?;
     let known = bring_in(tx, session, extents)?;
     check_extents(tx, &known, to)?;
     for segment in to {

@@ -16,6 +16,9 @@
 //! The tier `s3-only` sends rewritten data back to the bucket, where a block volume's small overwrites leave many mostly
 //! dead extents. Their dead bytes count as waste if that is worth their download; see [`Offloaded`].
 //!
+//! Once the leader repacks a volume, it frees the dead bytes on the disks, and they are no waste here. A rewrite then only joins rows,
+//! and only those that no snapshot shares.
+//!
 //! The figures are only advice. `rewrite` checks again that the rows are unchanged when the compaction commits.
 
 use alloc::collections::BTreeMap;
@@ -25,6 +28,7 @@ use types::{BLOCK, EXTENT_MAX, ExtentId, Ino, Tier, VolumeId};
 use crate::backups::{self, holds::may_name, rows::Totals};
 use crate::keys::{self, kind};
 use crate::map;
+use crate::packing;
 use crate::query::{Answer, FragmentedWindow};
 use crate::replication::stored;
 use crate::row;
@@ -54,6 +58,7 @@ struct Context {
     backups: Totals,
     /// Whether data that is only in the bucket may be compacted.
     compacts_bucket: bool,
+    is_repacked: bool,
 }
 
 /// A window's extents that are only in the bucket.
@@ -86,12 +91,18 @@ pub(crate) fn scattered(rows: &dyn Rows, volume: VolumeId, from: (Ino, u64), loo
     let found = some_rows(rows, volume, from, look)?;
     let planned = crate::backup_plans::stored::held_snapshots(rows, volume)?;
     let options = settings.and_then(|settings| settings.options.0);
+    let compacts_bucket = options.is_some_and(|options| options.is_block() && options.tier == Tier::S3Only);
+    let is_repacked = packing::rows::if_begun(rows, volume)?.is_some();
     let context = Context {
         volume,
-        lineage: lasting_lineage(rows, volume, &planned)?,
+        lineage: match is_repacked && !compacts_bucket {
+            true => catalog::lineage(rows, volume)?,
+            false => lasting_lineage(rows, volume, &planned)?,
+        },
         newest_planned: planned.iter().copied().max(),
         backups: backups::rows::totals(rows)?,
-        compacts_bucket: options.is_some_and(|options| options.is_block() && options.tier == Tier::S3Only),
+        compacts_bucket,
+        is_repacked,
     };
     let mut windows: Vec<&[(Ino, u64, Map)]> =
         found.chunk_by(|one, next| one.0 == next.0 && one.1 / EXTENT_MAX == next.1 / EXTENT_MAX).collect();
@@ -148,13 +159,13 @@ fn some_rows(
     Ok(found)
 }
 
-/// Rates one window. `None` if it has no data in extents, or if the limit on backup holds would refuse its rewrite.
+/// Rates one window. `None` if it has no data in extents, if it is left to repacking, or if the limit on backup holds would refuse its rewrite.
 fn rate_window(
     rows: &dyn Rows,
     context: &Context,
     window: &[(Ino, u64, Map)],
 ) -> Result<Option<FragmentedWindow>, RowsError> {
-    let Context { volume, ref lineage, newest_planned, ref backups, compacts_bucket } = *context;
+    let Context { volume, ref lineage, newest_planned, ref backups, compacts_bucket, is_repacked } = *context;
     let Some((ino, ..)) = window.first() else { return Ok(None) };
     let Some(inode) = live_inode(rows, volume, *ino)? else { return Ok(None) };
     let tail = map::tail(rows, volume, *ino, &inode)?;
@@ -178,6 +189,10 @@ fn rate_window(
             let born = rows.get(&keys::map(volume, *ino, *at))?.map_or(0, |value| row::born(&value));
             *is_shared |= lineage.is_seen(born) || born == 0 && lineage.origin().is_some();
             *is_planned |= Some(born) <= newest_planned;
+            // Nothing could make up for the second copy.
+            if *is_shared && is_repacked && !compacts_bucket {
+                return Ok(None);
+            }
         }
     }
     if count == 0 {
@@ -189,17 +204,17 @@ fn rate_window(
     let mut offloaded = Offloaded::default();
     for (id, (mine, is_shared, is_planned)) in extents {
         let Some(extent) = row::get::<Extent>(rows, &keys::extent(id))? else { continue };
+        // The remainder of a split row looks new, but its old version counts toward the extent too, so `live` above the
+        // extent's length reveals sharing.
+        let is_shared = is_shared || lineage.is_some() && extent.live > u64::from(extent.plain_len);
+        let (id, extent) = packing::holder(rows, id, &extent)?;
         let is_in_backup = may_name(rows, backups.newest, id)?;
         if is_in_backup && backups.refuses(rows, id)? {
             return Ok(None);
         }
-        // The remainder of a split row looks new, but its old version counts toward the extent too, so `live` above the
-        // extent's length reveals sharing. Rewriting data that is only in the bucket would bring it back to the disks.
-        let is_offloaded = extent.row(id).is_offloaded();
-        if is_shared
-            || is_offloaded && !compacts_bucket
-            || lineage.is_some() && extent.live > u64::from(extent.plain_len)
-        {
+        // Rewriting data that is only in the bucket would bring it back to the disks.
+        let is_offloaded = extent.is_offloaded();
+        if is_shared || is_offloaded && !compacts_bucket {
             duplicated += mine;
             continue;
         }
@@ -208,6 +223,9 @@ fn rate_window(
             offloaded.used += mine;
             offloaded.dead += dead * mine / extent.live.max(1);
             offloaded.download += u64::from(extent.plain_len);
+            continue;
+        }
+        if is_repacked {
             continue;
         }
         waste += (dead + BLOCK) * mine / extent.live.max(1);

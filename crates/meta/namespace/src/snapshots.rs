@@ -336,9 +336,10 @@ pub struct FileChange {
 pub struct OldReference {
     /// The extent.
     pub extent: ExtentId,
-    /// The extent's total reference count.
+    /// How many references hold `bytes`: all of the extent's, or 1 for pages that only this version uses. 0 for its share of pages
+    /// that other old versions use too.
     pub refs: u32,
-    /// The extent's stored size.
+    /// Stored bytes.
     pub bytes: u32,
     /// The first snapshot number that contains this version of the row.
     pub born: u64,

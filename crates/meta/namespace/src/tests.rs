@@ -199,6 +199,7 @@ impl World {
             stored_len: plain_len,
             content_crc: 0,
             blob: None,
+            packed: None,
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use device::Bytes;
 use extents::{Caching, CurrentRow, Extents, ReadExtentError};
 use meta_client::{Session, WriteBackClient};
-use namespace::{Answer, ExtentRow, live_extent, row_of_extent};
+use namespace::ExtentRow;
 use types::{ExtentId, Ino};
 
 use crate::volume::Volume;
@@ -48,10 +48,5 @@ pub(crate) async fn follow(client: &WriteBackClient, row: &ExtentRow) -> Current
 }
 
 pub(crate) async fn current_row(session: &Session, id: ExtentId) -> CurrentRow {
-    let Ok(Answer::Rows(rows)) = session.read(row_of_extent(id)).await else { return CurrentRow::Unknown };
-    match live_extent(id, &rows) {
-        Ok(Some(row)) => CurrentRow::Live(row),
-        Ok(None) => CurrentRow::Freed,
-        Err(_) => CurrentRow::Unknown,
-    }
+    CurrentRow::ask(id, |query| async { session.read(query).await.ok() }).await
 }

@@ -70,6 +70,7 @@ mod tests {
             stored_len: len,
             content_crc: 0,
             blob: None,
+            packed: None,
         }
     }
 

@@ -9,7 +9,7 @@ use identity::{Name, Role};
 use namespace::ExtentRow;
 use prost::Message as _;
 use rpc::{BoxFuture, Message, Refused, RefusedCode, Rejection, Serve};
-use types::{ExtentId, GroupId, LayoutId, VolumeId};
+use types::{ExtentId, Feature, GroupId, LayoutId, VolumeId};
 
 use crate::agent_server::unknown;
 use crate::map::locality::ClientZone;
@@ -232,6 +232,7 @@ fn bad_copy(call: BadCopyCall) -> Result<BadCopy, Malformed> {
         stored_len: call.stored_len,
         content_crc: call.content_crc,
         blob: None,
+        packed: None,
     };
     Ok(BadCopy { row, index: call.index as usize, disk: disk_id(&call.disk)? })
 }
@@ -293,6 +294,14 @@ impl Serve for MetadataServer {
         };
         match begun {
             Err(refused) => Box::pin(std::future::ready(Err(refused))),
+            Ok(doing) if kind == kind::METADATA && self.nodes.lacks(peer, Feature::Repacking) => {
+                let (nodes, peer) = (Arc::clone(&self.nodes), Arc::clone(peer));
+                Box::pin(async move {
+                    let is_repacked = |volume| nodes.driver().may_have_carriers(volume);
+                    let head = old_clients::refuse_repacked(doing.await?, &peer, is_repacked);
+                    Ok(Message { kind, head, bulk: IoVec::new() })
+                })
+            }
             Ok(doing) => {
                 Box::pin(async move { Ok(Message { kind, head: doing.await?, bulk: IoVec::new() }) })
             }

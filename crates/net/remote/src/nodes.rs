@@ -22,7 +22,7 @@ use rpc::Limits;
 use status::access::AccessRequest;
 use status::admin::AdminAnswer;
 use store::DiskId;
-use types::DeviceClass;
+use types::{DeviceClass, Feature};
 
 use crate::access::changes::AccessChanges;
 use crate::access::removed::RemovedNodes;
@@ -389,6 +389,14 @@ impl Nodes {
         let clients = self.clients.lock();
         self.driver.set_old_clients(clients_below(&clients, 1));
         self.driver.set_clients_below_level_2(clients_below(&clients, 2));
+        let old = clients.values().filter(|client| client.lacks(Feature::Repacking));
+        let names: BTreeSet<&String> = old.map(|client| &client.name).collect();
+        self.driver.set_clients_without_carriers(names.into_iter().cloned().collect());
+    }
+
+    /// Whether a client is known not to support a feature.
+    pub(crate) fn lacks(&self, client: &Name, feature: Feature) -> bool {
+        self.clients.lock().get(&node_number(client)).is_some_and(|client| client.lacks(feature))
     }
 
     /// Records contact with a node. If no node was heard for a while, this process was probably suspended or cut off,
@@ -528,6 +536,12 @@ impl Nodes {
             }
         }
         self.driver.left_all(&left);
+    }
+}
+
+impl Client {
+    fn lacks(&self, feature: Feature) -> bool {
+        self.level.is_some_and(|level| !feature.is_in(level))
     }
 }
 

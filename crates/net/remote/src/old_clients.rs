@@ -1,7 +1,8 @@
 //! Serves the clients, gateways and replicators of releases before 0.3, which the transport recognizes by their hello.
 //!
 //! Their requests run like any others. Only the responses differ: volumes lose the options that these releases cannot decode, and
-//! an answer that would lead to a session that cannot work becomes a refusal.
+//! an answer that would lead to a session that cannot work becomes a refusal. Clients of release 0.3 only need such a
+//! refusal, for volumes that have been repacked.
 
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use meta_client::protocol::{Refusal, Response};
 use namespace::{Answer, UnsupportedOption, adapt_for_old_client};
 use request_id::warn_limited;
 use rpc::{BoxFuture, Message, Refused, Serve};
+use types::VolumeId;
 
 use crate::kind;
 
@@ -34,11 +36,27 @@ pub(crate) fn call(
     })
 }
 
-fn adapt(
-    mut answer: Answer,
-    Name { role, node, .. }: &Name,
-    is_stretched: impl FnOnce() -> bool,
-) -> Response {
+/// Turns the response that leads an old client to a volume into a refusal, if the volume `may_have_carriers`.
+pub(crate) fn refuse_repacked(
+    response: Vec<u8>,
+    peer: &Name,
+    may_have_carriers: impl Fn(VolumeId) -> bool,
+) -> Vec<u8> {
+    match Response::from_bytes(&response) {
+        Ok(Response::Answer(Answer::Volume(volume))) if may_have_carriers(volume.id) => {
+            refusal(&format!("volume {} has been repacked", volume.name.escape_ascii()), peer).to_bytes()
+        }
+        _ => response,
+    }
+}
+
+fn refusal(obstacle: &str, Name { role, node, .. }: &Name) -> Response {
+    let why = format!("{obstacle}, which the {role} on {node} does not support; upgrade that {role}");
+    warn_limited!(why, "refused a process of an older release");
+    Response::Refused(Refusal::NotAllowed, why)
+}
+
+fn adapt(mut answer: Answer, peer: &Name, is_stretched: impl FnOnce() -> bool) -> Response {
     // Only a new session asks for its number, so mounts that exist keep working.
     let obstacle = if matches!(answer, Answer::NextSession(_)) && is_stretched() {
         "the cluster is in stretch mode".to_owned()
@@ -47,9 +65,7 @@ fn adapt(
     } else {
         return Response::Answer(answer);
     };
-    let why = format!("{obstacle}, which the {role} on {node} does not support; upgrade that {role}");
-    warn_limited!(why, "refused a process of an older release");
-    Response::Refused(Refusal::NotAllowed, why)
+    refusal(&obstacle, peer)
 }
 
 #[cfg(test)]

@@ -226,6 +226,7 @@ async fn a_client_writes_to_disks_of_other_nodes_and_goes_on_when_one_is_gone() 
         stored_len: sealed.stored_len,
         content_crc: sealed.content_crc,
         blob: None,
+        packed: None,
     };
     let read = extents.read(&row, 100_000..300_000).await.expect("one of two nodes has it");
     assert_eq!(read, vec![7; 200_000]);

@@ -11,16 +11,16 @@ use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meta_client::MetaService;
 use namespace::replication::{Record, Source};
-use namespace::{
-    Answer, ExtentRow, Flushed, LeaseAction, LeaseRequest, LeaseResponse, SessionInfo, VolumeInfo,
-    live_extent, row_of_extent,
-};
+use namespace::{ExtentRow, Flushed, LeaseAction, LeaseRequest, LeaseResponse, SessionInfo, VolumeInfo};
 use types::{ExtentId, SessionId, VolumeId};
 
 use crate::{BoxFuture, Error, ErrorKind, gaps};
 
 /// How many extents of one page are read or written at once.
 pub(crate) const EXTENTS_AT_ONCE: usize = 8;
+
+/// How many ranges of one repacked extent are read at once.
+const RANGES_AT_ONCE: usize = 16;
 
 /// An authenticated connection to the peer's replicator of the same replication.
 pub trait Link: Send + Sync + 'static {
@@ -81,11 +81,7 @@ impl Site {
     }
 
     pub(crate) async fn current_row(&self, id: ExtentId) -> CurrentRow {
-        let Ok(Answer::Rows(rows)) = self.service.read(row_of_extent(id)).await else {
-            return CurrentRow::Unknown;
-        };
-        live_extent(id, &rows)
-            .map_or(CurrentRow::Unknown, |row| row.map_or(CurrentRow::Freed, CurrentRow::Live))
+        CurrentRow::ask(id, |query| async { self.service.read(query).await.ok() }).await
     }
 
     /// Access to a volume's extents; see [`Storage::extents`].
@@ -154,12 +150,34 @@ impl Site {
     ) -> Result<Vec<u8>, Error> {
         let start = ranges.iter().map(|(at, _)| *at).min().unwrap_or(0);
         let end = ranges.iter().map(|(at, len)| at + len).max().unwrap_or(0);
-        let span = self.read(extents, &extent, start..end).await?;
+        if !extent.has(&(start..end)) {
+            return self.read_each(extents, extent, ranges).await;
+        }
+        let span = match self.read(extents, &extent, start..end).await {
+            // Repacking may have dropped pages between the ranges.
+            Err(error) if ranges.len() > 1 => match self.current_row(extent.id).await {
+                CurrentRow::Live(now) if !now.has(&(start..end)) => {
+                    return self.read_each(extents, now, ranges).await;
+                }
+                _ => return Err(error),
+            },
+            span => span?,
+        };
         if ranges.len() == 1 {
             return Ok(span);
         }
         let slice = |&(at, len): &(u32, u32)| &span[(at - start) as usize..][..len as usize];
         Ok(ranges.iter().map(slice).collect::<Vec<_>>().concat())
+    }
+
+    async fn read_each(
+        &self,
+        extents: &Extents,
+        row: ExtentRow,
+        ranges: Vec<(u32, u32)>,
+    ) -> Result<Vec<u8>, Error> {
+        let reads = stream::iter(ranges).map(|(at, len)| self.read(extents, &row, at..at + len));
+        reads.buffered(RANGES_AT_ONCE).try_concat().await
     }
 }
 

@@ -71,6 +71,7 @@ const EXPECTED: [(u64, &[&str]); 2] = [
             "files encrypted",
             "files deduplicated",
             "bits flipped",
+            "extents repacked",
             "corrupt fragments replaced",
             "classes kept through a drain and a rebalance",
             "extents moved to the cold class and back",
@@ -81,6 +82,7 @@ const EXPECTED: [(u64, &[&str]); 2] = [
         300,
         &[
             "files in ec:4+2 with all three reductions",
+            "carriers repacked",
             "node outages",
             "nodes lost",
             "disks failed",
@@ -147,13 +149,15 @@ pub struct Outcome {
 }
 
 /// Runs a cluster of 3 to 12 nodes through two to four overlapping events. With every fourth seed it has `ec:2+1` and `ec:4+2`.
-/// With every eighth, its volumes also compress, encrypt and deduplicate, and bits flip after the events.
+/// With every eighth, its volumes also compress, encrypt and deduplicate, and bits flip after the events. Half of those with
+/// erasure codes have waste to repack.
 ///
 /// About a fifth of the seeds have device classes and volumes that control their placement. Some of these have two sites, or erasure codes.
 pub fn faults(seed: u64) -> Outcome {
     simulate(seed, |world| {
         world.state().has_codes = seed.is_multiple_of(4);
         world.state().has_reductions = seed.is_multiple_of(8);
+        world.state().has_waste = matches!(seed % 32, 4 | 12 | 16 | 20);
         world.state().controls.are_used = matches!(seed % 32, 3 | 9 | 17 | 19 | 25 | 28);
         world.state().controls.has_sites = seed % 16 == 3;
         scenario::run(world, None, RECOVERY)

@@ -6,8 +6,9 @@ use namespace::{
     RenameMode, Reply, Segment, SetAttr, SlotRef, XattrMode,
 };
 use random::Random;
-use types::{BLOCK, Dseq, ExtentId, GroupId, Ino, LayoutId, Nanos, VolumeId};
+use types::{BLOCK, Dseq, Errno, ExtentId, GroupId, Ino, LayoutId, Nanos, VolumeId};
 
+use crate::disks::Page;
 use crate::service::{NODE, Service};
 use crate::tree::{Inode, Tree};
 
@@ -202,6 +203,30 @@ impl Mount {
         Ok(())
     }
 
+    /// Writes a page that is stored already to the start of a file, as deduplication does. Returns whether it was still there.
+    pub(crate) fn revive(
+        &mut self,
+        service: &mut Service,
+        ino: Ino,
+        file: &mut Inode,
+        (extent, page): Page,
+    ) -> anyhow::Result<bool> {
+        let Reply::Granted(grant) = self.run(service, Command::GrantWrite { ino })? else {
+            bail!("no grant")
+        };
+        let segments = vec![Segment { start: 0, len: BLOCK as u32, extent, offset: (page * BLOCK) as u32 }];
+        let (content, len) = (Content::Segments { extents: Vec::new(), segments }, file.len.max(1));
+        let (size, mtime) = (len * BLOCK, Some(Nanos(i64::MAX)));
+        let commit = Commit { ino, grant, applied: Dseq(1), content, size, mtime, kill_priv: false };
+        match self.send(service, Command::Commit(commit))? {
+            Reply::Failed(Errno::ESTALE | Errno::EINVAL) => return Ok(false),
+            reply => ensure!(!matches!(reply, Reply::Failed(_) | Reply::Fenced), "a revival gives {reply:?}"),
+        }
+        file.len = len;
+        file.blocks.insert(0, (extent, page));
+        Ok(true)
+    }
+
     /// Writes ranges of blocks, in extents of up to 200 ranges.
     fn write(
         &mut self,
@@ -237,9 +262,10 @@ impl Mount {
                 stored_len,
                 content_crc: 0,
                 blob: None,
+                packed: None,
             }];
             let (content, size) = (Content::Segments { extents, segments }, file.len * BLOCK);
-            service.fragments.insert(id);
+            service.disks.put(id, (0..filled).map(|page| (id, page)).collect());
             self.run(
                 service,
                 Command::Commit(Commit {

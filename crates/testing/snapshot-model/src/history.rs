@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
 use namespace::{
-    Answer, Catalog, Command, HeldTally, NewKind, Query, Reply, SnapshotAnswer, SnapshotChange, SnapshotId,
-    SnapshotQuery,
+    Answer, Catalog, Command, HeldTally, NewKind, PlacementChange, Query, Reply, SnapshotAnswer,
+    SnapshotChange, SnapshotId, SnapshotQuery,
 };
 use random::Random;
-use types::{Errno, Ino, VolumeId, VolumeOptions};
+use types::{Errno, Feature, Ino, VolumeId, VolumeOptions};
 
 use crate::files::{CRED, Mount};
 use crate::inventory;
+use crate::repack::{self, Backups, Repacker};
 use crate::service::Service;
-use crate::tree::Tree;
+use crate::tree::{Holders, Tree};
 
 const LIMIT: u64 = 1 << 40;
 
@@ -36,6 +37,9 @@ struct History<'a> {
     service: Service,
     volumes: BTreeMap<VolumeId, Volume>,
     snapshots: BTreeMap<SnapshotId, Tree>,
+    /// `None` until the feature level is raised.
+    repacker: Option<Repacker>,
+    backups: Backups,
     names: u64,
     counts: &'a mut Counts,
 }
@@ -51,12 +55,22 @@ pub fn run(seed: u64, steps: u32, counts: &mut Counts) -> anyhow::Result<()> {
         service: Service::start()?,
         volumes,
         snapshots,
+        repacker: None,
+        backups: Backups::default(),
         names: 0,
         counts,
     };
     // Some histories follow the newest volume, which builds long chains of clones.
     let is_chain = seed.is_multiple_of(4);
+    // A third begin with repacking, a third have older data to count, and a third stay at the first feature level.
+    let raised_at = [0, steps / 3, steps][(seed % 3) as usize];
     for step in 0..steps {
+        if step == raised_at {
+            let level = Feature::Repacking.level();
+            history.service.run(Command::Placement(PlacementChange::RaiseLevel { level }))?;
+            history.repacker = Some(Repacker::default());
+        }
+        history.repack().with_context(|| format!("seed {seed}, before step {step}"))?;
         history.step(is_chain).with_context(|| format!("seed {seed}, step {step}"))?;
     }
     history.delete_all().with_context(|| format!("seed {seed}, at the end"))
@@ -292,13 +306,59 @@ impl History<'_> {
         }
     }
 
+    /// Sometimes takes a stage of repacking, or does something that repacking must survive.
+    fn repack(&mut self) -> anyhow::Result<()> {
+        let Some(repacker) = &mut self.repacker else { return Ok(()) };
+        let volumes = self.service.volumes()?;
+        match self.random.below(100) {
+            0..30 if !volumes.is_empty() => {
+                let volume = self.random.pick(&volumes);
+                let stage = repacker.step(&mut self.service, volume, &mut self.random)?;
+                self.note(stage);
+            }
+            30..40 if !repacker.dropped.is_empty() => {
+                let page = self.random.pick(&repacker.dropped);
+                let Some(Volume { tree, mount: Some(mount), .. }) = self.volumes.get_mut(&page.0.volume)
+                else {
+                    return Ok(());
+                };
+                if let Some((ino, file)) = tree.inodes.iter_mut().find(|(_, inode)| !inode.is_directory) {
+                    let is_revived = mount.revive(&mut self.service, *ino, file, page)?;
+                    self.note(if is_revived { "pages revived" } else { "revivals refused" });
+                }
+            }
+            40..43 => self.service.sweep()?,
+            43 => {
+                let (holders, limit) = (self.read_volumes()?, self.random.pick(&[1 << 16, LIMIT]));
+                self.backups.take(&mut self.service, holders, limit)?;
+            }
+            44 => self.release_backup()?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn release_backup(&mut self) -> anyhow::Result<()> {
+        let number = self.choose(self.backups.numbers(), false);
+        number.map_or(Ok(()), |number| self.backups.release(&mut self.service, number))
+    }
+
+    /// Compares each volume with its copy, and returns where their data is.
+    fn read_volumes(&self) -> anyhow::Result<Holders> {
+        let mut holders = Holders::new();
+        for (id, volume) in &self.volumes {
+            if !self.catalog(*id)?.is_rolling_back {
+                let found = Tree::read(&self.service, *id, &mut holders)?;
+                ensure!(found == volume.tree, "volume {id} differs from its copy");
+            }
+        }
+        Ok(holders)
+    }
+
     fn compare(&mut self) -> anyhow::Result<()> {
         self.service.check()?;
-        for (id, volume) in &self.volumes {
-            let catalog = self.catalog(*id)?;
-            if !catalog.is_rolling_back {
-                ensure!(Tree::read(&self.service, *id)? == volume.tree, "volume {id} differs from its copy");
-            }
+        if self.backups.check(&self.service, &self.read_volumes()?)? {
+            self.note("backups of repacked data");
         }
         let copies = self.volumes.iter().map(|(id, volume)| (*id, volume.is_trashed, &volume.tree));
         inventory::compare(&self.service.rows, &copies.collect::<Vec<_>>())?;
@@ -308,7 +368,8 @@ impl History<'_> {
             let (name, options) = (format!("view{index}").into_bytes(), VolumeOptions::default());
             let clone = SnapshotChange::Clone { source: *source, name, limit: LIMIT, options };
             if let Reply::Volume(view) = scratch.send(None, Command::Snapshot(clone))? {
-                ensure!(Tree::read(&scratch, view)? == *tree, "{source:?} differs from its copy");
+                let found = Tree::read(&scratch, view, &mut Holders::new())?;
+                ensure!(found == *tree, "{source:?} differs from its copy");
             }
         }
         let Some(from) = self.choose(self.snapshots.keys().copied().collect(), false) else { return Ok(()) };
@@ -373,17 +434,38 @@ impl History<'_> {
         let mut scratch = self.service.clone();
         scratch.change(SnapshotChange::Delete(id))?;
         scratch.settle()?;
-        let ids = self.service.fragments.difference(&scratch.fragments).copied().collect();
+        // A clone keeps it. The last snapshot of a deleted clone frees its source too.
+        if catalog.snapshots.iter().any(|snapshot| snapshot.clones > 0)
+            || !self.volumes.contains_key(&id.volume)
+        {
+            return Ok(());
+        }
+        if self.repacker.is_some() {
+            return self.compare_needed(&scratch, said);
+        }
+        let ids = self.service.disks.ids().into_iter().filter(|id| !scratch.disks.has(*id)).collect();
         let Answer::Extents(freed) = self.service.ask(Query::ExtentRows { ids })? else {
             bail!("no extents")
         };
         let freed: u64 = freed.iter().map(|extent| u64::from(extent.stored_len)).sum();
-        // A clone keeps it. The last snapshot of a deleted clone frees its source too.
-        if catalog.snapshots.iter().all(|snapshot| snapshot.clones == 0)
-            && self.volumes.contains_key(&id.volume)
-        {
-            ensure!(freed == said, "deleting {id:?} frees {freed} bytes, not {said}");
-            self.note(if freed > 0 { "predictions of freed space" } else { "predictions of no freed space" });
+        ensure!(freed == said, "deleting {id:?} frees {freed} bytes, not {said}");
+        self.note(if freed > 0 { "predictions of freed space" } else { "predictions of no freed space" });
+        Ok(())
+    }
+
+    /// With repacking, pages are freed. One that a snapshot has in two files is left out of the prediction.
+    fn compare_needed(&mut self, after: &Service, said: u64) -> anyhow::Result<()> {
+        let mut freed = 0;
+        for volume in self.service.volumes()? {
+            let [before, after] = [repack::waste(&self.service, volume)?, repack::waste(after, volume)?];
+            if !before.is_counted {
+                return Ok(());
+            }
+            freed += (before.space.stored - before.space.dead) - (after.space.stored - after.space.dead);
+        }
+        ensure!(freed >= said, "deleting a snapshot frees {freed} bytes of pages, not {said}");
+        if freed == said && freed > 0 {
+            self.note("predictions of freed pages");
         }
         Ok(())
     }
@@ -396,6 +478,10 @@ impl History<'_> {
                 5 => self.compare()?,
                 _ => self.background()?,
             }
+            self.repack()?;
+        }
+        while !self.backups.numbers().is_empty() {
+            self.release_backup()?;
         }
         // The last extents of a volume may die with another one, and its own rows go with them.
         self.service.settle()?;
@@ -406,7 +492,12 @@ impl History<'_> {
             bail!("a row is left: {}", namespace::describe(key, value));
         }
         ensure!(self.service.volumes()?.is_empty(), "the name of a volume is left");
-        ensure!(self.service.fragments.is_empty(), "fragments are left: {:?}", self.service.fragments);
+        // Only the sweep finds carriers that were never committed.
+        if self.repacker.is_some() {
+            self.service.sweep()?;
+        }
+        let left = self.service.disks.ids();
+        ensure!(left.is_empty(), "fragments are left: {left:?}");
         Ok(())
     }
 }

@@ -7,7 +7,9 @@ use namespace::{
     Answer, Command, Entry, Envelope, MemoryRows, PlacementChange, PlacementQuery, Query, Reply, SlotRef,
     SnapshotChange, SnapshotQuery, Write,
 };
-use types::{ExtentId, Ino, Nanos, VolumeId};
+use types::{Ino, Nanos, VolumeId};
+
+use crate::disks::Disks;
 
 pub(crate) const NODE: u64 = 7;
 
@@ -15,7 +17,7 @@ pub(crate) const NODE: u64 = 7;
 pub(crate) struct Service {
     pub(crate) rows: MemoryRows,
     time: i64,
-    pub(crate) fragments: BTreeSet<ExtentId>,
+    pub(crate) disks: Disks,
     /// The volumes that the leader would send `Reclaim` to.
     pub(crate) woken: BTreeSet<VolumeId>,
     pub(crate) incarnation: u64,
@@ -101,8 +103,19 @@ impl Service {
             let Answer::Extents(dead) = self.ask(Query::DeadExtents { volume, max: u32::MAX })? else {
                 continue;
             };
-            dead.iter().for_each(|extent| _ = self.fragments.remove(&extent.id));
+            dead.iter().for_each(|extent| self.disks.delete(extent.id));
             self.run(Command::DropExtents { ids: dead.iter().map(|extent| extent.id).collect() })?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the fragments that the service calls garbage.
+    pub(crate) fn sweep(&mut self) -> anyhow::Result<()> {
+        for ids in self.disks.ids().chunks(100) {
+            let Answer::Garbage(garbage) = self.ask(Query::Garbage { ids: ids.to_vec() })? else {
+                bail!("no list of garbage")
+            };
+            garbage.into_iter().for_each(|id| self.disks.delete(id));
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use crate::{Counts, run};
 const STEPS: u32 = 400;
 
 /// What the histories must include between them.
-const EVENTS: [&str; 10] = [
+const EVENTS: [&str; 19] = [
     "snapshots",
     "clones",
     "clones beyond depth 4",
@@ -20,6 +20,15 @@ const EVENTS: [&str; 10] = [
     "snapshots deleted",
     "snapshots deleted under a clone",
     "volumes deleted before their snapshots",
+    "steps of the count",
+    "carriers committed",
+    "carriers copied",
+    "carriers fenced",
+    "carriers without members",
+    "pages revived",
+    "revivals refused",
+    "backups of repacked data",
+    "predictions of freed pages",
 ];
 
 fn with_bug(bug: Option<Bug>) -> MutexGuard<'static, ()> {

@@ -6,7 +6,11 @@ use anyhow::{bail, ensure};
 use namespace::{Answer, FileKind, Query};
 use types::{BLOCK, ExtentId, Ino, VolumeId};
 
+use crate::disks::Page;
 use crate::service::Service;
+
+/// For each extent that a file reads, the extent that has its bytes.
+pub(crate) type Holders = BTreeMap<ExtentId, ExtentId>;
 
 /// Everything that has a name.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -20,8 +24,8 @@ pub(crate) struct Inode {
     pub(crate) is_directory: bool,
     /// The size of a file, in blocks.
     pub(crate) len: u64,
-    /// For each block with data: its extent, and the block in that.
-    pub(crate) blocks: BTreeMap<u64, (ExtentId, u64)>,
+    /// The content of each block with data.
+    pub(crate) blocks: BTreeMap<u64, Page>,
     pub(crate) xattrs: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
@@ -43,7 +47,7 @@ impl Tree {
     }
 
     /// Reads a volume through the queries of a mount. The fragments of all its data must exist.
-    pub(crate) fn read(service: &Service, volume: VolumeId) -> anyhow::Result<Tree> {
+    pub(crate) fn read(service: &Service, volume: VolumeId, holders: &mut Holders) -> anyhow::Result<Tree> {
         let (mut tree, mut pending) = (Tree::default(), vec![(Ino::ROOT, FileKind::Directory)]);
         while let Some((ino, kind)) = pending.pop() {
             let mut inode = Inode { is_directory: kind == FileKind::Directory, ..Inode::default() };
@@ -76,7 +80,7 @@ impl Tree {
                 }
             }
             if !inode.is_directory {
-                read_blocks(service, volume, ino, &mut inode)?;
+                read_blocks(service, volume, ino, &mut inode, holders)?;
             }
             tree.inodes.insert(ino, inode);
         }
@@ -84,7 +88,13 @@ impl Tree {
     }
 }
 
-fn read_blocks(service: &Service, volume: VolumeId, ino: Ino, inode: &mut Inode) -> anyhow::Result<()> {
+fn read_blocks(
+    service: &Service,
+    volume: VolumeId,
+    ino: Ino,
+    inode: &mut Inode,
+    holders: &mut Holders,
+) -> anyhow::Result<()> {
     // In two parts, because the second one begins with a backward scan.
     for (start, end) in [(0, 3 * BLOCK), (3 * BLOCK, u64::MAX)] {
         let (segments, attr) = match service.ask(Query::Map { volume, ino, start, end, max: u32::MAX })? {
@@ -95,19 +105,13 @@ fn read_blocks(service: &Service, volume: VolumeId, ino: Ino, inode: &mut Inode)
         inode.len = attr.size / BLOCK;
         for segment in segments {
             let Some((extent, offset)) = segment.data else { continue };
-            ensure!(
-                service.fragments.contains(&extent.id),
-                "the fragments of extent {} were deleted",
-                extent.id
-            );
+            holders.insert(extent.id, extent.holder().id);
             let blocks = (segment.start / BLOCK..)
                 .zip(u64::from(offset) / BLOCK..)
                 .take((segment.len / BLOCK) as usize);
-            inode.blocks.extend(
-                blocks
-                    .filter(|(at, _)| (start..end).contains(&(at * BLOCK)))
-                    .map(|(at, block)| (at, (extent.id, block))),
-            );
+            for (at, page) in blocks.filter(|(at, _)| (start..end).contains(&(at * BLOCK))) {
+                inode.blocks.insert(at, service.disks.read_through(&extent, page)?);
+            }
         }
     }
     Ok(())

@@ -86,6 +86,7 @@ impl Cluster {
             stored_len: len,
             content_crc: 0,
             blob: None,
+            packed: None,
         }
     }
 

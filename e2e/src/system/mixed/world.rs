@@ -34,8 +34,7 @@ const LOOK: Duration = Duration::from_millis(150);
 /// The classes of the disks. Each has at least two nodes between two actions, so that the widest erasure code has four.
 pub const CLASSES: [&str; 2] = ["ssd", "hdd"];
 
-const TUNING: &str =
-    "cold_ms=8000,follow_ms=2000,raft_log_bytes=16777216,journal_bytes=8388608,segment_bytes=1048576";
+const TUNING: &str = "cold_ms=8000,follow_ms=2000,repack_all=1,raft_log_bytes=16777216,journal_bytes=8388608,segment_bytes=1048576";
 
 pub const METADATA: &str = "metadata-1";
 

@@ -23,6 +23,7 @@ import {
   pending,
   prose,
   some,
+  spaceCard,
   tile,
   toneOf,
   usage,
@@ -69,6 +70,7 @@ export function claimPage(name) {
     ),
     graphs && h(".grid.halves", { key: "cache" }, graphs),
     card("Mounts", queued(claim), mounts(claim)),
+    spaceCard(claim.policy?.data_size),
     claim.policy?.stored?.location && whereabouts(claim.policy.stored.location, claim.details),
     claim.details && h(".grid.halves", details(claim, claim.details, spec, options), settings(claim, options)),
     card(

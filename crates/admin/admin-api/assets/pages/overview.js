@@ -5,7 +5,7 @@ import { h } from "../dom.js";
 import { bytes, capital, count, duration, percent, plural, rate, share } from "../format.js";
 import { icon } from "../icons.js";
 import { claimNoun, errors, isBlock, isStale, watch } from "../store.js";
-import { card, claimLink, facts, finding, meter, moment, prose, tile, toneOf } from "../widgets.js";
+import { card, claimLink, facts, finding, meter, moment, prose, spaceCard, tile, toneOf } from "../widgets.js";
 import { throughput } from "./claims.js";
 
 const FINDINGS_SHOWN = 4;
@@ -26,6 +26,7 @@ export function overviewPage(overview) {
       cacheAndWaits(history),
     ),
     hasLeader && h(".grid.thirds", busiest(overview.claims), fullest(overview.claims), protection(overview.report)),
+    hasLeader && spaceCard(overview.report.metadata?.data_size),
   ];
 }
 

@@ -129,6 +129,14 @@ fn of_data(registry: &mut Registry, report: &Report) {
         "groups",
         data(report.data.reclaimed),
     );
+    counter(
+        registry,
+        "data_repacked",
+        "Data that repacking has copied since startup, before redundancy",
+        Some(Unit::Bytes),
+        "groups",
+        data(report.data.repacked_bytes),
+    );
 }
 
 fn of_metadata(registry: &mut Registry, report: &Report) {

@@ -27,4 +27,10 @@ pub(super) fn register(registry: &mut Registry, report: &Report) {
         bytes.inspect(|bytes| _ = gauge.get_or_create(&partition).set(*bytes as i64));
         registry.register(name, help, gauge);
     }
+    let parts = Family::<Labels, Gauge>::default();
+    for (part, bytes) in size.iter().flat_map(|size| size.parts.named()) {
+        parts.get_or_create(&vec![("part".to_string(), part.to_string())]).set(bytes as i64);
+    }
+    let help = "Used disk space by what it holds: files, snapshots, trash, holds, dead, overhead or pending";
+    registry.register("space_bytes", help, parts);
 }

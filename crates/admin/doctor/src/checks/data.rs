@@ -173,7 +173,12 @@ pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     if let Some((summary, is_full)) = capacity_warning(free, all) {
         let (claims, totals) = (&facts.overview.claims, facts.overview.totals);
         let (used, held) = (ByteSize(totals.used_bytes), ByteSize(totals.reclaimable_bytes));
-        let mut cause = format!("before replication, files use {used}, and snapshots and the trash {held}");
+        let size = report.metadata.as_ref().and_then(|metadata| metadata.data_size);
+        let parts = size.map(|size| size.parts).unwrap_or_default();
+        let mut cause = match parts.total() {
+            0 => format!("before replication, files use {used}, and snapshots and the trash {held}"),
+            _ => format!("with all copies, the disks hold {parts}"),
+        };
         if let Some(largest) = claims.iter().max_by_key(|claim| claim.used_bytes) {
             cause +=
                 &format!("; the largest claim is {} with {}", largest.title(), ByteSize(largest.used_bytes));
@@ -186,7 +191,12 @@ pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             .map_or("volume list".into(), |claim| format!("snapshot list {}", shell_word(&claim.title())));
         let add =
             "add a disk (docs/operate/nodes-and-disks.md#add-a-node-or-a-disk), or choose what to delete";
+        let old = &report.data.repacking_waits_for;
         let (advice, command) = match super::filesystems::small_files(facts) {
+            _ if !old.is_empty() && parts.dead_bytes > free => (
+                format!("upgrade the clients on {}, so that repacking can free the dead bytes", listed(old)),
+                facts.holdfast("status"),
+            ),
             Some(enlarge) => (enlarge.advice, enlarge.command),
             None => (add.into(), facts.holdfast(&words)),
         };

@@ -247,9 +247,9 @@ fn paused_rewrites(facts: &Facts<'_>, protection: BackupProtection) -> Draft {
     Draft {
         code: Code::CompactionPaused,
         severity: Warning,
-        summary: "compaction is paused for the data that metadata backups need".into(),
+        summary: "compaction and repacking are paused for the data that metadata backups need".into(),
         cause: format!(
-            "it would keep the old copies for {}, and the disks have no room for more of those",
+            "they would keep the old copies for {}, and the disks have no room for more of those",
             count(protection.backups, "protected backup")
         ),
         advice:

@@ -38,7 +38,10 @@ impl Bench {
 
     fn admin(&self) -> VolumeAdmin<'_> {
         let available = store::Space { total: 512 * MIB, free: 512 * MIB };
-        let disks = crate::DiskSpace { available, has_all_disks: true, shortfall: 0, stalled: [].into() };
+        let disks = crate::DiskSpace {
+            areas: vec![placement::UsableSpace { available, has_all_disks: true, ..Default::default() }],
+            stalled: [].into(),
+        };
         let (service, installation) = (&self.service, &self.installation);
         VolumeAdmin {
             service,

@@ -2,6 +2,8 @@
 //!
 //! Mounts count the trash as free space, and a write waits only a few seconds for it. Freeing a large volume takes longer, so the
 //! leader purges ahead of the writers: it keeps free what they would use in the next minute, and a small minimum.
+//!
+//! It does so for all disks together, and for each device class and node to which volumes are confined.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -9,8 +11,9 @@ use std::time::Duration;
 use meta_client::MetaService;
 use namespace::{
     Answer, PlacementAnswer, PlacementQuery, Query, SnapshotAnswer, SnapshotChange, SnapshotId, SnapshotInfo,
-    SnapshotQuery, VolumeInfo,
+    SnapshotQuery,
 };
+use placement::{Area, UsableSpace};
 use status::volume::EarlyPurge;
 use store::Space;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -43,12 +46,8 @@ const NEGLIGIBLE_DIVISOR: u64 = 100;
 
 /// The state of the disks, which decides when the trash gives way.
 pub struct DiskSpace {
-    /// The space of the available disks.
-    pub available: Space,
-    /// Whether those are all disks that hold data.
-    pub has_all_disks: bool,
-    /// Deleting fewer bytes makes no room, because disk files return them to filesystems that other programs have filled.
-    pub shortfall: u64,
+    /// See [`Driver::usable_spaces`](placement::Driver::usable_spaces).
+    pub areas: Vec<UsableSpace>,
     /// The volumes with data that stays on the disks because uploads to the bucket fail.
     pub stalled: BTreeSet<VolumeId>,
 }
@@ -56,33 +55,41 @@ pub struct DiskSpace {
 impl DiskSpace {
     /// The present state of a driver's disks.
     pub fn of(driver: &placement::Driver) -> DiskSpace {
-        let placement::UsableSpace { available, has_all_disks, shortfall } = driver.usable_space();
-        DiskSpace { available, has_all_disks, shortfall, stalled: driver.stalled_volumes() }
+        DiskSpace { areas: driver.usable_spaces(), stalled: driver.stalled_volumes() }
     }
 
-    /// With this much free space, nothing is purged early.
-    fn ample(&self) -> u64 {
-        let total = self.available.total;
-        // A node that reboots takes its free space along, which must not cost the trash.
-        SHORT_BELOW.min(total / 2).max(if self.has_all_disks { total / 5 } else { 0 })
+    /// The bytes that purging a volume would make available in an area.
+    fn gain(&self, area: &UsableSpace, Entry { volume, catalog, .. }: &Entry) -> u64 {
+        // Its files may have been deleted before it.
+        let going = catalog.snapshots.iter().filter(|snapshot| goes_with_volume(snapshot));
+        let used = going.map(|snapshot| snapshot.used).fold(volume.used, u64::max);
+        let is_on_disks = volume.options.tier != Tier::S3Only || self.stalled.contains(&volume.id);
+        if is_on_disks { area.gain_from(&volume.options, used) } else { 0 }
     }
 
-    /// With less free space, writes may already be waiting. They use no space then, so their rate says nothing.
-    fn minimum(&self) -> u64 {
-        let total = self.available.total;
-        FULL_BELOW.min(total / 8).max(total / 20).min(self.ample())
-    }
-
-    fn is_used_by(&self, volume: &VolumeInfo) -> bool {
-        volume.used > 0 && (volume.options.tier != Tier::S3Only || self.stalled.contains(&volume.id))
+    fn short_areas(&self) -> impl Iterator<Item = &UsableSpace> {
+        self.areas.iter().filter(|area| area.available.free < ample(area))
     }
 
     /// What a volume in the trash has to expect at this moment.
-    pub(crate) fn outlook(&self, volume: &VolumeInfo) -> Option<EarlyPurge> {
-        let free = self.available.free;
-        let outlook = if free < self.minimum() { EarlyPurge::Imminent } else { EarlyPurge::WhenNeeded };
-        (free < self.ample() && self.is_used_by(volume)).then_some(outlook)
+    pub(crate) fn outlook(&self, entry: &Entry) -> Option<EarlyPurge> {
+        let areas = self.short_areas().filter(|area| self.gain(area, entry) > 0);
+        let is_imminent = areas.map(|area| area.available.free < minimum(area)).max()?;
+        Some(if is_imminent { EarlyPurge::Imminent } else { EarlyPurge::WhenNeeded })
     }
+}
+
+/// With this much free space, nothing is purged early.
+fn ample(area: &UsableSpace) -> u64 {
+    let total = area.available.total;
+    // A node that reboots takes its free space along, which must not cost the trash.
+    SHORT_BELOW.min(total / 2).max(if area.has_all_disks { total / 5 } else { 0 })
+}
+
+/// With less free space, writes may already be waiting. They use no space then, so their rate says nothing.
+fn minimum(area: &UsableSpace) -> u64 {
+    let total = area.available.total;
+    FULL_BELOW.min(total / 8).max(total / 20).min(ample(area))
 }
 
 /// The space of the disks during the last [`WINDOW`].
@@ -111,8 +118,8 @@ pub(super) async fn make_room(
     has_trash: impl Fn() -> bool,
     on_purge: impl Fn(),
 ) {
-    let (mut checks, mut purged) = (interval(SPACE_CHECK), Vec::<(Instant, u64)>::new());
-    let (mut trash, mut samples) = (Trash::default(), Samples::default());
+    let (mut checks, mut purged) = (interval(SPACE_CHECK), Vec::<(Instant, Entry)>::new());
+    let (mut trash, mut samples) = (Trash::default(), BTreeMap::<Area, Samples>::new());
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         checks.tick().await;
@@ -121,26 +128,37 @@ pub(super) async fn make_room(
         }
         purged.retain(|(at, _)| at.elapsed() < FREEING);
         let disks = space();
-        let (free, minimum) = (disks.available.free, disks.minimum());
-        let next = if free < disks.ample() { trash.next_to_purge(service, &disks).await } else { None };
-        let Some(entry) = next else {
-            // Writes from before a deletion say nothing about the need for its space.
-            samples.0.clear();
+        // Writes from before a deletion say nothing about the need for its space, so samples end with the last candidate.
+        let mut earlier = std::mem::take(&mut samples);
+        if disks.short_areas().next().is_none() || trash.refresh(service, &disks).await.is_none() {
             continue;
-        };
-        let ahead = samples.written(disks.available).saturating_mul(WINDOWS_AHEAD);
-        let patience = if free < minimum / 2 { FREEING_WHEN_URGENT } else { FREEING };
-        let coming: u64 =
-            purged.iter().filter(|(at, _)| at.elapsed() < patience).map(|(_, bytes)| bytes).sum();
-        if free + coming < minimum.saturating_add(ahead).min(disks.ample())
+        }
+        let mut victim = None;
+        for area in disks.short_areas() {
+            let Some(entry) = trash.next_to_purge(&disks, area) else { continue };
+            let own =
+                samples.entry(area.area.clone()).or_insert(earlier.remove(&area.area).unwrap_or_default());
+            let ahead = own.written(area.available).saturating_mul(WINDOWS_AHEAD);
+            let (free, minimum) = (area.available.free, minimum(area));
+            let patience = if free < minimum / 2 { FREEING_WHEN_URGENT } else { FREEING };
+            let awaited = purged.iter().filter(|(at, _)| at.elapsed() < patience);
+            let coming: u64 = awaited.map(|(_, entry)| disks.gain(area, entry)).sum();
+            if free + coming < minimum.saturating_add(ahead).min(ample(area)) {
+                victim = victim.or(Some((entry, &area.area)));
+            }
+        }
+        if let Some((entry, Area { node, class })) = victim
             && let Ok(Ok(_)) = run(service, SnapshotChange::Purge(entry.volume.id)).await
         {
+            let (volume, class) = (entry.name(), class.map(|class| class.to_string()));
             tracing::warn!(
-                volume = entry.name(),
+                volume,
+                node,
+                class,
                 "purged a volume from the trash early because space is short"
             );
             on_purge();
-            purged.push((Instant::now(), entry.volume.used));
+            purged.push((Instant::now(), entry.clone()));
             checks.reset_immediately();
         }
     }
@@ -155,53 +173,63 @@ struct Trash {
 }
 
 impl Trash {
-    /// The oldest volume whose purge helps.
-    async fn next_to_purge(&mut self, service: &dyn MetaService, disks: &DiskSpace) -> Option<&Entry> {
+    /// Finds out which volumes would free space where it is short. `None` if the service does not answer.
+    async fn refresh(&mut self, service: &dyn MetaService, disks: &DiskSpace) -> Option<()> {
         let changed = self.tended.refresh(service).await.ok()?;
         let entries = &self.tended.entries;
         self.frees_space.retain(|id, _| {
             let source = entries.get(id).and_then(|entry| entry.catalog.source);
-            !changed.contains(id) && source.is_none_or(|source| !changed.contains(&source.volume))
+            let is_current =
+                !changed.contains(id) && source.is_none_or(|source| !changed.contains(&source.volume));
+            is_current && service.is_reachable(*id)
         });
-        let mut candidates = Vec::new();
         for (id, entry) in entries {
-            if entry.catalog.trashed.is_none()
-                || !disks.is_used_by(&entry.volume)
-                || !service.is_reachable(*id)
+            if entry.catalog.trashed.is_some()
+                && !self.frees_space.contains_key(id)
+                && service.is_reachable(*id)
+                && disks.short_areas().any(|area| disks.gain(area, entry) > 0)
             {
-                continue;
+                self.frees_space.insert(*id, frees_space(service, entries, entry).await);
             }
-            let frees = match self.frees_space.get(id) {
-                Some(frees) => *frees,
-                None => frees_space(service, entries, entry).await,
-            };
-            self.frees_space.insert(*id, frees);
-            candidates.extend(frees.then_some(entry));
         }
-        if candidates.iter().map(|entry| entry.volume.used).sum::<u64>() <= disks.shortfall {
-            return None;
-        }
-        let negligible = candidates.iter().map(|entry| entry.volume.used / NEGLIGIBLE_DIVISOR).sum::<u64>();
-        candidates.into_iter().min_by_key(|entry| {
-            (entry.volume.used < negligible, entry.catalog.trashed.map(|trashed| trashed.since))
-        })
+        Some(())
     }
+
+    /// Of the volumes whose purge helps an area, the one that expires first.
+    fn next_to_purge(&self, disks: &DiskSpace, area: &UsableSpace) -> Option<&Entry> {
+        let freeing = self.frees_space.iter().filter(|(_, frees)| **frees);
+        let entries = freeing.filter_map(|(id, _)| self.tended.entries.get(id));
+        let gains = entries.map(|entry| (entry, disks.gain(area, entry)));
+        let candidates = Vec::from_iter(gains.filter(|(_, gain)| *gain > 0));
+        let all: u64 = candidates.iter().map(|(_, gain)| gain).sum();
+        let first = candidates.into_iter().min_by_key(|(entry, gain)| {
+            let expiry = entry.catalog.trashed.map(|trashed| (trashed.seconds_left, trashed.since));
+            (*gain < all / NEGLIGIBLE_DIVISOR, expiry)
+        });
+        first.filter(|_| all > area.shortfall).map(|(entry, _)| entry)
+    }
+}
+
+fn goes_with_volume(snapshot: &SnapshotInfo) -> bool {
+    snapshot.clones == 0 && (snapshot.name.starts_with(AUTOMATIC.as_bytes()) || is_of_plan(&snapshot.name))
+}
+
+/// Whether a snapshot of a volume is known to keep all its data after its purge.
+pub(crate) async fn is_kept_by_a_snapshot(service: &dyn MetaService, entry: &Entry) -> bool {
+    let snapshots = &entry.catalog.snapshots;
+    let Some(newest) = snapshots.last().filter(|_| !snapshots.iter().any(goes_with_volume)) else {
+        return false;
+    };
+    let query = SnapshotQuery::HasDataChanged(SnapshotId { volume: entry.volume.id, number: newest.number });
+    let answer = service.read(Query::Snapshots(query)).await;
+    matches!(answer, Ok(Answer::Snapshots(SnapshotAnswer::HasDataChanged(false))))
 }
 
 /// `false` if snapshots are known to keep all data of a volume after its purge.
 async fn frees_space(service: &dyn MetaService, entries: &BTreeMap<VolumeId, Entry>, entry: &Entry) -> bool {
     let (volume, catalog) = (entry.volume.id, &entry.catalog);
-    let goes_with_volume = |snapshot: &SnapshotInfo| {
-        snapshot.clones == 0
-            && (snapshot.name.starts_with(AUTOMATIC.as_bytes()) || is_of_plan(&snapshot.name))
-    };
-    if catalog.snapshots.iter().any(goes_with_volume) {
-        return true;
-    }
-    if let Some(newest) = catalog.snapshots.last() {
-        let query = SnapshotQuery::HasDataChanged(SnapshotId { volume, number: newest.number });
-        let answer = service.read(Query::Snapshots(query)).await;
-        return !matches!(answer, Ok(Answer::Snapshots(SnapshotAnswer::HasDataChanged(false))));
+    if !catalog.snapshots.is_empty() {
+        return !is_kept_by_a_snapshot(service, entry).await;
     }
     let stays = |source: SnapshotId| {
         entries.get(&source.volume).is_some_and(|entry| entry.snapshot_numbered(source.number).is_ok())

@@ -100,6 +100,10 @@ impl Measurements {
         self.0.lock().retain(|volume, _| is_kept(volume));
     }
 
+    pub(crate) fn total_of(&self, volume: VolumeId) -> u64 {
+        self.of(volume).map_or(0, |(measurement, _)| measurement.space.total)
+    }
+
     pub(super) fn total(&self) -> u64 {
         self.0.lock().values().map(|(measurement, _)| measurement.space.total).sum()
     }

@@ -9,6 +9,7 @@ use namespace::{
     Command, Cred, Envelope, FallocateMode, LeaseAction, LeaseRequest, LeaseResponse, NewKind,
     PlacementChange, Reply, SNAPSHOTS_MAX, SessionInfo, SlotRef,
 };
+use placement::UsableSpace;
 use store::Space;
 use tokio::time::{Instant, sleep};
 use types::{Ino, VolumeId, VolumeOptions};
@@ -130,12 +131,9 @@ impl World {
 }
 
 fn disks(free: u64, has_all_disks: bool) -> crate::DiskSpace {
-    crate::DiskSpace {
-        available: Space { total: 100 << 30, free },
-        has_all_disks,
-        shortfall: 0,
-        stalled: [].into(),
-    }
+    let available = Space { total: 100 << 30, free };
+    let all = UsableSpace { available, has_all_disks, ..UsableSpace::default() };
+    crate::DiskSpace { areas: vec![all], stalled: [].into() }
 }
 
 fn clone(source: u32, snapshot: Option<u64>, name: &str, bytes: u64) -> Request {
@@ -328,6 +326,19 @@ async fn the_oldest_volume_in_the_trash_gives_way_only_when_writes_need_the_spac
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_volume_that_expires_first_gives_way_first() {
+    let world = World::new();
+    let (weekly, daily) = (world.used_volume("a").await, world.used_volume("b").await);
+    world.modify(weekly, Settings { trash_retention: Some("7d".into()), ..Settings::default() }).await;
+    for volume in [weekly, daily] {
+        assert_eq!(world.ask(Request::Delete { volume }).await, Ok(Answer::Done));
+    }
+    let _keeper = world.keeper(&Arc::new(AtomicU64::new((5 << 30) - MIB / 2)));
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!((world.is_trashed(weekly).await, world.is_trashed(daily).await), (true, false));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_volume_whose_purge_would_free_nothing_stays_in_the_trash() {
     let world = World::new();
     let (source, plain) = (world.used_volume("source").await, world.used_volume("plain").await);
@@ -413,9 +424,10 @@ async fn the_trash_stays_if_other_programs_would_get_all_its_space() {
         let (world, keeper) = (World::new(), Keeper::default());
         let volume = world.used_volume("a").await;
         assert_eq!(world.ask(Request::Delete { volume }).await, Ok(Answer::Done));
-        keeper.start(Arc::clone(&world.service), Arc::default(), move || crate::DiskSpace {
-            shortfall,
-            ..disks(0, true)
+        keeper.start(Arc::clone(&world.service), Arc::default(), move || {
+            let mut disks = disks(0, true);
+            disks.areas[0].shortfall = shortfall;
+            disks
         });
         sleep(Duration::from_secs(60)).await;
         assert_eq!(world.is_trashed(volume).await, is_kept, "{shortfall} bytes short");
@@ -454,7 +466,7 @@ async fn idle_volumes_cost_the_keeper_and_the_meter_no_queries() {
         }
         // Space is short, so it also searches the trash.
         let keeper = world.keeper(&Arc::new(AtomicU64::new(0)));
-        meter.start(Arc::clone(&world.service), Arc::default());
+        meter.start(Arc::clone(&world.service), Arc::default(), Arc::default());
         sleep(Duration::from_millis(10_050)).await;
         let before = world.rows.reads();
         sleep(Duration::from_secs(60)).await;
@@ -474,7 +486,7 @@ async fn idle_volumes_cost_the_keeper_and_the_meter_no_queries() {
 async fn a_large_change_is_measured_without_budget() {
     let (world, meter) = (World::new(), Arc::new(crate::Meter::default()));
     let (volume, budget) = (world.volume("v"), Arc::<placement::ScanBudget>::default());
-    meter.start(Arc::clone(&world.service), Arc::clone(&budget));
+    meter.start(Arc::clone(&world.service), Arc::clone(&budget), Arc::default());
     sleep(Duration::from_secs(10)).await;
     budget.charge(placement::Scan::StoredBytes, VolumeId(volume), 1 << 40);
     world.fill(volume).await;
@@ -529,6 +541,7 @@ async fn only_the_snapshots_of_users_count_toward_the_limit() {
                 stored_len: 2 << 16,
                 content_crc: 0,
                 blob: None,
+                packed: None,
             });
             Command::Write {
                 ino: Ino(2),

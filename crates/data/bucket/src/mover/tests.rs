@@ -92,6 +92,7 @@ impl Cluster {
                 stored_len: len as u32,
                 content_crc: content_crc(&block_crcs(&bytes)),
                 blob: None,
+                packed: None,
             };
             (row, bytes)
         };

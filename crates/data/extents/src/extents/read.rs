@@ -14,11 +14,15 @@
 //! 5. Otherwise refresh the groups and read again. The error is final only if the group's slots were the same
 //!    in a refresh before the read and in one after it.
 //!
+//! A repacked extent is read from its carrier, which is the only extent that the disks, the bucket and the cache know. A page that
+//! repacking has dropped counts as freed.
+//!
 //! A bad copy that another copy makes up for is reported to the placement driver, which repairs it.
 
 pub(super) mod cached;
 pub(super) mod call;
 mod copies;
+mod current;
 mod ranges;
 
 use std::ops::Range;
@@ -30,22 +34,12 @@ use store::{BucketError, DiskId, ReadError, Reader};
 
 use self::call::Caller;
 use self::copies::{Wanted, read_copies};
+pub use self::current::CurrentRow;
 use super::shards::read_shards;
 use super::{Extents, ReadExtentError};
 use crate::bucket::read_from_bucket;
 use crate::placement::{BadCopy, Group, Slot, find_group};
 use crate::selector::{Access, count_bucket_read};
-
-/// The current state of an extent according to the metadata service.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CurrentRow {
-    /// The extent is still in use, and this is its current row.
-    Live(ExtentRow),
-    /// No file refers to the extent any more.
-    Freed,
-    /// The metadata service can no longer be queried.
-    Unknown,
-}
 
 /// What a read does with the stored bytes that it has fetched.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -113,6 +107,9 @@ impl Extents {
                     Ok(bytes) => return Ok(bytes),
                     Err(unread) => unread,
                 };
+            if matches!(error, ReadExtentError::Freed { .. }) {
+                return Err(error);
+            }
             match current_row().await {
                 CurrentRow::Live(now) if now == row => {}
                 CurrentRow::Live(now) => {
@@ -177,29 +174,32 @@ impl Extents {
                 passes: true,
             });
         };
-        let (caller, mut wanted) = (self.caller(access), Wanted::new(group, row, frames.stored(range)));
+        let holder = row.holder();
+        let (caller, mut wanted) =
+            (self.caller(access), Wanted::new(group, &holder, stored_of(row, &frames, range)));
         if group.redundancy().is_coded() {
             wanted.bytes =
-                Box::pin(read_shards(caller, group, row, &wanted.stored, &mut wanted.failed)).await;
+                Box::pin(read_shards(caller, group, &holder, &wanted.stored, &mut wanted.failed)).await;
         } else {
             Box::pin(read_copies(caller, std::slice::from_mut(&mut wanted))).await;
         }
-        self.finish(&frames, range, wanted, delivery)
+        self.finish(row, &frames, range, wanted, delivery)
     }
 
     /// Finishes a read from disks. On success it decodes the data and reports bad copies; otherwise it
     /// classifies the failure.
     fn finish(
         &self,
+        row: &ExtentRow,
         frames: &Frames<'_>,
         range: &Range<u32>,
         wanted: Wanted<'_>,
         delivery: Delivery,
     ) -> Result<Bytes, ReadFailure> {
-        let Wanted { group, row, mut failed, bytes, .. } = wanted;
+        let Wanted { group, row: holder, mut failed, bytes, .. } = wanted;
         if let Some(bytes) = bytes {
             for (index, slot, error) in failed {
-                self.passed_over(row, index, slot, &error);
+                self.passed_over(holder, index, slot, &error);
             }
             return self.deliver(row, frames, range, bytes, delivery);
         }
@@ -229,9 +229,9 @@ impl Extents {
         delivery: Delivery,
     ) -> Result<Bytes, ReadFailure> {
         let frames = frames_of(row, range).map_err(|error| ReadFailure { error, passes: false })?;
-        let stored = frames.stored(range);
+        let (holder, stored) = (row.holder(), stored_of(row, &frames, range));
         count_bucket_read(stored.len());
-        let read = Box::pin(read_from_bucket(self.placement.as_ref(), row, stored, reader));
+        let read = Box::pin(read_from_bucket(self.placement.as_ref(), &holder, stored, reader));
         let bytes = budget::volume_scope(self.volume, read).await;
         let bytes = bytes.map_err(|why| ReadFailure {
             passes: matches!(why, BucketError::Unavailable(_)),
@@ -286,7 +286,7 @@ impl Extents {
     ) -> Result<Bytes, ReadFailure> {
         let bytes = self.read_blob(row, range, Reader::Application, delivery).await?;
         for (index, slot) in find_group(groups, row.group).into_iter().flat_map(Group::present) {
-            self.placement.bad_copy(BadCopy { row: *row, index, disk: slot.disk });
+            self.placement.bad_copy(BadCopy { row: row.holder(), index, disk: slot.disk });
         }
         Ok(bytes)
     }
@@ -314,8 +314,19 @@ fn frames_of<'a>(row: &'a ExtentRow, range: &Range<u32>) -> Result<Frames<'a>, R
     if range.start > range.end || range.end > row.plain_len {
         return Err(ReadExtentError::OutOfRange { extent: row.id, from: range.start, to: range.end });
     }
-    let frames = Frames::of(&row.codec, row.plain_len, row.stored_len);
+    let frames = match row.packed {
+        None => Frames::of(&row.codec, row.plain_len, row.stored_len),
+        Some(_) if row.has(range) => Frames::whole(&row.codec, row.plain_len),
+        Some(_) => return Err(ReadExtentError::Freed { extent: row.id }),
+    };
     frames.map_err(|error| decode_error(row, row.stored_len.min(row.plain_len), error))
+}
+
+/// The stored bytes of the extent's holder that a range of the plaintext needs.
+fn stored_of(row: &ExtentRow, frames: &Frames<'_>, range: &Range<u32>) -> Range<u32> {
+    let Some(packed) = row.packed else { return frames.stored(range) };
+    let Range { start, end } = frames.packed(&packed.kept, range);
+    packed.offset.saturating_add(start)..packed.offset.saturating_add(end)
 }
 
 fn decode_error(row: &ExtentRow, at: u32, error: DecodeError) -> ReadExtentError {

@@ -42,6 +42,7 @@ impl Encoder {
             stored_len: stored_len as u32,
             content_crc: content_crc(&block_crcs),
             blob: None,
+            packed: None,
         };
         (row, (stored, block_crcs))
     }

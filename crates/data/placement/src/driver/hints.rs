@@ -72,6 +72,10 @@ pub(crate) struct Hints {
     old_clients: Vec<String>,
     /// The nodes whose clients are too old to replay the intents of encrypted volumes and shared mounts, or to follow newer options.
     pub(crate) clients_below_level_2: Vec<String>,
+    /// The nodes whose clients cannot read carriers, including those that have fallen silent.
+    clients_without_carriers: Vec<String>,
+    /// The volumes that may have carriers, as far as repacking has looked at them.
+    pub(crate) repacked: BTreeSet<VolumeId>,
     /// The metadata service has room for intents.
     admits_intents: bool,
     /// What each draining node is waiting for.
@@ -142,6 +146,27 @@ impl Driver {
     /// Sets the nodes with a live client below feature level 2.
     pub fn set_clients_below_level_2(&self, nodes: Vec<String>) {
         self.hints().clients_below_level_2 = nodes;
+    }
+
+    /// Sets the nodes whose clients cannot read carriers. While there are any, repacking begins in no further volume.
+    pub fn set_clients_without_carriers(&self, nodes: Vec<String>) {
+        self.hints().clients_without_carriers = nodes;
+    }
+
+    /// The nodes of the last [`Driver::set_clients_without_carriers`].
+    pub fn clients_without_carriers(&self) -> Vec<String> {
+        self.hints().clients_without_carriers.clone()
+    }
+
+    pub(crate) fn all_clients_read_carriers(&self) -> bool {
+        self.wait_for_clients().is_none() && self.hints().clients_without_carriers.is_empty()
+    }
+
+    /// Whether a volume's files may be in carriers, its own or those of an ancestor.
+    pub fn may_have_carriers(&self, volume: VolumeId) -> bool {
+        let ancestors = self.schemes().ancestors.get(&volume).cloned().unwrap_or_default();
+        let hints = self.hints();
+        ancestors.into_iter().chain([volume]).any(|id| hints.repacked.contains(&id))
     }
 
     /// Sets the source of the disk space that each volume takes. It serves for volumes that are too large to measure on request.

@@ -18,6 +18,7 @@ const PACE: Pace = Pace {
     yields: 1,
     after_failure: Duration::from_millis(1),
     follow_after: Duration::from_secs(300),
+    repacks_all: false,
 };
 
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {

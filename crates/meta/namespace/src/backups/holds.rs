@@ -6,10 +6,12 @@ use types::{BLOCK, Errno, ExtentId};
 
 use super::rows::{self, BackupState, class};
 use crate::keys;
+use crate::overlay::Overlay;
+use crate::packing;
 use crate::row;
 use crate::row::data::Extent;
 use crate::rows::{Rows, RowsError};
-use crate::tx::{Outcome, Tx};
+use crate::tx::Outcome;
 
 /// Whether the backup `number` may refer to an extent. The number 0 means no backup, and gives `false`.
 pub(crate) fn may_name(rows: &dyn Rows, number: u64, id: ExtentId) -> Result<bool, RowsError> {
@@ -56,36 +58,37 @@ impl rows::Totals {
 
 /// Records the newest backup's mark for the session that wrote `id`, unless it exists or a backup is open. Call it
 /// before the extent's row is stored.
-pub(crate) fn mark(tx: &mut Tx<'_, '_>, id: ExtentId) -> Result<(), RowsError> {
-    // A mount does not cache backup rows, so its prediction skips them.
-    if tx.is_prediction {
-        return Ok(());
-    }
-    let totals = rows::totals(tx.over)?;
+pub(crate) fn mark(over: &mut Overlay<'_>, id: ExtentId) -> Result<(), RowsError> {
+    let totals = rows::totals(over)?;
     let key = rows::mark_key(totals.newest, id);
-    if totals.newest == 0 || totals.open > 0 || tx.over.get(&key)?.is_some() {
+    if totals.newest == 0 || totals.open > 0 || over.get(&key)?.is_some() {
         return Ok(());
     }
     // A session commits extents out of order, so the mark must lie above its highest stored counter, not at `id`.
     let (prefix, mut highest) = (rows::extents_of_session(id), 0);
-    tx.over.scan(&prefix, &keys::after(&prefix), true, &mut |key, _| {
+    over.scan(&prefix, &keys::after(&prefix), true, &mut |key, _| {
         highest = keys::extent_of(key).map_or(0, |id| id.counter);
         false
     })?;
-    tx.put(key, &(highest + 1));
+    over.put(key, row::value(&(highest + 1)));
     Ok(())
 }
 
 /// Takes a hold on each of these extents that a backup may refer to, before a rewrite drops its references. `EAGAIN` if
 /// the held bytes are at their limit.
 ///
-/// An extent that other files still refer to is held too, because those files may be deleted later.
-pub(crate) fn take(tx: &mut Tx<'_, '_>, extents: impl Iterator<Item = ExtentId>) -> Outcome<()> {
-    let before = rows::totals(tx.over)?;
+/// An extent that other files still refer to is held too, because those files may be deleted later. For a member, its carrier is
+/// held.
+pub(crate) fn take(over: &mut Overlay<'_>, extents: impl Iterator<Item = ExtentId>) -> Outcome<()> {
+    let before = rows::totals(over)?;
     let mut totals = before;
+    if totals.newest == 0 {
+        return Ok(());
+    }
     for id in extents.collect::<BTreeSet<_>>() {
+        let id = packing::holder_row(over, id)?.ok_or(Errno::EAGAIN)?.id;
         let hold = rows::hold_key(totals.newest, id);
-        if !may_name(tx.over, totals.newest, id)? || tx.over.get(&hold)?.is_some() {
+        if !may_name(over, totals.newest, id)? || over.get(&hold)?.is_some() {
             continue;
         }
         // Compare the total from before this rewrite. One rewrite may exceed the limit, so that a window of any size
@@ -93,16 +96,25 @@ pub(crate) fn take(tx: &mut Tx<'_, '_>, extents: impl Iterator<Item = ExtentId>)
         if before.bytes >= before.limit {
             return Err(Errno::EAGAIN.into());
         }
-        let extent: Extent = tx.get(&keys::extent(id))?.ok_or(Errno::EAGAIN)?;
+        let extent: Extent = row::get(over, &keys::extent(id))?.ok_or(Errno::EAGAIN)?;
         let refs = extent.refs.checked_add(1).ok_or(Errno::ENOSPC)?;
         // A fragment takes whole blocks, and one more for its header.
         let bytes = u64::from(extent.stored_len).next_multiple_of(BLOCK) + BLOCK;
-        tx.put(keys::extent(id), &Extent { refs, ..extent });
-        tx.put(hold, &bytes);
+        over.put(keys::extent(id), row::value(&Extent { refs, ..extent }));
+        over.put(hold, row::value(&bytes));
         totals.bytes += bytes;
     }
     if totals != before {
-        tx.put(rows::totals_key(), &totals);
+        over.put(rows::totals_key(), row::value(&totals));
     }
     Ok(())
+}
+
+/// The holds of all backups on an extent.
+pub(crate) fn count(rows: &dyn Rows, id: ExtentId) -> Result<u32, RowsError> {
+    let mut holds = 0;
+    for number in keys::numbers_under(rows, &rows::prefix(class::BACKUP), usize::MAX)? {
+        holds += u32::from(rows.get(&rows::hold_key(number, id))?.is_some());
+    }
+    Ok(holds)
 }

@@ -11,7 +11,7 @@ use crate::bucket::rebuild::RowsMut;
 use crate::keys::{self, kind};
 use crate::overlay::Overlay;
 use crate::reclaim::{STEPS_MAX, drop_extents};
-use crate::row::{self, data::Extent};
+use crate::row::{self, data::Extent, data::Role};
 use crate::rows::{Rows, RowsError};
 use crate::tx::Fail;
 
@@ -103,19 +103,23 @@ fn first_rows(rows: &dyn Rows, prefix: &[u8], max: usize) -> Result<Vec<Stored>,
     Ok(found)
 }
 
-/// Drops a hold's reference to its extent. Returns whether that was the last reference.
+/// Drops a hold's reference to its extent. Returns whether nothing needs the extent's own fragments any more.
 fn drop_reference(over: &mut Overlay<'_>, id: ExtentId) -> Result<bool, RowsError> {
     let key = keys::extent(id);
     // The count may be 0 already: purging a volume kills its extents regardless of references, unless clones may share
     // them.
-    let Some(extent) = row::get::<Extent>(over, &key)?.filter(|extent| extent.refs > 0) else {
+    let Some(mut extent) = row::get::<Extent>(over, &key)?.filter(|extent| extent.refs > 0) else {
         return Ok(false);
     };
-    over.put(key, row::value(&Extent { refs: extent.refs - 1, ..extent }));
-    if extent.refs == 1 {
+    extent.refs -= 1;
+    if let Role::Member(member) = &mut extent.role {
+        member.holds = member.holds.saturating_sub(1);
+    }
+    over.put(key, row::value(&extent));
+    if extent.is_reclaimable() {
         over.put(keys::dead_extent(id), row::value(&row::Empty));
     }
-    Ok(extent.refs == 1)
+    Ok(extent.is_reclaimable())
 }
 
 /// Removes all backup holds, marks and records from metadata that is being restored.
@@ -151,6 +155,7 @@ pub fn forget_backups(rows: &mut dyn RowsMut) -> Result<(), RowsError> {
                 Fail::Rows(error) => error,
                 Fail::Errno(_) | Fail::Fenced => RowsError(format!("cannot drop the held extents {dead:?}")),
             })?;
+            crate::packing::account::settle(&mut over)?;
             let batch = over.into_batch();
             rows.write(batch)?;
         }

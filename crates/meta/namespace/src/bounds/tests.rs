@@ -46,6 +46,7 @@ fn the_largest_answer_to_whatever_can_be_asked_fits_a_message() {
         stored_len: 1,
         content_crc: 0,
         blob: None,
+        packed: None,
     };
     let entry =
         DirEntry { cookie: 3, ino: INO, kind: FileKind::File, name: vec![b'n'; 255], attr: Some(attr) };

@@ -242,7 +242,7 @@ pub(crate) fn apply(over: &mut Overlay<'_>, change: &BucketChange) -> Outcome<()
 fn in_both_places(over: &Overlay<'_>, old: &ExtentRow) -> Result<Option<Extent>, RowsError> {
     let extent = row::get::<Extent>(over, &keys::extent(old.id))?;
     Ok(extent.filter(|extent| {
-        extent.refs > 0 && extent.row(old.id) == *old && old.blob.is_some() && !old.is_offloaded()
+        extent.is_stored() && extent.row(old.id) == *old && old.blob.is_some() && !old.is_offloaded()
     }))
 }
 
@@ -257,7 +257,9 @@ fn attach(
     let mut live = 0_u32;
     for (extent_id, offset) in extents {
         let key = keys::extent(*extent_id);
-        let Some(extent) = row::get::<Extent>(over, &key)? else { continue };
+        let Some(extent) = row::get::<Extent>(over, &key)?.filter(|extent| !extent.is_vacated()) else {
+            continue;
+        };
         if extent_id.volume != open.volume || extent.blob.is_some_and(|blob| blob.object == id) {
             return Err(Errno::EINVAL.into());
         }

@@ -72,7 +72,8 @@ fn attach_blobs(
     for volume in cluster::volumes(rows)? {
         rewrite(rows, &keys::prefix(volume, kind::EXTENT), |key, value| {
             let extent: Extent = row::parse(key, value)?;
-            let blob = extent.blob.or_else(|| located.get(&keys::extent_of(key)?).copied());
+            let found = || located.get(&keys::extent_of(key)?).copied().filter(|_| !extent.is_vacated());
+            let blob = extent.blob.or_else(found);
             Ok(blob.map(|blob| {
                 let bytes = live.entry(blob.object).or_default();
                 *bytes = bytes.saturating_add(extent.stored_len);
@@ -117,6 +118,7 @@ fn rewrite(
         for (key, value) in found {
             batch.extend(change(&key, &value)?.map(|write| (key, write)));
         }
+        let batch = crate::packing::account::settled(rows, batch)?;
         rows.write(batch)?;
     }
 }

@@ -77,7 +77,7 @@ impl Check<'_> {
 
     /// Checks that an extent without references is on the list of dead extents.
     pub(super) fn listed_if_dead(&mut self, key: &[u8], row: &Extent) -> Result<(), RowsError> {
-        let Some(id) = keys::extent_of(key).filter(|_| row.refs == 0) else { return Ok(()) };
+        let Some(id) = keys::extent_of(key).filter(|_| row.is_reclaimable()) else { return Ok(()) };
         let listed = keys::with(self.id, kind::RECLAIM, &[&[class::DEAD_EXTENT], &id.to_bytes()]);
         if self.peek::<AnyBody>(&listed)?.is_none() {
             self.problem(&keys::extent(id), Fault::DeadUnlisted);
@@ -88,7 +88,7 @@ impl Check<'_> {
     /// Checks that an entry of the list of dead extents has an extent without references.
     pub(super) fn dead_if_listed(&mut self, key: &[u8]) -> Result<(), RowsError> {
         let extent = keys::with(self.id, kind::EXTENT, &[&key[keys::PREFIX + 1..]]);
-        if self.peek::<Extent>(&extent)?.is_none_or(|row| row.refs > 0) {
+        if self.peek::<Extent>(&extent)?.is_none_or(|row| !row.is_reclaimable()) {
             self.problem(key, Fault::ListedAlive);
         }
         Ok(())

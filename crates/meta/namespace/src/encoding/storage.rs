@@ -2,10 +2,10 @@
 //! it. Plain extents and groups of whole copies keep the encoding that release 0.1 reads.
 
 use alloc::vec::Vec;
-use types::{BlobRef, Codec, Compression, ObjectId, PathPolicy, Redundancy, Tier};
+use types::{BlobRef, Codec, Compression, ObjectId, PageSet, PathPolicy, Redundancy, Tier};
 
-use crate::query::{ExtentRow, GroupRow, GroupSlot};
-use crate::row::data::Extent;
+use crate::query::{ExtentRow, GroupRow, GroupSlot, Packed};
+use crate::row::data::{Extent, Role};
 use crate::wire::{DecodeError, Reader, Wire, wire_enum, wire_struct};
 
 wire_enum!(Compression {
@@ -33,13 +33,28 @@ impl Wire for ObjectId {
     }
 }
 
-/// The bit of the encoded `plain_len` that says that the extent's location in the bucket follows.
-const HAS_BLOB: u32 = 1 << 31;
+impl Wire for PageSet {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.0.write(out);
+    }
 
-fn write_length(plain_len: u32, blob: Option<BlobRef>, out: &mut Vec<u8>) {
+    fn read(from: &mut Reader<'_>) -> Result<PageSet, DecodeError> {
+        Wire::read(from).map(PageSet)
+    }
+}
+
+wire_struct!(Packed { carrier, offset, kept });
+
+/// The bits of the encoded `plain_len` that say that the extent's location in the bucket follows, that its place in a carrier ends
+/// the encoding, and that it is a carrier.
+const HAS_BLOB: u32 = 1 << 31;
+const IS_MEMBER: u32 = 1 << 30;
+const IS_CARRIER: u32 = 1 << 29;
+
+fn write_length(bits: u32, blob: Option<BlobRef>, out: &mut Vec<u8>) {
     match blob {
-        Some(blob) => (plain_len | HAS_BLOB, blob).write(out),
-        None => plain_len.write(out),
+        Some(blob) => (bits | HAS_BLOB, blob).write(out),
+        None => bits.write(out),
     }
 }
 
@@ -51,29 +66,47 @@ fn read_length(from: &mut Reader<'_>) -> Result<(u32, Option<BlobRef>), DecodeEr
 impl Wire for ExtentRow {
     fn write(&self, out: &mut Vec<u8>) {
         ((self.id, self.group), (self.layout, self.codec)).write(out);
-        write_length(self.plain_len, self.blob, out);
+        write_length(self.plain_len | self.packed.map_or(0, |_| IS_MEMBER), self.blob, out);
         (self.stored_len, self.content_crc).write(out);
+        self.packed.iter().for_each(|packed| packed.write(out));
     }
 
     fn read(from: &mut Reader<'_>) -> Result<ExtentRow, DecodeError> {
         let ((id, group), (layout, codec)) = Wire::read(from)?;
-        let ((plain_len, blob), (stored_len, content_crc)) = (read_length(from)?, Wire::read(from)?);
-        Ok(ExtentRow { id, group, layout, codec, plain_len, stored_len, content_crc, blob })
+        let ((bits, blob), (stored_len, content_crc)) = (read_length(from)?, Wire::read(from)?);
+        let (plain_len, packed) =
+            (bits & !IS_MEMBER, (bits & IS_MEMBER != 0).then(|| Wire::read(from)).transpose()?);
+        Ok(ExtentRow { id, group, layout, codec, plain_len, stored_len, content_crc, blob, packed })
     }
 }
 
 impl Wire for Extent {
     fn write(&self, out: &mut Vec<u8>) {
         (self.group, (self.layout, self.codec)).write(out);
-        write_length(self.plain_len, self.blob, out);
+        let role = match self.role {
+            Role::Plain => 0,
+            Role::Member(_) => IS_MEMBER,
+            Role::Carrier => IS_CARRIER,
+        };
+        write_length(self.plain_len | role, self.blob, out);
         ((self.stored_len, self.content_crc), (self.refs, self.live)).write(out);
+        if let Role::Member(member) = self.role {
+            member.write(out);
+        }
     }
 
     fn read(from: &mut Reader<'_>) -> Result<Extent, DecodeError> {
         let (group, (layout, codec)) = Wire::read(from)?;
-        let ((plain_len, blob), ((stored_len, content_crc), (refs, live))) =
+        let ((bits, blob), ((stored_len, content_crc), (refs, live))) =
             (read_length(from)?, Wire::read(from)?);
-        Ok(Extent { group, layout, codec, plain_len, stored_len, content_crc, refs, live, blob })
+        let role = match bits & (IS_MEMBER | IS_CARRIER) {
+            0 => Role::Plain,
+            IS_MEMBER => Role::Member(Wire::read(from)?),
+            IS_CARRIER => Role::Carrier,
+            _ => return Err(DecodeError::Bound("the role of an extent")),
+        };
+        let plain_len = bits & !(IS_MEMBER | IS_CARRIER);
+        Ok(Extent { group, layout, codec, plain_len, stored_len, content_crc, refs, live, blob, role })
     }
 }
 

@@ -128,6 +128,7 @@ fn commands() -> Vec<Command> {
                 stored_len: 8192,
                 content_crc: 1,
                 blob: None,
+                packed: None,
             }],
             to: vec![Segment { start: 0, len: 8192, extent: extent(2), offset: 0 }],
         },
@@ -183,6 +184,7 @@ fn commands() -> Vec<Command> {
         stored_len: 8192,
         content_crc: 0xdead_beef,
         blob: None,
+        packed: None,
     };
     let segment = Segment { start: 4096, len: 8192, extent: extent(3), offset: 0 };
     for content in [
@@ -377,6 +379,7 @@ fn version_4_as_it_was_written() {
         stored_len: 5000,
         content_crc: 7,
         blob: None,
+        packed: None,
     };
     let written = [
         (

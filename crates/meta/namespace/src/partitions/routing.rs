@@ -65,6 +65,7 @@ impl Query {
                 | PlacementQuery::Uses { volume, .. }
                 | PlacementQuery::Path { volume, .. }
                 | PlacementQuery::Backups { volume, .. }
+                | PlacementQuery::Waste { volume, .. }
                 | PlacementQuery::LacksBlockFile { volume },
             )
             | Query::Snapshots(

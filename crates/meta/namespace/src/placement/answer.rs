@@ -10,7 +10,7 @@ use crate::row::data::{Extent, Map, MapData};
 use crate::row::placement::{Closed, OpenLayout, Record};
 use crate::rows::{Rows, RowsError};
 use crate::tx::live_inode;
-use crate::{answer, backups, block, deletion, level, map, restored, row};
+use crate::{answer, backups, block, deletion, level, map, packing, restored, row};
 
 /// Reads one record of the placement driver.
 ///
@@ -43,6 +43,9 @@ pub(crate) fn answer(rows: &dyn Rows, query: &PlacementQuery) -> Result<Placemen
         }
         PlacementQuery::LacksBlockFile { volume } => {
             block::lacks_file(rows, *volume).map(PlacementAnswer::LacksBlockFile)
+        }
+        PlacementQuery::Waste { volume, cursor, look } => {
+            packing::candidates::waste(rows, *volume, cursor, *look as usize).map(PlacementAnswer::Waste)
         }
         PlacementQuery::ChangedVolumes { .. } => {
             Ok(PlacementAnswer::ChangedVolumes(Vec::from([crate::VolumeChanges::default()])))
@@ -88,7 +91,7 @@ fn extents(
             .map_or(prefix.clone(), |after| keys::with(volume, kind::EXTENT, &[&after.to_bytes(), &[0]]));
         row::scan(rows, &from, &keys::after(&prefix), false, &mut |key, extent: Extent| {
             let id = keys::extent_of(key);
-            live.extend(id.filter(|_| extent.refs > 0).map(|id| extent.row(id)));
+            live.extend(id.filter(|_| extent.is_stored()).map(|id| extent.row(id)));
             seen += 1;
             next = id.filter(|_| seen >= look);
             next.is_none()
@@ -122,8 +125,7 @@ fn parts(
         let tail = map::tail(rows, volume, ino, &inode)?;
         for (_, row) in file.iter().filter(|((_, start), row)| !tail.has(*start, row)) {
             let MapData::Extent { id, .. } = row.data else { continue };
-            let extent = row::get::<Extent>(rows, &keys::extent(id))?;
-            parts.extend(extent.map(|extent| FilePart { ino, len: row.len, extent: extent.row(id) }));
+            parts.extend(packing::holder_row(rows, id)?.map(|extent| FilePart { ino, len: row.len, extent }));
         }
     }
     Ok(PlacementAnswer::Parts { parts, next })

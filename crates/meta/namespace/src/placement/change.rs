@@ -72,6 +72,7 @@ pub(crate) fn apply(over: &mut Overlay<'_>, now: Nanos, change: &PlacementChange
         PlacementChange::Bucket(change) => crate::bucket::change::apply(over, change)?,
         PlacementChange::Partitions(change) => partitions::apply(over, *change)?,
         PlacementChange::Backups(change) => return crate::backups::apply(over, *change),
+        PlacementChange::Packing { volume, change } => return crate::packing::apply(over, *volume, change),
         PlacementChange::AddPinnedGroup { disk } => return groups::add_pinned_group(over, disk),
         PlacementChange::AddCodedGroup { disks, needed } => return groups::add_group(over, disks, *needed),
     }
@@ -191,7 +192,7 @@ fn relocate(
         let key = keys::extent(old.id);
         let Some(extent) = row::get::<Extent>(over, &key)? else { continue };
         // Skip a dead extent, because reclaim may already have read its old location.
-        if extent.refs > 0 && extent.row(old.id) == *old {
+        if extent.is_stored() && extent.row(old.id) == *old {
             over.put(key, row::value(&Extent { group, layout, ..extent }));
         }
     }

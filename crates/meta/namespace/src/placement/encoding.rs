@@ -56,6 +56,7 @@ wire_enum!(PlacementChange {
     32 => Backups(change),
     33 => SetOptions { volume, changes },
     34 => Keys { volume, change },
+    35 => Packing { volume, change },
     40 => AddPinnedGroup { disk },
 });
 
@@ -70,6 +71,7 @@ wire_enum!(PlacementQuery {
     8 => Path { volume, ino, snapshot },
     9 => Backups { volume, extents },
     10 => LacksBlockFile { volume },
+    11 => Waste { volume, cursor, look },
 });
 
 wire_enum!(PlacementAnswer {
@@ -83,4 +85,5 @@ wire_enum!(PlacementAnswer {
     8 => Path(path),
     9 => Backups(numbers),
     10 => LacksBlockFile(lacks),
+    11 => Waste(waste),
 });

@@ -25,7 +25,7 @@ use crate::intent::Intent;
 use crate::keys::{self, KeyReader, kind};
 use crate::query::ExtentRow;
 use crate::replication::stored;
-use crate::row::data::{Extent, Map, MapData};
+use crate::row::data::{Map, MapData};
 use crate::row::inode::Inode;
 use crate::row::reclaim::Tail;
 use crate::row::session::Pinned;
@@ -64,7 +64,7 @@ pub struct ExtentUse {
     pub ino: Ino,
     /// The length of the range, without the bytes that logged writes cover.
     pub len: u64,
-    /// The extent.
+    /// The extent, or its carrier if it was repacked.
     pub extent: ExtentRow,
     /// The numbers of the first and the last snapshot that read this range, or `None` for the current state.
     pub snapshots: Option<(u64, u64)>,
@@ -297,8 +297,8 @@ pub(super) fn page(
         let history = states.history(ino)?;
         for stored in of_file {
             let MapData::Extent { id, .. } = stored.map.data else { continue };
-            let Some(extent) = row::get::<Extent>(rows, &keys::extent(id))? else { continue };
-            let used = |len, snapshots| ExtentUse { ino, len, extent: extent.row(id), snapshots };
+            let Some(extent) = crate::packing::holder_row(rows, id)? else { continue };
+            let used = |len, snapshots| ExtentUse { ino, len, extent, snapshots };
             let needed = present.as_ref().map(|file| file.needed(stored)).filter(|len| *len > 0);
             uses.extend(needed.map(|len| used(len, None)));
             for (range, len) in states.readers(stored, &history) {

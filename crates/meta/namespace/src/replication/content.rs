@@ -28,9 +28,9 @@ impl<'a> Payload<'a> {
         for row in extents {
             let is_shared = may_share
                 && row.id.volume == tx.id
-                && tx
-                    .get::<Extent>(&keys::extent(row.id))?
-                    .is_some_and(|known| known.refs > 0 && known.plain_len == row.plain_len);
+                && tx.get::<Extent>(&keys::extent(row.id))?.is_some_and(|known| {
+                    known.plain_len == row.plain_len && known.may_be_mapped(0, row.plain_len.into())
+                });
             new.extend((!is_shared).then_some(*row));
         }
         if let Some(first) = new.first() {

@@ -134,7 +134,8 @@ impl Builder {
     pub(super) fn finish(mut self, rows: &dyn Rows, next: Option<Vec<u8>>) -> Outcome<Page> {
         let (mut sources, mut position) = (Vec::new(), 0);
         for (id, indexes) in self.extents {
-            let extent = row::get::<Extent>(rows, &keys::extent(id))?.ok_or(Errno::EIO)?.row(id);
+            let extent = row::get::<Extent>(rows, &keys::extent(id))?.ok_or(Errno::EIO)?;
+            let extent = crate::packing::readable(rows, id, &extent)?;
             let mut ranges = Vec::new();
             for index in indexes {
                 if let Record::Data { len, at, .. } = &mut self.records[index] {

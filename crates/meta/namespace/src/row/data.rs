@@ -1,7 +1,7 @@
 //! The rows that describe file content: inline rows (`N`), map rows (`M`) and extent rows (`E`).
 
 use alloc::vec::Vec;
-use types::{BLOCK, Codec, ExtentId, FILE_SIZE_MAX, GroupId, LayoutId};
+use types::{BLOCK, Codec, ExtentId, FILE_SIZE_MAX, GroupId, LayoutId, PageSet};
 
 use crate::query::ExtentRow;
 use crate::wire::{DecodeError, Reader, Wire, wire_enum, wire_struct};
@@ -82,9 +82,78 @@ pub(crate) struct Extent {
     /// The total length of the map rows that refer to the extent.
     pub(crate) live: u64,
     pub(crate) blob: Option<types::BlobRef>,
+    pub(crate) role: Role,
 }
 
+/// An extent's part in repacking; see `packing.rs`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Role {
+    Plain,
+    /// Files read it from a carrier. The location in its row is that of its own copy.
+    Member(Member),
+    /// No map row refers to it. Its `refs` count its members and holds, and `live` is the bytes that the members need.
+    Carrier,
+}
+
+/// As [`Packed`](crate::Packed), with the state of the own copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Member {
+    pub(crate) carrier: ExtentId,
+    pub(crate) offset: u32,
+    pub(crate) kept: PageSet,
+    /// The backup holds that keep its own copy. Later backups hold the carrier instead.
+    pub(crate) holds: u32,
+}
+wire_struct!(Member { carrier, offset, kept, holds });
+
 impl Extent {
+    /// A new extent, without references yet.
+    pub(crate) fn new(row: &ExtentRow) -> Extent {
+        let ExtentRow { group, layout, codec, plain_len, stored_len, content_crc, .. } = *row;
+        let (blob, role) = (None, Role::Plain);
+        Extent { group, layout, codec, plain_len, stored_len, content_crc, refs: 0, live: 0, blob, role }
+    }
+
+    /// Whether the fragments and the blob under its own ID are needed.
+    pub(crate) fn is_stored(&self) -> bool {
+        self.refs > 0 && !matches!(self.role, Role::Member(Member { holds: 0, .. }))
+    }
+
+    /// Whether it belongs on the list of dead extents: its row is to go, or only its own copy.
+    pub(crate) fn is_reclaimable(&self) -> bool {
+        self.refs == 0 || !self.is_stored() && !self.is_vacated()
+    }
+
+    /// Whether it is a member whose own copy is gone.
+    pub(crate) fn is_vacated(&self) -> bool {
+        matches!(self.role, Role::Member(_)) && self.is_offloaded() && self.blob.is_none()
+    }
+
+    pub(crate) fn is_offloaded(&self) -> bool {
+        self.group == ExtentRow::NO_GROUP
+    }
+
+    /// Whether its only reference is a map row that covers all of it.
+    pub(crate) fn is_mapped_once(&self) -> bool {
+        self.refs == 1 && self.live == u64::from(self.plain_len)
+    }
+
+    /// The pages that can be read.
+    pub(crate) fn kept(&self) -> PageSet {
+        if let Role::Member(member) = self.role { member.kept } else { PageSet::whole(self.plain_len) }
+    }
+
+    /// Whether a new map row may refer to this range. A dead extent and a dropped page never come back.
+    pub(crate) fn may_be_mapped(&self, offset: u32, len: u64) -> bool {
+        let end = u32::try_from(len.saturating_add(offset.into())).unwrap_or(u32::MAX);
+        match self.role {
+            Role::Plain => self.refs > 0,
+            Role::Member(member) => self.live > 0 && member.kept.covers(&(offset..end)),
+            Role::Carrier => false,
+        }
+    }
+
+    /// The row of its own copy.
     pub(crate) fn row(&self, id: ExtentId) -> ExtentRow {
         ExtentRow {
             id,
@@ -95,6 +164,7 @@ impl Extent {
             stored_len: self.stored_len,
             content_crc: self.content_crc,
             blob: self.blob,
+            packed: None,
         }
     }
 }

@@ -5,7 +5,7 @@ use types::{
     Dseq, Epoch, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos, SessionId, VolumeId, VolumeOptions,
 };
 
-use super::data::{Extent, Map, MapData};
+use super::data::{Extent, Map, MapData, Member, Role};
 use super::deletion::{Deletion, DeletionPhase};
 use super::inode::Inode;
 use super::lock::{Held, Owned, Place, Waiting};
@@ -120,12 +120,24 @@ fn version_1_as_it_was_written() {
         content_crc: 6,
         refs: 7,
         live: 8,
+        role: Role::Plain,
     };
     check(
         (keys::extent(id), &format!("01 01020304 45 {id_hex}")),
         row,
         "01000000 02000000 03000000 04000000 05000000 06000000 07000000 0800000000000000",
     );
+    let member = Member { carrier: id, offset: 9, kept: [0, 9].into_iter().collect(), holds: 10 };
+    let place = format!("{id_hex} 09000000 0102{} 0a000000", "00".repeat(30));
+    for (role, bits, end) in [(Role::Carrier, "20", ""), (Role::Member(member), "40", &place)] {
+        check(
+            (keys::extent(id), &format!("01 01020304 45 {id_hex}")),
+            Extent { role, ..row },
+            &format!(
+                "01000000 02000000 03000000 040000{bits} 05000000 06000000 07000000 0800000000000000 {end}"
+            ),
+        );
+    }
     let session = Session {
         epoch: Epoch(1),
         node: 2,

@@ -159,7 +159,7 @@ impl<'o, 'r> Versions<'o, 'r> {
             match (was_dead, extent.refs) {
                 (false, 0) => self.over.put(crate::keys::dead_extent(id), row::value(&row::Empty)),
                 // The command that is being stored marked the extent dead, but a stored version still refers to it.
-                (true, 1..) => self.over.delete(crate::keys::dead_extent(id)),
+                (true, 1..) if !extent.is_reclaimable() => self.over.delete(crate::keys::dead_extent(id)),
                 _ => {}
             }
         }

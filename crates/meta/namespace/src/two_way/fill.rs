@@ -38,7 +38,7 @@ pub(super) fn fill(
                 set_inline(tx, &mut edit, ino, bytes)?;
             }
             Source::Extent(row, offset) => {
-                if u64::from(*offset) + len > u64::from(admit(tx, session, row)?) {
+                if u64::from(*offset) + len > u64::from(admit(tx, session, row, (*offset, *len))?) {
                     return Err(Errno::EINVAL.into());
                 }
                 edit.put(tx, *start, *len, MapData::Extent { id: row.id, offset: *offset });
@@ -62,15 +62,20 @@ fn are_valid(pieces: &[Piece], size: u64) -> bool {
     })
 }
 
-/// Checks that an extent may be used, and returns its plaintext length. It must be alive in the volume or an ancestor,
+/// Checks that a range of an extent may be used, and returns its plaintext length. It must be alive in the volume or an ancestor,
 /// or be a new extent of the session, whose row is then stored.
-fn admit(tx: &mut Tx<'_, '_>, session: Option<SessionId>, row: &ExtentRow) -> Outcome<u32> {
+fn admit(
+    tx: &mut Tx<'_, '_>,
+    session: Option<SessionId>,
+    row: &ExtentRow,
+    (offset, len): (u32, u64),
+) -> Outcome<u32> {
     let owner = row.id.volume;
     if owner != tx.id && catalog::lineage(tx.over, tx.id)?.is_none_or(|own| !own.ancestors.contains(&owner)) {
         return Err(Errno::EINVAL.into());
     }
     match (tx.get::<Extent>(&keys::extent(row.id))?, session) {
-        (Some(extent), _) if extent.refs > 0 => Ok(extent.plain_len),
+        (Some(extent), _) if extent.may_be_mapped(offset, len) => Ok(extent.plain_len),
         (None, Some(session)) => bring_in(tx, session, &[*row]).map(|_| row.plain_len),
         _ => Err(Errno::ESTALE.into()),
     }

@@ -67,7 +67,7 @@ pub(crate) fn merge(parts: &[Part]) -> Merged {
     for index in order {
         let Part { extent, within, .. } = &parts[index];
         match merged.reads.last_mut() {
-            Some((last, read)) if last.id == extent.id && should_join(extent, read, gaps, within) => {
+            Some((last, read)) if last.id == extent.id && should_join(last, read, gaps, within) => {
                 gaps += within.start.saturating_sub(read.end);
                 read.end = read.end.max(within.end);
             }
@@ -83,6 +83,10 @@ pub(crate) fn merge(parts: &[Part]) -> Merged {
 
 /// Whether `read`, of which `gaps` bytes are not needed, should be extended to include `next`.
 fn should_join(extent: &ExtentRow, read: &Range<u32>, gaps: u32, next: &Range<u32>) -> bool {
+    // The rows of two parts may be of different times, so even adjacent ones are checked.
+    if !extent.has(&(read.start..next.end)) {
+        return false;
+    }
     if next.start <= read.end {
         return true;
     }
@@ -120,6 +124,7 @@ mod tests {
             stored_len: EXTENT_MAX as u32,
             content_crc: 0,
             blob: None,
+            packed: None,
         };
         Part { at: 0, extent, within }
     }

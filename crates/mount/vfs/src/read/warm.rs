@@ -89,8 +89,8 @@ impl Vfs {
             other => return Err(errno::of_wrong_answer(&other).into()),
         };
         let mut rows: Vec<ExtentRow> = segments.iter().filter_map(|segment| Some(segment.data?.0)).collect();
-        rows.sort_unstable_by_key(|row| row.id);
-        rows.dedup_by_key(|row| row.id);
+        rows.sort_unstable_by_key(|row| row.holder().id);
+        rows.dedup_by_key(|row| row.holder().id);
         unless_abandoned(pin!(self.volume.extents.keep_warm(&rows, began))).await.ok_or(Errno::EINTR)?;
         let fetches: Vec<_> = rows.iter().map(|row| self.warm_extent(row, began)).collect();
         let mut fetches = stream::iter(fetches).buffer_unordered(AT_ONCE);

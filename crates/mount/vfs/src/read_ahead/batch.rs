@@ -267,6 +267,7 @@ mod tests {
                 stored_len: 100,
                 content_crc: 0,
                 blob: None,
+                packed: None,
             };
             Part { at: counter * 100, extent, within: 0..100 }
         };

@@ -68,6 +68,7 @@ async fn file(partition: &Partition<SimRows>, session: &SessionInfo, n: u64) -> 
         stored_len: len,
         content_crc: 0,
         blob: None,
+        packed: None,
     };
     let segment = Segment { start: 0, len, extent: id, offset: 0 };
     let content = Content::Segments { extents: vec![extent], segments: vec![segment] };

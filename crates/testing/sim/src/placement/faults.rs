@@ -134,9 +134,9 @@ pub(super) async fn write_burst(world: Arc<World>) {
 
 /// All metadata is lost, and restored from a backup that is a few seconds old. Data may have moved meanwhile.
 pub(super) async fn restore(world: Arc<World>) {
-    let (rows, files) = world.with(|state| {
+    let (rows, files, carriers) = world.with(|state| {
         state.event("backups", ());
-        (state.rows.clone(), state.model.files.clone())
+        (state.rows.clone(), state.model.files.clone(), state.model.carriers.clone())
     });
     world.pause(1_000..12_000).await;
     world.with(|state| {
@@ -151,7 +151,7 @@ pub(super) async fn restore(world: Arc<World>) {
         sessions.sort_unstable();
         sessions.dedup();
         let now = state.now();
-        state.model.restore(files, now);
+        state.model.restore(files, carriers, now);
         (state.rows, state.is_harmed) = (rows, true);
         state.changes.forget();
         state.restores += 1;

@@ -31,6 +31,7 @@ fn pace() -> Pace {
         sweep_every: Duration::from_secs(10),
         after_failure: Duration::from_secs(1),
         follow_after: Duration::from_secs(5),
+        repacks_all: true,
         ..Pace::default()
     }
 }

@@ -17,6 +17,15 @@ impl State {
         let entry = Entry { time: self.time_of_day(), commands: vec![envelope] };
         let (batch, mut replies) = namespace::apply(&self.rows, &entry).expect("rows in memory are readable");
         self.rows.commit(&batch);
+        for (member, carrier) in
+            batch.iter().filter_map(|(key, write)| namespace::member_and_carrier(key, write))
+        {
+            let source = self.model.holder(member);
+            if source != carrier {
+                self.count(if source == member { "extents repacked" } else { "carriers repacked" });
+                self.model.moved(member, carrier).unwrap_or_else(|text| self.violated(text));
+            }
+        }
         self.changes.note(namespace::ChangeLog::volumes_in(&batch));
         self.trace(batch.len() as u64);
         replies.pop().expect("one command has one reply")

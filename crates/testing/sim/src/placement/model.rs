@@ -1,10 +1,11 @@
 //! The model: which files were acknowledged, where copies of their extents lie, and why the last one disappeared.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use namespace::ExtentRow;
-use types::{ExtentId, FragmentId, Ino, VolumeId};
+use types::{BLOCK, ExtentId, FragmentId, Ino, VolumeId};
 
 use super::contents::Contents;
 
@@ -26,11 +27,20 @@ pub(super) struct File {
     pub(super) contents: Contents,
     /// Its row when it was committed or deduplicated.
     pub(super) row: ExtentRow,
+    /// Whether it uses only the middle of its extent.
+    pub(super) is_partial: bool,
 }
 
 impl File {
     pub(super) fn key(&self) -> FileKey {
         (self.row.id, self.number)
+    }
+
+    /// The bytes of its extent that it uses.
+    pub(super) fn range(&self) -> Range<u32> {
+        let len = self.row.plain_len;
+        let quarter = if self.is_partial { len / 4 / BLOCK as u32 * BLOCK as u32 } else { 0 };
+        quarter..len - quarter
     }
 }
 
@@ -72,6 +82,8 @@ impl Copies {
 pub(super) struct Model {
     /// The files that were acknowledged and not deleted.
     pub(super) files: BTreeMap<FileKey, File>,
+    /// The carrier of each extent that was repacked.
+    pub(super) carriers: BTreeMap<ExtentId, ExtentId>,
     copies: BTreeMap<ExtentId, Copies>,
 }
 
@@ -80,13 +92,25 @@ impl Model {
         self.files.values().filter(|file| file.row.id.volume == volume).copied().collect()
     }
 
-    /// The extents that files use.
-    pub(super) fn extents(&self) -> BTreeSet<ExtentId> {
-        self.files.keys().map(|(extent, _)| *extent).collect()
+    /// The extent that has the bytes of another: its carrier, or itself.
+    pub(super) fn holder(&self, extent: ExtentId) -> ExtentId {
+        self.carriers.get(&extent).copied().unwrap_or(extent)
     }
 
-    pub(super) fn is_used(&self, extent: ExtentId) -> bool {
+    /// The extents that have the bytes of files.
+    pub(super) fn extents(&self) -> BTreeSet<ExtentId> {
+        self.files.keys().map(|(extent, _)| self.holder(*extent)).collect()
+    }
+
+    /// Whether the map of a file names an extent.
+    pub(super) fn is_mapped(&self, extent: ExtentId) -> bool {
         self.files.range((extent, 0)..=(extent, u64::MAX)).next().is_some()
+    }
+
+    /// Whether a file needs the fragments with this ID.
+    pub(super) fn is_used(&self, extent: ExtentId) -> bool {
+        self.is_mapped(extent) && self.holder(extent) == extent
+            || self.carriers.iter().any(|(member, carrier)| *carrier == extent && self.is_mapped(*member))
     }
 
     pub(super) fn stored(&mut self, disk: usize, id: FragmentId) {
@@ -97,14 +121,18 @@ impl Model {
         }
     }
 
-    /// Returns to the files of a backup. Those that were deleted since come back with whatever is left of their data.
-    pub(super) fn restore(&mut self, files: BTreeMap<FileKey, File>, now: Duration) {
-        for (id, _) in files.keys() {
-            if !self.is_used(*id) {
-                self.copies.entry(*id).or_default().returned = Some(now);
-            }
+    /// Returns to the files of a backup. Those that were deleted or repacked since come back with whatever is left of their data.
+    pub(super) fn restore(
+        &mut self,
+        files: BTreeMap<FileKey, File>,
+        carriers: BTreeMap<ExtentId, ExtentId>,
+        now: Duration,
+    ) {
+        let used = self.extents();
+        (self.files, self.carriers) = (files, carriers);
+        for id in self.extents().difference(&used) {
+            self.copies.entry(*id).or_default().returned = Some(now);
         }
-        self.files = files;
     }
 
     /// Fails if that was the last copy of a file or one shard too many, and no fault explains it.
@@ -144,25 +172,29 @@ impl Model {
     /// Fails if the extent has lost all copies since it was written, and no fault explains it.
     pub(super) fn committed(&mut self, file: File) -> Result<(), String> {
         self.files.insert(file.key(), file);
-        match self.copies.get(&file.row.id).and_then(|copies| copies.blame.as_ref()) {
-            Some(blame) => Err(format!("data lost before its commit: {blame}")),
-            None if self
-                .copies
-                .get(&file.row.id)
-                .is_some_and(|copies| copies.harmed.is_some() || copies.suffice()) =>
-            {
-                Ok(())
-            }
-            None => Err(format!("data lost before its commit: extent {} was never whole", file.row.id)),
+        self.check_new(self.holder(file.row.id))
+    }
+
+    /// The same for a carrier.
+    pub(super) fn moved(&mut self, member: ExtentId, carrier: ExtentId) -> Result<(), String> {
+        self.carriers.insert(member, carrier);
+        self.check_new(carrier)
+    }
+
+    fn check_new(&self, extent: ExtentId) -> Result<(), String> {
+        match self.copies.get(&extent) {
+            Some(Copies { blame: Some(blame), .. }) => Err(format!("data lost before its commit: {blame}")),
+            Some(copies) if copies.harmed.is_some() || copies.suffice() => Ok(()),
+            _ => Err(format!("data lost before its commit: extent {extent} was never whole")),
         }
     }
 
-    /// The copies of an extent, on any disk and under any name.
+    /// The copies of an extent or of its carrier, on any disk and under any name.
     pub(super) fn copies(&self, extent: ExtentId) -> impl Iterator<Item = (usize, FragmentId)> {
-        self.copies.get(&extent).into_iter().flat_map(|copies| copies.at.iter().copied())
+        self.copies.get(&self.holder(extent)).into_iter().flat_map(|copies| copies.at.iter().copied())
     }
 
     pub(super) fn survives(&self, extent: ExtentId) -> bool {
-        self.copies.get(&extent).is_some_and(Copies::suffice)
+        self.copies.get(&self.holder(extent)).is_some_and(Copies::suffice)
     }
 }

@@ -224,7 +224,7 @@ impl Mount {
         self.world.pause(if delays_commit { 200..5_000 } else { 0..10 }).await;
         self.world.driver().await;
         let file = self.commit(number, contents, row);
-        if self.world.state().has_reductions {
+        if self.world.state().has_reductions && !file.is_partial {
             self.reduce(file).await;
         }
         Ok(())
@@ -240,8 +240,11 @@ impl Mount {
         let Reply::Granted(grant) = self.call(&mut state, Command::GrantWrite { ino }) else {
             panic!("no grant")
         };
-        let (file, size) = (File { ino, number, contents, row }, row.plain_len.into());
-        let content = Content::Segments { extents: vec![row], segments: whole(&row) };
+        let file =
+            File { ino, number, contents, row, is_partial: state.has_waste && state.random.percent(50) };
+        let (offset, len) = (file.range().start, file.range().len() as u32);
+        let (segments, size) = (vec![Segment { start: 0, len, extent: row.id, offset }], len.into());
+        let content = Content::Segments { extents: vec![row], segments };
         let commit = Commit { ino, grant, applied: Dseq(1), content, size, mtime: None, kill_priv: false };
         let outcome = match self.call(&mut state, Command::Commit(commit)) {
             Reply::Attr(_) => state.model.committed(file),
@@ -274,12 +277,13 @@ impl Mount {
         let current = || async {
             self.world.pause(0..4).await;
             self.world.driver().await;
-            self.world.state().extent_row(file.row.id).map_or(CurrentRow::Freed, CurrentRow::Live)
+            CurrentRow::ask(file.row.id, |query| std::future::ready(Some(self.world.state().query(&query))))
+                .await
         };
-        let bytes = self.extents.read_following(&file.row, 0..file.row.plain_len, current).await?;
+        let bytes = self.extents.read_following(&file.row, file.range(), current).await?;
         let mut state = self.world.state();
         state.count("files read");
-        if bytes != file.contents.bytes() {
+        if bytes != file.contents.bytes()[file.range().start as usize..file.range().end as usize] {
             state.violated(format!("a read of extent {} returned wrong bytes", file.row.id));
         }
         Ok(())

@@ -96,8 +96,10 @@ fn check_group(state: &State, report: &PlacementReport, group: &GroupRow) -> Res
 fn live_rows(state: &State) -> Result<Vec<ExtentRow>, String> {
     let mut rows = Vec::new();
     for (volume, _) in &state.volumes {
-        let mut keep = |row, _| {
-            rows.push(row);
+        let mut keep = |row: ExtentRow, _| {
+            // A member keeps its row, without a location.
+            let is_member = state.model.is_mapped(row.id) && state.model.holder(row.id) != row.id;
+            rows.extend((!is_member || !row.is_offloaded()).then_some(row));
             true
         };
         namespace::extents(&state.rows, *volume, &mut keep).map_err(|error| error.to_string())?;

@@ -69,6 +69,8 @@ pub(super) struct State {
     pub(super) has_codes: bool,
     /// Volumes compress, encrypt and deduplicate.
     pub(super) has_reductions: bool,
+    /// Whether files may use only a part of their extent, which leaves work for repacking.
+    pub(super) has_waste: bool,
     pub(super) controls: Controls,
     /// The number of zones; 0 for none.
     pub(super) zones: u64,
@@ -112,6 +114,7 @@ impl World {
             noise: Noise::default(),
             has_codes: false,
             has_reductions: false,
+            has_waste: false,
             controls: Controls::default(),
             zones: 0,
             nodes: Vec::new(),

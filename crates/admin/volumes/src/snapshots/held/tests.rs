@@ -32,7 +32,10 @@ struct Bench {
 
 fn disks() -> DiskSpace {
     let available = store::Space { total: 1 << 40, free: 1 << 40 };
-    DiskSpace { available, has_all_disks: true, shortfall: 0, stalled: [].into() }
+    DiskSpace {
+        areas: vec![placement::UsableSpace { available, has_all_disks: true, ..Default::default() }],
+        stalled: [].into(),
+    }
 }
 
 impl Bench {
@@ -63,6 +66,7 @@ impl Bench {
                 stored_len: EXTENT as u32,
                 content_crc: 0,
                 blob: None,
+                packed: None,
             };
             let segment = |page: u64| Segment {
                 start: 2 * (counter * EXTENT + page * BLOCK),

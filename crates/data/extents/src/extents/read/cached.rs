@@ -18,7 +18,7 @@ use tokio::runtime::Handle as Runtime;
 use tokio::sync::Semaphore;
 use types::{ExtentId, VolumeOptions};
 
-use super::{CurrentRow, Delivery, frames_of};
+use super::{CurrentRow, Delivery, frames_of, stored_of};
 use crate::{Access, Extents, ReadExtentError};
 
 /// The most extents that a mount fetches in the background at once, and the most that wait for that.
@@ -66,7 +66,11 @@ impl ReadCache {
 }
 
 fn key(row: &ExtentRow) -> Key {
-    Key { id: row.id, len: row.stored_len, content_crc: row.content_crc }
+    Key {
+        id: row.packed.map_or(row.id, |packed| packed.carrier),
+        len: row.stored_len,
+        content_crc: row.content_crc,
+    }
 }
 
 impl Extents {
@@ -184,7 +188,7 @@ impl Extents {
         caching: Caching,
     ) -> Option<PendingRead<'a>> {
         let cache = self.cache_for(row).filter(|_| caching != Caching::Bypass && !range.is_empty())?;
-        let pending = cache.volume.read(&key(row), frames_of(row, range).ok()?.stored(range));
+        let pending = cache.volume.read(&key(row), stored_of(row, &frames_of(row, range).ok()?, range));
         if pending.is_none() {
             self.note_miss(row, range, caching);
         }
@@ -217,11 +221,13 @@ impl Extents {
         };
         // Small files share frames. By their stored ranges, one pass over them would look like several.
         let scaled = |at: u32| (u64::from(at) * u64::from(row.stored_len) / u64::from(row.plain_len)) as u32;
-        let part = scaled(range.start)..scaled(range.end).max(scaled(range.start) + 1);
-        let bytes = frames.stored(range).len();
+        let stored = stored_of(row, &frames, range);
+        let (bytes, own) =
+            (stored.len(), scaled(range.start)..scaled(range.end).max(scaled(range.start) + 1));
+        let part = if row.packed.is_some() { stored } else { own };
         let has_missed_before = cache.volume.note_miss(&key(row), bytes, &part);
         if has_missed_before && bytes < row.stored_len as usize && cache.volume.wants(&key(row)) {
-            self.fetch_later(cache, *row);
+            self.fetch_later(cache, row.holder());
         }
     }
 
@@ -267,6 +273,15 @@ impl Extents {
         let Some(cache) = self.cache_for(row) else {
             // With a cache for the bucket only, the other extents are on this node's disks.
             return Ok(if self.uses_cache() { WarmOutcome::AlreadyCached } else { WarmOutcome::Disabled });
+        };
+        let row = &row.holder();
+        // After repacking, the file's data is in another extent, which the caller must look up.
+        let current_row = || async {
+            match current_row().await {
+                CurrentRow::Live(now) if now.holder().id == row.id => CurrentRow::Live(now.holder()),
+                CurrentRow::Live(_) => CurrentRow::Freed,
+                other => other,
+            }
         };
         let _alone = cache.warming_lock(row.id).acquire_owned().await;
         if let Some(outcome) = cache.volume.check_warm(&key(row), began).await {

@@ -8,7 +8,7 @@ use namespace::ExtentRow;
 use store::Reader;
 
 use super::copies::{Wanted, read_copies};
-use super::{Delivery, frames_of};
+use super::{Delivery, frames_of, stored_of};
 use crate::bucket::readers;
 use crate::placement::find_group;
 use crate::{Access, Extents, ReadExtentError};
@@ -37,18 +37,19 @@ impl Extents {
         let groups = self.placement.groups();
         // Each list has positions in `ranges`.
         let (mut in_copies, mut in_bucket, mut others) = (Vec::new(), Vec::new(), Vec::new());
+        let holders: Vec<ExtentRow> = ranges.iter().map(|(row, _)| row.holder()).collect();
         let mut wanted = Vec::new();
         for (at, (row, range)) in ranges.iter().enumerate() {
             match (frames_of(row, range), find_group(&groups, row.group)) {
                 (Ok(_), _) if row.is_offloaded() => in_bucket.push(at),
                 (Ok(frames), Some(group)) if !group.redundancy().is_coded() => {
-                    wanted.push(Wanted::new(group, row, frames.stored(range)));
+                    wanted.push(Wanted::new(group, &holders[at], stored_of(row, &frames, range)));
                     in_copies.push((at, frames));
                 }
                 _ => others.push(at),
             }
         }
-        let blob_rows: Vec<&ExtentRow> = in_bucket.iter().map(|at| &ranges[*at].0).collect();
+        let blob_rows: Vec<&ExtentRow> = in_bucket.iter().map(|at| &holders[*at]).collect();
         let read_blob =
             |(at, reader): (&usize, Reader)| self.read_blob(&ranges[*at].0, &ranges[*at].1, reader, delivery);
         let read_other =
@@ -62,7 +63,7 @@ impl Extents {
 
         let mut results = Vec::with_capacity(ranges.len());
         for ((at, frames), wanted) in in_copies.into_iter().zip(wanted) {
-            results.push((at, self.finish(&frames, &ranges[at].1, wanted, delivery)));
+            results.push((at, self.finish(&ranges[at].0, &frames, &ranges[at].1, wanted, delivery)));
         }
         results.extend(in_bucket.into_iter().zip(from_bucket).chain(others.into_iter().zip(from_others)));
         results.sort_unstable_by_key(|(at, _)| *at);

@@ -22,6 +22,7 @@ const PACE: Pace = Pace {
     yields: 3,
     after_failure: Duration::ZERO,
     follow_after: SECOND,
+    repacks_all: false,
 };
 
 /// Disks that each hold a copy of everything. Those of `away` miss all writes, and return behind a gate.

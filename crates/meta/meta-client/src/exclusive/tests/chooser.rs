@@ -110,6 +110,7 @@ impl Chooser {
                 stored_len,
                 content_crc: 1,
                 blob: None,
+                packed: None,
             };
             let segment = Segment { start: 0, len: size as u32, extent: id, offset: 0 };
             Content::Segments { extents: vec![extent], segments: vec![segment] }

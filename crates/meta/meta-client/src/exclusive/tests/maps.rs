@@ -101,7 +101,20 @@ impl Mounted {
         }
         let (group, layout, codec) = (GroupId(1), LayoutId(0), Codec::PLAIN);
         let (plain_len, stored_len) = (offset, offset);
-        (ExtentRow { id, group, layout, codec, plain_len, stored_len, content_crc: 1, blob: None }, segments)
+        (
+            ExtentRow {
+                id,
+                group,
+                layout,
+                codec,
+                plain_len,
+                stored_len,
+                content_crc: 1,
+                blob: None,
+                packed: None,
+            },
+            segments,
+        )
     }
 
     fn commit(&self, ranges: &[Range<u64>], size: u64) -> Command {

@@ -87,6 +87,7 @@ impl Parts {
             stored_len: 7,
             content_crc: self.n as u32,
             blob: None,
+            packed: None,
         }
     }
 

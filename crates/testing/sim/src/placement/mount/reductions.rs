@@ -51,7 +51,7 @@ impl Mount {
         let mut state = self.world.state();
         let (from, to) = (whole(&file.row), whole(&older));
         let reply = self.call(&mut state, Command::Rewrite { ino: file.ino, from, extents: Vec::new(), to });
-        let is_possible = state.model.files.contains_key(&file.key()) && state.model.is_used(older.id);
+        let is_possible = state.model.files.contains_key(&file.key()) && state.model.is_mapped(older.id);
         if matches!(reply, Reply::Attr(_)) != is_possible {
             return state.violated(format!("the switch of {file:?} to extent {} gave {reply:?}", older.id));
         }

@@ -1,0 +1,281 @@
+//! Repacking: copies what is still in use of the emptiest extents into new ones, so that the old ones can be freed. See
+//! docs/design/repacking.md.
+//!
+//! A step takes one page of each wasteful volume's candidates:
+//!
+//! 1. It reads and verifies them, and drops their dead frames.
+//! 2. It joins the rest into carriers, and stores those like any new extent.
+//! 3. One command moves the members. Reclaim then frees their old copies.
+//!
+//! A carrier that is not committed is garbage once its counter is settled or its session is fenced. So an interrupted step leaves
+//! nothing to undo, and only the metadata service says which carriers may be deleted.
+
+mod carriers;
+mod disks;
+mod effort;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use meta_client::VolumeWatch;
+use namespace::{
+    Answer, Candidate, Carrier, ExtentRow, FILL_PARTS, PackingChange, PlacementAnswer, PlacementChange,
+    PlacementQuery, Query, Waste,
+};
+use types::{EXTENT_MAX, ExtentId, Feature, SessionId, VolumeId};
+
+use self::carriers::Kind;
+use self::disks::Targets;
+use self::effort::Effort;
+use crate::driver::{Driver, DriverError};
+use crate::stats::{PlacementStats, add};
+use crate::view::View;
+
+/// The candidates that one step examines.
+const LOOK: u32 = 256;
+
+/// The most carriers that one step writes for a volume.
+const CARRIERS_MAX: usize = 32;
+
+/// The smallest carrier that is tried when a disk has no longer run of free blocks.
+const CARRIER_MIN: u32 = 32 << 10;
+
+/// After this many steps, a volume's index is read from its start again, where emptier extents may have appeared. Reading from there
+/// each time would pass the tombstones of all that was repacked.
+const STEPS_PER_PASS: u32 = 8;
+
+/// How long a volume waits if it has waste, but none that can or should be repacked now.
+const RETRY: Duration = Duration::from_secs(10);
+
+/// How long an extent that could not be read is left alone, and how many such extents of a volume are remembered.
+const UNREADABLE_FOR: Duration = Duration::from_secs(60);
+const UNREADABLE_MAX: usize = 4_096;
+
+/// What a step has done.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum RepackStep {
+    /// There was nothing to do.
+    Idle,
+    /// More may be left.
+    More,
+    /// More may be left, and the disks need the space.
+    Urgent,
+}
+
+/// The repacking task of one leader.
+pub struct Repack {
+    driver: Arc<Driver>,
+    stats: Arc<PlacementStats>,
+    watch: VolumeWatch,
+    volumes: BTreeMap<VolumeId, Progress>,
+    takes_all: bool,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// When to look at the volume again even if it does not change.
+    due: Option<Duration>,
+    /// The session that this leader has drawn, and its next counter.
+    session: Option<(SessionId, u64)>,
+    cursor: Vec<u8>,
+    /// The steps that have repacked something since the cursor was empty.
+    steps: u32,
+    /// The size of carriers, while the disks refuse larger ones.
+    limit: Option<u32>,
+    unreadable: BTreeMap<ExtentId, Duration>,
+}
+
+impl Repack {
+    /// Creates the task for the groups of `driver`.
+    pub fn new(driver: Arc<Driver>, stats: Arc<PlacementStats>) -> Repack {
+        Repack { driver, stats, watch: VolumeWatch::default(), volumes: BTreeMap::new(), takes_all: false }
+    }
+
+    /// Sets [`Pace::repacks_all`](crate::Pace::repacks_all).
+    pub(crate) fn taking_all(self, takes_all: bool) -> Repack {
+        Repack { takes_all, ..self }
+    }
+
+    /// Takes one step for each volume that has changed or is due. A volume that fails holds up no other, and is reported if nothing
+    /// else could be done.
+    #[border::boxed]
+    pub async fn step(&mut self) -> Result<RepackStep, DriverError> {
+        if !self.driver.has(Feature::Repacking) {
+            return Ok(RepackStep::Idle);
+        }
+        for (id, volume) in self.watch.changed(self.driver.service()).await? {
+            match volume.filter(|volume| volume.holds_data()) {
+                Some(_) => self.volumes.entry(id).or_default().due = Some(Duration::ZERO),
+                None => _ = (self.volumes.remove(&id), self.driver.hints().repacked.remove(&id)),
+            }
+            self.watch.done(id);
+        }
+        let (now, mut view) = (self.driver.elapsed(), None);
+        let (mut done, mut failure) = (RepackStep::Idle, None);
+        for (id, progress) in &mut self.volumes {
+            if progress.due.is_none_or(|due| now < due) || !self.driver.service().is_reachable(*id) {
+                continue;
+            }
+            let (driver, stats, takes_all) = (self.driver.as_ref(), self.stats.as_ref(), self.takes_all);
+            let mut step = Step { driver, stats, takes_all, volume: *id, progress };
+            match step.run(&mut view).await {
+                Ok(step) => done = done.max(step),
+                Err(error) => (progress.due, failure) = (Some(now + RETRY), Some(error)),
+            }
+        }
+        failure.filter(|_| done == RepackStep::Idle).map_or(Ok(done), Err)
+    }
+}
+
+/// One step for one volume.
+struct Step<'a> {
+    driver: &'a Driver,
+    stats: &'a PlacementStats,
+    takes_all: bool,
+    volume: VolumeId,
+    progress: &'a mut Progress,
+}
+
+impl Step<'_> {
+    /// `view` is made when it is first needed, because most volumes have no waste.
+    async fn run(&mut self, view: &mut Option<View>) -> Result<RepackStep, DriverError> {
+        let Waste { is_counted, unsettled, space, .. } = self.ask(0).await?;
+        if !is_counted {
+            return self.change(PackingChange::Count).await.map(|()| RepackStep::More);
+        }
+        let has_begun = unsettled.is_some();
+        if has_begun {
+            self.driver.hints().repacked.insert(self.volume);
+        }
+        let redundancy = self.driver.redundancy_of(self.volume);
+        let takes_all = self.takes_all && space.candidates > 0;
+        let fill_below =
+            |effort: Effort| if takes_all { FILL_PARTS } else { effort.fill_below(&space, redundancy) };
+        if fill_below(Effort::Full) == 0 {
+            return Ok(self.rest(None));
+        }
+        let now = self.driver.elapsed();
+        if !has_begun && !self.driver.all_clients_read_carriers() {
+            return Ok(self.rest(Some(now + RETRY)));
+        }
+        let view = view.get_or_insert_with(|| self.driver.view());
+        if fill_below(Effort::of_cluster(view)) == 0 {
+            return Ok(self.rest(Some(now + RETRY)));
+        }
+        let Waste { mut candidates, next, .. } = self.ask(LOOK).await?;
+        let effort_for = |candidate: &Candidate| Effort::of_group(view, candidate.row.group);
+        let is_beyond =
+            candidates.last().is_some_and(|last| last.fill >= fill_below(Effort::of_cluster(view)));
+        self.progress.unreadable.retain(|_, until| now < *until);
+        candidates.retain(|candidate| {
+            candidate.fill < fill_below(effort_for(candidate))
+                && !self.progress.unreadable.contains_key(&candidate.row.id)
+        });
+        let effort = candidates.iter().map(effort_for).max().unwrap_or(Effort::Normal);
+        let candidates = if takes_all { candidates } else { effort.enough(candidates, &space, redundancy) };
+        let has_repacked = self.repack(view, candidates, effort).await?;
+
+        self.progress.steps += u32::from(has_repacked);
+        match next.filter(|_| !is_beyond && self.progress.steps < STEPS_PER_PASS) {
+            Some(next) => self.progress.cursor = next,
+            None if self.progress.steps == 0 => return Ok(self.rest(Some(now + RETRY))),
+            None => (self.progress.cursor, self.progress.steps) = (Vec::new(), 0),
+        }
+        Ok(if has_repacked && effort > Effort::Normal { RepackStep::Urgent } else { RepackStep::More })
+    }
+
+    /// Leaves the volume alone until it changes, or is `due`.
+    fn rest(&mut self, due: Option<Duration>) -> RepackStep {
+        let progress = &mut *self.progress;
+        (progress.due, progress.cursor, progress.steps) = (due, Vec::new(), 0);
+        RepackStep::Idle
+    }
+
+    async fn ask(&self, look: u32) -> Result<Waste, DriverError> {
+        let query = PlacementQuery::Waste { volume: self.volume, cursor: self.progress.cursor.clone(), look };
+        match self.driver.ask(query).await? {
+            PlacementAnswer::Waste(waste) => Ok(waste),
+            _ => Err(DriverError::Protocol),
+        }
+    }
+
+    async fn change(&self, change: PackingChange) -> Result<(), DriverError> {
+        self.driver.change(PlacementChange::Packing { volume: self.volume, change }).await
+    }
+
+    /// Returns whether any carrier was committed.
+    async fn repack(
+        &mut self,
+        view: &View,
+        candidates: Vec<Candidate>,
+        effort: Effort,
+    ) -> Result<bool, DriverError> {
+        let mut targets = Targets::new(self.driver, view, effort);
+        let mut kinds = BTreeMap::<Kind, Vec<Candidate>>::new();
+        for candidate in candidates {
+            if targets.has_room_for(&candidate) {
+                kinds.entry(targets.kind_of(&candidate.row)).or_default().push(candidate);
+            }
+        }
+        let (limit, mut planned) = (self.progress.limit.unwrap_or(EXTENT_MAX as u32), Vec::new());
+        for candidates in kinds.into_values().filter(|candidates| carriers::may_gain(candidates)) {
+            let (remains, unreadable) = disks::read(self.driver, candidates).await;
+            let until = self.driver.elapsed() + UNREADABLE_FOR;
+            let room = UNREADABLE_MAX.saturating_sub(self.progress.unreadable.len());
+            self.progress.unreadable.extend(unreadable.into_iter().take(room).map(|id| (id, until)));
+            for load in carriers::join(remains, limit) {
+                planned.extend(targets.choose(&load).map(|group| (load, group)));
+            }
+        }
+        planned.truncate(CARRIERS_MAX);
+        if planned.is_empty() {
+            return Ok(false);
+        }
+        // Until the command is known to have settled these counters, the session must not be used again.
+        let (session, first) = match self.progress.session.take() {
+            Some(known) => known,
+            None => (self.begin().await?, 1),
+        };
+        let (volume, settled) = (self.volume, first + planned.len() as u64);
+        let carriers: Vec<Carrier> = (first..)
+            .zip(&planned)
+            .map(|(counter, (load, group))| load.carrier(ExtentId { volume, session, counter }, group.id))
+            .collect();
+        let rows: Vec<ExtentRow> = carriers.iter().map(|carrier| carrier.row).collect();
+        let puts = rows.iter().zip(&planned).map(|(row, (load, group))| disks::put(row, &load.bytes, group));
+        let outcomes = join_all(puts).await;
+        self.progress.limit = match outcomes.iter().any(disks::lacks_space) {
+            true => Some((limit / 2).max(CARRIER_MIN)),
+            false => Some(limit * 2).filter(|limit| u64::from(*limit) < EXTENT_MAX),
+        };
+        let carriers = carriers.into_iter().zip(&outcomes).filter(|(_, put)| put.is_ok()).map(|(one, _)| one);
+        let commit = PackingChange::Commit { session, settled, carriers: carriers.collect() };
+        let committed = self.change(commit).await;
+        self.progress.session = committed.is_ok().then_some((session, settled));
+        let garbage = disks::delete_garbage(self.driver, &rows).await?;
+        committed?;
+        let kept = || rows.iter().filter(|row| !garbage.contains(&row.id));
+        add(&self.stats.repacked_bytes, kept().map(|row| u64::from(row.stored_len)).sum());
+        Ok(kept().next().is_some())
+    }
+
+    /// Draws a session, and has the sweep look for what the previous one has left behind.
+    async fn begin(&mut self) -> Result<SessionId, DriverError> {
+        let (volume, previous) = (self.volume, self.ask(0).await?.unsettled);
+        let Answer::NextSession(session) = self.driver.service().read(Query::NextSession { volume }).await?
+        else {
+            return Err(DriverError::Protocol);
+        };
+        self.driver.hints().repacked.insert(volume);
+        self.change(PackingChange::Begin(session)).await?;
+        if let Some(first) = previous {
+            let ids =
+                || (0..CARRIERS_MAX as u64).map(|more| ExtentId { counter: first.counter + more, ..first });
+            let disks = self.driver.state().disks.clone();
+            disks.iter().for_each(|row| self.driver.note_undeleted(store::DiskId(row.disk), ids()));
+        }
+        Ok(session)
+    }
+}
