@@ -1,5 +1,6 @@
 //! Tests on real mounts and on clusters in network namespaces. Each module is a stage; `suites.rs` assigns them to tiers.
 
+pub mod aging;
 pub mod api;
 pub mod backup;
 pub mod bad_input;

@@ -111,12 +111,16 @@ impl Cluster {
 
     /// Creates a volume. The first attempts may come before the cluster has reached its feature level.
     pub fn create(&self, volume: &str, flags: &str) -> anyhow::Result<()> {
+        self.create_sized(volume, 4 << 30, flags)
+    }
+
+    pub fn create_sized(&self, volume: &str, bytes: u64, flags: &str) -> anyhow::Result<()> {
         self.eventually(|| {
             let metadata = &self.json::<Value>("status")?["metadata"];
             ensure!(metadata["feature_level"] == metadata["supported_level"], "the feature level is too low");
             Ok(())
         })?;
-        self.ask(&format!("volume create {volume} --size 4GiB {flags}")).map(drop)
+        self.ask(&format!("volume create {volume} --size {bytes} {flags}")).map(drop)
     }
 
     pub fn policy(&self, volume: &str) -> anyhow::Result<Policy> {
