@@ -9,7 +9,7 @@
 //! | `stretch` | two data centers and a witness, through the loss of each and of their link |
 
 pub mod classes;
-pub(super) mod cluster;
+pub mod cluster;
 pub mod devices;
 pub mod locality;
 pub mod network;

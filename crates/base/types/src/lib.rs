@@ -19,6 +19,7 @@
 //! | `accounting` | whether a volume counts the usage of users and groups |
 //! | `bucket` | a volume's use of the bucket, and places in it |
 //! | `codec` | how an extent's stored bytes relate to its plaintext |
+//! | `pages` | sets of the pages of an extent |
 //! | `retention` | snapshot schedules and limits, and the time in the trash |
 //! | `printable` | names as text that is safe to print |
 //! | `spelling` | parsers for keywords, booleans and durations |

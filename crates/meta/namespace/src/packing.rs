@@ -32,7 +32,7 @@ use crate::command::{Command, Reply};
 use crate::level::has_feature;
 use crate::overlay::Overlay;
 use crate::placement::PlacementChange;
-use crate::query::{ExtentRow, Packed};
+use crate::query::ExtentRow;
 use crate::row::data::{Extent, Role};
 use crate::rows::{Rows, RowsError};
 use crate::tx::Outcome;
@@ -41,6 +41,37 @@ use crate::{deletion, keys, row};
 
 /// The most members of one carrier.
 pub const MEMBERS_MAX: usize = 512;
+
+/// The place of a repacked extent in its carrier.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Packed {
+    /// The carrier.
+    pub carrier: ExtentId,
+    /// Where the extent's first kept frame is in the carrier.
+    pub offset: u32,
+    /// The pages that can still be read.
+    pub kept: PageSet,
+}
+
+impl ExtentRow {
+    /// The row of this extent as a member of `carrier`, whose labels it takes.
+    pub fn packed_into(&self, packed: Packed, carrier: &ExtentRow) -> ExtentRow {
+        let codec = self.codec.labeled(carrier.codec.label()).with_class(carrier.codec.class());
+        ExtentRow { id: self.id, codec, plain_len: self.plain_len, packed: Some(packed), ..*carrier }
+    }
+
+    /// The extent that the disks and the bucket know: its carrier, or itself.
+    pub fn holder(&self) -> ExtentRow {
+        let Some(Packed { carrier, .. }) = self.packed else { return *self };
+        let codec = Codec::PLAIN.labeled(self.codec.label()).with_class(self.codec.class());
+        ExtentRow { id: carrier, codec, plain_len: self.stored_len, packed: None, ..*self }
+    }
+
+    /// Whether repacking has dropped no page of this range of the plaintext.
+    pub fn has(&self, range: &core::ops::Range<u32>) -> bool {
+        self.packed.is_none_or(|packed| packed.kept.covers(range))
+    }
+}
 
 /// A command of the leader's repacking task.
 #[derive(Clone, PartialEq, Eq, Debug)]

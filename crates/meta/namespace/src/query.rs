@@ -8,6 +8,7 @@ use types::{
 use crate::cluster::is_volume_name;
 pub use crate::cluster_rows::{DiskRow, GroupRow, GroupSlot, SlotState};
 use crate::lock::{LockInfo, LockOwner, LockRange};
+pub use crate::packing::Packed;
 use crate::placement::{PlacementAnswer, PlacementQuery};
 use crate::snapshots::{SnapshotAnswer, SnapshotQuery};
 
@@ -134,17 +135,6 @@ pub struct ExtentRow {
     pub packed: Option<Packed>,
 }
 
-/// The place of a repacked extent in its carrier.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Packed {
-    /// The carrier.
-    pub carrier: ExtentId,
-    /// Where the extent's first kept frame is in the carrier.
-    pub offset: u32,
-    /// The pages that can still be read.
-    pub kept: types::PageSet,
-}
-
 impl ExtentRow {
     /// The group of an extent that is only in the bucket. No real group has this ID.
     pub const NO_GROUP: GroupId = GroupId(0);
@@ -152,24 +142,6 @@ impl ExtentRow {
     /// Whether it is only in the bucket.
     pub fn is_offloaded(&self) -> bool {
         self.group == ExtentRow::NO_GROUP
-    }
-
-    /// The row of this extent as a member of `carrier`, whose labels it takes.
-    pub fn packed_into(&self, packed: Packed, carrier: &ExtentRow) -> ExtentRow {
-        let codec = self.codec.labeled(carrier.codec.label()).with_class(carrier.codec.class());
-        ExtentRow { id: self.id, codec, plain_len: self.plain_len, packed: Some(packed), ..*carrier }
-    }
-
-    /// The extent that the disks and the bucket know: its carrier, or itself.
-    pub fn holder(&self) -> ExtentRow {
-        let Some(Packed { carrier, .. }) = self.packed else { return *self };
-        let codec = types::Codec::PLAIN.labeled(self.codec.label()).with_class(self.codec.class());
-        ExtentRow { id: carrier, codec, plain_len: self.stored_len, packed: None, ..*self }
-    }
-
-    /// Whether repacking has dropped no page of this range of the plaintext.
-    pub fn has(&self, range: &core::ops::Range<u32>) -> bool {
-        self.packed.is_none_or(|packed| packed.kept.covers(range))
     }
 }
 
