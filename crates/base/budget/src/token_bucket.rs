@@ -143,6 +143,18 @@ impl TokenBucket {
         self.balance = self.balance.max(lowest);
     }
 
+    /// Pays toward work that can wait, and returns what is left of its cost. It takes only what exceeds half of the burst, so no
+    /// request waits because of it.
+    pub fn take_spare(&mut self, cost: f64) -> f64 {
+        let spare = match self.limit {
+            None => cost,
+            Some(_) if self.waiting > 0 => 0.0,
+            Some(_) => (self.balance - self.rate() * BURST / 2.0).clamp(0.0, cost),
+        };
+        self.charge(spare);
+        cost - spare
+    }
+
     /// Corrects the cost of a request that has ended, such as a short read.
     pub fn correct(&mut self, paid: u64, cost: u64) {
         self.charge(cost as f64 - paid as f64);

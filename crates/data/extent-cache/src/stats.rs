@@ -43,7 +43,7 @@ pub struct VolumeStats {
     pub hit_bytes: u64,
     /// The reads that it did not serve, for any reason.
     pub misses: u64,
-    /// Their bytes.
+    /// Their bytes, and those of the extents that were fetched in the background because of them.
     pub miss_bytes: u64,
     /// The entries that were corrupt or unreadable.
     pub rejected: u64,

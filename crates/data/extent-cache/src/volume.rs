@@ -97,6 +97,11 @@ impl VolumeCache {
         state.policy.find(key).is_none() && state.policy.note_miss(key, part, self.shared().now())
     }
 
+    /// Adds the stored bytes of an extent that was fetched only for the cache to those of the misses.
+    pub fn note_fetch(&self, bytes: usize) {
+        self.count(|stats| stats.miss_bytes += bytes as u64);
+    }
+
     /// Whether it is worth fetching an extent only to [offer](VolumeCache::offer) it.
     pub fn wants(&self, key: &Key) -> bool {
         let state = self.shared().state.lock();

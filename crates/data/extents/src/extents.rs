@@ -14,8 +14,8 @@ use types::{
 };
 
 pub use self::read::CurrentRow;
-pub use self::read::cached::Caching;
 use self::read::cached::ReadCache;
+pub use self::read::cached::{Caching, FillLimit};
 use self::space::LastSpace;
 use self::wanted::{Followed, KnownTargets, Seen};
 use crate::counters::Counters;

@@ -32,7 +32,7 @@ mod targets;
 pub use bucket::{bucket_span, checksummed, read_from_bucket};
 pub use codec::VolumeKey;
 pub use extent_cache::{ExtentCache, WarmOutcome};
-pub use extents::{Caching, CurrentRow, Extents, ReadExtentError, SealError};
+pub use extents::{Caching, CurrentRow, Extents, FillLimit, ReadExtentError, SealError};
 pub use intents::{DecryptIntentError, decrypt_writes, encrypt_writes};
 pub use packing::capacity;
 pub use placement::{

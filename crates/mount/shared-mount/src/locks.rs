@@ -424,11 +424,17 @@ impl SharedMount {
     pub(crate) async fn close(&self, ino: Ino, handle: Handle, owner: u64) {
         self.unlock_all(ino, LockOwner { kind: LockKind::Record, id: owner }).await;
         self.locks.note_closed(ino, handle, self.clock.elapsed());
+        if let Some(throttle) = self.vfs.throttle().if_limited()
+            && !self.locks.of_handle(ino, handle).is_empty()
+        {
+            throttle.expect_release(handle);
+        }
     }
 
     /// Handles the last close of an open file by releasing that open file's locks, for which the kernel sends no
     /// unlock.
     pub(crate) async fn release(&self, ino: Ino, handle: Handle) {
+        self.vfs.throttle().note_release(handle);
         // The locks may have been taken under an earlier engine.
         _ = self.find_locks().await;
         let owners = self.locks.of_handle(ino, handle);

@@ -118,6 +118,7 @@ impl Vfs {
             charge.release_when_durable();
             return Ok(());
         };
+        self.throttle.end_run(node.ino);
         let result = match self.volume.broken() {
             Some(errno) => Err(errno),
             None => self.flush_through(node, dirty.last, &mut charge).await,

@@ -9,29 +9,33 @@
 //! | module | has |
 //! |---|---|
 //! | `ticket` | what each operation costs, and its way through the queues |
+//! | `runs` | adjacent buffered writes, which count as one operation |
+//! | `speculative` | how cache fills and wasted read-ahead pay |
+//! | `waivers` | which requests pass for work that others wait for |
 
+mod runs;
+mod speculative;
 #[cfg(test)]
 mod tests;
 mod ticket;
+mod waivers;
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use budget::{ThrottleStats, TokenBucket};
 use namespace::{Demand, LimitShares};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
+use types::VolumeOptions;
 use types::limits::{LimitKind, Limits};
-use types::{Ino, VolumeOptions};
 
+use self::runs::Runs;
 pub use self::ticket::Ticket;
+pub use self::waivers::Waiver;
+use self::waivers::Waivers;
 use crate::vfs::Vfs;
-
-/// If the kernel has not dropped a file's pages this long after their requests were let through, all other requests pass too.
-const BLOCKED_MAX: Duration = Duration::from_millis(500);
 
 /// The limits of one mount, and the requests that wait for them.
 pub struct Throttle {
@@ -44,7 +48,7 @@ pub struct Throttle {
     background: tokio::sync::Mutex<()>,
     /// Makes the first requests look at their buckets again.
     changed: Notify,
-    /// There is a new waiver.
+    /// There is a new waiver or pass.
     waived: Notify,
     /// A queue is no longer empty.
     queued: Notify,
@@ -57,8 +61,10 @@ struct State {
     buckets: [TokenBucket; 3],
     /// The last shares from the leader.
     shares: Option<LimitShares>,
-    /// The file of each [`Waiver`], or `None` if it covers all requests.
-    waivers: Vec<Option<Ino>>,
+    waivers: Waivers,
+    runs: Runs,
+    /// The bytes of wasted read-ahead that have been charged, or arose without a limit.
+    wasted: u64,
 }
 
 impl State {
@@ -66,25 +72,8 @@ impl State {
         &mut self.buckets[kind as usize]
     }
 
-    /// Whether a request may pass that has locked pages of this file, or of none.
-    fn is_waived(&self, pages_of: Option<Ino>) -> bool {
-        self.waivers.iter().any(|file| file.is_none() || *file == pages_of)
-    }
-
     fn waiting(&self) -> u64 {
         self.buckets.iter().map(|bucket| u64::from(bucket.waiting())).sum()
-    }
-}
-
-/// Until this is dropped, the requests that it covers pass at once and leave a bounded debt.
-pub struct Waiver<'a>(&'a Throttle, Option<Ino>);
-
-impl Drop for Waiver<'_> {
-    fn drop(&mut self) {
-        let waivers = &mut self.0.state().waivers;
-        if let Some(position) = waivers.iter().position(|file| *file == self.1) {
-            waivers.swap_remove(position);
-        }
     }
 }
 
@@ -145,41 +134,6 @@ impl Throttle {
         }
     }
 
-    /// Lets all requests pass for a while.
-    pub fn waive(&self) -> Waiver<'_> {
-        self.waive_for(None)
-    }
-
-    fn waive_for(&self, file: Option<Ino>) -> Waiver<'_> {
-        self.state().waivers.push(file);
-        self.waived.notify_waiters();
-        Waiver(self, file)
-    }
-
-    /// Lets all requests pass from now on, because the mount or its session is ending.
-    pub fn lift(&self) {
-        std::mem::forget(self.waive());
-    }
-
-    /// Runs work in which the kernel writes or drops the pages of a file, and for which somebody else waits.
-    ///
-    /// After `patience`, the requests that have locked those pages pass. Others can be in the way too, by using up the kernel's slots
-    /// for background requests. They pass only later, because a program that runs at full speed leaves a long debt.
-    pub async fn unblock_pages<T>(&self, file: Ino, patience: Duration, work: impl Future<Output = T>) -> T {
-        let (mut work, mut waivers) = (pin!(work), Vec::new());
-        if self.is_limited.load(Ordering::Relaxed) {
-            for (patience, covered) in [(patience, Some(file)), (BLOCKED_MAX, None)] {
-                if let Ok(done) = timeout(patience, &mut work).await {
-                    return done;
-                }
-                waivers.push(self.waive_for(covered));
-            }
-        }
-        let done = work.await;
-        drop(waivers);
-        done
-    }
-
     /// The limits, and how much they have delayed this mount.
     pub fn stats(&self) -> ThrottleStats {
         let mut state = self.state();
@@ -218,16 +172,6 @@ impl Throttle {
             let changed = self.changed.notified();
             let Err(wait) = self.state().bucket(kind).take(cost) else { return };
             let _ = timeout(wait, changed).await;
-        }
-    }
-
-    async fn until_waived(&self, pages_of: Option<Ino>) {
-        loop {
-            let waived = self.waived.notified();
-            if self.state().is_waived(pages_of) {
-                return;
-            }
-            waived.await;
         }
     }
 }

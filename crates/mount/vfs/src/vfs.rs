@@ -129,6 +129,8 @@ impl Vfs {
         arena.share(&memory.writes);
         // The handles of previous engines are still in use, so start above their serial numbers.
         let serial = (arena.engines_before() as u32) << SERIAL_BITS | 1;
+        let throttle = Arc::<Throttle>::default();
+        extents.limit_fills(throttle.clone());
         let volume = Arc::new(Volume::new(session, extents, clock));
         let freed = Arc::clone(&volume.freed);
         arena.on_freed(move || freed.notify_waiters());
@@ -145,7 +147,7 @@ impl Vfs {
             seals: SealBudget::new(&memory.seals),
             warming: SealBudget::new(&memory.reads),
             changes: Changes::default(),
-            throttle: Arc::default(),
+            throttle,
             intents: Intents::default(),
             unreplayed: RwLock::default(),
             orphans: Orphans::default(),
@@ -169,6 +171,7 @@ impl Vfs {
     #[border::boxed]
     pub async fn trim(&self) {
         self.read_ahead.trim();
+        self.throttle.charge_waste(self.read_ahead.stats().unused_bytes);
         if let Some(leases) = self.leases() {
             leases.trim();
             self.expire_credit();

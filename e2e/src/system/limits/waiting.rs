@@ -1,12 +1,13 @@
 //! Callers that wait for a limit. They must not outlast a kill, and must not make another node wait.
 
 use std::fs::File;
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use rustix::fs::{Advice, fadvise};
 
 use super::{CHANGE_MAX, Mounts, STAGE, Test, VOLUME};
@@ -21,10 +22,11 @@ const CALLERS: u64 = 32;
 /// The deadline of what must not wait for the limit.
 const PROMPT: Duration = Duration::from_secs(3);
 
-const TESTS: [Test; 3] = [
+const TESTS: [Test; 4] = [
     ("throttled readers can be killed", |mounts| killed(mounts, Direction::Read)),
     ("throttled writers can be killed", |mounts| killed(mounts, Direction::Write)),
     ("a throttled mount returns a lease at once", recall),
+    ("throttled write-back does not keep the lock of a closed file", closed_lock),
 ];
 
 #[derive(Clone, Copy)]
@@ -106,4 +108,29 @@ fn recall(mounts: &mut Mounts) -> anyhow::Result<()> {
     File::open(&first)?.read_exact_at(&mut start, 0)?;
     ensure!(&start == b"changed", "the first mount shows {start:?}");
     Ok(())
+}
+
+/// The kernel reports the last close of a file behind all the write-back that it has queued.
+fn closed_lock(mounts: &mut Mounts) -> anyhow::Result<()> {
+    let path = |client, name| mounts.lab.mount(client).join(VOLUME).join(name);
+    create(&path(1, "mapped"))?;
+    let mut python = Command::new("python3");
+    python.args(["-c", include_str!("locked.py")]).args([
+        path(1, "mapped"),
+        path(1, "lock"),
+        path(2, "lock"),
+    ]);
+    let mut program = OwnedChild::spawn(python.stdin(Stdio::piped()).stdout(Stdio::piped()))?;
+    let mut lines = BufReader::new(program.stdout.take().context("no output")?).lines();
+    lines.next().context("the program has failed")??;
+    mounts.set("--max-iops 10")?;
+    std::thread::sleep(CHANGE_MAX);
+    let before = mounts.throttled(1, "iops")?;
+    program.stdin.take().context("no input")?.write_all(b"\n")?;
+    let outcome = lines.next().context("the program has failed")??;
+    lift_limit(mounts)?;
+    ensure!(outcome == "locked", "the other node is {outcome}");
+    ensure!(program.wait()?.success(), "the write-back has failed");
+    let has_waited = || Ok(mounts.throttled(1, "iops")? > before);
+    wait::until(Duration::from_secs(30), "the write-back was throttled", has_waited)
 }

@@ -74,7 +74,11 @@ fn hits(registry: &mut Registry, volumes: &[VolumeActivity]) {
     counter("volume_cache_hits", "Reads of extents that the read cache has served", |of| of.cache_hits);
     counter("volume_cache_misses", "Reads of extents that it could not serve", |of| of.cache_misses);
     counter("volume_cache_hit_bytes", "Stored bytes of the hits", |of| of.cache_hit_bytes);
-    counter("volume_cache_miss_bytes", "Stored bytes of the misses", |of| of.cache_miss_bytes);
+    counter(
+        "volume_cache_miss_bytes",
+        "Stored bytes of the misses, and of the fills that they caused",
+        |of| of.cache_miss_bytes,
+    );
     let help = "Data of the volume in the read cache";
     Gauges { registry }.each_labelled("volume_cached", help, Some(Unit::Bytes), &volumes, |volume| {
         (labels(volume), volume.cached_bytes)

@@ -64,6 +64,7 @@ impl Vfs {
     ) -> Result<u32, Errno> {
         node.state().leased.writing_through += 1;
         let _writing = WritingThrough(node);
+        self.throttle.end_run(node.ino);
         self.flush_node(node).await?;
         // The last known mode saves a round trip for each write.
         let seen = node.state().attr();

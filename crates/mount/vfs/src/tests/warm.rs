@@ -147,3 +147,30 @@ async fn a_warm_up_ends_when_its_caller_is_killed() {
     });
     assert_eq!(Abandonment::scope(Some(abandonment), warm(&rig.bench, file, 0)).await, Err(Errno::EINTR));
 }
+
+#[tokio::test]
+async fn a_background_fill_waits_for_the_volumes_limit() {
+    let rig = Rig::new().await;
+    let (ino, handle) = rig.file("f", 1).await;
+    rig.bench.fsync(ino, handle).await.expect("synced");
+    assert!(rig.cache.settle().await);
+    let (throttle, mut options) = (rig.bench.vfs.throttle(), VolumeOptions::default());
+    options.set("maxBytesPerSecond", "1Mi").expect("a limit");
+    throttle.follow(&options);
+    // With this share, an extent takes more than a week.
+    throttle.set_shares([1; 3].into());
+    for offset in [500_000, 100_000] {
+        let read = Op::Read { ino, handle, offset, len: 10, flags: ReadFlags::default() };
+        assert_eq!(rig.bench.run(read).await, Ok(Outcome::Bytes(vec![1; 10])));
+    }
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    assert!(rig.read.load(Ordering::Relaxed) < MIB / 4);
+
+    throttle.follow(&VolumeOptions::default());
+    let filled = async {
+        while rig.cache.stats().totals.miss_bytes < MIB {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), filled).await.expect("the fill follows, and is counted");
+}

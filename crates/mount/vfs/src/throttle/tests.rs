@@ -1,14 +1,17 @@
 //! The throttle in paused time.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use extents::FillLimit;
 use futures_util::future::join_all;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 use types::{Ino, VolumeOptions};
 
 use super::{Throttle, Ticket};
-use crate::op::{Handle, Op, Outcome, ReadFlags};
+use crate::op::{Handle, Op, OpenFlags, Outcome, ReadFlags, WriteFlags};
 
 const MIB: u32 = 1 << 20;
 
@@ -29,6 +32,10 @@ fn limited(words: &str) -> Arc<Throttle> {
 
 fn read(len: u32) -> Op {
     Op::Read { ino: Ino(9), handle: Handle(0), offset: 0, len, flags: ReadFlags::default() }
+}
+
+fn write(offset: u64, len: usize, flags: WriteFlags) -> Op {
+    Op::Write { ino: Ino(9), handle: Handle(0), offset, data: vec![0; len], flags }
 }
 
 fn stat() -> Op {
@@ -135,4 +142,105 @@ async fn blocked_work_lets_requests_pass_and_they_leave_a_bounded_debt() {
     assert_eq!(waits(&throttle, &[read(1)]).await, [100]);
     throttle.lift();
     assert_eq!(waits(&throttle, &ops).await[19], 0);
+}
+
+/// Sends operations one after another under a limit of 10 IOPS, and returns how many have paid.
+async fn paid_operations(ops: impl Iterator<Item = Op>) -> u128 {
+    let (throttle, began) = (limited("maxIops=10"), Instant::now());
+    for op in ops.chain([Op::SyncFs]) {
+        waits(&throttle, &[op]).await;
+    }
+    began.elapsed().as_millis() / 100
+}
+
+#[tokio::test(start_paused = true)]
+async fn adjacent_buffered_writes_count_as_one_operation_for_each_mebibyte() {
+    let (buffered, pages) = (WriteFlags::default(), |count: u64| (0..count).map(|page| page * 4096));
+    assert_eq!(paid_operations(pages(700).map(|at| write(at, 4096, buffered))).await, 3);
+    assert_eq!(paid_operations(pages(20).map(|at| write(at, 4095, buffered))).await, 20, "with gaps");
+    for flags in [WriteFlags { direct: true, ..buffered }, WriteFlags { sync: true, ..buffered }] {
+        assert_eq!(paid_operations(pages(20).map(|at| write(at, 4096, flags))).await, 20, "{flags:?}");
+    }
+    let handle = Handle::new(OpenFlags { write: true, sync: true, ..OpenFlags::default() }, 0, 1);
+    let synced = |offset| Op::Write { ino: Ino(9), handle, offset, data: vec![0; 4096], flags: buffered };
+    assert_eq!(paid_operations(pages(20).map(synced)).await, 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cache_fill_takes_only_what_the_requests_leave() {
+    for words in ["maxBytesPerSecond=1Mi", "maxIops=10"] {
+        let (throttle, filled) = (limited(words), AtomicU32::new(0));
+        let fill = || async {
+            loop {
+                Arc::clone(&throttle).pay_for_fill(u64::from(MIB / 10)).await;
+                filled.fetch_add(1, Ordering::Relaxed);
+            }
+        };
+        let ops = vec![read(MIB / 10); 50];
+        let (waited, _) = tokio::join!(waits(&throttle, &ops), timeout(Duration::from_secs(5), fill()));
+        assert_eq!((waited[49] / 2, filled.load(Ordering::Relaxed)), (24, 0), "{words}");
+        assert!(timeout(Duration::from_secs(10), fill()).await.is_err());
+        assert!((90..=100).contains(&filled.load(Ordering::Relaxed)), "{words}: {filled:?}");
+        assert_eq!(waits(&throttle, &ops[..4]).await, [0; 4], "{words}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wasted_read_ahead_is_paid_once() {
+    let throttle = limited("");
+    throttle.charge_waste(u64::from(5 * MIB));
+    set(&throttle, "maxBytesPerSecond=1Mi");
+    (0..2).for_each(|_| throttle.charge_waste(u64::from(7 * MIB)));
+    assert_eq!(waits(&throttle, &[read(1)]).await, [20]);
+}
+
+/// Sends background requests through the kernel's 64 slots, and counts those that have been answered.
+fn send_in_background(throttle: &Arc<Throttle>, slots: &Arc<Semaphore>, ops: Vec<Op>) -> Arc<AtomicU32> {
+    let answered = Arc::new(AtomicU32::new(0));
+    for op in ops {
+        let (throttle, slots, answered) = (Arc::clone(throttle), Arc::clone(slots), Arc::clone(&answered));
+        tokio::spawn(async move {
+            let _slot = slots.acquire().await;
+            waits(&throttle, &[op]).await;
+            sleep(Duration::from_millis(50)).await;
+            answered.fetch_add(1, Ordering::Relaxed);
+        });
+    }
+    answered
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_release_of_a_locked_file_does_not_wait_for_throttled_background_requests() {
+    let write_back = write(0, 1, WriteFlags { write_back: true, ..WriteFlags::default() });
+    let direct = write(0, 1, WriteFlags { direct: true, ..WriteFlags::default() });
+    // The kernel queues any amount of write-back. Other callers wait before their requests are queued.
+    for (op, count, passes) in [(write_back, 3_000, 2_936..=3_000), (direct, 65, 2..=2)] {
+        let (throttle, slots) = (limited("maxIops=10"), Arc::new(Semaphore::new(64)));
+        // With this share, the debt of one request lasts for a day.
+        throttle.set_shares([1; 3].into());
+        let answered = send_in_background(&throttle, &slots, vec![op.clone(); count]);
+        sleep(Duration::from_secs(1)).await;
+        Arc::clone(&throttle).expect_release(Handle(1));
+        let slot = timeout(Duration::from_secs(5), slots.acquire()).await.expect("the release is sent");
+        throttle.note_release(Handle(1));
+        drop(slot);
+        sleep(Duration::from_millis(100)).await;
+        let later = send_in_background(&throttle, &slots, vec![op; 64]);
+        sleep(Duration::from_secs(20)).await;
+        assert!(passes.contains(&answered.load(Ordering::Relaxed)), "{answered:?} of {count}");
+        assert_eq!(later.load(Ordering::Relaxed), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_close_that_is_not_the_last_one_lifts_no_limit_for_long() {
+    let (throttle, slots) = (limited("maxIops=10"), Arc::new(Semaphore::new(64)));
+    throttle.set_shares([1; 3].into());
+    let write_back = write(0, 1, WriteFlags { write_back: true, ..WriteFlags::default() });
+    let few = send_in_background(&throttle, &slots, vec![write_back.clone(); 20]);
+    Arc::clone(&throttle).expect_release(Handle(1));
+    sleep(Duration::from_secs(2)).await;
+    let many = send_in_background(&throttle, &slots, vec![write_back; 100]);
+    sleep(Duration::from_secs(20)).await;
+    assert_eq!([few, many].map(|count| count.load(Ordering::Relaxed)), [1, 0]);
 }

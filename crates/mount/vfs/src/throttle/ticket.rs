@@ -7,6 +7,7 @@ use types::limits::LimitKind;
 use types::{Errno, Ino};
 
 use super::Throttle;
+use super::waivers::Holds;
 use crate::copy;
 use crate::op::{Op, Outcome};
 
@@ -24,8 +25,7 @@ pub struct Ticket {
     /// The bytes that the request asks for.
     bytes: u64,
     is_copy: bool,
-    /// The file whose pages the kernel has locked for the request.
-    pages_of: Option<Ino>,
+    holds: Holds,
 }
 
 impl Ticket {
@@ -56,13 +56,22 @@ impl Ticket {
             | Op::CopyRange { .. } => 0,
             _ => return Some(Ticket::of_metadata(throttle)),
         };
-        let pages_of = match op {
-            Op::Read { ino, flags, .. } if flags.fills_pages => Some(*ino),
-            Op::Write { ino, flags, .. } if flags.write_back => Some(*ino),
-            _ => None,
+        let is_merged = match op {
+            Op::Write { ino, handle, offset, flags, .. }
+                if !flags.direct && !flags.sync && !handle.is_sync() =>
+            {
+                throttle.state().runs.add(*ino, *offset, bytes)
+            }
+            _ => false,
         };
         let is_copy = matches!(op, Op::CopyRange { .. });
-        Some(Ticket { throttle, owed: [bytes, 1, 0], bytes, is_copy, pages_of })
+        Some(Ticket {
+            throttle,
+            owed: [bytes, u64::from(!is_merged), 0],
+            bytes,
+            is_copy,
+            holds: Holds::of(op),
+        })
     }
 
     /// Waits until one more read of a warm-up may begin. Only one at a time queues, so applications do not wait behind them all.
@@ -73,7 +82,7 @@ impl Ticket {
             owed: [bytes, 1, 0],
             bytes,
             is_copy: false,
-            pages_of: None,
+            holds: Holds::Nothing,
         };
         ticket.pay().await;
         ticket
@@ -89,13 +98,13 @@ impl Ticket {
 
     /// The ticket of one operation on names or attributes.
     pub fn of_metadata(throttle: Arc<Throttle>) -> Ticket {
-        Ticket { throttle, owed: [0, 0, 1], bytes: 0, is_copy: false, pages_of: None }
+        Ticket { throttle, owed: [0, 0, 1], bytes: 0, is_copy: false, holds: Holds::Nothing }
     }
 
     /// Pays what it can without waiting. Returns whether the request may run.
     pub fn try_pay(&mut self) -> bool {
         let mut state = self.throttle.state();
-        let is_waived = state.is_waived(self.pages_of);
+        let is_waived = state.waivers.admit(self.holds);
         for kind in ORDER {
             let (owed, bucket) = (self.owed[kind as usize], state.bucket(kind));
             if is_waived {
@@ -113,10 +122,10 @@ impl Ticket {
         if self.try_pay() {
             return;
         }
-        let (throttle, pages_of) = (Arc::clone(&self.throttle), self.pages_of);
+        let (throttle, holds) = (Arc::clone(&self.throttle), self.holds);
         tokio::select! {
             biased;
-            () = throttle.until_waived(pages_of) => self.force(),
+            () = throttle.until_waived(holds) => self.force(),
             () = self.pay_in_turn() => {}
         }
     }

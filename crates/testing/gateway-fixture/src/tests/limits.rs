@@ -55,3 +55,18 @@ async fn a_gateway_obeys_the_limits_and_a_caller_that_stops_polling_holds_up_nob
     }
     assert!((1800..2100).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn adjacent_writes_count_as_one_unless_each_reaches_the_cluster() {
+    let (fixture, mut options) = (Fixture::new(&["data"]).await, VolumeOptions::default());
+    options.set("maxIops", "10").unwrap();
+    let volume = volume_of(&fixture.limited(&options).await);
+    for (name, stability, waits) in [("f", Stability::Unstable, false), ("g", Stability::Durable, true)] {
+        let (file, before) = (create(&volume, name, 0o644).await, volume.throttle_stats().throttled[1]);
+        for offset in 0..50 {
+            volume.write(&ALICE, file, offset, vec![7], stability).await.unwrap();
+        }
+        let waited = volume.throttle_stats().throttled[1] - before;
+        assert_eq!(waited > Duration::from_secs(2), waits, "{name}: {waited:?}");
+    }
+}

@@ -1,7 +1,7 @@
 //! Reads through the node's read cache, and warms it.
 //!
 //! A read that fetches a whole extent offers it to the cache. A partial read fetches only its own bytes; if the extent has missed
-//! before and the cache would admit it, the whole extent is fetched in the background.
+//! before and the cache would admit it, the whole extent is fetched in the background, within the [`FillLimit`].
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use device::Bytes;
 use extent_cache::{ExtentCache, Key, PendingRead, VolumeCache, VolumeStats, WarmOutcome};
-use futures_util::future::{join, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
 use namespace::ExtentRow;
 use parking_lot::Mutex;
 use tokio::runtime::Handle as Runtime;
@@ -42,6 +42,12 @@ impl Caching {
     }
 }
 
+/// Holds the background fetches of a mount to its volume's limits.
+pub trait FillLimit: Send + Sync {
+    /// Resolves when an extent of so many stored bytes is paid for.
+    fn pay_for_fill(self: Arc<Self>, bytes: u64) -> BoxFuture<'static, ()>;
+}
+
 /// A mount's part of the read cache.
 pub(in crate::extents) struct ReadCache {
     volume: VolumeCache,
@@ -51,6 +57,7 @@ pub(in crate::extents) struct ReadCache {
     /// The extents that are being fetched in the background, or wait for a turn.
     fetching: Mutex<HashSet<ExtentId>>,
     turns: Arc<Semaphore>,
+    limit: Mutex<Option<Arc<dyn FillLimit>>>,
     /// A lock for each extent that is being warmed, so that the files which share it fetch it once.
     warming: Mutex<HashMap<ExtentId, Weak<Semaphore>>>,
 }
@@ -83,11 +90,19 @@ impl Extents {
             is_bucket_only: cache.config().is_bucket_only,
             fetching: Mutex::default(),
             turns: Arc::new(Semaphore::new(FETCHES_MAX)),
+            limit: Mutex::default(),
             warming: Mutex::default(),
         });
         let extents = Extents { cache, ..self };
         extents.follow_cache_option(&extents.followed.borrow().options);
         extents
+    }
+
+    /// Makes each further background fetch for the cache wait for `limit`.
+    pub fn limit_fills(&self, limit: Arc<dyn FillLimit>) {
+        if let Some(cache) = &self.cache {
+            *cache.limit.lock() = Some(limit);
+        }
     }
 
     /// A volume that is kept out of the cache also loses what it has there.
@@ -231,6 +246,11 @@ impl Extents {
         }
     }
 
+    /// The cache, if it would admit this extent now.
+    fn cache_wanting(&self, row: &ExtentRow) -> Option<&ReadCache> {
+        self.cache_for(row).filter(|cache| cache.volume.wants(&key(row)))
+    }
+
     /// Fetches a whole extent for the cache, with one attempt.
     fn fetch_later(self: &Arc<Self>, cache: &ReadCache, row: ExtentRow) {
         let (Ok(runtime), mut fetching) = (Runtime::try_current(), cache.fetching.lock()) else { return };
@@ -239,13 +259,20 @@ impl Extents {
         }
         drop(fetching);
         let (extents, turns) = (Arc::downgrade(self), Arc::clone(&cache.turns));
+        let limit = cache.limit.lock().clone();
         runtime.spawn(async move {
             let _turn = turns.acquire().await;
+            // The wait for the limit may be long, and must not keep the mount's extents alive.
+            let is_wanted = extents.upgrade().is_some_and(|extents| extents.cache_wanting(&row).is_some());
+            if is_wanted && let Some(limit) = limit {
+                limit.pay_for_fill(row.stored_len.into()).await;
+            }
             let Some(extents) = extents.upgrade() else { return };
-            if extents.cache_for(&row).is_some_and(|cache| cache.volume.wants(&key(&row))) {
+            if is_wanted && let Some(cache) = extents.cache_wanting(&row) {
                 let (groups, all) = (extents.placement.groups(), 0..row.plain_len);
                 let read = extents.read_now(&groups, &row, &all, Access::Stream, Delivery::Stored);
                 if let Ok(stored) = read.await {
+                    cache.volume.note_fetch(stored.len());
                     extents.offer(&row, &stored);
                 }
             }

@@ -106,7 +106,8 @@ async fn the_second_partial_miss_fetches_the_extent() {
         assert_eq!(rig.fetched().await, expected);
     }
     let stats = rig.extents.cache_stats().expect("a cache");
-    assert_eq!((stats.hits, stats.hit_bytes, stats.misses, stats.miss_bytes), (1, 4_096, 2, 8_192));
+    assert_eq!((stats.hits, stats.hit_bytes, stats.misses), (1, 4_096, 2));
+    assert_eq!(stats.miss_bytes, 8_192 + MIB as u64, "the fill is counted");
 }
 
 #[tokio::test]
