@@ -1,6 +1,7 @@
 //! `holdfast node`: lists storage nodes, and tells the cluster what is planned for them.
 
 mod access;
+mod remove;
 mod stretch;
 
 use std::process::ExitCode;
@@ -23,7 +24,9 @@ pub fn run(args: &NodeArgs) -> anyhow::Result<ExitCode> {
     on_this_thread()?.block_on(async {
         let all = update(&server, Vec::new()).await?;
         match &args.what {
-            NodeWhat::List { revoked: true, json } | NodeWhat::Revoked { json } => access::list(&server, *json).await,
+            NodeWhat::List { revoked: true, json } | NodeWhat::Revoked { json } => {
+                access::list(&server, *json).await
+            }
             NodeWhat::Show { node, json } => {
                 let found = select(&all, std::slice::from_ref(node))?;
                 if *json { print_json(&found[0]) } else { print(node_table(&found)) }
@@ -45,20 +48,7 @@ pub fn run(args: &NodeArgs) -> anyhow::Result<ExitCode> {
             NodeWhat::Undrain { nodes } => {
                 print_states(&server, &intend(&server, select(&all, nodes)?, NodeIntent::Stay).await?)
             }
-            NodeWhat::Remove { nodes } => {
-                let nodes = select(&all, nodes)?;
-                if let Some(node) = nodes.iter().find(|node| node.online) {
-                    bail!(
-                        "node {} is still online; run `holdfast node drain --wait` for it, stop its agent, and try again",
-                        escaped(&node.name)
-                    );
-                }
-                let nodes = intend(&server, nodes, NodeIntent::Remove).await?;
-                if let Some(node) = nodes.iter().find(|node| node.state != NodeState::Removed) {
-                    bail!("the leader cannot confirm yet that node {} is down; try again in a minute", node.name);
-                }
-                print_states(&server, &nodes)
-            }
+            NodeWhat::Remove { nodes } => remove::run(&server, nodes, &all).await,
             NodeWhat::Stretch(args) => stretch::run(&server, args).await,
             NodeWhat::Revoke { nodes } => access::revoke(&server, nodes, &all).await,
             NodeWhat::Admit { nodes } => access::admit(&server, nodes).await,
@@ -67,7 +57,8 @@ pub fn run(args: &NodeArgs) -> anyhow::Result<ExitCode> {
                     check_client(&server, node).await?;
                 }
                 let stored = if zone == "none" { String::new() } else { zone.clone() };
-                update(&server, vec![NodeUpdate { name: node.clone(), zone: Some(stored), intent: None }]).await?;
+                update(&server, vec![NodeUpdate { name: node.clone(), zone: Some(stored), intent: None }])
+                    .await?;
                 print_line(escaped(&format!("{node}: zone set to {zone}")))
             }
         }

@@ -1,8 +1,10 @@
-//! Fencing: the sessions of a node that is gone are closed when they are in the way of others.
+//! Fencing: the sessions of a node that is gone are closed when they are in the way of others, or can lose nothing.
 
+mod expiry;
 mod gateways;
 mod mounted;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -37,7 +39,7 @@ type Silence = Arc<dyn Fn(u64) -> Duration + Send + Sync>;
 /// A metadata service with fencing: a node that is gone keeps neither volumes, space nor locks from others.
 ///
 /// Closing a session is the fence: nothing that its node still sends is applied, and what it still stores is garbage.
-/// So a node is fenced only when it is in the way: one that comes back before goes on.
+/// So a session that may have unsynced writes is fenced only when it is in the way: a node that comes back before goes on.
 pub struct Fencing(Arc<Inner>);
 
 struct Inner {
@@ -103,15 +105,15 @@ impl Fencing {
         Ok(())
     }
 
-    /// Fences nodes that were silent for 10 minutes and keep removed files, and closes the sessions that gateways have abandoned.
-    /// Runs until it is dropped.
-    pub async fn watch(&self, clock: Arc<dyn Clock>) {
+    /// Fences nodes that were silent for 10 minutes and keep removed files, and closes the sessions that gateways have abandoned
+    /// and those that have expired. `departed` returns the nodes that will not return. Runs until it is dropped.
+    pub async fn watch(&self, clock: Arc<dyn Clock>, departed: impl Fn() -> BTreeSet<u64>) {
         loop {
             for _ in 0..TICKS_PER_LOOK {
                 clock.sleep(TICK).await;
                 self.0.gateways.advance(TICK);
             }
-            if let Err(error) = self.0.end_lost().await {
+            if let Err(error) = self.0.end_lost(&departed()).await {
                 tracing::debug!(%error, "cannot check for lost nodes; retrying");
             }
         }

@@ -441,6 +441,7 @@ impl StatusSource for MetadataPages {
                 AdminRequest::Access(request) => {
                     to_its_end(async move { nodes.handle_access(&call.by, request).await }).await
                 }
+                AdminRequest::UpdateNodes { .. } => to_its_end(admin::update_nodes(call, admin, nodes)).await,
                 AdminRequest::DropCache(request) => self.drop_caches(&request).await,
                 AdminRequest::Replication(request) => self.replication(call.by, request).await,
                 AdminRequest::Stretch { .. } => {

@@ -208,9 +208,12 @@ pub enum NodeWhat {
     ///
     /// Like `disk fail`, this copies nothing from the nodes: their data is rebuilt from the other copies, without the usual wait of
     /// 10 minutes. A node that is still online is refused. To move data off a working disk, use `disk remove`.
+    ///
+    /// Nodes without disks can be removed too. The sessions of a removed node end, except those that may have unsynced writes, and
+    /// `cache drop` no longer waits for it.
     #[command(visible_aliases = ["fail", "delete"])]
     Remove {
-        /// Names of the nodes, as shown by `holdfast node list`.
+        /// Names of the nodes, as shown by `holdfast node list` or `holdfast session list`.
         #[arg(value_name = "NODE", required = true)]
         nodes: Vec<String>,
     },

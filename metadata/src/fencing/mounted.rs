@@ -1,6 +1,6 @@
 //! The open sessions of all volumes, read again only when a volume changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meta_client::{CallError, VolumeWatch};
 use namespace::OpenSession;
@@ -16,9 +16,9 @@ pub(super) struct Mounted {
 }
 
 impl Inner {
-    /// Closes the sessions of lost nodes that keep removed files, and those that gateways have abandoned. A volume that fails
-    /// does not hold up the others.
-    pub(super) async fn end_lost(&self) -> Result<(), CallError> {
+    /// Closes the sessions of lost nodes that keep removed files, those that gateways have abandoned, and those that have
+    /// expired. A volume that fails does not hold up the others.
+    pub(super) async fn end_lost(&self, departed: &BTreeSet<u64>) -> Result<(), CallError> {
         let (mut mounted, mut outcome) = (self.mounted.lock().await, Ok(()));
         for (id, volume) in mounted.watch.changed(self.service.as_ref()).await? {
             let open = match volume {
@@ -42,6 +42,9 @@ impl Inner {
             if overdue.count() > 0 {
                 outcome = outcome.and(self.end_abandoned(*volume).await);
                 outcome = outcome.and(self.end_silent(*volume, LOST, true).await.map(drop));
+            }
+            for open in open.iter().filter(|open| self.is_expired(open, departed)) {
+                outcome = outcome.and(self.expire(*volume, open.info.session, departed).await);
             }
         }
         outcome

@@ -1,5 +1,6 @@
 //! Tests of fencing: which sessions are closed, and when.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,11 +8,12 @@ use std::time::Duration;
 use meta_client::memory::MemoryService;
 use meta_client::{MetaService, OpenSessionError, Session, SessionError, SharedSession};
 use namespace::{
-    Answer, Command, Cred, Envelope, GATEWAY_INCARNATION, Lock, LockKind, LockOwner, LockRange, NewKind,
-    PlacementChange, Query, Reply, SessionKind,
+    Answer, Command, Cred, Envelope, GATEWAY_INCARNATION, Lease, Lock, LockKind, LockOwner, LockRange,
+    NewKind, PlacementChange, Query, Reply, SessionKind,
 };
 use types::{Errno, Ino, VolumeId};
 
+use super::expiry::EXPIRED;
 use super::{FAILOVER, FenceError, Fencing, LOST, SILENT, TICK};
 
 async fn call(service: &dyn MetaService, command: Command) -> Reply {
@@ -120,12 +122,12 @@ async fn nodes_that_are_lost_keep_neither_files_nor_volumes() {
     let open = |node| SharedSession::open(fencing.clone(), VolumeId(1), node, 1);
     let (gone, here) = (open(1).await.expect("a session"), open(2).await.expect("another one"));
     silence[1].store(LOST.as_secs(), Ordering::Relaxed);
-    fencing.0.end_lost().await.expect("looked for");
+    fencing.0.end_lost(&BTreeSet::new()).await.expect("looked for");
     assert_eq!(gone.session().settle(1).await, Ok(()), "it keeps nothing");
     write(&here, "a").await;
     let (parent, name, cred) = (Ino::ROOT, b"a".to_vec(), Cred { uid: 0, gid: 0 });
     here.session().call(Command::Unlink { parent, name, pinned: true, cred }).await.expect("a reply");
-    fencing.0.end_lost().await.expect("looked for");
+    fencing.0.end_lost(&BTreeSet::new()).await.expect("looked for");
     assert_eq!(gone.session().settle(2).await, Err(SessionError::Fenced));
     let delete = Command::DeleteVolume { volume: VolumeId(1) };
     assert_eq!(call(&*fencing, delete.clone()).await, Reply::Failed(Errno::EBUSY));
@@ -195,7 +197,7 @@ async fn a_silent_gateway_keeps_its_locks_for_a_failover_and_loses_its_other_ses
     let lock = Lock { owner, handle: 0, pid: 0, range: LockRange::whole(true) };
     let lock = || Command::Lock { ino: Ino::ROOT, lock, request: 0, waits: false };
     assert_eq!(locks.call(lock()).await, Ok(Reply::Done));
-    fencing.0.end_lost().await.expect("a first look");
+    fencing.0.end_lost(&BTreeSet::new()).await.expect("a first look");
 
     fencing.0.gateways.advance(FAILOVER - TICK);
     fencing.0.gateways.hear(volume, alive.info().session);
@@ -205,7 +207,7 @@ async fn a_silent_gateway_keeps_its_locks_for_a_failover_and_loses_its_other_ses
     assert_eq!((dead.settle(1).await, alive.settle(1).await), (Err(SessionError::Fenced), Ok(())));
 
     fencing.0.gateways.advance(FAILOVER);
-    fencing.0.end_lost().await.expect("another look");
+    fencing.0.end_lost(&BTreeSet::new()).await.expect("another look");
     assert_eq!((alive.settle(2).await, pod.settle(1).await), (Err(SessionError::Fenced), Ok(())));
 }
 
@@ -220,8 +222,70 @@ async fn the_search_for_lost_nodes_reads_no_idle_volume() {
         }
     }
     let fencing = Fencing::new(memory.clone(), |_| Duration::ZERO);
-    fencing.0.end_lost().await.expect("a first look");
+    fencing.0.end_lost(&BTreeSet::new()).await.expect("a first look");
     let before = memory.reads();
-    fencing.0.end_lost().await.expect("another look");
+    fencing.0.end_lost(&BTreeSet::new()).await.expect("another look");
     assert_eq!(memory.reads() - before, 1);
+}
+
+/// The same at the feature level at which a fenced mount can resume.
+async fn resumable() -> (Arc<Fencing>, Arc<[AtomicU64; 3]>) {
+    let (fencing, silence) = fencing(1 << 30).await;
+    for level in [1, 2] {
+        let raise = Command::Placement(PlacementChange::RaiseLevel { level });
+        assert_eq!(call(&*fencing, raise).await, Reply::Done);
+    }
+    (fencing, silence)
+}
+
+#[tokio::test]
+async fn a_reader_expires_soon_after_its_nodes_removal_or_else_after_an_hour_and_may_resume() {
+    let (fencing, silence) = resumable().await;
+    let open = |node| SharedSession::open(fencing.clone(), VolumeId(1), node, 1);
+    let sessions = [open(1).await.expect("a session"), open(2).await.expect("another one")];
+    let short = Duration::from_secs(1);
+    for (silent, left) in
+        [(SILENT - short, vec![1, 2]), (SILENT, vec![2]), (EXPIRED - short, vec![2]), (EXPIRED, vec![])]
+    {
+        silence.iter().for_each(|node| node.store(silent.as_secs(), Ordering::Relaxed));
+        fencing.0.end_lost(&BTreeSet::from([1])).await.expect("looked for");
+        let open = fencing.0.sessions(VolumeId(1)).await.expect("the sessions");
+        assert_eq!(Vec::from_iter(open.iter().map(|open| open.info.node)), left, "{silent:?}");
+    }
+    for session in sessions {
+        assert!(meta_client::find_fence_record(fencing.as_ref(), session.session().info()).await.is_some());
+    }
+    assert_eq!(fencing.fenced(), 0, "nothing is lost, so no alert fires");
+}
+
+#[tokio::test]
+async fn a_session_that_could_lose_data_never_expires() {
+    let volume = VolumeId(1);
+    let survives = async |fencing: &Fencing, silence: &[AtomicU64; 3], silent: Duration| {
+        silence[1].store(silent.as_secs(), Ordering::Relaxed);
+        fencing.0.end_lost(&BTreeSet::from([1])).await.expect("looked for");
+        fencing.0.sessions(volume).await.expect("the sessions").iter().any(|open| open.info.node == 1)
+    };
+    let (service, silence) = resumable().await;
+    let _exclusive = Session::open(service.clone(), volume, 1, 1).await.expect("a session");
+    assert!(survives(&service, &silence, EXPIRED).await, "an exclusive mount");
+
+    let (service, silence) = resumable().await;
+    let writer = SharedSession::open(service.clone(), volume, 1, 1).await.expect("a session");
+    assert!(survives(&service, &silence, Duration::ZERO).await);
+    let record =
+        Command::RecordLeases { volume, session: writer.session().info().session, highest: Lease::Write };
+    assert_eq!(call(&*service, record).await, Reply::Done);
+    assert!(survives(&service, &silence, EXPIRED).await, "a write lease");
+
+    let (service, silence) = resumable().await;
+    let keeper = SharedSession::open(service.clone(), volume, 1, 1).await.expect("a session");
+    write(&keeper, "a").await;
+    let (parent, name, cred) = (Ino::ROOT, b"a".to_vec(), Cred { uid: 0, gid: 0 });
+    keeper.session().call(Command::Unlink { parent, name, pinned: true, cred }).await.expect("a reply");
+    assert!(survives(&service, &silence, SILENT).await, "an open file without a name");
+
+    let (service, silence) = fencing(1 << 30).await;
+    let _reader = SharedSession::open(service.clone(), volume, 1, 1).await.expect("a session");
+    assert!(survives(&service, &silence, EXPIRED).await, "a mount that could not resume");
 }

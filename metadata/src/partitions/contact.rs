@@ -79,6 +79,7 @@ async fn exchange(coordinator: &Coordinator, link: &Link, is_ready: bool) -> Res
         silences: standings.heard.iter().map(|(node, silence)| (*node, silence.as_millis() as u64)).collect(),
         other_silence: standings.others.as_millis() as u64,
         refused: standings.refused.into_iter().collect(),
+        departed: standings.departed,
         successor: coordinator.take_successor(link.number),
     };
     let body = serde_json::to_vec(&briefing).expect("a briefing serializes to JSON");

@@ -21,6 +21,8 @@ pub(super) struct Briefing {
     pub(super) other_silence: u64,
     /// The names of removed nodes.
     pub(super) refused: BTreeSet<String>,
+    /// The numbers of the nodes that will not return.
+    pub(super) departed: BTreeSet<u64>,
     /// The address of the replica that should lead the partition.
     pub(super) successor: Option<String>,
 }

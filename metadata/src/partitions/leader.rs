@@ -115,7 +115,11 @@ impl PartitionLeader {
             )
         };
         let (fenced, unfenced) = (serve(fencing.clone()), serve(leases.clone()));
-        let watching = tokio::spawn(async move { watched.watch(clock).await });
+        let briefed = Arc::clone(&known);
+        let departed = move || {
+            briefed.lock().briefing.as_ref().map(|(_, told)| told.departed.clone()).unwrap_or_default()
+        };
+        let watching = tokio::spawn(async move { watched.watch(clock, departed).await });
         let began = Instant::now();
         Arc::new(PartitionLeader {
             replica,

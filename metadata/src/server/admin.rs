@@ -12,7 +12,7 @@ use daemon::stream::Streamed;
 use meta_client::MetaService;
 use remote::{Nodes, Replicas};
 use rpc::Limits;
-use status::admin::AdminAnswer;
+use status::admin::{AdminAnswer, AdminCall, AdminRequest, NodeIntent, NodeState};
 use status::api::{BackupFile, Lookup};
 use status::cache::DropRequest;
 use status::members::MemberStats;
@@ -23,7 +23,7 @@ use types::Feature;
 use volumes::{quotas, sessions, unmounted};
 
 use super::{MetadataPages, caches};
-use crate::backend::{Survey, to_its_end};
+use crate::backend::{Admin, Survey, to_its_end};
 use crate::fencing::SILENT;
 use crate::last_backup::{self, LastBackup};
 
@@ -101,6 +101,24 @@ impl MetadataPages {
         let refused = if request.what.is_read() { None } else { relay(&nodes, &mounting, &request).await? };
         quotas::page(service.as_ref(), volume, &request.what, refused).await
     }
+}
+
+/// Handles [`AdminRequest::UpdateNodes`]. The placement driver knows only storage nodes, but any node can be removed.
+pub(super) async fn update_nodes(call: AdminCall, admin: Admin, nodes: Arc<Nodes>) -> AdminAnswer {
+    let mut removed = Vec::new();
+    if let AdminRequest::UpdateNodes { nodes: updates } = &call.request {
+        let removals = updates.iter().filter(|update| update.intent == Some(NodeIntent::Remove));
+        removed.extend(removals.map(|update| update.name.clone()));
+    }
+    let answer = admin.call(call).await;
+    if let AdminAnswer::Nodes { nodes: storage } = &answer {
+        removed
+            .retain(|name| storage.iter().all(|node| node.name != *name || node.state == NodeState::Removed));
+        if let Err(error) = nodes.note_removed(&removed).await {
+            return AdminAnswer::later(error.to_string());
+        }
+    }
+    answer
 }
 
 /// Has one of these nodes change a quota. Returns the errno if it refuses.

@@ -34,6 +34,7 @@ pub async fn drop_caches<F: Future<Output = Option<Dropped>>>(
     let mut dropped = Vec::from_iter(drop_own(volume).await);
     if let Some(nodes) = nodes {
         nodes.driver().until_clients_are_known().await;
+        nodes.forget_departed().await;
         let mut members = nodes.members().all();
         members.retain(|member| may_have_cache(member) && request.includes(&member.node));
         let asked: Vec<_> = members.iter().map(|member| ask(nodes, member, volume)).collect();
@@ -47,8 +48,8 @@ pub async fn drop_caches<F: Future<Output = Option<Dropped>>>(
     }
 }
 
-/// A failure for each node of a cluster that has a volume mounted, but is not among the members. The leader's list of members
-/// is in memory only, so it lacks a client that has been silent since the leader changed.
+/// A failure for each node of a cluster that has a volume mounted, but is neither among the members nor removed. The leader's
+/// list of members is in memory only, so it lacks a client that has been silent since the leader changed.
 pub(super) async fn unheard_nodes(service: &dyn MetaService, nodes: &Nodes) -> anyhow::Result<Vec<Dropped>> {
     nodes.driver().until_clients_are_known().await;
     let mut mounts = BTreeMap::new();
@@ -57,15 +58,16 @@ pub(super) async fn unheard_nodes(service: &dyn MetaService, nodes: &Nodes) -> a
             mounts.entry(node).or_insert_with(|| String::from_utf8_lossy(&volume.name).into_owned());
         }
     }
-    mounts.remove(&OWN_NODE);
+    let departed = nodes.departed();
+    mounts.retain(|node, _| *node != OWN_NODE && !departed.contains(node));
     let mut members = nodes.members().all();
     members.retain(|member| !matches!(member.role, MemberRole::Agent | MemberRole::Metadata));
     let heard: BTreeSet<String> = members.into_iter().map(|member| member.node).collect();
     let failure = |(node, volume): (u64, String)| {
         let name = nodes.name_of(node).unwrap_or_else(|| format!("{node:016x}"));
         let why = format!(
-            "it has volume {volume} mounted, but is not reachable; repeat the command when it is back, or evict its \
-             sessions if it is gone"
+            "it has volume {volume} mounted, but is not reachable; repeat the command when it is back, or remove the \
+             node or evict its sessions if it is gone"
         );
         (!heard.contains(&name)).then(|| Dropped::of(name, Err(why)))
     };
@@ -99,12 +101,18 @@ async fn ask(nodes: &Nodes, member: &Member, volume: Option<VolumeId>) -> Option
     let relay = if member.role == MemberRole::Agent { members.agent_relay() } else { members.relay() };
     let failed = |why: &str| Some(Dropped::of(&member.node, Err(format!("the {} {why}", member.role))));
     if member.silent {
-        return failed("is not reachable; repeat the command when it is back");
+        return failed(
+            "is not reachable; repeat the command when it is back, or remove the node if it is gone",
+        );
     }
     let request = Relayed::DropCache { volume: volume.map(|volume| volume.0) };
     let body = serde_json::to_vec(&request).expect("a request serializes to JSON");
     let Some(reply) = relay.ask(&member.node, body, DROPPED_WITHIN).await else {
-        return failed("has not answered in time, but may still delete the data; repeat the command");
+        // It may have been stopped for good just before the request.
+        nodes.forget_departed().await;
+        let is_member = members.all().iter().any(|now| now.node == member.node && now.role == member.role);
+        return failed("has not answered in time, but may still delete the data; repeat the command")
+            .filter(|_| is_member);
     };
     match serde_json::from_slice::<Option<Dropped>>(&reply) {
         Ok(dropped) => dropped.map(|dropped| Dropped { node: member.node.clone(), ..dropped }),

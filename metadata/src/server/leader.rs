@@ -151,7 +151,7 @@ impl Leading {
         let (rows, driver, heard) = (Arc::clone(&store), backend.driver.clone(), Arc::clone(&nodes));
         let watching = tokio::spawn(async move {
             tokio::join!(
-                watched.watch(clock.clone()),
+                watched.watch(clock.clone(), || heard.departed()),
                 names.keep(rows.as_ref(), &driver, &heard, clock.as_ref())
             );
         });

@@ -85,7 +85,7 @@ impl GatewayServers {
             Limits::default(),
             MetadataServer::new(answers, Arc::clone(&nodes)),
         ));
-        tasks.spawn(async move { watched.watch(clock).await });
+        tasks.spawn(async move { watched.watch(clock, Default::default).await });
         access.publish(at)?;
         Ok(GatewayServers { service: fencing, nodes, _tasks: tasks })
     }

@@ -71,6 +71,20 @@ impl Members {
         }
     }
 
+    /// The node and role of each process whose last report is older than `age`, or else of each other process.
+    pub(crate) fn by_age(&self, age: Duration, is_older: bool) -> Vec<(String, Role)> {
+        let all = self.known.lock();
+        all.iter()
+            .filter(|(_, known)| (known.heard.elapsed() >= age) == is_older)
+            .map(|(key, _)| key.clone())
+            .collect()
+    }
+
+    /// Forgets a process until it calls again.
+    pub(crate) fn forget(&self, process: &(String, Role)) {
+        self.known.lock().remove(process);
+    }
+
     /// All processes, sorted by node.
     pub fn all(&self) -> Vec<Member> {
         let mut all = self.known.lock();

@@ -2,6 +2,7 @@
 
 mod access;
 mod clones;
+mod departures;
 mod devices;
 mod digests;
 mod fetch;

@@ -9,7 +9,7 @@ use super::actions::Outcome::{Done, Skipped};
 use super::actions::Played;
 use super::files;
 use super::model::{Condition, State};
-use super::world::{METADATA, World};
+use super::world::World;
 
 /// Warms a volume and then changes a file. Only a volume with lost data may fail to warm.
 pub fn warm(world: &mut World) -> Played {
@@ -35,19 +35,7 @@ pub fn warm(world: &mut World) -> Played {
 pub fn drop_everywhere(world: &mut World) -> Played {
     let Some(name) = world.choose(world.usable()) else { return Ok(Skipped) };
     world.mounted(&name)?;
-    let line = format!("cache drop {name}");
-    world.note(&line);
-    let output = world.output_on(METADATA, &line)?;
-    world.commands.push(line);
-    // The leader still misses an agent that the history has ended for good.
-    let errors = String::from_utf8_lossy(&output.stderr);
-    let misses_only_agents = !errors.is_empty() && errors.lines().all(|line| line.contains(": the agent "));
-    ensure!(
-        output.status.success() || misses_only_agents,
-        "`cache drop` failed: {}",
-        shell::printed(&output)
-    );
-    Ok(Done)
+    world.run(&format!("cache drop {name}")).map(|_| Done)
 }
 
 pub fn keep_out(world: &mut World) -> Played {

@@ -36,7 +36,7 @@ struct Site<'a> {
 
 type Test = (&'static str, fn(&mut Rig, &Site<'_>) -> anyhow::Result<()>);
 
-const TESTS: [Test; 8] = [
+const TESTS: [Test; 9] = [
     // The first, because it measures the use of the disks.
     ("erasure-coded data is cached, also from degraded reads", erasure_coded),
     ("a cached file shows each change of another node", coherence),
@@ -46,6 +46,8 @@ const TESTS: [Test; 8] = [
     ("a warm-up that does not fit fails", too_large),
     ("data in the bucket is cached", in_bucket),
     ("cache drop reaches what agents have cached from the bucket", agents_caches),
+    // The last, because `cache drop` would miss its stopped client.
+    ("a removed node loses its session and is not missed, and its mount resumes", removed),
 ];
 
 /// Runs the tests on one cluster with a bucket.
@@ -189,6 +191,33 @@ fn unheard(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
     ensure!(refusal.contains("has volume absent mounted"), "{refusal}");
     POLL.until_ok(DEADLINE, || dropped_bytes(rig, "absent"))?;
     rig.read_anew("absent", &set)?.expect_agents()
+}
+
+/// A node without disks only reads. It is cut off instead of killed, to show that its removal destroys nothing.
+fn removed(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
+    let (shared, reader, data) =
+        (["--shared".to_owned()], target("client-4")?, content(site.seed, MIB as usize));
+    rig.create("spot", "--redundancy replica:1 --consistency cached")?;
+    rig.mount(&["spot"], site.cache, CACHE_BYTES, &shared)?;
+    fs::write(rig.path("spot/file"), &data)?;
+    rig.lab.start_client(4, &["spot".into()], &[shared[0].clone(), "--read-cache=64MiB".into()])?;
+    let file = rig.lab.mount(4).join("spot/file");
+    has(&file, &data)?;
+    let has_session = |rig: &Rig| ask(&rig.lab, "session list").map(|listed| listed.contains("node-4"));
+    ensure!(has_session(rig)?, "the reader has no session");
+    for (node, reason) in [("node-4", "still online"), ("node-44", "not found")] {
+        let refusal = rig.lab.ask_leader(&["node", "remove", node]).err().map(|error| format!("{error:#}"));
+        ensure!(refusal.as_ref().is_some_and(|refusal| refusal.contains(reason)), "{node}: {refusal:?}");
+    }
+
+    rig.lab.cut(&reader)?;
+    POLL.until_ok(DEADLINE, || rig.lab.ask_leader(&["node", "remove", "node-4"]))?;
+    dropped_bytes(rig, "spot")?;
+    POLL.until(DEADLINE, "the session has ended", || Ok(!has_session(rig)?))?;
+    rig.lab.heal(&reader)?;
+    POLL.until(DEADLINE, "the mount has resumed", || has_session(rig))?;
+    has(&file, &data)?;
+    rig.lab.remove_client(4)
 }
 
 /// Runs `cache drop` on the leader.

@@ -58,7 +58,7 @@ pub(super) fn silent(facts: &Facts<'_>, found: &mut Vec<Draft>) {
                 span(member.age_seconds)
             ),
             cause: "it has stopped, hangs or is cut off, and it still has volumes open".into(),
-            advice: "check the node's network first, and otherwise restart the client".into(),
+            advice: "check the node's network first, and otherwise restart the client; if the node is gone for good, remove it".into(),
             command: facts.restart("client", &member.node),
             claims,
         }));

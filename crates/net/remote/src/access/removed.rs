@@ -87,6 +87,13 @@ impl RemovedNodes {
             .collect()
     }
 
+    /// The nodes whose Kubernetes Node object was deleted.
+    pub(crate) fn deleted(&self) -> BTreeSet<String> {
+        let members = self.members.lock();
+        let deleted = members.iter().filter(|(_, member)| matches!(member, Member::Deleted { .. }));
+        deleted.map(|(node, _)| node.clone()).collect()
+    }
+
     /// Makes agents check their callers again once the drain of a deleted node has ended. Call it periodically.
     pub(crate) fn note_ended_drains(&self) {
         let mut draining = self.draining.lock();

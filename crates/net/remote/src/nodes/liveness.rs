@@ -1,6 +1,6 @@
 //! What the leaders of other metadata partitions need to know about nodes, whose heartbeats only this leader gets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::{Client, Nodes};
@@ -14,13 +14,16 @@ pub struct ClientLiveness {
     pub others: Duration,
     /// The names of the nodes whose clients are refused.
     pub refused: Vec<String>,
+    /// See [`Nodes::departed`].
+    pub departed: BTreeSet<u64>,
 }
 
 impl Nodes {
     /// The silence of all nodes, and those that are refused.
     pub fn standings(&self) -> ClientLiveness {
         let heard = silences(&self.clients.lock(), Instant::now());
-        ClientLiveness { heard, others: self.began.elapsed(), refused: self.removed().refused_clients() }
+        let (refused, departed) = (self.removed().refused_clients(), self.departed());
+        ClientLiveness { heard, others: self.began.elapsed(), refused, departed }
     }
 }
 
