@@ -111,6 +111,7 @@ impl Source {
                 plan: plan.clone(),
                 volume: volume.clone(),
                 backup: backup.clone(),
+                search: None,
                 cursor: all.next.take(),
             };
             let Outcome::Backups(page) = self.run("listing the backups", operation).await? else {

@@ -13,6 +13,9 @@ use crate::{BackupId, Error, Manifest, ManifestName, NAMED_MAX, Repository, Seri
 /// The most manifests that are fetched at once.
 const PARALLEL: usize = 32;
 
+/// By how much the clocks of a cluster and a store may differ without being wrong.
+const SKEW_SECONDS: u64 = 300;
+
 /// A manifest that a listing shows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listed {
@@ -23,6 +26,20 @@ pub struct Listed {
     /// How many of its two copies are listed.
     pub copies: u8,
     pub(crate) versions: Vec<Version>,
+}
+
+/// The times of the backups of one series, which never go back, even if the cluster's clock did.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Timeline(u64);
+
+impl Timeline {
+    /// The time of the next backup by number, in seconds since 1970. It is `taken`, unless the backup cannot have been taken then:
+    /// after the store received it, or before its predecessor.
+    pub fn place(&mut self, taken: u64, uploaded: Option<u64>) -> u64 {
+        let earlier_upload = uploaded.filter(|at| at.saturating_add(SKEW_SECONDS) < taken);
+        self.0 = self.0.max(earlier_upload.unwrap_or(taken));
+        self.0
+    }
 }
 
 impl Repository {

@@ -12,6 +12,7 @@
 //! | `names`, `bytes` | the IDs and names of objects; the parsing of binary fields |
 //! | `repository`, `marker` | the prefix of a bucket with its key, and the versions of its objects; what marks it as ours |
 //! | `manifest`, `catalog` | the description of one backup; listing and finding backups |
+//! | `labels` | which series may have a plan, a volume or a claim |
 //! | `marks` | which backups are kept, deleted, expired or being restored |
 //! | `chunk`, `pack_list` | references to chunks; the packs that a backup needs |
 //! | `writer`, `reader`, `cache` | filling and uploading packs; fetching chunks; the chunks that a reader keeps |
@@ -32,6 +33,7 @@ mod error;
 mod extract;
 mod index;
 mod key;
+mod labels;
 mod manifest;
 mod marker;
 mod marks;
@@ -47,7 +49,7 @@ mod writer;
 use std::sync::atomic::AtomicU64;
 
 pub use browse::{Listing, ls};
-pub use catalog::Listed;
+pub use catalog::{Listed, Timeline};
 pub use changes::Changes;
 pub use chunk::{CHUNK_MAX, ChunkRef, Slice};
 pub use entry::{Content, Entry};
@@ -55,6 +57,7 @@ pub use error::Error;
 pub use extract::{ExtractOptions, Extracted, extract};
 pub use index::{Contents, Index, Loaded, Scan};
 pub use key::{Key, Keys};
+pub use labels::{LABELS, Label, Name};
 pub use manifest::{Manifest, SealedManifest, VolumeManifest};
 pub use marker::MARKER;
 pub use marks::{HOLD_SECONDS, Mark, Marks, Standing, hold_object};

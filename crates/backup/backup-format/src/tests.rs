@@ -3,6 +3,7 @@
 mod costs;
 mod extraction;
 mod fixture;
+mod labels;
 mod parsers;
 mod repository;
 mod sample;

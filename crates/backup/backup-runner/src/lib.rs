@@ -10,7 +10,7 @@
 //! | `series` | the tasks that write or maintain a series: backups, expiry, renewal and the daily verification |
 //! | `restore` | the tasks of a restore |
 //! | `operations` | what callers wait for, over one target or all |
-//! | `listing`, `verification` | the operations that only read a bucket, and so need no cluster |
+//! | `listing`, `search`, `verification` | the operations that only read a bucket, and so need no cluster |
 //! | `problems` | the problem codes of errors |
 
 mod listing;
@@ -18,6 +18,7 @@ mod operations;
 mod problems;
 mod restore;
 mod runner;
+mod search;
 mod series;
 mod targets;
 mod verification;

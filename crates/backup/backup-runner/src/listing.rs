@@ -1,20 +1,21 @@
 //! Pages of the backups in a bucket, and of the files in a backup.
 
 use backup_format::{
-    BackupId, Error, Listed, Manifest, ManifestName, Repository, SeriesId, Standing, VolumeManifest,
+    BackupId, Error, Listed, Manifest, ManifestName, Name, Repository, SeriesId, Standing, VolumeManifest,
 };
 use futures_util::future::{join_all, try_join_all};
 use namespace::NewKind;
 use status::problem::{Code, Problem};
 use status::volume_backup::{
-    BackedUpVolume, BackupEntry, BackupFile, BackupList, BackupState, FileKind, FileList, UnfinishedSeries,
+    BackedUpVolume, BackupEntry, BackupFile, BackupList, BackupState, FileKind, FileList, Search,
+    UnfinishedSeries,
 };
 
-use crate::json_len;
 use crate::problems::of_format;
+use crate::{json_len, search};
 
 /// A page ends when it has this many bytes as JSON.
-const PAGE_BYTES: usize = 512 << 10;
+pub(crate) const PAGE_BYTES: usize = 512 << 10;
 
 /// How many manifests are read at once.
 const PARALLEL: usize = 32;
@@ -25,16 +26,13 @@ pub(crate) struct Filter<'a> {
     pub(crate) plan: Option<&'a str>,
     pub(crate) volume: Option<&'a str>,
     pub(crate) backup: Option<&'a str>,
+    pub(crate) search: Option<&'a Search>,
 }
 
 impl Filter<'_> {
     fn matches(&self, entry: &BackupEntry) -> bool {
-        let is_meant = |volume: &BackedUpVolume, name: &str| {
-            let claim = volume.claim.as_ref().map(|claim| (claim.namespace.as_str(), claim.name.as_str()));
-            volume.name == name || claim.is_some() && claim == name.split_once('/')
-        };
         self.plan.is_none_or(|plan| entry.plan == plan)
-            && self.volume.is_none_or(|name| entry.volumes.iter().any(|volume| is_meant(volume, name)))
+            && self.volume.is_none_or(|name| search::has(entry, Name::Volume(name)))
     }
 }
 
@@ -55,6 +53,13 @@ pub(crate) async fn backups(
     cursor: Option<&str>,
 ) -> Result<BackupList, Problem> {
     let after = cursor.map(str::parse::<ManifestName>).transpose().map_err(of_format)?;
+    let by_name =
+        filter.plan.or(filter.volume).map(|name| Search { name: Some(name.to_owned()), ..Search::default() });
+    if let (None, Some(wanted)) = (filter.backup, filter.search.or(by_name.as_ref())) {
+        let mut page = search::page(target, repository, wanted, after).await.map_err(of_format)?;
+        page.backups.retain(|entry| filter.matches(entry));
+        return Ok(page);
+    }
     let all = match filter.backup {
         Some(text) => named(repository, text).await,
         None => repository.manifests(None).await,
@@ -97,11 +102,9 @@ pub(crate) async fn backups(
                 // It has expired since the listing.
                 Err(Error::Missing { .. }) => {}
                 Err(error) => {
-                    let cause = of_format(error);
-                    let problem =
-                        Problem::new(cause.code, format!("cannot read backup {}: {cause}", name.id));
+                    let problem = unreadable(name.id, error);
                     bytes += json_len(&problem);
-                    page.problems.push(problem.about(name.id));
+                    page.problems.push(problem);
                 }
             }
             if bytes >= PAGE_BYTES {
@@ -117,7 +120,7 @@ pub(crate) async fn backups(
                 page.problems.push(Problem::new(Code::VolumeBackupAtRisk, why).about(id));
             }
         }
-        Filter { plan: None, volume: None, backup: None } => {
+        Filter { plan: None, volume: None, backup: None, .. } => {
             let unfinished = repository.unfinished(&all).await.map_err(of_format)?;
             let entry =
                 |series: SeriesId| UnfinishedSeries { id: series.to_string(), target: target.to_owned() };
@@ -128,7 +131,18 @@ pub(crate) async fn backups(
     Ok(page)
 }
 
-fn entry(id: String, target: &str, listed: &Listed, manifest: Manifest, standing: Standing) -> BackupEntry {
+pub(crate) fn unreadable(id: BackupId, error: Error) -> Problem {
+    let cause = of_format(error);
+    Problem::new(cause.code, format!("cannot read backup {id}: {cause}")).about(id)
+}
+
+pub(crate) fn entry(
+    id: String,
+    target: &str,
+    listed: &Listed,
+    manifest: Manifest,
+    standing: Standing,
+) -> BackupEntry {
     let volume = |saved: VolumeManifest| BackedUpVolume {
         name: saved.name,
         size_bytes: saved.size,

@@ -33,9 +33,13 @@ pub async fn inspect(
 ) -> Result<Outcome, Problem> {
     let repository = Repository::open(store, key).await.map_err(of_format)?;
     match operation {
-        Operation::List { plan, volume, backup, cursor, .. } => {
-            let filter =
-                Filter { plan: plan.as_deref(), volume: volume.as_deref(), backup: backup.as_deref() };
+        Operation::List { plan, volume, backup, search, cursor, .. } => {
+            let filter = Filter {
+                plan: plan.as_deref(),
+                volume: volume.as_deref(),
+                backup: backup.as_deref(),
+                search: search.as_ref(),
+            };
             listing::backups(name, &repository, filter, cursor.as_deref()).await.map(Outcome::Backups)
         }
         Operation::Files { backup, volume, path, cursor, .. } => {
@@ -68,9 +72,13 @@ impl Context {
             Operation::Probe { spec } => {
                 Outcome::Probed(self.probe(targets.first().unwrap_or(spec)).await?.0)
             }
-            Operation::List { plan, volume, backup, cursor, .. } => {
-                let filter =
-                    Filter { plan: plan.as_deref(), volume: volume.as_deref(), backup: backup.as_deref() };
+            Operation::List { plan, volume, backup, search, cursor, .. } => {
+                let filter = Filter {
+                    plan: plan.as_deref(),
+                    volume: volume.as_deref(),
+                    backup: backup.as_deref(),
+                    search: search.as_ref(),
+                };
                 Outcome::Backups(self.list(targets, filter, cursor.as_deref()).await?)
             }
             Operation::Files { backup, volume, path, cursor, .. } => {

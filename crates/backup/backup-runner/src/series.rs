@@ -138,6 +138,10 @@ impl Context {
                 None => tidy(target, work).await.map_err(of_backup),
             };
             problem = swept.err();
+            let now = self.site.clock.now();
+            if let Err(error) = target.repository.repair_label(series, newest.is_some(), now).await {
+                tracing::warn!(%error, %series, "cannot update the label by which a series is found");
+            }
             let mut found =
                 target.upkeep.verify(series, live.as_ref(), Some(last)).await.map_err(of_backup)?;
             if !found.damaged_backups.is_empty() {

@@ -83,7 +83,7 @@ impl Upkeep {
     #[border::boxed]
     pub async fn series(&self) -> Result<Vec<SeriesId>, Error> {
         let mut all = BTreeSet::new();
-        for prefix in ["backups/", "checkpoints/", "marks/", "packs/"] {
+        for prefix in ["backups/", "checkpoints/", backup_format::LABELS, "marks/", "packs/"] {
             for folder in self.store().list(prefix, Depth::Folder).await?.folders {
                 let id = folder.strip_prefix(prefix).and_then(|rest| rest.strip_suffix('/'));
                 all.extend(id.and_then(|id| id.parse::<SeriesId>().ok()));

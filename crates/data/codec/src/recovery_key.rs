@@ -3,6 +3,7 @@
 use std::fmt;
 
 use aws_lc_rs::aead::Aad;
+use aws_lc_rs::hmac;
 use zeroize::Zeroizing;
 
 use crate::master_keys::KEY_MIN;
@@ -50,6 +51,12 @@ impl RecoveryKey {
         u64::from_le_bytes(
             *tag.expect("there is no content").as_ref().first_chunk().expect("a tag has 16 bytes"),
         )
+    }
+
+    /// The HMAC-SHA-256 of a text, which stands for it in the name of an object.
+    pub fn tag(&self, text: &str) -> [u8; 32] {
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, self.0.as_bytes()), text.as_bytes());
+        tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 
     /// Whether an object that begins with these bytes was sealed, with whatever key.

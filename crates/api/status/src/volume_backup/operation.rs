@@ -27,6 +27,9 @@ pub enum Operation {
         volume: Option<String>,
         /// Only the backup with this ID.
         backup: Option<String>,
+        /// Only the backups that matter for this search. Release 0.3 ignores it, so the caller must not rely on it as a filter.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        search: Option<Search>,
         /// The last page's `next`, or `None` to start.
         cursor: Option<String>,
     },
@@ -75,6 +78,25 @@ pub enum Operation {
         /// The series' ID.
         series: String,
     },
+}
+
+/// The backups from which a caller wants to choose. Without a name and namespaces, it is about all series.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Search {
+    /// The series that have a plan, a volume or a `NAMESPACE/CLAIM` with this name.
+    pub name: Option<String>,
+    /// The series that have a claim in one of these namespaces.
+    pub namespaces: Vec<String>,
+    /// Also read the newest backup of each series whose label rules it out. Release 0.3 does not update labels.
+    pub thorough: bool,
+    /// Of each series, list the newest backups down to so many complete ones; `None` lists all. The oldest backup, the newest, the
+    /// first after `until` and those that a user keeps are listed too.
+    pub depth: Option<u64>,
+    /// Count only the backups that have this volume or `NAMESPACE/CLAIM`.
+    pub volume: Option<String>,
+    /// Begin to count at this time.
+    pub until: Option<u64>,
 }
 
 /// The result of an [`Operation`].

@@ -32,7 +32,9 @@ impl Worker<'_> {
                 return row.leave(None, Warning::ManifestLost(series)).await;
             }
             if let Some(bytes) = bytes {
-                self.repository.put_manifest(&SealedManifest { name, bytes }).await?;
+                let sealed = SealedManifest { name, bytes };
+                self.repository.label(&sealed, &listed).await?;
+                self.repository.put_manifest(&sealed).await?;
             }
         }
         let listed = self.repository.manifests(Some(series)).await?;

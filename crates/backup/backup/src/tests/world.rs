@@ -240,6 +240,7 @@ impl World {
             |object: &String| named.iter().any(|name| object.starts_with(&format!("marks/{live}/{name}.")));
         let mut leaked = self.writer.store.names();
         leaked.retain(|object| !needed.contains(object) && !is_mark(object));
+        leaked.retain(|object| !object.starts_with(&format!("{}{live}/", backup_format::LABELS)));
         assert_eq!(self.repository.missing(live).await.unwrap(), []);
         assert_eq!(leaked, [""; 0]);
         // The newest backup stays even if an earlier one of its hour is kept.

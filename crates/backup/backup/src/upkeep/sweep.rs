@@ -241,13 +241,14 @@ impl Upkeep {
         Ok(is_gone)
     }
 
-    /// Removes the checkpoints of an empty series, the marks that [`backup_format::Repository::missing`] no longer needs, and the mark
+    /// Removes the checkpoints and labels of an empty series, the marks that [`backup_format::Repository::missing`] no longer needs, and the mark
     /// of the series once it concerns nothing. A recent withdrawal stays, because a late upload may bring its manifest back.
     async fn remove_rest(&self, survey: &Survey, is_empty: bool) -> Result<(), Error> {
         if is_empty {
             let checkpoints =
                 self.store().list(&format!("checkpoints/{}/", survey.series), Depth::All).await?;
             self.remove_versions(&checkpoints.versions).await?;
+            self.repository.remove_labels(survey.series).await?;
         }
         let newest = survey.present.keys().next_back();
         for name in &survey.gone {

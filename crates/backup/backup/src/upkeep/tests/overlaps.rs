@@ -69,7 +69,7 @@ async fn a_sweep_never_damages_what_another_cluster_writes_meanwhile() {
                 }
             });
             // A deletion covers the backups that exist until it has listed them.
-            let done = advance(sweep.as_mut(), &rig, requests + if is_deletion { 5 } else { 0 }).await;
+            let done = advance(sweep.as_mut(), &rig, requests + if is_deletion { 6 } else { 0 }).await;
             writer.publish(manifest).await;
             writer.back_up().await;
             writer.expire().await.unwrap();
