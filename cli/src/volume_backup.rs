@@ -5,10 +5,11 @@
 //! | `targets`, `plans` | the settings, and a new key |
 //! | `now` | a backup on request |
 //! | `source` | operations on backups, through a cluster's worker or directly on a bucket |
-//! | `choice` | which backup and which of its volumes a command means |
+//! | `choice`, `order` | which backup and which of its volumes a command means; the order of backups in time |
 //! | `catalog` | `list`, `show`, `verify`, `keep` and `delete` |
 //! | `files` | `ls` and `extract` |
 //! | `restore`, `kubernetes` | restores into volumes, and into claims |
+//! | `restore_all` | the restore of whole namespaces, or of everything |
 //! | `summary` | the lines in `holdfast status` and `holdfast volume show` |
 
 mod catalog;
@@ -16,8 +17,10 @@ mod choice;
 mod files;
 mod kubernetes;
 mod now;
+mod order;
 mod plans;
 mod restore;
+mod restore_all;
 mod source;
 pub(crate) mod summary;
 mod targets;
@@ -64,6 +67,7 @@ async fn dispatch(args: &VolumeBackupArgs) -> anyhow::Result<bool> {
             return files::extract(&source(&files.source)?, files, to, *partial, *json).await;
         }
         What::Restore(args) => return restore::run(&server()?, &cluster(&args.target)?, args).await,
+        What::RestoreAll(args) => return restore_all::run(&server()?, &cluster(&args.target)?, args).await,
         What::CreateKey { file } => targets::create_key(file),
         What::Target(what) => targets::run(&server()?, what).await,
         What::Plan(what) => plans::run(&server()?, what).await,

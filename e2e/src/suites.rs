@@ -174,6 +174,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("volume-backups::faults", Full, volume_backups::faults::run),
         suite("volume-backups::lock", Full, volume_backups::lock::run),
         suite("volume-backups::damage", Full, volume_backups::damage::run),
+        suite("volume-backups::restore-all", Full, volume_backups::restore_all::run),
         suite("volume-backups::manual", Full, volume_backups::manual::run),
         suite("volume-backups::postgres", Full, postgres::from_backups),
         suite("snapshots::postgres", Full, postgres::from_snapshots),
@@ -273,6 +274,10 @@ fn suites() -> Vec<(Suite, Body)> {
         }),
         exclusive("cluster::rebuild", Full, |_, tally| kubernetes::full(tally, 3, &["rebuild"])),
         exclusive("cluster::backups", Full, |_, tally| kubernetes::full(tally, 1, &["backups"])),
+        exclusive("cluster::disaster", Full, |_, tally| {
+            kubernetes::full(tally, 1, &["disaster-before"])?;
+            kubernetes::full(tally, 1, &["disaster-after"])
+        }),
         exclusive("cluster::block", Full, |_, tally| kubernetes::full(tally, 3, &["block"])),
         exclusive("cluster::block-faults", Full, |_, tally| {
             kubernetes::full(tally, 3, &["block-faults", "block-cycles"])

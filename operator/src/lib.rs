@@ -11,7 +11,7 @@
 //! | `gateway` | the `Gateway` controller: S3, NFS, pNFS and SMB |
 //! | `replication` | the controller of `Site` and `Replication`, and the replicator |
 //! | `volume_backup` | the controller of `BackupPlan` and of the backup targets |
-//! | `restore` | what `holdfast backup restore` creates: claims, and Volumes with `spec.restoreFrom` |
+//! | `restore` | what `holdfast backup restore` and `restore-all` create: claims, and Volumes with `spec.restoreFrom` |
 //! | `migration` | the steps of `holdfast migrate`, which moves a claim of another StorageClass |
 //! | `workload`, `claim` | the pods and Services of gateways and the replicator; the consent of the claims that they use |
 //! | `trash` | records of the claims whose volumes are in the trash |

@@ -6,6 +6,7 @@
 //!
 //! A saved claim comes from the bucket and is not trusted: [`objects`] takes only checked names and harmless labels from it.
 
+mod batch;
 mod objects;
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,7 @@ use serde_json::json;
 use status::volume_backup::{BackedUpVolume, BackupEntry};
 use volume_api::ErrorCode;
 
+pub use self::batch::{Batch, Origin};
 use self::objects::{Objects, RESTORED_FROM};
 use crate::admin::objects::attributes;
 use crate::api::{ApiError, Object, get};
@@ -50,6 +52,8 @@ pub struct Choices {
     pub partial: bool,
     /// Restore encrypted volumes without encryption.
     pub unencrypted: bool,
+    /// Only check. The namespaces of the claims need not exist yet.
+    pub dry_run: bool,
 }
 
 /// A restore that has begun.
@@ -61,6 +65,19 @@ pub struct Started {
     pub volume: String,
     /// Whether an earlier command had already finished it. The claim may have been written to since.
     pub was_done: bool,
+}
+
+/// How far a restore has come.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Stage {
+    /// Its data is being copied, or waits to be. The text says more.
+    Copying(Option<String>),
+    /// Only the binding of its claim remains. The text is the error for when that takes too long.
+    Binding(String),
+    /// The volume can be used.
+    Done,
+    /// It has ended for this reason.
+    Failed(String),
 }
 
 /// What is left to do for one volume.
@@ -103,9 +120,9 @@ pub async fn start(
             "two volumes would get the claim {}; restore them one at a time, with --volume and --as",
             objects.name
         );
-        all.push(check(client, &resources, objects).await?);
+        all.push(check(client, &resources, objects, choices).await?);
     }
-    for Steps { objects, needs_claim, needs_volume, failed, .. } in &all {
+    for Steps { objects, needs_claim, needs_volume, failed, .. } in all.iter().filter(|_| !choices.dry_run) {
         if *needs_claim {
             create(&claims(client, &objects.name), &objects.claim, false).await?;
         }
@@ -120,7 +137,12 @@ pub async fn start(
 }
 
 /// Finds out what an earlier command has done, and whether the API server accepts the rest.
-async fn check(client: &Client, resources: &Api<Volume>, mut objects: Objects) -> anyhow::Result<Steps> {
+async fn check(
+    client: &Client,
+    resources: &Api<Volume>,
+    mut objects: Objects,
+    choices: &Choices,
+) -> anyhow::Result<Steps> {
     let (name, claims) = (objects.name.clone(), claims(client, &objects.name));
     let taken =
         || format!("claim {name} already exists; delete it, or choose another with --as or --to-namespace");
@@ -136,7 +158,10 @@ async fn check(client: &Client, resources: &Api<Volume>, mut objects: Objects) -
             && existing.metadata.deletion_timestamp.is_none();
         objects.name_volume(objects::volume_of(existing).filter(|_| is_ours).with_context(taken)?);
     } else {
-        create(&claims, &objects.claim, true).await?;
+        match create(&claims, &objects.claim, true).await {
+            Err(error) if choices.dry_run && error.is_missing() => {}
+            created => drop(created?),
+        }
     }
     let was_done = existing.as_ref().is_some_and(|existing| claim::volume_name(existing).is_some());
     let started = Started { claim: name.clone(), volume: objects.volume.name_any(), was_done };
@@ -172,36 +197,52 @@ pub async fn wait(
     mut show: impl FnMut(&str),
 ) -> anyhow::Result<()> {
     let Started { claim: name, volume, was_done: false } = started else { return Ok(()) };
-    let (resources, claims) = (Api::<Volume>::namespaced(client.clone(), namespace), claims(client, name));
+    let (resources, mut copied) = (Api::<Volume>::namespaced(client.clone(), namespace), None);
     let lost = "the restore continues; repeat the command to wait for it";
     loop {
         let resource = get(&resources, volume).await.context(lost)?;
-        let resource = resource.with_context(|| format!("Volume {volume} was deleted during the restore"))?;
-        if let Some(why) = failure(&resource) {
-            bail!("cannot restore claim {name}: {why}; to try again, repeat the command");
+        match stage(client, started, resource.as_ref()).await.context(lost)? {
+            Stage::Copying(state) => show(state.as_deref().unwrap_or("waiting for the operator")),
+            Stage::Binding(why) => {
+                ensure!(copied.get_or_insert_with(Instant::now).elapsed() < PATIENCE, why);
+                show("binding the claim");
+            }
+            Stage::Done => return Ok(()),
+            Stage::Failed(why) => {
+                bail!("cannot restore claim {name}: {why}; to try again, repeat the command")
+            }
         }
-        let status = resource.status.unwrap_or_default();
-        if status.volume_id.is_some() {
-            ensure!(
-                status.restored_from.is_some(),
-                "an older operator has created Volume {volume} empty; erase it"
-            );
-            break;
-        }
-        show(status.message.as_deref().unwrap_or("waiting for the operator"));
         tokio::time::sleep(POLL).await;
     }
-    let began = Instant::now();
-    while get(&claims, &name.name).await.context(lost)?.as_ref().and_then(claim::volume_name).is_none() {
-        let ClaimName { namespace, name } = name;
-        ensure!(
-            began.elapsed() < PATIENCE,
-            "Volume {volume} is restored, but its claim is not bound; see `kubectl -n {namespace} describe pvc {name}`"
-        );
-        show("binding the claim");
-        tokio::time::sleep(POLL).await;
+}
+
+/// How far a restore with this Volume has come.
+async fn stage(client: &Client, started: &Started, resource: Option<&Volume>) -> Result<Stage, ApiError> {
+    let Started { claim: name, volume, .. } = started;
+    let Some(resource) = resource else {
+        return Ok(Stage::Failed(format!("Volume {volume} was deleted during the restore")));
+    };
+    if let Some(why) = failure(resource) {
+        return Ok(Stage::Failed(why));
     }
-    Ok(())
+    let status = resource.status.clone().unwrap_or_default();
+    if status.volume_id.is_none() {
+        return Ok(Stage::Copying(status.message));
+    }
+    if status.restored_from.is_none() {
+        return Ok(Stage::Failed(format!("an older operator has created Volume {volume} empty; erase it")));
+    }
+    // Someone may have replaced the claim with one that has another, empty volume.
+    let is_bound = |found: &PersistentVolumeClaim| {
+        claim::volume_name(found).is_some() && objects::volume_of(found) == Some(volume.as_str())
+    };
+    if get(&claims(client, name), &name.name).await?.as_ref().is_some_and(is_bound) {
+        return Ok(Stage::Done);
+    }
+    let ClaimName { namespace, name } = name;
+    Ok(Stage::Binding(format!(
+        "Volume {volume} is restored, but its claim is not bound to it; see `kubectl -n {namespace} describe pvc {name}`"
+    )))
 }
 
 /// Why a restore has ended without a volume.

@@ -1,6 +1,8 @@
 //! Arguments of `backup`.
 
 mod claim;
+mod moment;
+mod restore_all;
 mod settings;
 
 use std::path::PathBuf;
@@ -10,6 +12,8 @@ use clap::{Parser, Subcommand};
 use types::{ByteSize, spelling};
 
 pub use self::claim::ClaimArgs;
+pub use self::moment::Moment;
+pub use self::restore_all::RestoreAllArgs;
 pub use self::settings::{AddTargetArgs, Lock, PlanWhat, TargetWhat};
 use super::options::{OfRestore, OptionFlags};
 use super::{ServerArg, StoreArgs};
@@ -82,7 +86,8 @@ pub enum VolumeBackupWhat {
     /// Show one backup and its volumes.
     #[command(alias = "describe")]
     Show {
-        /// The backup: an ID, or NAME@latest for the newest complete one of a plan, a volume or a NAMESPACE/CLAIM.
+        /// The backup: an ID, or NAME@latest for the newest complete one of a plan, a volume or a NAMESPACE/CLAIM. NAME@TIME, as in
+        /// db@2026-12-24T18:00Z, is the newest from that time or earlier.
         backup: BackupName,
 
         /// Where the backups are.
@@ -129,6 +134,12 @@ pub enum VolumeBackupWhat {
     /// No existing volume is changed. On Kubernetes, the command also creates the claims. The restore continues if you interrupt
     /// the command; repeat it to wait again. The exit code is 1 if the restore fails or a file is incomplete.
     Restore(Box<BackupRestoreArgs>),
+    /// Restore all claims of some namespaces, or everything in the backups.
+    ///
+    /// Each claim, or outside Kubernetes each volume, gets its old name and its newest complete backup. Missing namespaces are
+    /// created, and nothing that exists is changed. If you interrupt the command, repeat it to continue. The exit code is 1 if a
+    /// claim has no backup of that time, or cannot be restored.
+    RestoreAll(Box<RestoreAllArgs>),
     /// List running and recent restores.
     Restores {
         /// Print JSON instead of a table.
@@ -220,7 +231,8 @@ fn backup_bucket(arg: clap::Arg, help: &'static str) -> clap::Arg {
 /// A file or a directory in a backup.
 #[derive(clap::Args, Debug)]
 pub struct BackupFilesArgs {
-    /// The backup: an ID, or NAME@latest for the newest complete one of a plan, a volume or a NAMESPACE/CLAIM.
+    /// The backup: an ID, or NAME@latest for the newest complete one of a plan, a volume or a NAMESPACE/CLAIM. NAME@TIME, as in
+    /// db@2026-12-24T18:00Z, is the newest from that time or earlier.
     pub backup: BackupName,
 
     /// A file or a directory, from the volume's root.
@@ -239,7 +251,8 @@ pub struct BackupFilesArgs {
 /// Arguments of `backup restore`.
 #[derive(clap::Args, Debug)]
 pub struct BackupRestoreArgs {
-    /// The backup: an ID, or NAME@latest for the newest complete one of a plan, a volume or a NAMESPACE/CLAIM.
+    /// The backup: an ID, or NAME@latest for the newest complete one of a plan, a volume or a NAMESPACE/CLAIM. NAME@TIME, as in
+    /// db@2026-12-24T18:00Z, is the newest from that time or earlier.
     pub backup: BackupName,
 
     /// Restore only this volume or NAMESPACE/CLAIM of the backup.
@@ -294,6 +307,8 @@ pub enum BackupName {
     Id(String),
     /// The newest complete backup of a plan, a volume or a claim; `None` for that of the only plan.
     Latest(Option<String>),
+    /// The same among the backups from this time or earlier.
+    At(String, Moment),
 }
 
 impl FromStr for BackupName {
@@ -307,10 +322,13 @@ impl FromStr for BackupName {
             Some((name, word)) if !name.is_empty() && is_latest(word) => {
                 Ok(BackupName::Latest(Some(name.to_owned())))
             }
+            Some((name, word)) if !name.is_empty() && word.starts_with(|c: char| c.is_ascii_digit()) => {
+                Ok(BackupName::At(name.to_owned(), word.parse()?))
+            }
             None if is_latest(text) => Ok(BackupName::Latest(None)),
             None if is_id => Ok(BackupName::Id(text.to_owned())),
             _ => Err(
-                "expected an ID from `holdfast backup list`, or NAME@latest with the name of a plan or a volume",
+                "expected an ID from `holdfast backup list`, or NAME@latest or NAME@TIME with the name of a plan or a volume",
             ),
         }
     }

@@ -1,12 +1,15 @@
 //! Which backup, and which of its volumes, a command means.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
 use backup_format::BackupId;
+use status::problem::Problem;
 use status::text::listed;
-use status::volume_backup::{BackedUpVolume, BackupEntry, BackupList, BackupState};
+use status::volume_backup::{BackedUpVolume, BackupEntry, BackupList, BackupState, Search};
 
+use super::order::{self, series};
 use super::source::{Filter, Source};
 use super::{warn, warn_unflushed};
 use crate::args::BackupName;
@@ -15,17 +18,69 @@ use crate::text::time;
 /// A backup that a command has named.
 pub(super) struct Chosen {
     pub backup: BackupEntry,
-    /// The NAME of `NAME@latest`.
+    /// The NAME of `NAME@latest` or `NAME@TIME`.
     pub latest_of: Option<String>,
 }
 
+/// By how much a time may lie ahead of this machine's clock.
+const AHEAD_MAX: Duration = Duration::from_secs(300);
+
 /// The backups of the plan with this name or, if there are none, of the volume or claim. Without a name, all backups.
 pub(super) async fn backups_of(source: &Source, name: Option<&str>) -> anyhow::Result<BackupList> {
-    let of_plan = source.backups(Filter { plan: name, ..Filter::default() }).await?;
-    if name.is_none() || !of_plan.backups.is_empty() {
-        return Ok(of_plan);
+    match name {
+        Some(name) => named(source, Search { name: Some(name.to_owned()), ..Search::default() }).await,
+        None => source.backups(Filter::default()).await,
     }
-    source.backups(Filter { volume: name, ..Filter::default() }).await
+}
+
+/// The same for a search, and without the backups after its time.
+async fn named(source: &Source, wanted: Search) -> anyhow::Result<BackupList> {
+    let (name, until) = (wanted.name.clone(), wanted.until.unwrap_or(u64::MAX));
+    let mut found = search(source, wanted).await?;
+    let is_plan = found.backups.iter().any(|backup| Some(&backup.plan) == name.as_ref());
+    let in_time = order::times(&found.backups).partition_point(|time| *time <= until);
+    found.backups.truncate(in_time);
+    if let Some(name) = &name {
+        found
+            .backups
+            .retain(|backup| if is_plan { backup.plan == *name } else { find(backup, name).is_some() });
+    }
+    Ok(found)
+}
+
+/// Runs a search, and widens it while its result may lack the backup to choose. The result also has backups that do not match.
+pub(super) async fn search(source: &Source, mut wanted: Search) -> anyhow::Result<BackupList> {
+    let soon = (SystemTime::now() + AHEAD_MAX).duration_since(UNIX_EPOCH)?.as_secs();
+    if let Some(until) = wanted.until.filter(|until| *until > soon) {
+        bail!("{} is in the future; check the date and the zone", time(until));
+    }
+    loop {
+        let found = source.backups(Filter { search: Some(&wanted), ..Filter::default() }).await?;
+        match widened(&wanted, &found) {
+            Some(wider) => wanted = wider,
+            None => return Ok(found),
+        }
+    }
+}
+
+/// The search that must follow one with this result, if any.
+pub(super) fn widened(wanted: &Search, found: &BackupList) -> Option<Search> {
+    let is_known = |name: &str| found.backups.iter().any(|one| one.plan == name || find(one, name).is_some());
+    if !wanted.thorough && !wanted.name.as_deref().is_none_or(is_known) {
+        return Some(Search { thorough: true, ..wanted.clone() });
+    }
+    // The worker counts backups as complete whose damage only the leader knows.
+    let mut damaged = BTreeMap::<_, u64>::new();
+    for backup in found.backups.iter().filter(|backup| backup.state == BackupState::Damaged) {
+        *damaged.entry(series(backup)).or_default() += 1;
+    }
+    let depth = wanted.depth.filter(|depth| damaged.values().any(|count| count >= depth))?;
+    Some(Search { depth: Some(4 * depth), ..wanted.clone() })
+}
+
+/// Whether a problem of a listing concerns one backup, and not a whole target.
+pub(super) fn is_about_one_backup(problem: &Problem) -> bool {
+    problem.subject.as_ref().is_some_and(|id| id.parse::<BackupId>().is_ok())
 }
 
 /// Finds a backup, and says which one `latest` is.
@@ -39,16 +94,23 @@ pub(super) async fn choose_with(
     name: &BackupName,
     volume: Option<&str>,
 ) -> anyhow::Result<Chosen> {
-    let (found, latest_of) = match name {
-        BackupName::Id(id) => (source.backups(Filter { backup: Some(id), ..Filter::default() }).await?, None),
-        BackupName::Latest(of) => (backups_of(source, of.as_deref()).await?, of.clone()),
+    let (latest_of, until) = match name {
+        BackupName::Id(_) => (None, None),
+        BackupName::Latest(of) => (of.clone(), None),
+        BackupName::At(of, moment) => (Some(of.clone()), Some(moment.0)),
+    };
+    let found = match name {
+        BackupName::Id(id) => source.backups(Filter { backup: Some(id), ..Filter::default() }).await?,
+        BackupName::Latest(_) | BackupName::At(..) => {
+            let (name, volume) = (latest_of.clone(), volume.map(String::from));
+            named(source, Search { name, volume, until, depth: Some(1), ..Search::default() }).await?
+        }
     };
     let list = source.command("list");
     for problem in &found.problems {
         ensure!(!found.backups.is_empty(), problem.clone());
         // `latest` passes over a damaged backup, but not over a whole target that may have newer ones.
-        let is_one_backup = problem.subject.as_ref().is_some_and(|id| id.parse::<BackupId>().is_ok());
-        if !is_one_backup && matches!(name, BackupName::Latest(_)) {
+        if !is_about_one_backup(problem) && !matches!(name, BackupName::Id(_)) {
             bail!("cannot tell which backup is the latest: {problem}; give an ID from {list}, or --target");
         }
         warn(problem);
@@ -66,11 +128,12 @@ pub(super) async fn choose_with(
                 .first()
                 .with_context(|| format!("backup {id} does not exist; {list} shows the backups"))?
         }
-        BackupName::Latest(of) => {
-            let of = of.as_deref();
+        BackupName::Latest(_) | BackupName::At(..) => {
+            let of = latest_of.as_deref();
             let latest = latest_with(&found.backups, of, volume)?.with_context(|| {
                 let whose = of.map_or(String::new(), |name| format!(" of a plan or a volume called {name}"));
-                format!("there is no complete backup{whose}; {list} shows the backups")
+                let when = until.map_or(String::new(), |until| format!(" from {} or earlier", time(until)));
+                format!("there is no complete backup{whose}{when}; {list} shows the backups")
             })?;
             warn(format_args!("using backup {}, taken {}", latest.id, time(latest.taken)));
             if let Some(newest) = found.backups.last().filter(|newest| newest.id != latest.id) {
@@ -138,7 +201,8 @@ pub(super) fn latest_with<'a>(
     Ok(Some(found))
 }
 
-fn find<'a>(backup: &'a BackupEntry, name: &str) -> Option<&'a BackedUpVolume> {
+/// The volume with this name or `NAMESPACE/CLAIM`.
+pub(super) fn find<'a>(backup: &'a BackupEntry, name: &str) -> Option<&'a BackedUpVolume> {
     backup.volumes.iter().find(|volume| volume.name == name || title(volume) == name)
 }
 
@@ -160,20 +224,12 @@ pub(super) fn before_replacement<'a>(
     complete.find_map(|backup| Some((title(backup.volumes.iter().find(is_replaced)?), backup)))
 }
 
-fn series(backup: &BackupEntry) -> Option<&str> {
-    backup.id.split('-').next()
-}
-
 /// A backup that another plan of the same name took while the series of `found` was in use. One cluster writes the series of a plan
 /// one after the other.
 fn rival<'a>(backups: &'a [BackupEntry], found: &BackupEntry) -> Option<&'a BackupEntry> {
-    let began = backups.iter().find(|backup| series(backup) == series(found))?.taken;
-    backups.iter().rfind(|other| {
-        other.plan == found.plan
-            && series(other) != series(found)
-            && other.taken > began
-            && other.state != BackupState::Deleted
-    })
+    let of_plan =
+        order::times(backups).into_iter().zip(backups).filter(|(_, other)| other.plan == found.plan);
+    order::rival(series(found), of_plan.map(|(time, other)| (time, series(other), other)))
 }
 
 impl Chosen {

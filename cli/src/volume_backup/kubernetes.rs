@@ -29,6 +29,7 @@ pub(super) async fn restore(
         node: args.options.values.get(types::VolumeOptions::NODE).cloned(),
         partial: args.partial,
         unencrypted: args.unencrypted,
+        dry_run: false,
     };
     // The API server's messages may quote the saved claim.
     let printable = |error: anyhow::Error| anyhow!("{}", escaped(&format!("{error:#}")));

@@ -17,11 +17,11 @@ use object::BackupStore;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::text::shell_word;
 use status::volume_backup::{
-    BackupList, Operation, Outcome, Progress, VolumeBackupAnswer, VolumeBackupRequest,
+    BackupList, Operation, Outcome, Progress, Search, VolumeBackupAnswer, VolumeBackupRequest,
 };
 use uuid::Uuid;
 
-use super::{ask, progress_text};
+use super::{ask, order, progress_text};
 use crate::args::{ServerArg, SourceArgs};
 use crate::job::Watch;
 use crate::progress::StatusLine;
@@ -49,9 +49,9 @@ pub(super) struct Bucket {
 /// Selects backups. Each field that is set must match.
 #[derive(Default)]
 pub(super) struct Filter<'a> {
-    pub plan: Option<&'a str>,
-    pub volume: Option<&'a str>,
     pub backup: Option<&'a str>,
+    /// An older cluster ignores it.
+    pub search: Option<&'a Search>,
 }
 
 impl Source {
@@ -102,16 +102,14 @@ impl Source {
 
     /// All pages of the backups that match, oldest first.
     pub(super) async fn backups(&self, filter: Filter<'_>) -> anyhow::Result<BackupList> {
-        let [plan, volume, backup] =
-            [filter.plan, filter.volume, filter.backup].map(|text| text.map(String::from));
         let mut all = BackupList::default();
         loop {
             let operation = Operation::List {
                 target: self.target(),
-                plan: plan.clone(),
-                volume: volume.clone(),
-                backup: backup.clone(),
-                search: None,
+                plan: None,
+                volume: None,
+                backup: filter.backup.map(String::from),
+                search: filter.search.cloned(),
                 cursor: all.next.take(),
             };
             let Outcome::Backups(page) = self.run("listing the backups", operation).await? else {
@@ -122,9 +120,7 @@ impl Source {
             all.unfinished.extend(page.unfinished);
             all.next = page.next;
             if all.next.is_none() {
-                // The sort is stable, so the backups of one second stay in the order of their series.
-                all.backups.sort_by_key(|backup| backup.taken);
-                return Ok(all);
+                return Ok(BackupList { backups: order::sorted(all.backups), ..all });
             }
         }
     }

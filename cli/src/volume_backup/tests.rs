@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use status::volume_backup::{BackupEntry, PlanReport, Verified};
+use status::volume_backup::{BackupEntry, BackupList, PlanReport, Search, Verified};
 
-use super::choice::{Chosen, before_replacement, latest, latest_with};
+use super::choice::{Chosen, before_replacement, latest, latest_with, widened};
 use super::now::Patience;
-use super::{catalog, files, plans, source, summary, targets};
-use crate::args::{Args, BackupName, Command, Lock, TargetWhat, VolumeBackupWhat};
+use super::{catalog, files, order, plans, source, summary, targets};
+use crate::args::{Args, BackupName, Command, Lock, Moment, TargetWhat, VolumeBackupWhat};
 
 const HOSTILE: &str = "a\x1b[2J\nb";
 
@@ -44,7 +44,8 @@ fn a_backup_is_named_by_its_id_or_as_the_latest() {
     assert_eq!(id.parse(), Ok(BackupName::Id(id.into())));
     assert_eq!("Latest".parse(), Ok(BackupName::Latest(None)));
     assert_eq!("shop/db@latest".parse(), Ok(BackupName::Latest(Some("shop/db".into()))));
-    for bad in ["", "db", "@latest", "db@monday", "3f9a1c07b2d4e6f8"] {
+    assert_eq!("db@1970-01-01T00:01Z".parse(), Ok(BackupName::At("db".into(), Moment(60))));
+    for bad in ["", "db", "db@2026-12-24", "@latest", "db@monday", "3f9a1c07b2d4e6f8"] {
         assert!(bad.parse::<BackupName>().is_err(), "{bad}");
     }
 }
@@ -82,6 +83,37 @@ fn there_is_no_latest_backup_while_two_clusters_use_the_name_of_a_plan() {
     };
     assert_eq!(of(["a-1", "b-1", "b-2"]).as_deref(), Some("b-2"));
     assert_eq!(of(["a-1", "b-1", "a-2"]), None);
+}
+
+#[test]
+fn the_series_after_a_restore_of_the_metadata_is_no_rival() {
+    let all = [("a-1", 1, "complete"), ("a-2", 2, "complete"), ("b-1", 3, "partial")]
+        .map(|(id, taken, state)| BackupEntry { taken, ..backup(id, "db", state) });
+    assert_eq!(latest(&all, Some("db")).unwrap().unwrap().id, "a-2");
+}
+
+#[test]
+fn a_wrong_clock_does_not_change_the_order_of_backups() {
+    // The clock was ahead for the first backup, and behind for the third.
+    let all = [("a-1", 900_000, 1_000), ("a-2", 2_000, 2_000), ("a-3", 7, 3_000), ("b-1", 4_000, 4_000)]
+        .map(|(id, taken, at)| BackupEntry { taken, uploaded: Some(at), ..backup(id, "db", "complete") });
+    let mut listed = all.to_vec();
+    listed.rotate_right(1);
+    assert_eq!(order::sorted(listed), all);
+    assert_eq!(latest(&all, Some("db")).unwrap().unwrap().id, "b-1");
+}
+
+#[test]
+fn a_search_is_widened_for_an_unknown_name_and_past_damaged_backups() {
+    let backups = vec![backup("a-1", "main", "complete"), backup("a-9", "main", "damaged")];
+    let found = BackupList { backups, ..BackupList::default() };
+    let search =
+        |name: &str, depth| Search { name: Some(name.into()), depth: Some(depth), ..Search::default() };
+    assert_eq!(widened(&search("shop/wal", 1), &found), Some(search("shop/wal", 4)));
+    assert_eq!(widened(&search("shop/wal", 4), &found), None);
+    let thorough = Search { thorough: true, ..search("other", 4) };
+    assert_eq!(widened(&search("other", 4), &found).as_ref(), Some(&thorough));
+    assert_eq!(widened(&thorough, &found), None);
 }
 
 #[test]

@@ -14,6 +14,7 @@ mod churn;
 mod claim;
 mod console;
 mod deleted_node;
+mod disaster;
 mod doctor;
 mod drain;
 mod external_storage;
@@ -106,6 +107,8 @@ const LONG: &[(&str, Check)] = &[
     ("console", console::run),
     ("rebuild", rebuild::run),
     ("backups", backups::run),
+    ("disaster-before", disaster::before),
+    ("disaster-after", disaster::after),
     ("monitoring", monitoring::run),
     ("neighbor-prometheus", neighbors::prometheus),
     ("neighbor-velero", neighbors::velero),

@@ -1,4 +1,4 @@
-//! Stage `volume-backups`: `holdfast backup` against a bucket. All modules but the first use MinIO.
+//! Stage `volume-backups`: `holdfast backup` against a bucket. Most modules use MinIO.
 //!
 //! | module | has |
 //! |---|---|
@@ -9,6 +9,7 @@
 //! | `damage` | a lost pack |
 //! | `faults` | failing requests, a killed worker and a copied machine at once |
 //! | `cluster` | a replicator; a new leader; the metric of an overdue plan |
+//! | `restore_all` | all volumes as of a time, with one command |
 //! | `manual` | the commands of the manual, which `postgres::backups` uses too |
 
 pub mod cluster;
@@ -19,6 +20,7 @@ pub mod lock;
 pub mod manual;
 pub mod one_machine;
 pub mod overwrites;
+pub mod restore_all;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -158,7 +158,8 @@ fn is_block(source: &BackedUpVolume) -> bool {
     source.options.get(VolumeOptions::BLOCK).is_some_and(|block| block == "true")
 }
 
-fn claim_name(source: &BackedUpVolume, choices: &Choices) -> anyhow::Result<ClaimName> {
+/// The name of the new claim.
+pub fn claim_name(source: &BackedUpVolume, choices: &Choices) -> anyhow::Result<ClaimName> {
     let (namespace, name) = match choices.name.as_deref().map(|name| name.split_once('/').ok_or(name)) {
         Some(Ok((namespace, name))) => {
             ensure!(choices.namespace.is_none(), "both --as and --to-namespace name a namespace; remove one");

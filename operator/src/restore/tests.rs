@@ -3,7 +3,7 @@ use serde_json::{Value, from_value, json};
 use status::volume_backup::{BackedUpVolume, BackupEntry};
 
 use super::objects::Objects;
-use super::{Choices, Started, start, wait};
+use super::{Batch, Choices, Origin, Stage, Started, start, wait};
 use crate::mock_api::MockApi;
 use crate::{DRIVER, Operator};
 
@@ -232,4 +232,52 @@ async fn an_interrupted_command_is_continued() {
         "the claim names a Volume of another claim"
     );
     assert!(api.changes().is_empty());
+}
+
+#[tokio::test]
+async fn a_batch_creates_namespaces_and_nothing_twice() {
+    let ((api, operator), backup) = (server().await, backup());
+    let volumes = Vec::from_iter(&backup.volumes);
+    let batch =
+        |dry_run| Batch::new(operator.client.clone(), "storage", Choices { dry_run, ..Choices::default() });
+    assert_eq!(batch(true).start(&backup, &volumes).await.expect("checked").len(), 2);
+    assert!(api.changes().is_empty());
+
+    let batch = batch(false);
+    assert_eq!(batch.origin(volumes[0]).await.expect("read"), None);
+    let started = batch.start(&backup, &volumes).await.expect("started");
+    let [namespace, mut data, mut data_volume, wal, wal_volume] =
+        <[Value; 5]>::try_from(Vec::from_iter(api.changes().into_iter().map(|one| one.body)))
+            .expect("five objects");
+    assert_eq!(namespace["metadata"]["name"], "shop");
+    api.reply("GET namespaces/shop", namespace);
+    for (name, claim, volume) in [("data", &data, &data_volume), ("wal", &wal, &wal_volume)] {
+        api.reply(&format!("GET {CLAIMS}/{name}"), claim.clone());
+        api.reply(
+            &format!("GET volumes/{}", volume["metadata"]["name"].as_str().expect("a name")),
+            volume.clone(),
+        );
+    }
+    assert_eq!(batch.start(&backup, &volumes).await.expect("continued"), started);
+    assert!(api.changes().is_empty());
+    let origin =
+        Origin { target: "vault".into(), backup: "b1".into(), volume: "pvc-data".into(), is_done: false };
+    assert_eq!(batch.origin(volumes[0]).await.expect("read"), Some(origin));
+
+    let stages = async || {
+        let mut stages = batch.stages(&[&started[0], &started[1]]).await.expect("listed");
+        [0, 1].map(|at| stages.remove(&started[at].volume).expect("a stage"))
+    };
+    data_volume["status"] = json!({"volumeID": 7, "restoredFrom": "b1"});
+    api.list("volumes", json!([data_volume, wal_volume]));
+    assert!(matches!(stages().await, [Stage::Binding(_), Stage::Copying(None)]));
+    data["status"] = json!({"phase": "Bound"});
+    api.reply(&format!("GET {CLAIMS}/data"), data.clone());
+    api.list("volumes", json!([data_volume]));
+    assert!(matches!(stages().await, [Stage::Done, Stage::Failed(_)]));
+
+    data["spec"]["volumeName"] = json!("pvc-empty");
+    api.reply(&format!("GET {CLAIMS}/data"), data);
+    assert!(matches!(stages().await, [Stage::Binding(_), _]));
+    assert_eq!(batch.origin(volumes[0]).await.expect("read"), None);
 }

@@ -1,11 +1,11 @@
-//! The flags of `backup restore` that apply on Kubernetes.
+//! The flags of `backup restore` and `restore-all` that apply on Kubernetes.
 
 use clap::Args;
 
 /// Where the restored claims go.
 #[derive(Args, Debug)]
 pub struct ClaimArgs {
-    /// On Kubernetes: namespace of the new claims, which must exist [default: that in the backup].
+    /// On Kubernetes: namespace of the new claims. `restore` needs it to exist [default: that in the backup].
     #[arg(long, value_name = "NAMESPACE")]
     pub to_namespace: Option<String>,
 

@@ -1,0 +1,154 @@
+//! Chooses the backup of each claim, or says why it has none.
+
+use std::collections::BTreeMap;
+
+use status::volume_backup::{BackedUpVolume, BackupEntry, BackupState};
+
+use super::{Item, State};
+use crate::text::{span, time};
+use crate::volume_backup::choice::title;
+use crate::volume_backup::order::{self, series};
+
+/// A backup that is this many seconds older than the newest may be that of a deleted claim.
+const OLD_SECONDS: u64 = 8 * 86_400;
+
+/// What the user has asked for.
+#[derive(Default)]
+pub(super) struct Scope<'a> {
+    /// Whether volumes are known by their claims, which outlast them.
+    pub by_claim: bool,
+    /// Empty for all.
+    pub namespaces: &'a [String],
+    pub at: Option<u64>,
+    pub since: Option<u64>,
+}
+
+/// A volume in a backup, and the time of that backup.
+#[derive(Clone, Copy)]
+struct Saved<'a> {
+    time: u64,
+    backup: &'a BackupEntry,
+    volume: &'a BackedUpVolume,
+}
+
+/// The newest complete backup of each series, by target and series.
+type Heads<'a> = BTreeMap<(&'a str, &'a str), Saved<'a>>;
+
+/// Whether a backup that has not ended has a claim in this namespace.
+pub(super) fn has_namespace(backups: &[BackupEntry], namespace: &str) -> bool {
+    let mut volumes =
+        backups.iter().filter(|one| one.state != BackupState::Deleted).flat_map(|one| &one.volumes);
+    volumes.any(|volume| is_in(volume, namespace))
+}
+
+fn is_in(volume: &BackedUpVolume, namespace: &str) -> bool {
+    volume.claim.as_ref().is_some_and(|claim| claim.namespace == namespace)
+}
+
+/// One item for each name in `backups`, which are sorted by time.
+pub(super) fn select<'a>(backups: &'a [BackupEntry], scope: &Scope<'_>) -> Vec<Item<'a>> {
+    let (mut by_name, mut heads) = (BTreeMap::<String, Vec<Saved<'a>>>::new(), Heads::new());
+    for (time, backup) in order::times(backups).into_iter().zip(backups) {
+        for volume in backup.volumes.iter().filter(|_| backup.state != BackupState::Deleted) {
+            let saved = Saved { time, backup, volume };
+            if backup.state == BackupState::Complete && scope.at.is_none_or(|at| time <= at) {
+                heads.insert((backup.target.as_str(), series(backup)), saved);
+            }
+            if scope.namespaces.is_empty() || scope.namespaces.iter().any(|one| is_in(volume, one)) {
+                let name = if scope.by_claim { title(volume) } else { volume.name.clone() };
+                by_name.entry(name).or_default().push(saved);
+            }
+        }
+    }
+    let newest = heads.values().map(|head| head.time).max().unwrap_or(0);
+    by_name.into_iter().map(|(name, all)| choose(name, &all, &heads, newest, scope)).collect()
+}
+
+/// The item of one name, which has `all` these backups. `newest` is the time of the newest backup of any name.
+fn choose<'a>(
+    name: String,
+    all: &[Saved<'a>],
+    heads: &Heads<'_>,
+    newest: u64,
+    scope: &Scope<'_>,
+) -> Item<'a> {
+    let mut item = Item {
+        name,
+        state: State::Planned,
+        backup: None,
+        taken: None,
+        used_bytes: None,
+        note: None,
+        source: None,
+        begun: None,
+    };
+    let (in_time, later) = all.split_at(all.partition_point(|one| scope.at.is_none_or(|at| one.time <= at)));
+    let Some(&found) = in_time.iter().rfind(|one| one.backup.state == BackupState::Complete) else {
+        let why = match (in_time.last(), later.first()) {
+            (Some(Saved { backup, .. }), _) => format!(
+                "backup {} is {}, and no earlier one is complete; `backup restore --partial` restores what remains",
+                backup.id, backup.state
+            ),
+            (None, Some(Saved { backup, .. })) => {
+                format!("it has only later backups, such as {} of {}", backup.id, time(backup.taken))
+            }
+            (None, None) => "it has no backup".to_owned(),
+        };
+        item.end(State::NoBackup, why);
+        return item;
+    };
+    let Saved { backup, volume, .. } = found;
+    item.show_source(backup, volume);
+    let is_head =
+        heads.get(&(backup.target.as_str(), series(backup))).is_some_and(|head| head.backup.id == backup.id);
+    let replaced = in_time
+        .iter()
+        .rfind(|one| one.backup.state == BackupState::Complete && one.volume.name != volume.name);
+    match (rival(in_time, found), replaced) {
+        _ if scope.since.is_some_and(|since| in_time.iter().all(|one| one.time < since)) => {
+            item.end(State::Skipped, "its last backup is from before --since".to_owned());
+        }
+        _ if !is_head => {
+            item.end(State::Skipped, "it had left its plan by then; `backup restore` restores it".to_owned());
+        }
+        _ if scope.by_claim && volume.claim.is_none() => {
+            item.end(State::Skipped, "it had no claim; use `backup restore --as NAMESPACE/NAME`".to_owned());
+        }
+        (Some(rival), _) => {
+            let why = format!("several clusters back it up, as also in {}; restore it by an ID", rival.id);
+            item.end(State::Failed, why);
+        }
+        // GitOps and StatefulSets replace a lost claim at once with an empty one, which is then backed up too.
+        (None, Some(earlier)) if volume.used_bytes == 0 && earlier.volume.used_bytes > 0 => {
+            let why = format!(
+                "it was created again, and this backup is empty; the last one with data is {} of {}: restore that, or use --at",
+                earlier.backup.id,
+                time(earlier.backup.taken)
+            );
+            item.end(State::Failed, why);
+        }
+        (None, _) => {
+            let passed = in_time.last().filter(|one| one.backup.state != BackupState::Complete);
+            let notes = [
+                passed.map(|one| format!("the newer backup {} is {}", one.backup.id, one.backup.state)),
+                replaced.map(|one| format!("it was created again after backup {}", one.backup.id)),
+                (newest - found.time > OLD_SECONDS)
+                    .then(|| format!("{} older than others", span(newest - found.time))),
+                backup.unflushed.then(|| "only synced writes".to_owned()),
+            ];
+            let notes = Vec::from_iter(notes.into_iter().flatten()).join("; ");
+            (item.note, item.source) =
+                (Some(notes).filter(|notes| !notes.is_empty()), Some((backup, volume)));
+        }
+    }
+    item
+}
+
+/// A backup from another cluster. One cluster gives a name to one volume at a time, and writes one series of a plan at a time.
+fn rival<'a>(all: &[Saved<'a>], found: Saved<'a>) -> Option<&'a BackupEntry> {
+    let volumes = all.iter().map(|one| (one.time, one.volume.name.as_str(), one.backup));
+    let of_plan = all.iter().filter(|one| one.backup.plan == found.backup.plan);
+    order::rival(&found.volume.name, volumes).or_else(|| {
+        order::rival(series(found.backup), of_plan.map(|one| (one.time, series(one.backup), one.backup)))
+    })
+}
