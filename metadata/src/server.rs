@@ -10,6 +10,7 @@ mod joining;
 mod leader;
 mod level;
 mod peers;
+mod replica_nodes;
 pub mod standalone;
 mod stretch;
 mod superseded;
@@ -171,6 +172,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         short_session: Default::default(),
     });
     tokio::spawn(admin::keep_reporting(Arc::downgrade(&pages)));
+    tokio::spawn(replica_nodes::keep_recording(Arc::downgrade(&pages)));
     stretch::start(&pages);
     joining::start(options, &places, enrolling, &pages);
     let for_others: Arc<dyn StatusSource> = pages.clone();
@@ -355,6 +357,7 @@ impl StatusSource for MetadataPages {
             problems.extend(self.backups.warning().map(|why| Problem::new(Code::BackupAtRisk, why)));
             problems.extend(issuer.notice().map(|notice| Problem::new(Code::CaRotating, notice)));
             let metadata = MetadataReport {
+                replicas: replica_nodes::named(metadata.replicas, nodes),
                 fenced_sessions: led.fenced(),
                 level_blockers: level.blockers(),
                 rollback_seconds: level.window_left().map(|left| left.as_secs()),

@@ -40,6 +40,7 @@ pub fn all(replica: &Replica) -> Vec<ReplicaReport> {
         ReplicaReport {
             id: id(one),
             address: one.address.clone(),
+            node: None,
             state,
             behind: newest.zip(one.has).map(|(newest, has)| newest - has),
             lag: replica.lags().of(one.id).filter(|_| !disks.get(&one.id).is_some_and(|disk| disk.is_hung())),
@@ -113,6 +114,7 @@ mod tests {
         let one = |address: &str, state| ReplicaReport {
             id: "7".into(),
             address: address.into(),
+            node: None,
             state,
             behind: None,
             lag: None,

@@ -321,6 +321,7 @@ mod tests {
             let replica = |at: char, leader: char| ReplicaReport {
                 id: String::new(),
                 address: at.into(),
+                node: None,
                 state: match at {
                     _ if at == leader => ReplicaState::Leads,
                     _ if at == away => ReplicaState::Away,

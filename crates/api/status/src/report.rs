@@ -496,6 +496,9 @@ pub struct ReplicaReport {
     pub id: String,
     /// Where others reach it.
     pub address: String,
+    /// The node on which it runs, or last ran. Only the leader knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
     /// What it does.
     pub state: ReplicaState,
     /// Entries of the log that it lacks. Only the leader knows them.

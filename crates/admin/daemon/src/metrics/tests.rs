@@ -169,6 +169,7 @@ fn full() -> Report {
     let replica = status::ReplicaReport {
         id: "7".into(),
         address: "b:1".into(),
+        node: None,
         state: status::ReplicaState::Away,
         behind: Some(12),
         lag: None,
