@@ -11,16 +11,22 @@ use crate::text::count;
 /// The nodes that a summary names.
 const NAMED_MAX: usize = 4;
 
-/// The size of the copies and shards by node and class.
+/// The size of the copies and shards by node and class. Those that are out of reach come last.
 pub(crate) fn table(location: &DataLocation) -> Table {
     let mut table = Table::new(&["NODE", "CLASS", "STORED"]);
-    for share in &location.nodes {
-        let node = if share.node.is_empty() { "this machine" } else { &share.node };
-        table.row([node.to_owned(), share.class.clone().unwrap_or_else(|| "-".into()), size(share.bytes)]);
+    let cells = |node: &str, class: &Option<String>, stored: String| {
+        let node = if node.is_empty() { "this machine" } else { node };
+        [node.to_owned(), class.clone().unwrap_or_else(|| "-".into()), stored]
+    };
+    for share in location.nodes.iter().filter(|share| location.reachable_bytes(share) > 0) {
+        table.row(cells(&share.node, &share.class, size(location.reachable_bytes(share))));
     }
     let rest = location.stored_bytes.saturating_sub(location.nodes.iter().map(|share| share.bytes).sum());
     if rest > 0 {
         table.row([format!("the rest, of {}", count(location.node_count, "node")), "-".into(), size(rest)]);
+    }
+    for share in &location.away {
+        table.row(cells(&share.node, &share.class, format!("{} (away)", size(share.bytes))));
     }
     table
 }
@@ -81,7 +87,7 @@ fn size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use status::location::NodeShare;
+    use status::location::{AwayShare, NodeShare};
 
     use super::{DataLocation, StoredData, classes, nodes, notes, table};
 
@@ -104,6 +110,20 @@ mod tests {
         let wide = location((10..30).map(|node| (format!("n{node}"), None)));
         assert_eq!(nodes(&wide), "n10, n11, n12, n13 and 16 more nodes");
         assert!(table(&wide).to_string().ends_with("the rest, of 20 nodes  -      4.0 MiB\n"));
+    }
+
+    #[test]
+    fn copies_that_are_out_of_reach_are_listed_once() {
+        let away = |node: &str, counted_bytes| AwayShare {
+            node: node.into(),
+            class: None,
+            bytes: 1 << 20,
+            counted_bytes,
+        };
+        let stored = location([("a".into(), None), ("b".into(), None)]);
+        let text = table(&stored.with_away([away("b", 1 << 20), away("c", 0), away("c", 0)])).to_string();
+        let rows = text.lines().skip(1).map(|line| Vec::from_iter(line.split_whitespace()).join(" "));
+        assert_eq!(Vec::from_iter(rows), ["a - 1.0 MiB", "c - 2.0 MiB (away)", "b - 1.0 MiB (away)"]);
     }
 
     #[test]

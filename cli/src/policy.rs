@@ -68,7 +68,7 @@ pub fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
 /// The storage policy of a volume.
 pub(crate) async fn policy(server: &Server, volume: &str) -> anyhow::Result<Policy> {
     match server.ask(AdminRequest::Policy { volume: volume.to_string() }).await? {
-        AdminAnswer::Policy(policy) => Ok(policy),
+        AdminAnswer::Policy(policy) => Ok(*policy),
         _ => bail!(UNEXPECTED),
     }
 }

@@ -160,7 +160,7 @@ impl Admin {
         match volumes::volume_named(self.service().await.as_ref(), name).await {
             Ok(Some(volume)) if volume.holds_data() => {
                 self.readability.refresh(&volume).await;
-                AdminAnswer::Policy(self.policy_of(&volume))
+                AdminAnswer::Policy(Box::new(self.policy_of(&volume)))
             }
             Ok(_) => AdminAnswer::coded(
                 Code::NotFound,

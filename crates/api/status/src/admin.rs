@@ -263,7 +263,7 @@ pub enum AdminAnswer {
     /// A page of a check.
     Checked(CheckPage),
     /// The storage policy of a volume.
-    Policy(Policy),
+    Policy(Box<Policy>),
     /// The temperature of some extents.
     Heat(crate::bucket::HeatPage),
     /// The policies of directories and files.

@@ -25,12 +25,28 @@ pub struct NodeShare {
     pub bytes: u64,
 }
 
+/// The copies and shards of a volume that belong on one node's disks of one class, and are out of reach.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AwayShare {
+    /// The node; empty on one machine.
+    pub node: String,
+    /// The class of the disks, if they have one.
+    pub class: Option<String>,
+    /// The size of the copies and shards.
+    pub bytes: u64,
+    /// Of these, the bytes that [`DataLocation::nodes`] counts too. A group keeps its last disks, even if they do not work.
+    pub counted_bytes: u64,
+}
+
 /// Where the data of a volume and its snapshots is. The data that a clone shares is included if `inherited_bytes` counts it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DataLocation {
     /// The 16 largest shares, largest first.
     pub nodes: Vec<NodeShare>,
+    /// The 16 largest shares on disks that are away or have failed, largest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub away: Vec<AwayShare>,
     /// The number of all nodes that have some of the data.
     pub node_count: u64,
     /// The size of the copies and shards in each class.
@@ -65,9 +81,28 @@ impl DataLocation {
         let stored_bytes = classes.values().sum();
         DataLocation { nodes, node_count, classes, stored_bytes, ..DataLocation::default() }
     }
-}
 
-impl DataLocation {
+    /// Sums up the shares that are out of reach, which may repeat a node and a class.
+    pub fn with_away(self, shares: impl IntoIterator<Item = AwayShare>) -> DataLocation {
+        let mut sums = BTreeMap::<_, AwayShare>::new();
+        for share in shares.into_iter().filter(|share| share.bytes > 0) {
+            let empty = AwayShare { bytes: 0, counted_bytes: 0, ..share.clone() };
+            let sum = sums.entry((share.node, share.class)).or_insert(empty);
+            sum.bytes += share.bytes;
+            sum.counted_bytes += share.counted_bytes;
+        }
+        let mut away = Vec::from_iter(sums.into_values());
+        away.sort_by_key(|share| Reverse(share.bytes));
+        away.truncate(SHARES_MAX);
+        DataLocation { away, ..self }
+    }
+
+    /// The bytes of one of `nodes` that are on working disks.
+    pub fn reachable_bytes(&self, share: &NodeShare) -> u64 {
+        let away = self.away.iter().find(|away| away.node == share.node && away.class == share.class);
+        share.bytes.saturating_sub(away.map_or(0, |away| away.counted_bytes))
+    }
+
     /// Describes the data that is not where the volume's options want it, if there is any.
     pub fn misplacement(&self) -> Option<String> {
         let parts = [

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::{NodeReport, Policy};
 use crate::members::{Member, MountStats, Traffic};
-use crate::problem::Problem;
+use crate::problem::{Code, Problem};
 use crate::volume::VolumeReport;
 use crate::{DiskReport, ReplicaReport, Report};
 
@@ -182,6 +182,31 @@ impl Claim {
         }
     }
 
+    /// Whether some of its data is only on disks that do not work, so that its applications wait.
+    pub fn waits_for_disks(&self) -> bool {
+        // Release 0.2 reports no problems.
+        let is_named = self.problems.iter().any(|problem| problem.code == Code::DataUnavailable);
+        is_named || (self.problems.is_empty() && self.lacks_copies && self.health == Health::Failed)
+    }
+
+    /// The first few nodes that have some of its data on disks that do not work; empty if they are not known.
+    pub fn away_nodes(&self) -> Vec<&str> {
+        let Some(stored) = self.policy.as_ref().and_then(|policy| policy.stored.as_ref()) else {
+            return Vec::new();
+        };
+        if !stored.away_nodes.is_empty() {
+            return stored.away_nodes.iter().map(String::as_str).collect();
+        }
+        // A new leader names none until the disks have had the time to report, but its check has already missed them.
+        let shares = stored.location.iter().filter(|_| stored.is_current).flat_map(|location| &location.away);
+        shares.map(|share| share.node.as_str()).filter(|node| !node.is_empty()).collect()
+    }
+
+    /// The value of one of its options, if it is known.
+    pub fn option(&self, name: &str) -> Option<&str> {
+        self.policy.as_ref()?.options.as_ref()?.get(name).map(String::as_str)
+    }
+
     /// The options whose limits slow down any of its mounts at the moment.
     pub fn at_limits(&self) -> BTreeSet<&str> {
         let mounts = self.mounts.iter().flat_map(|mount| &mount.stats);
@@ -220,6 +245,9 @@ pub struct Node {
     pub can_turn_off: bool,
     /// Why it cannot be turned off, or what to do first.
     pub turn_off_note: Option<String>,
+    /// The volumes that are unavailable while it is off: its strict volumes, and those that wait for its disks already.
+    #[serde(default)]
+    pub waiting_volumes: Vec<String>,
     /// Its zone and the state of its drain, if it is a storage node of a cluster.
     pub storage: Option<NodeReport>,
     /// Its disks.

@@ -8,6 +8,7 @@ use status::overview::{Claim, Health, Node};
 use status::partitions::{PartitionReport, PartitionState};
 use status::problem::{self, Code, Problem};
 use status::{DiskReport, DiskState, ReplicaReport, ReplicaState, Report};
+use types::VolumeOptions;
 use uuid::Uuid;
 
 use super::{Copies, Survey, partitions, verdict};
@@ -21,6 +22,7 @@ pub(super) fn all(report: &Report, members: &[Member], groups: &[Copies], claims
     let mut names = mounting.clone();
     names.extend(members.iter().map(|member| &member.node).chain(storage.iter().map(|node| &node.name)));
     names.extend(report.disks.iter().flat_map(|disk| &disk.node));
+    names.extend(replicas.iter().flat_map(|replica| &replica.node));
     // A gateway that has closed its sessions was stopped on purpose.
     names.retain(|name| !name.ends_with(identity::GATEWAY_SUFFIX) || mounting.contains(name));
     let members_of = index(members.iter().map(|member| (member.node.as_str(), member)));
@@ -30,6 +32,8 @@ pub(super) fn all(report: &Report, members: &[Member], groups: &[Copies], claims
     let groups_of = index(groups.iter().flat_map(|group| group.disks.iter().map(move |disk| (*disk, group))));
     let drained = storage.iter().filter(|node| node.state == NodeState::Drained);
     let drained: BTreeSet<&Uuid> = drained.flat_map(|node| &node.disks).collect();
+    let waiting_for =
+        index(claims.iter().flat_map(|claim| needed_nodes(claim).map(move |node| (node, claim))));
     let has_unknown_replica = live(replicas).any(|replica| !runs(members, replica));
     let nodes = names.into_iter().map(|name| {
         let own: Vec<Member> = all_of(&members_of, &name.as_str()).cloned().collect();
@@ -45,9 +49,13 @@ pub(super) fn all(report: &Report, members: &[Member], groups: &[Copies], claims
             turn_off_note: mounting
                 .contains(name)
                 .then(|| "stop the applications that use its mounts first".to_owned()),
+            waiting_volumes: all_of(&waiting_for, &name.as_str()).map(|claim| claim.volume.clone()).collect(),
             storage: storage_of.get(name).map(|node| (*node).clone()),
             disks,
-            replica: replicas.iter().find(|replica| runs(&own, replica)).cloned(),
+            replica: replicas
+                .iter()
+                .find(|replica| runs(&own, replica) || replica.node.as_ref() == Some(name))
+                .cloned(),
             members: own,
         };
         match data_obstacle(&node, &drained, &groups)
@@ -59,6 +67,16 @@ pub(super) fn all(report: &Report, members: &[Member], groups: &[Copies], claims
         }
     });
     nodes.collect()
+}
+
+/// The nodes without which a volume is unavailable, although no drain waits for it.
+fn needed_nodes(claim: &Claim) -> impl Iterator<Item = &str> {
+    let is_strict = claim.option(VolumeOptions::LOCALITY) == Some("strict");
+    let mut nodes = BTreeSet::from_iter(claim.option(VolumeOptions::NODE).filter(|_| is_strict));
+    if claim.waits_for_disks() {
+        nodes.extend(claim.away_nodes());
+    }
+    nodes.into_iter()
 }
 
 fn index<K: Ord, V>(pairs: impl Iterator<Item = (K, V)>) -> BTreeMap<K, Vec<V>> {

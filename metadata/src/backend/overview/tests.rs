@@ -5,7 +5,7 @@ use std::time::Instant;
 use serde_json::json;
 use status::Report;
 use status::members::Member;
-use status::overview::Health;
+use status::overview::{Claim, Health};
 use types::Redundancy;
 use uuid::Uuid;
 
@@ -93,6 +93,25 @@ fn a_node_with_strict_volumes_can_be_turned_off_once_it_is_drained() {
         let all = nodes::all(&report, &members, &[Copies { is_pinned: true, ..group(1, "a") }], &[]);
         assert_eq!(all[0].can_turn_off, expected, "{:?}", all[0].turn_off_note);
     }
+}
+
+#[test]
+fn a_node_names_the_volumes_that_wait_for_it() {
+    let claim = |name: &str, health, locality: &str, away: &[&str]| {
+        let policy = json!({"redundancy": "", "compression": "", "encryption": "", "dedupe": false,
+            "options": {"locality": locality, "node": "a"}, "stored": {"away_nodes": away}});
+        let policy = serde_json::from_value(policy).unwrap();
+        Claim { health, lacks_copies: !away.is_empty(), policy, ..Claim::unknown(name.into()) }
+    };
+    let claims = [
+        claim("strict", Health::Healthy, "strict", &[]),
+        claim("single", Health::Failed, "preferred", &["b"]),
+        claim("replicated", Health::Degraded, "preferred", &["b"]),
+    ];
+    let (report, members) = cluster("b");
+    let waiting =
+        nodes::all(&report, &members, &[], &claims).into_iter().map(|node| node.waiting_volumes.join(" "));
+    assert_eq!(Vec::from_iter(waiting), ["strict", "single", ""]);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use extents::{Group, Slot, find_group};
 use namespace::{ExtentRow, SlotState};
 use status::damage::Condition;
-use status::location::{DataLocation, NodeShare};
+use status::location::{AwayShare, DataLocation, NodeShare};
 use store::DiskId;
 use types::{DeviceClass, GroupId, VolumeLocality};
 
@@ -82,18 +82,34 @@ impl Usage {
 
     pub(super) fn location(&self, driver: &Driver, disks: &Disks) -> DataLocation {
         let (groups, mut on_disks) = (driver.snapshot(), BTreeMap::<DiskId, u64>::new());
+        // The bytes that each disk should have and cannot serve, and how many of them are in `on_disks`.
+        let mut away = BTreeMap::<DiskId, (u64, u64)>::new();
         for (id, bytes) in self.groups.iter().chain(&self.shared) {
-            for (_, slot) in find_group(&groups, *id).into_iter().flat_map(Group::present) {
-                *on_disks.entry(slot.disk).or_default() += bytes;
+            for slot in find_group(&groups, *id).into_iter().flat_map(|group| &group.slots) {
+                let counted = if slot.is_present() { *bytes } else { 0 };
+                *on_disks.entry(slot.disk).or_default() += counted;
+                if !slot.is_present() || !works(slot) {
+                    let sums = away.entry(slot.disk).or_default();
+                    *sums = (sums.0 + bytes, sums.1 + counted);
+                }
             }
         }
+        let away = away.into_iter().filter_map(|(disk, (bytes, counted_bytes))| {
+            let (node, class) = disks.get(&disk).cloned()?;
+            Some(AwayShare { node, class: class.map(|class| class.to_string()), bytes, counted_bytes })
+        });
         let shares = on_disks.into_iter().map(|(disk, bytes)| {
             let (node, class) = disks.get(&disk).cloned().unwrap_or_default();
             NodeShare { node, class: class.map(|class| class.to_string()), bytes }
         });
         let Usage { wrong_class_bytes, remote_bytes, inherited_bytes, .. } = *self;
-        DataLocation { wrong_class_bytes, remote_bytes, inherited_bytes, ..DataLocation::of(shares) }
+        let location = DataLocation::of(shares).with_away(away);
+        DataLocation { wrong_class_bytes, remote_bytes, inherited_bytes, ..location }
     }
+}
+
+fn works(slot: &Slot) -> bool {
+    slot.store.as_ref().is_some_and(|store| !store.has_failed())
 }
 
 /// What does not work in the cluster.
@@ -116,7 +132,6 @@ pub(super) struct Impact {
 
 impl Outage {
     pub(super) fn of(groups: &[Group]) -> Outage {
-        let works = |slot: &Slot| slot.store.as_ref().is_some_and(|store| !store.has_failed());
         let mut outage = Outage::default();
         for group in groups {
             let complete =

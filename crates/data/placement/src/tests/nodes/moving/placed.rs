@@ -326,6 +326,13 @@ async fn only_the_volumes_of_a_lost_node_suffer_and_that_shows_before_the_next_c
         assert_eq!(conditions(&monitor), [unavailable, healthy, unavailable, healthy, Condition::Degraded]);
         assert_eq!(monitor.stored(volumes[2].id).expect("checked").away_nodes, ["node1"]);
     }
+    // The last copy and one of three are both shown as away.
+    for (volume, reachable_nodes) in [(&volumes[2], 0), (&volumes[4], 2)] {
+        let location = volume.location(&nodes).await;
+        let away = Vec::from_iter(location.away.iter().map(|share| share.node.as_str()));
+        let reachable = location.nodes.iter().filter(|share| location.reachable_bytes(share) > 0);
+        assert_eq!((away, reachable.count()), (vec!["node1"], reachable_nodes), "{location:?}");
+    }
 }
 
 #[tokio::test]
