@@ -13,7 +13,7 @@ use daemon::routes::SESSIONS;
 use daemon::runtime::on_this_thread;
 use status::SessionReport;
 use status::api::List;
-use status::finding::{Finding, Severity};
+use status::finding::{Finding, Listing, Severity};
 use status::overview::{Overview, Platform};
 use status::problem::Code;
 use status::text::{count, listed, shell_word};
@@ -40,7 +40,10 @@ pub(crate) struct Diagnosis {
     pub overview: Overview,
     /// Why the server did not answer at all, if so.
     pub unreachable: Option<String>,
+    /// The findings of each check, for programs.
     pub findings: Vec<Finding>,
+    /// The same grouped by cause, for people.
+    pub causes: Vec<Finding>,
 }
 
 /// Prints the findings. The exit code is 0 without any, 1 for warnings, and 2 for failures.
@@ -64,12 +67,17 @@ fn report(args: &DoctorArgs) -> anyhow::Result<Option<Severity>> {
     }
     checks.retain(|check| args.check.is_empty() || args.check.iter().any(|name| name == check));
     let runtime = on_this_thread()?;
-    let Diagnosis { overview, mut findings, .. } = runtime.block_on(diagnose(&server));
-    runtime.block_on(name_files(&server, &overview, &mut findings));
-    runtime.block_on(name_stalled_files(&server, &overview, &mut findings));
+    let Diagnosis { overview, mut findings, mut causes, .. } = runtime.block_on(diagnose(&server));
+    let mut all: Vec<&mut Finding> = findings.iter_mut().chain(&mut causes).collect();
+    runtime.block_on(name_files(&server, &overview, &mut all));
+    runtime.block_on(name_stalled_files(&server, &overview, &mut all));
     let not_checked = checks.contains(&"readability").then(|| readability_gap(&overview)).flatten();
-    findings.retain(|found| {
-        args.check.is_empty() || args.check.contains(&found.check) || found.check == INCOMPLETE
+    let is_wanted =
+        |check: &String| args.check.is_empty() || args.check.contains(check) || check == INCOMPLETE;
+    findings.retain(|found| is_wanted(&found.check));
+    causes.retain(|found| match found.symptoms.is_empty() {
+        true => is_wanted(&found.check),
+        false => found.symptoms.iter().any(|symptom| is_wanted(&symptom.check)),
     });
     let mut notes = if checks.contains(&"mounts") { ::doctor::notes(&overview) } else { Vec::new() };
     if checks.contains(&"replica-lag") {
@@ -77,19 +85,23 @@ fn report(args: &DoctorArgs) -> anyhow::Result<Option<Severity>> {
     }
     match args.json {
         true => print_json(&serde_json::json!({
-            "checks": checks, "findings": findings, "not_checked": not_checked, "notes": notes,
+            "checks": checks, "findings": findings, "causes": causes, "not_checked": not_checked, "notes": notes,
         }))?,
         false => {
             let gap = not_checked.map(|what| format!("not checked: {what}\n")).unwrap_or_default();
             let notes: String = notes.iter().map(|note| format!("note: {}\n", escaped(note))).collect();
-            print(gap + &notes + &for_people(&checks, &findings))?;
+            let text = match args.check.is_empty() {
+                true => for_people(&checks, &causes),
+                false => other_causes(&causes, &findings) + &for_people(&checks, &findings),
+            };
+            print(gap + &notes + &text)?;
         }
     }
     Ok(findings.iter().map(|finding| finding.severity).max())
 }
 
 /// Adds the first few files to each finding about a damaged volume. A support bundle does without them.
-async fn name_files(server: &Server, overview: &Overview, findings: &mut [Finding]) {
+async fn name_files(server: &Server, overview: &Overview, findings: &mut [&mut Finding]) {
     let all = overview.report.as_ref().and_then(|report| report.data.readability.as_ref());
     let Some(all) = all.filter(|all| !all.volumes.is_empty()) else { return };
     let files = crate::check::known_files(server).await;
@@ -98,16 +110,14 @@ async fn name_files(server: &Server, overview: &Overview, findings: &mut [Findin
         let paths =
             files.iter().filter(|file| file.volume == damage.volume).filter_map(|file| file.path.as_ref());
         let paths = listed(paths);
-        if let Some(finding) =
-            findings.iter_mut().find(|finding| finding.summary == summary && !paths.is_empty())
-        {
+        for finding in findings.iter_mut().filter(|finding| finding.summary == summary && !paths.is_empty()) {
             finding.cause = format!("{}; among the files: {paths}", finding.cause);
         }
     }
 }
 
 /// Adds the first few stalled files of each mount to the findings about late holders of its claim.
-async fn name_stalled_files(server: &Server, overview: &Overview, findings: &mut [Finding]) {
+async fn name_stalled_files(server: &Server, overview: &Overview, findings: &mut [&mut Finding]) {
     if findings.iter().all(|finding| finding.code != Code::LateLeaseHolder) {
         return;
     }
@@ -156,22 +166,33 @@ pub(crate) async fn diagnose(server: &Server) -> Diagnosis {
     let answered = answer(overview(server)).await;
     let unreachable = answered.as_ref().err().cloned();
     let overview = answered.unwrap_or_else(|why| without_overview(server, why));
-    let findings = match server.kubernetes() {
-        Some(tunnel) => {
-            let mut findings = on_kubernetes(server, tunnel, &overview, unreachable.is_none()).await;
-            for finding in &mut findings {
-                keep_context(&mut finding.command, tunnel.options());
-                keep_context_in_text(&mut finding.cause, tunnel.options());
-                keep_context_in_text(&mut finding.advice, tunnel.options());
-            }
-            findings
-        }
+    let mut lists = match server.kubernetes() {
+        Some(tunnel) => on_kubernetes(server, tunnel, &overview, unreachable.is_none()).await,
         None => {
             let flags = server.data().map(|data| format!("--data {}", shell_word(&data.to_string_lossy())));
-            ::doctor::of_overview(&overview, "holdfast", &flags.unwrap_or_default())
+            let flags = flags.unwrap_or_default();
+            both_listings(&Facts {
+                overview: &overview,
+                kubernetes: None,
+                command: "holdfast",
+                flags: &flags,
+            })
         }
     };
-    Diagnosis { overview, unreachable, findings }
+    if let Some(tunnel) = server.kubernetes() {
+        for finding in lists.iter_mut().flatten() {
+            keep_context(&mut finding.command, tunnel.options());
+            keep_context_in_text(&mut finding.cause, tunnel.options());
+            keep_context_in_text(&mut finding.advice, tunnel.options());
+        }
+    }
+    let [findings, causes] = lists;
+    Diagnosis { overview, unreachable, findings, causes }
+}
+
+/// The findings by check, and by cause.
+fn both_listings(facts: &Facts<'_>) -> [Vec<Finding>; 2] {
+    [Listing::ByCheck, Listing::ByCause].map(|listing| examine(facts, listing))
 }
 
 /// A server of release 0.1 has no overview, but its status is enough for many checks.
@@ -201,9 +222,12 @@ async fn on_kubernetes(
     tunnel: &operator::Tunnel,
     overview: &Overview,
     has_operator: bool,
-) -> Vec<Finding> {
+) -> [Vec<Finding>; 2] {
     if has_operator && let Ok(list) = answer(server.fetch::<List<Finding>>("/api/v1/findings")).await {
-        return list.items;
+        // An operator of release 0.3 does not group them.
+        let causes = answer(server.fetch::<List<Finding>>("/api/v1/causes")).await;
+        let causes = causes.map_or_else(|_| list.items.clone(), |causes| causes.items);
+        return [list.items, causes];
     }
     let namespace = tunnel.namespace();
     let kubernetes = match answer(tunnel.client()).await {
@@ -212,27 +236,44 @@ async fn on_kubernetes(
         Err(_) => Kubernetes { namespace: namespace.into(), ..Kubernetes::default() },
     };
     let flags = format!("-n {}", shell_word(namespace));
-    examine(&Facts { overview, kubernetes: Some(&kubernetes), command: "kubectl holdfast", flags: &flags })
+    both_listings(&Facts {
+        overview,
+        kubernetes: Some(&kubernetes),
+        command: "kubectl holdfast",
+        flags: &flags,
+    })
+}
+
+/// A finding as a paragraph: what is wrong and why, what it affects, and what to do.
+fn paragraph(label: &str, finding: &Finding) -> String {
+    let claims = listed(&finding.claims);
+    let effects = finding.effects.iter().map(|effect| ("effect:", effect));
+    let lines = [("cause:", &finding.cause)].into_iter().chain(effects);
+    let lines = lines.chain([("claims:", &claims), ("fix:", &finding.advice), ("run:", &finding.command)]);
+    let mut text = escaped(&format!("{label} {}: {}", finding.check, finding.summary));
+    for (label, line) in lines.filter(|(_, line)| !line.is_empty()) {
+        text += &format!("\n  {label:<8}{}", escaped(line));
+    }
+    text + "\n\n"
+}
+
+/// A paragraph for each finding.
+pub(crate) fn paragraphs(findings: &[Finding]) -> String {
+    let label = |finding: &Finding| if finding.severity == Severity::Failure { "FAILURE" } else { "WARNING" };
+    findings.iter().map(|finding| paragraph(label(finding), finding)).collect()
+}
+
+/// The causes of the findings of some checks, unless those state them.
+fn other_causes(causes: &[Finding], findings: &[Finding]) -> String {
+    let is_new = |one: &&Finding| {
+        !one.symptoms.is_empty() && findings.iter().all(|found| found.summary != one.summary)
+    };
+    causes.iter().filter(is_new).map(|one| paragraph("CAUSE", one)).collect()
 }
 
 /// The findings as text, with a summary in the last line.
 pub(crate) fn for_people(checks: &[&str], findings: &[Finding]) -> String {
-    let mut text = String::new();
-    for finding in findings {
-        let severity = if finding.severity == Severity::Failure { "FAILURE" } else { "WARNING" };
-        text += &escaped(&format!("{severity} {}: {}", finding.check, finding.summary));
-        let claims = listed(&finding.claims);
-        let lines = [
-            ("claims:", &claims),
-            ("cause:", &finding.cause),
-            ("fix:", &finding.advice),
-            ("run:", &finding.command),
-        ];
-        for (label, line) in lines.into_iter().filter(|(_, line)| !line.is_empty()) {
-            text += &format!("\n  {label:<8}{}", escaped(line));
-        }
-        text += "\n\n";
-    }
+    let text = paragraphs(findings);
     let number = |severity| findings.iter().filter(|finding| finding.severity == severity).count() as u64;
     let (failures, warnings) =
         (count(number(Severity::Failure), "failure"), count(number(Severity::Warning), "warning"));

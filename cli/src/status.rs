@@ -1,6 +1,7 @@
 //! `holdfast status`: queries the server that runs on a data directory, or the metadata leader on Kubernetes.
 
 mod activity;
+mod causes;
 mod summary;
 mod tables;
 
@@ -34,7 +35,9 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
         print_line(admin_api::exact::add(&text))?;
     } else {
         let report = admin_client::read_report(&text)?;
-        print(summary(&report) + &tables(&report))?;
+        let causes = runtime.block_on(causes::gather(&server, &report));
+        let rest = causes.unexplained(&report);
+        print(summary(&rest, &causes.text()) + &tables(&report))?;
         if report.data.readability.is_some_and(|all| !all.volumes.is_empty()) {
             for file in runtime.block_on(crate::check::known_files(&server)) {
                 print_line(recovery::damage::line(&file, recovery::damage::by_volume))?;

@@ -65,9 +65,9 @@ pub fn run(args: &SupportBundleArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn collect(server: &Server, args: &SupportBundleArgs, archive: &mut Archive) -> anyhow::Result<()> {
-    let Diagnosis { overview, unreachable, findings } = diagnose(server).await;
+    let Diagnosis { overview, unreachable, findings, causes } = diagnose(server).await;
     archive.add("version.txt", Ok(Content::Text(format!("holdfast {}\n", env!("CARGO_PKG_VERSION")))))?;
-    archive.add("findings.txt", Ok(Content::Text(for_people(&applicable(server), &findings))))?;
+    archive.add("findings.txt", Ok(Content::Text(for_people(&applicable(server), &causes))))?;
     archive.add("findings.json", Ok(Content::Document(json!(findings))))?;
     if let Some(why) = unreachable {
         archive.add("status/", Err(why))?;

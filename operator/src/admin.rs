@@ -26,7 +26,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Resource;
 use kube::api::ListParams;
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
-use status::finding::Finding;
+use status::finding::{Finding, Listing};
 use status::kubernetes::{ClaimRequest, ClaimSpec, DeletedClaim, GatewayReport, StorageClassReport};
 use status::overview::{Overview, Platform};
 use tokio::net::{TcpListener, TcpStream};
@@ -169,15 +169,13 @@ impl Backend for Kubernetes {
         leader(&self.operator)?.forward(call).await
     }
 
-    async fn findings(&self, overview: &Overview) -> Vec<Finding> {
+    async fn findings(&self, overview: &Overview, listing: Listing) -> Vec<Finding> {
         let facts = self.facts.get(&self.operator).await;
         let Installation { command, flags, .. } = self.installation();
-        doctor::examine(&doctor::Facts {
-            overview,
-            kubernetes: Some(&facts),
-            command: &command,
-            flags: &flags,
-        })
+        doctor::examine(
+            &doctor::Facts { overview, kubernetes: Some(&facts), command: &command, flags: &flags },
+            listing,
+        )
     }
 
     async fn admin(&self, call: AdminCall) -> Result<AdminAnswer, HttpError> {

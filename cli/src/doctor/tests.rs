@@ -1,5 +1,6 @@
 //! Planted facts for every check. They are here and not in the crate `doctor`, so that the suggested commands can be parsed.
 
+mod causes;
 mod faults;
 
 use std::collections::BTreeSet;
@@ -10,7 +11,7 @@ use ::doctor::{CHECKS, Facts, examine};
 use clap::Parser;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use status::finding::Finding;
+use status::finding::{Finding, Listing};
 use status::members::{MemberStats, MountStats};
 use status::overview::{Claim, Overview, Platform};
 use status::volume::VolumeReport;
@@ -139,14 +140,25 @@ impl World {
     }
 
     fn on_kubernetes(&self) -> Vec<Finding> {
+        self.listed_on_kubernetes(Listing::ByCheck)
+    }
+
+    fn listed_on_kubernetes(&self, listing: Listing) -> Vec<Finding> {
         let (overview, kubernetes) = (&self.overview, Some(&self.kubernetes));
-        examine(&Facts { overview, kubernetes, command: "kubectl holdfast", flags: "-n storage" })
+        examine(&Facts { overview, kubernetes, command: "kubectl holdfast", flags: "-n storage" }, listing)
     }
 
     fn elsewhere(&self, platform: Platform) -> Vec<Finding> {
+        self.listed_elsewhere(platform, Listing::ByCheck)
+    }
+
+    fn listed_elsewhere(&self, platform: Platform, listing: Listing) -> Vec<Finding> {
         let mut overview = Overview { platform, ..self.overview.clone() };
         overview.claims.iter_mut().for_each(|claim| claim.namespace = None);
-        ::doctor::of_overview(&overview, "holdfast", "--data d")
+        examine(
+            &Facts { overview: &overview, kubernetes: None, command: "holdfast", flags: "--data d" },
+            listing,
+        )
     }
 }
 
@@ -213,9 +225,14 @@ fn every_suggested_holdfast_command_parses() {
     for (_, _, plant) in faults::ALL {
         let mut world = World::healthy();
         plant(&mut world);
-        for finding in
-            [world.on_kubernetes(), world.elsewhere(Platform::Cluster), world.elsewhere(Platform::Standalone)]
-                .concat()
+        for finding in [
+            world.on_kubernetes(),
+            world.elsewhere(Platform::Cluster),
+            world.elsewhere(Platform::Standalone),
+            world.listed_on_kubernetes(Listing::ByCause),
+            world.listed_elsewhere(Platform::Cluster, Listing::ByCause),
+        ]
+        .concat()
         {
             assert!(
                 [&finding.cause, &finding.advice, &finding.command].iter().all(|text| !text.is_empty()),

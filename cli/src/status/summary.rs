@@ -8,12 +8,13 @@ use types::ByteSize;
 
 use crate::text::{count, escaped, time};
 
-/// The summary, with problems before statistics. Each line ends with a newline.
-pub(super) fn summary(report: &Report) -> String {
+/// The summary, with `causes` and other problems before statistics. Each line ends with a newline.
+pub(super) fn summary(report: &Report, causes: &str) -> String {
     let Report { version, pid, state, uptime_seconds, starts, .. } = report;
     let mut text = format!(
         "holdfast {version} (process {pid}), {state}, up for {uptime_seconds} s, start number {starts}\n"
     );
+    text.push_str(causes);
     text.push_str(&notices(report));
     text.extend(report.data.readability.as_ref().map(readability_text));
     text.extend(report.metadata.as_ref().map(metadata_text));

@@ -40,7 +40,9 @@ pub fn on_one_machine(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         let text = up.ask("volume describe busy")?;
         ensure!(text.contains("healthy") && text.contains("this machine"), "{text}");
         refused(up.ask("volume describe shop/db"), "without Kubernetes")?;
-        for list in ["findings", "claims", "nodes", "jobs", "snapshots", "sessions", "locks", "history"] {
+        for list in
+            ["findings", "causes", "claims", "nodes", "jobs", "snapshots", "sessions", "locks", "history"]
+        {
             ensure!(get(served.data(), list)?["items"].is_array(), "{list} is no list");
         }
         Ok(())

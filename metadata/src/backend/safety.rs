@@ -159,8 +159,8 @@ fn strict_volumes_away(groups: &[Group]) -> Option<Problem> {
         groups.iter().flat_map(|group| &group.place.nodes).map(|node| &**node).collect();
     let on_nodes = if nodes.is_empty() { String::new() } else { format!(" on {}", listed(nodes)) };
     let message = format!(
-        "the volumes with strict locality{on_nodes} are unavailable; bring their disks back, or if those are lost for good, \
-         delete and purge these volumes"
+        "the volumes with strict locality{on_nodes} are unavailable until their disks are back; `holdfast doctor` names \
+         the cause"
     );
     (!groups.is_empty()).then(|| Problem::new(Code::DataUnavailable, message))
 }

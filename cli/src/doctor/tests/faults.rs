@@ -32,12 +32,16 @@ pub const ALL: &[Fault] = &[
     }),
     ("stretch Warning [db web]", "node stretch", |w| stretch(w, 0, 0)),
     ("stretch Warning [db web]", "disk rebalance", |w| stretch(w, 1, 1)),
-    ("copies Warning [db], disks Warning [db]", "agent --field-selector spec.nodeName=n2", lose_disk),
-    ("copies Failure [db], disks Warning [db]", "delete pod", |w| {
+    (
+        "copies Warning [db], disks Warning [db], nodes Warning []",
+        "agent --field-selector spec.nodeName=n2",
+        lose_disk,
+    ),
+    ("copies Failure [db], disks Warning [db], nodes Warning []", "delete pod", |w| {
         lose_disk(w);
         w.report().data.groups_on_last_copy = 1;
     }),
-    ("copies Failure [web], disks Warning [db web]", "delete pod", |w| {
+    ("copies Failure [web], disks Warning [db web], nodes Warning []", "delete pod", |w| {
         lose_disk(w);
         (w.report().state, w.report().data.copies_now) = (UpState::Failed, 0);
         (w.overview.claims[1].health, w.overview.claims[1].lacks_copies) = (Health::Failed, true);
@@ -385,7 +389,7 @@ fn stop(world: &mut World, component: &str) {
 }
 
 /// Only a snapshot of `db` has the fault.
-fn damage(world: &mut World, fault: &str) {
+pub fn damage(world: &mut World, fault: &str) {
     let volume = json!({"volume": "db", "fault": fault, "files": 0, "snapshots": ["s"], "snapshot_count": 1});
     world.report().data.readability = parsed(json!({"volumes": [volume], "may_return": ["a disk is away"]}));
 }
@@ -443,7 +447,7 @@ fn certificate(world: &mut World) -> &mut CertificateReport {
     })
 }
 
-fn bucket(world: &mut World, state: &str, damaged: u64) {
+pub fn bucket(world: &mut World, state: &str, damaged: u64) {
     world.report().bucket = parsed(json!({
         "location": "s3://b/p", "state": state, "rpo_seconds": 60, "backlog_bytes": 0, "syncing": [], "blobs": 0, "blob_bytes": 0,
         "damaged_blobs": damaged, "uploaded_bytes": 0, "fetched_reads": 0, "cached_reads": 0, "failures": 0,
@@ -463,7 +467,7 @@ fn job(world: &mut World, state: &str) {
 }
 
 /// Adds a healthy backup plan.
-fn backups(world: &mut World) -> &mut VolumeBackupsReport {
+pub fn backups(world: &mut World) -> &mut VolumeBackupsReport {
     world.report().volume_backups.insert(parsed(json!({
         "worker": "n0",
         "targets": [{"name": "vault", "state": "ready", "damaged_backups": 0}],
@@ -486,7 +490,7 @@ fn sites(world: &mut World) -> &mut SitesReport {
 }
 
 /// Gives `apps/db` these options, and its data this location.
-fn place(w: &mut World, options: serde_json::Value, location: serde_json::Value) {
+pub fn place(w: &mut World, options: serde_json::Value, location: serde_json::Value) {
     w.overview.claims[0].policy = parsed(json!({
         "redundancy": "replica:1", "compression": "", "encryption": "", "dedupe": false, "tier": "local",
         "options": options, "stored": {"location": location},

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::api::Access;
-use status::finding::Finding;
+use status::finding::{Finding, Listing};
 use status::kubernetes::{ClaimRequest, ClaimSpec, DeletedClaim, GatewayReport, StorageClassReport};
 use status::overview::{Overview, Platform, Sample};
 use status::quota::QuotaRequest;
@@ -66,7 +66,7 @@ pub trait Backend: Send + Sync + 'static {
     async fn send(&self, call: Call) -> Result<Reply, HttpError>;
 
     /// Runs the checks of `holdfast doctor`.
-    async fn findings(&self, overview: &Overview) -> Vec<Finding>;
+    async fn findings(&self, overview: &Overview, listing: Listing) -> Vec<Finding>;
 
     /// Carries out an administrative request.
     async fn admin(&self, call: AdminCall) -> Result<AdminAnswer, HttpError> {

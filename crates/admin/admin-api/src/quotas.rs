@@ -106,7 +106,7 @@ mod tests {
     use parking_lot::Mutex;
     use serde_json::{Value, json};
     use status::api::Access;
-    use status::finding::Finding;
+    use status::finding::{Finding, Listing};
     use status::overview::{Overview, Platform};
 
     use crate::{Api, Backend, Call, Caller, HttpError, Installation, Reply, routes};
@@ -137,7 +137,7 @@ mod tests {
             }))
         }
 
-        async fn findings(&self, _: &Overview) -> Vec<Finding> {
+        async fn findings(&self, _: &Overview, _: Listing) -> Vec<Finding> {
             Vec::new()
         }
     }

@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use status::api::Access;
-use status::finding::Finding;
+use status::finding::{Finding, Listing};
 use status::overview::{Claim, Overview, Platform};
 
 use crate::forward::{self, Forwarded};
@@ -50,7 +50,7 @@ impl Backend for Table {
         }))
     }
 
-    async fn findings(&self, _: &Overview) -> Vec<Finding> {
+    async fn findings(&self, _: &Overview, _: Listing) -> Vec<Finding> {
         Vec::new()
     }
 

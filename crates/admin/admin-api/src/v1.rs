@@ -5,7 +5,7 @@ use std::sync::Arc;
 use hyper::{Method, StatusCode};
 use status::admin::{AdminAnswer, AdminRequest};
 use status::api::{Access, BackupFile, Eviction, WhoAmI};
-use status::finding::Severity;
+use status::finding::{Listing, Severity};
 use status::kubernetes::ClaimRequest;
 use status::overview::{Claim, Overview};
 use status::quota::What;
@@ -118,9 +118,10 @@ impl Api {
             "overview" => {
                 json(&Overview { claims: Vec::new(), ..Overview::clone(&*self.overview(asked.fresh).await) })
             }
-            "findings" => {
+            "findings" | "causes" => {
+                let listing = if route == "causes" { Listing::ByCause } else { Listing::ByCheck };
                 let overview = self.overview(asked.fresh).await;
-                let findings = self.backend().findings(&overview).await;
+                let findings = self.backend().findings(&overview, listing).await;
                 // Equal keys keep the order of the checks, in which causes come before their effects.
                 asked.page(&findings, |one| u8::from(one.severity != Severity::Failure).to_string())
             }

@@ -9,7 +9,7 @@ use anyhow::bail;
 use http_body_util::Either;
 use hyper::{Method, Response};
 use status::api::{Access, BackupFile, Lookup};
-use status::finding::Finding;
+use status::finding::{Finding, Listing};
 use status::overview::{Overview, Platform};
 
 use crate::http::{self, NO_METADATA, StatusSource};
@@ -114,8 +114,11 @@ impl Backend for Local {
         Ok(http::answer(call, self.pages.as_ref(), true).await)
     }
 
-    async fn findings(&self, overview: &Overview) -> Vec<Finding> {
+    async fn findings(&self, overview: &Overview, listing: Listing) -> Vec<Finding> {
         let Installation { command, flags, .. } = self.installation();
-        doctor::of_overview(overview, &command, &flags)
+        doctor::examine(
+            &doctor::Facts { overview, kubernetes: None, command: &command, flags: &flags },
+            listing,
+        )
     }
 }

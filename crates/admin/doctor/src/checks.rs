@@ -22,9 +22,12 @@
 //! | `read_cache` | read caches whose disks fail, hang or have no space |
 //! | `memory` | pods that use far more memory than they request |
 //! | `workloads` | FUSE, kubelet's directory, Holdfast's pods, the Cluster resource |
+//! | `outages` | no check: which zones, nodes, processes and disks are down |
+//! | `causes` | no check: the findings that follow from one cause |
 
 mod background;
 mod block;
+mod causes;
 mod claims;
 mod data;
 mod filesystems;
@@ -35,6 +38,7 @@ mod memory;
 mod metadata;
 mod metadata_disks;
 mod nodes;
+mod outages;
 mod placement;
 mod read_cache;
 mod readability;
@@ -47,9 +51,10 @@ mod workloads;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use status::finding::{Finding, Severity};
+use status::finding::{Finding, Listing, Severity};
 use status::problem::Code;
 
+pub use self::causes::shows_cause;
 pub use self::data::capacity_warning;
 use crate::Facts;
 
@@ -66,27 +71,37 @@ pub struct Check {
     /// Whether it applies only on Kubernetes.
     pub needs_kubernetes: bool,
     run: fn(&Facts<'_>, &mut Vec<Draft>),
+    /// Its findings about single parts, which the outage of that part explains.
+    run_on_parts: OnParts,
+}
+
+type OnParts = fn(&Facts<'_>) -> Vec<(Part, Draft)>;
+
+impl Check {
+    const fn and(self, run_on_parts: OnParts) -> Check {
+        Check { run_on_parts, ..self }
+    }
 }
 
 const fn everywhere(name: &'static str, run: fn(&Facts<'_>, &mut Vec<Draft>)) -> Check {
-    Check { name, needs_kubernetes: false, run }
+    Check { name, needs_kubernetes: false, run, run_on_parts: |_| Vec::new() }
 }
 
 const fn on_kubernetes(name: &'static str, run: fn(&Facts<'_>, &mut Vec<Draft>)) -> Check {
-    Check { name, needs_kubernetes: true, run }
+    Check { name, needs_kubernetes: true, run, run_on_parts: |_| Vec::new() }
 }
 
 /// All checks, in the order of their findings.
 pub const CHECKS: &[Check] = &[
-    everywhere("quorum", metadata::quorum),
+    everywhere("quorum", metadata::quorum).and(metadata::away_replicas),
     everywhere(INCOMPLETE, metadata::api),
     everywhere("replica-lag", replica_lag::stuck),
     everywhere("metadata-disks", metadata_disks::disks),
     everywhere("stretch", stretch::stretch),
     everywhere("copies", data::copies),
     everywhere("readability", readability::readability),
-    everywhere("disks", data::disks),
-    everywhere("nodes", nodes::silent),
+    everywhere("disks", data::disks).and(data::unavailable_disks),
+    everywhere("nodes", |_, _| {}).and(nodes::silent),
     everywhere("storage-network", nodes::storage_network),
     everywhere("space", data::space),
     everywhere("filesystems", filesystems::filesystems),
@@ -111,13 +126,14 @@ pub const CHECKS: &[Check] = &[
     on_kubernetes(block::NAME, block::devices),
     on_kubernetes("kubelet-dir", workloads::kubelet_dir),
     on_kubernetes("pending-claims", claims::pending),
-    on_kubernetes("pods", workloads::pods),
+    on_kubernetes("pods", workloads::pods).and(workloads::broken_pods),
     on_kubernetes("memory", memory::memory),
     on_kubernetes("gateways", gateways::gateways),
     on_kubernetes("cluster", workloads::cluster),
 ];
 
 /// A [`Finding`] without the name of its check.
+#[derive(Clone)]
 struct Draft {
     code: Code,
     severity: Severity,
@@ -128,40 +144,74 @@ struct Draft {
     claims: Vec<String>,
 }
 
+impl Draft {
+    fn into_finding(self, check: &str) -> Finding {
+        let Draft { code, severity, summary, cause, advice, command, claims } = self;
+        let claims = BTreeSet::from_iter(claims).into_iter().collect();
+        let (check, effects, symptoms) = (check.to_owned(), Vec::new(), Vec::new());
+        Finding { check, code, severity, summary, cause, advice, command, claims, effects, symptoms }
+    }
+}
+
+/// The part of the cluster that a finding is about.
+#[derive(Clone, PartialEq, Eq)]
+enum Part {
+    /// A node, or a process whose silence shows in no other way.
+    Node(String),
+    /// A data disk, by its ID.
+    Disk(u128),
+    /// A metadata replica, by its ID.
+    Replica(String),
+    /// A pod of Holdfast.
+    Pod { node: String, component: String },
+}
+
+/// What a check has found.
+struct Observation {
+    check: &'static str,
+    part: Option<Part>,
+    draft: Draft,
+}
+
 /// Runs all checks. Failures come first.
-pub fn examine(facts: &Facts<'_>) -> Vec<Finding> {
+pub fn examine(facts: &Facts<'_>, listing: Listing) -> Vec<Finding> {
+    let mut observed = Vec::new();
+    for check in CHECKS {
+        let mut drafts = Vec::new();
+        (check.run)(facts, &mut drafts);
+        let of_parts = (check.run_on_parts)(facts).into_iter().map(|(part, draft)| (Some(part), draft));
+        let all = of_parts.chain(drafts.into_iter().map(|draft| (None, draft)));
+        observed.extend(all.map(|(part, draft)| Observation { check: check.name, part, draft }));
+    }
+    let mut rest: Vec<Finding> = match listing {
+        Listing::ByCheck => observed.into_iter().map(|one| one.draft.into_finding(one.check)).collect(),
+        Listing::ByCause => causes::group(facts, observed),
+    };
     let mut findings = Vec::new();
     for check in CHECKS {
-        let mut problems = Vec::new();
-        (check.run)(facts, &mut problems);
-        problems.sort_by_key(|problem| Reverse(problem.severity));
-        if problems.len() > FINDINGS_MAX + 1 {
-            let rest = problems.split_off(FINDINGS_MAX);
-            problems.push(Draft {
-                code: Code::MoreFindings,
-                severity: rest[0].severity,
-                summary: format!("this check has {} more findings", rest.len()),
-                cause: format!("only the first {FINDINGS_MAX} are listed"),
-                advice: "fix those, and run the check again".into(),
-                command: facts.holdfast(&format!("doctor --check {}", check.name)),
-                claims: rest.into_iter().flat_map(|problem| problem.claims).collect(),
-            });
-        }
-        for Draft { code, severity, summary, cause, advice, command, claims } in problems {
-            let claims = BTreeSet::from_iter(claims).into_iter().collect();
-            findings.push(Finding {
-                check: check.name.into(),
-                code,
-                severity,
-                summary,
-                cause,
-                advice,
-                command,
-                claims,
-            });
-        }
+        let own = rest.extract_if(.., |finding| finding.check == check.name).collect();
+        findings.extend(shortened(facts, check.name, own));
     }
+    findings.sort_by_key(|finding| (Reverse(finding.severity), finding.symptoms.is_empty()));
+    findings
+}
+
+/// The worst findings of a check, and one that sums up the others.
+fn shortened(facts: &Facts<'_>, check: &str, mut findings: Vec<Finding>) -> Vec<Finding> {
     findings.sort_by_key(|finding| Reverse(finding.severity));
+    if findings.len() > FINDINGS_MAX + 1 {
+        let rest = findings.split_off(FINDINGS_MAX);
+        let more = Draft {
+            code: Code::MoreFindings,
+            severity: rest[0].severity,
+            summary: format!("this check has {} more findings", rest.len()),
+            cause: format!("only the first {FINDINGS_MAX} are listed"),
+            advice: "fix those, and run the check again".into(),
+            command: facts.holdfast(&format!("doctor --check {check}")),
+            claims: rest.into_iter().flat_map(|finding| finding.claims).collect(),
+        };
+        findings.push(more.into_finding(check));
+    }
     findings
 }
 

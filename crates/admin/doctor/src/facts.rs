@@ -3,7 +3,7 @@
 use status::finding::Severity;
 use status::members::{Member, MemberStats};
 use status::overview::{Claim, Health, Overview, Platform};
-use status::{MetadataReport, Report};
+use status::{DiskState, MetadataReport, Report};
 
 use crate::kubernetes::Kubernetes;
 
@@ -34,6 +34,11 @@ impl<'a> Facts<'a> {
 
     pub(crate) fn is_standalone(&self) -> bool {
         self.overview.platform == Platform::Standalone
+    }
+
+    /// Whether a disk is away. It may return with its data and its space, so no advice is then to delete anything.
+    pub(crate) fn has_away_disks(&self) -> bool {
+        self.leader().is_some_and(|report| report.disks.iter().any(|disk| disk.state == DiskState::Away))
     }
 
     /// The processes whose figures are current.

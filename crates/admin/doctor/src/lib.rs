@@ -3,11 +3,14 @@
 //! A check is a pure function from [`Facts`] to findings. Its caller gathers the facts: the overview comes from the metadata
 //! leader, and [`kubernetes::Kubernetes`] from the API server. Either may be incomplete; the check `api` then says so.
 //!
+//! One event, such as a node that is off, shows in many checks. For people, [`examine`] replaces their findings by one that names
+//! the cause, then its effects, then the safest step.
+//!
 //! Each check has a planted fault in `cli/src/doctor/tests.rs`, where the suggested commands can be parsed too.
 //!
 //! | module | has |
 //! |---|---|
-//! | `checks` | the table of checks, and their functions |
+//! | `checks` | the table of checks, their functions, and the grouping of findings by cause |
 //! | `facts`, `kubernetes` | the input of the checks; its part from the Kubernetes API server |
 //! | `commands` | the command lines that findings suggest |
 //! | `notes` | volumes that are slow because they are at their limits; replicas that are catching up |
@@ -20,14 +23,6 @@ pub mod kubernetes;
 mod notes;
 pub mod redact;
 
-use status::finding::Finding;
-use status::overview::Overview;
-
-pub use crate::checks::{CHECKS, Check, INCOMPLETE, capacity_warning, examine};
+pub use crate::checks::{CHECKS, Check, INCOMPLETE, capacity_warning, examine, shows_cause};
 pub use crate::facts::Facts;
 pub use crate::notes::{notes, replica_notes};
-
-/// The findings outside Kubernetes. [`Facts`] describes `command` and `flags`.
-pub fn of_overview(overview: &Overview, command: &str, flags: &str) -> Vec<Finding> {
-    examine(&Facts { overview, kubernetes: None, command, flags })
-}

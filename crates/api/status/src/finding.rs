@@ -14,6 +14,15 @@ pub enum Severity {
     Failure,
 }
 
+/// How findings are listed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Listing {
+    /// Everything that each check has found. Programs select from this list by check or by code.
+    ByCheck,
+    /// For people: one finding for each cause, in place of those that it explains.
+    ByCause,
+}
+
 /// A problem that a check has found.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Finding {
@@ -34,4 +43,19 @@ pub struct Finding {
     pub command: String,
     /// The affected claims, as `namespace/claim` or as the names of their volumes.
     pub claims: Vec<String>,
+    /// What follows from it, in a sentence each. Only findings that are grouped by cause have any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub effects: Vec<String>,
+    /// The kinds of findings that it stands for, if it is the cause of a group.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub symptoms: Vec<Symptom>,
+}
+
+/// A kind of finding that a cause explains.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Symptom {
+    /// The check that reports it.
+    pub check: String,
+    /// Its code.
+    pub code: Code,
 }

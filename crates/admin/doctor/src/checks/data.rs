@@ -10,18 +10,18 @@ use status::{DiskReport, DiskState, Report, UpState, released};
 use types::ByteSize;
 
 use super::metadata::{host_of, node_of};
-use super::{Draft, failure_if, percent};
+use super::{Draft, Part, failure_if, percent};
 use crate::Facts;
 
 /// Free space thresholds in percent. Below the first, space is low; below the second, writes are about to fail.
 const FREE_PERCENT_LOW: u128 = 20;
 const FREE_PERCENT_LEAST: u128 = 5;
 
-fn is_unavailable(disk: &&DiskReport) -> bool {
+pub(super) fn is_unavailable(disk: &&DiskReport) -> bool {
     matches!(disk.state, DiskState::Away | DiskState::Failed)
 }
 
-fn name_of(disk: &DiskReport) -> String {
+pub(super) fn name_of(disk: &DiskReport) -> String {
     match &disk.node {
         Some(node) => {
             let device = disk.device.as_ref().map(|device| format!(" ({device})")).unwrap_or_default();
@@ -119,17 +119,16 @@ pub(super) fn copies(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     });
 }
 
-pub(super) fn disks(facts: &Facts<'_>, found: &mut Vec<Draft>) {
-    super::filesystems::slow_disks(facts, found);
-    let Some(report) = &facts.overview.report else { return };
-    for disk in report.disks.iter().filter(is_unavailable) {
+pub(super) fn unavailable_disks(facts: &Facts<'_>) -> Vec<(Part, Draft)> {
+    let mut found = Vec::new();
+    for disk in facts.overview.report.iter().flat_map(|report| &report.disks).filter(is_unavailable) {
         let (advice, command) = remedy(facts, disk);
         let (what, cause) = match disk.state {
             _ if disk.hung => ("hangs", "it does not finish its reads or writes, or recently did not"),
             DiskState::Failed => ("has failed", "a write or a flush failed"),
             _ => ("is away", "the disk was removed, or the process that serves it cannot be reached"),
         };
-        found.push(Draft {
+        let draft = Draft {
             code: if disk.state == DiskState::Failed { Code::DiskFailed } else { Code::DiskAway },
             severity: failure_if(disk.state == DiskState::Failed || disk.hung),
             summary: format!("{} {what}", name_of(disk)),
@@ -137,8 +136,15 @@ pub(super) fn disks(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             advice,
             command,
             claims: facts.claims_lacking_copies(Warning),
-        });
+        };
+        found.push((Part::Disk(disk.uuid.as_u128()), draft));
     }
+    found
+}
+
+pub(super) fn disks(facts: &Facts<'_>, found: &mut Vec<Draft>) {
+    super::filesystems::slow_disks(facts, found);
+    let Some(report) = &facts.overview.report else { return };
     for refused in released::refused_disks(&report.problems, report.why.as_deref()) {
         let node = refused.subject.as_deref().unwrap_or_default();
         found.push(Draft {
@@ -189,8 +195,12 @@ pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             .max_by_key(|claim| claim.reclaimable_bytes);
         let words = held_most
             .map_or("volume list".into(), |claim| format!("snapshot list {}", shell_word(&claim.title())));
-        let add =
-            "add a disk (docs/operate/nodes-and-disks.md#add-a-node-or-a-disk), or choose what to delete";
+        let other = if facts.has_away_disks() {
+            "bring back the disks that are away"
+        } else {
+            "choose what to delete"
+        };
+        let add = format!("add a disk (docs/operate/nodes-and-disks.md#add-a-node-or-a-disk), or {other}");
         let old = &report.data.repacking_waits_for;
         let (advice, command) = match super::filesystems::small_files(facts) {
             _ if !old.is_empty() && parts.dead_bytes > free => (
@@ -198,7 +208,7 @@ pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Draft>) {
                 facts.holdfast("status"),
             ),
             Some(enlarge) => (enlarge.advice, enlarge.command),
-            None => (add.into(), facts.holdfast(&words)),
+            None => (add, facts.holdfast(&words)),
         };
         found.push(Draft {
             code: Code::LowSpace,

@@ -15,7 +15,7 @@ pub(super) const NAME: &str = "lease-holders";
 /// A wait that the mount itself has ended is reported if it took this many seconds.
 const NOTABLE_SECONDS: u64 = 5;
 
-fn late_holders<'a>(facts: &Facts<'a>) -> &'a [LateHolderReport] {
+pub(super) fn late_holders<'a>(facts: &Facts<'a>) -> &'a [LateHolderReport] {
     facts.metadata().map_or(&[], |metadata| &metadata.leases.late_holders)
 }
 
@@ -77,7 +77,7 @@ fn problem(facts: &Facts<'_>, holder: &LateHolderReport) -> Draft {
     let advice = match holder.outcome {
         None => {
             let evict = facts.holdfast(&format!("session evict {}", shell_word(&holder.session)));
-            let delete = match has_stalled {
+            let delete = match has_stalled && !facts.has_away_disks() {
                 true => {
                     "; to give up a file, end the programs on all nodes that have it open, and then delete it"
                 }

@@ -7,7 +7,7 @@ use status::problem::{Code, Problem};
 use status::text::{count, listed, shell_word, span};
 use status::{ReplicaReport, ReplicaState, UpState, released};
 
-use super::{Draft, failure_if};
+use super::{Draft, Part, failure_if};
 use crate::Facts;
 use crate::commands::selector;
 use crate::kubernetes::Pod;
@@ -67,11 +67,9 @@ pub(super) fn api(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     });
 }
 
-pub(super) fn quorum(facts: &Facts<'_>, found: &mut Vec<Draft>) {
-    let Some(metadata) = facts.metadata() else {
-        found.extend(by_pods(facts).or_else(|| leaderless(facts)));
-        return;
-    };
+pub(super) fn away_replicas(facts: &Facts<'_>) -> Vec<(Part, Draft)> {
+    let mut found = Vec::new();
+    let Some(metadata) = facts.metadata() else { return found };
     let away = || metadata.replicas.iter().filter(|replica| replica.state == ReplicaState::Away);
     let voters = metadata.replicas.iter().filter(|replica| replica.state != ReplicaState::Learns).count();
     for replica in away() {
@@ -89,10 +87,19 @@ pub(super) fn quorum(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             draft.advice = "its disk hangs; repair that first".into();
             draft.command = facts.holdfast("doctor --check metadata-disks");
         }
-        found.push(draft);
+        found.push((Part::Replica(replica.id.clone()), draft));
     }
+    found
+}
+
+pub(super) fn quorum(facts: &Facts<'_>, found: &mut Vec<Draft>) {
+    let Some(metadata) = facts.metadata() else {
+        found.extend(by_pods(facts).or_else(|| leaderless(facts)));
+        return;
+    };
+    let is_one_away = metadata.replicas.iter().any(|replica| replica.state == ReplicaState::Away);
     // A replica that is away is missing from every partition.
-    let is_explained = |one: &&PartitionReport| one.state == PartitionState::Serving && away().count() > 0;
+    let is_explained = |one: &&PartitionReport| one.state == PartitionState::Serving && is_one_away;
     let partitions = metadata.partitions.iter().flat_map(|all| &all.partitions);
     found.extend(partitions.filter(|one| !is_explained(one)).filter_map(|one| of_partition(facts, one)));
 }
@@ -188,7 +195,7 @@ fn leaderless(facts: &Facts<'_>) -> Option<Draft> {
     })
 }
 
-/// The node of a replica, if the leader has heard from it.
+/// The node of a replica, if the leader knows it.
 pub(super) fn node_of<'a>(facts: &Facts<'a>, replica: &ReplicaReport) -> Option<&'a str> {
     let mut nodes = facts.overview.nodes.iter();
     nodes

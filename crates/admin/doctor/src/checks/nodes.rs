@@ -8,7 +8,7 @@ use status::problem::{Code, MANUAL, Problem, RENEWAL};
 use status::text::{listed, shell_word, span};
 use status::{CertificateReport, released};
 
-use super::{Draft, failure_if};
+use super::{Draft, Part, failure_if, outages};
 use crate::Facts;
 
 /// A clock may differ from that of most processes by this many milliseconds.
@@ -21,16 +21,16 @@ const KERNEL_MIN_KUBERNETES: (u32, u32) = (5, 12);
 /// The oldest kernel with `MAP_SHARED` on a shared volume.
 const KERNEL_SHARED_MAPS: (u32, u32) = (6, 6);
 
-/// Reports NotReady nodes and silent clients. The checks `quorum` and `disks` report the other processes.
-pub(super) fn silent(facts: &Facts<'_>, found: &mut Vec<Draft>) {
-    let mut down = BTreeSet::new();
+/// Reports NotReady nodes, and silent agents and clients. The check `quorum` reports the metadata replicas.
+pub(super) fn silent(facts: &Facts<'_>) -> Vec<(Part, Draft)> {
+    let (mut down, mut found) = (BTreeSet::<&String>::new(), Vec::new());
     if let Some(kubernetes) = facts.kubernetes {
         down.extend(
             kubernetes.pods.iter().flatten().map(|pod| &pod.node).filter(|node| kubernetes.is_down(node)),
         );
     }
     for node in &down {
-        found.push(Draft {
+        let draft = Draft {
             code: Code::NodeNotReady,
             severity: Warning,
             summary: format!("{node} is NotReady"),
@@ -38,7 +38,21 @@ pub(super) fn silent(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             advice: format!("bring it back; if it is gone for good, run `kubectl delete node {node}`"),
             command: facts.on_node(node, "systemctl restart kubelet"),
             claims: facts.claims_on(node),
-        });
+        };
+        found.push((Part::Node((*node).clone()), draft));
+    }
+    for node in outages::without_agent(facts).filter(|node| down.iter().all(|other| other.as_str() != *node))
+    {
+        let draft = Draft {
+            code: Code::NodeSilent,
+            severity: Warning,
+            summary: format!("the agent on {node} does not answer"),
+            cause: "it has stopped, or its node is off or cut off".into(),
+            advice: "check the node and its network first, and otherwise restart the agent".into(),
+            command: facts.restart("agent", node),
+            claims: Vec::new(),
+        };
+        found.push((Part::Node(node.to_owned()), draft));
     }
     // A client without mounts may have been stopped on purpose.
     let clients = facts.overview.members().filter(|member| member.role == MemberRole::Client);
@@ -49,7 +63,7 @@ pub(super) fn silent(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     };
     for member in silent.into_iter().filter(is_missed) {
         let claims = facts.claims_on(&member.node);
-        found.extend((!claims.is_empty()).then(|| Draft {
+        let draft = (!claims.is_empty()).then(|| Draft {
             code: Code::NodeSilent,
             severity: Warning,
             summary: format!(
@@ -61,8 +75,10 @@ pub(super) fn silent(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             advice: "check the node's network first, and otherwise restart the client; if the node is gone for good, remove it".into(),
             command: facts.restart("client", &member.node),
             claims,
-        }));
+        });
+        found.extend(draft.map(|draft| (Part::Node(member.node.clone()), draft)));
     }
+    found
 }
 
 pub(super) fn storage_network(facts: &Facts<'_>, found: &mut Vec<Draft>) {

@@ -123,6 +123,7 @@ impl Shortage<'_> {
             (format!("only {free}% ({left}) of the disks{of_class}{on_node} is free"), cause)
         };
         let advice = match node {
+            _ if facts.has_away_disks() => "bring back the disks that are away, or add such a disk",
             Some(_) => {
                 "add such a disk to that node, or delete data; a strict volume cannot move to another node"
             }

@@ -6,7 +6,7 @@ use status::finding::Severity::{self, Failure, Warning};
 use status::problem::{Code, code_in};
 use status::text::{listed, shell_word};
 
-use super::{Draft, failure_if};
+use super::{Draft, Part, failure_if};
 use crate::Facts;
 use crate::kubernetes::Kubernetes;
 
@@ -136,6 +136,11 @@ pub(super) fn pods(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             claims: Vec::new(),
         });
     }
+}
+
+pub(super) fn broken_pods(facts: &Facts<'_>) -> Vec<(Part, Draft)> {
+    let mut found = Vec::new();
+    let Some(kubernetes) = facts.kubernetes else { return found };
     // The status of a pod on a NotReady node is stale.
     for pod in kubernetes.pods.iter().flatten().filter(|pod| !kubernetes.is_down(&pod.node)) {
         let Some(problem) = &pod.problem else { continue };
@@ -147,7 +152,7 @@ pub(super) fn pods(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             kubernetes.kubectl(&format!("describe pod {}", shell_word(&pod.name))),
         );
         let claims = if pod.component == "client" { facts.claims_on(&pod.node) } else { Vec::new() };
-        found.push(Draft {
+        let draft = Draft {
             code: Code::PodNotRunning,
             severity: failure_if(!claims.is_empty()),
             summary: format!("pod {} does not run", pod.name),
@@ -155,8 +160,10 @@ pub(super) fn pods(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             advice,
             command,
             claims,
-        });
+        };
+        found.push((Part::Pod { node: pod.node.clone(), component: pod.component.clone() }, draft));
     }
+    found
 }
 
 /// Passes on what the operator has found in reconciling, such as an invalid spec.
