@@ -166,6 +166,8 @@ test("every page names the cluster, and every command keeps its context", async 
   ];
   const reached = { ...user, kubeconfig: "/my config", context: "west's" };
   await alterAnswers(page, (field, value) => (field === "" && "access" in value ? { ...value, ...reached } : value));
+  // As a server of release 0.3, which does not group its findings.
+  await page.route("**/api/v1/causes", (route) => route.fulfill({ status: 404, json: { error: "no such route" } }));
   await page.route("**/api/v1/findings", (route) => route.fulfill({ json: { items: findings, next: null } }));
   await page.reload();
   const flags = `--kubeconfig '/my config' --context 'west'\\''s'`;

@@ -46,7 +46,7 @@ test("1,000 claims are listed, searched and sorted", async (t) => {
     const loads = await page.evaluate(() => performance.getEntriesByType("resource").map((one) => one.toJSON()));
     const calls = loads.map((one) => one.name.split("/api/v1/")[1]).filter(Boolean);
     cost = { requests: loads.length, bytes: loads.reduce((sum, one) => sum + one.encodedBodySize, 0) };
-    assert.deepEqual(calls.sort(), ["findings", "overview", "whoami"]);
+    assert.deepEqual(calls.sort(), ["causes", "overview", "whoami"]);
     assert.ok(cost.requests <= 50 && cost.bytes < 2e6, JSON.stringify(cost));
   }
   const median = times.toSorted((a, b) => a - b)[2];

@@ -2,18 +2,25 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{ChildStdout, Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
+use status::overview::Overview;
 use tooling::{shell, tree};
 
+use super::bucket::write_synced;
+use super::shared::nodes::target;
 use super::volumes::refused;
 use super::{Run, Tally};
 use crate::harness::child::OwnedChild;
+use crate::harness::cluster::{Lab, Shape};
+use crate::harness::doctor::Doctor;
 use crate::harness::http::{self, Response};
 use crate::harness::served::Up;
+use crate::harness::wait;
 
 const READ: &str = "GET /api/v1/claims";
 const CHANGE: &str = "POST /api/v1/admin";
@@ -72,8 +79,8 @@ pub fn guards(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs the scripts in `e2e/browser`, which leave screenshots in `target/console`.
-pub fn browser(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+/// Installs the packages of the scripts, and returns their directory.
+fn install_packages() -> anyhow::Result<PathBuf> {
     tooling::setup::require("npm")?;
     let packages = tree::target().join("tools/browser");
     let mut npm = shell::program("npm");
@@ -87,7 +94,12 @@ pub fn browser(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     ]);
     shell::read(npm.arg(&packages).args(NPM_PACKAGES))
         .context("the browser tests need npm and Node.js 20 or newer")?;
+    Ok(packages)
+}
 
+/// Runs the scripts in `e2e/browser`, which leave screenshots in `target/console`.
+pub fn browser(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    let packages = install_packages()?;
     // Each script has a server of its own.
     let server = |name: &str, disks: u8| {
         let scratch = run.scratch(&format!("console-{name}"))?;
@@ -115,15 +127,68 @@ pub fn browser(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
             run_script(script, &up, &packages)
         });
     }
+    tally.test("console", "a node that is off is one finding", || {
+        outage(&run.scratch("console-outage")?, &packages)
+    });
     Ok(())
 }
 
-fn run_script(name: &str, up: &Up, packages: &Path) -> anyhow::Result<()> {
+/// Turns off the node of the metadata leader, because its successor knows least about it.
+fn outage(dir: &Path, packages: &Path) -> anyhow::Result<()> {
+    let shape = Shape {
+        metadata: 3,
+        clients: 0,
+        capacity: 256 << 20,
+        redundancy: "replica:3".into(),
+        plain_disks: true,
+        ..Shape::for_tests()
+    };
+    let mut lab = Lab::start(&dir.join("lab"), &tree::holdfast(), &shape)?;
+    let number: u8 = lab.leader()?.trim_start_matches("metadata-").parse()?;
+    let node = format!("node-{number}");
+    let create =
+        ["volume", "create", "local", "--redundancy=replica:1", "--locality=strict", "--node", &node];
+    // Placement options wait for the feature level.
+    wait::every(Duration::from_millis(500)).until_ok(Duration::from_secs(60), || lab.ask_leader(&create))?;
+    let replicated = lab.add_client(number % 3 + 1, "volume-1")?;
+    let local = lab.add_client_as("client", number, "local", "replica:1")?;
+    for mount in [replicated, local] {
+        write_synced(&mount.join("file"), &random::content(1, 2 << 20))?;
+    }
+    let replicas = [lab.data("metadata-1")?, lab.data("metadata-2")?, lab.data("metadata-3")?];
+    let doctor = Doctor::of_leader(dir, &replicas)?;
+    doctor.passes("")?;
+    // A clock's offset needs several reports. By then, the leader has recorded the names that its successor needs.
+    wait::until(Duration::from_secs(60), "several reports of each process", || {
+        let overview: Overview =
+            http::admin(lab.data(&lab.leader()?)?, "GET /api/v1/overview", "")?.json()?;
+        Ok(overview
+            .members()
+            .filter(|member| member.node == node && member.clock_offset_ms.is_some())
+            .count()
+            == 3)
+    })?;
+
+    lab.stop(&target(&node)?)?;
+    doctor.names("readability", "only on unavailable disks", &["local"])?;
+    let mut script = script("outage", &tree::holdfast(), packages);
+    shell::run(script.env("DATA", lab.data(&lab.leader()?)?).env("NODE", &node))?;
+    lab.resume(&target(&node)?)?;
+    doctor.passes("quorum,copies,disks,nodes")?;
+    lab.down()
+}
+
+fn script(name: &str, program: &Path, packages: &Path) -> Command {
     let mut node = shell::program("node");
     node.args(["--test-reporter=spec", &format!("e2e/browser/{name}.mjs")]);
-    node.env("NODE_PATH", packages.join("node_modules")).env(tree::BINARY_VARIABLE, &up.program);
-    node.env("SCRATCH", up.data.parent().context("the data directory has no parent")?);
-    shell::run(node.env("SCREENSHOTS", tree::target().join("console")))
+    node.env("NODE_PATH", packages.join("node_modules")).env(tree::BINARY_VARIABLE, program);
+    node.env("SCREENSHOTS", tree::target().join("console"));
+    node
+}
+
+fn run_script(name: &str, up: &Up, packages: &Path) -> anyhow::Result<()> {
+    let scratch = up.data.parent().context("the data directory has no parent")?;
+    shell::run(script(name, &up.program, packages).env("SCRATCH", scratch))
 }
 
 /// Prepares the volumes of `changes.mjs`, and afterwards reads those that the console has cloned, rolled back and recovered.

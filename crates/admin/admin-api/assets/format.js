@@ -34,7 +34,7 @@ export function latency(microseconds) {
 /** The waits of all requests in one second. */
 export const waiting = (microseconds) => `${latency(microseconds)}/s`;
 
-/** A field that release 0.2 does not send. */
+/** A field that older releases do not send, or that is left out if it is empty. */
 export const newer = (row, field, absent = 0) => (field in row ? row[field] : absent);
 
 export function duration(seconds) {

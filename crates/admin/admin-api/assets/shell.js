@@ -5,7 +5,7 @@ import { cluster } from "./cluster.js";
 import { h } from "./dom.js";
 import { clock, plural } from "./format.js";
 import { icon } from "./icons.js";
-import { errors, isStale, watch } from "./store.js";
+import { errors, isStale, watch, watchFindings } from "./store.js";
 import { notice, prose, toneOf } from "./widgets.js";
 
 const THEME = "holdfast-theme";
@@ -57,7 +57,7 @@ function clusterName() {
 }
 
 function findingCount() {
-  const findings = watch("findings");
+  const findings = watchFindings();
   if (!findings?.length) return null;
   return h(
     "span.count",

@@ -29,6 +29,12 @@ function follow(key, wanted) {
 /** Like `watch`, for a route that a server of release 0.2 does not have. The answer is then `null`. */
 export const watchIfServed = (route) => watch(route, undefined, true);
 
+/** The findings, with one for each cause. A server of release 0.3 does not group them. */
+export function watchFindings() {
+  const causes = watchIfServed("causes");
+  return causes === null ? watch("findings") : causes;
+}
+
 /** The latest answer of a route that is watched already. It never starts a call. */
 export const peek = (route) => watched.get(JSON.stringify([route, undefined]))?.value;
 

@@ -2,7 +2,7 @@
 
 import { inContext } from "./cluster.js";
 import { h } from "./dom.js";
-import { bytes, capital, count, dateTime, duration, quote, share } from "./format.js";
+import { bytes, capital, count, dateTime, duration, newer, percent, quote, share } from "./format.js";
 import { icon } from "./icons.js";
 import { claimNoun, errors, findClaim, titleOf, watch } from "./store.js";
 
@@ -88,8 +88,17 @@ const SPACE_PARTS = {
 export function spaceCard(size) {
   const parts = Object.entries(SPACE_PARTS).map(([label, field]) => [label, size?.parts?.[field] ?? 0]);
   const total = parts.reduce((all, [, part]) => all + part, 0);
-  const rows = parts.map(([label, part]) => [label, part > 0 && usage(part, total, "busy")]);
-  return total > 0 && card("Used disk space", h("small", "With all copies"), facts(Object.fromEntries(rows)));
+  const row = ([label, part]) =>
+    part > 0 &&
+    h(
+      "li",
+      { key: label },
+      h("span", label),
+      h("span.nowrap", bytes(part), h("span.muted", ` · ${part < total / 100 ? "under 1%" : percent(part, total)}`)),
+      meter(part, total, "busy"),
+    );
+  const sum = h("small", `${bytes(total)} with all copies`);
+  return total > 0 && card("Used disk space", sum, h("ul.ranking", parts.map(row)));
 }
 
 /** A time relative to the server's clock. */
@@ -159,6 +168,7 @@ export function toast(text) {
 /** A finding of `holdfast doctor`. */
 export function finding(found) {
   const tone = toneOf(found.severity);
+  const effects = newer(found, "effects", []).map((effect) => h("li", prose(effect)));
   return h(
     "article.finding",
     { class: tone },
@@ -172,6 +182,7 @@ export function finding(found) {
         found.claims.length > 0 && [" · affects ", some(found.claims, 5, claimLink)],
       ),
       found.cause && h("p", prose(found.cause)),
+      effects.length > 0 && h("ul", { "aria-label": "Effects" }, effects),
     ),
     h(".remedy", h("p", prose(found.advice)), found.command && command(found.command)),
   );

@@ -7,7 +7,7 @@ import { addClaim } from "../forms/claims.js";
 import { changeOptions, optionsRoute } from "../forms/options.js";
 import { takeSnapshot } from "../forms/snapshots.js";
 import { clone, resize } from "../forms/volumes.js";
-import { claimNoun, findClaim, isBlock, isKubernetes, titleOf, watch, watchIfServed } from "../store.js";
+import { claimNoun, findClaim, isBlock, isKubernetes, titleOf, watch, watchFindings, watchIfServed } from "../store.js";
 import { table } from "../table.js";
 import {
   backToClaims,
@@ -39,7 +39,7 @@ export function claimPage(name) {
   if (!claim) return [back, heading(name), h(".card", empty("search", `This ${claimNoun()} was not found`))];
   const title = titleOf(claim);
   const query = `?volume=${encodeURIComponent(claim.volume)}`;
-  const findings = (watch("findings") ?? []).filter((found) => found.claims.includes(title));
+  const findings = (watchFindings() ?? []).filter((found) => found.claims.includes(title));
   const history = watch(`history${query}`);
   const spec = claim.claim && watchIfServed(`claim-specs/${encodeURIComponent(title)}`);
   const options = claim.details && watchIfServed(optionsRoute(claim));
@@ -57,9 +57,9 @@ export function claimPage(name) {
     claim.details &&
       spec?.requested_bytes > claim.requested_bytes &&
       notice("plain", `Kubernetes is expanding this claim to ${bytes(spec.requested_bytes)}.`),
+    findings.length > 0 && card("Findings", null, findings.map(finding)),
     claim.why && notice(toneOf(claim.health), prose(claim.why)),
     limitNotice(limitsReached(claim)),
-    findings.length > 0 && card("Findings", null, findings.map(finding)),
     h(
       ".grid.tiles",
       SIZES.map((size) => tile(size.title, sizeOf(claim, size.field), size.about)),
@@ -122,9 +122,19 @@ function mounts(claim) {
   });
 }
 
-/** The copies and shards by node and device class, and the data that is not where it should be. */
+/** The copies and shards by node and device class, those that are out of reach, and misplaced data. */
 function whereabouts(place, volume) {
   const rest = place.stored_bytes - sum(place.nodes, (share) => share.bytes);
+  const away = newer(place, "away", []);
+  const isSame = (a, b) => a.node === b.node && a.class === b.class;
+  const row = (share, size, state) => ({ node: share.node, class: share.class, size, state });
+  const reachable = (share) => share.bytes - (away.find((one) => isSame(one, share))?.counted_bytes ?? 0);
+  const rows = [
+    ...place.nodes.map((share) => row(share, reachable(share), "ok")),
+    row({ node: "The rest", class: null }, rest, null),
+    ...away.map((share) => row(share, share.bytes, "away")),
+  ].filter(({ size }) => size > 0);
+  const total = sum(rows, ({ size }) => size);
   const next = place.is_moving ? "A job is moving it." : "No job is moving it yet.";
   const astray = (size, what) => size > 0 && h("p", `${bytes(size)} ${what}. ${next}`);
   const notes = [
@@ -138,12 +148,17 @@ function whereabouts(place, volume) {
     notes.length > 0 && notice("plain", notes),
     table({
       name: "shares",
-      rows: rest > 0 ? [...place.nodes, { node: "The rest", class: null, bytes: rest }] : place.nodes,
-      key: (share) => `${share.node} ${share.class}`,
+      rows,
+      key: (share) => `${share.node} ${share.class} ${share.state}`,
       columns: [
         { title: "Node", cell: (share) => h("span.name", share.node || "this machine") },
         { title: "Class", cell: (share) => share.class },
-        { title: "Stored", kind: "text", cell: (share) => usage(share.bytes, place.stored_bytes, "busy") },
+        away.length > 0 && { title: "State", cell: ({ state }) => state && badge(state) },
+        {
+          title: "Stored",
+          kind: "text",
+          cell: ({ size, state }) => usage(size, total, state === "away" ? "warn" : "busy"),
+        },
       ],
       blank: h("p.empty", "No data on the disks"),
     }),

@@ -6,7 +6,7 @@ import { bytes, count, duration, newer, plural, quote, share, sum } from "../for
 import { icon } from "../icons.js";
 import { isKubernetes, isStale } from "../store.js";
 import { table } from "../table.js";
-import { badge, card, empty, heading, meter, prose, tile, usage } from "../widgets.js";
+import { badge, card, claimLink, empty, heading, meter, prose, some, tile, usage } from "../widgets.js";
 
 export const REPLICA_ROLES = { leads: "leader", follows: "follower", learns: "learner" };
 
@@ -96,8 +96,16 @@ function turnOff(node) {
   const [tone, answer] = node.can_turn_off ? ["good", "Yes"] : ["warn", "No"];
   return [
     h("span.answer", { class: tone }, icon("power"), answer),
+    waitingVolumes(node),
     node.turn_off_note && h("small", prose(node.turn_off_note)),
   ];
+}
+
+/** The volumes that are unavailable without a node, whether or not the cluster can spare it. */
+function waitingVolumes(node) {
+  const volumes = newer(node, "waiting_volumes", []);
+  const label = node.storage?.online ? "Unavailable while it is off: " : "Waiting for it now: ";
+  return volumes.length > 0 && h("p.waiting.warn", label, some(volumes, 5, claimLink));
 }
 
 function nodeAction({ name, storage }) {

@@ -2,9 +2,9 @@
 
 import { LATENCY, OPERATIONS, SPACE, THROUGHPUT, cacheAndWaits, chart } from "../chart.js";
 import { h } from "../dom.js";
-import { bytes, capital, count, duration, percent, plural, rate, share } from "../format.js";
+import { bytes, capital, count, duration, newer, percent, plural, rate, share } from "../format.js";
 import { icon } from "../icons.js";
-import { claimNoun, errors, isBlock, isStale, watch } from "../store.js";
+import { claimNoun, errors, isBlock, isStale, watch, watchFindings } from "../store.js";
 import { card, claimLink, facts, finding, meter, moment, prose, spaceCard, tile, toneOf } from "../widgets.js";
 import { throughput } from "./claims.js";
 
@@ -12,7 +12,7 @@ const FINDINGS_SHOWN = 4;
 const RANKED = 5;
 
 export function overviewPage(overview) {
-  const [findings, history] = [watch("findings"), watch("history")];
+  const [findings, history] = [watchFindings(), watch("history")];
   // Only the leader reports the placement, and knows the totals.
   const hasLeader = Boolean(overview.report?.placement);
   return [
@@ -46,17 +46,21 @@ function judge({ health, report, totals }, findings) {
 
 function verdict(overview, findings) {
   const [tone, headline] = judge(overview, findings);
-  const why = !isStale() && overview.report?.why;
+  // The status lists symptoms, which a cause puts better.
+  const isExplained = findings?.some((found) => newer(found, "symptoms", []).length > 0);
+  const why = !isStale() && (isExplained ? findings[0].summary : (findings || hasFailed()) && overview.report?.why);
   return h(
     "header.verdict",
     { class: tone },
     icon(tone),
-    h("div", h("h1", headline), h("p", why ? prose(why) : checks(findings))),
+    h("div", h("h1", headline), why && h("p", prose(why)), (!why || findings?.length > 1) && h("p", checks(findings))),
   );
 }
 
+const hasFailed = () => errors("causes").length > 0 || errors("findings").length > 0;
+
 function checks(findings) {
-  if (isStale() || errors("findings").length) return "The checks cannot run.";
+  if (isStale() || hasFailed()) return "The checks cannot run.";
   if (!findings) return "Running the checks…";
   const counts = [...Map.groupBy(findings, (found) => found.severity)].map(([kind, all]) => plural(all.length, kind));
   return findings.length ? `The checks report ${counts.join(" and ")}.` : "All checks pass.";
