@@ -13,6 +13,7 @@ mod homes;
 mod jobs;
 mod options;
 mod publish;
+mod rehoming;
 mod rows;
 pub(crate) mod space;
 
@@ -416,6 +417,7 @@ impl Driver {
     /// The cluster as it is known now. Reads no rows.
     pub(crate) fn view(&self) -> View {
         let (state, demand) = (self.state(), Arc::clone(&self.schemes().demand));
+        let homes = self.schemes().homes.clone();
         let (now, wall) = (self.elapsed(), self.wall());
         let (records, mut presence) = (self.records(), self.presence());
         presence.note(now);
@@ -424,6 +426,7 @@ impl Driver {
             records: &records,
             presence: &presence,
             demand: &demand,
+            homes: &homes,
             now,
             wall,
         })

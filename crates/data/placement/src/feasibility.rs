@@ -88,9 +88,16 @@ fn check_group_limit(view: &View) -> Result<(), Unplaceable> {
 /// Whether a node can stay a volume's home. It can while it is away, because its data may return with it.
 pub(crate) fn can_stay(view: &View, disks: &[&DiskView], class: Option<DeviceClass>) -> bool {
     disks.iter().any(|disk| {
-        let has_left = matches!(view.node_state(disk), NodeState::Drained | NodeState::Removed);
-        disk.suits(class) && !disk.is_retired && !disk.is_leaving() && !has_left
+        let is_released = matches!(view.node_state(disk), NodeState::Drained | NodeState::Removed);
+        disk.suits(class) && !disk.is_retired && !disk.is_leaving() && !is_released
     })
+}
+
+/// Whether a node with these disks has none of this class that could return.
+pub(crate) fn has_left(view: &View, disks: &[&DiskView], class: Option<DeviceClass>) -> bool {
+    !disks
+        .iter()
+        .any(|disk| disk.suits(class) && !disk.is_retired && view.node_state(disk) != NodeState::Removed)
 }
 
 /// Checks that the option `node` names a storage node. That node may be away.

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use types::{Feature, VolumeId};
 
+pub(crate) use self::placement::HOME_FILLED_MAX_PERCENT;
 use crate::background::Pace;
 use crate::cleanup::SweepError;
 use crate::destinations::{STEP_BYTES, groups_at_once};

@@ -36,6 +36,9 @@ pub(crate) const RESTORE_COMPLETE: &str = "restore-complete";
 pub(crate) struct DiskRecord {
     /// The node on which it was last seen.
     pub(crate) node: String,
+    /// The node that had it before, while strict volumes still name that node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) moved_from: Option<String>,
     /// Whether the disk is to be emptied and kept empty.
     pub(crate) draining: bool,
     /// When it last worked, in seconds since 1970, while it is given up.

@@ -97,6 +97,8 @@ pub(crate) struct NodeView {
     pub(crate) name: String,
     pub(crate) zone: Option<usize>,
     pub(crate) record: NodeRecord,
+    /// The number of volumes whose home it is.
+    pub(crate) homes: u64,
 }
 
 pub(crate) struct GroupView {
@@ -133,6 +135,8 @@ pub(crate) struct Sources<'a> {
     pub(crate) records: &'a Records,
     pub(crate) presence: &'a Presence,
     pub(crate) demand: &'a Demand,
+    /// The number of volumes whose home each node is.
+    pub(crate) homes: &'a BTreeMap<String, u64>,
     /// The driver's monotonic time.
     pub(crate) now: Duration,
     /// Seconds since 1970.
@@ -146,7 +150,7 @@ impl View {
             presence.node(disk).or_else(|| records.disks.get(&disk).map(|record| record.node.as_str()))
         };
         let names: BTreeSet<&str> = state.disks.iter().filter_map(|row| node_of(DiskId(row.disk))).collect();
-        let (nodes, zones) = nodes(&names, records);
+        let (nodes, zones) = nodes(&names, &sources);
         let jobs: BTreeMap<DiskId, (Goal, JobState)> = records
             .active_jobs()
             .filter_map(|job| Some((job.goal.disk()?, (job.goal, job.report.state))))
@@ -387,13 +391,18 @@ impl View {
 }
 
 /// The nodes of these names, and the number of their zones.
-fn nodes(names: &BTreeSet<&str>, records: &Records) -> (Vec<NodeView>, usize) {
+fn nodes(names: &BTreeSet<&str>, sources: &Sources<'_>) -> (Vec<NodeView>, usize) {
     let mut zones: BTreeMap<String, usize> = BTreeMap::new();
     let node = |name: &&str| {
-        let record = records.nodes.get(*name).cloned().unwrap_or_default();
+        let record = sources.records.nodes.get(*name).cloned().unwrap_or_default();
         let next = zones.len();
         let zone = (!record.zone.is_empty()).then(|| *zones.entry(record.zone.clone()).or_insert(next));
-        NodeView { name: (*name).to_owned(), zone, record }
+        NodeView {
+            name: (*name).to_owned(),
+            zone,
+            record,
+            homes: sources.homes.get(*name).copied().unwrap_or(0),
+        }
     };
     (names.iter().map(node).collect(), zones.len())
 }

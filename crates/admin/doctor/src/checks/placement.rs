@@ -22,7 +22,13 @@ pub(super) fn placement(facts: &Facts<'_>, found: &mut Vec<Draft>) {
 fn misplaced(facts: &Facts<'_>, claim: &Claim) -> Option<Draft> {
     let location =
         claim.policy.as_ref()?.stored.as_ref()?.location.as_ref().filter(|location| location.is_stuck())?;
+    let options = claim.policy.as_ref().and_then(|policy| policy.options.as_ref());
+    let locality = options.and_then(|options| options.get(VolumeOptions::LOCALITY));
     let advice = match location.wrong_class_bytes {
+        0 if locality.is_some_and(|locality| locality == "strict") => {
+            "add a disk to its node or free space there, and the data moves by itself; if that node has no disk left, name the \
+             node that has them with `holdfast policy set --node`"
+        }
         0 => {
             "add a disk to its node or free space there, and the data moves by itself; or change its locality or its node"
         }

@@ -44,6 +44,12 @@ fn for_path(options: &VolumeOptions, policy: PathPolicy) -> Result<VolumeOptions
     Ok(options)
 }
 
+/// Whether a node cannot hold a strict volume of this class any more. Only then may the volume get another one.
+fn is_without_disks(view: &View, node: &str, class: Option<DeviceClass>) -> bool {
+    view.is_settled
+        && view.find_node(node).is_none_or(|at| feasibility::has_left(view, &view.disks_by_node()[at], class))
+}
+
 fn invalid(name: &str, error: &OptionError) -> Problem {
     Problem::new(Code::Invalid, format!("cannot change volume {name}: {error}"))
 }
@@ -149,9 +155,17 @@ impl Driver {
         new: &VolumeOptions,
     ) -> Result<(), Problem> {
         let old = &volume.options;
-        old.check_placement_change(new).map_err(|error| invalid(name, &error))?;
+        let is_rescue = strict_node(old)
+            .zip(strict_node(new))
+            .is_some_and(|(from, to)| from != to && is_without_disks(&self.view(), from, old.device_class()));
+        let allowed = if is_rescue { new.check_placement() } else { old.check_placement_change(new) };
+        allowed.map_err(|error| invalid(name, &error))?;
         if new.node() != old.node() {
-            feasibility::check_node(&self.view(), new).map_err(|why| unplaceable(name, why, new))?;
+            let view = self.view();
+            feasibility::check_node(&view, new).map_err(|why| unplaceable(name, why, new))?;
+            if strict_node(new).is_some_and(|to| is_without_disks(&view, to, new.device_class())) {
+                return Err(unplaceable(name, Unplaceable::NodeWithoutDisk, new));
+            }
         }
         let pools = |of: &VolumeOptions| {
             (of.redundancy, of.cold_redundancy, of.device_class(), of.cold_device_class())

@@ -62,6 +62,10 @@ impl Driver {
         }
         let answer = self.convert(name, &volume, conversion, by).await?;
         let placement = if levels.is_some() { self.set_options(name, &changes, by).await? } else { None };
+        if changes.get(VolumeOptions::NODE).is_some() {
+            let _changing = self.lock_changes().await;
+            self.forget_homes(volume.id).await?;
+        }
         // A placement job waits for the conversion, so it ends last.
         Ok(placement.map_or(answer, AdminAnswer::Job))
     }

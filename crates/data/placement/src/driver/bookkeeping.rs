@@ -38,7 +38,7 @@ impl Driver {
             self.write_record(&node_key(&name), None).await?;
         }
         self.grant_drains().await?;
-        self.record_homes(&view).await
+        self.rehome_volumes(&view).await
     }
 
     async fn record_disk(&self, view: &View, disk: &DiskView) -> Result<(), DriverError> {

@@ -51,6 +51,13 @@ impl Driver {
     /// The record of a disk with its current node, also if there is none yet.
     pub(crate) fn disk_record(&self, view: &View, disk: &DiskView) -> DiskRecord {
         let node = disk.node.map_or_else(|| disk.id.to_string(), |node| view.nodes[node].name.clone());
-        DiskRecord { node, ..self.records().disks.get(&disk.id).cloned().unwrap_or_default() }
+        let known = self.records().disks.get(&disk.id).cloned().unwrap_or_default();
+        let may_be_followed = |from: &&String| {
+            **from != node
+                && (disk.pinned_slots > 0 || view.find_node(from).is_none())
+                && self.schemes().demand.strict.iter().any(|(name, _)| name == *from)
+        };
+        let moved_from = known.moved_from.iter().chain([&known.node]).find(may_be_followed).cloned();
+        DiskRecord { node, moved_from, ..known }
     }
 }

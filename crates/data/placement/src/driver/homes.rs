@@ -1,33 +1,27 @@
-//! Chooses and records the node of each narrow volume with one copy.
+//! Chooses the first node of each narrow volume with one copy. `rehoming.rs` changes it later.
 //!
 //! Without a recorded node, the rule picks one by a hash. That choice changes as nodes come and go, which would split the volume. A
 //! hash also often puts two volumes on one node, and the instances of a database that replicates itself must not fail together.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use extents::{Room, Rule};
-use namespace::PlacementChange;
+use extents::Room;
 use store::Space;
-use types::{Errno, VolumeId, VolumeLocality, VolumeOptions};
+use types::{DeviceClass, VolumeLocality, VolumeOptions};
 
-use super::{Driver, DriverError, Schemes};
-use crate::destinations::Destinations;
-use crate::feasibility::can_stay;
+use super::{Driver, Schemes};
 use crate::view::View;
 
 /// A new volume avoids the nodes of this many volumes before it.
 const RECENT: usize = 2;
 
-/// The most volumes that get a node in one round.
-const PER_ROUND: usize = 64;
-
 /// Whether the cluster chooses the volume's node. With locality, its mounts or its creator do.
-fn needs_home(options: &VolumeOptions) -> bool {
+pub(super) fn needs_home(options: &VolumeOptions) -> bool {
     options.lies_on_one_node() && options.locality() == VolumeLocality::None
 }
 
 /// Whether the option `node` can hold this name.
-fn is_valid(name: &str) -> bool {
+pub(super) fn is_valid(name: &str) -> bool {
     let mut options = VolumeOptions::default();
     options.set(VolumeOptions::NODE, name).is_ok() && options.node() == Some(name)
 }
@@ -57,61 +51,42 @@ impl Schemes {
     }
 }
 
+/// The space of each node's working disks of this class that are in normal use.
+pub(super) fn spaces(view: &View, class: Option<DeviceClass>) -> Vec<Space> {
+    let mut spaces = vec![Space::default(); view.nodes.len()];
+    for disk in view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk) && disk.suits(class)) {
+        let Some(node) = disk.node else { continue };
+        spaces[node].total += disk.space.total;
+        spaces[node].free += disk.space.free;
+    }
+    spaces
+}
+
 impl Driver {
     /// Gives a node to a narrow volume with one copy that is about to be created, unless it has one.
     pub(crate) fn choose_home(&self, options: &mut VolumeOptions) {
-        if !needs_home(options) || options.node().is_some() {
-            return;
+        if needs_home(options)
+            && options.node().is_none()
+            && let Some(home) = self.next_home(&self.view(), options.device_class())
+        {
+            options.set(VolumeOptions::NODE, &home).expect("the name is valid");
         }
-        let (view, class, homes) = (self.view(), options.device_class(), self.schemes().homes.clone());
-        let mut spaces = vec![Space::default(); view.nodes.len()];
-        for disk in view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk) && disk.suits(class)) {
-            let Some(node) = disk.node else { continue };
-            spaces[node].total += disk.space.total;
-            spaces[node].free += disk.space.free;
-        }
-        let nodes = view.nodes.iter().map(|node| node.name.as_str()).zip(spaces);
+    }
+
+    /// Chooses the node for one more volume of this class, and counts the volume there.
+    pub(super) fn next_home(&self, view: &View, class: Option<DeviceClass>) -> Option<String> {
+        let homes = self.schemes().homes.clone();
+        let nodes = view.nodes.iter().map(|node| node.name.as_str()).zip(spaces(view, class));
         let mut hints = self.hints();
         let recent = &mut hints.recent_homes;
-        let Some(home) = choose(nodes.filter(|(name, _)| is_valid(name)), &homes, recent) else { return };
-        options.set(VolumeOptions::NODE, home).expect("the name is valid");
+        let home = choose(nodes.filter(|(name, _)| is_valid(name)), &homes, recent)?;
         recent.push_back(home.to_owned());
         if recent.len() > RECENT {
             recent.pop_front();
         }
         drop(hints);
         *self.schemes().homes.entry(home.to_owned()).or_default() += 1;
-    }
-
-    /// Records a node for existing volumes that have none, or whose node has left. It is the one that the rule picks, because writers
-    /// and drains have already taken data there. The caller holds `changing`.
-    pub(super) async fn record_homes(&self, view: &View) -> Result<(), DriverError> {
-        if !view.is_settled {
-            return Ok(());
-        }
-        let disks = view.disks_by_node();
-        let homeless = |(volume, options): (&VolumeId, &VolumeOptions)| {
-            let node = options.node().and_then(|node| view.find_node(node));
-            let has_home = node.is_some_and(|node| can_stay(view, &disks[node], options.device_class()));
-            (needs_home(options) && !has_home).then(|| Rule::of(*volume, options, (None, None), 0))
-        };
-        let mut rules: Vec<Rule> = self.schemes().volumes.iter().filter_map(homeless).collect();
-        rules.retain(|rule| self.service().is_reachable(rule.likes.volume));
-        rules.retain(|rule| !self.schemes().heirs.contains_key(&rule.likes.volume));
-        let with_home = |rule: &Rule| {
-            let home = Destinations::new(view).favored(rule).first()?.place.nodes.first()?.to_string();
-            is_valid(&home).then_some((rule.likes.volume, home))
-        };
-        let homes: Vec<_> = rules.iter().filter_map(with_home).take(PER_ROUND).collect();
-        for (volume, home) in homes {
-            let changes = vec![(VolumeOptions::NODE.into(), home.clone().into_bytes())];
-            match self.change(PlacementChange::SetOptions { volume, changes }).await {
-                Err(DriverError::Refused(Errno::ENOENT)) => continue,
-                done => done?,
-            }
-            tracing::info!(%volume, node = home, "a volume with one copy has a new node");
-        }
-        Ok(())
+        Some(home.to_owned())
     }
 }
 

@@ -10,7 +10,7 @@ use types::{VolumeId, VolumeLocality};
 use super::Jobs;
 use super::placement::{better_group, explain};
 use crate::destinations::Destinations;
-use crate::driver::{BY_CLUSTER, DriverError};
+use crate::driver::{BY_CLUSTER, Driver, DriverError};
 use crate::extent_policy::{ExtentPolicies, Misplaced};
 use crate::records::{Goal, Job};
 use crate::view::View;
@@ -28,9 +28,17 @@ const MARGIN_PERCENT: u64 = 5;
 const AFTER_CANCEL: u64 = 86_400;
 const AFTER_FAILURE: u64 = 3_600;
 
+impl Driver {
+    /// Whether the cluster may start one more placement job by itself.
+    pub(crate) fn may_start_placement(&self) -> bool {
+        let is_placing = |job: &&Job| job.is_running() && matches!(job.goal, Goal::Placement { .. });
+        self.records().active_jobs().filter(is_placing).count() < RUNNING_MAX
+    }
+}
+
 impl Jobs {
     pub(super) async fn start_placements(&mut self, view: &View) -> Result<(), DriverError> {
-        while self.may_start()
+        while self.driver.may_start_placement()
             && let Some(volume) = self.placement.followers.first().copied()
         {
             self.start_for(volume, "the volume has followed its mount to another node").await?;
@@ -46,7 +54,7 @@ impl Jobs {
             }
         }
         for _ in 0..SAMPLES_PER_STEP {
-            if self.placement.samples.is_empty() || !self.may_start() {
+            if self.placement.samples.is_empty() || !self.driver.may_start_placement() {
                 break;
             }
             if let Some((_, row)) = self.placement.samples.pop_first()
@@ -56,11 +64,6 @@ impl Jobs {
             }
         }
         Ok(())
-    }
-
-    fn may_start(&self) -> bool {
-        let is_placing = |job: &&Job| job.is_running() && matches!(job.goal, Goal::Placement { .. });
-        self.driver.records().active_jobs().filter(is_placing).count() < RUNNING_MAX
     }
 
     /// Whether a job should start because of this extent. If there is no room for it, that is noted for the volume's status.

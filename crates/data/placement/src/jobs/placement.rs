@@ -30,7 +30,7 @@ const PASSES_MAX: u32 = 4;
 const PASS_PAUSE: Duration = Duration::from_secs(15);
 
 /// Data comes to its home node until the disks there are this full. Rebalancing takes it away only at 85%, so it does not flap.
-const HOME_FILLED_MAX_PERCENT: u64 = 80;
+pub(crate) const HOME_FILLED_MAX_PERCENT: u64 = 80;
 
 #[derive(Default)]
 pub(super) struct State {

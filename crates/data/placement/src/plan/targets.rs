@@ -21,6 +21,7 @@ use status::admin::NodeState;
 use store::DiskId;
 use types::Redundancy;
 
+use crate::jobs::HOME_FILLED_MAX_PERCENT;
 use crate::presence::Successors;
 use crate::view::{DiskView, GroupView, View};
 
@@ -57,6 +58,8 @@ struct DiskRank {
     rebuilds_assigned: usize,
     /// The rebuild also reads from this disk. Always `false` for a move.
     is_rebuild_source: bool,
+    /// For the move of an only copy, the [`company`] that its volumes would have on the disk's node. Otherwise 0.
+    company: u64,
     /// How full the disk would be after all planned copies, in parts per million.
     fullness_ppm: u64,
     /// The disk's current and newly assigned slots.
@@ -119,7 +122,9 @@ impl<'a> Targets<'a> {
             if changes_class && !is_rebuild && group.slots[index].state == SlotState::In {
                 return None;
             }
-            let node_state = view.node_state(disk);
+            let (node_state, fullness) =
+                (view.node_state(disk), disk.fullness(disk.incoming + bytes + lacks));
+            let is_only_copy = group.slots.len() == 1 && pinned_node.is_none() && !is_rebuild;
             Some(DiskRank {
                 leaves_pinned_node: pinned_node.is_some() && disk.node != pinned_node,
                 changes_class,
@@ -130,7 +135,8 @@ impl<'a> Targets<'a> {
                 lacks_most_data: lacks > group.bytes / 2,
                 rebuilds_assigned: if is_rebuild { slots } else { 0 },
                 is_rebuild_source: is_rebuild && self.reading.contains(&disk.id),
-                fullness_ppm: (disk.fullness(disk.incoming + bytes + lacks) * 1e6) as u64,
+                company: if is_only_copy { company(view, group, disk, fullness) } else { 0 },
+                fullness_ppm: (fullness * 1e6) as u64,
                 slots: disk.slots + slots,
                 disk: at,
             })
@@ -158,6 +164,19 @@ impl<'a> Targets<'a> {
                 view.may_join(at, other)
                     || (at != other && planted_bugs::is(planted_bugs::Bug::TakeoverIgnoresNodes))
             })
+    }
+}
+
+/// Ranks a disk for the only copy of a group, so that volumes with one copy stay apart: first their own node, then the nodes that are
+/// the home of the fewest volumes. A disk that would end too full for a home comes last.
+fn company(view: &View, group: &GroupView, disk: &DiskView, fullness: f64) -> u64 {
+    let homes = disk.node.map_or(0, |node| view.nodes[node].homes);
+    if fullness * 100.0 > HOME_FILLED_MAX_PERCENT as f64 {
+        u64::MAX
+    } else if homes > 0 && group.disks().any(|own| view.disks[own].node == disk.node) {
+        0
+    } else {
+        homes + 1
     }
 }
 
