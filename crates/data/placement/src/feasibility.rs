@@ -120,37 +120,6 @@ pub(crate) fn check_node(view: &View, options: &VolumeOptions) -> Result<(), Unp
     }
 }
 
-/// Checks that there are disks for the volume's class and its cold class. `default` is its redundancy if it sets none.
-pub(crate) fn check_classes(
-    view: &View,
-    options: &VolumeOptions,
-    default: Redundancy,
-) -> Result<(), Unplaceable> {
-    if let Some(node) = strict_node(options) {
-        let has_all = options
-            .classes()
-            .flatten()
-            .all(|class| disks_of(view, node).any(|disk| disk.class == Some(class)));
-        return if has_all { Ok(()) } else { Err(if_settled(view, Unplaceable::NodeWithoutDisk)) };
-    }
-    let [own, cold] = Pool::of_volume(options, default);
-    for (pool, why) in [(own, Unplaceable::ClassTooSmall), (cold, Unplaceable::ColdClassTooSmall)] {
-        // A class that has groups takes new volumes also while one of its nodes reboots.
-        if pool.class.is_none()
-            || (view.groups_of(pool).any(|group| !group.is_closed) && !view.is_short(pool))
-        {
-            continue;
-        }
-        if !can_form_group(view, pool) {
-            return Err(if_settled(view, why));
-        }
-        if view.groups_of(pool).next().is_none() {
-            check_group_limit(view)?;
-        }
-    }
-    Ok(())
-}
-
 /// Checks that a node can take a new strict volume.
 fn check_strict_node(view: &View, node: &str, options: &VolumeOptions) -> Result<(), Unplaceable> {
     check_node(view, options)?;
@@ -167,6 +136,51 @@ fn check_strict_node(view: &View, node: &str, options: &VolumeOptions) -> Result
 }
 
 impl Driver {
+    /// Checks that there are disks for the volume's class and its cold class.
+    pub(crate) fn check_classes(&self, view: &View, options: &VolumeOptions) -> Result<(), Unplaceable> {
+        if let Some(node) = strict_node(options) {
+            let has_all = options
+                .classes()
+                .flatten()
+                .all(|class| disks_of(view, node).any(|disk| disk.class == Some(class)));
+            return if has_all { Ok(()) } else { Err(if_settled(view, Unplaceable::NodeWithoutDisk)) };
+        }
+        let default = Redundancy::copies(self.default_copies());
+        let [own, cold] = Pool::of_volume(options, default);
+        for (pool, why) in [(own, Unplaceable::ClassTooSmall), (cold, Unplaceable::ColdClassTooSmall)] {
+            if pool.class.is_none() {
+                continue;
+            }
+            // A class that has groups takes new volumes also while one of its nodes reboots.
+            let is_usable = match view.is_short(pool) {
+                true => self.is_degraded(view, pool, default),
+                false => view.groups_of(pool).any(|group| !group.is_closed),
+            };
+            if is_usable {
+                continue;
+            }
+            if !can_form_group(view, pool) {
+                return Err(if_settled(view, why));
+            }
+            if view.groups_of(pool).next().is_none() {
+                check_group_limit(view)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a short pool has only lost some of its disks. Its volumes go on with copies on other disks, and so can a new one.
+    fn is_degraded(&self, view: &View, pool: Pool, default: Redundancy) -> bool {
+        let uses_pool = |options: &VolumeOptions| {
+            !options.is_read_only
+                && strict_node(options).is_none()
+                && Pool::of_volume(options, default).contains(&pool)
+        };
+        view.disks.iter().any(|disk| pool.has_disk(disk) && disk.works && view.is_in_use(disk))
+            && can_be_written(view, Pool::any(pool.scheme.as_copies()))
+            && self.schemes().volumes.values().any(uses_pool)
+    }
+
     /// Checks the placement of a new volume. A clone inherits the node of its source, which may be gone by now.
     pub(crate) fn check_new_volume(
         &self,
@@ -191,7 +205,7 @@ impl Driver {
             None if is_clone => {}
             None => check_node(&view, options)?,
         }
-        check_classes(&view, options, Redundancy::copies(self.default_copies()))
+        self.check_classes(&view, options)
     }
 
     /// Lowers a default number of copies if nodes have been removed, and such a volume could not be written without them.

@@ -195,8 +195,7 @@ impl Driver {
         {
             return Err(DriverError::LevelTooLow.into());
         }
-        feasibility::check_classes(view, &options, Redundancy::copies(self.default_copies()))
-            .map_err(|why| unplaceable(name, why, &options))?;
+        self.check_classes(view, &options).map_err(|why| unplaceable(name, why, &options))?;
         Ok(options)
     }
 

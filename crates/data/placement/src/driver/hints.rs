@@ -56,8 +56,8 @@ pub(crate) struct Hints {
     pub(crate) node_names: Option<NodeNames>,
     /// Volumes whose files may have wrong labels now, after a rollback or a replicated move.
     pub(crate) to_review: BTreeSet<VolumeId>,
-    /// The pools whose class has too few nodes left, so that groups of other disks stand in for them.
-    pub(super) short_pools: Vec<crate::demand::Pool>,
+    /// The groups that stand in for classes with too few nodes left, each with those classes.
+    pub(super) stand_ins: BTreeMap<GroupId, Vec<types::DeviceClass>>,
     /// The nodes that were last chosen for volumes with one copy, the oldest first.
     pub(super) recent_homes: VecDeque<String>,
     /// See [`Driver::set_meter`].

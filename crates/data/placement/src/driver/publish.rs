@@ -61,7 +61,7 @@ impl Driver {
 
     /// Fills in where each group is, and for which classes it stands in.
     fn set_places(&self, state: &PlacementState, groups: &mut [Group]) {
-        let (short, is_stretched) = (self.hints().short_pools.clone(), self.is_stretched());
+        let (mut stand_ins, is_stretched) = (self.hints().stand_ins.clone(), self.is_stretched());
         let disks: BTreeMap<_, _> = {
             let (records, presence) = (self.records(), self.presence());
             let locate = |disk: DiskId| {
@@ -71,22 +71,23 @@ impl Driver {
             state.disks.iter().map(|row| locate(DiskId(row.disk))).collect()
         };
         for group in groups {
-            let (is_pinned, scheme) = (state.pinned.binary_search(&group.id).is_ok(), group.redundancy());
+            let is_pinned = state.pinned.binary_search(&group.id).is_ok();
             let own = group.slots.iter().map(|slot| disks.get(&slot.disk).cloned().unwrap_or_default());
             group.place = GroupPlace::of(is_pinned, own);
             group.place.is_stretched = is_stretched;
-            let short = short.iter().filter(|pool| !is_pinned && pool.scheme == scheme);
-            group.place.stands_in_for = short.filter_map(|pool| pool.class).collect();
+            group.place.stands_in_for = stand_ins.remove(&group.id).unwrap_or_default();
         }
     }
 
     /// Lets other groups stand in for the classes that have too few nodes left, so that their volumes stay writable. An erasure code
     /// needs no stand-in, because writers fall back to whole copies.
     pub(super) fn publish_stand_ins(&self, view: &View) {
-        let pools = view.pools.iter().copied();
-        let short: Vec<_> = pools.filter(|pool| !pool.scheme.is_coded() && view.is_short(*pool)).collect();
-        let before = std::mem::replace(&mut self.hints().short_pools, short.clone());
-        if before != short {
+        let mut stand_ins = BTreeMap::<GroupId, Vec<_>>::new();
+        for pool in view.pools.iter().filter(|pool| !pool.scheme.is_coded() && view.is_short(**pool)) {
+            view.stand_ins(*pool).for_each(|group| stand_ins.entry(group.id).or_default().extend(pool.class));
+        }
+        let before = std::mem::replace(&mut self.hints().stand_ins, stand_ins.clone());
+        if before != stand_ins {
             self.publish();
         }
     }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use extents::Room;
+use namespace::SlotState;
 use types::DeviceClass;
 
 use super::{DiskView, GroupView, View};
@@ -38,6 +40,27 @@ impl View {
         let disks =
             self.disks.iter().filter(|disk| pool.has_disk(disk) && remains(disk) && !disk.is_leaving());
         disks.map(|disk| disk.node).collect::<BTreeSet<_>>().len() < pool.scheme.width()
+    }
+
+    /// The groups that take the writes of a short pool: of those that are safest and have room, the ones with the most disks of its class.
+    pub(crate) fn stand_ins(&self, pool: Pool) -> impl Iterator<Item = &GroupView> {
+        let rank = move |group: &GroupView| {
+            let slots = group.slots.iter().filter(|slot| slot.state != SlotState::Absent);
+            let present = slots.map(|slot| &self.disks[slot.disk]).filter(|disk| disk.works);
+            let has_room = present.clone().all(|disk| !disk.is_full && Room::of(disk.space) < Room::Full);
+            let is_writable =
+                !self.is_stranded(group) && present.clone().count() >= self.min_present(pool.scheme);
+            (
+                is_writable,
+                has_room,
+                present.clone().count(),
+                present.filter(|disk| pool.has_disk(disk)).count(),
+            )
+        };
+        let open = move || self.groups_of(Pool::any(pool.scheme)).filter(|group| !group.is_closed);
+        // If all are full or unavailable, writers have to find out which one recovers first.
+        let best = open().map(rank).max().filter(|(is_writable, has_room, ..)| *is_writable && *has_room);
+        open().filter(move |group| best.is_none_or(|best| rank(group) == best))
     }
 
     pub(crate) fn groups_of(&self, pool: Pool) -> impl Iterator<Item = &GroupView> {
