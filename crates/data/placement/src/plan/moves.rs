@@ -45,8 +45,10 @@ pub(crate) fn reason(view: &View, group: &GroupView, index: usize) -> Option<Rea
         return None;
     }
     let leaves_too = |other: usize| {
+        let zone = view.zone(slot.disk);
+        let is_expected = view.zone(other) == zone && view.may_lose_zone(group, zone);
         let other = &view.disks[other];
-        other.node == disk.node || view.node_state(other) == NodeState::Drained
+        !is_expected && (other.node == disk.node || view.node_state(other) == NodeState::Drained)
     };
     let is_sole = group.slots.len() == 1;
     match view.node_state(disk) {

@@ -4,6 +4,8 @@
 //! other slots complete, on working disks of distinct nodes. Nodes that were already declared drained do not count,
 //! because they may go down at any time.
 //!
+//! In stretch mode, a data center whose nodes are all being drained counts as one node: its groups need all their slots in the other.
+//!
 //! Slot states alone do not prove that the data is safe. The drain also waits while:
 //!
 //! - the leader has not heard from all disks;
@@ -24,7 +26,7 @@ use types::{ByteSize, GroupId};
 
 use super::moves::{self, Reason};
 use super::targets::{Purpose, Targets, receiving_groups};
-use crate::view::{DiskView, GroupView, View};
+use crate::view::{DiskView, GroupView, SlotView, View};
 
 /// The answer to a drain.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -78,7 +80,18 @@ pub(crate) fn verdict(view: &View, node: usize, doubts: &Doubts) -> Verdict {
     }
     match groups().any(|group| doubts.unaudited.contains(&group.id)) {
         true => Verdict::Wait("the copies on restarted disks are being compared".into()),
-        false => Verdict::Go { warning: of_strict },
+        false => {
+            let of_zone = view.is_shutting_down(view.nodes[node].zone).then(|| {
+                let zone = &view.nodes[node].record.zone;
+                format!("all of zone {zone} is being drained: while it is down, stop nothing in the other data center, nor the witness")
+            });
+            Verdict::Go {
+                warning: of_zone
+                    .into_iter()
+                    .chain(of_strict)
+                    .reduce(|first, next| format!("{first}; {next}")),
+            }
+        }
     }
 }
 
@@ -111,10 +124,18 @@ fn survives(view: &View, group: &GroupView, node: usize) -> bool {
             && !planted_bugs::is(planted_bugs::Bug::DrainIgnoresDrainedNodes)
     };
     let stays = |disk: &&DiskView| disk.node != Some(node) && !is_drained(disk);
+    let zone = view.nodes[node].zone;
+    if view.may_lose_zone(group, zone) {
+        let remains = |slot: &SlotView| {
+            let disk = &view.disks[slot.disk];
+            slot.state == SlotState::In && disk.works && !is_drained(disk)
+        };
+        if group.slots.iter().filter(|slot| view.zone(slot.disk) != zone).all(remains) {
+            return true;
+        }
+    }
     let others: BTreeSet<Option<usize>> = view.sources(group).filter(stays).map(|disk| disk.node).collect();
-    let has_copy = |slot: &crate::view::SlotView| {
-        slot.state == SlotState::In && view.disks[slot.disk].node == Some(node)
-    };
+    let has_copy = |slot: &SlotView| slot.state == SlotState::In && view.disks[slot.disk].node == Some(node);
     // A slot that is not complete protects nothing, so its loss needs only one other copy.
     let needed = if group.slots.iter().any(has_copy) { group.slots.len() - 1 } else { 1 };
     others.len() >= needed.max(group.needed.into())
@@ -143,7 +164,15 @@ fn waits_for(view: &View, node: usize, exposed: &[&GroupView]) -> Option<String>
                 .all(|(other, _)| other.disks().any(is_here) || !view.is_substitute(group, other))
     };
     if let Some(blocked) = moving.iter().copied().find(is_blocked) {
-        return Some(match disks().find(|(_, disk)| view.node_state(disk) == NodeState::Drained) {
+        let zone = &view.nodes[node].record.zone;
+        let is_neighbor = |disk: &DiskView| view.stretch.is_some() && view.zone_name(disk) == zone;
+        let drained = disks().filter(|(_, disk)| view.node_state(disk) == NodeState::Drained);
+        return Some(match drained.min_by_key(|(_, disk)| is_neighbor(disk)) {
+            Some((_, disk)) if is_neighbor(disk) && blocked.slots.len() > 1 => format!(
+                "node {} is drained and holds other copies of the same data; return it to service, add a node with free space in \
+                 zone {zone}, or drain all nodes of that zone",
+                name(disk)
+            ),
             Some((_, disk)) => format!(
                 "node {} is drained and holds other copies of the same data; return it to service, or add a node with free space",
                 name(disk)
@@ -154,7 +183,12 @@ fn waits_for(view: &View, node: usize, exposed: &[&GroupView]) -> Option<String>
             ),
         });
     }
-    if let Some((_, disk)) = disks().find(|(_, disk)| !disk.works).filter(|_| !others.is_empty()) {
+    // A data center that is shutting down waits only for the other one.
+    let is_awaited = |disk: &DiskView| {
+        !view.is_shutting_down(view.nodes[node].zone) || view.zone_name(disk) != view.nodes[node].record.zone
+    };
+    let away = disks().filter(|(_, disk)| !disk.works).min_by_key(|(_, disk)| !is_awaited(disk));
+    if let Some((_, disk)) = away.filter(|_| !others.is_empty()) {
         return Some(match disk.is_retired || view.node_state(disk) == NodeState::Removed {
             true => format!(
                 "the copies on {} are lost and not rebuilt yet; if this lasts, add a node with free space",

@@ -22,6 +22,7 @@
 //! The same argument has always allowed one slot of two. Its price is that new data has two copies while a data center is away.
 
 use namespace::SlotState;
+use status::stretch::Stretch;
 use types::Redundancy;
 
 use super::{DiskView, GroupView, View};
@@ -43,6 +44,19 @@ impl View {
     /// Whether a disk's zone may store data. Without stretch mode, every zone may.
     pub(crate) fn is_in_data_zone(&self, disk: &DiskView) -> bool {
         self.stretch.as_ref().is_none_or(|stretch| stretch.is_data_zone(self.zone_name(disk)))
+    }
+
+    /// Whether a zone is a data center that is being drained as a whole: none of its disks is in normal use.
+    pub(crate) fn is_shutting_down(&self, zone: Option<usize>) -> bool {
+        let is_data_zone = |stretch: &Stretch| {
+            self.nodes.iter().any(|node| node.zone == zone && stretch.is_data_zone(&node.record.zone))
+        };
+        zone.is_some_and(|zone| self.zones[zone] == 0) && self.stretch.as_ref().is_some_and(is_data_zone)
+    }
+
+    /// Whether a group may do without all its slots in this zone, because that is shutting down and the other data center has some.
+    pub(crate) fn may_lose_zone(&self, group: &GroupView, zone: Option<usize>) -> bool {
+        self.is_shutting_down(zone) && group.disks().any(|disk| self.zone(disk) != zone)
     }
 
     /// Whether the zones let `disk` take the slot at `index`. In stretch mode a slot stays in its data center, unless it is one too
