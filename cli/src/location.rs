@@ -74,7 +74,7 @@ pub(crate) fn notes(stored: &StoredData) -> Vec<String> {
     if location.inherited_bytes > 0 {
         notes.push(format!(
             "this clone shares {} with its source; that data follows the placement of the volume that wrote it, \
-             or that of its oldest clone once it is purged",
+             or that of its oldest clone once it is purged, but takes the class of a clone that asks for a faster one",
             size(location.inherited_bytes)
         ));
     }

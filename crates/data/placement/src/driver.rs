@@ -6,6 +6,7 @@
 mod bookkeeping;
 mod changes;
 mod classes;
+pub(crate) mod clone_classes;
 mod error;
 mod heirs;
 mod hints;
@@ -97,6 +98,10 @@ pub(crate) struct Schemes {
     pub(crate) unread: BTreeSet<VolumeId>,
     /// For each source, the labels that its clones ask for. They are also among the paths of its options.
     pub(crate) of_clones: BTreeMap<VolumeId, BTreeSet<Redundancy>>,
+    /// For each source, the faster classes that its clones ask for. They too are among the paths of its options.
+    pub(crate) classes_of_clones: BTreeMap<VolumeId, BTreeSet<types::DeviceClass>>,
+    /// For each clone that asks for such a class, those sources.
+    slower_sources: BTreeMap<VolumeId, Vec<VolumeId>>,
     /// For each purged source, the clone whose placement it has in `volumes`.
     pub(crate) heirs: BTreeMap<VolumeId, VolumeId>,
     /// The number of volumes that each node is the home of, including those created since the volumes were last read.

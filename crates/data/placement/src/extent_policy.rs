@@ -1,6 +1,8 @@
 //! What the options of its volume ask of an extent's location, and whether the extent is there.
 //!
-//! An extent follows the volume that wrote it, even if clones share it; for a purged volume, see `driver/heirs.rs`.
+//! An extent follows the volume that wrote it, even if clones share it; for a purged volume, see `driver/heirs.rs`, and for
+//! clones in a faster class, `driver/clone_classes.rs`.
+//!
 //! [`extents::Rule`] decides; this adds what only matters for stored data: cold data may be in the cold class, and a clone may need
 //! more copies than a strict volume can have.
 

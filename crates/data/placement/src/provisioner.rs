@@ -10,6 +10,7 @@ use namespace::{Answer, Command, Envelope, PolicyChange, Query, Reply, SnapshotC
 use types::limits::LimitKind;
 use types::{Errno, Feature, VolumeOption, VolumeOptions};
 
+use crate::driver::clone_classes::is_faster;
 use crate::{Driver, DriverError};
 
 /// A refusal names at most this many nodes.
@@ -123,8 +124,11 @@ async fn admit(
     if options.check_placement().is_err() {
         return Ok(Reply::Failed(Errno::EINVAL));
     }
-    let is_clone = matches!(envelope.command, Command::Snapshot(_));
-    if let Err(why) = driver.check_new_volume(&options, is_clone) {
+    let source = match &envelope.command {
+        Command::Snapshot(SnapshotChange::Clone { source, .. }) => Some(source.volume),
+        _ => None,
+    };
+    if let Err(why) = driver.check_new_volume(&options, source.is_some()) {
         // A repeated request finds its volume, even if the node has filled up since.
         return match driver.volume_by_name(&name).await {
             Ok(Some(_)) => send(envelope).await,
@@ -145,8 +149,15 @@ async fn admit(
     if reply == Reply::Failed(Errno::EOPNOTSUPP) {
         reply = send(envelope).await?;
     }
-    if matches!(reply, Reply::Volume(_)) && !options.is_read_only {
+    if let Reply::Volume(volume) = reply
+        && !options.is_read_only
+    {
         provide(driver, &[&options]).await;
+        let theirs =
+            source.and_then(|source| driver.schemes().volumes.get(&source).map(VolumeOptions::device_class));
+        if theirs.is_some_and(|theirs| is_faster(options.device_class(), theirs)) {
+            driver.hints().unlabeled_clones.insert(volume);
+        }
     }
     Ok(reply)
 }

@@ -14,7 +14,7 @@ use super::{audit, faults};
 /// Each class has two nodes or more, so these fit into it unless zones prevent that.
 const FITTING: [&str; 3] = ["replica:1", "replica:2", "replica:2"];
 
-/// Moves a volume to a class. Unless data is lost, all that it has written must arrive there.
+/// Moves a volume to a class. Unless data is lost, all its data must arrive there.
 pub fn set_class(world: &mut World) -> Played {
     let Some(name) = world.choose_volume(State::Live) else { return Ok(Skipped) };
     let (redundancy, class) = (world.random.pick(&FITTING), world.random.pick(&CLASSES));
@@ -24,10 +24,18 @@ pub fn set_class(world: &mut World) -> Played {
         return Ok(Skipped);
     }
     if world.worst_loss == 0 && world.random.percent(50) {
+        let family = &world.model.volumes[&name].family;
+        let has_relatives = world.model.names(|volume| volume.family == *family).len() > 1;
         world.await_jobs()?;
         world.eventually(|| {
             let stored = world.policy(&name)?.stored;
-            ensure!(stored["location"]["wrong_class_bytes"] == 0, "{name} is not in its class: {stored}");
+            let location = &stored["location"];
+            // Shared data keeps its redundancy, for which the class of a clone may have too few nodes.
+            let is_explained = has_relatives && location["obstacle"].is_string();
+            ensure!(
+                location["wrong_class_bytes"] == 0 || is_explained,
+                "{name} is not in its class: {stored}"
+            );
             Ok(())
         })?;
     }

@@ -33,7 +33,8 @@ fn misplaced(facts: &Facts<'_>, claim: &Claim) -> Option<Draft> {
             "add a disk to its node or free space there, and the data moves by itself; or change its locality or its node"
         }
         _ => {
-            "add disks of its class or free space on them, and the data moves by itself; or change its class"
+            "add disks of its class or free space on them, and the data moves by itself; or change its class, and that of \
+             any clone that asks for a faster one"
         }
     };
     Some(Draft {

@@ -11,9 +11,10 @@ use namespace::{ExtentRow, SlotState};
 use status::damage::Condition;
 use status::location::{AwayShare, DataLocation, NodeShare};
 use store::DiskId;
-use types::{DeviceClass, GroupId, VolumeLocality};
+use types::{DeviceClass, GroupId, VolumeId, VolumeLocality};
 
 use crate::driver::Driver;
+use crate::driver::clone_classes::is_faster;
 use crate::extent_policy::{ExtentPolicies, Misplaced};
 
 /// The most nodes that are named as away.
@@ -38,6 +39,10 @@ pub(super) struct Usage {
     inherited_bytes: u64,
     wrong_class_bytes: u64,
     remote_bytes: u64,
+    /// Its own data that has a class label, and is on that class.
+    pub(super) labeled_bytes: u64,
+    /// Whether some shared data is too slow, and does not even have the label that would move it.
+    pub(super) lacks_labels: bool,
 }
 
 impl Usage {
@@ -48,6 +53,9 @@ impl Usage {
             let Some(group) = find_group(&groups, row.group) else { continue };
             *self.groups.entry(group.id).or_default() +=
                 u64::from(group.redundancy().fragment_len(row.stored_len));
+            if row.codec.class().is_some_and(|label| group.place.class == Some(label)) {
+                self.labeled_bytes += u64::from(row.stored_len);
+            }
             match policies.report(row, group) {
                 Some(Misplaced::Class) => self.wrong_class_bytes += u64::from(row.stored_len),
                 // A narrow volume with one copy may outgrow its node. It has not asked for locality.
@@ -60,12 +68,14 @@ impl Usage {
     }
 
     /// Adds extents of the volume's ancestors, each with the bytes of it that a file uses. Only that part of the extent counts.
+    /// The data of the `slower` sources should be at least as fast as `class`.
     pub(super) fn add_shared<'a>(
         &mut self,
         driver: &Driver,
         uses: impl Iterator<Item = (&'a ExtentRow, u64)>,
+        (class, slower): (Option<DeviceClass>, &[VolumeId]),
     ) {
-        let groups = driver.snapshot();
+        let (groups, mut policies) = (driver.snapshot(), ExtentPolicies::new(driver));
         for (row, len) in uses {
             self.inherited_bytes += len;
             let Some(group) = find_group(&groups, row.group).filter(|_| !row.is_offloaded()) else {
@@ -73,6 +83,10 @@ impl Usage {
             };
             let fragment = u64::from(group.redundancy().fragment_len(row.stored_len));
             *self.shared.entry(group.id).or_default() += fragment * len / u64::from(row.plain_len).max(1);
+            if slower.contains(&row.id.volume) && is_faster(class, group.place.class) {
+                self.wrong_class_bytes += len;
+                self.lacks_labels |= is_faster(class, policies.of(row).class());
+            }
         }
     }
 

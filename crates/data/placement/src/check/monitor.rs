@@ -313,12 +313,15 @@ impl Monitor {
 
     /// Adds whether a job is moving the volume's data, or else why its misplaced data stays.
     fn with_jobs(&self, volume: VolumeId, location: DataLocation) -> DataLocation {
-        let is_own = |job: &&Job| job.goal.moved_volume() == Some(volume);
+        // The job of a slower source moves the data that a clone shares with it.
+        let sources = self.driver.schemes().slower_sources_of(volume);
+        let owners = || [volume].into_iter().chain(sources.iter().copied());
+        let is_own = |job: &&Job| owners().any(|owner| job.goal.moved_volume() == Some(owner));
         let job = self.driver.records().active_jobs().find(is_own).map(|job| (job.id(), job.is_running()));
         let obstacle = match job {
             _ if location.wrong_class_bytes + location.remote_bytes == 0 => None,
             Some((id, is_running)) => (!is_running).then(|| format!("job {id} is paused")),
-            None => self.driver.hints().obstacles.get(&volume).cloned(),
+            None => owners().find_map(|owner| self.driver.hints().obstacles.get(&owner).cloned()),
         };
         DataLocation { is_moving: job.is_some_and(|(_, is_running)| is_running), obstacle, ..location }
     }

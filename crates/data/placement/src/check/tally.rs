@@ -12,6 +12,7 @@ use super::health::{Health, Probe};
 use super::location::{Disks, Usage};
 use super::{Uses, catalog, damaged_backups, next_extents, next_uses};
 use crate::driver::DriverError;
+use crate::driver::clone_classes::{is_faster, slowest_class};
 use crate::records::Goal;
 
 /// The damaged snapshots and files of a volume that are named.
@@ -24,6 +25,8 @@ pub(super) struct Tally {
     copies: BTreeMap<Redundancy, usize>,
     has_offloaded: bool,
     has_faults: bool,
+    /// The data that is on the class of its label. A clone in a faster class is checked again when that changes.
+    labeled_bytes: u64,
 }
 
 impl Tally {
@@ -93,8 +96,8 @@ impl Checked {
 
 /// Checks a volume. `tally_of` gives the own tally of an ancestor, if that still exists.
 ///
-/// Unless `is_exact`, a clone's files are not walked while its ancestors have no faults and only the clone's own redundancy. It then
-/// gets their fewest copies, even if it no longer uses those extents.
+/// Unless `is_exact`, a clone's files are not walked while its ancestors have no faults and only the clone's own redundancy and
+/// no slower class. It then gets their fewest copies, even if it no longer uses those extents.
 pub(super) async fn check(
     probe: &Probe<'_>,
     volume: &VolumeInfo,
@@ -123,6 +126,10 @@ pub(super) async fn check(
         }
     }
 
+    own.labeled_bytes = usage.labeled_bytes;
+
+    let (class, slower) = (slowest_class(&volume.options), driver.schemes().slower_sources_of(volume.id));
+    let asks_for_faster = is_faster(class, None) && !slower.is_empty();
     let default = Redundancy::copies(driver.default_copies());
     let wanted = volume.options.redundancy.unwrap_or(default);
     let ancestors: Vec<_> = catalog.ancestors.iter().map(|id| (*id, tally_of(*id))).collect();
@@ -132,8 +139,11 @@ pub(super) async fn check(
     };
     let names = Names::new(volume, &catalog);
     let (mut used, mut faults, mut snapshots) = (Tally::default(), BTreeMap::new(), BTreeMap::new());
-    let mut from = (own.has_faults || (is_exact && !ancestors.is_empty()) || inherited().any(differs))
-        .then_some(MapPosition::START);
+    let mut from = (own.has_faults
+        || asks_for_faster
+        || (is_exact && !ancestors.is_empty())
+        || inherited().any(differs))
+    .then_some(MapPosition::START);
     let mut named = Vec::new();
     let mut used_groups = from.map(|_| BTreeSet::new());
     if from.is_none() {
@@ -144,7 +154,7 @@ pub(super) async fn check(
         health.values().for_each(|health| used.add(*health));
         used_groups.iter_mut().for_each(|groups| groups.extend(uses.iter().map(|one| one.extent.group)));
         let shared = uses.iter().filter(|one| one.snapshots.is_none() && one.extent.id.volume != volume.id);
-        usage.add_shared(driver, shared.map(|one| (&one.extent, one.len)));
+        usage.add_shared(driver, shared.map(|one| (&one.extent, one.len)), (class, &slower));
         let faulty = files::faulty(&uses, |id| health.get(&id)?.fault());
         for one in faulty.iter().filter(|one| one.snapshots.is_none()) {
             let known: &mut FileFault = faults.entry(one.ino).or_insert(one.fault);
@@ -159,6 +169,8 @@ pub(super) async fn check(
         names.note_snapshots(&faulty, &mut snapshots);
         (rows, from) = (rows + uses.len(), next);
     }
+
+    driver.hints().unlabeled_clones.extend(usage.lacks_labels.then_some(volume.id));
 
     let all_faults = || faults.values().chain(snapshots.values()).copied();
     let damage = all_faults().reduce(FileFault::worse).map(|fault| VolumeDamage {

@@ -50,6 +50,8 @@ pub(crate) struct Hints {
     pub(crate) wrong_redundancy: BTreeSet<VolumeId>,
     /// Extents that were found on another class or node than their volumes ask for.
     pub(crate) misplaced: crate::extent_policy::Samples,
+    /// Clones whose shared data may lack the label of their faster class.
+    pub(crate) unlabeled_clones: BTreeSet<VolumeId>,
     /// Why the misplaced data of volumes was not moved.
     pub(crate) obstacles: BTreeMap<VolumeId, String>,
     /// See [`Driver::set_node_names`].

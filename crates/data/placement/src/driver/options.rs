@@ -244,6 +244,7 @@ impl Followed {
         }
         schemes.count_homes();
         schemes.choose_heirs(&self.purged);
+        schemes.share_classes(&self.purged);
         for (id, labels) in &schemes.of_clones {
             if let Some(options) = schemes.volumes.get_mut(id) {
                 options.paths.schemes.extend(labels);

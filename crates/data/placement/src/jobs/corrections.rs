@@ -1,4 +1,5 @@
-//! Starts placement jobs that nobody has asked for: for volumes that have followed their mounts, and for misplaced data.
+//! Starts placement jobs that nobody has asked for: for volumes that have followed their mounts, for clones in a faster class, and
+//! for misplaced data.
 //!
 //! The sweep and the monitor report samples of misplaced extents. A job starts only if such an extent could be moved now with some
 //! room to spare, so a class or a node that stays full starts none.
@@ -43,6 +44,13 @@ impl Jobs {
         {
             self.start_for(volume, "the volume has followed its mount to another node").await?;
             self.placement.followers.remove(&volume);
+        }
+        while self.driver.may_start_placement() {
+            let Some(clone) = self.driver.hints().unlabeled_clones.pop_first() else { break };
+            match self.pause_after_last_job(clone) {
+                Some(obstacle) => _ = self.driver.hints().obstacles.insert(clone, obstacle),
+                None => self.start_for(clone, "the data that it shares is in a slower class").await?,
+            }
         }
         if self.placement.samples.is_empty() {
             self.placement.samples = std::mem::take(&mut self.driver.hints().misplaced);

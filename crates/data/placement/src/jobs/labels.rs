@@ -1,7 +1,8 @@
 //! Labels extents with the redundancy and the class that their files ask for, before a job moves them.
 //!
 //! The job's volume comes first, and may lower the labels of its own extents. Its clones then raise those that they share,
-//! in their files and in their snapshots. A class is decided only by the files of the volume that wrote the extent.
+//! in their files and in their snapshots. A class is decided by the files of the volume that wrote the extent, unless those of a clone
+//! ask for a faster one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +12,7 @@ use namespace::{
 };
 use types::{DeviceClass, ExtentId, Ino, Redundancy, VolumeId, VolumeOptions, label_bits};
 
+use crate::driver::clone_classes::is_faster;
 use crate::driver::{Driver, DriverError};
 use crate::family::{Rules, Walk};
 use crate::paths::Paths;
@@ -163,13 +165,24 @@ fn at_least(walk: &Walk, owner: &Rules, wish: &Wish) -> Option<Relabel> {
 }
 
 /// The class labels that have to change in a page of a volume's map rows, and the next page. An extent that several files share
-/// gets the fastest of their classes, and a slower one only if all its references are in the page.
+/// gets the fastest of their classes, and a slower one only if all its references are in the page and no clone asks for its class.
+///
+/// The extents of the volume's sources only ever get a faster class. Its own are left alone unless it `is_target`.
 pub(super) async fn class_corrections(
     driver: &Driver,
-    (volume, options): (VolumeId, &VolumeOptions),
+    (volume, is_target): (VolumeId, bool),
     from: Position,
 ) -> Result<(Vec<Relabel>, Option<Position>), DriverError> {
-    let Position::Files(ino, offset) = from else { return Ok((Vec::new(), None)) };
+    let (owners, of_clones) = {
+        let schemes = driver.schemes();
+        let owners = schemes.slower_sources_of(volume).into_iter().chain([volume]);
+        let owners: BTreeMap<VolumeId, VolumeOptions> =
+            owners.filter_map(|id| Some((id, schemes.volumes.get(&id)?.clone()))).collect();
+        (owners, schemes.classes_of_clones.get(&volume).cloned().unwrap_or_default())
+    };
+    let (Position::Files(ino, offset), Some(options)) = (from, owners.get(&volume)) else {
+        return Ok((Vec::new(), None));
+    };
     let PlacementAnswer::Parts { parts, next } =
         driver.ask(PlacementQuery::Parts { volume, from: (ino, offset), look: LOOK }).await?
     else {
@@ -177,7 +190,7 @@ pub(super) async fn class_corrections(
     };
     let slowness = |label: Option<DeviceClass>| options.class_for(label).map_or(u8::MAX, |class| class as u8);
     let (mut paths, mut wishes) = (Paths::of(driver, volume).await?, BTreeMap::new());
-    for part in parts.into_iter().filter(|part| part.extent.id.volume == volume) {
+    for part in parts.into_iter().filter(|part| owners.contains_key(&part.extent.id.volume)) {
         let class = paths.policy(part.ino).await?.device_class;
         let (_, fastest, references) = wishes.entry(part.extent.id).or_insert((part.extent.codec, class, 0));
         *references += 1;
@@ -185,13 +198,20 @@ pub(super) async fn class_corrections(
             *fastest = class;
         }
     }
-    let corrections = wishes.into_iter().filter(|(_, (codec, class, _))| codec.class() != *class);
-    let corrections = corrections.map(|(extent, (codec, class, references))| Relabel {
-        extent,
-        label: label_bits((codec.label(), class)),
-        references: (slowness(class) > slowness(codec.class())).then_some(references),
-    });
-    Ok((corrections.collect(), next.map(|(ino, offset)| Position::Files(ino, offset))))
+    let mut corrections = Vec::new();
+    for (extent, (codec, class, references)) in wishes {
+        let relabel =
+            |class, references| Relabel { extent, label: label_bits((codec.label(), class)), references };
+        if extent.volume != volume {
+            let (wanted, has) = (options.class_for(class), owners[&extent.volume].class_for(codec.class()));
+            corrections.extend(is_faster(wanted, has).then(|| relabel(wanted, None)));
+        } else if is_target && codec.class() != class {
+            let is_slower = slowness(class) > slowness(codec.class());
+            let is_held = is_slower && codec.class().is_some_and(|label| of_clones.contains(&label));
+            corrections.extend((!is_held).then(|| relabel(class, is_slower.then_some(references))));
+        }
+    }
+    Ok((corrections, next.map(|(ino, offset)| Position::Files(ino, offset))))
 }
 
 /// How far a job has come with its walks. A walk whose rules have changed is repeated.

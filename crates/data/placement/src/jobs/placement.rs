@@ -1,8 +1,10 @@
 //! The job that moves a volume's extents to the class, the node and the groups that its options ask for.
 //!
-//! The job waits until the mounts have noticed the change, labels the extents of paths that have a class, and then makes a pass over
-//! the extents that the volume wrote. An extent for which there is no room is skipped, and a few more passes try it again. So the job
-//! always ends. What it leaves behind is found by the sweep and the monitor, and `corrections.rs` starts another job once there is room.
+//! The job waits until the mounts have noticed the change, labels the extents of paths and clones that have a class of their own, and
+//! then makes a pass over the extents that the volume wrote, and over the labeled ones of its slower sources. An extent for which there
+//! is no room is skipped, and a few more passes try it again. So the job always ends.
+//!
+//! What it leaves behind is found by the sweep and the monitor, and `corrections.rs` starts another job once there is room.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -47,6 +49,8 @@ pub(super) struct State {
 struct Aim {
     options: [Option<String>; 5],
     generation: u32,
+    /// The volume's sources that have a slower class.
+    sources: Vec<VolumeId>,
     /// The node of the volume's exclusive mount, if that is not its home. The data then waits for the volume to follow.
     mounted_away: Option<String>,
 }
@@ -56,8 +60,10 @@ pub(super) struct Run {
     aim: Aim,
     /// No step is taken before this time.
     resume_at: Duration,
-    /// The next map rows whose extents get their labels.
-    labeling: Option<Position>,
+    /// The volumes whose files have yet to give their labels to extents, each with its next map rows. The last one goes first.
+    labeling: Vec<(VolumeId, Position)>,
+    /// The sources that the current pass has begun. It takes the volume's own extents first.
+    sources_begun: usize,
     cursor: Option<ExtentId>,
     /// The passes that have ended.
     passes: u32,
@@ -214,34 +220,42 @@ impl Jobs {
             return Ok(JobsStep::Idle);
         };
         let run = self.current_run(job, volume, &options);
-        let (resume_at, labeling, after) = (run.resume_at, run.labeling, run.cursor);
+        let (resume_at, labeling, after) = (run.resume_at, run.labeling.last().copied(), run.cursor);
+        let owner = run.sources_begun.checked_sub(1).map_or(volume, |at| run.aim.sources[at]);
         if self.driver.elapsed() < resume_at || self.driver.is_throttled() {
             return Ok(JobsStep::Idle);
         }
-        if let Some(from) = labeling {
-            let (extents, next) = labels::class_corrections(&self.driver, (volume, &options), from).await?;
+        if let Some((user, from)) = labeling {
+            let (extents, next) =
+                labels::class_corrections(&self.driver, (user, user == volume), from).await?;
             let has_changes = !extents.is_empty();
             if let Some(run) = self.placement.runs.get_mut(&job.id()).filter(|_| has_changes) {
                 (run.cursor, run.is_partial) = (None, false);
                 self.driver.change(PlacementChange::Relabel { extents }).await?;
             }
-            self.placement.runs.entry(job.id()).and_modify(|run| run.labeling = next);
+            if let Some(run) = self.placement.runs.get_mut(&job.id()) {
+                run.labeling.pop();
+                run.labeling.extend(next.map(|next| (user, next)));
+            }
             return Ok(JobsStep::More);
         }
 
-        let query = PlacementQuery::Extents { volume, after, look: LOOK };
-        let PlacementAnswer::Extents { rows, next } = self.driver.ask(query).await? else {
+        let query = PlacementQuery::Extents { volume: owner, after, look: LOOK };
+        let PlacementAnswer::Extents { mut rows, next } = self.driver.ask(query).await? else {
             return Err(DriverError::Protocol);
         };
         let Some(run) = self.placement.runs.get_mut(&job.id()) else { return Ok(JobsStep::Idle) };
+        rows.retain(|row| owner == volume || row.codec.class().is_some());
         let mut destinations = Destinations::new(view);
         let last = plan(&self.driver, view, &rows, narrows, run, &mut destinations);
         let batches = destinations.take_batches();
         let Relocated { bytes, lost, deferred } = self.relocator.relocate_all(view, &batches).await?;
         self.driver.charge(bytes);
         (run.cursor, run.left.failed) = (last.or(next), run.left.failed + lost + deferred);
-        let cursor = run.cursor;
-        if cursor.is_some() {
+        let has_more = run.cursor.is_some() || run.sources_begun < run.aim.sources.len();
+        run.sources_begun += usize::from(run.cursor.is_none());
+        if has_more {
+            let cursor = run.cursor.filter(|_| owner == volume);
             return self.note(job, bytes, cursor, None).await.map(|()| JobsStep::More);
         }
         self.end_pass(job, volume, bytes).await.map(|()| JobsStep::Idle)
@@ -249,9 +263,11 @@ impl Jobs {
 
     /// The job's run for the volume's current options.
     fn current_run(&mut self, job: &Job, volume: VolumeId, options: &VolumeOptions) -> &Run {
+        let sources = self.driver.schemes().slower_sources_of(volume);
         let aim = Aim {
             options: VolumeOptions::PLACEMENT.map(|name| options.get(name)),
             generation: options.paths.generation,
+            sources,
             mounted_away: self
                 .follow
                 .mounted
@@ -259,16 +275,20 @@ impl Jobs {
                 .filter(|node| options.home() != Some(node.as_str()))
                 .cloned(),
         };
-        // A purged volume has no paths from which to take labels.
-        let has_paths =
-            !options.paths.classes.is_empty() && !self.driver.schemes().heirs.contains_key(&volume);
         let runs = &mut self.placement.runs;
         if runs.get(&job.id()).is_none_or(|run| run.aim != aim) {
             let cursor = job.cursor().filter(|_| !runs.contains_key(&job.id()));
+            let schemes = self.driver.schemes();
+            let mut users = schemes.faster_clones_of(volume);
+            // A purged volume has no paths from which to take labels.
+            let has_labels = !options.paths.classes.is_empty() || !aim.sources.is_empty();
+            users.extend((has_labels && !schemes.heirs.contains_key(&volume)).then_some(volume));
+            drop(schemes);
             let run = Run {
                 aim,
                 resume_at: self.driver.elapsed() + MOUNTS_FOLLOW,
-                labeling: has_paths.then_some(labels::START),
+                labeling: users.into_iter().map(|user| (user, labels::START)).collect(),
+                sources_begun: 0,
                 cursor,
                 passes: 0,
                 is_partial: cursor.is_some(),
@@ -284,6 +304,7 @@ impl Jobs {
         let Some(run) = self.placement.runs.get_mut(&job.id()) else { return Ok(()) };
         let (left, is_partial) = (std::mem::take(&mut run.left), std::mem::take(&mut run.is_partial));
         (run.passes, run.resume_at) = (run.passes + 1, self.driver.elapsed() + PASS_PAUSE);
+        run.sources_begun = 0;
         let is_over = !is_partial && (left.is_nothing() || run.passes >= PASSES_MAX);
         let away =
             run.aim.mounted_away.as_ref().map(|node| {
@@ -316,6 +337,7 @@ fn plan<'a>(
         let (policy, scheme) = (policies.of(row), from.redundancy());
         let why = policy.misplaced(scheme, &from.place);
         let is_due = match why {
+            _ if run.sources_begun > 0 => why == Some(Misplaced::Class),
             Some(Misplaced::Home) => run.aim.mounted_away.is_none(),
             Some(_) => true,
             None if narrows && policy.is_narrow() => {
