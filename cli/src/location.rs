@@ -67,7 +67,7 @@ pub(crate) fn notes(stored: &StoredData) -> Vec<String> {
         (true, _) => format!("{what}; a job is moving it, as `holdfast job list` shows"),
         (false, Some(why)) => format!("{what}: {why}"),
         (false, None) if location.wrong_class_bytes == 0 => {
-            format!("{what}; it follows an exclusive mount that has been on one node for 5 minutes")
+            format!("{what}; it follows once the volume has been mounted on only one node for 5 minutes")
         }
         (false, None) => format!("{what}; no job is moving it yet"),
     }));

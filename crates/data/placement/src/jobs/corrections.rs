@@ -89,7 +89,7 @@ impl Jobs {
         };
         let policy = ExtentPolicies::new(driver).of(row);
         let Some(why) = policy.misplaced(from.redundancy(), &from.place) else { return Ok(false) };
-        // Shared mounts write to their own nodes, and so does an exclusive one that the volume has yet to follow.
+        // Mounts on several nodes write to their own, and so does a single one that the volume has yet to follow.
         let is_mounted_at_home = self.follow.mounted.get(&volume).map(String::as_str) == policy.home();
         if why == Misplaced::Home && policy.locality == VolumeLocality::Preferred && !is_mounted_at_home {
             driver.hints().obstacles.remove(&volume);

@@ -1,4 +1,6 @@
-//! Lets volumes with preferred locality follow their exclusive mounts.
+//! Lets volumes with preferred locality follow their mounts, as long as those are all on one node.
+//!
+//! That includes shared mounts, because a virtual machine that can migrate has one.
 //!
 //! Once a volume has been mounted on another node for a while, the leader makes that node the volume's home, and starts a job that
 //! brings a copy of the data there. The wait keeps a short visit, such as that of a backup pod, from rewriting the volume. It starts
@@ -40,7 +42,7 @@ pub(super) struct State {
     next_look: Duration,
     /// The volumes that this look has yet to handle. Those that follow no mount have no options here.
     due: BTreeMap<VolumeId, Option<VolumeOptions>>,
-    /// The node of the exclusive mount of each volume with preferred locality.
+    /// The node of each volume with preferred locality that is mounted on only one.
     pub(super) mounted: BTreeMap<VolumeId, String>,
 }
 
@@ -60,13 +62,15 @@ impl Driver {
         self.hints().node_names = Some(std::sync::Arc::new(name_of));
     }
 
-    /// The node number of a volume's exclusive session.
-    async fn exclusive_node(&self, volume: VolumeId) -> Result<Option<u64>, DriverError> {
+    /// The node number of a volume's exclusive session, or else of all its shared ones; and whether they are shared.
+    async fn only_node(&self, volume: VolumeId) -> Result<Option<(u64, bool)>, DriverError> {
         let Answer::Rows(rows) = self.service().read(namespace::sessions_of(volume)).await? else {
             return Err(DriverError::Protocol);
         };
         let sessions = namespace::open_sessions(volume, &rows).map_err(|_| DriverError::Protocol)?;
-        Ok(sessions.iter().find(|session| !session.is_shared).map(|session| session.info.node))
+        let Some(first) = sessions.iter().min_by_key(|session| session.is_shared) else { return Ok(None) };
+        let is_alone = !first.is_shared || sessions.iter().all(|other| other.info.node == first.info.node);
+        Ok(is_alone.then_some((first.info.node, first.is_shared)))
     }
 
     /// Sets a volume's home, unless it has stopped following its mount. Returns whether it did.
@@ -131,13 +135,19 @@ impl Jobs {
         options: Option<VolumeOptions>,
     ) -> Result<bool, DriverError> {
         let (driver, key) = (&self.driver, format!("{ARRIVAL}{}", volume.0));
-        let number = if options.is_some() { driver.exclusive_node(volume).await? } else { None };
+        let mount = if options.is_some() { driver.only_node(volume).await? } else { None };
+        let (number, is_shared) =
+            (mount.map(|(number, _)| number), mount.is_some_and(|(_, is_shared)| is_shared));
         let name_of = driver.hints().node_names.clone();
         let node = number.zip(name_of).and_then(|(number, name_of)| name_of(number));
+        let is_unnamed = number.is_some() && node.is_none();
+        // A gateway has a shared mount, and a name without disks.
+        let has_disks = |node: &String| driver.records().disks.values().any(|disk| disk.node == *node);
+        let node = node.filter(|node| !is_shared || has_disks(node));
         match &node {
             Some(node) => self.follow.mounted.insert(volume, node.clone()),
             // A new leader learns the names a little later.
-            None if number.is_some() => return Ok(false),
+            None if is_unnamed => return Ok(false),
             None => self.follow.mounted.remove(&volume),
         };
         let (home, arrival) =
@@ -145,8 +155,8 @@ impl Jobs {
         if let Some(node) = node.filter(|node| home != Some(node.as_str())) {
             let since = arrival.as_ref().filter(|arrival| arrival.node == node).map(|arrival| arrival.since);
             match since {
-                // The first mount need not wait: no earlier home loses anything by it.
-                _ if home.is_none() => _ = driver.move_home(volume, &node).await?,
+                // The first exclusive mount need not wait: no earlier home loses anything by it.
+                _ if home.is_none() && !is_shared => _ = driver.move_home(volume, &node).await?,
                 None => {
                     return driver
                         .put_record(&key, &Arrival { node, since: driver.wall() })

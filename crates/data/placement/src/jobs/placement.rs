@@ -51,7 +51,7 @@ struct Aim {
     generation: u32,
     /// The volume's sources that have a slower class.
     sources: Vec<VolumeId>,
-    /// The node of the volume's exclusive mount, if that is not its home. The data then waits for the volume to follow.
+    /// The only node that mounts the volume, if that is not its home. The data then waits for the volume to follow.
     mounted_away: Option<String>,
 }
 
