@@ -8,6 +8,7 @@ mod placed;
 mod readability;
 mod restore;
 mod stretch;
+mod upkeep;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -24,10 +24,10 @@ use crate::jobs::{Jobs, JobsStep};
 use crate::records::uuid;
 
 /// A mounted volume and the extents of its files `f0`, `f1` and so on.
-struct Volume {
-    id: VolumeId,
-    mount: Mount,
-    rows: Vec<ExtentRow>,
+pub(super) struct Volume {
+    pub(super) id: VolumeId,
+    pub(super) mount: Mount,
+    pub(super) rows: Vec<ExtentRow>,
 }
 
 async fn mount_on(nodes: &Nodes, volume: VolumeId, node: u64) -> Mount {
@@ -40,7 +40,7 @@ async fn mount_on(nodes: &Nodes, volume: VolumeId, node: u64) -> Mount {
 
 impl Volume {
     /// A volume that is mounted on node 1.
-    async fn new(nodes: &Nodes, name: &str, options: &str, files: usize) -> Volume {
+    pub(super) async fn new(nodes: &Nodes, name: &str, options: &str, files: usize) -> Volume {
         let id = create(nodes, name, options).await.expect("a volume");
         nodes.pass(SECOND).await;
         let mut volume = Volume { id, mount: mount_on(nodes, id, 1).await, rows: Vec::new() };
@@ -48,7 +48,7 @@ impl Volume {
         volume
     }
 
-    async fn write(&mut self, files: Range<usize>) {
+    pub(super) async fn write(&mut self, files: Range<usize>) {
         for n in files {
             self.rows.push(self.mount.seal().await);
             self.mount.file(&format!("f{n}"), &self.rows[n]).await;
@@ -62,22 +62,22 @@ impl Volume {
     }
 
     /// The group of each extent.
-    async fn groups(&self, nodes: &Nodes) -> Vec<Group> {
+    pub(super) async fn groups(&self, nodes: &Nodes) -> Vec<Group> {
         let ids = self.rows.iter().map(|row| row.id);
         let now = copies::live_rows(nodes.driver.service(), ids).await.expect("rows");
         self.rows.iter().map(|row| nodes.driver.group(now[&row.id].group).expect("its group")).collect()
     }
 
-    async fn is_on(&self, nodes: &Nodes, node: &str) -> bool {
+    pub(super) async fn is_on(&self, nodes: &Nodes, node: &str) -> bool {
         self.groups(nodes).await.iter().all(|group| group.place.has_node(node))
     }
 
-    async fn location(&self, nodes: &Nodes) -> DataLocation {
+    pub(super) async fn location(&self, nodes: &Nodes) -> DataLocation {
         checked(nodes).await.stored(self.id).and_then(|stored| stored.location).expect("it was checked")
     }
 }
 
-async fn checked(nodes: &Nodes) -> Monitor {
+pub(super) async fn checked(nodes: &Nodes) -> Monitor {
     let monitor = Monitor::new(Arc::clone(&nodes.driver));
     monitor.pass(&mut Backlog::default()).await.expect("checked");
     monitor
@@ -91,12 +91,12 @@ async fn small_cluster(disks: &[u8]) -> Nodes {
     nodes
 }
 
-fn modify(path: Option<&str>, changes: &str) -> AdminRequest {
+pub(super) fn modify(path: Option<&str>, changes: &str) -> AdminRequest {
     let (path, changes) = (path.map(str::to_owned), words(changes));
     AdminRequest::ModifyVolume(ModifyVolume { volume: "a".into(), path, changes, bypass_kubernetes: false })
 }
 
-fn count(nodes: &Nodes, kind: JobKind) -> usize {
+pub(super) fn count(nodes: &Nodes, kind: JobKind) -> usize {
     nodes.driver.records().jobs.values().filter(|job| job.report.kind == kind).count()
 }
 

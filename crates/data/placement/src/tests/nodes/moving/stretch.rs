@@ -3,7 +3,7 @@
 use extents::Placement;
 use extents::memory::MemoryStore;
 use namespace::SlotState::{Absent, In};
-use status::admin::{AdminAnswer, AdminRequest, JobState, NodeIntent};
+use status::admin::{AdminAnswer, AdminRequest, JobState, NodeIntent, NodeState};
 use status::stretch::{Stretch, StretchChange, StretchReport};
 
 use super::super::{MINUTE, Nodes, SECOND, id};
@@ -225,4 +225,42 @@ async fn the_default_redundancy_fits_the_data_center_that_is_left() {
         nodes.update(node, Some(NodeIntent::Remove), None).await;
     }
     assert_eq!(nodes.driver.placeable_copies(3), 2);
+}
+
+#[tokio::test]
+async fn one_data_center_at_a_time_is_drained_as_a_whole_and_copies_nothing() {
+    let (nodes, mount, mut rows) = Nodes::with_files(4, &[10, 20, 50, 60], 3).await;
+    nodes.stretch().await;
+    assert_eq!(nodes.update(1, Some(NodeIntent::Drain), None).await, (NodeState::Drained, None));
+    let (state, warning) = nodes.update(2, Some(NodeIntent::Drain), None).await;
+    assert!(state == NodeState::Drained && warning.is_some_and(|why| why.contains("all of zone a")));
+    for node in [5, 6] {
+        let (state, why) = nodes.update(node, Some(NodeIntent::Drain), None).await;
+        assert!(state == NodeState::Draining && why.is_some_and(|why| why.contains("node1 is drained")));
+    }
+
+    nodes.driver.left_all(&[id(10), id(20)]);
+    nodes.outlast_timeouts().await;
+    rows.push(mount.seal().await);
+    mount.file("alone", &rows[3]).await;
+    for node in [1, 2] {
+        nodes.update(node, Some(NodeIntent::Stay), None).await;
+    }
+    nodes.arrive_all().await;
+    assert_eq!(nodes.drain(5).await, NodeState::Draining, "the first data center lacks a file");
+    nodes.run(3 * SECOND).await;
+    assert_eq!([nodes.drain(5).await, nodes.drain(6).await], [NodeState::Drained; 2]);
+    nodes.assert_intact(&mount, &rows, 4).await;
+}
+
+#[tokio::test]
+async fn a_data_center_is_not_drained_while_the_other_lacks_a_node() {
+    let (nodes, _, _) = Nodes::with_files(4, &[10, 20, 50, 60], 1).await;
+    nodes.stretch().await;
+    nodes.driver.left(id(60));
+    nodes.pass(6 * SECOND).await;
+    nodes.drain(1).await;
+    let (state, why) = nodes.update(2, Some(NodeIntent::Drain), None).await;
+    assert!(state == NodeState::Draining && why.is_some_and(|why| why.contains("node6")));
+    assert_eq!(nodes.drain(1).await, NodeState::Draining);
 }
