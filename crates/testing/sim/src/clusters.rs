@@ -24,20 +24,21 @@ const PROGRESS_EVERY: u64 = 100;
 /// The most seeds that are tried to catch one planted bug.
 const BUG_SEEDS: u64 = 2_000;
 
-/// Runs one cluster for each seed; true if all checks passed and the faults really happened.
+/// Runs one cluster for each seed, and for some a second one through upkeep; true if all checks passed and the faults really happened.
 pub fn run_faults(first: u64, seeds: u64) -> bool {
     let (began, mut violations, mut simulated) = (Instant::now(), 0, Duration::ZERO);
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     println!("{seeds} clusters from seed {first}");
     for number in 1..=seeds {
         let seed = first.wrapping_add(number - 1);
-        let outcome = placement::faults(seed);
-        simulated += outcome.elapsed;
-        outcome.counts.into_iter().for_each(|(what, times)| *counts.entry(what).or_default() += times);
-        if let Some(text) = outcome.violation {
-            violations += 1;
-            println!("  VIOLATED seed {seed}: {text}");
-            println!("    again: cargo xtask sim --component {FAULTS} --seeds 1 --seed {seed}");
+        for outcome in [placement::faults(seed)].into_iter().chain(placement::upkeep(seed)) {
+            simulated += outcome.elapsed;
+            outcome.counts.into_iter().for_each(|(what, times)| *counts.entry(what).or_default() += times);
+            if let Some(text) = outcome.violation {
+                violations += 1;
+                println!("  VIOLATED seed {seed}: {text}");
+                println!("    again: cargo xtask sim --component {FAULTS} --seeds 1 --seed {seed}");
+            }
         }
         if number % PROGRESS_EVERY == 0 || number == seeds {
             let each = began.elapsed().as_millis() / u128::from(number);

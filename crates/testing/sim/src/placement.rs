@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `scenario`, `scale` | a small cluster with overlapping events; a large one with many leader changes |
 //! | `narrow` | a large cluster with many narrow volumes |
+//! | `upkeep` | a small cluster through rolling drains, a rename, a failed SSD, the shutdown of a site and a clone |
 //! | `faults`, `operations` | the events: what breaks, and what an administrator does |
 //! | `controls`, `changes`, `sites` | volumes with classes and localities; the events that change them; stretch mode |
 //! | `location`, `promises` | the checks of where copies lie; what must hold while nothing fails |
@@ -34,6 +35,7 @@ mod scenario;
 mod setup;
 mod sites;
 mod time;
+mod upkeep;
 mod verdict;
 mod world;
 
@@ -76,6 +78,11 @@ const EXPECTED: [(u64, &[&str]); 2] = [
             "classes kept through a drain and a rebalance",
             "extents moved to the cold class and back",
             "volumes that followed their pod",
+            "rounds of rolling drains",
+            "nodes renamed",
+            "volumes created without an SSD",
+            "sites shut down",
+            "extents moved to the class of a clone",
         ],
     ),
     (
@@ -164,6 +171,17 @@ pub fn faults(seed: u64) -> Outcome {
     })
 }
 
+/// With every eighth seed, runs a small cluster through planned work, beginning with ten rounds of rolling drains. Every second of these
+/// has two sites.
+pub fn upkeep(seed: u64) -> Option<Outcome> {
+    (seed % 8 == 3).then(|| {
+        simulate(seed, |world| {
+            world.state().controls.has_sites = seed % 16 == 11;
+            upkeep::run(world)
+        })
+    })
+}
+
 /// Runs the events that reach the code in which `bug` can be planted, with the checks of [`faults`]. Returns the violation
 /// if it is the one that this bug causes.
 pub fn provoke(seed: u64, bug: Bug) -> Option<String> {
@@ -173,7 +191,7 @@ pub fn provoke(seed: u64, bug: Bug) -> Option<String> {
     outcome.violation.filter(|text| text.contains(symptom))
 }
 
-/// The events that so many runs of [`faults`] should have had, and that their summed `counts` lack.
+/// The events that so many runs of [`faults`] and [`upkeep()`] should have had, and that their summed `counts` lack.
 pub fn missing_events(counts: &BTreeMap<&str, u64>, seeds: u64) -> Vec<&'static str> {
     let expected = EXPECTED.iter().filter(|(within, _)| seeds >= *within).flat_map(|(_, events)| *events);
     expected.copied().filter(|event| !counts.contains_key(event)).collect()

@@ -26,6 +26,12 @@ pub(super) async fn change_placement(world: Arc<World>) {
     let (volume, option, value) = world.with(|state| {
         let at = state.random.below(state.volumes.len() as u64) as usize;
         let node = state.pick_node().map_or("none".into(), |node| state.nodes[node].name.clone());
+        // A strict volume that has lost its disks could be given another node, which the model does not follow.
+        let node = state
+            .controls
+            .pinned
+            .get(&state.volumes[at].0)
+            .map_or(node, |own| state.nodes[*own].name.clone());
         let (option, value) = state.random.pick(&[
             (VolumeOptions::DEVICE_CLASS, "ssd"),
             (VolumeOptions::DEVICE_CLASS, "hdd"),

@@ -18,7 +18,7 @@ use super::world::{State, World};
 pub(super) const FAST: &str = "fast";
 pub(super) const COOLING: &str = "cooling";
 pub(super) const NEAR: &str = "near";
-const PINNED: &str = "pinned";
+pub(super) const PINNED: &str = "pinned";
 pub(super) const SINGLE: &str = "single";
 
 /// The classes that volumes ask for.

@@ -188,7 +188,7 @@ pub(super) async fn interrupt_job(world: Arc<World>) {
     }
 }
 
-async fn set_intent(world: &World, node: usize, intent: NodeIntent) -> Option<NodeReport> {
+pub(super) async fn set_intent(world: &World, node: usize, intent: NodeIntent) -> Option<NodeReport> {
     let name = world.state().nodes[node].name.clone();
     let nodes = vec![NodeUpdate { name: name.clone(), zone: None, intent: Some(intent) }];
     match admin(world, AdminRequest::UpdateNodes { nodes }).await {
@@ -198,7 +198,7 @@ async fn set_intent(world: &World, node: usize, intent: NodeIntent) -> Option<No
 }
 
 /// Waits until a node is drained. Returns when that was asked, and whether it came with a warning.
-async fn wait_for_drain(world: &World, node: usize) -> Option<(Duration, bool)> {
+pub(super) async fn wait_for_drain(world: &World, node: usize) -> Option<(Duration, bool)> {
     while world.with(|state| state.has_disks(node)) {
         let asked = world.clock.elapsed();
         match set_intent(world, node, NodeIntent::Drain).await {
@@ -212,7 +212,7 @@ async fn wait_for_drain(world: &World, node: usize) -> Option<(Duration, bool)> 
 }
 
 /// Drains a node, then destroys or reboots it.
-async fn drain(world: &World, node: usize, destroys: bool) {
+pub(super) async fn drain(world: &World, node: usize, destroys: bool) {
     if world.with(|state| std::mem::replace(&mut state.nodes[node].is_leaving, true)) {
         return;
     }

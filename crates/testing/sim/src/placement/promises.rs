@@ -35,7 +35,7 @@ pub(super) async fn settle(world: &Arc<World>) -> anyhow::Result<()> {
     scenario::recover(world, &[], RECOVERY).await.map_err(anyhow::Error::msg)
 }
 
-async fn until(world: &World, check: impl Fn(&State) -> anyhow::Result<()>) -> anyhow::Result<()> {
+pub(super) async fn until(world: &World, check: impl Fn(&State) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let deadline = world.clock.elapsed() + PATIENCE;
     loop {
         world.pause(1_000..2_000).await;
