@@ -9,7 +9,7 @@
 //! | module | has |
 //! |---|---|
 //! | `actions` | the table of actions, where a new feature is added |
-//! | `files`, `volumes`, `placement`, `locations`, `faults`, `outage`, `backups`, `block`, `cache` | the actions |
+//! | `files`, `volumes`, `placement`, `locations`, `upkeep`, `stretch`, `faults`, `outage`, `backups`, `block`, `cache` | the actions |
 //! | `world`, `model` | the cluster; what it must contain |
 //! | `audit`, `reports` | reading everything; judging the output of the tools |
 //! | `planted` | false reports that the audit must catch |
@@ -27,6 +27,8 @@ mod outage;
 mod placement;
 mod planted;
 mod reports;
+mod stretch;
+mod upkeep;
 mod volumes;
 mod world;
 
@@ -72,7 +74,23 @@ const SHORT: &[&str] = &[
     "take a snapshot",
     "delete a volume",
     "warm the read cache",
+    "repack",
     "destroy the oldest disk",
+];
+
+/// A history in stretch mode, which allows no erasure codes and has no single metadata replica to restore.
+const STRETCHED: &[&str] = &[
+    "stretch the cluster",
+    "take a snapshot",
+    "clone",
+    "reboot the nodes of one-copy volumes",
+    "overwrite",
+    "shut down a data center",
+    "commit small writes",
+    "clone into another class",
+    "rename a node",
+    "lose a disk of a small class",
+    "audit",
 ];
 
 /// Runs the guard and the short history, and beyond the gate whole histories.
@@ -80,16 +98,18 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     tally.test("mixed", "every command is mixed in or excluded", actions::guard);
     let mut totals = BTreeMap::new();
     tally.test("mixed", "a loss is reported exactly, and false reports are caught", || {
-        let mut history = History::start(run, "short", run.seed, false)?;
-        for title in SHORT {
-            let outcome = history.step(actions::find(title)?)?;
-            ensure!(outcome == Outcome::Done, "the short history cannot {title}");
-        }
+        let mut history = History::start(run, "short", run.seed, false, 1)?;
+        history.play(SHORT)?;
         planted::catch_all(&history.world)?;
         history.end(&mut totals)
     });
-    // One test, so that its name repeats a failure with any seed.
     if run.full {
+        tally.test("mixed", "upkeep in stretch mode", || {
+            let mut history = History::start(run, "stretched", run.seed, false, 5)?;
+            history.play(STRETCHED)?;
+            history.end(&mut totals)
+        });
+        // One test, so that its name repeats a failure with any seed.
         tally.test("mixed", "whole histories", || {
             let (began, mut seeds) = (Instant::now(), 0);
             while run.count(seeds < 1, began.elapsed() < LONG) {
@@ -108,7 +128,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 
 /// Plays every action as often as the table says, in the order of the seed. Odd seeds have a bucket.
 fn whole_history(run: &Run, seed: u64, totals: &mut BTreeMap<&'static str, u64>) -> anyhow::Result<()> {
-    let mut history = History::start(run, "whole", seed, seed % 2 == 1)?;
+    let mut history = History::start(run, "whole", seed, seed % 2 == 1, 1)?;
     let mut random = Random::new(seed);
     let mut deck: Vec<&Action> = ACTIONS.iter().flat_map(|action| vec![action; action.times]).collect();
     deck.sort_by_cached_key(|_| random.draw());
@@ -133,8 +153,8 @@ struct History {
 
 impl History {
     /// Starts a cluster whose first disk has the only copy of some files: present ones, and one that only a snapshot holds.
-    fn start(run: &Run, name: &str, seed: u64, has_bucket: bool) -> anyhow::Result<History> {
-        let world = World::start(&run.scratch(name)?, has_bucket)?;
+    fn start(run: &Run, name: &str, seed: u64, has_bucket: bool, replicas: u8) -> anyhow::Result<History> {
+        let world = World::start(&run.scratch(name)?, has_bucket, replicas)?;
         let mut history = History { world, seed, seeds: Random::new(!seed), steps: 0 };
         let play = |world: &mut World| {
             let volume = volumes::create_with(world, "replica:1", "")?;
@@ -144,6 +164,14 @@ impl History {
             world.add_first_nodes().map(|()| Outcome::Done)
         };
         history.step(&Action { title: "begin", times: 1, commands: &[], play }).map(|_| history)
+    }
+
+    /// Plays these actions, none of which may be skipped.
+    fn play(&mut self, titles: &[&str]) -> anyhow::Result<()> {
+        titles.iter().try_for_each(|title| {
+            ensure!(self.step(actions::find(title)?)? == Outcome::Done, "this history cannot {title}");
+            Ok(())
+        })
     }
 
     fn step(&mut self, action: &Action) -> anyhow::Result<Outcome> {

@@ -8,7 +8,9 @@ use anyhow::{Context, ensure};
 use tooling::tree;
 
 use super::world::World;
-use super::{audit, backups, block, cache, faults, files, locations, outage, placement, volumes};
+use super::{
+    audit, backups, block, cache, faults, files, locations, outage, placement, stretch, upkeep, volumes,
+};
 use crate::system::interface::commands::subcommands;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,7 +24,7 @@ pub type Played = anyhow::Result<Outcome>;
 
 pub struct Action {
     pub title: &'static str,
-    /// How often a history has it.
+    /// How often a whole history has it. Those that need five metadata replicas have a history of their own.
     pub times: usize,
     /// The administrative commands that it runs whenever it is done.
     pub commands: &'static [&'static str],
@@ -87,6 +89,13 @@ pub const ACTIONS: &[Action] = &[
     ),
     row("remove a disk", 1, &["disk remove"], placement::remove_disk),
     row("reboot a node", 1, &["node drain", "node undrain"], placement::reboot_node),
+    row("reboot the nodes of one-copy volumes", 1, &["node drain", "node undrain"], upkeep::reboot_in_turn),
+    row("rename a node", 1, &[], upkeep::rename_node),
+    row("lose a disk of a small class", 1, &["disk fail", "volume clone"], upkeep::lose_disk_of_class),
+    row("clone into another class", 1, &["volume clone"], upkeep::clone_into_class),
+    row("repack", 1, &[], upkeep::repack),
+    row("stretch the cluster", 0, &["node stretch"], stretch::turn_on),
+    row("shut down a data center", 0, &["node drain", "node undrain"], stretch::shut_down_zone),
     row("remove a node", 1, &["node drain", "node remove"], placement::remove_node),
     row("rebalance", 1, &["node zone", "disk rebalance"], placement::rebalance),
     row("scrub", 1, &["scrub set", "scrub start"], placement::scrub),
@@ -163,7 +172,6 @@ const EXCLUDED: &[(&str, &[&str])] = &[
     ("it changes only when the scrub runs", &["scrub pause", "scrub resume"]),
     ("it acts on a mount, and not on stored data", &["client", "sync", "bench"]),
     ("it needs several metadata replicas; the stage `nodes` tests it", &["metadata remove"]),
-    ("it needs five metadata replicas in three zones; the stage `placement` tests it", &["node stretch"]),
     ("it needs a second cluster; the stage `sites` tests it", &["site", "replication", "conflict"]),
     (
         "it changes no volume that can be mounted",

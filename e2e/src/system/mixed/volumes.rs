@@ -146,11 +146,16 @@ pub fn clone(world: &mut World) -> Played {
     places
         .retain(|place| place.snapshot.is_some() || world.model.volumes[&place.volume].state == State::Live);
     let Some(place) = world.choose(places).filter(|_| has_room(world)) else { return Ok(Skipped) };
+    clone_of(world, &place, "").map(|_| Done)
+}
+
+/// Creates a clone, and returns its name. `flags` begin with a space.
+pub fn clone_of(world: &mut World, place: &Place, flags: &str) -> anyhow::Result<String> {
     let name = format!("v{}", world.number());
     world.sync()?;
-    let printed = world.run(&format!("volume clone {} {name} --json", listed_name(world, &place)))?;
+    let printed = world.run(&format!("volume clone {} {name} --json{flags}", listed_name(world, place)))?;
     let (source, tree) =
-        (&world.model.volumes[&place.volume], world.model.tree(&place).context("find the source")?);
+        (&world.model.volumes[&place.volume], world.model.tree(place).context("find the source")?);
     let volume = Volume {
         id: serde_json::from_str::<VolumeReport>(&printed)?.id,
         state: State::Live,
@@ -159,8 +164,8 @@ pub fn clone(world: &mut World) -> Played {
         snapshots: Default::default(),
         ..source.clone()
     };
-    world.model.volumes.insert(name, volume);
-    Ok(Done)
+    world.model.volumes.insert(name.clone(), volume);
+    Ok(name)
 }
 
 pub fn flatten(world: &mut World) -> Played {

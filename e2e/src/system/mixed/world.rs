@@ -36,6 +36,7 @@ pub const CLASSES: [&str; 2] = ["ssd", "hdd"];
 
 const TUNING: &str = "cold_ms=8000,follow_ms=2000,repack_all=1,raft_log_bytes=16777216,journal_bytes=8388608,segment_bytes=1048576";
 
+/// The metadata replica. Where there are several, commands for it go to the leader.
 pub const METADATA: &str = "metadata-1";
 
 /// The number of the only client. An agent has it only if an action asks for that.
@@ -85,16 +86,19 @@ pub struct World {
     pub seen: BTreeMap<&'static str, u64>,
     /// What the tools said at the last audit, and what could not be read.
     pub last_audit: Option<(Reports, BTreeSet<Key>)>,
+    /// The number of metadata replicas.
+    pub replicas: u8,
     mounted: BTreeSet<String>,
     last_agent: u8,
     last_number: u32,
 }
 
 impl World {
-    /// Starts a cluster with one storage node.
-    pub fn start(dir: &Path, has_bucket: bool) -> anyhow::Result<World> {
+    /// Starts a cluster with one storage node, and so many metadata replicas.
+    pub fn start(dir: &Path, has_bucket: bool, replicas: u8) -> anyhow::Result<World> {
         let address = SocketAddr::from((BUCKET_SERVER, 9_000));
         let mut shape = Shape {
+            metadata: replicas,
             agents: 0,
             clients: 0,
             plain_disks: true,
@@ -126,6 +130,7 @@ impl World {
             commands: Vec::new(),
             seen: BTreeMap::new(),
             last_audit: None,
+            replicas,
             mounted: BTreeSet::new(),
             last_agent: 1,
             last_number: 0,
@@ -166,7 +171,11 @@ impl World {
     pub fn output_on(&self, part: &str, line: &str) -> anyhow::Result<Output> {
         let mut command = Command::new("timeout");
         command.arg(DEADLINE.as_secs().to_string()).arg(tree::holdfast()).args(line.split(' '));
-        let output = shell::output(command.arg("--data").arg(self.lab.data(part)?))?;
+        let part = match part == METADATA && self.replicas > 1 {
+            true => self.eventually(|| self.lab.leader())?,
+            false => part.to_owned(),
+        };
+        let output = shell::output(command.arg("--data").arg(self.lab.data(&part)?))?;
         let is_orderly = matches!(output.status.code(), Some(0..=2));
         ensure!(is_orderly, "`{line}` hangs or crashes: {}\n{}", output.status, shell::printed(&output));
         Ok(output)
@@ -226,14 +235,26 @@ impl World {
         self.lab.add_agent_with(number, &[format!("--disk-class={class}")])
     }
 
-    fn add_next_agent(&mut self, class: &'static str) -> anyhow::Result<()> {
+    /// Starts a storage node with a new number, and returns that.
+    pub fn add_next_agent(&mut self, class: &'static str) -> anyhow::Result<u8> {
         self.last_agent += 1;
-        self.add_agent(self.last_agent, class)
+        self.add_agent(self.last_agent, class).map(|()| self.last_agent)
+    }
+
+    /// Stops a storage node, and starts a new one with its disk. Returns the new number.
+    pub fn rename_agent(&mut self, number: u8) -> anyhow::Result<u8> {
+        self.note(format_args!("move the disk of {}", node(number)));
+        self.agents.retain(|other| *other != number);
+        self.lab.stop(&agent(number)?)?;
+        self.await_agents()?;
+        self.lab.pass_disks(&format!("agent-{number}"), self.last_agent + 1)?;
+        let new = self.add_next_agent(self.classes[&number])?;
+        self.await_agents().map(|()| new)
     }
 
     /// Grows the cluster from one storage node to two of each class.
     pub fn add_first_nodes(&mut self) -> anyhow::Result<()> {
-        [1, 0, 1].into_iter().try_for_each(|class| self.add_next_agent(CLASSES[class]))?;
+        [1, 0, 1].into_iter().try_for_each(|class| self.add_next_agent(CLASSES[class]).map(drop))?;
         self.await_agents()
     }
 

@@ -152,6 +152,17 @@ impl Lab {
         self.add(&name, &args, &more)
     }
 
+    /// Gives the disks of a stopped agent to the agent `number`, which must be added next. The lab must have plain disks.
+    pub fn pass_disks(&self, from: &str, number: u8) -> anyhow::Result<()> {
+        let home = self.home(&format!("agent-{number}"));
+        fs::create_dir_all(&home).with_context(|| format!("make {}", home.display()))?;
+        (1..=self.state.shape.disks).try_for_each(|disk| {
+            let name = format!("data-disk-{disk}");
+            fs::rename(self.home(from).join(&name), home.join(&name))
+                .with_context(|| format!("move a disk of {from}"))
+        })
+    }
+
     /// Starts a client that mounts each volume in a directory of its name below [`Lab::mount`]. If the client has run before, it
     /// must be stopped, and keeps its node and its data directory.
     pub fn start_client(&mut self, number: u8, volumes: &[String], flags: &[String]) -> anyhow::Result<()> {
