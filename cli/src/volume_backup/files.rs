@@ -5,15 +5,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use backup_format::{ExtractOptions, Extracted, Repository};
+use backup_format::{ExtractOptions, Extracted, Index, Repository, unfinished};
+use daemon::signals::Signals;
 use status::text::shell_word;
 use status::volume_backup::{BackupFile, FileKind, Operation, Outcome};
+use tokio::sync::oneshot;
 use types::ByteSize;
 
-use super::choice::choose_with;
+use super::choice::{Chosen, choose_with};
 use super::source::{Bucket, Source, read_key, with_progress};
 use super::{targets, warn};
-use crate::args::BackupFilesArgs;
+use crate::args::{BackupFilesArgs, BackupName};
 use crate::output::{print, print_line};
 use crate::server::{Server, UNEXPECTED, print_json};
 use crate::table::Table;
@@ -73,36 +75,102 @@ pub(super) async fn extract(
     is_partial: bool,
     json: bool,
 ) -> anyhow::Result<bool> {
-    let chosen = choose_with(source, &args.backup, args.volume.as_deref()).await?;
-    let volume = chosen.volume(args.volume.as_deref())?;
-    let Bucket { store, key, .. } = match source {
-        Source::Bucket(bucket) => bucket.clone(),
-        Source::Cluster { server, .. } => open_target(server, &chosen.backup.target).await?,
+    let place = match source {
+        Source::Bucket(bucket) => Some(bucket.location.clone()),
+        Source::Cluster { target, .. } => target.clone(),
     };
-    let repository = Repository::open(store, key).await?;
+    let request = format!("{:?}", (place, &args.backup, &args.volume, &args.path));
+    let chosen = choose_or_continue(source, args, to, &request).await?;
+    let volume = chosen.volume(args.volume.as_deref())?;
+    let repository = open_repository(source, &chosen.backup.target, "extract").await?;
     let (_, manifest) = repository.find(&chosen.backup.id).await?;
     let index = repository.reader(manifest.series).index(manifest.volume(Some(&volume.name))?.root);
-    let progress = Arc::new(backup_format::Progress::default());
-    let (path, dir, counted) = (args.path.clone(), to.to_owned(), progress.clone());
-    // It blocks on file I/O, so it needs a thread of its own for the progress line to move.
-    let work = tokio::task::spawn_blocking(move || {
-        let (path, options) = (path.as_os_str().as_bytes(), ExtractOptions { is_partial });
-        tokio::runtime::Handle::current()
-            .block_on(backup_format::extract(&index, path, &dir, &options, &counted))
-    });
-    let extracted = with_progress("extracting", &progress, work).await??;
+    let options = ExtractOptions { is_partial, request: request.clone(), backup: chosen.backup.id.clone() };
+    let extracted = copy(index, &args.path, to, options).await;
+    for left in unfinished(to) {
+        let directory = left.directory.display();
+        if left.request == request {
+            warn(format_args!(
+                "{directory} keeps what was fetched; repeat the command to continue, or delete it"
+            ));
+        } else {
+            warn(format_args!("{directory} is an unfinished extraction of backup {}", left.backup));
+        }
+    }
+    let extracted = extracted?;
     report(&extracted, to, json)?;
     Ok(extracted.is_complete())
 }
 
+/// If the same request is unfinished in `to`, its backup is chosen, even if `latest` is a newer one by now.
+async fn choose_or_continue(
+    source: &Source,
+    args: &BackupFilesArgs,
+    to: &Path,
+    request: &str,
+) -> anyhow::Result<Chosen> {
+    let Some(earlier) = unfinished(to).into_iter().find(|earlier| earlier.request == request) else {
+        return choose_with(source, &args.backup, args.volume.as_deref()).await;
+    };
+    let (id, directory) = (earlier.backup, earlier.directory.display());
+    warn(format_args!("continuing with backup {id}; to start anew, delete {directory}"));
+    let latest_of = match &args.backup {
+        BackupName::Id(_) => None,
+        BackupName::Latest(of) => of.clone(),
+        BackupName::At(of, _) => Some(of.clone()),
+    };
+    Ok(Chosen { latest_of, ..choose_with(source, &BackupName::Id(id), args.volume.as_deref()).await? })
+}
+
+/// Runs an extraction until it ends, or a signal arrives.
+async fn copy(index: Index, path: &Path, to: &Path, options: ExtractOptions) -> anyhow::Result<Extracted> {
+    let progress = Arc::new(backup_format::Progress::default());
+    let (path, to, counted) = (path.to_owned(), to.to_owned(), progress.clone());
+    let (mut signals, (cancel, canceled)) = (Signals::take()?, oneshot::channel::<()>());
+    // It blocks on file I/O, so it needs a thread of its own for the progress line to move.
+    let work = tokio::task::spawn_blocking(move || {
+        let extraction = backup_format::extract(&index, path.as_os_str().as_bytes(), &to, &options, &counted);
+        tokio::runtime::Handle::current().block_on(async {
+            // An extraction that is dropped stores its checkpoint.
+            tokio::select! {
+                extracted = extraction => extracted.map_err(anyhow::Error::from),
+                _ = canceled => Err(anyhow::anyhow!("the extraction was interrupted")),
+            }
+        })
+    });
+    let interrupted_twice = async {
+        signals.next().await;
+        drop(cancel);
+        signals.next().await;
+    };
+    tokio::select! {
+        ended = with_progress("extracting", &progress, work) => ended?,
+        // The runtime would wait for the sync. The previous checkpoint is valid.
+        () = interrupted_twice => std::process::exit(1),
+    }
+}
+
+/// The backups of a bucket, or of the cluster's target with this name, for a `command` that reads them in this process.
+pub(super) async fn open_repository(
+    source: &Source,
+    target: &str,
+    command: &str,
+) -> anyhow::Result<Repository> {
+    let Bucket { store, key, .. } = match source {
+        Source::Bucket(bucket) => bucket.clone(),
+        Source::Cluster { server, .. } => open_target(server, target, command).await?,
+    };
+    Ok(Repository::open(store, key).await?)
+}
+
 /// Opens a target with the files that its settings name.
-async fn open_target(server: &Server, name: &str) -> anyhow::Result<Bucket> {
+async fn open_target(server: &Server, name: &str, command: &str) -> anyhow::Result<Bucket> {
     let spec = targets::find(server, name).await?.spec;
     let advice = || {
         let endpoint = spec.store.endpoint.iter().map(|url| format!(" --s3-endpoint {}", shell_word(url)));
         let region = spec.store.region.iter().map(|region| format!(" --s3-region {}", shell_word(region)));
         format!(
-            "this machine lacks the secrets of target {name}; run `holdfast backup extract` with --bucket {}{} \
+            "this machine lacks the secrets of target {name}; run `holdfast backup {command}` with --bucket {}{} \
              --s3-credentials FILE --backup-key FILE instead",
             shell_word(&spec.store.bucket),
             endpoint.chain(region).collect::<String>()

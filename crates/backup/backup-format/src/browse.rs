@@ -14,6 +14,31 @@ const LISTED_AT_ONCE: usize = 1024;
 /// The most components of a reported path. Each one costs a scan of all names.
 const REPORTED_DEPTH_MAX: usize = 64;
 
+/// The extended attribute that an unprivileged write removes.
+pub const CAPABILITY: &[u8] = b"security.capability";
+
+pub(crate) const SET_UID: u32 = 0o4000;
+pub(crate) const SET_GID: u32 = 0o2000;
+const GROUP_EXECUTE: u32 = 0o010;
+
+/// An inode as it is after its logged writes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Stat {
+    /// Its attributes.
+    pub attributes: Attributes,
+    /// Whether one of the writes has removed [`CAPABILITY`].
+    pub has_lost_capability: bool,
+}
+
+/// Changes the times and the mode as a logged write does.
+pub(crate) fn apply_write(attributes: &mut Attributes, time: Nanos, kill_priv: bool) {
+    let Attributes { mode, mtime, ctime, .. } = attributes;
+    (*mtime, *ctime) = (time.max(*mtime), time.max(*ctime));
+    if kill_priv {
+        *mode &= if *mode & GROUP_EXECUTE == 0 { !SET_UID } else { !(SET_UID | SET_GID) };
+    }
+}
+
 /// The names in a path, which starts at the volume's root with or without a slash.
 pub(crate) fn components(path: &[u8]) -> Result<Vec<&[u8]>, Error> {
     let names: Vec<&[u8]> =
@@ -35,26 +60,64 @@ pub(crate) fn dangling(ino: Ino) -> Error {
 impl Index {
     /// The attributes of an inode that has a name. They do not show its logged writes.
     pub async fn attributes(&self, ino: Ino) -> Result<Attributes, Error> {
-        attributes_in(ino, self.get(Key::inode(ino)).await?)
+        match self.get(Key::inode(ino)).await? {
+            Some(Entry::Inode { attributes, .. }) => Ok(attributes),
+            _ => Err(dangling(ino)),
+        }
     }
 
-    /// Gives these files the sizes and modification times that they have after their logged writes.
-    async fn show_logged(&self, files: &mut VecDeque<(Vec<u8>, Ino, Attributes)>) -> Result<(), Error> {
-        let regular = files.iter().filter(|(_, _, attributes)| attributes.kind == NewKind::File);
-        let keys: Vec<Keys> = regular.map(|(_, ino, _)| Keys::logged(*ino)).collect();
-        let (mut scan, mut written) = (self.scan(keys), BTreeMap::<Ino, (u64, Nanos)>::new());
-        while let Some(Entry::Logged { ino, offset, time, data, .. }) = scan.next().await? {
-            let end = offset.saturating_add(data.len.into());
-            let known = written.entry(ino).or_insert((end, time));
-            *known = (end.max(known.0), time.max(known.1));
-        }
-        for (_, ino, attributes) in files.iter_mut() {
-            if let Some(&(end, time)) = written.get(&*ino) {
-                attributes.size = attributes.size.max(end);
-                attributes.mtime = attributes.mtime.max(time);
+    /// Each of these inodes, which have names. The outer error means that the store is unavailable, and an inner one is damage.
+    #[border::boxed]
+    pub async fn stat_all(&self, inodes: &[Ino]) -> Result<Vec<Result<Stat, Error>>, Error> {
+        let keys_of = |ino: Ino| [Keys::only(Key::inode(ino)), Keys::logged(ino)];
+        let mut scan = self.scan(inodes.iter().flat_map(|ino| keys_of(*ino)).collect());
+        let mut found = BTreeMap::<Ino, Result<Stat, Error>>::new();
+        loop {
+            match scan.next().await {
+                Ok(None) => break,
+                Ok(Some(Entry::Inode { ino, attributes })) => {
+                    found.entry(ino).or_insert(Ok(Stat { attributes, has_lost_capability: false }));
+                }
+                Ok(Some(Entry::Logged { ino, offset, time, kill_priv, data, .. })) => {
+                    if let Some(Ok(Stat { attributes, has_lost_capability })) = found.get_mut(&ino)
+                        && attributes.kind == NewKind::File
+                    {
+                        attributes.size = attributes.size.max(offset + u64::from(data.len));
+                        apply_write(attributes, time, kill_priv);
+                        *has_lost_capability |= kill_priv;
+                    }
+                }
+                Ok(Some(_)) => {}
+                Err(Error::DamagedIndex { keys, why }) => {
+                    let is_lost = |wanted: &Keys| keys.start < wanted.end && wanted.start < keys.end;
+                    for &ino in inodes {
+                        let [own, logged] = keys_of(ino);
+                        let is_file = matches!(found.get(&ino), Some(Ok(stat)) if stat.attributes.kind == NewKind::File);
+                        if is_lost(&own) || (is_file && is_lost(&logged)) {
+                            found.insert(
+                                ino,
+                                Err(Error::DamagedIndex { keys: keys.clone(), why: why.clone() }),
+                            );
+                        }
+                    }
+                }
+                Err(error) => return Err(error),
             }
         }
-        Ok(())
+        Ok(inodes.iter().map(|ino| found.get(ino).cloned().unwrap_or_else(|| Err(dangling(*ino)))).collect())
+    }
+
+    /// The same for one inode.
+    #[border::boxed]
+    pub async fn stat(&self, ino: Ino) -> Result<Stat, Error> {
+        self.stat_all(&[ino]).await?.pop().unwrap_or_else(|| Err(dangling(ino)))
+    }
+
+    /// The first range of a file that ends after `offset`.
+    #[border::boxed]
+    pub async fn range_from(&self, ino: Ino, offset: u64) -> Result<Option<Entry>, Error> {
+        let found = self.ceilings(&[Key::range(ino, offset)]).await?.pop().flatten();
+        Ok(found.filter(|entry| Keys::ranges(ino).contains(&entry.key())))
     }
 
     /// The inode at a path.
@@ -129,24 +192,16 @@ impl Index {
     }
 }
 
-fn attributes_in(ino: Ino, entry: Option<Entry>) -> Result<Attributes, Error> {
-    match entry {
-        Some(Entry::Inode { attributes, .. }) => Ok(attributes),
-        _ => Err(dangling(ino)),
-    }
-}
-
 /// Lists the directory at a path, starting `after` one of its names. Any other file lists itself.
 #[border::boxed]
 pub async fn ls(index: &Index, path: &[u8], after: Option<&[u8]>) -> Result<Listing, Error> {
     let ino = index.resolve(path).await?;
-    let attributes = index.attributes(ino).await?;
+    let Stat { attributes, .. } = index.stat(ino).await?;
     if attributes.kind == NewKind::Directory {
         return Ok(index.list(ino, after));
     }
     let name = components(path)?.pop().filter(|name| after < Some(*name));
-    let mut ready: VecDeque<_> = name.map(|name| (name.to_vec(), ino, attributes)).into_iter().collect();
-    index.show_logged(&mut ready).await?;
+    let ready = name.map(|name| (name.to_vec(), ino, attributes)).into_iter().collect();
     Ok(Listing { index: index.clone(), names: index.scan(Vec::new()), ready })
 }
 
@@ -161,18 +216,16 @@ impl Listing {
     /// The next name, with its inode and attributes. After an error, the listing is incomplete.
     pub async fn next(&mut self) -> Result<Option<(Vec<u8>, Ino, Attributes)>, Error> {
         if self.ready.is_empty() {
-            let (mut names, mut keys) = (Vec::new(), Vec::new());
+            let (mut names, mut inodes) = (Vec::new(), Vec::new());
             while names.len() < LISTED_AT_ONCE
                 && let Some(Entry::Name { name, ino, .. }) = self.names.next().await?
             {
                 names.push((name, ino));
-                keys.push(Key::inode(ino));
+                inodes.push(ino);
             }
-            let inodes = self.index.get_all(&keys).await?;
-            for ((name, ino), entry) in names.into_iter().zip(inodes) {
-                self.ready.push_back((name, ino, attributes_in(ino, entry)?));
+            for ((name, ino), stat) in names.into_iter().zip(self.index.stat_all(&inodes).await?) {
+                self.ready.push_back((name, ino, stat?.attributes));
             }
-            self.index.show_logged(&mut self.ready).await?;
         }
         Ok(self.ready.pop_front())
     }

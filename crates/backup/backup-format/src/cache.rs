@@ -9,7 +9,7 @@ use crate::ChunkRef;
 const OVERHEAD: usize = 256;
 
 /// Evicts the least recently used chunks when it exceeds its size.
-pub(crate) struct Cache {
+pub struct Cache {
     /// The plaintext of each chunk, and the time of its last use.
     chunks: BTreeMap<ChunkRef, (Arc<Vec<u8>>, u64)>,
     by_use: BTreeMap<u64, ChunkRef>,
@@ -20,11 +20,13 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    pub(crate) fn new(bytes_max: usize) -> Cache {
+    /// An empty cache of this size.
+    pub fn new(bytes_max: usize) -> Cache {
         Cache { chunks: BTreeMap::new(), by_use: BTreeMap::new(), time: 0, bytes: 0, bytes_max }
     }
 
-    pub(crate) fn get(&mut self, chunk: &ChunkRef) -> Option<Arc<Vec<u8>>> {
+    /// The plaintext of a chunk, which counts as used.
+    pub fn get(&mut self, chunk: &ChunkRef) -> Option<Arc<Vec<u8>>> {
         let (plain, used) = self.chunks.get_mut(chunk)?;
         self.time += 1;
         self.by_use.remove(&std::mem::replace(used, self.time));
@@ -32,7 +34,8 @@ impl Cache {
         Some(plain.clone())
     }
 
-    pub(crate) fn insert(&mut self, chunk: ChunkRef, plain: Arc<Vec<u8>>) {
+    /// Keeps the verified plaintext of a chunk.
+    pub fn insert(&mut self, chunk: ChunkRef, plain: Arc<Vec<u8>>) {
         if self.get(&chunk).is_some() {
             return;
         }

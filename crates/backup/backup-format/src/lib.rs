@@ -48,13 +48,14 @@ mod writer;
 
 use std::sync::atomic::AtomicU64;
 
-pub use browse::{Listing, ls};
+pub use browse::{CAPABILITY, Listing, Stat, ls};
+pub use cache::Cache;
 pub use catalog::{Listed, Timeline};
 pub use changes::Changes;
 pub use chunk::{CHUNK_MAX, ChunkRef, Slice};
 pub use entry::{Content, Entry};
 pub use error::Error;
-pub use extract::{ExtractOptions, Extracted, extract};
+pub use extract::{ExtractOptions, Extracted, Unfinished, extract, unfinished};
 pub use index::{Contents, Index, Loaded, Scan};
 pub use key::{Key, Keys};
 pub use labels::{LABELS, Label, Name};

@@ -42,8 +42,8 @@ pub struct Reader(Arc<Shared>);
 struct Shared {
     repository: Repository,
     series: SeriesId,
-    nodes: Mutex<Cache>,
-    data: Mutex<Cache>,
+    nodes: Arc<Mutex<Cache>>,
+    data: Arc<Mutex<Cache>>,
     /// The listed versions of the packs whose current version has failed.
     versions: Mutex<BTreeMap<PackId, Vec<Source>>>,
 }
@@ -87,7 +87,7 @@ fn runs(chunks: &[ChunkRef]) -> Vec<Run> {
 
 impl Reader {
     pub(crate) fn new(repository: Repository, series: SeriesId) -> Reader {
-        let cache = || Mutex::new(Cache::new(CACHE_BYTES));
+        let cache = || Arc::new(Mutex::new(Cache::new(CACHE_BYTES)));
         Reader(Arc::new(Shared {
             repository,
             series,
@@ -95,6 +95,14 @@ impl Reader {
             data: cache(),
             versions: Mutex::default(),
         }))
+    }
+
+    /// A reader of another series that shares the caches of this one, so that any number of them takes the same memory.
+    #[must_use]
+    pub fn for_series(&self, series: SeriesId) -> Reader {
+        let (repository, nodes, data) =
+            (self.0.repository.clone(), self.0.nodes.clone(), self.0.data.clone());
+        Reader(Arc::new(Shared { repository, series, nodes, data, versions: Mutex::default() }))
     }
 
     /// Its series.

@@ -6,6 +6,7 @@ mod fixture;
 mod labels;
 mod parsers;
 mod repository;
+mod resumption;
 mod sample;
 mod tree;
 mod verification;

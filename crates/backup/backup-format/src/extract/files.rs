@@ -1,23 +1,25 @@
 //! Creates the files that are not directories. Three scans advance together: over the inodes, the ranges and the logged writes.
 
-use std::fs::File;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use namespace::NewKind;
-use namespace::limits::NAME_MAX;
-use rustix::fs::{self, AtFlags, FileType, Mode, OFlags};
+use rustix::fs::{self, AtFlags, FileType};
+use rustix::io::{Errno, pwrite, retry_on_intr};
 use types::Ino;
 
+use super::checkpoint::Position;
 use super::metadata::{Metadata, Target};
-use super::{BATCH, Extraction, Name};
+use super::workspace::PRIVATE_FILE;
+use super::{BATCH, Extraction, Name, Spelling};
 use crate::browse::dangling;
 use crate::{Content, Contents, Entry, Error, Index, Keys, Loaded};
 
-/// The suffix of a file that lacks some of its data or attributes.
-const PARTIAL: &str = ".partial";
+/// What a file counts toward the next checkpoint, in bytes beyond its data.
+const FILE_BYTES: u64 = 4 << 10;
+
+const CREATE_SPECIAL: &str = "create the special file";
 
 /// A scan that is consumed one inode at a time.
 struct Cursor {
@@ -31,6 +33,13 @@ impl Cursor {
     fn new(index: &Index, files: &[&[Name]], keys_of: fn(Ino) -> Keys) -> Cursor {
         let keys = files.iter().map(|names| keys_of(names[0].ino)).collect();
         Cursor { contents: index.contents(keys), keys_of, ahead: None }
+    }
+
+    /// The ranges of these files, without those of the position's file that are finished.
+    fn ranges(index: &Index, files: &[&[Name]], position: &Position) -> Cursor {
+        let from = |ino: Ino| if ino.0 == position.ino { position.offset } else { 0 };
+        let keys = files.iter().map(|names| Keys::ranges_from(names[0].ino, from(names[0].ino))).collect();
+        Cursor { contents: index.contents(keys), keys_of: Keys::ranges, ahead: None }
     }
 
     /// The next entry of this inode. A lost node is reported once for each inode that it may have covered, in `damage`.
@@ -76,10 +85,11 @@ impl Extraction<'_> {
         let files: Vec<&[Name]> = names.chunk_by(|a, b| a.ino == b.ino).collect();
         let total = files.iter().map(|names| names[0].size).fold(0, u64::saturating_add);
         self.progress.total_bytes.fetch_add(total, Ordering::Relaxed);
-        for batch in files.chunks(BATCH) {
+        self.checkpoint.omissions.forget(CREATE_SPECIAL);
+        for batch in self.skip_finished(files)?.chunks(BATCH) {
             let mut inodes = Cursor::new(self.index, batch, Keys::inode);
-            let mut data =
-                [Cursor::new(self.index, batch, Keys::ranges), Cursor::new(self.index, batch, Keys::logged)];
+            let ranges = Cursor::ranges(self.index, batch, &self.checkpoint.position);
+            let mut data = [ranges, Cursor::new(self.index, batch, Keys::logged)];
             for names in batch {
                 match read_inode(&mut inodes, names[0].ino).await? {
                     Some(inode) => self.write_file(inode, names, &mut data).await?,
@@ -96,45 +106,78 @@ impl Extraction<'_> {
         names: &[Name],
         data: &mut [Cursor; 2],
     ) -> Result<(), Error> {
-        let Name { dir, ref name, .. } = names[0];
-        let (parent, name) = (self.staging.open(dir)?, &**name);
-        let mut file = None;
+        let first = &names[0];
+        let Name { dir, ino, .. } = *first;
+        if ino.0 > self.checkpoint.position.ino {
+            (self.checkpoint.position, self.partial) = (Position::before(ino.0), None);
+        }
+        // An earlier attempt has passed this file, but it is gone or was damaged.
+        let is_repeated = ino.0 < self.checkpoint.position.ino;
+        let (mut file, mut written) = (None, 0);
         if inode.metadata.attributes.kind == NewKind::File {
-            let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-            let created = fs::openat(&parent, name, flags, Mode::RUSR | Mode::WUSR);
-            let created = File::from(created.map_err(|error| self.staging.error(dir, name, error))?);
-            self.write_content(&created, &mut inode, &names[0], data).await?;
-            file = Some(Arc::new(OwnedFd::from(created)));
-        } else if !self.make_special(&parent, &names[0], &inode.metadata.attributes.kind)? {
+            let (opened, start) = self.open_partial(first, is_repeated)?;
+            written = self.write_content(&opened, start, &mut inode, first, data).await?;
+            file = Some(opened);
+        }
+        let spelling = if inode.damage.is_some() { Spelling::Partial } else { Spelling::Own };
+        if let Some(why) = inode.damage {
+            self.note_damaged_file(first, why)?;
+        }
+        let (parent, name) = (self.staging.open(dir)?, first.spelled(spelling));
+        if file.is_none() && !self.make_special(&parent, dir, &name, &inode.metadata.attributes.kind)? {
             return Ok(());
         }
-        let is_damaged = inode.damage.is_some();
-        if let Some(why) = inode.damage {
-            self.note_damaged_file(&names[0], why)?;
-        }
-        let first = self.link(&parent, names, is_damaged)?;
-        let target = file.as_deref().map_or(Target::Named(&parent, &first), Target::Open);
-        inode.metadata.apply(target, &|| self.staging.local_path(dir, &first), &mut self.omissions);
+        let target = file.as_deref().map_or(Target::Named(&parent, &name), Target::Open);
+        inode.metadata.apply(target, &|| self.staging.local_path(dir, &name), &mut self.checkpoint.omissions);
         if let Some(file) = file {
+            if is_repeated || !self.staging.has_syncfs {
+                fs::fsync(&file).map_err(|error| self.staging.error(dir, &name, error))?;
+            }
+            self.staging.name_partial(ino, dir, &name)?;
             self.staging.sync_later(file);
         }
-        Ok(())
+        self.link(&parent, names, spelling)?;
+        if !is_repeated {
+            self.checkpoint.bytes += written;
+            (self.checkpoint.position, self.partial) = (Position::before(ino.0.saturating_add(1)), None);
+        }
+        self.count_work(FILE_BYTES).await
     }
 
-    /// Writes the data, and leaves holes and preallocated space as holes.
+    /// The file to write, and how much of it is finished.
+    fn open_partial(&mut self, name: &Name, is_repeated: bool) -> Result<(Arc<OwnedFd>, Position), Error> {
+        if !is_repeated && let Some(file) = &self.partial {
+            return Ok((file.clone(), self.checkpoint.position.clone()));
+        }
+        let created = self.staging.workspace.create_partial(name.ino);
+        let file = Arc::new(created.map_err(|error| self.staging.error(name.dir, &name.name, error))?);
+        if !is_repeated {
+            self.partial = Some(file.clone());
+        }
+        Ok((file, Position::before(name.ino.0)))
+    }
+
+    /// Writes the data after `start`, and leaves holes and preallocated space as holes. Returns the bytes of all its data.
     async fn write_content(
         &mut self,
-        file: &File,
+        file: &OwnedFd,
+        start: Position,
         inode: &mut Inode,
         name: &Name,
         data: &mut [Cursor; 2],
-    ) -> Result<(), Error> {
-        let failed = |error: std::io::Error| self.staging.error(name.dir, &name.name, error);
-        let (size, mut written, mut reached) = (inode.metadata.attributes.size, inode.inline.len() as u64, 0);
-        file.write_all_at(&inode.inline, 0).map_err(failed)?;
-        if written != size {
-            file.set_len(size).map_err(failed)?;
+    ) -> Result<u64, Error> {
+        let size = inode.metadata.attributes.size;
+        let (mut written, mut reached) = (start.bytes, start.offset.min(size));
+        inode.damage = inode.damage.take().or(start.damage);
+        if start.offset == 0 {
+            let failed = |error: Errno| self.staging.error(name.dir, &name.name, error);
+            write_at(file, &inode.inline, 0).map_err(failed)?;
+            written = inode.inline.len() as u64;
+            if written != size {
+                fs::ftruncate(file, size).map_err(failed)?;
+            }
         }
+        self.progress.bytes.fetch_add(reached, Ordering::Relaxed);
         for cursor in data {
             while (self.options.is_partial || inode.damage.is_none())
                 && let Some((entry, bytes)) = cursor.next(name.ino, &mut inode.damage).await?
@@ -156,23 +199,37 @@ impl Extraction<'_> {
                 };
                 match bytes {
                     Ok(bytes) => {
-                        file.write_all_at(&bytes[..len as usize], offset).map_err(failed)?;
+                        write_at(file, &bytes[..len as usize], offset)
+                            .map_err(|error| self.staging.error(name.dir, &name.name, error))?;
                         written += len;
                     }
                     Err(error) => inode.damage = Some(error.to_string()),
                 }
                 let end = (offset + len).clamp(reached, size);
                 self.progress.bytes.fetch_add(end - std::mem::replace(&mut reached, end), Ordering::Relaxed);
+                // Logged writes are never skipped: replaying all of them in order always gives the same bytes.
+                if let Entry::Range { offset, len, .. } = entry
+                    && self.checkpoint.position.ino == name.ino.0
+                    && (self.options.is_partial || inode.damage.is_none())
+                {
+                    let (ino, damage) = (name.ino.0, inode.damage.clone());
+                    self.checkpoint.position = Position { ino, offset: offset + len, bytes: written, damage };
+                    self.count_work(len).await?;
+                }
             }
         }
         self.progress.bytes.fetch_add(size - reached, Ordering::Relaxed);
-        self.result.bytes += written;
-        Ok(())
+        Ok(written)
     }
 
     /// Creates a symbolic link or a special file. `false` if the destination refuses the latter, as it does devices to most users.
-    fn make_special(&mut self, parent: &OwnedFd, name: &Name, kind: &NewKind) -> Result<bool, Error> {
-        let (dir, name) = (name.dir, &*name.name);
+    fn make_special(
+        &mut self,
+        parent: &OwnedFd,
+        dir: usize,
+        name: &[u8],
+        kind: &NewKind,
+    ) -> Result<bool, Error> {
         let (file_type, device) = match *kind {
             NewKind::Symlink(ref target) => {
                 let made = fs::symlinkat(target.as_slice(), parent, name);
@@ -185,39 +242,38 @@ impl Extraction<'_> {
             NewKind::File | NewKind::Directory => return Ok(false),
         };
         // The kernel's 32-bit encoding of a device number is also valid as a `dev_t`.
-        let made = fs::mknodat(parent, name, file_type, Mode::RUSR | Mode::WUSR, device.into());
+        let made = fs::mknodat(parent, name, file_type, PRIVATE_FILE, device.into());
         if let Err(error) = made {
-            self.omissions.note("create the special file", &|| self.staging.local_path(dir, name), error);
+            self.checkpoint.omissions.note(CREATE_SPECIAL, &|| self.staging.local_path(dir, name), error);
         }
         Ok(made.is_ok())
     }
 
-    /// Gives a file that has its first name all others, and marks them all if it is damaged. Returns what the first has become.
-    fn link(&mut self, parent: &OwnedFd, names: &[Name], is_damaged: bool) -> Result<Vec<u8>, Error> {
-        let spell = |name: &Name| if is_damaged { marked(&name.name, name.ino) } else { name.name.to_vec() };
-        let (original, first) = (&*names[0].name, spell(&names[0]));
+    /// Gives a file that has its first name all others.
+    fn link(&mut self, parent: &OwnedFd, names: &[Name], spelling: Spelling) -> Result<(), Error> {
+        let first = names[0].spelled(spelling);
         for (position, name) in names.iter().enumerate() {
-            let (dir, new) = (name.dir, spell(name));
-            if position > 0 || is_damaged {
-                let linked =
-                    fs::linkat(parent, original, self.staging.open(dir)?, new.as_slice(), AtFlags::empty());
+            let (dir, new) = (name.dir, name.spelled(spelling));
+            if position > 0 {
+                let to = self.staging.open(dir)?;
+                let linked = fs::linkat(parent, first.as_slice(), to, new.as_slice(), AtFlags::empty());
                 linked.map_err(|error| self.staging.error(dir, &new, error))?;
             }
             self.staging.created(dir, &new);
             self.result.files += 1;
         }
-        if is_damaged {
-            let removed = fs::unlinkat(parent, original, AtFlags::empty());
-            removed.map_err(|error| self.staging.error(names[0].dir, original, error))?;
-        }
-        Ok(first)
+        Ok(())
     }
 }
 
-/// The name of a damaged file. It has the inode number, so that it differs from an intact file that ends in `.partial`.
-fn marked(name: &[u8], ino: Ino) -> Vec<u8> {
-    let suffix = format!(".{ino}{PARTIAL}");
-    [&name[..name.len().min(NAME_MAX - suffix.len())], suffix.as_bytes()].concat()
+fn write_at(file: &OwnedFd, mut bytes: &[u8], mut offset: u64) -> Result<(), Errno> {
+    while !bytes.is_empty() {
+        match retry_on_intr(|| pwrite(file, bytes, offset))? {
+            0 => return Err(Errno::IO),
+            written => (bytes, offset) = (&bytes[written..], offset + written as u64),
+        }
+    }
+    Ok(())
 }
 
 /// `None` if its attributes are lost.

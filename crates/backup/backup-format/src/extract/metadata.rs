@@ -2,18 +2,19 @@
 //! gives anyone more access than the file had.
 
 use std::collections::BTreeMap;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 
 use namespace::replication::Attributes;
 use namespace::{ACCESS_ACL, NewKind};
 use rustix::fs::{self, AtFlags, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
 use types::Nanos;
 
-const SET_UID: u32 = 0o4000;
-const SET_GID: u32 = 0o2000;
+use super::workspace::path_in;
+use crate::browse::{CAPABILITY, SET_GID, SET_UID, apply_write};
+
 const GROUP_ALL: u32 = 0o070;
-const GROUP_EXECUTE: u32 = 0o010;
 
 /// What an inode has besides its content.
 #[derive(Clone)]
@@ -32,12 +33,17 @@ pub(super) enum Target<'a> {
 }
 
 /// For each kind of step that has failed: how often, and the first file with its error.
-#[derive(Default)]
-pub(super) struct Omissions(BTreeMap<&'static str, (u64, String)>);
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Omissions(BTreeMap<String, (u64, String)>);
 
 impl Omissions {
     pub(super) fn note(&mut self, step: &'static str, path: &dyn Fn() -> String, error: Errno) {
-        self.0.entry(step).or_insert_with(|| (0, format!("{}: {error}", path()))).0 += 1;
+        self.0.entry(step.to_owned()).or_insert_with(|| (0, format!("{}: {error}", path()))).0 += 1;
+    }
+
+    /// Forgets the failures of a step that is tried again.
+    pub(super) fn forget(&mut self, step: &'static str) {
+        self.0.remove(step);
     }
 
     pub(super) fn into_warnings(self) -> Vec<String> {
@@ -56,11 +62,9 @@ impl Metadata {
 
     /// Changes it as a logged write at this time does.
     pub(super) fn record_write(&mut self, time: Nanos, kill_priv: bool) {
-        let Attributes { mode, mtime, .. } = &mut self.attributes;
-        *mtime = time.max(*mtime);
+        apply_write(&mut self.attributes, time, kill_priv);
         if kill_priv {
-            *mode &= if *mode & GROUP_EXECUTE == 0 { !SET_UID } else { !(SET_UID | SET_GID) };
-            self.xattrs.retain(|(name, _)| name != b"security.capability");
+            self.xattrs.retain(|(name, _)| name != CAPABILITY);
         }
     }
 
@@ -110,8 +114,7 @@ impl Target<'_> {
         match self {
             Target::Open(fd) => fs::fsetxattr(fd, attribute, value, XattrFlags::empty()),
             Target::Named(dir, name) => {
-                let path = [format!("/proc/self/fd/{}/", dir.as_raw_fd()).as_bytes(), name].concat();
-                fs::lsetxattr(path.as_slice(), attribute, value, XattrFlags::empty())
+                fs::lsetxattr(path_in(dir, name), attribute, value, XattrFlags::empty())
             }
         }
     }

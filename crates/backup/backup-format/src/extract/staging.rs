@@ -1,16 +1,17 @@
-//! The private directory in which an extraction creates its files, and the step that moves them into the destination.
+//! The tree in which an extraction collects its finished files, and the step that moves them into the destination.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{self, AtFlags, Mode, OFlags, RenameFlags};
+use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, RenameFlags};
 use rustix::io::Errno;
-use types::printable;
+use types::{Ino, printable};
 
+use super::workspace::{DIRECTORY, Workspace, local, partial_name, path_in, remove_default_acl};
 use crate::Error;
-use crate::bytes::random_u64;
 
 /// The number of the staging directory itself, and after publishing that of the destination.
 pub(super) const TOP: usize = 0;
@@ -22,7 +23,11 @@ const DEPTH_MAX: usize = 2048;
 /// the writes of other programs.
 const SYNCED_SINGLY_MAX: usize = 64;
 
-const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+/// `FUSE_SUPER_MAGIC` of linux/magic.h.
+const FUSE: fs::FsWord = 0x6573_5546;
+
+/// A name in the top, with its inode number in the local filesystem.
+pub(super) type OuterName = (Box<[u8]>, u64);
 
 struct Directory {
     parent: usize,
@@ -30,15 +35,16 @@ struct Directory {
     depth: usize,
 }
 
-/// A staging directory. Dropping it removes what has not been published.
+/// The staging directory of a workspace.
 pub(super) struct Staging {
+    pub(super) workspace: Workspace,
     destination_path: PathBuf,
     destination: Arc<OwnedFd>,
-    has_created_destination: bool,
-    /// Its name in the destination.
-    name: String,
+    /// Whether this attempt has created it.
+    pub(super) is_destination_new: bool,
+    /// Whether syncfs(2) covers the data of files. The kernel does not pass it to a FUSE server.
+    pub(super) has_syncfs: bool,
     top: Arc<OwnedFd>,
-    is_published: bool,
     /// The directory of the volume for which the top stands, without a slash at the end.
     origin: String,
     /// By number. A parent precedes its children.
@@ -52,42 +58,28 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    /// Creates a staging directory in `destination` that stands for the volume's directory with the path `origin`.
-    pub(super) fn create(destination_path: &Path, origin: &[&[u8]]) -> Result<Staging, Error> {
-        let failed = |error: io::Error| Error::Local {
-            path: destination_path.display().to_string(),
-            why: error.to_string(),
-        };
-        let has_created_destination = !destination_path.exists();
+    /// Opens the workspace with this name in the destination. Its top stands for the volume's directory with the path `origin`.
+    pub(super) fn open_in(destination_path: &Path, name: &str, origin: &[&[u8]]) -> Result<Staging, Error> {
+        let failed = |error: io::Error| local(destination_path, &error);
+        let is_destination_new = !destination_path.exists();
         std::fs::create_dir_all(destination_path).map_err(failed)?;
-        let name = format!(".holdfast-incomplete-{:016x}", random_u64());
-        let open = || -> io::Result<(OwnedFd, OwnedFd)> {
-            let destination = fs::open(destination_path, DIRECTORY, Mode::empty())?;
-            fs::mkdirat(&destination, name.as_str(), Mode::RWXU)?;
-            let top = fs::openat(&destination, name.as_str(), DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?;
-            Ok((destination, top))
-        };
-        let (destination, top) = open().map_err(failed)?;
-        // Otherwise every file would inherit the destination's default ACL, and with it access that it never had.
-        let _ = fs::fremovexattr(&top, "system.posix_acl_default");
+        let destination =
+            fs::open(destination_path, DIRECTORY, Mode::empty()).map_err(|error| failed(error.into()))?;
+        let (workspace, top) = Workspace::open(&destination, destination_path, name)?;
         let (destination, top) = (Arc::new(destination), Arc::new(top));
         Ok(Staging {
+            workspace,
             destination_path: destination_path.to_owned(),
-            unsynced: Some(vec![destination.clone()]),
+            unsynced: Some(vec![destination.clone(), top.clone()]),
+            has_syncfs: fs::fstatfs(&destination).is_ok_and(|found| found.f_type != FUSE),
             destination,
-            has_created_destination,
-            name,
+            is_destination_new,
             recent: (TOP, top.clone()),
             top,
-            is_published: false,
             origin: origin.iter().flat_map(|name| ["/".to_owned(), printable(name)]).collect(),
             directories: vec![Directory { parent: TOP, name: Box::default(), depth: 0 }],
             outer_names: Vec::new(),
         })
-    }
-
-    pub(super) fn has_created_destination(&self) -> bool {
-        self.has_created_destination
     }
 
     /// Whether this is the top or one of its children.
@@ -124,23 +116,76 @@ impl Staging {
         }
     }
 
-    /// Creates a directory that only its owner can enter, and returns its number.
-    pub(super) fn make_directory(&mut self, parent: usize, name: &[u8]) -> Result<usize, Error> {
-        let depth = self.directories[parent].depth + 1;
-        if depth > DEPTH_MAX {
+    /// Creates a directory that only its owner can enter, and returns its number. One that `is_staged` is taken over.
+    pub(super) fn make_directory(
+        &mut self,
+        parent: usize,
+        name: &[u8],
+        is_staged: bool,
+    ) -> Result<usize, Error> {
+        if self.directories[parent].depth >= DEPTH_MAX {
             return Err(Error::Invalid(format!(
                 "the tree is more than {DEPTH_MAX} directories deep; extract its parts, or restore the volume"
             )));
         }
-        fs::mkdirat(self.open(parent)?, name, Mode::RWXU).map_err(|error| self.error(parent, name, error))?;
-        self.directories.push(Directory { parent, name: name.into(), depth });
+        let fd = self.open(parent)?;
+        let is_directory = |found: fs::Stat| FileType::from_raw_mode(found.st_mode) == FileType::Directory;
+        let is_kept = is_staged && fs::statat(&fd, name, AtFlags::SYMLINK_NOFOLLOW).is_ok_and(is_directory);
+        if is_kept {
+            // It may have its final mode already. If that cannot be changed and matters, the next step fails.
+            let _ = fs::chmodat(&fd, name, Mode::RWXU, AtFlags::empty());
+        } else {
+            fs::mkdirat(&fd, name, Mode::RWXU).map_err(|error| self.error(parent, name, error))?;
+        }
+        let dir = self.add_directory(parent, name);
         self.created(parent, name);
-        let dir = self.directories.len() - 1;
-        if self.unsynced.is_some() {
+        if is_kept || self.unsynced.is_some() {
             let fd = self.open(dir)?;
+            remove_default_acl(&fd);
             self.sync_later(fd);
         }
         Ok(dir)
+    }
+
+    /// Gives an existing directory a number.
+    pub(super) fn add_directory(&mut self, parent: usize, name: &[u8]) -> usize {
+        let depth = self.directories[parent].depth + 1;
+        self.directories.push(Directory { parent, name: name.into(), depth });
+        self.directories.len() - 1
+    }
+
+    /// The names in a directory.
+    pub(super) fn list(&mut self, dir: usize) -> Result<BTreeSet<Vec<u8>>, Error> {
+        let names = fs::Dir::read_from(self.open(dir)?).and_then(|entries| {
+            entries.map(|entry| Ok(entry?.file_name().to_bytes().to_vec())).collect::<Result<_, Errno>>()
+        });
+        let mut names: BTreeSet<Vec<u8>> = names.map_err(|error| self.error(dir, b"", error))?;
+        names.retain(|name| !matches!(name.as_slice(), b"." | b".."));
+        Ok(names)
+    }
+
+    /// Removes a file or a tree.
+    pub(super) fn remove(&mut self, dir: usize, name: &[u8]) -> Result<(), Error> {
+        let fd = self.open(dir)?;
+        let removed = match fs::unlinkat(&fd, name, AtFlags::empty()) {
+            Err(Errno::ISDIR) => std::fs::remove_dir_all(path_in(&fd, name)),
+            other => other.map_err(io::Error::from),
+        };
+        removed.map_err(|error| self.error(dir, name, error))
+    }
+
+    /// Gives the partial file of an inode a name in the tree.
+    pub(super) fn name_partial(&mut self, ino: Ino, dir: usize, name: &[u8]) -> Result<(), Error> {
+        let to = self.open(dir)?;
+        let moved = rename_new(self.workspace.dir(), partial_name(ino).as_bytes(), &to, name);
+        moved.map_err(|error| self.error(dir, name, error))
+    }
+
+    /// Undoes [`Staging::name_partial`].
+    pub(super) fn take_back(&mut self, dir: usize, name: &[u8], ino: Ino) -> Result<(), Error> {
+        let from = self.open(dir)?;
+        let moved = fs::renameat(from, name, self.workspace.dir(), partial_name(ino).as_str());
+        moved.map_err(|error| self.error(dir, name, error))
     }
 
     /// Records a new name, which must be final.
@@ -184,25 +229,46 @@ impl Staging {
         synced.map_err(|error| self.error(TOP, b"", error))
     }
 
-    /// Syncs the files, and moves them into the destination.
+    /// The names that have been created in the top.
+    pub(super) fn take_outer_names(&mut self) -> Result<Vec<OuterName>, Error> {
+        let names = std::mem::take(&mut self.outer_names).into_iter();
+        let numbered = names.map(|name| match local_ino(&self.top, &name) {
+            Ok(local) => Ok((name, local)),
+            Err(error) => Err(self.error(TOP, &name, error)),
+        });
+        numbered.collect()
+    }
+
+    /// Whether a name is in the top, or the destination has this very file.
+    pub(super) fn is_staged_or_published(&self, name: &[u8], local: u64) -> bool {
+        local_ino(&self.top, name).is_ok() || local_ino(&self.destination, name) == Ok(local)
+    }
+
+    /// Moves the names in the top into the destination, which then takes its place.
     pub(super) fn publish(&mut self) -> Result<(), Error> {
-        self.sync()?;
-        self.outer_names.iter().try_for_each(|name| self.check_free(name))?;
-        for name in &self.outer_names {
-            let (from, to, name) = (&self.top, &self.destination, &**name);
-            let moved = match fs::renameat_with(from, name, to, name, RenameFlags::NOREPLACE) {
-                // NFS and some other filesystems lack the flag.
-                Err(Errno::INVAL | Errno::NOSYS) => {
-                    self.check_free(name).map(|()| fs::renameat(from, name, to, name))?
-                }
-                other => other,
-            };
+        let names = self.list(TOP)?;
+        names.iter().try_for_each(|name| self.check_free(name))?;
+        for name in &names {
+            let moved = rename_new(&self.top, name, &self.destination, name);
             moved.map_err(|error| self.error(TOP, name, error))?;
         }
-        fs::unlinkat(&self.destination, self.name.as_str(), AtFlags::REMOVEDIR)
-            .map_err(|error| self.error(TOP, self.name.as_bytes(), error))?;
-        (self.top, self.is_published) = (self.destination.clone(), true);
+        let old_top = std::mem::replace(&mut self.top, self.destination.clone());
+        self.recent = (TOP, self.top.clone());
+        // Not every filesystem can sync a directory that is removed.
+        if let Some(unsynced) = &mut self.unsynced {
+            unsynced.retain(|fd| !Arc::ptr_eq(fd, &old_top));
+        }
         Ok(())
+    }
+
+    /// Removes the workspace of an extraction that has failed before it had anything to keep.
+    pub(super) fn discard(&mut self, has_created_destination: bool) {
+        // NFS cannot remove a directory that has open files. If the removal fails, the name still says that it is incomplete.
+        self.unsynced = None;
+        let _ = self.workspace.remove();
+        if has_created_destination {
+            let _ = std::fs::remove_dir(&self.destination_path);
+        }
     }
 
     fn relative_path(&self, mut dir: usize, name: &[u8]) -> String {
@@ -216,16 +282,18 @@ impl Staging {
     }
 }
 
-impl Drop for Staging {
-    fn drop(&mut self) {
-        if self.is_published {
-            return;
-        }
-        // NFS cannot remove a directory that has open files. If the removal fails, the name still says that it is incomplete.
-        self.unsynced = None;
-        let _ = std::fs::remove_dir_all(self.destination_path.join(&self.name));
-        if self.has_created_destination {
-            let _ = std::fs::remove_dir(&self.destination_path);
-        }
+fn local_ino(dir: &OwnedFd, name: &[u8]) -> Result<u64, Errno> {
+    fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).map(|found| found.st_ino)
+}
+
+/// Renames without replacing.
+fn rename_new(from: &OwnedFd, old: &[u8], to: &OwnedFd, new: &[u8]) -> Result<(), Errno> {
+    match fs::renameat_with(from, old, to, new, RenameFlags::NOREPLACE) {
+        // NFS and some other filesystems lack the flag.
+        Err(Errno::INVAL | Errno::NOSYS) => match local_ino(to, new) {
+            Err(Errno::NOENT) => fs::renameat(from, old, to, new),
+            other => other.and(Err(Errno::EXIST)),
+        },
+        other => other,
     }
 }

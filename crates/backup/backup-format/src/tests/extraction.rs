@@ -10,7 +10,7 @@ use random::content;
 use types::{Ino, Nanos};
 
 use super::fixture::{MTIME, Series, TINY, attributes, paths_in};
-use crate::{Content, Entry, Error, ls};
+use crate::{Content, Entry, Error, ls, unfinished};
 
 /// /dir/{a,b,c}, each in its own pack, and /link, which leads to /dir.
 async fn series() -> Series {
@@ -115,7 +115,11 @@ async fn a_damaged_file_never_has_its_own_name() {
     let new = to.path().join("new");
     let error = series.extract("dir", &new, false).await.unwrap_err();
     assert!(matches!(error, Error::DamagedFile { path, .. } if path == "/dir/also-b"));
-    assert_paths(to.path(), &[]);
+    assert!(!new.join("dir").exists());
+    assert_eq!(
+        paths_in(&new).iter().filter(|path| path.ends_with("b") || path.ends_with("also-b")).count(),
+        0
+    );
 
     let extracted = series.extract("dir", &new, true).await.unwrap();
     assert!(!extracted.is_complete());
@@ -155,7 +159,7 @@ async fn after_any_lost_node_every_unmarked_file_is_whole() {
 }
 
 #[tokio::test]
-async fn an_outage_at_any_request_leaves_nothing_and_is_not_damage() {
+async fn an_outage_at_any_request_publishes_nothing_and_is_not_damage() {
     let (series, to) = (series().await, tempfile::tempdir().unwrap());
     for requests in 0.. {
         series.store.fail_from(requests, Fault::Before);
@@ -163,7 +167,7 @@ async fn an_outage_at_any_request_leaves_nothing_and_is_not_damage() {
             Ok(extracted) => return assert!(extracted.is_complete() && extracted.files == 4 && requests > 3),
             Err(error) => assert!(matches!(error, Error::Store(_)), "{error}"),
         }
-        assert_paths(to.path(), &[]);
+        assert_eq!(std::fs::read_dir(to.path()).unwrap().count(), unfinished(to.path()).len());
     }
 }
 

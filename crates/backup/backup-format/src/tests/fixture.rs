@@ -115,7 +115,7 @@ impl Series {
 
     pub(super) async fn extract(&self, path: &str, to: &Path, is_partial: bool) -> Result<Extracted, Error> {
         let (index, path, to) = (self.index(), path.to_owned(), to.to_owned());
-        let options = ExtractOptions { is_partial };
+        let options = ExtractOptions { is_partial, ..ExtractOptions::default() };
         // As a task, which also shows that the future can be sent between threads.
         let task = async move { extract(&index, path.as_bytes(), &to, &options, &Progress::default()).await };
         tokio::spawn(task).await.unwrap()
