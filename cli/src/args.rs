@@ -87,8 +87,8 @@ pub use token::{JoinArgs, TokenArgs, TokenWhat};
 pub use up::{Begin, ClientArgs, ClientWhat, HolderArgs, MountArg, UpArgs};
 pub use volume::{CloneSource, VolumeArgs, VolumeSize, VolumeTarget, VolumeWhat};
 pub use volume_backup::{
-    AddTargetArgs, BackupFilesArgs, BackupName, BackupRestoreArgs, ClaimArgs, Lock, Moment, PlanWhat,
-    RestoreAllArgs, SourceArgs, TargetWhat, VolumeBackupArgs, VolumeBackupWhat,
+    AddTargetArgs, BackupFilesArgs, BackupMountArgs, BackupName, BackupRestoreArgs, ClaimArgs, Lock, Moment,
+    PlanWhat, RestoreAllArgs, SourceArgs, TargetWhat, VolumeBackupArgs, VolumeBackupWhat,
 };
 
 /// Holdfast: a shared POSIX filesystem on your own disks.

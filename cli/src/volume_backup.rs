@@ -7,7 +7,7 @@
 //! | `source` | operations on backups, through a cluster's worker or directly on a bucket |
 //! | `choice`, `order` | which backup and which of its volumes a command means; the order of backups in time |
 //! | `catalog` | `list`, `show`, `verify`, `keep` and `delete` |
-//! | `files` | `ls` and `extract` |
+//! | `files`, `mount` | `ls` and `extract`; `mount` |
 //! | `restore`, `kubernetes` | restores into volumes, and into claims |
 //! | `restore_all` | the restore of whole namespaces, or of everything |
 //! | `summary` | the lines in `holdfast status` and `holdfast volume show` |
@@ -16,6 +16,7 @@ mod catalog;
 mod choice;
 mod files;
 mod kubernetes;
+mod mount;
 mod now;
 mod order;
 mod plans;
@@ -73,6 +74,7 @@ async fn dispatch(args: &VolumeBackupArgs) -> anyhow::Result<bool> {
         What::Plan(what) => plans::run(&server()?, what).await,
         What::Show { backup, source: flags, json } => catalog::show(&source(flags)?, backup, *json).await,
         What::Ls { files, json } => files::list(&source(&files.source)?, files, *json).await,
+        What::Mount(args) => mount::run(&source(&args.source)?, args).await,
         What::Restores { json } => restore::list(&server()?, *json).await,
         What::CancelRestore { name } => restore::cancel(&server()?, name).await,
         What::Keep { backup, undo, target } => catalog::keep(&cluster(target)?, backup, !undo).await,

@@ -168,6 +168,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("volume-backups::one-machine", Gate, |run, tally| {
             volume_backups::one_machine::run(run, tally, false)
         }),
+        suite("volume-backups::mount", Gate, volume_backups::mount::run),
         suite("volume-backups::versitygw", Full, |run, tally| {
             volume_backups::one_machine::run(run, tally, true)
         }),

@@ -2,6 +2,7 @@
 
 mod claim;
 mod moment;
+mod mount;
 mod restore_all;
 mod settings;
 
@@ -13,6 +14,7 @@ use types::{ByteSize, spelling};
 
 pub use self::claim::ClaimArgs;
 pub use self::moment::Moment;
+pub use self::mount::BackupMountArgs;
 pub use self::restore_all::RestoreAllArgs;
 pub use self::settings::{AddTargetArgs, Lock, PlanWhat, TargetWhat};
 use super::options::{OfRestore, OptionFlags};
@@ -110,8 +112,8 @@ pub enum VolumeBackupWhat {
     },
     /// Copy a file or a directory from a backup to this machine.
     ///
-    /// The command reads the bucket itself, so on Kubernetes it needs --bucket. It replaces no existing file. The exit code is 1
-    /// if a file is incomplete.
+    /// The command reads the bucket itself, so on Kubernetes it needs --bucket. It replaces no existing file. After an error or
+    /// an interruption, the same command continues. The exit code is 1 if a file is incomplete.
     Extract {
         /// What to copy.
         #[command(flatten)]
@@ -129,6 +131,11 @@ pub enum VolumeBackupWhat {
         #[arg(long)]
         json: bool,
     },
+    /// Show backups as a read-only directory on this machine.
+    ///
+    /// The directory has PLAN/TIME_ID/VOLUME for each backup, and a link PLAN/latest. The command reads the bucket itself, so on
+    /// Kubernetes it needs --bucket. It runs until you interrupt it or unmount the directory. Damaged files fail with an I/O error.
+    Mount(Box<BackupMountArgs>),
     /// Restore the volumes of a backup as new volumes, and wait for them.
     ///
     /// No existing volume is changed. On Kubernetes, the command also creates the claims. The restore continues if you interrupt

@@ -3,6 +3,7 @@
 //! | module | has |
 //! |---|---|
 //! | `one_machine` | backups, restores and extraction; bad input; expiry |
+//! | `mount` | a mounted backup beside its snapshot; who may read it; a corrupt pack |
 //! | `files` | the cost of a few changes among many files; one file of a destroyed cluster |
 //! | `overwrites` | uploads, space and restores after scattered overwrites |
 //! | `lock` | Object Lock |
@@ -18,6 +19,7 @@ pub mod faults;
 pub mod files;
 pub mod lock;
 pub mod manual;
+pub mod mount;
 pub mod one_machine;
 pub mod overwrites;
 pub mod restore_all;

@@ -24,7 +24,7 @@ const NAMED_ONLY_BY: &[(&str, &[&str])] = &[
     ("openraft-rt", &["meta-raft"]),
     ("openraft-rt-tokio", &["meta-raft"]),
     ("lsm-tree", &["meta-raft"]),
-    ("fuser", &["bench", "e2e"]),
+    ("fuser", &["backup-mount", "bench", "e2e"]),
     ("parquet", &["export"]),
     ("io-uring", &["device"]),
     ("rustls", &["enroll", "identity", "object-s3", "rpc", "s3-gateway"]),

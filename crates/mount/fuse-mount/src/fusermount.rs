@@ -12,16 +12,24 @@ use rustix::net::{
 };
 
 use crate::init::TRANSFER_MAX;
-use crate::place::{MountError, system};
+use crate::place::{MountError, ReadAccess, system};
 
 const PROGRAM: &str = "fusermount3";
 
 pub(crate) fn mount(dir: &Path, source: &str) -> Result<OwnedFd, MountError> {
+    mount_with(dir, source, "default_permissions")
+}
+
+pub(crate) fn mount_read_only(dir: &Path, source: &str, access: ReadAccess) -> Result<OwnedFd, MountError> {
+    mount_with(dir, source, &[&["ro", "nosuid", "nodev"][..], access.flags()].concat().join(","))
+}
+
+fn mount_with(dir: &Path, source: &str, flags: &str) -> Result<OwnedFd, MountError> {
     let at = system(dir, "socketpair(2)");
     let (ours, theirs) = socketpair(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)
         .map_err(|error| at(error.into()))?;
     let options = format!(
-        "fsname={},subtype=holdfast,default_permissions,max_read={TRANSFER_MAX}",
+        "fsname={},subtype=holdfast,{flags},max_read={TRANSFER_MAX}",
         source.replace('\\', r"\\").replace(',', r"\,")
     );
     let output = Command::new(PROGRAM)
@@ -77,9 +85,25 @@ fn said(output: &Output) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{mount, unmount};
-    use crate::place::MountMethod;
+    use super::{mount, mount_read_only, unmount};
+    use crate::place::{MountMethod, ReadAccess};
     use crate::{point, rows};
+
+    #[test]
+    fn a_read_only_mount_through_fusermount_has_the_safe_options() {
+        if test_support::skip::unless_fuse() {
+            return;
+        }
+        let dir = tempfile::tempdir().expect("a folder");
+        let dir = dir.path().canonicalize().expect("its path");
+        let device = mount_read_only(&dir, "holdfast-backup:test", ReadAccess::Owner).expect("a mount");
+        let table = std::fs::read_to_string("/proc/self/mounts").expect("the table");
+        drop(device);
+        unmount(&dir, true).expect("detached");
+        let row = table.lines().find(|row| row.split(' ').nth(1) == dir.to_str()).expect("our row");
+        assert!(row.contains(" ro,nosuid,nodev,") && row.contains("default_permissions"), "{row}");
+        assert!(!row.contains("allow_other"), "{row}");
+    }
 
     #[test]
     fn a_mount_through_fusermount_shows_type_and_source_and_goes_when_dead() {

@@ -49,8 +49,8 @@ pub use init::{
 };
 pub use notifier::notifier;
 pub use place::{
-    MountError, MountMethod, MountPoint, MountState, Mounted, NewMount, begin, begin_as, check_mount_point,
-    mount,
+    MountError, MountMethod, MountPoint, MountState, Mounted, NewMount, ReadAccess, begin, begin_as,
+    check_mount_point, mount, mount_read_only,
 };
 pub use point::is_dead;
 pub use resend::{RESENT, ask_for_resend};

@@ -102,6 +102,28 @@ impl MountMethod {
     }
 }
 
+/// Who may use a read-only mount.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReadAccess {
+    /// The user who mounts, as far as the modes of the files allow.
+    Owner,
+    /// The user who mounts, whatever the modes.
+    OwnerUnchecked,
+    /// All users, as far as the modes allow.
+    Everyone,
+}
+
+impl ReadAccess {
+    /// Its FUSE mount options.
+    pub(crate) fn flags(self) -> &'static [&'static str] {
+        match self {
+            ReadAccess::Owner => &["default_permissions"],
+            ReadAccess::OwnerUnchecked => &[],
+            ReadAccess::Everyone => &["allow_other", "default_permissions"],
+        }
+    }
+}
+
 /// A new mount whose FUSE_INIT request has not been answered yet.
 #[derive(Debug)]
 pub struct Mounted {
@@ -187,6 +209,22 @@ pub fn mount(dir: &Path, source: &str) -> Result<Mounted, MountError> {
             fusermount::mount(&dir, source)?
         }
     };
+    identify(device, dir, way)
+}
+
+/// As [`mount`], with the options `ro`, `nosuid` and `nodev`.
+pub fn mount_read_only(dir: &Path, source: &str, access: ReadAccess) -> Result<Mounted, MountError> {
+    let (dir, way) = (check_mount_point(dir)?, MountMethod::of_this_process());
+    point::clear(&dir, way, 0)?;
+    let device = match way {
+        MountMethod::Privileged => privileged::mount_read_only(&dir, source, access)?,
+        MountMethod::Fusermount => fusermount::mount_read_only(&dir, source, access)?,
+    };
+    identify(device, dir, way)
+}
+
+/// Finds a new mount in the mount table.
+fn identify(device: OwnedFd, dir: PathBuf, way: MountMethod) -> Result<Mounted, MountError> {
     let at = system(&dir, "reading /proc/self/mountinfo");
     let row = rows()
         .map_err(at)?

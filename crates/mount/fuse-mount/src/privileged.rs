@@ -13,7 +13,7 @@ use rustix::mount::{
 
 use crate::apart::apart;
 use crate::init::TRANSFER_MAX;
-use crate::place::{FSTYPE, MountError, open_device, system};
+use crate::place::{FSTYPE, MountError, ReadAccess, open_device, system};
 
 /// `MOVE_MOUNT_BENEATH` of linux/mount.h.
 const BENEATH: MoveMountFlags = MoveMountFlags::from_bits_retain(0x200);
@@ -33,11 +33,25 @@ fn options(device: &OwnedFd) -> [(&'static str, String); 5] {
 }
 
 pub(crate) fn mount(dir: &Path, source: &str) -> Result<OwnedFd, MountError> {
+    mount_with(dir, source, MountFlags::empty(), &FLAGS)
+}
+
+pub(crate) fn mount_read_only(dir: &Path, source: &str, access: ReadAccess) -> Result<OwnedFd, MountError> {
+    mount_with(dir, source, MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV, access.flags())
+}
+
+fn mount_with(
+    dir: &Path,
+    source: &str,
+    flags: MountFlags,
+    fuse_flags: &[&str],
+) -> Result<OwnedFd, MountError> {
     let device = open_device()?;
     let options = options(&device).map(|(name, value)| format!("{name}={value}"));
-    let options = CString::new([options.join(","), FLAGS.join(",")].join(","));
+    let options =
+        CString::new(fuse_flags.iter().fold(options.join(","), |all, flag| format!("{all},{flag}")));
     let options = options.map_err(|e| system(dir, "mount(2)")(e.into()))?;
-    match rustix::mount::mount(source, dir, FSTYPE, MountFlags::empty(), options.as_c_str()) {
+    match rustix::mount::mount(source, dir, FSTYPE, flags, options.as_c_str()) {
         Ok(()) => Ok(device),
         Err(Errno::PERM) => Err(MountError::NotPermitted),
         Err(error) => Err(system(dir, "mount(2)")(error.into())),

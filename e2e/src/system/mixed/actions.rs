@@ -163,6 +163,7 @@ const EXCLUDED: &[(&str, &[&str])] = &[
             "backup show",
             "backup ls",
             "backup extract",
+            "backup mount",
             "backup restores",
         ],
     ),
