@@ -20,18 +20,8 @@ impl Inner {
             let request = self.client.get_bucket_versioning().bucket(self.bucket());
             self.answer(Action::Get, request.send()).await
         };
-        let rules = || async {
-            let request = self.client.get_bucket_lifecycle_configuration().bucket(self.bucket());
-            let rules = async {
-                match request.send().await {
-                    Err(error) if error.code() == Some("NoSuchLifecycleConfiguration") => Ok(Vec::new()),
-                    answer => answer.map(|answer| answer.rules.unwrap_or_default()),
-                }
-            };
-            self.answer(Action::Get, rules).await
-        };
-        let (versioning, rules) =
-            tokio::join!(self.retrying(Repeat::Always, versioning), self.retrying(Repeat::Always, rules));
+        let (versioning, lifecycle) =
+            tokio::join!(self.retrying(Repeat::Always, versioning), self.lifecycle());
         let is_versioned = match versioning {
             Ok(answer) => Some(answer.status == Some(BucketVersioningStatus::Enabled)),
             Err(_) => {
@@ -41,13 +31,31 @@ impl Inner {
                 version.is_some_and(|version| version != "null").then_some(true)
             }
         };
+        Ok(Behavior { checks_uploads, is_versioned, lifecycle: lifecycle.unwrap_or_default() })
+    }
+
+    /// `None` if the store does not tell. It fails only during an outage.
+    pub(crate) async fn lifecycle(&self) -> Result<Option<Lifecycle>, ObjectError> {
+        let attempt = || async {
+            let request = self.client.get_bucket_lifecycle_configuration().bucket(self.bucket());
+            let rules = async {
+                match request.send().await {
+                    Err(error) if error.code() == Some("NoSuchLifecycleConfiguration") => Ok(Vec::new()),
+                    answer => answer.map(|answer| answer.rules.unwrap_or_default()),
+                }
+            };
+            self.answer(Action::Get, rules).await
+        };
+        let rules = match self.retrying(Repeat::Always, attempt).await {
+            Ok(rules) => rules,
+            Err(failure) if failure.cause == Cause::Lasting => return Ok(None),
+            Err(failure) => return Err(failure.error),
+        };
         // GCS has a format of its own, in which the SDK finds rules without a status or an action.
         let has_status = |rule: &LifecycleRule| {
             matches!(rule.status, ExpirationStatus::Enabled | ExpirationStatus::Disabled)
         };
-        let rules = rules.ok().filter(|rules| rules.iter().all(has_status));
-        let lifecycle = rules.map(|rules| lifecycle(&rules, &self.key("")));
-        Ok(Behavior { checks_uploads, is_versioned, lifecycle })
+        Ok(rules.iter().all(has_status).then(|| lifecycle(&rules, &self.key(""))))
     }
 }
 

@@ -1,6 +1,7 @@
 //! The settings of a bucket.
 
 use std::fmt;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -122,6 +123,8 @@ pub struct Config {
     pub proxy: Option<Proxy>,
     /// A file with `USER:PASSWORD` for the proxy.
     pub proxy_credentials: Option<PathBuf>,
+    /// The most bytes per second of all uploads together.
+    pub upload_rate: Option<NonZeroU64>,
 }
 
 impl Config {
@@ -138,6 +141,7 @@ impl Config {
             ca: spec.ca,
             proxy: spec.proxy.map(|proxy| proxy.parse()).transpose()?,
             proxy_credentials: spec.proxy_credentials,
+            upload_rate: None,
         };
         config.url()?;
         Ok(config)

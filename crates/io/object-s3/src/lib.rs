@@ -9,12 +9,13 @@
 //! | `config` | the settings |
 //! | `network`, `proxy` | connections, their trusted certificates and their proxy |
 //! | `credentials` | access keys from a file or from a web identity |
-//! | `download`, `upload` | GET; PUT and its verification |
+//! | `download`, `upload`, `bandwidth` | GET; PUT and its verification; the limit on uploads |
 //! | `listing`, `version`, `locks` | listings of versions or objects; requests for one version; Object Lock |
 //! | `retry`, `progress` | which failures are repeated, and when; timeouts on a lack of progress |
 //! | `errors` | what a failed request means, and what to do about it |
 //! | `behavior` | checksums, versioning and lifecycle rules, for `holdfast bucket check` |
 
+mod bandwidth;
 mod behavior;
 mod config;
 mod credentials;
@@ -31,13 +32,21 @@ mod tests;
 mod upload;
 mod version;
 
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::Arc;
 
 use aws_sdk_s3::Client;
-use object::{BackupStore, Behavior, Cursor, Depth, ObjectError, ObjectFuture, ObjectStore, Page, StoreSpec};
+use bytes::Bytes;
+use object::{
+    BackupStore, Behavior, Cursor, DefaultRetention, Depth, Lifecycle, ObjectError, ObjectFuture,
+    ObjectStore, Page, StoreSpec,
+};
+use parking_lot::Mutex;
+use tokio::time::Instant;
 use types::Nanos;
 
+use bandwidth::Bandwidth;
 pub use config::{Config, ConfigError, CredentialSource, Location};
 use credentials::Keys;
 use errors::{Action, Failure};
@@ -51,7 +60,15 @@ type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Opens the store with these settings; see [`S3Store::open`].
 pub fn open(spec: &StoreSpec) -> Result<Arc<dyn BackupStore>, ConfigError> {
-    Ok(Arc::new(S3Store::open(Config::of(spec)?)?))
+    open_limited(spec, None)
+}
+
+/// The same, with a limit on the bytes per second of all its uploads together.
+pub fn open_limited(
+    spec: &StoreSpec,
+    upload_rate: Option<NonZeroU64>,
+) -> Result<Arc<dyn BackupStore>, ConfigError> {
+    Ok(Arc::new(S3Store::open(Config { upload_rate, ..Config::of(spec)? })?))
 }
 
 /// A prefix of an S3 bucket.
@@ -64,6 +81,9 @@ struct Inner {
     client: Client,
     keys: Keys,
     uploads: Uploads,
+    bandwidth: Option<Arc<Bandwidth>>,
+    /// When the store last turned out to have no version listings.
+    lacked_versions: Mutex<Option<Instant>>,
 }
 
 impl S3Store {
@@ -77,12 +97,14 @@ impl S3Store {
         let server = network.server(&config.url()?, config.server_name())?;
         let keys = Keys::new(&config, network)?;
         let client = network::client(&config, &server, keys.provider());
-        Ok(S3Store(Arc::new(Inner { config, server, client, keys, uploads: Uploads::default() })))
+        let bandwidth = config.upload_rate.map(|rate| Arc::new(Bandwidth::new(rate)));
+        let (uploads, lacked_versions) = Default::default();
+        Ok(S3Store(Arc::new(Inner { config, server, client, keys, uploads, bandwidth, lacked_versions })))
     }
 
-    fn write(&self, name: &str, bytes: Vec<u8>, repeat: Repeat, until: Option<Nanos>) -> ObjectFuture<()> {
+    fn write(&self, name: &str, bytes: Bytes, repeat: Repeat, until: Option<Nanos>) -> ObjectFuture<()> {
         let (inner, key) = (Arc::clone(&self.0), self.0.key(name));
-        Box::pin(async move { inner.put(&key, bytes.into(), repeat, until).await })
+        Box::pin(async move { inner.put(&key, bytes, repeat, until).await })
     }
 }
 
@@ -123,11 +145,11 @@ impl ObjectStore for S3Store {
     }
 
     fn put(&self, name: &str, bytes: Vec<u8>) -> ObjectFuture<()> {
-        self.write(name, bytes, Repeat::Always, None)
+        self.write(name, bytes.into(), Repeat::Always, None)
     }
 
     fn replace(&self, name: &str, bytes: Vec<u8>) -> ObjectFuture<()> {
-        self.write(name, bytes, Repeat::IfRefused, None)
+        self.write(name, bytes.into(), Repeat::IfRefused, None)
     }
 
     fn delete(&self, name: &str) -> ObjectFuture<()> {
@@ -138,6 +160,11 @@ impl ObjectStore for S3Store {
     fn behavior(&self, scratch: &str) -> ObjectFuture<Behavior> {
         let (inner, key) = (Arc::clone(&self.0), self.0.key(scratch));
         Box::pin(async move { inner.behavior(&key).await })
+    }
+
+    fn lifecycle(&self) -> ObjectFuture<Option<Lifecycle>> {
+        let inner = Arc::clone(&self.0);
+        Box::pin(async move { inner.lifecycle().await })
     }
 }
 
@@ -152,7 +179,7 @@ impl BackupStore for S3Store {
         Box::pin(async move { inner.get(&key, Some(&id), range).await })
     }
 
-    fn put_locked(&self, name: &str, bytes: Vec<u8>, until: Option<Nanos>) -> ObjectFuture<()> {
+    fn upload(&self, name: &str, bytes: Bytes, until: Option<Nanos>) -> ObjectFuture<()> {
         self.write(name, bytes, Repeat::Always, until)
     }
 
@@ -174,5 +201,10 @@ impl BackupStore for S3Store {
     fn has_object_lock(&self) -> ObjectFuture<Option<bool>> {
         let inner = Arc::clone(&self.0);
         Box::pin(async move { inner.has_object_lock().await })
+    }
+
+    fn default_retention(&self) -> ObjectFuture<Option<DefaultRetention>> {
+        let inner = Arc::clone(&self.0);
+        Box::pin(async move { inner.default_retention().await })
     }
 }

@@ -1,25 +1,44 @@
 //! Listings. A store that has no version listings, or denies them, is asked for its current objects instead.
 
+use std::time::Duration;
+
 use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use aws_sdk_s3::primitives::DateTime;
 use aws_sdk_s3::types::{CommonPrefix, EncodingType};
 use object::{Cursor, Depth, Listing, ObjectError, Page, Version};
 use percent_encoding::percent_decode_str;
+use tokio::time::Instant;
 
 use crate::Inner;
 use crate::errors::{Action, Cause, Failure, xml_text};
 use crate::locks::nanos;
 use crate::retry::Repeat;
 
-/// Whether this answer to a version listing means that only current objects can be listed.
-fn lacks_versions<E: ProvideErrorMetadata>(error: &SdkError<E>) -> bool {
-    let Some(response) = error.raw_response() else { return false };
-    // Some stores ignore the query parameter, and answer with a plain listing.
-    let is_plain = |body| xml_text(body, &["ListBucketResult", "IsTruncated"]).is_some();
-    error.code() == Some("AccessDenied")
-        || error.code() == Some("NotImplemented")
-        || matches!(response.status().as_u16(), 405 | 501)
-        || response.body().bytes().is_some_and(is_plain)
+/// For so long, a store that has no version listings is not asked for one again.
+const LACK_REMEMBERED: Duration = Duration::from_secs(300);
+
+/// The storage classes whose objects cannot be read.
+const ARCHIVES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
+
+/// Why only current objects can be listed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NoVersions {
+    Denied,
+    Unsupported,
+}
+
+impl NoVersions {
+    /// What this answer to a version listing means.
+    fn of<E: ProvideErrorMetadata>(error: &SdkError<E>) -> Option<NoVersions> {
+        let response = error.raw_response()?;
+        // Some stores ignore the query parameter, and answer with a plain listing.
+        let is_plain = |body| xml_text(body, &["ListBucketResult", "IsTruncated"]).is_some();
+        let is_unsupported = error.code() == Some("NotImplemented")
+            || matches!(response.status().as_u16(), 405 | 501)
+            || response.body().bytes().is_some_and(is_plain);
+        let denied = (error.code() == Some("AccessDenied")).then_some(NoVersions::Denied);
+        denied.or(is_unsupported.then_some(NoVersions::Unsupported))
+    }
 }
 
 /// Turns the keys of one answer into names.
@@ -47,16 +66,16 @@ impl Names {
         listed.into_iter().flatten().map(|folder| self.name(folder.prefix)).collect()
     }
 
-    /// `content` is the size and the ETag, which a delete marker lacks.
+    /// `content` is the size, the ETag and the storage class, which a delete marker lacks.
     fn version(
         &self,
         key: Option<String>,
         id: Option<String>,
         uploaded: Option<DateTime>,
-        content: Option<(Option<i64>, Option<String>)>,
+        content: Option<(Option<i64>, Option<String>, Option<&str>)>,
     ) -> Option<Version> {
         let is_delete_marker = content.is_none();
-        let (size, etag) = content.unwrap_or((Some(0), None));
+        let (size, etag, class) = content.unwrap_or((Some(0), None, None));
         Some(Version {
             name: self.name(key)?,
             id: id.filter(|id| !id.is_empty()),
@@ -64,6 +83,7 @@ impl Names {
             uploaded: nanos(uploaded?),
             etag: etag.unwrap_or_default(),
             is_delete_marker,
+            is_archived: class.is_some_and(|class| ARCHIVES.contains(&class)),
         })
     }
 }
@@ -76,7 +96,10 @@ fn page(
     next: Option<Cursor>,
 ) -> Option<Page> {
     let next = if is_truncated? { Some(next?) } else { None };
-    Some(Page { listing: Listing { versions: versions?, folders: folders? }, next })
+    Some(Page {
+        listing: Listing { versions: versions?, folders: folders?, are_versions_denied: false },
+        next,
+    })
 }
 
 impl Inner {
@@ -88,18 +111,26 @@ impl Inner {
     ) -> Result<Page, ObjectError> {
         let delimiter = (depth == Depth::Folder).then_some("/");
         let attempt = || async {
-            let token = match after.clone() {
-                Some(Cursor::Objects(token)) => Some(token),
+            let is_unsupported = self.lacked_versions.lock().is_some_and(|at| at.elapsed() < LACK_REMEMBERED);
+            let (token, are_versions_denied) = match after.clone() {
+                Some(Cursor::Objects(token)) => (Some(token), false),
                 Some(Cursor::Versions(key, id)) => {
                     let page = self.list_versions(prefix, delimiter, Some(key), id).await?;
-                    return page.ok_or_else(|| self.incomplete_listing());
+                    return page.map_err(|_| self.incomplete_listing());
                 }
+                None if is_unsupported => (None, false),
                 None => match self.list_versions(prefix, delimiter, None, None).await? {
-                    Some(page) => return Ok(page),
-                    None => None,
+                    Ok(page) => return Ok(page),
+                    Err(NoVersions::Denied) => (None, true),
+                    Err(NoVersions::Unsupported) => {
+                        *self.lacked_versions.lock() = Some(Instant::now());
+                        (None, false)
+                    }
                 },
             };
-            self.list_objects(prefix, delimiter, token).await
+            let mut page = self.list_objects(prefix, delimiter, token).await?;
+            page.listing.are_versions_denied = are_versions_denied;
+            Ok(page)
         };
         self.retrying(Repeat::Always, attempt).await.map_err(|failure| failure.error)
     }
@@ -112,26 +143,30 @@ impl Inner {
         Failure::new(Cause::Uncertain, format!("{} answered with an incomplete listing", self.server.name))
     }
 
-    /// One attempt; `None` if versions cannot be listed.
+    /// One attempt.
     async fn list_versions(
         &self,
         prefix: &str,
         delimiter: Option<&str>,
         key: Option<String>,
         id: Option<String>,
-    ) -> Result<Option<Page>, Failure> {
+    ) -> Result<Result<Page, NoVersions>, Failure> {
         let request = self.client.list_object_versions().bucket(self.bucket()).prefix(prefix);
         let request = request.set_delimiter(delimiter.map(Into::into)).encoding_type(EncodingType::Url);
         let request = async {
             match request.set_key_marker(key).set_version_id_marker(id).send().await {
-                Err(error) if lacks_versions(&error) => Ok(None),
-                answer => answer.map(Some),
+                Ok(answer) => Ok(Ok(answer)),
+                Err(error) => NoVersions::of(&error).map(Err).ok_or(error),
             }
         };
-        let Some(answer) = self.answer(Action::List, request).await? else { return Ok(None) };
+        let answer = match self.answer(Action::List, request).await? {
+            Ok(answer) => answer,
+            Err(why) => return Ok(Err(why)),
+        };
         let names = self.names(answer.encoding_type);
         let uploads = answer.versions.into_iter().flatten().map(|entry| {
-            names.version(entry.key, entry.version_id, entry.last_modified, Some((entry.size, entry.e_tag)))
+            let content = (entry.size, entry.e_tag, entry.storage_class.as_ref().map(|class| class.as_str()));
+            names.version(entry.key, entry.version_id, entry.last_modified, Some(content))
         });
         let markers = answer.delete_markers.into_iter().flatten();
         let markers =
@@ -145,7 +180,7 @@ impl Inner {
             answer.is_truncated,
             next,
         )
-        .map(Some)
+        .map(Ok)
         .ok_or_else(|| self.incomplete_listing())
     }
 
@@ -162,7 +197,8 @@ impl Inner {
         let names = self.names(answer.encoding_type);
         let objects = answer.contents.into_iter().flatten();
         let objects = objects.map(|entry| {
-            names.version(entry.key, None, entry.last_modified, Some((entry.size, entry.e_tag)))
+            let content = (entry.size, entry.e_tag, entry.storage_class.as_ref().map(|class| class.as_str()));
+            names.version(entry.key, None, entry.last_modified, Some(content))
         });
         let next = answer.next_continuation_token.filter(|token| !token.is_empty()).map(Cursor::Objects);
         page(objects.collect(), names.folders(answer.common_prefixes), answer.is_truncated, next)

@@ -1,10 +1,14 @@
-//! Object Lock: the retention dates of versions, in compliance mode.
+//! Object Lock: the retention dates of versions. Ours are in compliance mode, but the bucket's default may be governance mode.
+
+use std::time::Duration;
 
 use aws_sdk_s3::config::http::HttpRequest;
 use aws_sdk_s3::error::ProvideErrorMetadata;
 use aws_sdk_s3::primitives::DateTime;
-use aws_sdk_s3::types::{ObjectLockEnabled, ObjectLockRetention, ObjectLockRetentionMode};
-use object::ObjectError;
+use aws_sdk_s3::types::{
+    ObjectLockConfiguration, ObjectLockEnabled, ObjectLockRetention, ObjectLockRetentionMode,
+};
+use object::{DefaultRetention, ObjectError};
 use types::Nanos;
 
 use crate::Inner;
@@ -32,6 +36,16 @@ fn with_content_md5(request: &mut HttpRequest) {
 
 impl Inner {
     pub(crate) async fn locked_until(&self, key: &str, id: &str) -> Result<Option<Nanos>, ObjectError> {
+        self.lock_in(ObjectLockRetentionMode::Compliance, key, id).await
+    }
+
+    /// When the lock of a version ends, if it has this mode.
+    async fn lock_in(
+        &self,
+        mode: ObjectLockRetentionMode,
+        key: &str,
+        id: &str,
+    ) -> Result<Option<Nanos>, ObjectError> {
         let attempt = || async {
             let request = self.client.get_object_retention().bucket(self.bucket()).key(key).version_id(id);
             let retention = async {
@@ -45,22 +59,63 @@ impl Inner {
             self.answer(Action::ReadLock, retention).await
         };
         let retention = self.retrying(Repeat::Always, attempt).await.map_err(|failure| failure.error)?;
-        let retention =
-            retention.filter(|retention| retention.mode == Some(ObjectLockRetentionMode::Compliance));
+        let retention = retention.filter(|retention| retention.mode == Some(mode));
         Ok(retention.and_then(|retention| retention.retain_until_date).map(nanos))
     }
 
     pub(crate) async fn extend_lock(&self, key: &str, id: &str, until: Nanos) -> Result<(), ObjectError> {
+        use ObjectLockRetentionMode::{Compliance, Governance};
+        let denied = match self.set_lock(key, id, Compliance, until, false).await {
+            Err(denied @ ObjectError::Denied(_)) => denied,
+            other => return other,
+        };
+        let Ok(Some(end)) = self.lock_in(Governance, key, id).await else { return Err(denied) };
+        match self.set_lock(key, id, Compliance, until.max(end), true).await {
+            Err(ObjectError::Denied(_)) if end >= until => Ok(()),
+            Err(ObjectError::Denied(_)) => self.set_lock(key, id, Governance, until, false).await,
+            other => other,
+        }
+    }
+
+    async fn set_lock(
+        &self,
+        key: &str,
+        id: &str,
+        mode: ObjectLockRetentionMode,
+        until: Nanos,
+        bypasses_governance: bool,
+    ) -> Result<(), ObjectError> {
         let attempt = || async {
-            let retention = ObjectLockRetention::builder().mode(ObjectLockRetentionMode::Compliance);
+            let retention = ObjectLockRetention::builder().mode(mode.clone());
             let request = self.client.put_object_retention().bucket(self.bucket()).key(key).version_id(id);
             let request = request.retention(retention.retain_until_date(lock_date(until)).build());
+            let request = request.set_bypass_governance_retention(bypasses_governance.then_some(true));
             self.answer(Action::Lock, request.customize().mutate_request(with_content_md5).send()).await
         };
         self.retrying(Repeat::Always, attempt).await.map(drop).map_err(|failure| failure.error)
     }
 
     pub(crate) async fn has_object_lock(&self) -> Result<Option<bool>, ObjectError> {
+        let settings = self.lock_settings().await?;
+        Ok(settings.map(|settings| settings.object_lock_enabled == Some(ObjectLockEnabled::Enabled)))
+    }
+
+    pub(crate) async fn default_retention(&self) -> Result<Option<DefaultRetention>, ObjectError> {
+        let default = self.lock_settings().await?.and_then(|settings| settings.rule?.default_retention);
+        Ok(default.and_then(|default| {
+            let days = default
+                .days
+                .filter(|days| *days > 0)
+                .or(default.years.map(|years| years.saturating_mul(365)))?;
+            Some(DefaultRetention {
+                period: Duration::from_secs(u64::try_from(days).ok()? * 86_400),
+                is_governance: default.mode == Some(ObjectLockRetentionMode::Governance),
+            })
+        }))
+    }
+
+    /// `None` if the store does not tell.
+    async fn lock_settings(&self) -> Result<Option<ObjectLockConfiguration>, ObjectError> {
         let attempt = || async {
             let request = self.client.get_object_lock_configuration().bucket(self.bucket());
             let settings = async {
@@ -73,10 +128,7 @@ impl Inner {
             self.answer(Action::ReadLock, settings).await
         };
         match self.retrying(Repeat::Always, attempt).await {
-            Ok(settings) => Ok(Some(
-                settings.and_then(|settings| settings.object_lock_enabled)
-                    == Some(ObjectLockEnabled::Enabled),
-            )),
+            Ok(settings) => Ok(Some(settings.unwrap_or_else(|| ObjectLockConfiguration::builder().build()))),
             // The credentials need no permission to read the bucket's settings.
             Err(failure) if failure.cause == Cause::Lasting => Ok(None),
             Err(failure) => Err(failure.error),

@@ -4,16 +4,17 @@ use std::convert::Infallible;
 use std::error::Error;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, Sleep, sleep_until, timeout, timeout_at};
 
 use crate::Inner;
+use crate::bandwidth::Bandwidth;
 use crate::errors::{Action, Failure};
 
 /// How long a server may take to connect, to answer, or to send the next bytes.
@@ -44,8 +45,8 @@ impl Progress {
     }
 
     /// A body that reports to this.
-    pub(crate) fn body(&self, bytes: Bytes) -> WatchedBody {
-        WatchedBody { rest: bytes, progress: self.clone() }
+    pub(crate) fn body(&self, bytes: Bytes, bandwidth: Option<Arc<Bandwidth>>) -> WatchedBody {
+        WatchedBody { rest: bytes, progress: self.clone(), bandwidth, pause: None }
     }
 
     /// Runs the request until it has made no progress for `patience`. The error is the number of bytes that were taken.
@@ -71,6 +72,9 @@ impl Progress {
 pub(crate) struct WatchedBody {
     rest: Bytes,
     progress: Progress,
+    bandwidth: Option<Arc<Bandwidth>>,
+    /// Ends when the next piece may be sent.
+    pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl Body for WatchedBody {
@@ -79,11 +83,16 @@ impl Body for WatchedBody {
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
+        context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let len = self.rest.len().min(PIECE);
         if len == 0 {
             return Poll::Ready(None);
+        }
+        if let WatchedBody { bandwidth: Some(bandwidth), pause, .. } = &mut *self {
+            let sleep = pause.get_or_insert_with(|| Box::pin(sleep_until(bandwidth.reserve(len))));
+            ready!(sleep.as_mut().poll(context));
+            *pause = None;
         }
         let piece = self.rest.split_to(len);
         let mut progress = self.progress.0.lock();

@@ -84,12 +84,17 @@ impl Inner {
         digest: [u8; 16],
         until: Option<Nanos>,
     ) -> Result<PutObjectOutput, Failure> {
+        let _turn = match &self.bandwidth {
+            Some(bandwidth) => bandwidth.turn(bytes.len()).await,
+            None => None,
+        };
         let (len, progress, began) = (bytes.len(), Progress::new(), Instant::now());
         let request = self.client.put_object().bucket(self.bucket()).key(key).content_length(len as i64);
         let request = request.content_md5(aws_smithy_types::base64::encode(digest));
         let request = request.set_object_lock_mode(until.map(|_| ObjectLockMode::Compliance));
         let request = request.set_object_lock_retain_until_date(until.map(lock_date));
-        let request = request.body(ByteStream::from_body_1_x(progress.body(bytes.clone())));
+        let request =
+            request.body(ByteStream::from_body_1_x(progress.body(bytes.clone(), self.bandwidth.clone())));
         // The signature covers the MD5, which spares a second hash of the body.
         let request = request.customize().disable_payload_signing();
 

@@ -5,7 +5,9 @@
 //! overwritten. Backups therefore read, lock and delete by version.
 
 use std::ops::Range;
+use std::time::Duration;
 
+use bytes::Bytes;
 use types::Nanos;
 
 use crate::{ObjectError, ObjectFuture, ObjectStore};
@@ -26,6 +28,17 @@ pub struct Version {
     pub etag: String,
     /// Whether it is a delete marker, which has no content.
     pub is_delete_marker: bool,
+    /// Whether its storage class is an archive, from which it must be restored before it can be read.
+    pub is_archived: bool,
+}
+
+/// The lock that a bucket gives to each upload that has none of its own.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DefaultRetention {
+    /// How long it lasts.
+    pub period: Duration,
+    /// Whether it is in governance mode, which users with a special permission can override.
+    pub is_governance: bool,
 }
 
 /// How far a listing descends.
@@ -44,6 +57,8 @@ pub struct Listing {
     pub versions: Vec<Version>,
     /// With [`Depth::Folder`]: the names of the folders, which begin with the prefix and end with a slash.
     pub folders: Vec<String>,
+    /// Whether it has only current objects, because the credentials may not list versions.
+    pub are_versions_denied: bool,
 }
 
 /// Where a listing continues. Only the store that has returned it understands it.
@@ -74,7 +89,12 @@ pub trait BackupStore: ObjectStore {
 
     /// As [`ObjectStore::put`], with a lock until this time, if one is given. A repeated attempt may leave several equal versions.
     /// A bucket without Object Lock answers with [`ObjectError::Denied`], but some stores ignore the lock.
-    fn put_locked(&self, name: &str, bytes: Vec<u8>, until: Option<Nanos>) -> ObjectFuture<()>;
+    fn upload(&self, name: &str, bytes: Bytes, until: Option<Nanos>) -> ObjectFuture<()>;
+
+    /// The same for bytes that the caller does not keep.
+    fn put_locked(&self, name: &str, bytes: Vec<u8>, until: Option<Nanos>) -> ObjectFuture<()> {
+        self.upload(name, bytes.into(), until)
+    }
 
     /// Deletes a version or a delete marker for good, if it exists. A lock causes [`ObjectError::Denied`].
     fn delete_version(&self, name: &str, id: &str) -> ObjectFuture<()>;
@@ -83,10 +103,15 @@ pub trait BackupStore: ObjectStore {
     fn locked_until(&self, name: &str, id: &str) -> ObjectFuture<Option<Nanos>>;
 
     /// Locks a version until this time. If its lock ends later already, the answer is [`ObjectError::Denied`].
+    ///
+    /// A lock in governance mode, which only others set, is extended in that mode if the credentials may not change it.
     fn extend_lock(&self, name: &str, id: &str, until: Nanos) -> ObjectFuture<()>;
 
     /// Whether the bucket has Object Lock; `None` if the store does not say.
     fn has_object_lock(&self) -> ObjectFuture<Option<bool>>;
+
+    /// The bucket's default retention; `None` if it has none, or the store does not say.
+    fn default_retention(&self) -> ObjectFuture<Option<DefaultRetention>>;
 }
 
 impl dyn BackupStore {
@@ -97,6 +122,7 @@ impl dyn BackupStore {
             let page = self.list_page(prefix, depth, after.clone()).await?;
             all.versions.extend(page.listing.versions);
             all.folders.extend(page.listing.folders);
+            all.are_versions_denied |= page.listing.are_versions_denied;
             match page.next {
                 None => break,
                 next if next == after => {

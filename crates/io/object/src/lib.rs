@@ -14,7 +14,7 @@ mod spec;
 use std::ops::Range;
 use std::pin::Pin;
 
-pub use backup::{BackupStore, Cursor, Depth, Listing, Page, Version};
+pub use backup::{BackupStore, Cursor, DefaultRetention, Depth, Listing, Page, Version};
 pub use spec::StoreSpec;
 
 /// What a store answers later. Dropping it does not undo the request.
@@ -88,5 +88,10 @@ pub trait ObjectStore: Send + Sync + 'static {
     /// Finds out how the store behaves. It may write the object `scratch`, which the caller deletes.
     fn behavior(&self, _scratch: &str) -> ObjectFuture<Behavior> {
         Box::pin(std::future::ready(Ok(Behavior::default())))
+    }
+
+    /// Reads only [`Behavior::lifecycle`], and writes nothing.
+    fn lifecycle(&self) -> ObjectFuture<Option<Lifecycle>> {
+        Box::pin(std::future::ready(Ok(None)))
     }
 }

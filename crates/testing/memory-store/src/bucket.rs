@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
-use object::{Cursor, Depth, ObjectError, Page, Version};
+use object::{Cursor, DefaultRetention, Depth, ObjectError, Page, Version};
 use types::Nanos;
 
 /// What a bucket can do.
@@ -29,6 +30,7 @@ pub(crate) struct Stored {
     etag: u32,
     uploaded: Nanos,
     locked_until: Option<Nanos>,
+    pub(crate) is_archived: bool,
 }
 
 impl Stored {
@@ -44,6 +46,9 @@ pub(crate) struct Bucket {
     pub(crate) objects: BTreeMap<String, Vec<Stored>>,
     pub(crate) quota: Option<u64>,
     pub(crate) harmful_rules: Vec<String>,
+    pub(crate) default_retention: Option<DefaultRetention>,
+    /// A shorter lock is denied.
+    pub(crate) least_lock: Duration,
     uploads: u64,
 }
 
@@ -53,7 +58,15 @@ fn denied<T>(why: &str) -> Result<T, ObjectError> {
 
 impl Bucket {
     pub(crate) fn new(kind: Kind) -> Bucket {
-        Bucket { kind, objects: BTreeMap::new(), quota: None, harmful_rules: Vec::new(), uploads: 0 }
+        Bucket {
+            kind,
+            objects: BTreeMap::new(),
+            quota: None,
+            harmful_rules: Vec::new(),
+            default_retention: None,
+            least_lock: Duration::ZERO,
+            uploads: 0,
+        }
     }
 
     pub(crate) fn is_versioned(&self) -> bool {
@@ -77,7 +90,11 @@ impl Bucket {
         id: Option<&str>,
         range: Option<Range<u64>>,
     ) -> Result<Vec<u8>, ObjectError> {
-        let bytes = self.find(name, id)?.bytes.as_ref().expect("delete markers are not found");
+        let stored = self.find(name, id)?;
+        if stored.is_archived {
+            return Err(ObjectError::Unreadable("the object is archived".into()));
+        }
+        let bytes = stored.bytes.as_ref().expect("delete markers are not found");
         assert!(range.as_ref().is_none_or(|range| !range.is_empty()), "an empty range of {name}");
         let range = range.map_or(0..bytes.len(), |range| range.start as usize..range.end as usize);
         let too_short = || ObjectError::Unreadable("the object is shorter than it was written".into());
@@ -86,8 +103,8 @@ impl Bucket {
 
     fn check_lock(&self, until: Nanos, now: Nanos) -> Result<(), ObjectError> {
         match self.kind {
-            Kind::Locking if until > now => Ok(()),
-            Kind::Locking => denied("the lock would end in the past"),
+            Kind::Locking if until.0 > now.0 + self.least_lock.as_nanos() as i64 => Ok(()),
+            Kind::Locking => denied("the lock would end too soon"),
             _ => denied("the bucket has no Object Lock"),
         }
     }
@@ -126,7 +143,8 @@ impl Bucket {
             }
         }
         let etag = bytes.as_deref().map_or(0, checksum::crc32c);
-        let stored = Stored { id, bytes: bytes.map(Arc::new), etag, uploaded: now, locked_until };
+        let stored =
+            Stored { id, bytes: bytes.map(Arc::new), etag, uploaded: now, locked_until, is_archived: false };
         self.objects.entry(name.into()).or_default().push(stored);
     }
 
@@ -140,6 +158,17 @@ impl Bucket {
             self.objects.remove(name);
         }
         Ok(())
+    }
+
+    /// Deletes the noncurrent versions that are not locked, and the delete markers that then hide nothing.
+    pub(crate) fn expire_noncurrent(&mut self, now: Nanos) {
+        self.objects.retain(|_, versions| {
+            let current = versions.pop();
+            versions.retain(|stored| stored.locked_until > Some(now));
+            let hides = !versions.is_empty();
+            versions.extend(current.filter(|current| hides || current.bytes.is_some()));
+            !versions.is_empty()
+        });
     }
 
     pub(crate) fn locked_until(&mut self, name: &str, id: &str) -> Result<Option<Nanos>, ObjectError> {
@@ -209,6 +238,7 @@ impl Bucket {
                         uploaded: stored.uploaded,
                         etag: stored.etag.to_string(),
                         is_delete_marker: stored.bytes.is_none(),
+                        is_archived: stored.is_archived,
                     });
                     Cursor::Versions(name.clone(), Some(stored.id.clone()))
                 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use object::ObjectError;
 use random::Random;
+use types::Nanos;
 
 /// When a request fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,6 +76,8 @@ pub(crate) enum Faults {
     After { requests: u64, fault: Fault, is_final: bool },
     /// This percentage of the requests fails.
     Random(Random, u64),
+    /// All requests fail before this time.
+    Until(Nanos),
 }
 
 pub(crate) type Hook = Box<dyn FnMut(&Request) + Send>;
@@ -84,6 +87,7 @@ pub(crate) type NameFilter = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 pub(crate) struct Client {
     pub(crate) faults: Faults,
     pub(crate) is_read_only: bool,
+    pub(crate) are_versions_denied: bool,
     pub(crate) hidden: Option<NameFilter>,
     pub(crate) page_size: Option<usize>,
     pub(crate) hook: Option<Hook>,
@@ -96,8 +100,8 @@ pub(crate) fn unavailable() -> ObjectError {
 
 impl Client {
     /// Counts a request, and decides whether it fails. An error means that it has no effect, and `true` that its answer is lost.
-    pub(crate) fn admit(&mut self, action: Action) -> Result<bool, ObjectError> {
-        let fault = self.next_fault();
+    pub(crate) fn admit(&mut self, action: Action, now: Nanos) -> Result<bool, ObjectError> {
+        let fault = self.next_fault(now);
         let counts = &mut self.counts;
         counts.requests += 1;
         counts.faults += u64::from(fault.is_some());
@@ -119,9 +123,10 @@ impl Client {
         Ok(fault.is_some())
     }
 
-    fn next_fault(&mut self) -> Option<Fault> {
+    fn next_fault(&mut self, now: Nanos) -> Option<Fault> {
         match &mut self.faults {
             Faults::None => None,
+            Faults::Until(end) => (now < *end).then_some(Fault::Before),
             Faults::After { requests: 0, fault, is_final: true } => {
                 Some(std::mem::replace(fault, Fault::Before))
             }

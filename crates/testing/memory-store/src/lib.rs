@@ -15,9 +15,14 @@ use std::future::poll_fn;
 use std::ops::Range;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
+use bytes::Bytes;
 use clock::{Clock, SimClock};
-use object::{BackupStore, Behavior, Cursor, Depth, Lifecycle, ObjectError, ObjectFuture, ObjectStore, Page};
+use object::{
+    BackupStore, Behavior, Cursor, DefaultRetention, Depth, Lifecycle, ObjectError, ObjectFuture,
+    ObjectStore, Page,
+};
 use parking_lot::Mutex;
 use random::Random;
 use types::Nanos;
@@ -71,6 +76,16 @@ impl MemoryStore {
         self.client.lock().faults = Faults::Random(Random::new(seed), percent);
     }
 
+    /// Makes all requests fail without effect until the clock has advanced by `span`.
+    pub fn fail_for(&self, span: Duration) {
+        self.client.lock().faults = Faults::Until(Nanos(self.clock.now().0 + span.as_nanos() as i64));
+    }
+
+    /// Lets this client list only current objects.
+    pub fn deny_version_listings(&self) {
+        self.client.lock().are_versions_denied = true;
+    }
+
     /// Ends this client's faults, and completes its listings again.
     pub fn heal(&self) {
         let mut client = self.client.lock();
@@ -100,6 +115,29 @@ impl MemoryStore {
     /// Makes the bucket report a lifecycle rule that deletes current objects. The rule has no effect.
     pub fn add_harmful_rule(&self, name: &str) {
         self.bucket.lock().harmful_rules.push(name.into());
+    }
+
+    /// Makes the bucket report a default retention, which has no effect.
+    pub fn set_default_retention(&self, retention: DefaultRetention) {
+        self.bucket.lock().default_retention = Some(retention);
+    }
+
+    /// Denies shorter locks, as a bucket policy can.
+    pub fn set_least_lock(&self, span: Duration) {
+        self.bucket.lock().least_lock = span;
+    }
+
+    /// Moves all versions of an existing object to an archive, or back.
+    pub fn set_archived(&self, name: &str, is_archived: bool) {
+        let mut bucket = self.bucket.lock();
+        for stored in bucket.objects.get_mut(name).expect("the object exists") {
+            stored.is_archived = is_archived;
+        }
+    }
+
+    /// Does what a lifecycle rule for noncurrent versions does once its days have passed.
+    pub fn expire_noncurrent(&self) {
+        self.bucket.lock().expire_noncurrent(self.clock.now());
     }
 
     /// Calls `hook` before each request of this client. It may use the store.
@@ -167,7 +205,7 @@ impl MemoryStore {
                 hook(&request);
                 store.client.lock().hook.get_or_insert(hook);
             }
-            let is_answer_lost = store.client.lock().admit(action)?;
+            let is_answer_lost = store.client.lock().admit(action, store.clock.now())?;
             let answer = effect(&mut store.bucket.lock(), &request.name, store.clock.now());
             if is_answer_lost { Err(unavailable()) } else { answer }
         })
@@ -231,13 +269,21 @@ impl BackupStore for MemoryStore {
     fn list_page(&self, prefix: &str, depth: Depth, after: Option<Cursor>) -> ObjectFuture<Page> {
         let client = Arc::clone(&self.client);
         self.serve(Action::List, prefix, move |bucket, prefix, _| {
-            let (hidden, limit) = {
+            let (hidden, limit, are_versions_denied) = {
                 let client = client.lock();
-                (client.hidden.clone(), client.page_size.unwrap_or(1_000))
+                (client.hidden.clone(), client.page_size.unwrap_or(1_000), client.are_versions_denied)
             };
-            Ok(bucket.list(prefix, depth, after, limit, &|name| {
-                hidden.as_ref().is_some_and(|hidden| hidden(name))
-            }))
+            let is_deleted =
+                |name: &str| bucket.objects[name].last().is_some_and(|last| last.bytes.is_none());
+            let mut page = bucket.list(prefix, depth, after, limit, &|name| {
+                hidden.as_ref().is_some_and(|hidden| hidden(name)) || are_versions_denied && is_deleted(name)
+            });
+            if are_versions_denied {
+                page.listing.versions.dedup_by(|older, newer| older.name == newer.name);
+                page.listing.versions.iter_mut().for_each(|version| version.id = None);
+                page.listing.are_versions_denied = true;
+            }
+            Ok(page)
         })
     }
 
@@ -245,9 +291,9 @@ impl BackupStore for MemoryStore {
         self.download(name, Some(id.into()), range)
     }
 
-    fn put_locked(&self, name: &str, bytes: Vec<u8>, until: Option<Nanos>) -> ObjectFuture<()> {
+    fn upload(&self, name: &str, bytes: Bytes, until: Option<Nanos>) -> ObjectFuture<()> {
         self.client.lock().counts.bytes_written += bytes.len() as u64;
-        self.serve(Action::Put, name, move |bucket, name, now| bucket.put(name, bytes, until, now))
+        self.serve(Action::Put, name, move |bucket, name, now| bucket.put(name, bytes.into(), until, now))
     }
 
     fn delete_version(&self, name: &str, id: &str) -> ObjectFuture<()> {
@@ -269,5 +315,9 @@ impl BackupStore for MemoryStore {
 
     fn has_object_lock(&self) -> ObjectFuture<Option<bool>> {
         self.serve(Action::Settings, "", |bucket, _, _| Ok(Some(bucket.kind == Kind::Locking)))
+    }
+
+    fn default_retention(&self) -> ObjectFuture<Option<DefaultRetention>> {
+        self.serve(Action::Settings, "", |bucket, _, _| Ok(bucket.default_retention))
     }
 }

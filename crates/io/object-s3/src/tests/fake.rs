@@ -91,6 +91,7 @@ pub(super) fn config(dir: &TempDir, endpoint: &str) -> Config {
         ca: None,
         proxy: None,
         proxy_credentials: None,
+        upload_rate: None,
     }
 }
 

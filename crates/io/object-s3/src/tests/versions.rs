@@ -1,11 +1,16 @@
 //! Listings, versions and locks, against the answers that AWS and MinIO give.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::time::Duration;
 
-use object::{BackupStore, Depth, ObjectError, Version};
+use object::{BackupStore, DefaultRetention, Depth, ObjectError, Version};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 use types::Nanos;
 
-use super::fake::{Fake, Fault, error};
+use super::fake::{Fake, Fault, config, error};
+use crate::Config;
 use crate::retry::ATTEMPTS;
 use crate::upload::md5;
 
@@ -48,6 +53,7 @@ async fn a_listing_follows_its_pages_and_puts_the_oldest_version_first() {
         uploaded: TIME,
         etag: "tag".into(),
         is_delete_marker: false,
+        is_archived: false,
     };
     let marker = Version {
         name: "d/b".into(),
@@ -73,11 +79,19 @@ async fn without_version_listings_the_current_objects_are_listed() {
         [error(501, "NotImplemented"), error(405, ""), error(403, "AccessDenied"), page(LAST, "p/x")]
     {
         fake.fail([answer.clone(), page(more, "p/a"), page(LAST, "p/b")]);
-        let versions = store.list("", Depth::All).await.expect("a listing").versions;
+        let listing = store.list("", Depth::All).await.expect("a listing");
         let found: Vec<_> =
-            versions.iter().map(|version| (version.name.as_str(), version.id.is_some())).collect();
+            listing.versions.iter().map(|version| (version.name.as_str(), version.id.is_some())).collect();
         assert_eq!(found, [("a", false), ("b", false)], "{answer:?}");
         assert!(fake.take_requests()[2].line.contains("continuation-token=t"));
+        assert_eq!(listing.are_versions_denied, answer == error(403, "AccessDenied"));
+        // A permission may be granted at any time, so only the lack of the request is remembered.
+        if !listing.are_versions_denied {
+            fake.fail([page(LAST, "p/a")]);
+            store.list("", Depth::All).await.expect("a listing");
+            assert!(matches!(&fake.take_requests()[..], [only] if !only.line.contains("?versions")));
+        }
+        sleep(Duration::from_secs(600)).await;
     }
     let denied = store.list("", Depth::All).await.expect_err("both listings are denied");
     assert!(denied.to_string().contains("s3:ListBucket"), "{denied}");
@@ -145,6 +159,61 @@ async fn only_a_lock_in_compliance_mode_counts() {
         fake.fail([answer.clone()]);
         assert_eq!(store.has_object_lock().await, Ok(has_lock), "{answer:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_in_governance_mode_is_converted_if_that_is_allowed_and_otherwise_extended() {
+    let (fake, store) = store();
+    let lock =
+        document("Retention", &format!("<Mode>GOVERNANCE</Mode><RetainUntilDate>{DATE}</RetainUntilDate>"));
+    let (denied, done, later) =
+        (error(403, "AccessDenied"), Fault::Answer(200, String::new()), Nanos(TIME.0 + 1));
+    for (until, answers, mode, bypasses) in [
+        (later, vec![done.clone()], "COMPLIANCE", true),
+        (later, vec![denied.clone(), done], "GOVERNANCE", false),
+        (TIME, vec![denied.clone()], "COMPLIANCE", true),
+    ] {
+        let answers = [vec![denied.clone(), lock.clone()], answers].concat();
+        fake.fail(answers.clone());
+        assert_eq!(store.extend_lock("a", "v1", until).await, Ok(()));
+        let requests = fake.take_requests();
+        let last = &requests[answers.len() - 1];
+        assert!(
+            requests.len() == answers.len() && String::from_utf8_lossy(&last.body).contains(mode),
+            "{last:?}"
+        );
+        assert_eq!(last.headers.contains_key("x-amz-bypass-governance-retention"), bypasses);
+    }
+    let rule = "<Rule><DefaultRetention><Mode>GOVERNANCE</Mode><Years>1</Years></DefaultRetention></Rule>";
+    fake.fail([document("ObjectLockConfiguration", rule)]);
+    let year = DefaultRetention { period: Duration::from_secs(365 * 86_400), is_governance: true };
+    assert_eq!(store.default_retention().await, Ok(Some(year)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listing_shows_which_objects_are_archived() {
+    let (fake, store) = store();
+    for (class, is_archived) in
+        [("GLACIER", true), ("DEEP_ARCHIVE", true), ("GLACIER_IR", false), ("STANDARD", false)]
+    {
+        let entry = entry("Version", "p/a", "1")
+            .replace("<Size>", &format!("<StorageClass>{class}</StorageClass><Size>"));
+        fake.fail([document("ListVersionsResult", &format!("{LAST}{entry}"))]);
+        assert_eq!(store.list("", Depth::All).await.expect("a listing").versions[0].is_archived, is_archived);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_uploads_share_a_low_limit_and_none_times_out() {
+    const RATE: u64 = 128 << 10;
+    let fake = Fake::new();
+    let settings = Config { upload_rate: NonZeroU64::new(RATE), ..config(&fake.dir, "http://127.0.0.1") };
+    let store: Arc<dyn BackupStore> = Arc::new(fake.open(settings, &|_| None).expect("valid settings"));
+    let began = Instant::now();
+    let uploads: JoinSet<_> =
+        (0..40).map(|name| store.put(&name.to_string(), vec![7; RATE as usize])).collect();
+    assert!(uploads.join_all().await.iter().all(Result::is_ok));
+    assert_eq!((began.elapsed().as_secs(), fake.take_requests().len()), (39, 40));
 }
 
 #[tokio::test(start_paused = true)]
