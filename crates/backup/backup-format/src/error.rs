@@ -12,9 +12,9 @@ pub enum Error {
     /// The store is unavailable or has refused a request. It never stands for a missing or corrupt object.
     #[error(transparent)]
     Store(#[from] ObjectError),
-    /// The prefix is empty.
-    #[error("there are no volume backups at {location}; check the bucket and the prefix")]
-    NoBackups { location: String },
+    /// The prefix is empty, as far as the credentials can see.
+    #[error("there are no volume backups at {location}; check the bucket and the prefix{}", hidden_hint(*.are_versions_denied))]
+    NoBackups { location: String, are_versions_denied: bool },
     /// The prefix has other objects, and no marker.
     #[error(
         "{location} is not a backup target: it contains other data, such as {object:?}; \
@@ -51,6 +51,14 @@ pub enum Error {
     /// The destination of an extraction cannot be written.
     #[error("cannot write {path}: {why}")]
     Local { path: String, why: String },
+}
+
+fn hidden_hint(are_versions_denied: bool) -> &'static str {
+    if are_versions_denied {
+        ", and grant s3:ListBucketVersions, without which deleted objects that a lock or versioning still keeps cannot be found"
+    } else {
+        ""
+    }
 }
 
 impl Error {

@@ -11,6 +11,9 @@
 //! | `error` | why an operation failed |
 //! | `names`, `bytes` | the IDs and names of objects; the parsing of binary fields |
 //! | `repository`, `marker` | the prefix of a bucket with its key, and the versions of its objects; what marks it as ours |
+//! | `patience` | repeating requests through an outage of the store |
+//! | `presence` | objects that are archived, or hidden by a deletion or an overwrite; their recovery |
+//! | `damage` | the reports in which anybody records damage |
 //! | `manifest`, `catalog` | the description of one backup; listing and finding backups |
 //! | `labels` | which series may have a plan, a volume or a claim |
 //! | `marks` | which backups are kept, deleted, expired or being restored |
@@ -28,6 +31,7 @@ mod cache;
 mod catalog;
 mod changes;
 mod chunk;
+mod damage;
 mod entry;
 mod error;
 mod extract;
@@ -39,6 +43,8 @@ mod marker;
 mod marks;
 mod names;
 mod pack_list;
+mod patience;
+mod presence;
 mod reader;
 mod repository;
 #[cfg(test)]
@@ -47,12 +53,14 @@ mod verify;
 mod writer;
 
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 
 pub use browse::{CAPABILITY, Listing, Stat, ls};
 pub use cache::Cache;
 pub use catalog::{Listed, Timeline};
 pub use changes::Changes;
 pub use chunk::{CHUNK_MAX, ChunkRef, Slice};
+pub use damage::{Damage, DamageReports};
 pub use entry::{Content, Entry};
 pub use error::Error;
 pub use extract::{ExtractOptions, Extracted, Unfinished, extract, unfinished};
@@ -64,6 +72,8 @@ pub use marker::MARKER;
 pub use marks::{HOLD_SECONDS, Mark, Marks, Standing, hold_object};
 pub use names::{BackupId, ManifestName, PackId, PackKind, SeriesId};
 pub use pack_list::{PackInfo, PackList};
+pub use patience::{Activity, Patience};
+pub use presence::{HiddenObject, Presence};
 pub use reader::Reader;
 pub use repository::Repository;
 pub use verify::{DamagedFile, DamagedPack, Depth, Verification, VerifiedBackup, verify};
@@ -76,10 +86,12 @@ pub const FORMAT: u32 = 1;
 const NAMED_MAX: usize = 100;
 
 /// How far an extraction or a verification has come. Another task may read it meanwhile.
-#[derive(Default, Debug)]
+#[derive(Default)]
 pub struct Progress {
     /// The bytes that are done.
     pub bytes: AtomicU64,
     /// The bytes that are known to be needed so far.
     pub total_bytes: AtomicU64,
+    /// Tells whether it is waiting for its store, if it does so.
+    pub patience: OnceLock<Arc<Patience>>,
 }

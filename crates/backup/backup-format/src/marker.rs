@@ -108,10 +108,7 @@ impl Repository {
         match self.key_opens_manifests().await? {
             Some(true) => Ok(false),
             Some(false) => Err(Error::WrongKey { location }),
-            None if matches!(error, Error::Missing { .. }) => Err(match self.any_object().await? {
-                Some(object) => Error::ForeignPrefix { location, object },
-                None => Error::NoBackups { location },
-            }),
+            None if matches!(error, Error::Missing { .. }) => Err(self.why_not_ours(location).await?),
             None => {
                 Err(Error::damaged(MARKER, "it is not a valid marker; delete it, or choose another prefix"))
             }
@@ -134,18 +131,22 @@ impl Repository {
         Ok(opens)
     }
 
-    /// The name of some object under the prefix. It does not list them all, because a foreign prefix may be huge.
-    async fn any_object(&self) -> Result<Option<String>, Error> {
-        let mut after = None;
+    /// Tells a foreign prefix from an empty one. It does not list all objects, because a foreign prefix may be huge.
+    async fn why_not_ours(&self, location: String) -> Result<Error, Error> {
+        let (mut after, mut are_versions_denied) = (None, false);
         loop {
             let page = self.store().list_page("", Depth::All, after).await?;
+            are_versions_denied |= page.listing.are_versions_denied;
             let found = page.listing.versions.into_iter().find(|version| {
                 let is_probe = PROBES.iter().any(|folder| version.name.starts_with(folder));
                 let is_folder = version.size == 0 && version.name.is_empty();
                 !version.is_delete_marker && !is_folder && !is_probe
             });
-            if found.is_some() || page.next.is_none() {
-                return Ok(found.map(|version| version.name));
+            if let Some(version) = found {
+                return Ok(Error::ForeignPrefix { location, object: version.name });
+            }
+            if page.next.is_none() {
+                return Ok(Error::NoBackups { location, are_versions_denied });
             }
             after = page.next;
         }

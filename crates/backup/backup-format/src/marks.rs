@@ -12,7 +12,7 @@ use types::Nanos;
 
 use crate::error::joined;
 use crate::repository::{Fetched, Source};
-use crate::{Error, ManifestName, Repository, SeriesId};
+use crate::{DamageReports, Error, ManifestName, Repository, SeriesId};
 
 /// The most bytes of a mark, both sealed and as plaintext.
 const MARK_MAX: usize = 1024;
@@ -85,6 +85,7 @@ pub struct Marks {
     valid: BTreeMap<String, (Content, Option<Version>)>,
     /// Everything that was listed, by the backup that it is about. `None` is the series.
     listed: BTreeMap<Option<ManifestName>, Vec<Version>>,
+    reports: DamageReports,
 }
 
 fn prefix(series: SeriesId) -> String {
@@ -145,6 +146,22 @@ impl Marks {
         self.of_series()?.through
     }
 
+    /// The damage reports, which are listed with the marks.
+    pub fn reports(&self) -> &DamageReports {
+        &self.reports
+    }
+
+    /// Whether a report says that the backup cannot be restored in full.
+    pub fn is_damaged(&self, name: &ManifestName) -> bool {
+        self.reports.damage.backups.contains(name)
+    }
+
+    /// The delete markers that hide marks. Holdfast deletes by version, and so leaves none.
+    pub fn delete_markers(&self) -> Vec<&Version> {
+        let all = self.listed.values().flatten();
+        all.filter(|version| version.is_delete_marker && self.valid.contains_key(&version.name)).collect()
+    }
+
     /// Whether a restore is reading the backup.
     pub fn is_held(&self, name: &ManifestName, now: Nanos) -> bool {
         self.listed(Some(*name)).iter().any(|version| {
@@ -201,7 +218,8 @@ impl Repository {
         series: SeriesId,
         trusted: &BTreeSet<ManifestName>,
     ) -> Result<Marks, Error> {
-        let mut marks = Marks { series, valid: BTreeMap::new(), listed: BTreeMap::new() };
+        let (valid, listed, reports) = Default::default();
+        let mut marks = Marks { series, valid, listed, reports };
         self.read_marks(&mut marks, &prefix(series), trusted).await?;
         Ok(marks)
     }
@@ -257,10 +275,15 @@ impl Repository {
         prefix: &str,
         trusted: &BTreeSet<ManifestName>,
     ) -> Result<(), Error> {
-        let mut unread = Vec::new();
+        let (mut unread, mut reports, of_reports) =
+            (Vec::new(), Vec::new(), crate::damage::prefix(marks.series));
         for version in self.store().list(prefix, Depth::All).await?.versions {
             let parsed = parse(&version.name);
             match parsed {
+                None if version.name.starts_with(&of_reports) => {
+                    reports.push(version);
+                    continue;
+                }
                 None if version.name != series_object(marks.series) => continue,
                 Some((_, None)) => {}
                 _ if version.is_delete_marker => {}
@@ -271,6 +294,9 @@ impl Repository {
                 _ => unread.push(version.clone()),
             }
             marks.listed.entry(parsed.map(|(name, _)| name)).or_default().push(version);
+        }
+        if !reports.is_empty() {
+            marks.reports = self.read_reports(reports).await?;
         }
         for batch in unread.chunks(PARALLEL) {
             let mut tasks = JoinSet::new();

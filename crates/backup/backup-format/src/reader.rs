@@ -229,8 +229,16 @@ impl Reader {
             opened.iter().all(Option::is_some)
         };
         for copy in pack.copies() {
-            if self.try_versions(copy, run.range.clone(), &mut why, &mut accept).await? {
+            let mut has_bytes = false;
+            let mut offer = |bytes| {
+                has_bytes = true;
+                accept(bytes)
+            };
+            if self.try_versions(copy, run.range.clone(), &mut why, &mut offer).await? {
                 break;
+            }
+            if has_bytes {
+                self.0.repository.corrupt.lock().entry(self.series()).or_default().insert(copy);
             }
         }
         let error = || lost(&pack.object(self.series()), why.clone());

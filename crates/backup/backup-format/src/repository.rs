@@ -1,8 +1,9 @@
 //! The prefix of a bucket with its key, and the versions of its objects.
 //!
 //! Every object is written once. Whoever steals the credentials can still add newer versions and delete markers, even under Object
-//! Lock. So readers ignore delete markers, and take the version whose hash fits.
+//! Lock. So readers ignore delete markers, and take the version whose hash fits. `presence` says why that is not enough.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,9 +11,11 @@ use std::time::Duration;
 use clock::Clock;
 use codec::RecoveryKey;
 use object::{BackupStore, Depth, ObjectError, Version};
+use parking_lot::Mutex;
 use types::Nanos;
 
-use crate::{Error, Reader, SeriesId};
+use crate::patience::PatientStore;
+use crate::{Error, PackId, Patience, Reader, SeriesId};
 
 /// The volume backups under one prefix of a bucket.
 #[derive(Clone)]
@@ -20,6 +23,8 @@ pub struct Repository {
     store: Arc<dyn BackupStore>,
     key: RecoveryKey,
     lock: Option<(Duration, Arc<dyn Clock>)>,
+    /// The packs in which its readers have met a chunk with wrong bytes in every version.
+    pub(crate) corrupt: Arc<Mutex<BTreeMap<SeriesId, BTreeSet<PackId>>>>,
 }
 
 /// One place that may have the bytes of an object.
@@ -51,13 +56,19 @@ pub(crate) enum Fetched {
 impl Repository {
     /// A repository whose marker nobody has checked.
     pub(crate) fn unchecked(store: Arc<dyn BackupStore>, key: RecoveryKey) -> Repository {
-        Repository { store, key, lock: None }
+        Repository { store, key, lock: None, corrupt: Arc::default() }
     }
 
     /// Makes each pack and manifest that is uploaded from now on immutable for `span`.
     #[must_use]
     pub fn with_lock(self, span: Duration, clock: Arc<dyn Clock>) -> Repository {
         Repository { lock: Some((span, clock)), ..self }
+    }
+
+    /// Makes its requests wait through outages of the store.
+    #[must_use]
+    pub fn with_patience(self, patience: Arc<Patience>) -> Repository {
+        Repository { store: Arc::new(PatientStore { store: self.store, patience }), ..self }
     }
 
     /// Its store.

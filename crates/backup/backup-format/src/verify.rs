@@ -3,26 +3,22 @@
 //! The backups of a series share packs, so each pack is checked once for all of them. An index is read only for a full verification,
 //! or to name the files in a damaged pack.
 
+mod packs;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 
 use serde::Serialize;
-use tokio::task::JoinSet;
 
-use crate::error::joined;
 use crate::{
-    BackupId, ChunkRef, Entry, Error, Keys, Manifest, ManifestName, NAMED_MAX, PackId, PackInfo, PackList,
-    Progress, Reader, Repository, Scan, SeriesId,
+    BackupId, ChunkRef, Damage, Entry, Error, HiddenObject, Keys, Manifest, ManifestName, NAMED_MAX, PackId,
+    PackInfo, PackList, Presence, Progress, Reader, Repository, Scan, SeriesId,
 };
-
-/// The most packs that are read at once.
-const PARALLEL: usize = 4;
 
 /// The most problems that are listed for one backup.
 const PROBLEMS_MAX: usize = 20;
 
 /// How much a verification reads. At every depth it reads the manifests and pack lists, and checks that all packs are listed with
-/// their size.
+/// their size, and are neither hidden nor archived.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Depth {
     /// Nothing else.
@@ -34,8 +30,13 @@ pub enum Depth {
         /// The number of parts.
         of: u64,
     },
-    /// These packs.
-    Packs(BTreeSet<PackId>),
+    /// Some packs.
+    Packs {
+        /// Those to read.
+        read: BTreeSet<PackId>,
+        /// Those that count as corrupt unless they are read.
+        corrupt: BTreeSet<PackId>,
+    },
     /// All packs and all indexes. Every chunk in use is decrypted.
     Full,
 }
@@ -45,7 +46,7 @@ impl Depth {
         match self {
             Depth::Quick => false,
             Depth::Sample { part, of } => pack.random.checked_rem(*of) == part.checked_rem(*of),
-            Depth::Packs(packs) => packs.contains(&pack),
+            Depth::Packs { read, .. } => read.contains(&pack),
             Depth::Full => true,
         }
     }
@@ -58,6 +59,9 @@ pub struct Verification {
     pub backups: Vec<VerifiedBackup>,
     /// The missing and corrupt packs. One may damage no backup, because it has a copy or its damaged chunks are not in use.
     pub damaged_packs: Vec<DamagedPack>,
+    /// The objects that can still be read, but only as noncurrent versions.
+    #[serde(skip)]
+    pub hidden: Vec<HiddenObject>,
     /// The number of packs that the backups need.
     pub packs: u64,
     /// How many of them were read.
@@ -73,9 +77,17 @@ impl Verification {
     pub fn is_clean(&self) -> bool {
         self.damaged_packs.is_empty() && !self.backups.iter().any(|backup| backup.is_damaged)
     }
+
+    /// What belongs in a damage report, if the backups are of one series.
+    pub fn damage(&self) -> Damage {
+        Damage {
+            packs: self.damaged_packs.iter().filter(|one| one.is_corrupt).map(|one| one.pack).collect(),
+            backups: self.backups.iter().filter(|one| one.is_damaged).map(|one| one.name).collect(),
+        }
+    }
 }
 
-/// A missing or corrupt pack.
+/// A missing, archived or corrupt pack.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct DamagedPack {
     /// Its series.
@@ -84,6 +96,8 @@ pub struct DamagedPack {
     pub pack: PackId,
     /// What is wrong, with the name of the object.
     pub why: String,
+    /// Whether it is neither missing nor archived, so that no listing shows the damage.
+    pub is_corrupt: bool,
 }
 
 /// What a verification has found in one backup.
@@ -163,7 +177,9 @@ pub async fn verify(
             packs: BTreeMap::new(),
             chunks: BTreeMap::new(),
             damaged: BTreeMap::new(),
+            archived: BTreeSet::new(),
             is_intact: BTreeMap::new(),
+            hidden: Vec::new(),
         };
         let mut opened = Vec::new();
         for name in names {
@@ -182,7 +198,9 @@ pub async fn verify(
             series,
             pack: *pack,
             why: why.to_string(),
+            is_corrupt: !matches!(why, Error::Missing { .. }) && !check.archived.contains(pack),
         }));
+        result.hidden.append(&mut check.hidden);
     }
     Ok(result)
 }
@@ -197,8 +215,11 @@ struct Check<'a> {
     /// In a full verification, the chunks of file data that are in use.
     chunks: BTreeMap<PackId, BTreeSet<ChunkRef>>,
     damaged: BTreeMap<PackId, Error>,
+    /// Those of `damaged` that are in an archive.
+    archived: BTreeSet<PackId>,
     /// The chunks of damaged packs that have been tried.
     is_intact: BTreeMap<ChunkRef, bool>,
+    hidden: Vec<HiddenObject>,
 }
 
 impl Check<'_> {
@@ -210,7 +231,13 @@ impl Check<'_> {
         let (versions, mut intact) = (self.repository.manifest_versions(&name).await?, None);
         for object in name.objects() {
             match self.repository.manifest_copy(&name, &object, &versions).await {
-                Ok(bytes) => intact = Some(crate::SealedManifest { name, bytes }),
+                Ok(bytes) => {
+                    intact = Some(crate::SealedManifest { name, bytes });
+                    let versions =
+                        versions.iter().filter(|version| version.name == object).cloned().collect();
+                    self.note_if_hidden(HiddenObject { name: object, versions, hash: name.hash }, None)
+                        .await?;
+                }
                 Err(error) if error.is_damage() => backup.note(error.to_string()),
                 Err(error) => return Err(error),
             }
@@ -235,6 +262,17 @@ impl Check<'_> {
         Ok((backup, Some(manifest)))
     }
 
+    /// Notes an object if its current version is not the true one.
+    async fn note_if_hidden(&mut self, object: HiddenObject, size: Option<u64>) -> Result<(), Error> {
+        let is_hidden = match Presence::of(&object.versions, size) {
+            Presence::Hidden => true,
+            Presence::Doubtful => !self.repository.is_current(&object.name, &object.hash).await?,
+            Presence::Absent | Presence::Current | Presence::Archived => false,
+        };
+        self.hidden.extend(is_hidden.then_some(object));
+        Ok(())
+    }
+
     async fn read_indexes(
         &mut self,
         backup: &mut VerifiedBackup,
@@ -256,54 +294,6 @@ impl Check<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Reads the packs that the depth selects. It also reads those that the listing lacks, because a listing may be incomplete.
-    async fn check_packs(&mut self, result: &mut Verification, progress: &Progress) -> Result<(), Error> {
-        let series = self.reader.series();
-        let versions = self.repository.versions(&series.packs_prefix()).await?;
-        let listed: BTreeSet<(String, u64)> =
-            versions.into_iter().map(|version| (version.name, version.size)).collect();
-        let mut selected = Vec::new();
-        for (&pack, &info) in &self.packs {
-            result.packs += 1;
-            if self.depth.reads(pack) || !listed.contains(&(pack.object(series), info.size)) {
-                progress.total_bytes.fetch_add(info.size, Ordering::Relaxed);
-                selected.push((pack, info));
-            } else {
-                result.bytes_not_read += info.size;
-            }
-        }
-        let (mut waiting, mut tasks) = (selected.into_iter(), JoinSet::new());
-        loop {
-            while tasks.len() < PARALLEL
-                && let Some((pack, info)) = waiting.next()
-            {
-                let (reader, key) = (self.reader.clone(), self.repository.key().clone());
-                let chunks = self.chunks.remove(&pack).unwrap_or_default();
-                tasks.spawn(async move {
-                    let checked = reader.check_pack(pack, info).await.and_then(|bytes| {
-                        if chunks.iter().all(|chunk| chunk.open(&key, 0, &bytes).is_some()) {
-                            Ok(())
-                        } else {
-                            Err(Error::damaged(pack.object(series), "it lacks a chunk that the index names"))
-                        }
-                    });
-                    (pack, info.size, checked)
-                });
-            }
-            let Some(done) = tasks.join_next().await else { return Ok(()) };
-            let (pack, size, checked) = joined(done)?;
-            progress.bytes.fetch_add(size, Ordering::Relaxed);
-            if !matches!(checked, Err(Error::Missing { .. })) {
-                (result.packs_read, result.bytes_read) = (result.packs_read + 1, result.bytes_read + size);
-            }
-            match checked {
-                Ok(()) => {}
-                Err(error) if error.is_damage() => drop(self.damaged.insert(pack, error)),
-                Err(error) => return Err(error),
-            }
-        }
     }
 
     /// Finds out what the damaged packs mean for a backup, and returns those that it lists.
@@ -358,6 +348,9 @@ impl Check<'_> {
         match (self.damaged.get(&chunk.pack), self.is_intact.get(&chunk)) {
             (None, _) => return Ok(true),
             (Some(Error::Missing { .. }), _) => return Ok(false),
+            (Some(_), _) if self.archived.contains(&chunk.pack) || self.is_presumed_corrupt(chunk.pack) => {
+                return Ok(false);
+            }
             (Some(_), Some(is_intact)) => return Ok(*is_intact),
             (Some(_), None) => {}
         }
