@@ -12,12 +12,14 @@
 //! | `control` | the leader's steps |
 //! | `pages` | turns the index into pages of the stream |
 //! | `import` | stores the data of the pages, and applies them in order |
+//! | `room` | the free space that a restore leaves to applications |
 //! | `damage` | names the files that a partial restore could not complete |
 
 mod control;
 mod damage;
 mod import;
 mod pages;
+mod room;
 
 use backup_format::{Reader, VolumeManifest};
 use meta_client::CallError;
@@ -28,6 +30,7 @@ use types::{ByteSize, Errno, Ino, Nanos, VolumeOptions};
 pub use self::control::{cancel, finish, prepare, temporary_name};
 use self::import::{Importer, Reporter};
 use self::pages::Pages;
+pub use self::room::check_room;
 
 /// What to restore, apart from the backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -79,6 +82,18 @@ pub enum RestoreError {
          with `holdfast backup extract --partial`"
     )]
     DamagedIndex(String),
+    /// The data does not fit the disks.
+    #[error(
+        "the restore needs at least {needed}, and only {available} is free beyond the reserve for running applications; add disks, \
+         free space, or purge the trash. If the files are compressible or copies of each other, restore them with compression or \
+         deduplication"
+    )]
+    NoRoom {
+        /// The size of the data.
+        needed: ByteSize,
+        /// What a restore may use.
+        available: ByteSize,
+    },
     /// The new volume is gone.
     #[error("the new volume was deleted, which has canceled its restore")]
     Canceled,
@@ -97,6 +112,15 @@ impl RestoreError {
     /// Whether a retry may succeed.
     pub fn is_transient(&self) -> bool {
         matches!(self, RestoreError::Unavailable(_) | RestoreError::Backup(backup_format::Error::Store(_)))
+    }
+
+    /// Whether it shows that the backup cannot be restored in full.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            RestoreError::Backup(error) => error.is_damage(),
+            RestoreError::Incomplete(_) | RestoreError::DamagedIndex(_) => true,
+            _ => false,
+        }
     }
 
     /// Explains a refusal by the metadata service.

@@ -20,6 +20,8 @@
 //! | `draft` | an unfinished backup; when it is a synthetic full |
 //! | `checkpoints` | drafts and sealed manifests in the bucket |
 //! | `write` | the start or the resumption of a draft, and its passes |
+//! | `stock` | the packs that a backup may reuse |
+//! | `departure` | the last backup of a volume that leaves the plan |
 //! | `source`, `pages` | reading the pages of a pass; removing data from a page |
 //! | `builder` | applying pages to the index |
 //! | `rebuild` | the synthetic full: the references that it reuses, and the comparison of both indexes |
@@ -28,6 +30,7 @@
 
 mod builder;
 mod checkpoints;
+mod departure;
 mod draft;
 mod gaps;
 mod pages;
@@ -35,18 +38,22 @@ mod publish;
 mod rebuild;
 mod row;
 mod source;
+mod stock;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::pin::pin;
 use std::time::Duration;
 
-use backup_format::{Manifest, ManifestName, PackId, Repository, SeriesId, WriteOptions};
+use backup_format::{BackupId, Manifest, ManifestName, PackId, Repository, SeriesId, WriteOptions};
+use futures_util::future::{Either, select};
 use meta_client::MetaService;
 use namespace::backup_plans::PlanId;
 use namespace::replication::RECORDS_MAX;
 use one_way::Site;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use types::VolumeId;
 
 use self::draft::History;
@@ -55,6 +62,9 @@ use crate::{Error, ErrorKind};
 
 /// A backup takes three steps, and a new series two or three more. Only a persistent conflict reaches this limit.
 const STEPS_MAX: usize = 12;
+
+/// The most packs in [`Job::damaged_packs`]. If more are damaged, it has the newest.
+pub const DAMAGED_PACKS_MAX: usize = 256;
 
 /// What to back up.
 #[derive(Clone, Debug)]
@@ -67,7 +77,7 @@ pub struct Job {
     pub is_manual: bool,
     /// The Kubernetes claims of the volumes, for the manifest.
     pub claims: BTreeMap<VolumeId, serde_json::Value>,
-    /// Packs of the series that a verification has found corrupt. Each backup finds missing packs itself.
+    /// Packs of the series that a verification has found damaged. The damage reports have them too, unless the bucket was full.
     pub damaged_packs: BTreeSet<PackId>,
 }
 
@@ -97,6 +107,8 @@ pub struct Taken {
     pub is_resumed: bool,
     /// The bytes of its new packs.
     pub uploaded_bytes: u64,
+    /// The packs of its predecessor that somebody had deleted or overwritten, and whose true versions were still there.
+    pub hidden_packs: u64,
     /// What an administrator should know.
     pub warnings: Vec<Warning>,
 }
@@ -109,12 +121,14 @@ pub enum Warning {
     ForeignWriter(SeriesId),
     /// The plan has left this series, because its newest manifest is missing or damaged.
     ManifestLost(SeriesId),
-    /// The plan has left this series, so that the backups of a deleted or removed volume do not expire.
+    /// Release 0.3 has left this series, so that the backups of a deleted or removed volume do not expire.
     VolumeLeft(SeriesId),
     /// The previous backup was damaged, and the lost data was uploaded again.
     Repaired,
     /// The previous backup's index differed from the snapshot of the volume with this name.
     IndexDiffered(String),
+    /// The volume with this name is no longer backed up, so its last backup is exempt from expiry.
+    LastBackupKept(String, BackupId),
 }
 
 impl fmt::Display for Warning {
@@ -128,6 +142,12 @@ impl fmt::Display for Warning {
             Warning::Repaired => {
                 return f.write_str(
                     "the previous backup is damaged, so the lost data was uploaded again; run `holdfast backup verify`",
+                );
+            }
+            Warning::LastBackupKept(volume, id) => {
+                return write!(
+                    f,
+                    "volume {volume} is no longer backed up, so backup {id} stays until it is deleted"
                 );
             }
             Warning::IndexDiffered(volume) => {
@@ -176,6 +196,8 @@ impl Default for Tuning {
 
 /// Takes a backup of a plan, or completes the one that an earlier call has begun. It deletes no earlier backup.
 ///
+/// Once `stop` is true, it saves a checkpoint instead of reading the next page, and fails.
+///
 /// # Errors
 /// The backup is not confirmed. The next call resumes it from its last checkpoint, or starts again.
 #[border::boxed]
@@ -184,8 +206,9 @@ pub async fn take(
     repository: &Repository,
     job: &Job,
     report: &(dyn Fn(Progress) + Sync),
+    stop: &watch::Sender<bool>,
 ) -> Result<Taken, Error> {
-    Worker { site, repository, job, report, tuning: &Tuning::default() }.run().await
+    Worker { site, repository, job, report, stop, tuning: &Tuning::default() }.run().await
 }
 
 /// The newest backup of a plan's current series. A manifest with a higher number is unconfirmed or foreign.
@@ -213,6 +236,7 @@ pub(crate) struct Worker<'a> {
     pub(crate) repository: &'a Repository,
     pub(crate) job: &'a Job,
     pub(crate) report: &'a (dyn Fn(Progress) + Sync),
+    pub(crate) stop: &'a watch::Sender<bool>,
     pub(crate) tuning: &'a Tuning,
 }
 
@@ -263,7 +287,23 @@ impl Worker<'_> {
         checkpoints::remove_all(self.repository, backup.name.id).await;
         row.confirm(backup.point).await?;
         let manifest = manifest?;
-        let History { uploaded_bytes, warnings, .. } = History::of(&manifest).unwrap_or_default();
-        Ok(Taken { name: backup.name, manifest, is_resumed, uploaded_bytes, warnings })
+        let History { uploaded_bytes, hidden_packs, mut warnings, departures, .. } =
+            History::of(&manifest).unwrap_or_default();
+        warnings.extend(departures.into_iter().map(|(volume, id)| Warning::LastBackupKept(volume, id)));
+        Ok(Taken { name: backup.name, manifest, is_resumed, uploaded_bytes, hidden_packs, warnings })
+    }
+
+    fn is_stopped(self) -> bool {
+        *self.stop.borrow()
+    }
+
+    /// Runs a read of the cluster, unless the caller stops the backup before it ends.
+    async fn unless_stopped<T>(self, read: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let mut stop = self.stop.subscribe();
+        let stopped = async move { stop.wait_for(|is_stopped| *is_stopped).await.is_ok() };
+        match select(pin!(stopped), pin!(read)).await {
+            Either::Left(_) => Err(Error::new(ErrorKind::Unavailable, "it was stopped at a checkpoint")),
+            Either::Right((result, _)) => result,
+        }
     }
 }

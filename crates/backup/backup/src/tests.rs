@@ -2,7 +2,9 @@
 
 mod cost;
 mod damage;
+mod evidence;
 mod histories;
+mod interruptions;
 mod manifests;
 mod restores;
 pub(crate) mod world;

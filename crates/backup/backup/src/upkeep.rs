@@ -28,6 +28,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backup_calendar::Calendar;
 use backup_format::{BackupId, ManifestName, Repository, SeriesId};
 use clock::Clock;
 use object::{BackupStore, Depth};
@@ -49,6 +50,8 @@ pub struct Live<'a> {
     pub newest: &'a ManifestName,
     /// An empty schedule expires nothing.
     pub schedule: &'a Schedule,
+    /// Where its slots begin.
+    pub calendar: &'a Calendar,
     /// The backups that this cluster is restoring.
     pub in_use: &'a [BackupId],
     /// Those that the last verification has found damaged.

@@ -80,6 +80,12 @@ impl MemoryStore {
         MemoryStore::growing(capacity, capacity)
     }
 
+    /// Pretends that other volumes use so many bytes of the store.
+    pub fn set_used_by_others(&self, bytes: u64) {
+        let mut state = self.state.lock();
+        (state.capacity, state.left) = (state.total - bytes, 0);
+    }
+
     /// Gives all fragments this temperature.
     pub fn set_temperature(&self, temperature: Temperature) {
         self.state.lock().temperature = temperature;

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use types::{Errno, ExtentId, PathPolicy, VolumeId};
 
 use super::pages::{Batch, Page, Pages};
+use super::room::{RESERVE_REACHED, is_reserve_reached};
 use super::{Progress, RestoreError, command};
 
 /// The most pages in flight.
@@ -194,7 +195,12 @@ impl<'a> Importer<'a> {
         if let Some(older) = older {
             return Ok(Stored { extents: vec![older], ..Stored::default() });
         }
-        let seal = || self.intake.seal(PathPolicy::INHERIT, &batch.payload, DISKS_FULL);
+        let seal = || async {
+            if is_reserve_reached(&self.intake.extents, self.reporter.bytes.load(Relaxed)) {
+                return Err(Error::new(ErrorKind::NoSpace, RESERVE_REACHED));
+            }
+            self.intake.seal(PathPolicy::INHERIT, &batch.payload, DISKS_FULL).await
+        };
         let extents = self.reporter.wait_for_space(seal).await?;
         let written = extents.iter().map(|row| row.id).collect();
         let indexed = if let [row] = extents[..] { fingerprint.zip(Some(row)) } else { None };

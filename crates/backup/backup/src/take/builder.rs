@@ -33,6 +33,8 @@ pub(super) struct Builder<'a, 'r> {
     /// The packs that the row may lead to. No other worker can know of the writer's other packs.
     saved: PackList,
     saved_at: Duration,
+    /// The records in the last checkpoint.
+    saved_records: u64,
     /// The bytes that earlier attempts have uploaded.
     uploaded_before: u64,
     health: Health,
@@ -53,6 +55,7 @@ impl<'a, 'r> Builder<'a, 'r> {
             changes: Changes::default(),
             saved: packs,
             saved_at: worker.site.clock.elapsed(),
+            saved_records: draft.records,
             uploaded_before: draft.history.uploaded_bytes,
             health: Health::Consistent,
             worker,
@@ -178,6 +181,7 @@ impl<'a, 'r> Builder<'a, 'r> {
         let (id, content) = (self.draft.manifest.id(), row::encode(&self.draft));
         let checkpoint = checkpoints::save(self.worker.repository, id, &content).await?;
         self.enter(Stage::Copying { checkpoint }).await?;
+        self.saved_records = self.draft.records;
         (self.saved_at, self.health) = (self.worker.site.clock.elapsed(), Health::Consistent);
         Ok(())
     }
@@ -217,8 +221,12 @@ impl<'a, 'r> Builder<'a, 'r> {
     /// backup is complete, so repeated attempts would otherwise fill the target. Failures only cost space or time.
     pub(super) async fn salvage(mut self, error: &Error) {
         let has_uploaded = self.uploaded_before + self.writer.uploaded() > self.draft.history.uploaded_bytes;
+        // A stopped backup keeps its snapshots even without an upload. Otherwise each turn could begin anew.
+        let has_progress = self.draft.records > self.saved_records
+            || !matches!(self.row.note.stage, Some(Stage::Copying { .. }));
+        let is_worth_saving = has_uploaded || has_progress && self.worker.is_stopped();
         let result = match (self.health, error.kind) {
-            (Health::Consistent, ErrorKind::Unavailable) if has_uploaded => self.checkpoint().await,
+            (Health::Consistent, ErrorKind::Unavailable) if is_worth_saving => self.checkpoint().await,
             (Health::Hopeless, _) => self.row.abandon().await,
             (_, ErrorKind::TargetFull) if self.row.has_shrunk() => self.row.abandon().await,
             _ => Ok(()),

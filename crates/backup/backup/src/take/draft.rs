@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use backup_format::{ChunkRef, Manifest, ManifestName, PackList, VolumeManifest};
+use backup_format::{BackupId, ChunkRef, Manifest, ManifestName, PackList, VolumeManifest};
 use namespace::backup_plans::Point;
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
@@ -20,7 +20,13 @@ pub(super) struct History {
     pub(super) volumes: Vec<VolumeHistory>,
     pub(super) last_full: Size,
     pub(super) uploaded_bytes: u64,
+    /// Only those that release 0.3 knows.
     pub(super) warnings: Vec<Warning>,
+    #[serde(default)]
+    pub(super) hidden_packs: u64,
+    /// The volumes that this backup no longer has, each with the backup that is kept for it.
+    #[serde(default)]
+    pub(super) departures: Vec<(String, BackupId)>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -82,9 +88,9 @@ impl Previous {
         self.manifest.volumes[self.position(volume)?].root
     }
 
-    /// Whether it has a volume that `point` lacks.
-    pub(super) fn has_more_than(&self, point: &Point) -> bool {
-        self.history.volumes.iter().any(|volume| !point.has(VolumeId(volume.id)))
+    /// The IDs of its volumes that `point` lacks.
+    pub(super) fn volumes_beyond(&self, point: &Point) -> Vec<u32> {
+        self.history.volumes.iter().map(|volume| volume.id).filter(|id| !point.has(VolumeId(*id))).collect()
     }
 }
 

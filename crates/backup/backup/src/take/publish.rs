@@ -77,7 +77,7 @@ impl Worker<'_> {
     async fn has_all_packs(self, name: &ManifestName) -> Result<bool, Error> {
         let Some(manifest) = unless_damaged(self.repository.manifest(name).await)? else { return Ok(false) };
         let packs = unless_damaged(self.repository.reader(manifest.series).pack_list(&manifest.packs).await)?;
-        let intact = self.intact_packs(manifest.series).await?;
+        let intact = self.intact_packs(manifest.series, packs.as_ref()).await?;
         Ok(packs.is_some_and(|packs| intact.has_all(&packs)))
     }
 }

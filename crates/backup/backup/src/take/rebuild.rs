@@ -21,7 +21,8 @@ use types::{Ino, Nanos};
 
 use super::draft::Previous;
 use super::pages;
-use super::write::{Intact, unless_damaged};
+use super::stock::Intact;
+use super::write::unless_damaged;
 use crate::Error;
 
 /// Decides which references of the previous backup are copied.

@@ -98,7 +98,8 @@ impl Source<'_> {
             let (done, next_turn) = oneshot::channel();
             let turn = std::mem::replace(&mut turn, next_turn);
             async move {
-                let (batch, builder) = join(async { self.read(page?).await }, turn).await;
+                let (batch, builder) =
+                    join(async { self.worker.unless_stopped(self.read(page?)).await }, turn).await;
                 // If an earlier page has failed, the stream ends with that page's error.
                 let Ok(builder) = builder else { return Ok(()) };
                 builder.store(batch).await?;

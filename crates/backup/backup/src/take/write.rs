@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use backup_format::{Listed, Manifest, ManifestName, PackId, PackList, Reader, SeriesId, VolumeManifest};
+use backup_format::{Listed, Manifest, ManifestName, PackList, Reader, SeriesId, VolumeManifest};
 use namespace::{Answer, Query, VolumeInfo};
-use object::Depth;
 use types::VolumeId;
 
 use super::builder::Builder;
@@ -12,24 +11,12 @@ use super::draft::{Basis, Draft, History, Pass, Previous};
 use super::rebuild::{self, Reuse};
 use super::row::{self, Row, Stage};
 use super::source::Source;
+use super::stock::Intact;
 use super::{Warning, Worker, checkpoints};
 use crate::Error;
 
 /// The most missing backups that a manifest names.
 const MISSING_MAX: usize = 256;
-
-/// The packs of a series that a new backup may refer to, each with its size.
-pub(super) struct Intact(BTreeSet<(PackId, u64)>);
-
-impl Intact {
-    pub(super) fn has(&self, pack: PackId, size: u64) -> bool {
-        self.0.contains(&(pack, size))
-    }
-
-    pub(super) fn has_all(&self, packs: &PackList) -> bool {
-        packs.iter().all(|(pack, info)| self.has(pack, info.size))
-    }
-}
 
 /// `None` if the object is missing or corrupt.
 pub(super) fn unless_damaged<T>(result: Result<T, backup_format::Error>) -> Result<Option<T>, Error> {
@@ -61,38 +48,31 @@ impl Worker<'_> {
             previous =
                 Some(Previous { name, history: History::of(&manifest).unwrap_or_default(), manifest, packs });
         }
-        let intact = self.intact_packs(series).await?;
+        let intact =
+            self.intact_packs(series, previous.as_ref().and_then(|previous| previous.packs.as_ref())).await?;
         let resumed = if is_index_damaged { None } else { self.resume(row, &reader, &intact).await? };
-        let (draft, packs) = match resumed {
+        let (mut draft, packs) = match resumed {
             Some(resumed) => resumed,
             None => {
                 // Without a checkpoint, an older point has no advantage over a new one.
                 row.abandon().await?;
                 row.snapshot().await?;
-                let pending = row.pending()?;
-                if previous.as_ref().is_some_and(|previous| previous.has_more_than(pending)) {
-                    return row.leave(None, Warning::VolumeLeft(series)).await;
-                }
                 let is_whole =
                     |previous: &Previous| previous.packs.as_ref().is_some_and(|all| intact.has_all(all));
                 let is_damaged = is_index_damaged || !previous.as_ref().is_none_or(is_whole);
                 self.begin(row, series, previous.as_ref(), &listed, is_damaged).await?
             }
         };
+        draft.history.hidden_packs += intact.hidden;
         let mut builder = Builder::new(self, row, reader.clone(), draft, packs);
         let result = self.run_passes(&mut builder, &reader, previous.as_ref(), &intact).await;
         if let Err(error) = &result {
             builder.salvage(error).await;
         }
+        if let Err(error) = self.repository.report_met_damage(None).await {
+            tracing::warn!(%error, "cannot record the corrupt packs that a backup has met");
+        }
         result
-    }
-
-    /// Lists the series' packs, which takes one request for each 16 GiB. A short listing only causes needless uploads.
-    pub(super) async fn intact_packs(self, series: SeriesId) -> Result<Intact, Error> {
-        let listing = self.repository.store().list(&series.packs_prefix(), Depth::All).await?;
-        let stored = listing.versions.into_iter().filter(|version| !version.is_delete_marker);
-        let packs = stored.filter_map(|version| Some((PackId::of_object(&version.name)?.1, version.size)));
-        Ok(Intact(packs.filter(|(pack, _)| !self.job.damaged_packs.contains(pack)).collect()))
     }
 
     /// The draft of the pending point and its packs, if all of them are still there.
@@ -159,6 +139,10 @@ impl Worker<'_> {
         let reason =
             row.series.as_ref().and_then(|series| series.reason.clone()).filter(|_| previous.is_none());
         draft.history.warnings.extend(reason.into_iter().chain(is_damaged.then_some(Warning::Repaired)));
+        if let Some(previous) = previous {
+            draft.history.departures =
+                self.keep_last_backups(previous, previous.volumes_beyond(pending)).await?;
+        }
         let inherited =
             previous.filter(|_| draft.manifest.full != number).and_then(|previous| previous.packs.clone());
         Ok((draft, inherited.unwrap_or_default()))

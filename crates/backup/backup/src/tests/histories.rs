@@ -18,7 +18,7 @@ use crate::{Error, ErrorKind, Taken, Warning};
 
 const EVENTS_PER_HISTORY: usize = 30;
 
-const EVENTS: [&str; 11] = [
+const EVENTS: [&str; 14] = [
     "incremental",
     "synthetic full",
     "fault in the bucket",
@@ -28,6 +28,9 @@ const EVENTS: [&str; 11] = [
     "fenced worker",
     "foreign writer",
     "lost pack",
+    "archived pack",
+    "delete markers",
+    "outage",
     "reset",
     "rollback",
 ];
@@ -59,12 +62,15 @@ impl History {
         tuning.rebuild_min_bytes = self.random.pick(&[0, 1 << 30]);
         tuning.checkpoint_interval = Duration::from_secs(self.random.pick(&[0, 300, 300]));
         (job.is_manual, *kept) = (self.random.percent(5), self.random.pick(&[1, 3]));
-        match self.random.below(20) {
+        match self.random.below(26) {
             0..4 => self.back_up().await,
             4..11 => self.fault().await,
             11..13 => self.two_workers().await,
             13..15 => self.two_clusters().await,
-            15 => self.lose_pack().await,
+            15 => self.lose_pack(false).await,
+            20..22 => self.lose_pack(true).await,
+            22..24 => self.delete_objects().await,
+            24.. => self.outage().await,
             16 => {
                 self.world.writer.change(Action::Reset);
                 self.events.push("reset");
@@ -175,7 +181,7 @@ impl History {
         self.back_up().await;
     }
 
-    async fn lose_pack(&mut self) {
+    async fn lose_pack(&mut self, is_archived: bool) {
         let manifest = self.world.back_up().await.manifest;
         let (repository, series) = (&self.world.repository, manifest.series);
         let packs = repository.reader(series).pack_list(&manifest.packs).await.unwrap();
@@ -186,10 +192,63 @@ impl History {
         }
         let damaged = self.world.listed().await.into_iter().filter(|name| name.id.series == series);
         self.world.writer.damaged.extend(damaged);
-        self.world.writer.store.lose(&self.random.pick(&data).object(series));
+        let (store, object) = (&self.world.writer.store, self.random.pick(&data).object(series));
+        if is_archived {
+            store.set_archived(&object, true);
+        } else {
+            store.lose(&object);
+        }
+        self.world.writer.verify(None).await;
+        self.world.check_sound(series).await;
         self.work().await;
         assert_eq!(self.world.back_up().await.warnings, [Warning::Repaired]);
-        self.events.push("lost pack");
+        self.events.push(if is_archived { "archived pack" } else { "lost pack" });
+    }
+
+    /// Somebody deletes or overwrites objects in a versioned bucket, and a lifecycle rule acts after the next verification.
+    async fn delete_objects(&mut self) {
+        let series = self.world.back_up().await.manifest.series;
+        let (store, share) = (self.world.writer.store.client(), self.random.pick(&[20, 100]));
+        if store.shared().behavior("").await.unwrap().is_versioned != Some(true) {
+            return;
+        }
+        let before = self.world.listed().await;
+        for object in store.names().into_iter().filter(|object| object.contains(&format!("/{series}/"))) {
+            if !object.starts_with("marks/") && self.random.percent(share / 5) {
+                store.shared().put(&object, b"overwritten".to_vec()).await.unwrap();
+            }
+            if self.random.percent(share) {
+                store.shared().delete(&object).await.unwrap();
+            }
+        }
+        let mut hidden = 0;
+        if self.random.percent(50) {
+            self.work().await;
+            self.world.next_hour().await;
+            let taken = self.world.writer.take().await.unwrap();
+            assert_eq!((taken.manifest.series, &taken.warnings[..]), (series, &[][..]));
+            hidden += taken.hidden_packs;
+            self.note(Ok(taken), &[]);
+        }
+        hidden += self.world.writer.verify(None).await.hidden_objects;
+        store.expire_noncurrent();
+        let after = self.world.listed().await;
+        assert!(before.iter().all(|name| after.contains(name)), "{before:?} {after:?}");
+        self.world.writer.verify(None).await;
+        assert!(self.world.check_sound(series).await > 0);
+        self.events.extend((hidden > 0).then_some("delete markers"));
+    }
+
+    async fn outage(&mut self) {
+        self.world.next_hour().await;
+        let span = Duration::from_secs(60 + self.random.below(540));
+        let writer = self.world.writer.with_outage(self.random.below(30), span);
+        writer.store.take_counts();
+        let result = writer.round().await;
+        writer.store.before_request(|_| {});
+        writer.store.heal();
+        self.events.extend((writer.store.counts().faults > 0).then_some("outage"));
+        self.note(result, &[]);
     }
 
     fn snapshot_or_roll_back(&mut self) {

@@ -235,6 +235,32 @@ async fn a_restore_waits_for_a_larger_volume_and_for_free_disks() {
 }
 
 #[tokio::test]
+async fn a_restore_leaves_a_reserve_and_is_refused_if_it_cannot_fit() {
+    let mut world = World::simple().await;
+    world.create_file("file", 12, MIB).await;
+    let (manifest, target) = (world.back_up().await.manifest, Target::prepared(options(false)).await);
+    let (site, reader) = (site(&target.cluster), world.repository.reader(manifest.series));
+    let check = || restore::check_room(&site, &reader, &manifest.packs, &manifest.volumes[0], ID);
+    // A tenth of the disk is 102.4 MiB.
+    target.cluster.disk.set_used_by_others(910 << 20);
+    assert!(matches!(check().await, Err(RestoreError::NoRoom { .. })));
+    target.cluster.disk.set_used_by_others(900 << 20);
+    assert_eq!(check().await, Ok(()));
+
+    target.cluster.disk.set_used_by_others(918 << 20);
+    let waits = Mutex::new(Vec::new());
+    let make_room = |progress: Progress| {
+        if let Some(why) = progress.waiting {
+            waits.lock().push((why, target.cluster.disk.fragments()));
+            target.cluster.disk.set_used_by_others(0);
+        }
+    };
+    target.run(&world, &manifest, &make_room).await.unwrap();
+    let waits = waits.into_inner();
+    assert!(matches!(&waits[..], [(why, 1..12), ..] if why.contains("reserved")), "{waits:?}");
+}
+
+#[tokio::test]
 async fn a_canceled_restore_leaves_nothing_and_spares_the_volume_that_has_its_name() {
     let mut world = World::simple().await;
     world.create_file("file", 2, 600 << 10).await;

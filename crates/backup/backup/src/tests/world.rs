@@ -8,7 +8,7 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup_format::{Depth, MARKER, Manifest, ManifestName, Repository, VolumeManifest, verify};
+use backup_format::{Depth, MARKER, Manifest, ManifestName, Repository, SeriesId, VolumeManifest, verify};
 use clock::SimClock;
 use extents::Extents;
 use memory_store::{Kind, MemoryStore};
@@ -189,17 +189,33 @@ impl World {
         );
         for name in listed {
             if self.restored.insert(name) {
-                let manifest = self.repository.manifest(&name).await.unwrap();
-                for volume in &manifest.volumes {
-                    let expected = &self.model[&(manifest.time / 3_600, volume.name.clone())];
-                    let restored = restore(&self.repository, &manifest, volume).await;
-                    restored.assert_shows(expected);
-                    assert_eq!(restored.quotas, expected.quotas);
-                }
+                self.check_restore(&name).await;
             }
         }
         self.writer.cluster.metadata().fsck();
         assert!(self.held_snapshots().iter().all(|count| *count <= 2));
+    }
+
+    async fn check_restore(&self, name: &ManifestName) {
+        let manifest = self.repository.manifest(name).await.unwrap();
+        for volume in &manifest.volumes {
+            let expected = &self.model[&(manifest.time / 3_600, volume.name.clone())];
+            let restored = restore(&self.repository, &manifest, volume).await;
+            restored.assert_shows(expected);
+            assert_eq!(restored.quotas, expected.quotas);
+        }
+    }
+
+    /// Restores every backup of a series that a list without a cluster would show as sound, and returns their number.
+    pub(super) async fn check_sound(&self, series: SeriesId) -> usize {
+        let (marks, mut sound) = (self.repository.marks(series).await.unwrap(), self.listed().await);
+        sound.retain(|name| {
+            name.id.series == series && !marks.standing(name).is_ended() && !marks.is_damaged(name)
+        });
+        for name in &sound {
+            self.check_restore(name).await;
+        }
+        sound.len()
     }
 
     /// For each volume, the number of the plan's snapshots.
@@ -220,6 +236,7 @@ impl World {
     pub(super) async fn check_leaks(&mut self) {
         let (upkeep, live) = (self.writer.upkeep(), self.writer.newest().await.unwrap().unwrap().id.series);
         self.silence();
+        let has_damage = !self.writer.verify(None).await.damaged_backups.is_empty();
         // The mark of a withdrawal stays for an hour.
         if self.writer.store.names().iter().any(|object| object.ends_with(".withdrawn")) {
             self.writer.expire().await.unwrap();
@@ -241,6 +258,7 @@ impl World {
         let mut leaked = self.writer.store.names();
         leaked.retain(|object| !needed.contains(object) && !is_mark(object));
         leaked.retain(|object| !object.starts_with(&format!("{}{live}/", backup_format::LABELS)));
+        leaked.retain(|object| !(has_damage && object.contains("/damage-")));
         assert_eq!(self.repository.missing(live).await.unwrap(), []);
         assert_eq!(leaked, [""; 0]);
         // The newest backup stays even if an earlier one of its hour is kept.

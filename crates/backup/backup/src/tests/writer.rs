@@ -4,7 +4,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup_format::{ManifestName, Repository, WriteOptions};
+use backup_calendar::MIDNIGHT_UTC;
+use backup_format::{ManifestName, Patience, Repository, WriteOptions};
 use clock::SimClock;
 use codec::RecoveryKey;
 use futures_util::future::{MaybeDone, maybe_done, poll_immediate};
@@ -12,10 +13,11 @@ use memory_store::MemoryStore;
 use namespace::backup_plans::{Action, Plan, PlanAnswer, PlanChange, PlanQuery};
 use namespace::{Answer, Reply, SnapshotAnswer};
 use site_fixture::Cluster;
+use tokio::sync::watch;
 
 use super::world::site;
 use crate::take::{Tuning, Worker};
-use crate::upkeep::{Live, Upkeep};
+use crate::upkeep::{Live, Upkeep, Verification};
 use crate::{Error, Job, Taken};
 
 /// Sizes at which a few KiB make several pages, packs and levels of the index.
@@ -85,8 +87,31 @@ impl Writer {
     }
 
     pub(super) async fn take(&self) -> Result<Taken, Error> {
+        self.take_until(&watch::Sender::new(false)).await
+    }
+
+    pub(super) async fn take_until(&self, stop: &watch::Sender<bool>) -> Result<Taken, Error> {
         let Writer { repository, job, tuning, .. } = self;
-        Worker { site: &site(&self.cluster), repository, job, report: &|_| {}, tuning }.run().await
+        Worker { site: &site(&self.cluster), repository, job, report: &|_| {}, stop, tuning }.run().await
+    }
+
+    /// The same worker, whose store fails for `span` after so many requests, and who waits for it as the process does.
+    pub(super) fn with_outage(&self, mut requests: u64, span: Duration) -> Writer {
+        let store = self.store.clone();
+        self.store.before_request(move |_| {
+            if requests == 0 {
+                store.fail_for(span);
+            }
+            requests = requests.wrapping_sub(1);
+        });
+        let patience = Patience::new(Arc::new(self.clock.clone()), Patience::LONG);
+        Writer { repository: self.repository.clone().with_patience(patience), ..self.clone() }
+    }
+
+    /// The daily verification of the plan's series.
+    pub(super) async fn verify(&self, last: Option<&Verification>) -> Verification {
+        let newest = self.newest().await.unwrap().unwrap();
+        self.upkeep().verify(newest.id.series, None, last).await.unwrap()
     }
 
     pub(super) fn upkeep(&self) -> Upkeep {
@@ -96,7 +121,13 @@ impl Writer {
     pub(super) async fn expire(&self) -> Result<(), Error> {
         let Some(newest) = self.newest().await? else { return Ok(()) };
         let schedule = format!("1h:{}", self.kept).parse().unwrap();
-        let live = Live { newest: &newest, schedule: &schedule, in_use: &[], damaged: &self.damaged };
+        let live = Live {
+            newest: &newest,
+            schedule: &schedule,
+            calendar: &MIDNIGHT_UTC,
+            in_use: &[],
+            damaged: &self.damaged,
+        };
         self.upkeep().expire(&live).await.map(drop)
     }
 

@@ -127,8 +127,13 @@ async fn an_added_volume_joins_the_series_and_a_deleted_one_keeps_its_backups() 
     world.check().await;
 
     world.writer.cluster.metadata().send(None, Command::DeleteVolume { volume: world.volumes.remove(0) });
-    assert_eq!(world.back_up().await.warnings, [Warning::VolumeLeft(first.series)]);
-    assert_eq!(world.back_up().await.warnings, []);
-    assert!(world.listed().await.contains(&both.name));
+    let after = world.back_up().await;
+    assert_eq!(after.warnings, [Warning::LastBackupKept("added".into(), both.name.id)]);
+    assert_eq!((after.manifest.series, after.uploaded_bytes), (first.series, 0));
+    for _ in 0..4 {
+        assert_eq!(world.back_up().await.warnings, []);
+    }
+    let listed = world.listed().await;
+    assert!(listed.contains(&both.name) && !listed.contains(&after.name), "{listed:?}");
     world.check().await;
 }

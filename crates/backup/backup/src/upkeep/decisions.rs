@@ -4,14 +4,16 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
-use backup_format::{BackupId, HOLD_SECONDS, ManifestName, Mark, Repository, SeriesId, hold_object};
+use backup_format::{
+    BackupId, HOLD_SECONDS, ManifestName, Mark, Repository, SeriesId, Standing, hold_object,
+};
 use futures_util::future::{Either, select};
 use object::{Depth, ObjectError};
 use types::Nanos;
 
-use super::Upkeep;
 use super::survey::Survey;
 use super::sweep::{Orders, is_allowed};
+use super::{PARALLEL, Upkeep};
 use crate::{Error, ErrorKind};
 
 /// The result of a deletion.
@@ -159,6 +161,30 @@ impl Upkeep {
         if survey.marks.deleted_through() < Some(newest.id.number) && self.has_only_ended(&mut survey).await?
         {
             self.mark_series(&mut survey).await?;
+        }
+        Ok(())
+    }
+
+    /// Lets the scheduled backups of a series expire whose volumes are gone; [`Upkeep::release_base`] and [`Upkeep::tidy`] then remove
+    /// them. Manual and kept ones stay. So do all if one has a number above `through`, because a copy of the cluster then writes it.
+    #[border::boxed]
+    pub async fn expire_all(&self, series: SeriesId, through: u64) -> Result<(), Error> {
+        let mut survey = self.survey(series, false).await?;
+        if survey.newest().is_some_and(|newest| newest.id.number > through) {
+            return Ok(());
+        }
+        let mut ordinary = Vec::from_iter(survey.retained());
+        ordinary.retain(|name| survey.marks.standing(name) == Standing::Ordinary);
+        for batch in ordinary.chunks(PARALLEL) {
+            for (name, manifest) in self.read_manifests(&survey, batch).await? {
+                match manifest {
+                    Ok(manifest) if !manifest.is_manual => {
+                        self.try_mark(&mut survey, &name, Mark::Expired).await?
+                    }
+                    Err(error) if !error.is_damage() => return Err(error.into()),
+                    _ => {}
+                }
+            }
         }
         Ok(())
     }

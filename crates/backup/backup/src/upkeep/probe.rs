@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use backup_format::{Repository, SeriesId};
 use codec::RecoveryKey;
-use object::{BackupStore, Behavior, Depth, ObjectError, Version};
+use object::{BackupStore, Behavior, DefaultRetention, Depth, ObjectError, Version};
 use types::Nanos;
 
 use super::after;
@@ -18,7 +18,7 @@ const CONTENT: &[u8] = b"written by Holdfast to test this backup target";
 /// The object that claims a prefix for a cluster's cold data and recovery points.
 const TIER_OWNER: &str = "owner";
 
-/// For how long a probe is locked.
+/// For how long a probe is locked, unless the bucket demands more.
 const PROBE_LOCK: Duration = Duration::from_secs(120);
 
 /// After this time no test uses a probe anymore.
@@ -33,6 +33,8 @@ pub struct Probed {
     pub is_read_only: bool,
     /// The risks that do not prevent its use, in a sentence each.
     pub warnings: Vec<String>,
+    /// Why the backups that it has will be lost. A prefix without any is refused instead.
+    pub danger: Option<String>,
 }
 
 fn refused(why: impl ToString) -> Error {
@@ -57,7 +59,7 @@ pub async fn probe(
         }
         Err(error) => return Err(refused_unless_transient(error.into())),
     };
-    let mut probed = Probed { existed, is_read_only, warnings: Vec::new() };
+    let mut probed = Probed { existed, is_read_only, ..Probed::default() };
     if is_read_only {
         return Ok(probed);
     }
@@ -75,7 +77,7 @@ pub async fn probe(
         }
         written => written?,
     }
-    let tested = test(store.as_ref(), &name, lock, &mut probed.warnings).await;
+    let tested = test(store.as_ref(), &name, lock, &mut probed).await;
     let removed = store.purge(&name).await;
     tested?;
     match removed {
@@ -105,7 +107,7 @@ async fn test(
     store: &dyn BackupStore,
     name: &str,
     lock: Option<Duration>,
-    warnings: &mut Vec<String>,
+    probed: &mut Probed,
 ) -> Result<(), Error> {
     let version = listed(store, name).await?;
     let wrong =
@@ -119,10 +121,19 @@ async fn test(
             _ => return Err(wrong()),
         }
     }
-    warnings.extend(judge(&store.behavior(name).await?, version.id.is_some())?);
-    if lock.is_some() {
+    let behavior = store.behavior(name).await?;
+    probed.danger = danger(&behavior);
+    if let Some(why) = probed.danger.as_ref().filter(|_| !probed.existed) {
+        return Err(refused(why));
+    }
+    probed.warnings.extend(judge(&behavior, version.id.is_some()));
+    if let Some(lock) = lock {
         // The store compares a lock with its own clock.
-        test_lock(store, &format!("{name}.locked"), after(version.uploaded, PROBE_LOCK)).await?;
+        let ends = [PROBE_LOCK, lock.saturating_mul(2)].map(|span| after(version.uploaded, span));
+        test_lock(store, &format!("{name}.locked"), ends).await?;
+        probed.warnings.extend(
+            store.default_retention().await?.into_iter().flat_map(|default| judge_default(default, lock)),
+        );
     }
     Ok(())
 }
@@ -135,15 +146,36 @@ async fn listed(store: &dyn BackupStore, name: &str) -> Result<Version, Error> {
     })
 }
 
-/// The warnings about a store's behavior, or the reason to refuse it.
-fn judge(behavior: &Behavior, lists_versions: bool) -> Result<Vec<String>, Error> {
-    if let Some(rules) = behavior.lifecycle.as_ref().filter(|rules| !rules.harmful_rules.is_empty()) {
-        return Err(refused(format!(
-            "backups would be lost, because lifecycle rules delete or archive objects under the prefix, and even the newest \
-             backup needs old objects; remove these rules: {}",
-            rules.harmful_rules.join(", ")
-        )));
-    }
+/// Why a store would lose backups.
+fn danger(behavior: &Behavior) -> Option<String> {
+    let rules = behavior.lifecycle.as_ref().filter(|rules| !rules.harmful_rules.is_empty())?;
+    Some(format!(
+        "backups would be lost, because lifecycle rules delete or archive objects under the prefix, and even the newest \
+         backup needs old objects; remove these rules: {}",
+        rules.harmful_rules.join(", ")
+    ))
+}
+
+/// The warnings about a bucket's default retention beside this value of `--lock`.
+fn judge_default(
+    DefaultRetention { period, is_governance }: DefaultRetention,
+    lock: Duration,
+) -> Vec<String> {
+    let shortened = format!(
+        "the target's lock replaces the bucket's default retention of {} days, which is longer",
+        period.as_secs() / 86_400
+    );
+    let governance = "objects from before the target had a lock stay in governance mode, which an administrator can override, \
+                      unless the credentials have s3:BypassGovernanceRetention";
+    (period > lock.saturating_mul(2))
+        .then_some(shortened)
+        .into_iter()
+        .chain(is_governance.then(|| governance.to_owned()))
+        .collect()
+}
+
+/// The warnings about a store's behavior.
+fn judge(behavior: &Behavior, lists_versions: bool) -> Vec<String> {
     let warnings = [
         (
             behavior.checks_uploads != Some(true),
@@ -159,15 +191,27 @@ fn judge(behavior: &Behavior, lists_versions: bool) -> Result<Vec<String>, Error
              and overwritten backups cannot be read",
         ),
     ];
-    Ok(warnings.into_iter().filter(|(applies, _)| *applies).map(|(_, warning)| warning.to_owned()).collect())
+    warnings.into_iter().filter(|(applies, _)| *applies).map(|(_, warning)| warning.to_owned()).collect()
 }
 
 /// Locks a new object, and tries everything that renewal and an attacker would do. Some stores accept a lock and ignore it.
-async fn test_lock(store: &dyn BackupStore, name: &str, until: Nanos) -> Result<(), Error> {
+///
+/// The lock ends at `soon`. If a policy of the bucket denies so short a lock, it ends at `real`, as those of backups would.
+async fn test_lock(store: &dyn BackupStore, name: &str, [soon, real]: [Nanos; 2]) -> Result<(), Error> {
     if store.has_object_lock().await? == Some(false) {
         return Err(refused("the bucket has no Object Lock; enable it, or use the target without a lock"));
     }
-    store.put_locked(name, CONTENT.to_vec(), Some(until)).await?;
+    let until = match store.put_locked(name, CONTENT.to_vec(), Some(soon)).await {
+        Err(ObjectError::Denied(_)) => match store.put_locked(name, CONTENT.to_vec(), Some(real)).await {
+            Err(ObjectError::Denied(why)) => {
+                return Err(refused(format!(
+                    "{why}; a policy of the bucket may also limit the duration of locks"
+                )));
+            }
+            written => written.map(|()| real)?,
+        },
+        written => written.map(|()| soon)?,
+    };
     let Some(id) = listed(store, name).await?.id else {
         return Err(refused(
             "a lock needs version listings; grant s3:ListBucketVersions, or use another store",
@@ -212,14 +256,14 @@ mod tests {
             is_versioned: Some(true),
             lifecycle: Some(Lifecycle::default()),
         };
-        assert_eq!(judge(&good, true), Ok(Vec::new()));
-        assert_eq!(judge(&Behavior { is_versioned: Some(false), ..good.clone() }, false), Ok(Vec::new()));
+        assert_eq!(judge(&good, true), [""; 0]);
+        assert_eq!(judge(&Behavior { is_versioned: Some(false), ..good.clone() }, false), [""; 0]);
         for (behavior, lists_versions, expected) in [
             (Behavior { checks_uploads: Some(false), ..good.clone() }, true, "read back"),
             (Behavior { lifecycle: None, ..good.clone() }, true, "lifecycle"),
             (good.clone(), false, "frees no space"),
         ] {
-            let warnings = judge(&behavior, lists_versions).expect("it can be used");
+            let warnings = judge(&behavior, lists_versions);
             assert!(matches!(&warnings[..], [warning] if warning.contains(expected)), "{warnings:?}");
         }
     }

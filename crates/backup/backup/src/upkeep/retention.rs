@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use backup_calendar::Calendar;
 use types::Schedule;
 
 /// A backup that a schedule has taken.
@@ -17,7 +18,7 @@ pub(super) struct Scheduled {
 }
 
 /// The positions of the backups that expire. `backups` are in the order in which they were taken, whatever their times are.
-pub(super) fn expired(schedule: &Schedule, backups: &[Scheduled]) -> BTreeSet<usize> {
+pub(super) fn expired(schedule: &Schedule, calendar: &Calendar, backups: &[Scheduled]) -> BTreeSet<usize> {
     if schedule.0.is_empty() {
         return BTreeSet::new();
     }
@@ -27,7 +28,7 @@ pub(super) fn expired(schedule: &Schedule, backups: &[Scheduled]) -> BTreeSet<us
             let mut slots = BTreeSet::new();
             let representatives: Vec<usize> = (0..backups.len())
                 .filter(|&at| backups[at].is_whole || !only_whole)
-                .filter(|&at| slots.insert(backups[at].time / u64::from(interval.0.max(1))))
+                .filter(|&at| slots.insert(calendar.slot(backups[at].time, interval.0)))
                 .collect();
             for at in representatives.iter().rev().take(count as usize) {
                 expired.remove(at);
@@ -39,15 +40,23 @@ pub(super) fn expired(schedule: &Schedule, backups: &[Scheduled]) -> BTreeSet<us
 
 #[cfg(test)]
 mod tests {
+    use backup_calendar::{Calendar, MIDNIGHT_UTC};
+
     use super::{Scheduled, expired};
 
     /// The hours of the backups that remain if expiry runs after each. A negative hour stands for a partial backup.
     fn remaining(schedule: &str, hours: impl IntoIterator<Item = i64>) -> Vec<i64> {
+        remaining_by(&MIDNIGHT_UTC, schedule, hours)
+    }
+
+    fn remaining_by(calendar: &Calendar, schedule: &str, hours: impl IntoIterator<Item = i64>) -> Vec<i64> {
         let (schedule, mut kept) = (schedule.parse().expect("a schedule"), Vec::new());
         for hour in hours {
             kept.push(hour);
             let backup = |hour: &i64| Scheduled { time: hour.unsigned_abs() * 3600, is_whole: *hour >= 0 };
-            for at in expired(&schedule, &kept.iter().map(backup).collect::<Vec<_>>()).into_iter().rev() {
+            for at in
+                expired(&schedule, calendar, &kept.iter().map(backup).collect::<Vec<_>>()).into_iter().rev()
+            {
                 kept.remove(at);
             }
         }
@@ -57,6 +66,8 @@ mod tests {
     #[test]
     fn each_interval_keeps_the_first_backups_of_its_last_slots() {
         assert_eq!(remaining("1h:3,1d:3", 0..100), [48, 72, 96, 97, 98, 99]);
+        let night = Calendar::parse(Some("02:00"), Some("Asia/Tokyo")).expect("a calendar");
+        assert_eq!(remaining_by(&night, "1h:1,1d:3", 0..100), [41, 65, 89, 99]);
         assert_eq!(remaining("none", 0..3), [0, 1, 2]);
     }
 

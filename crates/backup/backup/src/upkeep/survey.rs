@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use backup_format::{Listed, Manifest, ManifestName, Mark, Marks, PackId, PackInfo, SeriesId, Standing};
-use object::{Depth, Version};
+use object::Version;
 use types::Nanos;
 
 use super::retention::{self, Scheduled};
@@ -142,7 +142,9 @@ impl Upkeep {
                 match (manifest, survey.lineage.contains(&name)) {
                     (Ok(manifest), _) if manifest.is_manual => {}
                     (Ok(manifest), true) => {
-                        let is_whole = !manifest.is_partial() && !live.damaged.contains(&name);
+                        let is_whole = !manifest.is_partial()
+                            && !live.damaged.contains(&name)
+                            && !survey.marks.is_damaged(&name);
                         names.push(name);
                         scheduled.push(Scheduled { time: name.time, is_whole });
                     }
@@ -153,12 +155,14 @@ impl Upkeep {
                 }
             }
         }
-        expired.extend(retention::expired(live.schedule, &scheduled).into_iter().map(|at| names[at]));
+        expired.extend(
+            retention::expired(live.schedule, live.calendar, &scheduled).into_iter().map(|at| names[at]),
+        );
         expired.retain(|name| name != live.newest && survey.marks.standing(name) == Standing::Ordinary);
         Ok(expired)
     }
 
-    async fn read_manifests(
+    pub(super) async fn read_manifests(
         &self,
         survey: &Survey,
         names: &[ManifestName],
@@ -210,13 +214,7 @@ impl Upkeep {
 
     /// The versions and delete markers of each listed pack, oldest first.
     pub(super) async fn packs(&self, series: SeriesId) -> Result<BTreeMap<PackId, Vec<Version>>, Error> {
-        let mut packs: BTreeMap<PackId, Vec<Version>> = BTreeMap::new();
-        for version in self.store().list(&series.packs_prefix(), Depth::All).await?.versions {
-            if let Some((_, pack)) = PackId::of_object(&version.name) {
-                packs.entry(pack).or_default().push(version);
-            }
-        }
-        Ok(packs)
+        Ok(self.repository.packs(series).await?)
     }
 }
 

@@ -31,6 +31,8 @@ pub struct Swept {
     pub bytes: u64,
     /// The bytes of the packs that no kept backup needs, but that could not be removed yet.
     pub waiting_bytes: u64,
+    /// The bytes of all packs that remain; `None` if it has not listed them.
+    pub stored_bytes: Option<u64>,
 }
 
 /// What the cluster knows about a series beyond its marks.
@@ -43,7 +45,7 @@ pub(super) struct Orders<'a> {
     pub(super) expired: BTreeSet<ManifestName>,
 }
 
-fn bytes(versions: &[Version]) -> u64 {
+pub(super) fn bytes(versions: &[Version]) -> u64 {
     versions.iter().map(|version| version.size).sum()
 }
 
@@ -119,6 +121,7 @@ impl Upkeep {
         if is_empty && is_being_written(&packs, newest, survey.now) {
             return Ok(swept);
         }
+        let listed_bytes: u64 = packs.values().map(|versions| bytes(versions)).sum();
         packs.retain(|pack, _| is_empty || !is_unfinished(*pack, orders.base.or(newest)));
         packs.retain(|pack, _| !needs.packs.contains_key(pack));
         let unneeded_bytes: u64 = packs.values().map(|versions| bytes(versions)).sum();
@@ -126,7 +129,8 @@ impl Upkeep {
         self.add_needs(&mut needs, &remaining, false).await?;
         packs.retain(|pack, _| !needs.packs.contains_key(pack));
         let is_clean = self.remove_packs(survey, &packs, &mut swept).await?;
-        swept.waiting_bytes = unneeded_bytes - swept.bytes;
+        (swept.waiting_bytes, swept.stored_bytes) =
+            (unneeded_bytes - swept.bytes, Some(listed_bytes - swept.bytes));
         // The bucket may have room now.
         for (name, mark) in std::mem::take(&mut survey.unwritten) {
             if !is_empty && survey.gone.contains(&name) {
@@ -185,7 +189,12 @@ impl Upkeep {
     }
 
     /// Marks a backup, unless the bucket is full or denies it.
-    async fn try_mark(&self, survey: &mut Survey, name: &ManifestName, mark: Mark) -> Result<(), Error> {
+    pub(super) async fn try_mark(
+        &self,
+        survey: &mut Survey,
+        name: &ManifestName,
+        mark: Mark,
+    ) -> Result<(), Error> {
         match self.repository.mark(&mut survey.marks, name, mark, survey.now).await {
             Err(backup_format::Error::Store(ObjectError::Full(_))) => survey.unwritten.push((*name, mark)),
             Err(backup_format::Error::Store(ObjectError::Denied(_))) => {}
@@ -241,14 +250,16 @@ impl Upkeep {
         Ok(is_gone)
     }
 
-    /// Removes the checkpoints and labels of an empty series, the marks that [`backup_format::Repository::missing`] no longer needs, and the mark
-    /// of the series once it concerns nothing. A recent withdrawal stays, because a late upload may bring its manifest back.
+    /// Removes the checkpoints, labels and damage reports of an empty series, the marks that [`backup_format::Repository::missing`]
+    /// no longer needs, and the mark of the series once it concerns nothing. A recent withdrawal stays, because a late upload may
+    /// bring its manifest back.
     async fn remove_rest(&self, survey: &Survey, is_empty: bool) -> Result<(), Error> {
         if is_empty {
             let checkpoints =
                 self.store().list(&format!("checkpoints/{}/", survey.series), Depth::All).await?;
             self.remove_versions(&checkpoints.versions).await?;
             self.repository.remove_labels(survey.series).await?;
+            self.remove_versions(&survey.marks.reports().listed).await?;
         }
         let newest = survey.present.keys().next_back();
         for name in &survey.gone {

@@ -132,3 +132,27 @@ async fn a_locked_backup_stays_whole_until_its_lock_ends_even_if_its_plan_is_gon
     }
     rig.check_only(&[4], "afterward").await;
 }
+
+#[tokio::test]
+async fn the_series_of_deleted_volumes_expires_except_for_what_a_user_keeps_or_another_cluster_continues() {
+    for (through, kept, left) in [(3, None, &[][..]), (3, Some(1), &[1, 3]), (2, None, &[1, 2, 3])] {
+        let rig = Rig::with_backups(Kind::Versioned, "none", 3).await;
+        if let Some(number) = kept {
+            rig.upkeep.keep(&rig.name(number), true).await.unwrap();
+        }
+        rig.upkeep.expire_all(SERIES, through).await.unwrap();
+        rig.upkeep.release_base(SERIES).await.unwrap();
+        rig.upkeep.tidy(SERIES).await.unwrap();
+        rig.check_only(left, "after its end").await;
+    }
+}
+
+#[tokio::test]
+async fn an_expiry_measures_the_series() {
+    let rig = Rig::with_backups(Kind::Locking, "1h:1", 5).await;
+    let swept = rig.expire().await.unwrap();
+    let packs = rig.store.shared().list("packs/", object::Depth::All).await.unwrap().versions;
+    let stored: u64 = packs.iter().map(|pack| pack.size).sum();
+    assert!(swept.stored_bytes == Some(stored) && (1..stored).contains(&swept.waiting_bytes), "{swept:?}");
+    assert_eq!(rig.upkeep.verify(SERIES, None, None).await.unwrap().stored_bytes, stored);
+}

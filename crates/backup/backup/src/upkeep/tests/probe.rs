@@ -4,6 +4,7 @@ use backup_format::MARKER;
 use clock::{Clock, SimClock};
 use codec::RecoveryKey;
 use memory_store::{Fault, Kind, MemoryStore};
+use object::DefaultRetention;
 
 use super::rig::{HOUR, KINDS, LOCK, clock, key};
 use crate::upkeep::{Probed, probe};
@@ -81,6 +82,30 @@ async fn a_harmful_lifecycle_rule_or_a_lagging_listing_is_refused() {
 }
 
 #[tokio::test]
+async fn a_later_lifecycle_rule_is_a_danger_that_stops_no_backup() {
+    let (store, clock) = bucket(Kind::Plain);
+    add(&store, &clock, false).await.unwrap();
+    store.add_harmful_rule("thrift");
+    let probed = add(&store, &clock, false).await.unwrap();
+    assert!(!probed.is_read_only && probed.danger.is_some_and(|why| why.contains("thrift")));
+}
+
+#[tokio::test]
+async fn a_lock_is_tested_with_its_real_time_if_the_bucket_demands_a_long_one() {
+    let (store, clock) = bucket(Kind::Locking);
+    store.set_least_lock(3 * LOCK);
+    assert_refused(add(&store, &clock, true).await, "limit the duration");
+    store.set_least_lock(LOCK);
+    assert_eq!(add(&store, &clock, true).await, Ok(Probed::default()));
+    store.set_default_retention(DefaultRetention { period: 15 * LOCK, is_governance: true });
+    let warnings = add(&store, &clock, true).await.unwrap().warnings;
+    assert!(
+        matches!(&warnings[..], [longer, mode] if longer.contains("3 days") && mode.contains("governance")),
+        "{warnings:?}"
+    );
+}
+
+#[tokio::test]
 async fn existing_backups_stay_available_without_write_access_or_room() {
     let (store, clock) = bucket(Kind::Locking);
     store.set_read_only(true);
@@ -95,7 +120,7 @@ async fn existing_backups_stay_available_without_write_access_or_room() {
     assert!(probed.is_read_only && probed.warnings.len() == 1, "{probed:?}");
     store.take_counts();
     let probed = probe(store.shared(), key(), None, true, clock.now()).await;
-    assert_eq!(probed, Ok(Probed { existed: true, is_read_only: true, warnings: Vec::new() }));
+    assert_eq!(probed, Ok(Probed { existed: true, is_read_only: true, ..Probed::default() }));
     assert_eq!(store.counts().puts, 0);
     store.set_quota(Some(0));
     let probed = add(&store.client(), &clock, true).await.unwrap();

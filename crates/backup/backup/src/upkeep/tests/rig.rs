@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use backup_calendar::MIDNIGHT_UTC;
 use backup_format::{
     Changes, Depth, Entry, MARKER, Manifest, ManifestName, PackList, PackWriter, Progress, Repository,
     SeriesId, Slice, Standing, VolumeManifest, WriteOptions,
@@ -103,7 +104,13 @@ impl Rig {
     }
 
     pub(super) fn live(&self) -> Live<'_> {
-        Live { newest: self.taken.last().unwrap(), schedule: &self.schedule, in_use: &[], damaged: &[] }
+        Live {
+            newest: self.taken.last().unwrap(),
+            schedule: &self.schedule,
+            calendar: &MIDNIGHT_UTC,
+            in_use: &[],
+            damaged: &[],
+        }
     }
 
     pub(super) async fn expire(&self) -> Result<Swept, Error> {

@@ -5,6 +5,7 @@ use memory_store::Kind;
 
 use super::rig::{HOUR, Rig, SERIES};
 use crate::upkeep::Verification;
+use crate::upkeep::verification::PARTS;
 
 /// The data pack of this backup.
 fn data_pack(rig: &Rig, number: u64) -> PackId {
@@ -27,10 +28,10 @@ async fn a_missing_pack_is_found_at_once_and_marks_the_backups_that_use_it() {
 }
 
 #[tokio::test]
-async fn every_pack_is_read_once_in_a_hundred_days_and_damage_is_remembered() {
+async fn every_pack_is_read_once_in_eighty_days_and_damage_is_remembered() {
     let rig = Rig::with_backups(Kind::Plain, "none", 2).await;
     let (mut found, mut read) = (Verification::default(), 0);
-    for _ in 0..100 {
+    for _ in 0..PARTS {
         found = verify(&rig, &found).await;
         read += found.packs_read;
     }
@@ -45,7 +46,9 @@ async fn every_pack_is_read_once_in_a_hundred_days_and_damage_is_remembered() {
         assert_eq!(found.damaged_backups, damaged);
     }
     store.put(&pack.object(SERIES), intact).await.unwrap();
+    assert!(rig.upkeep.repository.marks(SERIES).await.unwrap().is_damaged(&rig.name(2)));
     assert!(verify(&rig, &found).await.damaged_packs.is_empty());
+    rig.check_only(&[1, 2], "after the repair").await;
 }
 
 #[tokio::test]
