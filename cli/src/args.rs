@@ -88,7 +88,7 @@ pub use up::{Begin, ClientArgs, ClientWhat, HolderArgs, MountArg, UpArgs};
 pub use volume::{CloneSource, VolumeArgs, VolumeSize, VolumeTarget, VolumeWhat};
 pub use volume_backup::{
     AddTargetArgs, BackupFilesArgs, BackupMountArgs, BackupName, BackupRestoreArgs, ClaimArgs, Lock, Moment,
-    PlanWhat, RestoreAllArgs, SourceArgs, TargetWhat, VolumeBackupArgs, VolumeBackupWhat,
+    PlanWhat, RestoreAllArgs, SourceArgs, TargetWhat, TimesArgs, VolumeBackupArgs, VolumeBackupWhat,
 };
 
 /// Holdfast: a shared POSIX filesystem on your own disks.

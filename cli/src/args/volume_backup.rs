@@ -16,7 +16,7 @@ pub use self::claim::ClaimArgs;
 pub use self::moment::Moment;
 pub use self::mount::BackupMountArgs;
 pub use self::restore_all::RestoreAllArgs;
-pub use self::settings::{AddTargetArgs, Lock, PlanWhat, TargetWhat};
+pub use self::settings::{AddTargetArgs, Lock, PlanWhat, TargetWhat, TimesArgs};
 use super::options::{OfRestore, OptionFlags};
 use super::{ServerArg, StoreArgs};
 

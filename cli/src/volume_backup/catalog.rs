@@ -147,6 +147,12 @@ pub(super) fn verified_text(found: &Verified, full: bool) -> String {
     lines.extend(files.map(|file| format!("damaged file {} {}:{}", file.backup, file.volume, file.path)));
     lines.extend(found.truncated.then(|| "more is damaged than is listed here".to_owned()));
     let verdict = match found.damaged_backups.len() {
+        0 if found.hidden_objects > 0 => {
+            format!(
+                "all can be read for now, but somebody has deleted or overwritten {}",
+                count(found.hidden_objects, "object")
+            )
+        }
         0 => "no damage found".to_owned(),
         damaged => format!("{damaged} damaged; restore or extract what remains with --partial"),
     };

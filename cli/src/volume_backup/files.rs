@@ -82,11 +82,24 @@ pub(super) async fn extract(
     let request = format!("{:?}", (place, &args.backup, &args.volume, &args.path));
     let chosen = choose_or_continue(source, args, to, &request).await?;
     let volume = chosen.volume(args.volume.as_deref())?;
-    let repository = open_repository(source, &chosen.backup.target, "extract").await?;
-    let (_, manifest) = repository.find(&chosen.backup.id).await?;
+    let progress = Arc::new(backup_format::Progress::default());
+    let repository =
+        backup_runner::patient(open_repository(source, &chosen.backup.target, "extract").await?, &progress);
+    let (name, manifest) = repository.find(&chosen.backup.id).await?;
     let index = repository.reader(manifest.series).index(manifest.volume(Some(&volume.name))?.root);
     let options = ExtractOptions { is_partial, request: request.clone(), backup: chosen.backup.id.clone() };
-    let extracted = copy(index, &args.path, to, options).await;
+    let extracted = copy(index, &args.path, to, options, progress).await;
+    let has_met_damage = match &extracted {
+        Ok(extracted) => !extracted.is_complete(),
+        Err(error) => error.downcast_ref().is_some_and(backup_format::Error::is_damage),
+    };
+    report_damage(
+        source,
+        &chosen.backup.target,
+        &repository,
+        (has_met_damage && !manifest.is_partial()).then_some(name),
+    )
+    .await;
     for left in unfinished(to) {
         let directory = left.directory.display();
         if left.request == request {
@@ -123,8 +136,13 @@ async fn choose_or_continue(
 }
 
 /// Runs an extraction until it ends, or a signal arrives.
-async fn copy(index: Index, path: &Path, to: &Path, options: ExtractOptions) -> anyhow::Result<Extracted> {
-    let progress = Arc::new(backup_format::Progress::default());
+async fn copy(
+    index: Index,
+    path: &Path,
+    to: &Path,
+    options: ExtractOptions,
+    progress: Arc<backup_format::Progress>,
+) -> anyhow::Result<Extracted> {
     let (path, to, counted) = (path.to_owned(), to.to_owned(), progress.clone());
     let (mut signals, (cancel, canceled)) = (Signals::take()?, oneshot::channel::<()>());
     // It blocks on file I/O, so it needs a thread of its own for the progress line to move.
@@ -161,6 +179,25 @@ pub(super) async fn open_repository(
         Source::Cluster { server, .. } => open_target(server, target, command).await?,
     };
     Ok(Repository::open(store, key).await?)
+}
+
+/// Records the damage that a command has met in the bucket, so that the next backup does not build on it.
+pub(super) async fn report_damage(
+    source: &Source,
+    target: &str,
+    repository: &Repository,
+    backup: Option<backup_format::ManifestName>,
+) {
+    if let Source::Cluster { server, .. } = source
+        && !targets::find(server, target).await.is_ok_and(|target| !target.spec.read_only)
+    {
+        return;
+    }
+    if let Err(error) = repository.report_met_damage(backup).await {
+        warn(format_args!(
+            "cannot record the damage in the bucket, so run `holdfast backup verify --full` on the cluster: {error}"
+        ));
+    }
 }
 
 /// Opens a target with the files that its settings name.

@@ -1,31 +1,39 @@
 //! `holdfast backup mount`.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use anyhow::{Context, bail};
-use backup_format::Repository;
+use backup_format::{Patience, Repository};
 use backup_mount::Scope;
+use clock::SystemClock;
 use daemon::signals::Signals;
 use fuse_mount::ReadAccess;
 use status::text::listed;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::choice::choose_with;
-use super::files::open_repository;
+use super::files::{open_repository, report_damage};
 use super::source::Source;
 use super::{report, warn};
 use crate::args::BackupMountArgs;
 use crate::output::print_line;
 use crate::text::escaped;
 
+/// A read fails with `EIO` once the bucket has failed for this long.
+const OUTAGE_MAX: Duration = Duration::from_secs(120);
+
 /// Serves the mount until it is unmounted, or a signal arrives.
 pub(super) async fn run(source: &Source, args: &BackupMountArgs) -> anyhow::Result<()> {
     fuse_mount::check_mount_point(&args.dir)?;
-    let (repository, scope, title) = choose_scope(source, args).await?;
+    let (repository, target, scope, title) = choose_scope(source, args).await?;
+    let patient = repository.clone().with_patience(Patience::new(Arc::new(SystemClock::new()), OUTAGE_MAX));
     let access = match (args.allow_other, args.ignore_permissions) {
         (true, _) => ReadAccess::Everyone,
         (_, true) => ReadAccess::OwnerUnchecked,
         _ => ReadAccess::Owner,
     };
-    let mut mount = backup_mount::mount(repository, scope, &args.dir, access, Box::new(warn)).await?;
+    let mut mount = backup_mount::mount(patient, scope, &args.dir, access, Box::new(warn)).await?;
     let dir = escaped(&args.dir.to_string_lossy()).to_string();
     let serve = async {
         let mut signals = Signals::take()?;
@@ -40,18 +48,20 @@ pub(super) async fn run(source: &Source, args: &BackupMountArgs) -> anyhow::Resu
     };
     let served: anyhow::Result<()> = serve.await;
     mount.detach().with_context(|| format!("cannot unmount {dir}"))?;
+    report_damage(source, &target, &repository, None).await;
     served
 }
 
-/// What to mount, and its name for the user.
+/// The backups, their target, what to mount of it, and its name for the user.
 async fn choose_scope(
     source: &Source,
     args: &BackupMountArgs,
-) -> anyhow::Result<(Repository, Scope, String)> {
+) -> anyhow::Result<(Repository, String, Scope, String)> {
     let Some(name) = &args.backup else {
-        let repository = open_repository(source, &only_target(source).await?, "mount").await?;
+        let target = only_target(source).await?;
+        let repository = open_repository(source, &target, "mount").await?;
         let title = format!("the backups at {}", repository.store().location());
-        return Ok((repository, Scope::Target, title));
+        return Ok((repository, target, Scope::Target, title));
     };
     let chosen = choose_with(source, name, args.volume.as_deref()).await?;
     let (volumes, id) = (chosen.volumes(args.volume.as_deref())?, &chosen.backup.id);
@@ -63,7 +73,7 @@ async fn choose_scope(
         }
         _ => (Scope::Backup(manifest), format!("the volumes of backup {id}")),
     };
-    Ok((repository, scope, title))
+    Ok((repository, chosen.backup.target.clone(), scope, title))
 }
 
 /// The target that the flags name, or else the cluster's only one. A bucket has no name.

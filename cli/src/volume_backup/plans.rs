@@ -1,12 +1,12 @@
 //! `holdfast backup plan`.
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use status::text::{listed, shell_word};
 use status::volume_backup::{PlanChange, PlanReport, PlanSpec, VolumeBackupAnswer, VolumeBackupRequest};
-use types::{ByteSize, Schedule};
+use types::{ByteSize, Schedule, spelling};
 
 use super::{ask, print_fields, progress_text, report};
-use crate::args::PlanWhat;
+use crate::args::{PlanWhat, TimesArgs};
 use crate::confirm::Question;
 use crate::output::{print, print_line};
 use crate::server::{Server, UNEXPECTED, print_json};
@@ -15,17 +15,18 @@ use crate::text::{escaped, span, time};
 
 pub(super) async fn run(server: &Server, what: &PlanWhat) -> anyhow::Result<()> {
     let (name, change, outcome) = match what {
-        PlanWhat::Create { name, volumes, target, schedule, json } => {
+        PlanWhat::Create { name, volumes, target, schedule, times, json } => {
             let (name, volumes, schedule) = (name.clone(), volumes.clone(), schedule.clone());
-            let spec = PlanSpec { name, volumes, schedule, ..PlanSpec::default() };
+            let spec = with_times(PlanSpec { name, volumes, schedule, ..PlanSpec::default() }, times);
             return create(server, spec, target.clone(), *json).await;
         }
         PlanWhat::List { json } => return list(server, *json).await,
         PlanWhat::Show { name, json } => {
             return show(server, &change(server, name, PlanChange::Show).await?, *json).await;
         }
-        PlanWhat::Set { name, schedule, volumes, yes, json } => {
-            return show(server, &set(server, name, schedule.clone(), volumes, *yes).await?, *json).await;
+        PlanWhat::Set { name, schedule, times, volumes, yes, json } => {
+            return show(server, &set(server, name, schedule.clone(), times, volumes, *yes).await?, *json)
+                .await;
         }
         PlanWhat::Pause { name } => (name, PlanChange::Set { schedule: None, paused: Some(true) }, "paused"),
         PlanWhat::Resume { name } => {
@@ -37,17 +38,65 @@ pub(super) async fn run(server: &Server, what: &PlanWhat) -> anyhow::Result<()> 
             (name, PlanChange::Reset, "reset; its next backup uploads all data again")
         }
         PlanWhat::Delete { name, yes } => {
-            let volumes = volumes(server, &change(server, name, PlanChange::Show).await?).await?;
+            let plan = change(server, name, PlanChange::Show).await?;
+            let volumes = volumes(server, &plan).await?;
             Question::new(format!("Delete plan {name}, and stop its backups of {volumes}?")).ask(*yes)?;
-            (
-                name,
-                PlanChange::Delete,
-                "deleted; its backups no longer expire, and stay until you delete them",
-            )
+            let outcome = match plan.spec.keep_after_deletion_seconds {
+                Some(_) => {
+                    "deleted; its backups stay while any of its volumes exists, and then as long as it has asked"
+                }
+                None => "deleted; its backups no longer expire, and stay until you delete them",
+            };
+            (name, PlanChange::Delete, outcome)
         }
     };
     ask(server, VolumeBackupRequest::Plan { name: name.clone(), change }).await?;
     print_line(format_args!("{}: {outcome}", escaped(name)))
+}
+
+/// Applies the flags that are given.
+fn with_times(spec: PlanSpec, times: &TimesArgs) -> PlanSpec {
+    let set = |given: &Option<String>, old| match given {
+        Some(text) => Some(text.clone()).filter(|text| !spelling::is_one_of(text, &["none"])),
+        None => old,
+    };
+    PlanSpec {
+        at: set(&times.at, spec.at.clone()),
+        time_zone: set(&times.time_zone, spec.time_zone.clone()),
+        keep_after_deletion_seconds: times
+            .keep_after_deletion
+            .map_or(spec.keep_after_deletion_seconds, |kept| kept.0),
+        ..spec
+    }
+}
+
+fn times_of(spec: &PlanSpec) -> PlanChange {
+    let PlanSpec { at, time_zone, keep_after_deletion_seconds, .. } = spec.clone();
+    PlanChange::SetTimes { at, time_zone, keep_after_deletion_seconds }
+}
+
+/// The schedule with its time and zone.
+fn schedule_text(spec: &PlanSpec) -> String {
+    match (&spec.at, &spec.time_zone) {
+        (None, None) => spec.schedule.clone(),
+        (at, zone) => format!(
+            "{} at {} {}",
+            spec.schedule,
+            at.as_deref().unwrap_or("00:00"),
+            zone.as_deref().unwrap_or("UTC")
+        ),
+    }
+}
+
+/// Stores all settings of a plan.
+async fn put(server: &Server, spec: PlanSpec, replace: bool) -> anyhow::Result<PlanReport> {
+    let times = times_of(&spec);
+    let plan = plan_in(ask(server, VolumeBackupRequest::PutPlan { spec, replace }).await?)?;
+    ensure!(
+        times_of(&plan.spec) == times,
+        "the plan is stored without its time, zone and end, because the server is too old; upgrade it, and set them again"
+    );
+    Ok(plan)
 }
 
 /// Empty `volumes` leave the plan's volumes as they are.
@@ -55,6 +104,7 @@ async fn set(
     server: &Server,
     name: &str,
     schedule: Option<String>,
+    times: &TimesArgs,
     volumes: &[String],
     yes: bool,
 ) -> anyhow::Result<PlanReport> {
@@ -63,16 +113,31 @@ async fn set(
         let text = format!("Change the schedule of {name} from {} to {new}?", old.schedule);
         Question::new(format!("{text} The backups that it does not keep will be deleted.")).ask(yes)?;
     }
+    let new = with_times(old.clone(), times);
     if volumes.is_empty() {
-        return change(server, name, PlanChange::Set { schedule, paused: None }).await;
+        let mut changes = vec![PlanChange::Set { schedule: schedule.clone(), paused: None }];
+        if new != old {
+            // A cron line needs a schedule at every step.
+            let is_manual = schedule.is_some_and(|schedule| spelling::is_one_of(&schedule, &["none"]));
+            changes.insert(usize::from(!is_manual), times_of(&new));
+        }
+        let mut plan = change(server, name, changes.remove(0)).await?;
+        for next in changes {
+            plan = change(server, name, next).await?;
+        }
+        return Ok(plan);
     }
     let dropped = listed(old.volumes.iter().filter(|volume| !volumes.contains(volume)));
     if !dropped.is_empty() {
         Question::new(format!("Take {dropped} out of plan {name}? Its later backups will not have them."))
             .ask(yes)?;
     }
-    let spec = PlanSpec { volumes: volumes.to_vec(), schedule: schedule.unwrap_or(old.schedule), ..old };
-    plan_in(ask(server, VolumeBackupRequest::PutPlan { spec, replace: true }).await?)
+    put(
+        server,
+        PlanSpec { volumes: volumes.to_vec(), schedule: schedule.unwrap_or(old.schedule), ..new },
+        true,
+    )
+    .await
 }
 
 /// Whether the new schedule may expire backups that the old one keeps. The server explains an invalid one.
@@ -103,11 +168,11 @@ async fn create(
         Some(target) => target,
         None => only_target(server).await?,
     };
-    let plan = plan_in(ask(server, VolumeBackupRequest::PutPlan { spec, replace: false }).await?)?;
+    let plan = put(server, spec, false).await?;
     if json {
         return print_json(&plan);
     }
-    let PlanSpec { name, target, schedule, .. } = &plan.spec;
+    let (PlanSpec { name, target, .. }, schedule) = (&plan.spec, schedule_text(&plan.spec));
     let (volumes, word) = (listed(&plan.spec.volumes), shell_word(name));
     print_line(escaped(&match plan.interval_seconds {
         Some(_) => format!(
@@ -155,7 +220,7 @@ async fn list(server: &Server, json: bool) -> anyhow::Result<()> {
             plan.spec.name.clone(),
             listed(plan.spec.volumes.iter().map(|volume| claims.get(volume).unwrap_or(volume))),
             plan.spec.target.clone(),
-            plan.spec.schedule.clone(),
+            schedule_text(&plan.spec),
             plan.last_complete.as_ref().map_or("none".to_owned(), |last| time(last.taken)),
             state_text(plan),
             plan.message.as_deref().or(plan.at_risk.as_deref()).unwrap_or("-").to_owned(),
@@ -177,7 +242,14 @@ async fn show(server: &Server, plan: &PlanReport, json: bool) -> anyhow::Result<
         ("state", plan.message.iter().fold(state_text(plan), |state, why| format!("{state}: {why}"))),
         ("volumes", volumes(server, plan).await?),
         ("target", plan.spec.target.clone()),
-        ("schedule", plan.spec.schedule.clone()),
+        ("schedule", schedule_text(&plan.spec)),
+        (
+            "after deletion",
+            plan.spec
+                .keep_after_deletion_seconds
+                .map(|keep| format!("backups stay for {}", span(keep)))
+                .unwrap_or_default(),
+        ),
         ("last backup", last.unwrap_or("none is complete".to_owned())),
         ("next backup", plan.next.map(time).unwrap_or_default()),
         ("at risk", plan.at_risk.clone().unwrap_or_default()),

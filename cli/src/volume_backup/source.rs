@@ -21,7 +21,7 @@ use status::volume_backup::{
 };
 use uuid::Uuid;
 
-use super::{ask, order, progress_text};
+use super::{ask, order, progress_text, warn};
 use crate::args::{ServerArg, SourceArgs};
 use crate::job::Watch;
 use crate::progress::StatusLine;
@@ -141,9 +141,15 @@ pub(super) async fn with_progress<T>(
     work: impl Future<Output = T>,
 ) -> T {
     let (line, mut work) = (StatusLine::start(), pin!(work));
+    let mut told = None;
     loop {
         if let Ok(done) = tokio::time::timeout(REDRAW, &mut work).await {
             return done;
+        }
+        let outage = progress.patience.get().and_then(|patience| patience.activity().outage);
+        if outage.is_some() && outage != told {
+            outage.iter().for_each(|why| warn(format_args!("waiting for the bucket: {why}")));
+            told = outage;
         }
         let total_bytes = Some(progress.total_bytes.load(Relaxed));
         line.show(&activity_text(

@@ -9,6 +9,7 @@ use anyhow::{Context, bail, ensure};
 use status::volume_backup::{
     Operation, Outcome, TargetReport, TargetSpec, VolumeBackupAnswer, VolumeBackupRequest,
 };
+use types::ByteSize;
 
 use super::source::on_worker;
 use super::{ask, print_fields, report, warn};
@@ -57,9 +58,10 @@ pub(super) async fn run(server: &Server, what: &TargetWhat) -> anyhow::Result<()
             if *json { print_json(&targets) } else { print(table(&targets)) }
         }
         TargetWhat::Show { name, json } => show(&find(server, name).await?, *json),
-        TargetWhat::Set { name, lock, read_only, yes, json } => {
+        TargetWhat::Set { name, lock, bandwidth, read_only, yes, json } => {
             let mut spec = find(server, name).await?.spec;
             spec.read_only = read_only.unwrap_or(spec.read_only);
+            spec.bandwidth_bytes = bandwidth.map_or(spec.bandwidth_bytes, |rate| rate.0);
             if let Some(Lock(seconds)) = *lock {
                 if seconds > spec.lock_seconds {
                     confirm_lock(seconds, *yes)?;
@@ -88,6 +90,7 @@ async fn add(server: &Server, args: &AddTargetArgs) -> anyhow::Result<()> {
         store,
         key_file: absolute(&args.backup_key)?,
         lock_seconds: args.lock.and_then(|Lock(seconds)| seconds),
+        bandwidth_bytes: args.bandwidth.and_then(|rate| rate.0),
         read_only: args.read_only,
         owner: None,
     };
@@ -135,7 +138,13 @@ async fn probe(server: &Server, spec: &TargetSpec) -> anyhow::Result<bool> {
 }
 
 async fn put(server: &Server, spec: TargetSpec, replace: bool) -> anyhow::Result<TargetReport> {
+    let bandwidth = spec.bandwidth_bytes;
     match ask(server, VolumeBackupRequest::PutTarget { spec: Box::new(spec), replace }).await? {
+        VolumeBackupAnswer::Target(target) if target.spec.bandwidth_bytes != bandwidth => {
+            bail!(
+                "the target is stored without its bandwidth, because the server is too old; upgrade it, and set that again"
+            )
+        }
         VolumeBackupAnswer::Target(target) => Ok(*target),
         _ => bail!(UNEXPECTED),
     }
@@ -159,17 +168,29 @@ fn lock_text(spec: &TargetSpec) -> String {
     }
 }
 
+fn size_text(target: &TargetReport) -> String {
+    match (target.stored_bytes.map(ByteSize), target.expired_bytes) {
+        (None, _) => String::new(),
+        (Some(size), 0) => size.to_string(),
+        (Some(size), expired) => {
+            format!("{size}, of which {} has expired and cannot be removed yet", ByteSize(expired))
+        }
+    }
+}
+
 fn table(targets: &[TargetReport]) -> Table {
-    let mut table = Table::new(&["TARGET", "BUCKET", "LOCK", "STATE", "VERIFIED", "NOTE"]);
+    let mut table = Table::new(&["TARGET", "BUCKET", "LOCK", "STATE", "VERIFIED", "SIZE", "NOTE"]);
     for target in targets {
         let damage = (target.damaged_backups > 0).then(|| count(target.damaged_backups, "damaged backup"));
+        let risk = target.is_at_risk().then(|| "at risk; `target show` says why".to_owned());
         table.row([
             target.spec.name.clone(),
             target.spec.store.bucket.clone(),
             lock_text(&target.spec),
             target.state.to_string(),
             target.last_verified.map_or("-".to_owned(), time),
-            target.message.clone().or(damage).unwrap_or("-".to_owned()),
+            target.stored_bytes.map_or("-".to_owned(), |bytes| ByteSize(bytes).to_string()),
+            target.message.clone().or(damage).or(risk).unwrap_or("-".to_owned()),
         ]);
     }
     table
@@ -194,12 +215,15 @@ fn show(target: &TargetReport, json: bool) -> anyhow::Result<()> {
         ("CA", store.ca.as_ref().map(path).unwrap_or_default()),
         ("proxy", store.proxy.clone().unwrap_or_default()),
         ("backup key", path(&spec.key_file)),
+        ("size", size_text(target)),
+        ("bandwidth", spec.bandwidth_bytes.map(|rate| format!("{}/s", ByteSize(rate))).unwrap_or_default()),
         ("lock", lock_text(spec)),
         ("locked until", target.locked_until.map(time).unwrap_or_default()),
         ("last verified", target.last_verified.map(time).unwrap_or_default()),
         ("managed by", spec.owner.clone().unwrap_or_default()),
     ];
+    let problems = target.problems.iter().map(|problem| ("warning", problem.to_string()));
     print_fields(
-        fields.into_iter().chain(target.problems.iter().map(|problem| ("warning", problem.to_string()))),
+        fields.into_iter().chain(problems).chain(target.warnings.iter().map(|note| ("note", note.clone()))),
     )
 }

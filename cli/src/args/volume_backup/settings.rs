@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use status::volume_backup::DEFAULT_SCHEDULE;
+use status::volume_backup::{DEFAULT_SCHEDULE, KEPT_AFTER_DELETION_MIN};
 use types::spelling;
 
 use super::backup_bucket;
-use crate::args::StoreArgs;
+use crate::args::job::rate;
+use crate::args::{Rate, StoreArgs};
 
 const DAY: u64 = 86_400;
 
@@ -36,7 +37,7 @@ pub enum TargetWhat {
         #[arg(long)]
         json: bool,
     },
-    /// Change the lock of a target, or whether it is read-only.
+    /// Change the lock or the bandwidth of a target, or whether it is read-only.
     ///
     /// Existing locks are never shortened. To change other settings, use `holdfast backup target add --replace`.
     #[command(group = clap::ArgGroup::new("settings").required(true).multiple(true))]
@@ -47,6 +48,10 @@ pub enum TargetWhat {
         /// Protect each backup with Object Lock for at least this long, or `none`; a bare number is days.
         #[arg(long, value_name = "DURATION", value_parser = lock, group = "settings")]
         lock: Option<Lock>,
+
+        /// Limit the uploads of all its backups together, for example to 50MiB/s; or `none`.
+        #[arg(long, value_name = "RATE", value_parser = rate, group = "settings")]
+        bandwidth: Option<Rate>,
 
         /// Use the target only for restores.
         #[arg(long, value_name = "BOOL", value_parser = boolean, num_args = 0..=1, default_missing_value = "true", group = "settings")]
@@ -92,6 +97,10 @@ pub struct AddTargetArgs {
     #[arg(long, value_name = "DURATION", value_parser = lock, conflicts_with = "read_only")]
     pub lock: Option<Lock>,
 
+    /// Limit the uploads of all its backups together, for example to 50MiB/s. Restores are not limited.
+    #[arg(long, value_name = "RATE", value_parser = rate, conflicts_with = "read_only")]
+    pub bandwidth: Option<Rate>,
+
     /// Use the target only for restores, and change nothing in the bucket.
     #[arg(long)]
     pub read_only: bool,
@@ -131,6 +140,10 @@ pub enum PlanWhat {
         #[arg(long, value_name = "SCHEDULE", default_value = DEFAULT_SCHEDULE)]
         schedule: String,
 
+        /// When backups begin and end.
+        #[command(flatten)]
+        times: TimesArgs,
+
         /// Print JSON instead of text.
         #[arg(long)]
         json: bool,
@@ -151,10 +164,10 @@ pub enum PlanWhat {
         #[arg(long)]
         json: bool,
     },
-    /// Change the schedule or the volumes of a plan.
+    /// Change the schedule, the times or the volumes of a plan.
     ///
     /// Scheduled backups that the new schedule does not keep will expire.
-    #[command(group = clap::ArgGroup::new("settings").required(true).multiple(true))]
+    #[command(group = clap::ArgGroup::new("settings").required(true).multiple(true).args(["at", "time_zone", "keep_after_deletion"]))]
     Set {
         /// Name of the plan.
         name: String,
@@ -162,6 +175,10 @@ pub enum PlanWhat {
         /// Intervals with the number of backups to keep, such as 1h:24,1d:14; or `none` for manual backups only.
         #[arg(long, value_name = "SCHEDULE", group = "settings")]
         schedule: Option<String>,
+
+        /// When backups begin and end.
+        #[command(flatten)]
+        times: TimesArgs,
 
         /// A volume to back up from now on; repeat the flag for all of them.
         #[arg(long = "volume", value_name = "VOLUME", value_delimiter = ',', group = "settings")]
@@ -205,6 +222,41 @@ pub enum PlanWhat {
         #[arg(long, short = 'y')]
         yes: bool,
     },
+}
+
+/// The flags of a plan that say when its backups begin and end.
+#[derive(clap::Args, Debug)]
+pub struct TimesArgs {
+    /// A time of day such as 02:30, a cron line such as '30 2 * * 1-5', or `none` for midnight.
+    ///
+    /// All intervals of the schedule begin at a time of day. With a cron line, backups are taken at its times only, and the
+    /// schedule says which of them are kept.
+    #[arg(long, visible_alias = "cron", value_name = "TIME")]
+    pub at: Option<String>,
+
+    /// The time zone of --at and of the schedule's days, such as Europe/Berlin; or `none` for UTC.
+    #[arg(long, alias = "timezone", value_name = "ZONE")]
+    pub time_zone: Option<String>,
+
+    /// Let the scheduled backups expire this long after all volumes of the plan are deleted, or `forever`; a bare number is days.
+    #[arg(long, value_name = "DURATION", value_parser = kept)]
+    pub keep_after_deletion: Option<Kept>,
+}
+
+/// The seconds for which the backups of deleted volumes stay, or `None` until they are deleted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Kept(pub Option<u64>);
+
+fn kept(text: &str) -> Result<Kept, &'static str> {
+    if spelling::is_one_of(text, &["forever", "none"]) {
+        return Ok(Kept(None));
+    }
+    let seconds =
+        spelling::days(text).map(|days| days.saturating_mul(DAY)).or_else(|| spelling::seconds(text));
+    let seconds = seconds.filter(|seconds| *seconds >= KEPT_AFTER_DELETION_MIN);
+    seconds
+        .map(|seconds| Kept(Some(seconds)))
+        .ok_or("expected at least a day, such as 30d or 26w, or forever")
 }
 
 /// The seconds for which Object Lock protects a backup, or `None` for no lock.

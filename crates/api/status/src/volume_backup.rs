@@ -24,6 +24,9 @@ pub use self::settings::{PlanSpec, RestoreSpec, SavedClaim, TargetSpec};
 /// The schedule of a plan that is created without one.
 pub const DEFAULT_SCHEDULE: &str = "1d:14,1w:8";
 
+/// The least value of [`PlanSpec::keep_after_deletion_seconds`]. It also catches `6m` for six months.
+pub const KEPT_AFTER_DELETION_MIN: u64 = 86_400;
+
 /// A request about volume backups. Each can be repeated.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "kebab-case")]
@@ -98,12 +101,21 @@ pub enum PlanChange {
         /// See [`PlanSpec::paused`].
         paused: Option<bool>,
     },
+    /// Replaces these three settings.
+    SetTimes {
+        /// See [`PlanSpec::at`].
+        at: Option<String>,
+        /// See [`PlanSpec::time_zone`].
+        time_zone: Option<String>,
+        /// See [`PlanSpec::keep_after_deletion_seconds`].
+        keep_after_deletion_seconds: Option<u64>,
+    },
     /// Takes a manual backup, even if the plan is paused. The request survives the caller, the worker and the leader. It is
     /// finished when [`PlanReport::manual`] has caught up, and [`PlanReport::manual_backup`] then has the result.
     Now,
     /// Frees the snapshots that the plan holds. Its next backup reads all files.
     Reset,
-    /// Ends the plan and frees its snapshots. Its backups stay until they are deleted.
+    /// Ends the plan and frees its snapshots. Its backups stay, unless its volumes are deleted and it has set an end.
     Delete,
 }
 

@@ -41,5 +41,18 @@ pub const BACKUP_TARGET: &str = "backupTarget";
 /// Like [`BACKUP_TARGET`], for the schedule of those backups.
 pub const BACKUP_SCHEDULE: &str = "backupSchedule";
 
+/// The same for their time of day or cron line.
+pub const BACKUP_AT: &str = "backupAt";
+
+/// The same for their time zone.
+pub const BACKUP_TIME_ZONE: &str = "backupTimeZone";
+
+/// The same for the time for which they stay after the volume's deletion.
+pub const BACKUP_KEEP_AFTER_DELETION: &str = "backupKeepAfterDeletion";
+
+/// All parameters about volume backups, beginning with the target.
+pub const BACKUP_PARAMETERS: [&str; 5] =
+    [BACKUP_TARGET, BACKUP_SCHEDULE, BACKUP_AT, BACKUP_TIME_ZONE, BACKUP_KEEP_AFTER_DELETION];
+
 /// The CSI driver rounds the size of a volume up to a multiple of this.
 pub const SIZE_STEP: u64 = 1 << 20;

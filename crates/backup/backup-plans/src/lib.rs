@@ -9,10 +9,12 @@
 //! | `records` | the replicated records |
 //! | `validate` | the rules for names and settings |
 //! | `schedule` | when a plan is due, and when it is overdue |
+//! | `ending` | when the backups of deleted volumes expire |
 //! | `protocol` | what the leader and the worker tell each other |
 //! | `state` | all that the leader knows, without I/O: which tasks run, and the status |
 //! | `registry` | the requests, and the results of tasks, which change the records |
 
+mod ending;
 pub mod protocol;
 mod records;
 mod registry;

@@ -35,9 +35,30 @@ pub struct TaskReport {
     pub progress: Progress,
     /// What it is waiting for.
     pub waiting: Option<String>,
+    /// The kind of that.
+    #[serde(default)]
+    pub wait: Option<Wait>,
+    /// Whether its result is an error only because it has given its slot to another task.
+    #[serde(default)]
+    pub has_yielded: bool,
+    /// With its result: the damage that a restore has met.
+    #[serde(default)]
+    pub finding: Option<Finding>,
     /// Its result, which is repeated until the leader has recorded it. A task that has failed with
     /// [`Code::Unavailable`](status::problem::Code::Unavailable) may succeed without anybody's help.
     pub result: Option<Result<Finished, Problem>>,
+}
+
+/// What a task waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Wait {
+    /// The end of an outage of its target. It cannot save a checkpoint meanwhile.
+    Target,
+    /// The disks or the metadata service.
+    Cluster,
+    /// Free space.
+    Space,
 }
 
 /// What the worker is to do.
@@ -48,6 +69,8 @@ pub struct Assignment {
     pub keep: Vec<TaskId>,
     /// New tasks.
     pub start: Vec<Task>,
+    /// The tasks for whose slots others are waiting. Each is to yield if it waits itself, or when its turn is over.
+    pub contended: Vec<TaskId>,
     /// The backups that are being restored, which must not be deleted.
     pub in_use: Vec<BackupId>,
 }
@@ -153,6 +176,9 @@ pub struct Maintenance {
     /// Whether the daily work deletes the series if all its backups are deleted.
     #[serde(default)]
     pub is_abandoned: bool,
+    /// The daily work lets the scheduled backups expire, unless one has a higher number than this.
+    #[serde(default)]
+    pub expires_through: Option<u64>,
     /// The result of its last verification.
     pub verification: Verification,
 }
@@ -166,6 +192,12 @@ pub struct PlanRef {
     pub home: u32,
     /// The schedule by which its backups expire; `none` while it is paused.
     pub schedule: String,
+    /// Its time of day or cron line.
+    #[serde(default)]
+    pub at: Option<String>,
+    /// Its time zone.
+    #[serde(default)]
+    pub time_zone: Option<String>,
 }
 
 /// The result of a task that has succeeded.
@@ -173,20 +205,16 @@ pub struct PlanRef {
 #[serde(rename_all = "kebab-case")]
 pub enum Finished {
     /// The target works.
-    Surveyed {
-        /// Whether its credentials allow uploads.
-        is_writable: bool,
-        /// Until when its marker is locked.
-        locked_until: Option<u64>,
-        /// The series in it.
-        series: Vec<SeriesId>,
-    },
+    Surveyed(Survey),
     /// A series was maintained. The steps are independent, so that a failed deletion does not let the locks lapse.
     Maintained {
         /// Until when it is locked, if its locks were renewed.
         locked_until: Option<u64>,
         /// The new result, if it was verified.
         verification: Option<Verification>,
+        /// If it was swept: the bytes that no kept backup needs, and that could not be removed.
+        #[serde(default)]
+        expired_bytes: Option<u64>,
         /// Why a step has failed.
         problem: Option<Problem>,
     },
@@ -210,11 +238,44 @@ pub enum Finished {
         /// After a deletion in the series of a plan: the newest complete backup that remains there.
         #[serde(default)]
         remaining: Option<LastBackup>,
+        /// After a deletion: the target, the series, and the bytes that remain of it.
+        #[serde(default)]
+        stored: Option<(String, SeriesId, u64)>,
     },
 }
 
+/// What the test of a target has found.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Survey {
+    /// Whether its credentials allow uploads.
+    pub is_writable: bool,
+    /// Until when its marker is locked.
+    pub locked_until: Option<u64>,
+    /// The series in it.
+    pub series: Vec<SeriesId>,
+    /// Whether its prefix was empty.
+    pub was_empty: bool,
+    /// Why its backups will be lost.
+    pub danger: Option<String>,
+    /// What does not endanger them.
+    pub warnings: Vec<String>,
+    /// Why the lock of its marker was not renewed. Backups go on.
+    pub problem: Option<Problem>,
+}
+
+/// The bytes of a series in its bucket.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Usage {
+    /// Those of all its packs.
+    pub stored_bytes: u64,
+    /// Those that no kept backup needs.
+    pub expired_bytes: u64,
+}
+
 /// A backup that a task has completed.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Taken {
     /// The backup.
     pub backup: LastBackup,
@@ -228,6 +289,12 @@ pub struct Taken {
     pub request: Option<u64>,
     /// Something that the administrator should know.
     pub warning: Option<String>,
+    /// The packs that somebody had deleted or overwritten.
+    #[serde(default)]
+    pub hidden_objects: u64,
+    /// The size of its series after the expiry.
+    #[serde(default)]
+    pub usage: Option<Usage>,
 }
 
 /// A volume in a backup.
@@ -253,7 +320,7 @@ pub struct Source {
     pub path_policies: Vec<String>,
 }
 
-/// What a verification on request has found in one series.
+/// What a verification on request or a restore has found in one series.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Finding {
     /// The target.
@@ -264,4 +331,7 @@ pub struct Finding {
     pub backups: Vec<ManifestName>,
     /// Its damaged packs.
     pub packs: Vec<PackId>,
+    /// The objects that somebody has deleted or overwritten.
+    #[serde(default)]
+    pub hidden_objects: u64,
 }

@@ -12,7 +12,8 @@ use status::replication::Requests;
 use status::volume_backup::{LastBackup, PlanSpec, RestoreSpec, TargetSpec};
 use types::VolumeId;
 
-use crate::protocol::{Source, Subject, Taken};
+use crate::ending::Ending;
+use crate::protocol::{Source, Subject, Taken, Usage};
 
 /// A kind of record.
 pub(crate) trait Record: Serialize + DeserializeOwned + Send + Sync {
@@ -138,6 +139,11 @@ pub(crate) struct TargetRecord {
     pub(crate) is_writable: bool,
     /// Until when its marker is locked.
     pub(crate) locked_until: Option<u64>,
+    /// Why its backups will be lost, and what else its last test has found.
+    pub(crate) danger: Option<String>,
+    pub(crate) warnings: Vec<String>,
+    /// What somebody else has done to its objects. It stays after their recovery, until a user has verified the target.
+    pub(crate) tampering: Option<String>,
 }
 
 /// A series in a target, whether or not a plan of this cluster writes it.
@@ -157,6 +163,8 @@ pub(crate) struct SeriesRecord {
     pub(crate) is_discarded: bool,
     /// Its plan was deleted after a backup, so that no later one will build on its newest.
     pub(crate) is_abandoned: bool,
+    pub(crate) usage: Option<Usage>,
+    pub(crate) ending: Option<Ending>,
 }
 
 impl SeriesRecord {
@@ -190,6 +198,10 @@ pub(crate) struct PlanRecord {
     pub(crate) series: Option<SeriesId>,
     /// When its newest scheduled backup was taken, by the leader's clock.
     pub(crate) scheduled: Option<u64>,
+    /// With a time or a zone: when the backup after `scheduled` is due. It is stored, because a calendar is slow to compute.
+    pub(crate) due: Option<u64>,
+    /// With a cron line: when it is overdue.
+    pub(crate) overdue_after: Option<u64>,
     /// Its newest backup, which may be partial.
     pub(crate) newest: Option<LastBackup>,
     pub(crate) last_complete: Option<LastBackup>,

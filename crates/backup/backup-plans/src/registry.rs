@@ -4,9 +4,11 @@
 //! |---|---|
 //! | `targets`, `plans`, `restores` | the requests about each, and the results of their tasks |
 //! | `operations` | the operations that callers wait for |
+//! | `findings` | the damage and the deletions that anybody has seen in a target |
 //! | `background` | what the leader does without a request |
 
 mod background;
+mod findings;
 mod operations;
 mod plans;
 mod restores;
@@ -195,6 +197,20 @@ impl Registry {
             Err(DriverError::LevelTooLow) => Err(Problem::new(
                 Code::UpgradeUnfinished,
                 "volume backups need feature level 2; upgrade all processes first (`holdfast status` shows what is missing)",
+            )),
+            result => result.map_err(unavailable),
+        }
+    }
+
+    /// Fails below the feature level of these settings, which an older leader would drop. One machine raises its level.
+    async fn require_calendars(&self, are_used: bool) -> Result<(), Problem> {
+        if !are_used {
+            return Ok(());
+        }
+        match self.driver.require(Feature::BackupCalendars).await {
+            Err(DriverError::LevelTooLow) => Err(Problem::new(
+                Code::UpgradeUnfinished,
+                "a time, a time zone, an end and a bandwidth need feature level 3; finish the upgrade first (`holdfast status` shows what is missing)",
             )),
             result => result.map_err(unavailable),
         }

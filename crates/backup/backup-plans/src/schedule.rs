@@ -1,8 +1,8 @@
 //! When a plan is due, and when it is overdue. Times are seconds since 1970.
 //!
-//! Each interval divides time into *slots*, which begin at its multiples. Retention keeps the first scheduled backup of a slot, so a
-//! backup is due as soon as any interval has begun a new one.
+//! The crate `backup-calendar` explains the slots in which backups are due.
 
+use backup_calendar::{Calendar, MIDNIGHT_UTC};
 use status::volume_backup::LastBackup;
 use types::Schedule;
 
@@ -23,20 +23,40 @@ impl PlanRecord {
 
     /// When its next scheduled backup is due, which may be in the past; `None` if it takes none.
     pub(crate) fn next(&self, now: u64) -> Option<u64> {
-        let due = |interval: u64| match self.scheduled {
+        let schedule: Schedule = self.spec.schedule.parse().unwrap_or_default();
+        let shortest = self.interval().filter(|_| !self.spec.paused)?;
+        match self.scheduled {
             // A backup from the future shows that the clock was set back.
-            Some(last) if last <= now + interval => (last / interval + 1) * interval,
-            _ => self.since.min(now),
-        };
-        intervals(&self.spec.schedule).map(due).min().filter(|_| !self.spec.paused)
+            Some(last) if last <= now + shortest => {
+                self.due.or_else(|| MIDNIGHT_UTC.next_after(last, &schedule))
+            }
+            _ => Some(self.since.min(now)),
+        }
     }
 
-    /// Whether it has no complete backup from the last two intervals.
+    /// Whether it has no complete backup from the last two intervals, or from the last two times of its cron line.
     pub(crate) fn is_overdue(&self, now: u64) -> bool {
-        let times = self.last_complete.iter().map(|backup| backup.taken).chain([self.since]);
+        let Some(interval) = self.interval() else { return false };
+        let times = || self.last_complete.iter().map(|backup| backup.taken).chain([self.since]);
         // Times far in the future are ignored, so that a clock that was wrong cannot hide missing backups.
-        self.interval()
-            .is_some_and(|interval| times.into_iter().all(|time| time.abs_diff(now) > 2 * interval))
+        match self.overdue_after.filter(|_| times().all(|time| time <= now + 2 * interval)) {
+            Some(after) => now > after,
+            None => times().all(|time| time.abs_diff(now) > 2 * interval),
+        }
+    }
+
+    /// Computes the times that depend on its calendar. Call this after every change of its settings or backups.
+    pub(crate) fn reschedule(&mut self) {
+        let (at, zone) = (self.spec.at.as_deref(), self.spec.time_zone.as_deref());
+        (self.due, self.overdue_after) = (None, None);
+        if at.or(zone).is_some() {
+            let (calendar, schedule) =
+                (Calendar::of_stored(at, zone), self.spec.schedule.parse().unwrap_or_default());
+            let after = |time| calendar.next_after(time, &schedule);
+            let last = self.last_complete.as_ref().map_or(self.since, |backup| backup.taken.max(self.since));
+            self.due = self.scheduled.and_then(after);
+            self.overdue_after = Some(last).filter(|_| calendar.has_cron()).and_then(after).and_then(after);
+        }
     }
 
     /// Changes its schedule. A plan that must now run more often gets two of the new intervals before it is overdue.
@@ -53,6 +73,7 @@ impl PlanRecord {
         let was_last = self.last_complete.as_ref().is_some_and(|last| last.id == id);
         if was_last {
             self.last_complete = remaining;
+            self.reschedule();
         }
         was_last
     }
@@ -64,7 +85,7 @@ impl PlanRecord {
 
     /// Records a backup of a task that was started at `started`.
     pub(crate) fn note(&mut self, taken: &Taken, started: u64, now: u64) {
-        let Taken { backup, series, is_manual, is_resumed, request, warning } = taken;
+        let Taken { backup, series, is_manual, is_resumed, request, warning, .. } = taken;
         if !is_manual {
             // The snapshot has the time of another clock. If that is behind, the same slot must not be due again.
             self.scheduled =
@@ -79,6 +100,7 @@ impl PlanRecord {
             self.last_complete = Some(backup.clone());
         }
         (self.series, self.newest, self.warning) = (Some(*series), Some(backup.clone()), warning.clone());
+        self.reschedule();
     }
 }
 
@@ -101,14 +123,7 @@ mod tests {
 
     fn taken(at: u64) -> Taken {
         let backup = LastBackup { taken: at, ..LastBackup::default() };
-        Taken {
-            backup,
-            series: SeriesId(1),
-            is_manual: false,
-            is_resumed: false,
-            request: None,
-            warning: None,
-        }
+        Taken { backup, series: SeriesId(1), ..Taken::default() }
     }
 
     #[test]
@@ -125,6 +140,23 @@ mod tests {
         assert_eq!(plan.next(START - 9 * HOUR), Some(START - 9 * HOUR), "the clock was set back");
         plan.spec.paused = true;
         assert_eq!((plan.next(START), self::plan("none").next(START)), (None, None));
+    }
+
+    #[test]
+    fn a_plan_with_a_cron_line_is_overdue_only_when_it_has_missed_two_of_its_times() {
+        // The plan begins on a Saturday.
+        let (mut plan, mut hours) = (plan("1d:5"), Vec::new());
+        plan.spec.at = Some("0 3 * * mon-fri".into());
+        for hour in 0..80 {
+            let now = START + hour * HOUR;
+            assert!(!plan.is_overdue(now), "{hour}");
+            if plan.next(now).is_some_and(|due| due <= now) {
+                plan.note(&taken(now), now, now);
+                hours.push(hour);
+            }
+        }
+        assert_eq!(hours, [0, 51, 75]);
+        assert_eq!([123, 124].map(|hour| plan.is_overdue(START + hour * HOUR)), [false, true]);
     }
 
     #[test]

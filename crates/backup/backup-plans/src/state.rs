@@ -12,7 +12,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use status::problem::Problem;
@@ -21,7 +21,7 @@ use types::Backoff;
 use uuid::Uuid;
 
 pub(crate) use self::tasks::target_of;
-use crate::protocol::{Assignment, CheckIn, Finished, Subject, TaskId, TaskReport};
+use crate::protocol::{Assignment, CheckIn, Finding, Finished, Subject, TaskId, TaskReport, Wait};
 use crate::records::{PlanRecord, Records, TargetRecord};
 
 /// After this long without a check-in, the worker counts as gone, and another may take over.
@@ -60,7 +60,9 @@ pub(crate) struct State {
     /// When any worker was last heard.
     pub(crate) last_heard: Duration,
     pub(crate) running: BTreeMap<Subject, Running>,
-    /// The subjects whose last attempt has failed.
+    /// The nodes whose disks are in use and cannot be reached.
+    pub(crate) offline_nodes: BTreeSet<String>,
+    /// The subjects whose last attempt has failed or yielded.
     pub(crate) retries: BTreeMap<Subject, Retry>,
     pub(crate) operations: BTreeMap<Uuid, Call>,
     /// The number of each target's last task.
@@ -79,15 +81,29 @@ pub(crate) struct Worker {
 pub(crate) struct Running {
     pub(crate) number: u64,
     pub(crate) progress: Progress,
-    waiting: Option<String>,
+    pub(crate) waiting: Option<String>,
+    pub(crate) wait: Option<Wait>,
+    pub(crate) has_yielded: bool,
+    pub(crate) finding: Option<Finding>,
     /// Its result, until that is recorded.
     pub(crate) result: Option<Result<Finished, Problem>>,
 }
 
 pub(crate) struct Retry {
     pub(crate) message: String,
+    cause: Cause,
     at: Duration,
     pauses: Backoff,
+}
+
+/// Why an attempt has ended without success.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    Error,
+    /// It has yielded while it was waiting.
+    Wait(Wait),
+    /// It has yielded at the end of its turn.
+    Turn,
 }
 
 /// An operation that a caller waits for.
@@ -128,11 +144,12 @@ impl State {
             self.running.clear();
             report.tasks.iter().for_each(|task| self.adopt(&task.id, now));
         }
-        for TaskReport { id, progress, waiting, result } in report.tasks {
+        for TaskReport { id, progress, waiting, wait, has_yielded, finding, result } in report.tasks {
             if let Some(running) =
                 self.running.get_mut(&id.subject).filter(|running| running.number == id.number)
             {
                 (running.progress, running.waiting) = (progress, waiting.as_deref().map(shortened));
+                (running.wait, running.has_yielded, running.finding) = (wait, has_yielded, finding);
                 running.result = running.result.take().or(result);
             }
         }
@@ -171,8 +188,8 @@ impl State {
         let Some(worker) = self.active_worker(now).filter(|worker| worker.node == node) else {
             return Assignment::default();
         };
-        self.start_due_tasks(worker.slots, now);
-        let (mut assignment, mut obsolete) = (Assignment::default(), Vec::new());
+        let contended = self.start_due_tasks(worker.slots, now);
+        let (mut assignment, mut obsolete) = (Assignment { contended, ..Assignment::default() }, Vec::new());
         for (subject, running) in &self.running {
             let id = TaskId { subject: subject.clone(), number: running.number };
             if reported.contains(&id) {
@@ -199,13 +216,38 @@ impl State {
 
     /// Notes that an attempt has failed, and delays the next one.
     pub(crate) fn fail(&mut self, subject: Subject, message: &str, now: Time) {
-        let retry = self.retries.entry(subject.clone());
-        let retry = retry.or_insert(Retry { message: String::new(), at: now.elapsed, pauses: RETRIES });
         let message = shortened(message);
-        if retry.message != message {
+        if self.retries.get(&subject).is_none_or(|retry| retry.message != message) {
             tracing::warn!(?subject, error = message, "a task of volume backups has failed; retrying");
         }
-        (retry.message, retry.at) = (message, now.elapsed + retry.pauses.next_pause());
+        self.retry(subject, Cause::Error, message, now);
+    }
+
+    /// Ends a task that has given its slot away. It goes to the end of the queue, and pauses first if it was waiting.
+    pub(crate) fn requeue(&mut self, subject: Subject, now: Time) {
+        let Some(Running { waiting, wait, .. }) = self.running.remove(&subject) else { return };
+        match wait.zip(waiting) {
+            Some((wait, message)) => self.retry(subject, Cause::Wait(wait), message, now),
+            None => {
+                let message =
+                    "it has had its turn, and continues after the tasks that were waiting".to_owned();
+                self.retries
+                    .insert(subject, Retry { message, cause: Cause::Turn, at: now.elapsed, pauses: RETRIES });
+            }
+        }
+    }
+
+    fn retry(&mut self, subject: Subject, cause: Cause, message: String, now: Time) {
+        let mut pauses = self.retries.remove(&subject).map_or(RETRIES, |retry| retry.pauses);
+        self.retries.insert(subject, Retry { message, cause, at: now.elapsed + pauses.next_pause(), pauses });
+    }
+
+    /// Why a subject's last attempt has failed, unless it has only yielded.
+    fn failure(&self, subject: &Subject) -> Option<String> {
+        self.retries
+            .get(subject)
+            .filter(|retry| retry.cause == Cause::Error)
+            .map(|retry| retry.message.clone())
     }
 
     /// Whether a subject has no task, and is not pausing after a failure.

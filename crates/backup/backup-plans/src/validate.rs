@@ -4,10 +4,13 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
+use backup_calendar::Calendar;
 use namespace::{GROUP_VOLUMES_MAX, VOLUME_NAME_MAX, is_volume_name};
 use serde::Serialize;
 use status::problem::{Code, Problem};
-use status::volume_backup::{Operation, PlanSpec, RestoreSpec, StoreSpec, TargetSpec};
+use status::volume_backup::{
+    KEPT_AFTER_DELETION_MIN, Operation, PlanSpec, RestoreSpec, StoreSpec, TargetSpec,
+};
 use types::{OptionError, Schedule, VolumeOption};
 
 use crate::require;
@@ -22,6 +25,9 @@ const OWNER_MAX: usize = 320;
 /// From a minute to ten years.
 const LOCK_SECONDS: RangeInclusive<u64> = 60..=10 * 365 * 86_400;
 
+/// Below this, connections would be silent for so long that the store closes them.
+const BANDWIDTH_MIN: u64 = 256 << 10;
+
 /// The most bytes of settings, as JSON. A record has 64 KiB, which leaves room for its state.
 const SETTINGS_MAX: usize = 8 << 10;
 const PLAN_BYTES_MAX: usize = 56 << 10;
@@ -31,7 +37,7 @@ fn valid(holds: bool, message: impl Into<String>) -> Result<(), Problem> {
 }
 
 pub(crate) fn target(spec: &TargetSpec) -> Result<(), Problem> {
-    let TargetSpec { name, store, key_file, lock_seconds, read_only, owner } = spec;
+    let TargetSpec { name, store, key_file, lock_seconds, bandwidth_bytes, read_only, owner } = spec;
     let StoreSpec { bucket, endpoint, credentials, sts_endpoint, ca, proxy, proxy_credentials, .. } = store;
     check_size(spec, SETTINGS_MAX)?;
     check_name(name)?;
@@ -58,6 +64,10 @@ pub(crate) fn target(spec: &TargetSpec) -> Result<(), Problem> {
     valid(
         lock_seconds.is_none_or(|lock| LOCK_SECONDS.contains(&lock)),
         "the duration of the lock must be from 1 minute to 10 years",
+    )?;
+    valid(
+        bandwidth_bytes.is_none_or(|rate| rate >= BANDWIDTH_MIN),
+        "the bandwidth must be at least 256 KiB per second",
     )?;
     valid(
         !(*read_only && lock_seconds.is_some()),
@@ -95,7 +105,23 @@ pub(crate) fn plan(spec: PlanSpec) -> Result<PlanSpec, Problem> {
     })?;
     check_owner(owner.as_deref())?;
     check_size(&spec, PLAN_BYTES_MAX)?;
-    Ok(PlanSpec { schedule: schedule(&spec.schedule)?, ..spec })
+    let spec = PlanSpec { schedule: schedule(&spec.schedule)?, ..spec };
+    times(&spec).map(|()| spec)
+}
+
+/// Checks the time, the zone and the end of a plan whose schedule is in its canonical form.
+pub(crate) fn times(spec: &PlanSpec) -> Result<(), Problem> {
+    check_size(spec, PLAN_BYTES_MAX)?;
+    let calendar = Calendar::parse(spec.at.as_deref(), spec.time_zone.as_deref());
+    let calendar = calendar.map_err(|error| Problem::new(Code::Invalid, error.to_string()))?;
+    valid(
+        !calendar.has_cron() || spec.schedule != "none",
+        "with a cron line, the schedule says which backups to keep, such as 1d:14; remove the cron line for manual backups only",
+    )?;
+    valid(
+        spec.keep_after_deletion_seconds.is_none_or(|keep| keep >= KEPT_AFTER_DELETION_MIN),
+        "the backups of deleted volumes must be kept for at least a day; use a duration such as 30d",
+    )
 }
 
 /// The canonical form of a schedule.
@@ -160,7 +186,8 @@ mod tests {
     #[test]
     fn a_target_is_refused_for_each_mistake_without_repeating_a_password() {
         assert_eq!(super::target(&target()), Ok(()));
-        let mistakes: [fn(&mut TargetSpec); 10] = [
+        let mistakes: [fn(&mut TargetSpec); 11] = [
+            |spec| spec.bandwidth_bytes = Some(50),
             |spec| spec.name = "a/b".into(),
             |spec| spec.name = "a.b".into(),
             |spec| spec.store.bucket = "b/p".into(),
@@ -212,7 +239,11 @@ mod tests {
         };
         let schedule = super::plan(good.clone()).map(|spec| spec.schedule);
         assert_eq!(schedule.as_deref(), Ok(status::volume_backup::DEFAULT_SCHEDULE));
-        let mistakes: [fn(&mut PlanSpec); 7] = [
+        let mistakes: [fn(&mut PlanSpec); 11] = [
+            |spec| spec.at = Some("25:00".into()),
+            |spec| spec.time_zone = Some("Berlin".into()),
+            |spec| (spec.at, spec.schedule) = (Some("0 2 * * *".into()), "none".into()),
+            |spec| spec.keep_after_deletion_seconds = Some(360),
             |spec| spec.name = "Shop".into(),
             |spec| spec.volumes.clear(),
             |spec| spec.volumes.push("wal".into()),

@@ -6,14 +6,16 @@
 //! | module | has |
 //! |---|---|
 //! | `runner` | the check-in with the leader, which starts and cancels tasks |
+//! | `meter` | a task's progress, what it waits for, and when it yields its slot |
 //! | `targets` | opening a target, with the present content of its files |
 //! | `series` | the tasks that write or maintain a series: backups, expiry, renewal and the daily verification |
 //! | `restore` | the tasks of a restore |
 //! | `operations` | what callers wait for, over one target or all |
-//! | `listing`, `search`, `verification` | the operations that only read a bucket, and so need no cluster |
+//! | `listing`, `search`, `verification` | the operations that need no cluster |
 //! | `problems` | the problem codes of errors |
 
 mod listing;
+mod meter;
 mod operations;
 mod problems;
 mod restore;
@@ -25,7 +27,7 @@ mod verification;
 
 pub use operations::inspect;
 pub use runner::Runner;
-pub use targets::store;
+pub use targets::{patient, store};
 
 /// The length of a value as JSON.
 fn json_len(value: &impl serde::Serialize) -> usize {

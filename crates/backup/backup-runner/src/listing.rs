@@ -1,7 +1,8 @@
 //! Pages of the backups in a bucket, and of the files in a backup.
 
 use backup_format::{
-    BackupId, Error, Listed, Manifest, ManifestName, Name, Repository, SeriesId, Standing, VolumeManifest,
+    BackupId, Error, Listed, Manifest, ManifestName, Marks, Name, Repository, SeriesId, Standing,
+    VolumeManifest,
 };
 use futures_util::future::{join_all, try_join_all};
 use namespace::NewKind;
@@ -83,8 +84,7 @@ pub(crate) async fn backups(
         let reads: Vec<_> = batch.iter().map(|one| repository.manifest(&one.name)).collect();
         for (listed, manifest) in batch.iter().zip(join_all(reads).await) {
             let name = listed.name;
-            let marks = marks.iter().find(|(series, _)| *series == name.id.series);
-            let standing = marks.map_or(Standing::Ordinary, |(_, marks)| marks.standing(&name));
+            let marks = marks.iter().find(|(series, _)| *series == name.id.series).map(|(_, marks)| marks);
             match manifest {
                 Ok(manifest) => {
                     // A second writer or a forger has used the same ID.
@@ -92,7 +92,7 @@ pub(crate) async fn backups(
                     let is_ambiguous = all.get(first + 1).is_some_and(|next| next.name.id == name.id)
                         || filter.backup.is_some_and(|text| text.parse() == Ok(name));
                     let id = if is_ambiguous { name.to_string() } else { name.id.to_string() };
-                    let entry = entry(id, target, listed, manifest, standing);
+                    let entry = entry(id, target, listed, manifest, marks);
                     if filter.matches(&entry) {
                         bytes += json_len(&entry);
                         page.backups.push(entry);
@@ -141,8 +141,9 @@ pub(crate) fn entry(
     target: &str,
     listed: &Listed,
     manifest: Manifest,
-    standing: Standing,
+    marks: Option<&Marks>,
 ) -> BackupEntry {
+    let standing = marks.map_or(Standing::Ordinary, |marks| marks.standing(&listed.name));
     let volume = |saved: VolumeManifest| BackedUpVolume {
         name: saved.name,
         size_bytes: saved.size,
@@ -158,6 +159,7 @@ pub(crate) fn entry(
         uploaded: Some(listed.uploaded.unix_secs()),
         state: match standing {
             Standing::Expired | Standing::Deleted => BackupState::Deleted,
+            _ if marks.is_some_and(|marks| marks.is_damaged(&listed.name)) => BackupState::Damaged,
             _ if manifest.is_partial() => BackupState::Partial,
             _ => BackupState::Complete,
         },

@@ -10,16 +10,17 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use object::BackupStore;
 use status::problem::{Code, Problem};
-use status::volume_backup::{BackupList, LastBackup, Operation, Outcome, TargetSpec, Verified};
+use status::volume_backup::{BackupList, LastBackup, Operation, Outcome, Probed, TargetSpec, Verified};
 
 use crate::listing::{self, Filter};
+use crate::meter::Meter;
 use crate::problems::{in_target, of_backup, of_format};
-use crate::runner::{Context, Meter};
-use crate::targets::Target;
-use crate::verification;
+use crate::runner::Context;
+use crate::targets::{Target, patient};
+use crate::verification::{self, Request};
 
-/// Lists backups or files, or verifies backups, in one bucket and without a cluster. It only reads. `name` stands for the target in the
-/// result.
+/// Lists backups or files, or verifies backups, in one bucket and without a cluster. It writes nothing but the report of
+/// any damage. `name` stands for the target in the result.
 ///
 /// # Errors
 /// The bucket cannot be read, the key or an argument is wrong, or the operation needs a cluster.
@@ -50,8 +51,9 @@ pub async fn inspect(
         }
         Operation::Verify { backup, full, .. } => {
             let mut verified = Verified::default();
-            verification::verify(name, &repository, backup.as_deref(), *full, progress, &mut verified)
-                .await?;
+            let request =
+                Request { target: name, backup: backup.as_deref(), is_full: *full, is_read_only: false };
+            verification::verify(&patient(repository, progress), request, progress, &mut verified).await?;
             Ok(Outcome::Verified(verified))
         }
         _ => Err(Problem::new(Code::Refused, "this operation needs a cluster")),
@@ -66,11 +68,15 @@ impl Context {
         plan: Option<&PlanRef>,
         meter: &Meter,
     ) -> Result<Finished, Problem> {
-        let (mut findings, mut remaining) = (Vec::new(), None);
+        let (mut findings, mut remaining, mut stored) = (Vec::new(), None, None);
         let outcome = match operation {
             // The task's target has the same settings, but is read-only in a drill.
             Operation::Probe { spec } => {
-                Outcome::Probed(self.probe(targets.first().unwrap_or(spec)).await?.0)
+                let probed = self.probe(targets.first().unwrap_or(spec)).await?;
+                if let Some(danger) = probed.danger {
+                    return Err(Problem::new(Code::Refused, danger));
+                }
+                Outcome::Probed(Probed { existed: probed.existed, warnings: probed.warnings })
             }
             Operation::List { plan, volume, backup, search, cursor, .. } => {
                 let filter = Filter {
@@ -91,26 +97,28 @@ impl Context {
             Operation::Verify { backup: Some(backup), full, .. } => {
                 let (mut verified, (target, _)) =
                     (Verified::default(), self.find_one(targets, backup).await?);
-                let (name, repository) = (&target.name, &target.repository);
-                findings =
-                    verification::verify(name, repository, Some(backup), *full, &meter.bytes, &mut verified)
-                        .await?;
+                let repository = target.repository.with_patience(Arc::clone(&meter.patience));
+                let request = Request {
+                    target: &target.name,
+                    backup: Some(backup),
+                    is_full: *full,
+                    is_read_only: target.is_read_only,
+                };
+                findings = verification::verify(&repository, request, &meter.bytes, &mut verified).await?;
                 Outcome::Verified(verified)
             }
             Operation::Verify { backup: None, full, .. } => {
                 let mut verified = Verified::default();
                 for spec in targets {
                     let verify = async {
-                        let repository = self.stores.open(spec, &self.site).await?.repository;
-                        verification::verify(
-                            &spec.name,
-                            &repository,
-                            None,
-                            *full,
-                            &meter.bytes,
-                            &mut verified,
-                        )
-                        .await
+                        let repository = self.open_patiently(spec, meter).await?.repository;
+                        let request = Request {
+                            target: &spec.name,
+                            backup: None,
+                            is_full: *full,
+                            is_read_only: spec.read_only,
+                        };
+                        verification::verify(&repository, request, &meter.bytes, &mut verified).await
                     };
                     match verify.await {
                         Ok(found) => findings.extend(found),
@@ -137,6 +145,7 @@ impl Context {
                 if newest.is_some() {
                     remaining = last_complete(&target.repository, name.id.series).await;
                 }
+                stored = measure(&target, name.id.series).await;
                 Outcome::Deleted { locked_until: deleted.locked_until.map(types::Nanos::unix_secs) }
             }
             Operation::DeleteSeries { series, .. } => {
@@ -145,12 +154,13 @@ impl Context {
                 let target = changeable(self.stores.open(spec, &self.site).await?)?;
                 let series = series.parse().map_err(of_format)?;
                 let deleted = target.upkeep.delete_remains(series).await.map_err(of_backup)?;
+                stored = measure(&target, series).await;
                 Outcome::Deleted { locked_until: deleted.locked_until.map(types::Nanos::unix_secs) }
             }
         };
         // The daily verification finds what does not fit one message.
         crate::truncate(&mut findings, 1 << 20);
-        Ok(Finished::Answered { outcome, findings, remaining })
+        Ok(Finished::Answered { outcome, findings, remaining, stored })
     }
 
     async fn lock_of(&self, plan: Option<&PlanRef>) -> Option<tokio::sync::OwnedMutexGuard<()>> {
@@ -242,6 +252,12 @@ impl Context {
         let (target, name) = self.find_one(targets, backup).await?;
         Ok((changeable(target)?, name))
     }
+}
+
+/// The bytes of a series in a target; `None` if the bucket does not tell.
+async fn measure(target: &Target, series: SeriesId) -> Option<(String, SeriesId, u64)> {
+    let packs = target.repository.packs(series).await.ok()?;
+    Some((target.name.clone(), series, packs.values().flatten().map(|version| version.size).sum()))
 }
 
 fn changeable(target: Target) -> Result<Target, Problem> {

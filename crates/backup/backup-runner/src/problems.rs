@@ -24,6 +24,11 @@ pub(crate) fn of_format(error: Error) -> Problem {
     }
 }
 
+/// The result of a task that has yielded. A leader of release 0.3 never asks for that.
+pub(crate) fn yielded() -> Problem {
+    Problem::new(Code::Unavailable, "it has given its slot to another task")
+}
+
 /// Says which target a problem is about.
 pub(crate) fn in_target(name: &str, problem: Problem) -> Problem {
     Problem::new(problem.code, format!("target {name}: {problem}")).about(name)

@@ -15,6 +15,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::json_len;
+use crate::meter::Meter;
 use crate::targets::Stores;
 
 /// The least time between two check-ins that bring nothing new. The leader usually holds a call for longer.
@@ -49,21 +50,6 @@ pub(crate) struct Context {
     /// The backups that are being restored.
     pub(crate) in_use: Mutex<Vec<BackupId>>,
     plan_locks: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
-}
-
-/// A task's progress, which the check-in reads while it runs.
-#[derive(Default)]
-pub(crate) struct Meter {
-    pub(crate) bytes: backup_format::Progress,
-    pub(crate) waiting: Mutex<Option<String>>,
-}
-
-impl Meter {
-    /// A total of 0 means that it is not known.
-    pub(crate) fn set(&self, done: u64, total: u64) {
-        self.bytes.bytes.store(done, Relaxed);
-        self.bytes.total_bytes.store(total, Relaxed);
-    }
 }
 
 struct Started {
@@ -116,7 +102,17 @@ impl Runner {
             bytes += result.as_ref().map_or(0, json_len);
             let total_bytes = Some(meter.bytes.total_bytes.load(Relaxed)).filter(|total| *total > 0);
             let progress = Progress { done_bytes: meter.bytes.bytes.load(Relaxed), total_bytes };
-            TaskReport { id: id.clone(), progress, waiting: meter.waiting.lock().clone(), result }
+            let (wait, waiting) = meter.waiting().unzip();
+            let finding = result.as_ref().and_then(|_| meter.finding.lock().clone());
+            TaskReport {
+                id: id.clone(),
+                progress,
+                waiting,
+                wait,
+                has_yielded: meter.has_yielded(),
+                finding,
+                result,
+            }
         };
         let tasks = self.tasks.iter().map(report).collect();
         CheckIn { slots: self.slots, has_master_key: self.has_master_key, is_stopping: false, tasks }
@@ -137,19 +133,21 @@ impl Runner {
     }
 
     /// Returns whether that has changed the tasks.
-    fn follow(&mut self, Assignment { keep, start, in_use }: Assignment) -> bool {
+    fn follow(&mut self, Assignment { keep, start, contended, in_use }: Assignment) -> bool {
         let before = self.tasks.len();
         self.tasks.retain(|id, task| {
             let is_kept = keep.contains(id);
             if !is_kept {
                 task.handle.abort();
             }
+            task.meter.is_contended.store(contended.contains(id), Relaxed);
             is_kept
         });
         let has_changed = self.tasks.len() < before || !start.is_empty();
         *self.context.in_use.lock() = in_use;
         for task in start {
-            let (id, meter, context) = (task.id.clone(), Arc::<Meter>::default(), Arc::clone(&self.context));
+            let (id, context) = (task.id.clone(), Arc::clone(&self.context));
+            let meter = Arc::new(Meter::new(Arc::clone(&context.site.clock)));
             let shared = Arc::clone(&meter);
             let handle =
                 self.running.spawn(async move { (task.id.clone(), context.execute(task, &shared).await) });
@@ -164,9 +162,9 @@ impl Context {
         let only = || targets.first().ok_or_else(|| Problem::new(Code::NotFound, "the target was removed"));
         match work {
             Work::Survey => self.survey(only()?).await,
-            Work::Maintain(work) => self.maintain(&self.stores.open(only()?, &self.site).await?, &work).await,
+            Work::Maintain(work) => self.maintain(&self.open_patiently(only()?, meter).await?, &work).await,
             Work::Backup { plan, request, claims, verification } => {
-                let target = self.stores.open(only()?, &self.site).await?;
+                let target = self.open_patiently(only()?, meter).await?;
                 self.back_up(&target, &plan, request, claims, &verification, meter).await
             }
             Work::Locate { backup, volume } => self.locate(&targets, &backup, volume.as_deref()).await,

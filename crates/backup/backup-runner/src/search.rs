@@ -173,8 +173,7 @@ impl Searcher<'_> {
             let first = all.partition_point(|one| one.name.id < name.id);
             let is_ambiguous = all.get(first + 1).is_some_and(|next| next.name.id == name.id);
             let id = if is_ambiguous { name.to_string() } else { name.id.to_string() };
-            let standing = marks.map_or(Standing::Ordinary, |marks| marks.standing(&name));
-            let read = manifest.map(|manifest| entry(id, self.target, &listed, manifest, standing));
+            let read = manifest.map(|manifest| entry(id, self.target, &listed, manifest, marks));
             found.insert(name, read.map_err(|error| unreadable(name.id, error)));
         }
         Ok(found)

@@ -5,17 +5,20 @@
 
 use std::time::Duration;
 
-use backup::upkeep::{self, Live, Verification};
+use backup::upkeep::{self, Live, Probed, Swept, Verification};
 use backup::{ErrorKind, Job};
+use backup_calendar::Calendar;
 use backup_format::{ManifestName, SeriesId};
-use backup_plans::protocol::{Finished, Maintenance, PlanRef, Taken};
+use backup_plans::protocol::{Finished, Maintenance, PlanRef, Survey, Taken, Usage};
 use namespace::backup_plans::PlanId;
 use status::problem::Problem;
-use status::volume_backup::{LastBackup, Probed, SavedClaim, TargetSpec};
+use status::volume_backup::{LastBackup, SavedClaim, TargetSpec};
+use tokio::sync::watch;
 use types::{Schedule, VolumeId};
 
-use crate::problems::of_backup;
-use crate::runner::{Context, Meter};
+use crate::meter::Meter;
+use crate::problems::{of_backup, yielded};
+use crate::runner::Context;
 use crate::targets::Target;
 use crate::verification;
 
@@ -23,23 +26,25 @@ use crate::verification;
 const SERIES_MAX: usize = 32_768;
 
 impl Context {
-    /// Tests a target. Returns what a user is told, and whether the target can be changed.
-    pub(crate) async fn probe(&self, spec: &TargetSpec) -> Result<(Probed, bool), Problem> {
+    pub(crate) async fn probe(&self, spec: &TargetSpec) -> Result<Probed, Problem> {
         let ((store, key), lock) =
             (self.stores.access(spec).await?, spec.lock_seconds.map(Duration::from_secs));
-        let probed = upkeep::probe(store, key, lock, spec.read_only, self.site.clock.now()).await;
-        let upkeep::Probed { existed, is_read_only, warnings } = probed.map_err(of_backup)?;
-        Ok((Probed { existed, warnings }, !is_read_only))
+        upkeep::probe(store, key, lock, spec.read_only, self.site.clock.now()).await.map_err(of_backup)
     }
 
     pub(crate) async fn survey(&self, spec: &TargetSpec) -> Result<Finished, Problem> {
-        let (probed, is_writable) = self.probe(spec).await?;
-        if !is_writable {
-            return Ok(Finished::Surveyed { is_writable, locked_until: None, series: Vec::new() });
+        let Probed { existed, is_read_only, warnings, danger } = self.probe(spec).await?;
+        let mut survey =
+            Survey { is_writable: !is_read_only, was_empty: !existed, danger, warnings, ..Survey::default() };
+        if is_read_only {
+            return Ok(Finished::Surveyed(survey));
         }
-        probed.warnings.iter().for_each(|warning| tracing::info!(backup_target = spec.name, "{warning}"));
         let upkeep = self.stores.open(spec, &self.site).await?.upkeep;
-        let locked_until = upkeep.renew_marker().await.map_err(of_backup)?.map(types::Nanos::unix_secs);
+        match upkeep.renew_marker().await {
+            Ok(until) => survey.locked_until = until.map(types::Nanos::unix_secs),
+            // Backups without that lock are better than none.
+            Err(error) => survey.problem = Some(of_backup(error)),
+        }
         let mut series = upkeep.series().await.map_err(of_backup)?;
         if series.len() > SERIES_MAX {
             tracing::warn!(
@@ -48,7 +53,7 @@ impl Context {
             );
             series.truncate(SERIES_MAX);
         }
-        Ok(Finished::Surveyed { is_writable, locked_until, series })
+        Ok(Finished::Surveyed(Survey { series, ..survey }))
     }
 
     pub(crate) async fn back_up(
@@ -70,18 +75,31 @@ impl Context {
             claims: claims.into_iter().filter_map(claim).collect(),
             damaged_packs: verification.damaged_packs.clone(),
         };
-        let report =
-            |progress: backup::Progress| meter.set(progress.read_bytes, progress.total_bytes.unwrap_or(0));
+        let report = |progress: backup::Progress| {
+            meter.advance(progress.read_bytes, progress.total_bytes.unwrap_or(0))
+        };
         let began = self.site.clock.elapsed();
-        let taken = backup::take(&self.site, &target.repository, &job, &report).await;
+        let stop = watch::Sender::new(false);
+        let taken =
+            meter.in_turns(backup::take(&self.site, &target.repository, &job, &report, &stop), Some(&stop));
+        let taken = taken.await.ok_or_else(yielded)?;
         let seconds = self.site.clock.elapsed().saturating_sub(began).as_secs();
         // Expiry also makes room in a target that is full.
         let expired = match &taken {
-            Err(error) if error.kind != ErrorKind::TargetFull => Ok(()),
+            Err(error) if error.kind != ErrorKind::TargetFull => Ok(Swept::default()),
             _ => self.expire(target, plan, &verification.damaged_backups).await,
         };
-        let backup::Taken { name, manifest, is_resumed, uploaded_bytes, warnings } =
-            taken.map_err(of_backup)?;
+        let backup::Taken {
+            name,
+            manifest,
+            is_resumed,
+            uploaded_bytes,
+            hidden_packs: hidden_objects,
+            warnings,
+        } = taken.map_err(of_backup)?;
+        let usage = expired.as_ref().ok().and_then(|swept| {
+            Some(Usage { stored_bytes: swept.stored_bytes?, expired_bytes: swept.waiting_bytes })
+        });
         let warnings = warnings.iter().map(ToString::to_string);
         let warnings: Vec<_> = warnings
             .chain(expired.err().map(|why| format!("cannot delete expired backups: {why}")))
@@ -102,25 +120,46 @@ impl Context {
             unflushed,
         };
         let (series, is_manual) = (name.id.series, manifest.is_manual);
-        Ok(Finished::BackedUp(Taken { backup, series, is_manual, is_resumed, request, warning }))
+        Ok(Finished::BackedUp(Taken {
+            backup,
+            series,
+            is_manual,
+            is_resumed,
+            request,
+            warning,
+            hidden_objects,
+            usage,
+        }))
     }
 
     /// Deletes the expired backups of a plan. The caller holds its lock.
-    async fn expire(&self, target: &Target, plan: &PlanRef, damaged: &[ManifestName]) -> Result<(), Problem> {
-        let Some(newest) = self.newest(plan).await? else { return Ok(()) };
-        let (schedule, in_use) = (schedule(plan), self.in_use.lock().clone());
-        let live = Live { newest: &newest, schedule: &schedule, in_use: &in_use, damaged };
-        target.upkeep.expire(&live).await.map(drop).map_err(of_backup)
+    async fn expire(
+        &self,
+        target: &Target,
+        plan: &PlanRef,
+        damaged: &[ManifestName],
+    ) -> Result<Swept, Problem> {
+        let Some(newest) = self.newest(plan).await? else { return Ok(Swept::default()) };
+        let (schedule, calendar, in_use) = (schedule(plan), calendar(Some(plan)), self.in_use.lock().clone());
+        let live =
+            Live { newest: &newest, schedule: &schedule, calendar: &calendar, in_use: &in_use, damaged };
+        target.upkeep.expire(&live).await.map_err(of_backup)
     }
 
     pub(crate) async fn maintain(&self, target: &Target, work: &Maintenance) -> Result<Finished, Problem> {
         let Maintenance { series, renews, is_daily, verification: ref last, .. } = *work;
-        let (mut locked_until, mut verification, mut problem) = (None, None, None);
+        let (mut locked_until, mut verification, mut expired_bytes, mut problem) = (None, None, None, None);
         let (plan, damaged) = (work.plan.as_ref(), &last.damaged_backups);
         let newest = self.newest_in(series, plan).await?;
         let (schedule, in_use) = (plan.map(schedule).unwrap_or_default(), self.in_use.lock().clone());
-        let live =
-            newest.as_ref().map(|newest| Live { newest, schedule: &schedule, in_use: &in_use, damaged });
+        let calendar = calendar(plan);
+        let live = newest.as_ref().map(|newest| Live {
+            newest,
+            calendar: &calendar,
+            schedule: &schedule,
+            in_use: &in_use,
+            damaged,
+        });
         if renews {
             let renewed = match live {
                 None if work.is_begun => target.upkeep.renew_begun(series).await,
@@ -132,11 +171,12 @@ impl Context {
             let swept = match plan.filter(|_| newest.is_some()) {
                 // A running backup ends with its own expiry.
                 Some(plan) => match self.plan_lock(&plan.name).try_lock_owned() {
-                    Ok(_lock) => self.expire(target, plan, damaged).await,
-                    Err(_) => Ok(()),
+                    Ok(_lock) => self.expire(target, plan, damaged).await.map(Some),
+                    Err(_) => Ok(None),
                 },
-                None => tidy(target, work).await.map_err(of_backup),
+                None => tidy(target, work).await.map(Some).map_err(of_backup),
             };
+            expired_bytes = swept.as_ref().ok().and_then(|swept| Some(swept.as_ref()?.waiting_bytes));
             problem = swept.err();
             let now = self.site.clock.now();
             if let Err(error) = target.repository.repair_label(series, newest.is_some(), now).await {
@@ -152,7 +192,7 @@ impl Context {
             }
             verification = Some(found);
         }
-        Ok(Finished::Maintained { locked_until, verification, problem })
+        Ok(Finished::Maintained { locked_until, verification, expired_bytes, problem })
     }
 
     async fn newest(&self, plan: &PlanRef) -> Result<Option<ManifestName>, Problem> {
@@ -175,19 +215,22 @@ impl Context {
 }
 
 /// Finishes the deletions in a series that no plan of this cluster writes.
-async fn tidy(target: &Target, work: &Maintenance) -> Result<(), backup::Error> {
-    let Maintenance { series, is_discarded, is_abandoned, .. } = *work;
+async fn tidy(target: &Target, work: &Maintenance) -> Result<Swept, backup::Error> {
+    let Maintenance { series, is_discarded, is_abandoned, expires_through, .. } = *work;
     // Its first backup may have been completed while its plan was being deleted.
     if is_discarded && target.repository.manifests(Some(series)).await?.is_empty() {
         return match target.upkeep.delete_series(series).await {
             Err(error) if error.kind != ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
+            _ => Ok(Swept::default()),
         };
+    }
+    if let Some(through) = expires_through {
+        target.upkeep.expire_all(series, through).await?;
     }
     if is_abandoned {
         target.upkeep.release_base(series).await?;
     }
-    target.upkeep.tidy(series).await.map(drop)
+    target.upkeep.tidy(series).await
 }
 
 fn row(plan: &PlanRef) -> PlanId {
@@ -197,4 +240,11 @@ fn row(plan: &PlanRef) -> PlanId {
 /// A schedule that cannot be parsed expires nothing.
 fn schedule(plan: &PlanRef) -> Schedule {
     plan.schedule.parse().unwrap_or_default()
+}
+
+fn calendar(plan: Option<&PlanRef>) -> Calendar {
+    Calendar::of_stored(
+        plan.and_then(|plan| plan.at.as_deref()),
+        plan.and_then(|plan| plan.time_zone.as_deref()),
+    )
 }

@@ -5,12 +5,14 @@
 
 use std::collections::VecDeque;
 use std::fs;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use backup::upkeep::Upkeep;
-use backup_format::Repository;
+use backup_format::{Patience, Progress, Repository};
+use clock::SystemClock;
 use codec::RecoveryKey;
 use object::BackupStore;
 use one_way::Site;
@@ -18,7 +20,9 @@ use parking_lot::Mutex;
 use status::problem::{Code, Problem};
 use status::volume_backup::{StoreSpec, TargetSpec};
 
+use crate::meter::Meter;
 use crate::problems::of_format;
+use crate::runner::Context;
 
 /// The most stores that stay open. It exceeds the number of targets.
 const OPEN_MAX: usize = 40;
@@ -31,11 +35,23 @@ const KEY_FILE_MAX: u64 = 64 << 10;
 /// # Errors
 /// A setting is invalid, or a file cannot be used.
 pub fn store(spec: &StoreSpec) -> Result<Arc<dyn BackupStore>, Problem> {
-    object_s3::open(spec).map_err(|error| Problem::new(Code::Invalid, error.to_string()))
+    limited_store(spec, None)
 }
 
-/// The settings of a store, and the times and sizes of its files.
-type Identity = (StoreSpec, Vec<Option<(SystemTime, u64)>>);
+fn limited_store(spec: &StoreSpec, bandwidth: Option<u64>) -> Result<Arc<dyn BackupStore>, Problem> {
+    let opened = object_s3::open_limited(spec, bandwidth.and_then(NonZeroU64::new));
+    opened.map_err(|error| Problem::new(Code::Invalid, error.to_string()))
+}
+
+/// Makes the long work of a command wait through outages of the store, which `progress` then shows.
+pub fn patient(repository: Repository, progress: &Progress) -> Repository {
+    let patience =
+        progress.patience.get_or_init(|| Patience::new(Arc::new(SystemClock::new()), Patience::LONG));
+    repository.with_patience(Arc::clone(patience))
+}
+
+/// The settings of a store, its bandwidth, and the times and sizes of its files.
+type Identity = (StoreSpec, Option<u64>, Vec<Option<(SystemTime, u64)>>);
 
 type OpenStore = (Identity, Arc<dyn BackupStore>);
 
@@ -52,19 +68,24 @@ impl Stores {
         let (stores, spec) = (self.clone(), spec.clone());
         // A file may be on a mount that this very process serves.
         let read = tokio::task::spawn_blocking(move || {
-            Ok((stores.reuse_or_open(&spec.store)?, read_key(&spec.key_file)?))
+            Ok((stores.reuse_or_open(&spec.store, spec.bandwidth_bytes)?, read_key(&spec.key_file)?))
         });
         read.await.map_err(|error| Problem::new(Code::Unavailable, error.to_string()))?
     }
 
-    fn reuse_or_open(&self, spec: &StoreSpec) -> Result<Arc<dyn BackupStore>, Problem> {
+    fn reuse_or_open(
+        &self,
+        spec: &StoreSpec,
+        bandwidth: Option<u64>,
+    ) -> Result<Arc<dyn BackupStore>, Problem> {
         let stamp = |path| fs::metadata(path).ok().and_then(|file| Some((file.modified().ok()?, file.len())));
-        let identity = (spec.clone(), spec.ca.iter().chain(&spec.proxy_credentials).map(stamp).collect());
+        let identity =
+            (spec.clone(), bandwidth, spec.ca.iter().chain(&spec.proxy_credentials).map(stamp).collect());
         let known =
             self.0.lock().iter().find(|(known, _)| *known == identity).map(|(_, store)| Arc::clone(store));
-        let opened = known.map_or_else(|| store(spec), Ok)?;
+        let opened = known.map_or_else(|| limited_store(spec, bandwidth), Ok)?;
         let mut open = self.0.lock();
-        open.retain(|((other, _), _)| other != spec);
+        open.retain(|((other, limit, _), _)| (other, *limit) != (spec, bandwidth));
         if open.len() >= OPEN_MAX {
             open.pop_front();
         }
@@ -74,14 +95,31 @@ impl Stores {
 
     /// Opens a target, and checks that its key fits.
     pub(crate) async fn open(&self, spec: &TargetSpec, site: &Site) -> Result<Target, Problem> {
+        Ok(Target::new(spec, site, self.repository(spec).await?))
+    }
+
+    async fn repository(&self, spec: &TargetSpec) -> Result<Repository, Problem> {
         let (store, key) = self.access(spec).await?;
-        let mut repository = Repository::open(store, key).await.map_err(of_format)?;
+        Repository::open(store, key).await.map_err(of_format)
+    }
+}
+
+impl Context {
+    /// Opens a target for long work, which waits through outages once the target has answered.
+    pub(crate) async fn open_patiently(&self, spec: &TargetSpec, meter: &Meter) -> Result<Target, Problem> {
+        let repository = self.stores.repository(spec).await?.with_patience(Arc::clone(&meter.patience));
+        Ok(Target::new(spec, &self.site, repository))
+    }
+}
+
+impl Target {
+    fn new(spec: &TargetSpec, site: &Site, mut repository: Repository) -> Target {
         let lock = spec.lock_seconds.map(Duration::from_secs);
         if let Some(lock) = lock {
             repository = repository.with_lock(2 * lock, Arc::clone(&site.clock));
         }
         let upkeep = Upkeep::new(repository.clone(), lock, Arc::clone(&site.clock));
-        Ok(Target { name: spec.name.clone(), is_read_only: spec.read_only, repository, upkeep })
+        Target { name: spec.name.clone(), is_read_only: spec.read_only, repository, upkeep }
     }
 }
 

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use backup_format::{Depth, ManifestName, Progress, Repository, SeriesId};
+use backup::DAMAGED_PACKS_MAX;
+use backup_format::{Depth, Error, ManifestName, Progress, Repository, SeriesId};
 use backup_plans::protocol::Finding;
+use object::ObjectError;
 use status::problem::{Code, Problem};
+use status::text::count;
 use status::volume_backup::{DamagedFile, Verified};
 
 use crate::problems::of_format;
@@ -16,7 +19,7 @@ const FILES_BYTES: usize = 512 << 10;
 
 const PROBLEMS_MAX: usize = 100;
 
-/// The most damaged backups, and the most damaged packs, of one series that the leader is told about.
+/// The most damaged backups of one series that the leader is told about.
 const FINDINGS_MAX: usize = 256;
 
 /// The backups of one series, or of all, that have neither expired nor been deleted. Their manifests may be missing.
@@ -39,13 +42,23 @@ pub(crate) async fn kept(
     Ok(kept)
 }
 
-/// Verifies one backup or all kept ones, and adds the result to `verified`. Returns what it has found in each series, those with
-/// damage first.
+/// What to verify.
+#[derive(Clone, Copy)]
+pub(crate) struct Request<'a> {
+    /// The target's name.
+    pub(crate) target: &'a str,
+    /// `None` for all kept backups.
+    pub(crate) backup: Option<&'a str>,
+    pub(crate) is_full: bool,
+    /// Whether damage must not be recorded in the bucket.
+    pub(crate) is_read_only: bool,
+}
+
+/// Verifies backups, records any damage in the bucket, and adds the result to `verified`. Returns what it has found in each series,
+/// those with damage first.
 pub(crate) async fn verify(
-    target: &str,
     repository: &Repository,
-    backup: Option<&str>,
-    is_full: bool,
+    Request { target, backup, is_full, is_read_only }: Request<'_>,
     progress: &Progress,
     verified: &mut Verified,
 ) -> Result<Vec<Finding>, Problem> {
@@ -66,6 +79,9 @@ pub(crate) async fn verify(
         let (names, later) = rest.split_at(rest.partition_point(|name| name.id.series == series));
         rest = later;
         let depth = if is_full { Depth::Full } else { Depth::Quick };
+        let reads_all = is_full && backup.is_none() && !is_read_only;
+        let reports =
+            if reads_all { Some(repository.damage_reports(series).await.map_err(of_format)?) } else { None };
         let mut found = backup_format::verify(repository, names, depth, progress).await.map_err(of_format)?;
         if backup.is_none() && !found.is_clean() {
             // The packs of a backup that has expired meanwhile are rightly gone.
@@ -75,20 +91,67 @@ pub(crate) async fn verify(
                 found.damaged_packs.clear();
             }
         }
-        add(verified, &found);
+        add(verified, series, &found);
+        let damage = found.damage();
+        let recorded = match &reports {
+            Some(reports) => repository.replace_reports(series, reports, &damage).await,
+            None if is_read_only => Ok(()),
+            None => repository.report_damage(series, &damage).await,
+        };
+        match recorded {
+            Err(Error::Store(error @ (ObjectError::Denied(_) | ObjectError::Full(_))))
+                if !damage.is_empty() =>
+            {
+                note(
+                    verified,
+                    format!(
+                        "the bucket has no record of this damage, so run the verification on the cluster too: {error}"
+                    ),
+                );
+            }
+            Err(error) => tracing::debug!(%error, %series, "cannot update the damage reports"),
+            Ok(()) => {}
+        }
         let damaged = found.backups.iter().rev().filter(|one| one.is_damaged);
         findings.push(Finding {
             target: target.to_owned(),
             series,
             backups: damaged.map(|one| one.name).take(FINDINGS_MAX).collect(),
-            packs: found.damaged_packs.iter().map(|damaged| damaged.pack).take(FINDINGS_MAX).collect(),
+            packs: found
+                .damaged_packs
+                .iter()
+                .rev()
+                .map(|damaged| damaged.pack)
+                .take(DAMAGED_PACKS_MAX)
+                .collect(),
+            hidden_objects: found.hidden.len() as u64,
         });
     }
-    findings.sort_by_key(|finding| finding.backups.is_empty());
+    findings.sort_by_key(|finding| finding.backups.is_empty() && finding.hidden_objects == 0);
     Ok(findings)
 }
 
-fn add(verified: &mut Verified, found: &backup_format::Verification) {
+/// Adds a problem once.
+fn note(verified: &mut Verified, problem: String) {
+    if verified.problems.len() < PROBLEMS_MAX
+        && verified.problems.iter().all(|known| known.message != problem)
+    {
+        verified.problems.push(Problem::new(Code::VolumeBackupAtRisk, problem));
+    }
+}
+
+fn add(verified: &mut Verified, series: SeriesId, found: &backup_format::Verification) {
+    if !found.hidden.is_empty() {
+        verified.hidden_objects += found.hidden.len() as u64;
+        let objects = count(found.hidden.len() as u64, "object");
+        note(
+            verified,
+            format!(
+                "somebody has deleted or overwritten {objects} of series {series}; the old versions last until a lifecycle rule deletes \
+             them, and a cluster that may write to the target recovers them"
+            ),
+        );
+    }
     verified.backups += found.backups.len() as u64;
     verified.packs += found.packs;
     verified.read_bytes += found.bytes_read;
@@ -104,13 +167,7 @@ fn add(verified: &mut Verified, found: &backup_format::Verification) {
         verified.truncated |= backup.damaged_files > backup.files.len() as u64;
         verified.damaged_backups.extend(backup.is_damaged.then_some(id));
         // The backups of a series share their packs, and so their problems.
-        for problem in &backup.problems {
-            if verified.problems.len() < PROBLEMS_MAX
-                && verified.problems.iter().all(|known| known.message != *problem)
-            {
-                verified.problems.push(Problem::new(Code::VolumeBackupAtRisk, problem));
-            }
-        }
+        backup.problems.iter().for_each(|problem| note(verified, problem.clone()));
     }
     verified.truncated |= verified.damaged_backups.len().max(verified.damaged_files.len()) > NAMED_MAX;
     verified.damaged_backups.truncate(NAMED_MAX);

@@ -87,6 +87,8 @@ pub enum Feature {
     EarlierKeys,
     /// Scheduled metadata backups are compressed.
     CompressedBackups,
+    /// Times and zones of backup plans, the end of their series, and the bandwidth of targets.
+    BackupCalendars,
     /// Reclaim keeps its position in the map of every deleted file, not only in a clone.
     ReclaimCursors,
     /// The use of each page is counted, and the dead bytes of extents are freed by repacking.
@@ -136,6 +138,7 @@ impl Feature {
             | Feature::ReplicationGaps => 2,
             Feature::EarlierKeys
             | Feature::CompressedBackups
+            | Feature::BackupCalendars
             | Feature::ReclaimCursors
             | Feature::Repacking => 3,
         }

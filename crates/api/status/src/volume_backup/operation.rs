@@ -275,6 +275,8 @@ pub struct Verified {
     pub read_bytes: u64,
     /// The bytes that were not read.
     pub unread_bytes: u64,
+    /// The objects that somebody has deleted or overwritten, and that exist only as noncurrent versions.
+    pub hidden_objects: u64,
     /// The IDs of the damaged backups, at most 1,000.
     pub damaged_backups: Vec<String>,
     /// The damaged files, at most 1,000.

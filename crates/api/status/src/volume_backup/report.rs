@@ -20,7 +20,7 @@ states! {
     PlanState {
         /// No backup is due.
         Idle = "idle",
-        /// A backup is due, and waits for the worker or for other backups.
+        /// A backup is due, and waits for the worker, for other backups, or for what its message names.
         Waiting = "waiting",
         /// A backup is running.
         Running = "running",
@@ -74,13 +74,22 @@ pub struct TargetReport {
     pub damaged_backups: u64,
     /// When the first lock of a kept backup ends unless it is renewed.
     pub locked_until: Option<u64>,
-    /// Damage, lapsing locks, and the lack of Object Lock. Their subject is the target.
+    /// The size of its backups in the bucket; `None` until it is measured, and for a read-only target.
+    #[serde(default)]
+    pub stored_bytes: Option<u64>,
+    /// The part of that which no kept backup needs, and which a lock or a restore still holds.
+    #[serde(default)]
+    pub expired_bytes: u64,
+    /// Damage, deletions by others, harmful lifecycle rules, lapsing locks, and the lack of Object Lock. Their subject is the target.
     #[serde(default)]
     pub problems: Vec<Problem>,
+    /// What its last test has found that does not endanger backups.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 impl TargetReport {
-    /// Whether it has damaged backups, or its locks are not renewed.
+    /// Whether its backups are damaged or threatened, or their locks are not renewed.
     pub fn is_at_risk(&self) -> bool {
         self.problems.iter().any(|problem| problem.code == Code::VolumeBackupAtRisk)
     }

@@ -18,6 +18,9 @@ pub struct TargetSpec {
     pub key_file: PathBuf,
     /// For how long Object Lock protects each kept backup at least; `None` without Object Lock.
     pub lock_seconds: Option<u64>,
+    /// The most bytes per second that all its backups upload together.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bandwidth_bytes: Option<u64>,
     /// Only for restores: nothing in the bucket is written, deleted or locked, and no plan can use it.
     pub read_only: bool,
     /// The Kubernetes resource that manages it, such as `Cluster/holdfast`.
@@ -36,6 +39,15 @@ pub struct PlanSpec {
     pub volumes: Vec<String>,
     /// Intervals with the number of backups to keep, such as `1h:24,1d:14`; or `none` for manual backups only.
     pub schedule: String,
+    /// The time of day at which its intervals begin, such as `02:30`; or a cron line that says when backups are due.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at: Option<String>,
+    /// The time zone of `at` and of its days, such as `Europe/Berlin`; `None` for UTC.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
+    /// For how long its scheduled backups stay once all its volumes are deleted; `None` until somebody deletes them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_after_deletion_seconds: Option<u64>,
     /// Whether scheduled backups and their expiry are stopped.
     pub paused: bool,
     /// The claims to save with the backups, by the names of their volumes. Reports leave them out.

@@ -9,8 +9,8 @@ use tokio::time::{sleep, timeout};
 use types::{Errno, Feature, VolumeId};
 
 use super::{Registry, operations, step};
-use crate::protocol::{Finished, Subject};
-use crate::records::{Phase, RestoreRecord, SeriesRecord, TargetRecord};
+use crate::protocol::{Finished, Subject, Usage, Wait};
+use crate::records::{Phase, Records, RestoreRecord, SeriesRecord, TargetRecord};
 use crate::state::State;
 use crate::unavailable;
 
@@ -43,13 +43,19 @@ impl Registry {
             for subject in subjects {
                 let _turn = self.turn.lock().await;
                 // A request may have ended the task meanwhile.
-                let task = self
-                    .state
-                    .lock()
-                    .running
-                    .get(&subject)
-                    .and_then(|task| Some((task.number, task.result.clone()?)));
-                let Some((number, result)) = task else { continue };
+                let task = self.state.lock().running.get(&subject).and_then(|task| {
+                    Some((task.number, task.result.clone()?, task.has_yielded, task.finding.clone()))
+                });
+                let Some((number, result, has_yielded, finding)) = task else { continue };
+                if let Some(finding) = finding
+                    && let Err(error) = self.note_finding(&finding).await
+                {
+                    tracing::warn!(%error, "cannot record the damage that a restore has met");
+                }
+                if has_yielded && result.is_err() {
+                    self.update(|state| state.requeue(subject, self.now()));
+                    continue;
+                }
                 let recorded = self.record_result(&subject, number, result).await;
                 self.update(|state| match recorded {
                     Ok(()) => state.restart(&subject),
@@ -74,7 +80,12 @@ impl Registry {
         match (subject, result) {
             (Subject::Operation(id), result) => {
                 let result = match result {
-                    Ok(Finished::Answered { mut outcome, findings, remaining }) => {
+                    Ok(Finished::Answered { mut outcome, findings, remaining, stored }) => {
+                        if let Some((target, series, bytes)) = stored
+                            && let Err(error) = self.note_stored(&target, series, bytes).await
+                        {
+                            tracing::warn!(%error, "cannot record the size of a series");
+                        }
                         if let Err(error) = self.note_outcome(*id, &mut outcome, &findings, remaining).await {
                             tracing::warn!(%error, "cannot record what an operation on backups has found");
                         }
@@ -92,18 +103,29 @@ impl Registry {
                 }
                 Ok(())
             }
-            (Subject::Target(name), Ok(Finished::Surveyed { is_writable, locked_until, series })) => {
-                self.note_survey(name, is_writable, locked_until, &series).await?;
+            (Subject::Target(name), Ok(Finished::Surveyed(survey))) => {
+                self.note_survey(name, &survey).await?;
+                survey.problem.map_or(Ok(()), Err)?;
                 let target: TargetRecord = self.target(name)?;
                 require_progress(self.state.lock().needs_survey(&target, self.now().secs()))
             }
-            (Subject::Series(name), Ok(Finished::Maintained { locked_until, verification, problem })) => {
+            (
+                Subject::Series(name),
+                Ok(Finished::Maintained { locked_until, verification, expired_bytes, problem }),
+            ) => {
                 let now = self.now();
+                self.note_hidden(name, verification.as_ref().map_or(0, |found| found.hidden_objects)).await?;
                 let update = |series: &mut SeriesRecord| {
                     series.locked_until = locked_until.or(series.locked_until);
                     if let Some(verification) = verification {
+                        let maintained = if verification.is_widening { 0 } else { now.secs() };
+                        let expired_bytes = expired_bytes.or(series.usage.map(|usage| usage.expired_bytes));
+                        series.usage = Some(Usage {
+                            stored_bytes: verification.stored_bytes,
+                            expired_bytes: expired_bytes.unwrap_or(0).min(verification.stored_bytes),
+                        });
                         (series.verification, series.verified, series.maintained) =
-                            (verification, Some(now.secs()), now.secs());
+                            (verification, Some(now.secs()), maintained);
                     }
                 };
                 self.change_series(name, update).await?;
@@ -122,7 +144,10 @@ impl Registry {
                 self.advance(restore, Phase::Finishing).await
             }
             (Subject::Restore(name), Err(problem)) if problem.code != Code::Unavailable => {
-                self.give_up(self.restore(name)?, &problem.message).await
+                let mut restore = self.restore(name)?;
+                // It has copied nothing, so its owner may soon try again.
+                restore.volume.take_if(|_| problem.code == Code::Full);
+                self.give_up(restore, &problem.message).await
             }
             (_, Ok(_)) => Err(unexpected()),
             (_, Err(problem)) => Err(problem),
@@ -161,20 +186,42 @@ impl Registry {
             if let Err(error) = step(self.read_volumes()).await {
                 tracing::debug!(%error, "cannot read the volumes of backup plans; retrying");
             }
+            self.find_offline_nodes().await;
             sleep(TICK).await;
         }
     }
 
+    /// Finds the nodes that tasks may be waiting for.
+    async fn find_offline_nodes(&self) {
+        let is_needed = {
+            let state = self.state.lock();
+            !state.retries.is_empty() || state.running.values().any(|task| task.wait == Some(Wait::Cluster))
+        };
+        let mut offline = BTreeSet::new();
+        if is_needed && let Ok(disks) = self.driver.disk_nodes().await {
+            let groups = self.driver.snapshot();
+            let slots = groups.iter().flat_map(|group| &group.slots);
+            let away: BTreeSet<_> = slots.filter(|slot| slot.store.is_none()).map(|slot| slot.disk).collect();
+            let (absent, present): (Vec<_>, Vec<_>) = disks
+                .into_iter()
+                .filter(|(.., has_slot)| *has_slot)
+                .partition(|(disk, ..)| away.contains(disk));
+            offline.extend(absent.into_iter().filter_map(|(_, node, _)| node));
+            for node in present.into_iter().filter_map(|(_, node, _)| node) {
+                offline.remove(&node);
+            }
+        }
+        self.state.lock().offline_nodes = offline;
+    }
+
     /// Finds out what the volumes of the plans are called, and which are deleted.
     async fn read_volumes(&self) -> Result<(), Problem> {
-        let planned: BTreeSet<u32> = self
-            .state
-            .lock()
-            .records
-            .plans
-            .values()
-            .flat_map(|plan| plan.volume_ids.iter().copied())
-            .collect();
+        let planned: BTreeSet<u32> = {
+            let Records { plans, series, .. } = &self.state.lock().records;
+            let ending =
+                series.values().filter_map(|series| series.ending.as_ref()).map(|ending| &ending.volume_ids);
+            plans.values().map(|plan| &plan.volume_ids).chain(ending).flatten().copied().collect()
+        };
         if planned.is_empty() {
             return Ok(());
         }
@@ -211,6 +258,8 @@ impl Registry {
                 if self.driver.has(Feature::VolumeBackups) {
                     self.forget_restores().await?;
                     self.match_rows().await?;
+                    step(self.read_volumes()).await?;
+                    self.advance_endings().await?;
                 }
                 Ok::<(), Problem>(())
             };

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
 use super::{Registry, step};
-use crate::protocol::{Finding, Subject};
+use crate::protocol::{Finding, Subject, Usage};
 use crate::records::{SeriesRecord, backup_id, is_named, series_name};
 use crate::state::{Call, State, Time, target_of};
 use crate::{require, unavailable, validate};
@@ -122,12 +122,29 @@ impl Registry {
                 }
                 Ok(())
             }
+            (Some(Operation::Verify { target, backup: None, .. }), Outcome::Verified(verified)) => {
+                self.forget_tampering(target.as_deref(), verified).await
+            }
             (Some(Operation::Delete { backup, .. }), _) => {
                 self.forget_backup(&backup, remaining).await?;
                 self.forget_damage(&backup).await
             }
             _ => Ok(()),
         }
+    }
+
+    /// Records the size of a series after a deletion in it.
+    pub(super) async fn note_stored(
+        &self,
+        target: &str,
+        series: SeriesId,
+        stored_bytes: u64,
+    ) -> Result<(), Problem> {
+        let name = series_name(target, series);
+        let Some(mut record) = self.get::<SeriesRecord>(&name) else { return Ok(()) };
+        let expired_bytes = record.usage.map_or(0, |usage| usage.expired_bytes).min(stored_bytes);
+        record.usage = Some(Usage { stored_bytes, expired_bytes });
+        self.put(&name, record).await
     }
 
     /// A deleted backup no longer counts as the last one of its plan.

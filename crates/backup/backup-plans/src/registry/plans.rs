@@ -11,8 +11,9 @@ use status::volume_backup::{PlanChange, PlanSpec, VolumeBackupAnswer as Answer};
 use types::{Errno, VolumeId};
 
 use super::{Registry, not_found, step};
+use crate::ending::Ending;
 use crate::protocol::{Subject, Taken};
-use crate::records::{PlanRecord, SeriesRecord, series_name};
+use crate::records::{PlanRecord, SeriesRecord, series_name, split_series_name};
 use crate::state::{State, shortened};
 use crate::validate::{self, PLANNED_VOLUMES_MAX, PLANS_MAX};
 use crate::{require, unavailable};
@@ -21,6 +22,7 @@ impl Registry {
     pub(super) async fn put_plan(&self, by: &str, spec: PlanSpec, replace: bool) -> Result<Answer, Problem> {
         let spec = validate::plan(spec)?;
         self.require_level().await?;
+        self.require_calendars(has_times(&spec)).await?;
         let volume_ids = step(self.volume_ids(&spec.volumes)).await?;
         let _turn = self.turn().await?;
         let (name, target, now) = (spec.name.clone(), self.target(&spec.target)?.spec, self.now().secs());
@@ -122,6 +124,14 @@ impl Registry {
                     plan.set_schedule(validate::schedule(schedule)?, self.now().secs());
                 }
                 plan.spec.paused = paused.unwrap_or(plan.spec.paused);
+                validate::times(&plan.spec)?;
+                self.store_settings(plan).await?;
+            }
+            PlanChange::SetTimes { at, time_zone, keep_after_deletion_seconds } => {
+                (plan.spec.at, plan.spec.time_zone) = (at.clone(), time_zone.clone());
+                plan.spec.keep_after_deletion_seconds = *keep_after_deletion_seconds;
+                validate::times(&plan.spec)?;
+                self.require_calendars(has_times(&plan.spec)).await?;
                 self.store_settings(plan).await?;
             }
             PlanChange::Now => {
@@ -156,7 +166,10 @@ impl Registry {
         self.change_row(row, Action::Delete).await?;
         self.delete::<PlanRecord>(&plan.spec.name).await?;
         if let Some(series) = plan.series {
-            let abandon = |series: &mut SeriesRecord| (series.is_abandoned, series.maintained) = (true, 0);
+            let abandon = |series: &mut SeriesRecord| {
+                (series.is_abandoned, series.maintained) = (true, 0);
+                series.ending = Ending::of(plan, series.ending.as_ref());
+            };
             let name = series_name(&plan.spec.target, series);
             // A running task still has the plan.
             self.update(|state| state.restart(&Subject::Series(name.clone())));
@@ -172,10 +185,18 @@ impl Registry {
     /// Stores a plan. A running task would expire backups by the schedule that it was given, so a change of that restarts it.
     async fn store_settings(&self, mut plan: PlanRecord) -> Result<(), Problem> {
         let name = plan.spec.name.clone();
-        let is_same = |old: PlanRecord| {
-            (&old.spec.schedule, old.spec.paused) == (&plan.spec.schedule, plan.spec.paused)
-        };
-        if self.get(&name).is_none_or(is_same) {
+        let old = self.get::<PlanRecord>(&name).map(|old| old.spec);
+        let has_moved = old
+            .as_ref()
+            .is_some_and(|old| (&old.at, &old.time_zone) != (&plan.spec.at, &plan.spec.time_zone));
+        if has_moved && !plan.is_overdue(self.now().secs()) {
+            // Its new times may be closer together than the old ones.
+            plan.since = self.now().secs();
+        }
+        plan.reschedule();
+        if !has_moved
+            && old.is_none_or(|old| (&old.schedule, old.paused) == (&plan.spec.schedule, plan.spec.paused))
+        {
             return self.put(&name, plan).await;
         }
         plan.changed = self.number();
@@ -203,9 +224,10 @@ impl Registry {
         }
         let locked_until = self.state.lock().records.locked_until_with(&plan, taken);
         let is_new = self.get::<SeriesRecord>(&series).is_none();
-        let has_news = plan.is_warning_new(taken);
+        let has_news = plan.is_warning_new(taken) || taken.hidden_objects > 0;
+        self.note_hidden(&series, taken.hidden_objects).await?;
         let update = |series: &mut SeriesRecord| {
-            series.locked_until = locked_until;
+            (series.locked_until, series.usage) = (locked_until, taken.usage.or(series.usage));
             if is_new {
                 series.maintained = now;
             } else if series.has_damage() || has_news {
@@ -217,6 +239,40 @@ impl Registry {
         plan.note(taken, number / 1_000, now);
         plan.warning = plan.warning.as_deref().map(shortened);
         self.put(name, plan).await
+    }
+
+    /// Counts down the time of the series whose volumes are deleted. At its end, a plan that still exists is deleted too.
+    pub(super) async fn advance_endings(&self) -> Result<(), Problem> {
+        let changed: Vec<String> = {
+            let (state, now) = (self.state.lock(), self.now().secs());
+            let stopped = state.records.plans.values().filter(|plan| state.is_stopped(plan));
+            let of_stopped = stopped.filter(|plan| plan.spec.keep_after_deletion_seconds.is_some());
+            let of_stopped = of_stopped.filter_map(|plan| Some(series_name(&plan.spec.target, plan.series?)));
+            let ending = state.records.series.iter().filter(|(_, series)| series.ending.is_some());
+            let names: BTreeSet<String> = ending.map(|(name, _)| name.clone()).chain(of_stopped).collect();
+            names.into_iter().filter(|name| next_ending(&state, name, now).is_some()).collect()
+        };
+        for name in changed {
+            let _turn = self.turn().await?;
+            let next = next_ending(&self.state.lock(), &name, self.now().secs());
+            let Some((ending, plan)) = next else { continue };
+            let is_over = ending.as_ref().is_some_and(Ending::is_over);
+            let update = |series: &mut SeriesRecord| {
+                series.ending = ending;
+                series.maintained = if is_over { 0 } else { series.maintained };
+            };
+            self.change_series(&name, update).await?;
+            if is_over {
+                tracing::info!(
+                    series = name,
+                    "the backups of deleted volumes expire, as their plan has asked"
+                );
+                if let Some(plan) = plan {
+                    self.delete_plan(&plan).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the rows that have no record, and creates those that are missing.
@@ -268,6 +324,23 @@ impl Registry {
             other => Err(unavailable(format!("cannot change the plan's row: {other:?}"))),
         }
     }
+}
+
+/// The new end of a series and its plan, unless nothing is to be done.
+fn next_ending(state: &State, name: &str, now: u64) -> Option<(Option<Ending>, Option<PlanRecord>)> {
+    let known = &state.records.series.get(name).filter(|_| !state.is_drill)?.ending;
+    let plan = state.records.writer_of(split_series_name(name)?.1);
+    let ending = match plan {
+        Some(plan) => Ending::of(plan, known.as_ref()).filter(|_| state.is_stopped(plan)),
+        None => known.clone(),
+    };
+    let ending = ending.map(|ending| ending.advance(&state.volumes, now));
+    let ends_plan = plan.is_some() && ending.as_ref().is_some_and(Ending::is_over);
+    (ending != *known || ends_plan).then(|| (ending, plan.cloned()))
+}
+
+fn has_times(spec: &PlanSpec) -> bool {
+    spec.at.is_some() || spec.time_zone.is_some() || spec.keep_after_deletion_seconds.is_some()
 }
 
 fn set(volume_ids: &[u32]) -> Action {

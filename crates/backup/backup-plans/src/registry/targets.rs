@@ -2,21 +2,21 @@
 
 use std::collections::BTreeSet;
 
+use backup::DAMAGED_PACKS_MAX;
 use backup::upkeep::Verification;
-use backup_format::SeriesId;
 use futures_util::future::join_all;
 use status::problem::{Code, Problem};
 use status::text::listed;
 use status::volume_backup::{TargetSpec, VolumeBackupAnswer as Answer};
 
 use super::{Registry, not_found, step};
-use crate::protocol::{Finding, Subject};
+use crate::protocol::Survey;
 use crate::records::{PlanRecord, SeriesRecord, TargetRecord, series_name};
 use crate::require;
-use crate::state::State;
+use crate::state::{State, shortened};
 use crate::validate::{self, TARGETS_MAX};
 
-/// The most damaged backups, and the most damaged packs, that the record of a series names.
+/// The most damaged backups that the record of a series names.
 const DAMAGED_MAX: usize = 256;
 
 impl Registry {
@@ -28,6 +28,7 @@ impl Registry {
     ) -> Result<Answer, Problem> {
         validate::target(&spec)?;
         self.require_level().await?;
+        self.require_calendars(spec.bandwidth_bytes.is_some()).await?;
         let _turn = self.turn().await?;
         let (name, known) = (spec.name.clone(), self.get::<TargetRecord>(&spec.name));
         if known.as_ref().is_none_or(|known| known.spec != spec) {
@@ -42,13 +43,18 @@ impl Registry {
                     self.put(&name, TargetRecord { spec, ..known }).await?
                 }
                 known => {
+                    let same_place = known
+                        .as_ref()
+                        .filter(|known| validate::is_same_prefix(&known.spec.store, &spec.store));
+                    let tampering = same_place.and_then(|known| known.tampering.clone());
                     if known.is_some_and(|known| {
                         !validate::is_same_prefix(&known.spec.store, &spec.store) || spec.read_only
                     }) {
                         self.forget_series(&name, &BTreeSet::new()).await?;
                     }
                     self.change_locks(&name, spec.lock_seconds).await?;
-                    let record = TargetRecord { spec, changed: self.number(), ..TargetRecord::default() };
+                    let record =
+                        TargetRecord { spec, changed: self.number(), tampering, ..TargetRecord::default() };
                     self.put_and(&name, record, |state| restart_tasks(state, &name)).await?;
                 }
             }
@@ -75,14 +81,19 @@ impl Registry {
     }
 
     /// Records a successful test of a target, and the series that it has.
-    pub(super) async fn note_survey(
-        &self,
-        name: &str,
-        is_writable: bool,
-        locked_until: Option<u64>,
-        series: &[SeriesId],
-    ) -> Result<(), Problem> {
-        let mut present: BTreeSet<String> = series.iter().map(|series| series_name(name, *series)).collect();
+    pub(super) async fn note_survey(&self, name: &str, survey: &Survey) -> Result<(), Problem> {
+        let &Survey { is_writable, locked_until, was_empty, .. } = survey;
+        let had_backups = self
+            .state
+            .lock()
+            .records
+            .series_of(name)
+            .any(|(_, series)| series.usage.is_some_and(|usage| usage.stored_bytes > 0));
+        if was_empty && had_backups {
+            self.note_tampering(name, "all objects under its prefix were gone").await?;
+        }
+        let mut present: BTreeSet<String> =
+            survey.series.iter().map(|series| series_name(name, *series)).collect();
         // A plan's series stays even if all its objects are gone, so that its verification reports that.
         let plans = |state: &State| -> Vec<_> {
             state
@@ -106,7 +117,13 @@ impl Registry {
             }
         }
         let surveyed = Some(self.now().secs());
-        self.put(name, TargetRecord { surveyed, is_writable, locked_until, ..self.target(name)? }).await
+        let danger = survey.danger.as_deref().map(shortened);
+        let warnings = survey.warnings.iter().map(|warning| shortened(warning)).collect();
+        self.put(
+            name,
+            TargetRecord { surveyed, is_writable, locked_until, danger, warnings, ..self.target(name)? },
+        )
+        .await
     }
 
     /// Records in which of a target's series a plan is taking the first backup. Only the plans' rows know that.
@@ -175,31 +192,8 @@ impl Registry {
         damaged_backups.sort();
         damaged_backups.dedup();
         damaged_backups.drain(..damaged_backups.len().saturating_sub(DAMAGED_MAX));
-        *damaged_packs = damaged_packs.iter().rev().take(DAMAGED_MAX).copied().collect();
+        *damaged_packs = damaged_packs.iter().rev().take(DAMAGED_PACKS_MAX).copied().collect();
         if before.as_ref() == Some(&series) { Ok(()) } else { self.put(name, series).await }
-    }
-
-    /// Adds what a verification on request has found. Where damage was known, the daily verification is repeated, which finds out
-    /// whether it is still there.
-    pub(super) async fn note_finding(&self, finding: &Finding) -> Result<(), Problem> {
-        let name = series_name(&finding.target, finding.series);
-        let is_maintained =
-            self.get::<TargetRecord>(&finding.target).is_some_and(|target| target.is_writable);
-        let had_damage = self.get::<SeriesRecord>(&name).is_some_and(|series| series.has_damage());
-        let is_clean = finding.backups.is_empty() && finding.packs.is_empty();
-        if !is_maintained || is_clean && !had_damage {
-            return Ok(());
-        }
-        // A running verification would replace this result by one that has not seen the damage.
-        self.update(|state| state.restart(&Subject::Series(name.clone())));
-        let add = |series: &mut SeriesRecord| {
-            series.verification.damaged_backups.extend(&finding.backups);
-            series.verification.damaged_packs.extend(&finding.packs);
-            if is_clean {
-                series.maintained = 0;
-            }
-        };
-        self.change_series(&name, add).await
     }
 }
 

@@ -2,20 +2,25 @@
 //!
 //! Each class of tasks has its own number of slots, so a restore never waits for backups. A free slot goes to the target with the
 //! fewest tasks of that class, and among those to the one that has waited longest. An unreachable target may fill all slots with
-//! tasks that wait for timeouts. A target without a task, and a manual backup, may therefore use as many slots again.
+//! tasks that wait for timeouts. A target without a task, and a manual backup, may therefore use as many slots again, and so may
+//! any target while the slots are held by tasks that wait for another.
+//!
+//! While backups or restores lack a slot, the running ones are *contended*. The worker then has each yield at a checkpoint, if it is
+//! waiting itself or has had its turn. Those that have yielded or failed take turns, after all tasks that have not run yet.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
+use std::time::Duration;
 
 use status::volume_backup::Operation;
 
-use super::{Running, State, Time};
-use crate::protocol::Subject;
+use super::{Cause, Running, State, Time};
+use crate::protocol::{Subject, TaskId, Wait};
 use crate::records::{Phase, PlanRecord, SeriesRecord, TargetRecord};
 
 const DAY: u64 = 86_400;
 
-/// The pause between two tests of a target whose credentials do not allow uploads, or to which a backup fails.
+/// The pause between two tests of a target whose credentials do not allow uploads, to which a backup fails, or that is in danger.
 const DOUBTFUL_AGAIN: u64 = 300;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,8 +38,7 @@ enum Class {
 impl Class {
     fn slots(self, of_backups: usize) -> usize {
         match self {
-            Class::Backup => of_backups,
-            Class::Restore => of_backups.div_ceil(2),
+            Class::Backup | Class::Restore => of_backups,
             Class::Renewal | Class::Maintenance => 2,
             Class::Verification => 1,
             Class::Lookup => 4,
@@ -46,7 +50,8 @@ impl Class {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Due {
     is_routine: bool,
-    has_failed: bool,
+    /// When its pause has ended, if it has run before.
+    resumed: Option<Duration>,
     /// Since when it has been due.
     since: u64,
     subject: Subject,
@@ -56,11 +61,14 @@ struct Due {
 #[derive(Default)]
 struct Queue {
     running: usize,
+    /// How many of those wait for the target.
+    stalled: usize,
     due: BinaryHeap<Reverse<Due>>,
 }
 
 impl State {
-    pub(super) fn start_due_tasks(&mut self, backup_slots: usize, now: Time) {
+    /// Returns the tasks that are contended.
+    pub(super) fn start_due_tasks(&mut self, backup_slots: usize, now: Time) -> Vec<TaskId> {
         let mut classes = BTreeMap::<Class, BTreeMap<String, Queue>>::new();
         let running = self.running.keys().map(|subject| (subject.clone(), None));
         let due = self.due(now).filter(|(subject, _)| self.is_free(subject, now));
@@ -69,33 +77,43 @@ impl State {
             let queue = classes.entry(self.class(&subject, now)).or_default().entry(target).or_default();
             let Some(since) = since else {
                 queue.running += 1;
+                queue.stalled += usize::from(self.running[&subject].wait == Some(Wait::Target));
                 continue;
             };
             let is_manual = |name| self.records.plans.get(name).is_some_and(|plan| plan.request().is_some());
-            let is_routine = !matches!(&subject, Subject::Plan(name) if is_manual(name));
-            queue.due.push(Reverse(Due {
-                is_routine,
-                has_failed: self.retries.contains_key(&subject),
-                since,
-                subject,
-            }));
+            let retry = self.retries.get(&subject);
+            let is_routine = !matches!(&subject, Subject::Plan(name) if is_manual(name))
+                || retry.is_some_and(|retry| retry.cause != Cause::Error);
+            queue.due.push(Reverse(Due { is_routine, resumed: retry.map(|retry| retry.at), since, subject }));
         }
+        let mut contended = Vec::new();
         for (class, mut queues) in classes {
             while let Some((target, subject)) = self.take_next(&mut queues, class.slots(backup_slots)) {
                 let number = self.number(now);
                 self.last_started.insert(target, number);
                 self.running.insert(subject, Running { number, ..Running::default() });
             }
+            let is_blocked = |queue: &Queue| queue.stalled == 0 && !queue.due.is_empty();
+            if matches!(class, Class::Backup | Class::Restore) && queues.values().any(is_blocked) {
+                let own = self.running.iter().filter(|(subject, _)| self.class(subject, now) == class);
+                contended.extend(
+                    own.map(|(subject, task)| TaskId { subject: subject.clone(), number: task.number }),
+                );
+            }
         }
         self.last_started.retain(|target, _| self.records.targets.contains_key(target));
+        contended
     }
 
     /// Takes the task that may start next out of its queue.
     fn take_next(&self, queues: &mut BTreeMap<String, Queue>, slots: usize) -> Option<(String, Subject)> {
         let total: usize = queues.values().map(|queue| queue.running).sum();
+        let busy = total - queues.values().map(|queue| queue.stalled).sum::<usize>();
         let may_start = |queue: &Queue| {
             queue.due.peek().is_some_and(|Reverse(first)| {
-                total < slots || total < 2 * slots && (queue.running == 0 || !first.is_routine)
+                let may_exceed =
+                    queue.running == 0 || !first.is_routine || queue.stalled == 0 && busy < slots;
+                total < slots || total < 2 * slots && may_exceed
             })
         };
         let ready = queues.iter_mut().filter(|(_, queue)| may_start(queue));
@@ -155,8 +173,10 @@ impl State {
         let has_failed = |subject: &Subject| {
             matches!(subject, Subject::Plan(_))
                 && self.target_name(subject) == Some(target.spec.name.as_str())
+                && self.retries[subject].cause == Cause::Error
         };
-        let works = self.is_read_only(target) || target.is_writable && !self.retries.keys().any(has_failed);
+        let works = self.is_read_only(target)
+            || target.is_writable && target.danger.is_none() && !self.retries.keys().any(has_failed);
         let pause = if works { DAY } else { DOUBTFUL_AGAIN };
         target.surveyed.is_none_or(|surveyed| surveyed.abs_diff(now) >= pause)
             || self.is_writable(&target.spec.name) && needs_renewal(target, target.locked_until, now)

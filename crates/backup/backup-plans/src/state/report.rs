@@ -4,14 +4,14 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use status::problem::{Code, Problem};
-use status::text::{count, listed};
+use status::text::{count, listed, span};
 use status::volume_backup::{
     Coverage, DamagedFile, PlanReport, PlanSpec, PlanState, Progress, RestoreReport, RestoreState,
     TargetReport, TargetState, VolumeBackupsReport,
 };
 
-use super::{Running, State, Time};
-use crate::protocol::Subject;
+use super::{Cause, Retry, Running, State, Time};
+use crate::protocol::{Subject, Wait};
 use crate::records::{Phase, PlanRecord, RestoreRecord, TargetRecord};
 
 /// How many restores that have ended are in the status.
@@ -110,6 +110,15 @@ impl State {
                 format!("target {name} has {damaged}; `holdfast backup verify` names the files"),
             );
         }
+        if let Some(danger) = &target.danger {
+            add(Code::VolumeBackupAtRisk, format!("target {name}: {danger}"));
+        }
+        if let Some(tampering) = &target.tampering {
+            let advice = format!(
+                "find out who or what did that, and then run `holdfast backup verify --target {name}`"
+            );
+            add(Code::VolumeBackupAtRisk, format!("in target {name}, {tampering}; {advice}"));
+        }
         if self.is_lapsing(target, locked_until, now) {
             let cause = failure.as_deref().unwrap_or(if self.lacks_worker(now) {
                 self.no_worker_message()
@@ -126,6 +135,7 @@ impl State {
                 format!("target {name} has no Object Lock, so stolen credentials can delete its backups");
             add(Code::VolumeBackupUnlocked, message);
         }
+        let usages = || series().filter_map(|(_, series)| series.usage);
         TargetReport {
             spec: target.spec.clone(),
             state,
@@ -133,7 +143,10 @@ impl State {
             last_verified: series().filter_map(|(_, series)| series.verified).max(),
             damaged_backups,
             locked_until,
+            stored_bytes: usages().map(|usage| usage.stored_bytes).reduce(u64::saturating_add),
+            expired_bytes: usages().map(|usage| usage.expired_bytes).sum(),
             problems,
+            warnings: target.warnings.clone(),
         }
     }
 
@@ -161,20 +174,26 @@ impl State {
             target.filter(|target| !target.is_writable).and_then(|target| self.target_failure(target));
         let failure =
             of_target.map(|why| format!("target {}: {why}", spec.target)).or_else(|| self.failure(&subject));
+        let waiting = self.waiting(&subject, running);
         let is_due = self.backup_due_since(plan, now.secs()).is_some();
         let is_active = !self.is_drill && !self.is_stopped(plan);
         let (state, message) = match running {
             _ if self.is_drill => (PlanState::Paused, Some(DRILL.to_owned())),
             _ if !is_active => {
-                (PlanState::Stopped, Some("its volumes are deleted; its backups stay".to_owned()))
+                let stay = spec.keep_after_deletion_seconds.map(|keep| format!(" for {}", span(keep)));
+                (
+                    PlanState::Stopped,
+                    Some(format!("its volumes are deleted; its backups stay{}", stay.unwrap_or_default())),
+                )
             }
+            Some(running) if running.waiting.is_some() => (PlanState::Waiting, waiting),
             // An attempt that has transferred nothing yet may well end as the last one did.
-            Some(running) if failure.is_none() || running.progress.done_bytes > 0 => {
+            Some(running) if failure.is_none() && waiting.is_none() || running.progress.done_bytes > 0 => {
                 (PlanState::Running, None)
             }
             _ if is_due && self.lacks_worker(now) => (PlanState::Waiting, self.lack_of_worker(now)),
             _ if is_due && failure.is_some() => (PlanState::Failing, failure),
-            _ if is_due => (PlanState::Waiting, None),
+            _ if is_due => (PlanState::Waiting, waiting),
             _ if spec.paused => (PlanState::Paused, None),
             _ => (PlanState::Idle, None),
         };
@@ -192,6 +211,9 @@ impl State {
                 target: spec.target.clone(),
                 volumes: volumes().map(name).collect(),
                 schedule: spec.schedule.clone(),
+                at: spec.at.clone(),
+                time_zone: spec.time_zone.clone(),
+                keep_after_deletion_seconds: spec.keep_after_deletion_seconds,
                 paused: spec.paused,
                 claims: BTreeMap::new(),
                 owner: spec.owner.clone(),
@@ -233,15 +255,16 @@ impl State {
     pub(crate) fn restore_report(&self, restore: &RestoreRecord, now: Time) -> RestoreReport {
         let subject = Subject::Restore(restore.spec.name.clone());
         let (running, failure) = (self.running_task(&subject, now), self.failure(&subject));
+        let waiting = self.waiting(&subject, running);
         let (state, message) = match (restore.phase, running) {
             (Phase::Done, _) => (RestoreState::Done, restore.message.clone()),
             (Phase::Failed, _) => (RestoreState::Failed, restore.message.clone()),
             (Phase::Copying, Some(running)) if failure.is_none() || running.progress.done_bytes > 0 => {
-                (RestoreState::Running, running.waiting.clone())
+                (RestoreState::Running, waiting.filter(|_| running.waiting.is_some()))
             }
             (Phase::Finishing, _) => (RestoreState::Running, failure),
             (Phase::Locating | Phase::Copying, _) => {
-                (RestoreState::Waiting, self.lack_of_worker(now).or(failure))
+                (RestoreState::Waiting, self.lack_of_worker(now).or(failure).or(waiting))
             }
             _ => (RestoreState::Waiting, failure),
         };
@@ -289,8 +312,20 @@ impl State {
         self.active_worker(now).and(self.running.get(subject))
     }
 
-    fn failure(&self, subject: &Subject) -> Option<String> {
-        self.retries.get(subject).map(|retry| retry.message.clone())
+    /// What a subject's task is waiting for, or was waiting for when it yielded.
+    fn waiting(&self, subject: &Subject, running: Option<&Running>) -> Option<String> {
+        let present = running.and_then(|running| Some((running.wait, running.waiting.as_ref()?)));
+        let (wait, message) = present.or_else(|| match self.retries.get(subject)? {
+            Retry { cause: Cause::Wait(wait), message, .. } => Some((Some(*wait), message)),
+            Retry { cause: Cause::Turn, message, .. } if running.is_none() => Some((None, message)),
+            _ => None,
+        })?;
+        let nodes = listed(&self.offline_nodes);
+        Some(match (wait, self.offline_nodes.len()) {
+            (Some(Wait::Cluster), 1) => format!("node {nodes} is offline, and {message}"),
+            (Some(Wait::Cluster), 2..) => format!("nodes {nodes} are offline, and {message}"),
+            _ => message.clone(),
+        })
     }
 
     fn lack_of_worker(&self, now: Time) -> Option<String> {

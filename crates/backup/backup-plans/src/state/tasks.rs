@@ -32,9 +32,12 @@ impl State {
                 let ((_, series), (renews, is_daily)) =
                     (split_series_name(name)?, self.series_work(name, now));
                 let record = records.series.get(name)?;
+                let plan = records.writer_of(series).map(reference);
+                let ending = record.ending.as_ref().filter(|ending| ending.is_over() && plan.is_none());
                 Work::Maintain(Maintenance {
                     series,
-                    plan: records.writer_of(series).map(reference),
+                    plan,
+                    expires_through: ending.map(|ending| ending.through),
                     is_begun: record.is_begun,
                     renews,
                     // A renewal has its own slots, and must not occupy them with a verification.
@@ -117,5 +120,11 @@ pub(crate) fn target_of(operation: &Operation) -> Option<&str> {
 
 fn reference(PlanRecord { spec, home, .. }: &PlanRecord) -> PlanRef {
     let schedule = if spec.paused { "none" } else { &spec.schedule };
-    PlanRef { name: spec.name.clone(), home: *home, schedule: schedule.to_owned() }
+    PlanRef {
+        name: spec.name.clone(),
+        home: *home,
+        schedule: schedule.to_owned(),
+        at: spec.at.clone(),
+        time_zone: spec.time_zone.clone(),
+    }
 }

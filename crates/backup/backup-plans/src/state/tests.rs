@@ -3,10 +3,10 @@ use std::time::Duration;
 
 use backup_format::{BackupId, ManifestName, SeriesId};
 use status::problem::Code;
-use status::volume_backup::{LastBackup, PlanSpec, PlanState, Progress, TargetSpec};
+use status::volume_backup::{LastBackup, PlanReport, PlanSpec, PlanState, Progress, TargetSpec};
 
 use super::{SILENT, State, Time};
-use crate::protocol::{Assignment, CheckIn, Maintenance, Subject, Taken, TaskId, TaskReport, Work};
+use crate::protocol::{Assignment, CheckIn, Maintenance, Subject, Taken, TaskId, TaskReport, Wait, Work};
 use crate::records::{PlanRecord, SeriesRecord, TargetRecord, series_name};
 
 const HOUR: u64 = 3_600;
@@ -45,6 +45,9 @@ fn check_in(state: &mut State, node: &str, tasks: &[TaskId], now: Time) -> Assig
         id: id.clone(),
         progress: Progress::default(),
         waiting: None,
+        wait: None,
+        has_yielded: false,
+        finding: None,
         result: None,
     };
     state.check_in(
@@ -67,14 +70,7 @@ fn plan<'a>(state: &'a mut State, name: &str) -> &'a mut PlanRecord {
 fn complete(state: &mut State, name: &str, now: Time) -> ManifestName {
     let id = BackupId { series: SeriesId(7), number: now.secs() };
     let backup = LastBackup { id: id.to_string(), taken: now.secs(), ..LastBackup::default() };
-    let taken = Taken {
-        backup,
-        series: id.series,
-        is_manual: false,
-        is_resumed: false,
-        request: None,
-        warning: None,
-    };
+    let taken = Taken { backup, series: id.series, ..Taken::default() };
     plan(state, name).note(&taken, now.secs(), now.secs());
     state.restart(&Subject::Plan(name.into()));
     ManifestName { id, time: now.secs(), hash: [0; 32] }
@@ -105,6 +101,74 @@ fn targets_whose_tasks_hang_or_fail_delay_no_other_and_the_tasks_stay_bounded() 
         }
     }
     assert_eq!(taken.into_values().collect::<Vec<_>>(), [1; 40]);
+}
+
+/// Makes a running task wait.
+fn stall(state: &mut State, subject: &Subject, wait: Wait) {
+    let running = state.running.get_mut(subject).expect("it runs");
+    (running.wait, running.waiting) = (Some(wait), Some("it waits".into()));
+}
+
+#[test]
+fn backups_that_wait_for_a_node_or_take_days_leave_the_others_their_turns() {
+    for wait in [Some(Wait::Cluster), None] {
+        // Only the last plan ever finishes.
+        let (mut state, mut tasks, mut starts) =
+            (cluster(&[("t", 9)]), Vec::new(), BTreeMap::<_, u32>::new());
+        state.offline_nodes.insert("a1".into());
+        let mut taken = Vec::new();
+        for second in (0..3 * HOUR).step_by(60) {
+            let assignment = check_in(&mut state, "a", &tasks, at(second));
+            assignment.start.iter().for_each(|task| *starts.entry(task.id.subject.clone()).or_default() += 1);
+            let contended = assignment.contended.clone();
+            tasks = ids(assignment);
+            assert!(tasks.len() <= SLOTS);
+            for id in &tasks {
+                if id.subject == Subject::Plan("t-8".into()) {
+                    taken.push(complete(&mut state, "t-8", at(second)).time - START);
+                } else if contended.contains(id) {
+                    wait.into_iter().for_each(|wait| stall(&mut state, &id.subject, wait));
+                    state.requeue(id.subject.clone(), at(second));
+                }
+            }
+        }
+        assert!(taken.len() == 3 && taken.iter().all(|time| time % HOUR <= 120), "{taken:?}");
+        assert_eq!(starts.values().filter(|count| **count > 20).count(), 8, "{starts:?}");
+        let is_paused = |plan: &&PlanReport| plan.progress.is_none() && plan.spec.name != "t-8";
+        let report = state.report(at(3 * HOUR - 60));
+        let paused = report.plans.iter().find(is_paused).expect("eight plans share four slots");
+        let expected =
+            if wait.is_some() { "node a1 is offline, and it waits" } else { "it has had its turn" };
+        assert!(paused.message.as_ref().is_some_and(|message| message.starts_with(expected)), "{paused:?}");
+        assert_eq!(paused.state, PlanState::Waiting);
+    }
+}
+
+#[test]
+fn backups_that_wait_for_their_target_keep_their_work_and_leave_their_slots_to_other_targets() {
+    let mut state = cluster(&[("down", 9), ("up", 9)]);
+    state.records.targets.get_mut("up").expect("the target").is_writable = false;
+    let tasks = ids(check_in(&mut state, "a", &[], at(0)));
+    tasks.iter().for_each(|id| stall(&mut state, &id.subject, Wait::Target));
+    let Assignment { start, contended, .. } = state.assign("a", &tasks, at(1));
+    assert!(start.is_empty() && contended.is_empty());
+    state.records.targets.get_mut("up").expect("the target").is_writable = true;
+    let start = state.assign("a", &tasks, at(2)).start;
+    assert_eq!(Vec::from_iter(start.iter().map(|task| task.targets[0].name.as_str())), ["up"; SLOTS]);
+}
+
+#[test]
+fn a_harmful_rule_and_deleted_objects_put_a_target_at_risk() {
+    let changes: [fn(&mut TargetRecord); 2] = [
+        |target| target.danger = Some("a rule".into()),
+        |target| target.tampering = Some("a deletion".into()),
+    ];
+    for change in changes {
+        let mut state = cluster(&[("t", 1)]);
+        change(state.records.targets.get_mut("t").expect("the target"));
+        assert_eq!(check_in(&mut state, "a", &[], at(0)).start.len(), 1, "backups go on");
+        assert_eq!(codes(&state, at(0)), [Code::VolumeBackupAtRisk]);
+    }
 }
 
 #[test]
@@ -277,7 +341,7 @@ fn a_first_backup_that_has_stalled_does_not_rely_on_the_renewals_before_its_end(
     let mut state = cluster(&[("t", 1)]);
     state.records.targets.get_mut("t").expect("the target").spec.lock_seconds = Some(HOUR);
     let (series, backup) = (SeriesId(7), LastBackup { taken: START, ..LastBackup::default() });
-    let taken = Taken { backup, series, is_manual: false, is_resumed: true, request: None, warning: None };
+    let taken = Taken { backup, series, is_resumed: true, ..Taken::default() };
     let locked_until = |state: &State| state.records.locked_until_with(&state.records.plans["t-0"], &taken);
     assert_eq!(locked_until(&state), Some(START + 2 * HOUR));
     let renewed = SeriesRecord { locked_until: Some(START + 9 * HOUR), ..SeriesRecord::default() };
