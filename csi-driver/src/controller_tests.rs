@@ -55,6 +55,10 @@ async fn the_backup_parameters_of_a_class_become_attributes_of_the_volume() {
     let with = |pairs: &[(&str, &str)]| CreateVolumeRequest { parameters: map(pairs), ..good("pvc-1") };
     for bad in [
         with(&[("backupSchedule", "1h:24")]),
+        with(&[("backupAt", "02:30")]),
+        with(&[("backupTarget", "vault"), ("backupAt", "2 am")]),
+        with(&[("backupTarget", "vault"), ("backupTimeZone", "Berlin")]),
+        with(&[("backupTarget", "vault"), ("backupKeepAfterDeletion", "6m")]),
         with(&[("backupTarget", "")]),
         with(&[("backupTarget", "s3://b/p")]),
         with(&[("backupTarget", "vault"), ("backupSchedule", "hourly")]),

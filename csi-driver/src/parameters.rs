@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use backup_calendar::Calendar;
 use tonic::Status;
 use types::spelling::is_one_of;
 use types::{Schedule, VOLUME_OPTIONS, VolumeOption, VolumeOptions};
-use volume_api::{BACKUP_SCHEDULE, BACKUP_TARGET, Settings};
+use volume_api::{BACKUP_AT, BACKUP_PARAMETERS, BACKUP_SCHEDULE, BACKUP_TARGET, BACKUP_TIME_ZONE, Settings};
 
 /// The prefix of parameters that the sidecars add themselves, such as the name of the claim.
 const ADDED: &str = "csi.storage.k8s.io/";
@@ -22,7 +23,7 @@ type Parameters = HashMap<String, String>;
 pub fn of_volume(class: &Parameters, mutable: &Parameters) -> Result<(VolumeOptions, Settings), Status> {
     backup_attributes(class)?;
     let allowed = VOLUME_OPTIONS.iter().filter(|option| option.is_class_parameter());
-    let mut values = read(class, STORAGE_CLASS, allowed, &[BACKUP_TARGET, BACKUP_SCHEDULE])?;
+    let mut values = read(class, STORAGE_CLASS, allowed, &BACKUP_PARAMETERS)?;
     values.extend(of_attributes_class(mutable)?);
     let settings = Settings::from_values(Settings::NAMES.map(|name| values.remove(name)));
     let mut options = VolumeOptions::default();
@@ -64,15 +65,24 @@ pub fn backup_attributes(class: &Parameters) -> Result<Parameters, Status> {
         }
         attributes.insert(BACKUP_TARGET.to_owned(), target);
     }
-    if let Some(schedule) = value(class, STORAGE_CLASS, BACKUP_SCHEDULE)? {
+    for name in &BACKUP_PARAMETERS[1..] {
+        let Some(text) = value(class, STORAGE_CLASS, name)? else { continue };
         if attributes.is_empty() {
-            return Err(invalid(format!(
-                "{BACKUP_SCHEDULE} has no effect without {BACKUP_TARGET}; add that"
-            )));
+            return Err(invalid(format!("{name} has no effect without {BACKUP_TARGET}; add that")));
         }
-        let schedule: Schedule =
-            schedule.parse().map_err(|error| invalid(format!("{BACKUP_SCHEDULE}: {error}")))?;
-        attributes.insert(BACKUP_SCHEDULE.to_owned(), schedule.to_string());
+        let refused = |error: &dyn std::fmt::Display| invalid(format!("{name}: {error}"));
+        let checked = match *name {
+            BACKUP_SCHEDULE => text.parse::<Schedule>().map_err(|error| refused(&error))?.to_string(),
+            BACKUP_AT => Calendar::parse(Some(&text), None).map_err(|error| refused(&error)).map(|_| text)?,
+            BACKUP_TIME_ZONE => {
+                Calendar::parse(None, Some(&text)).map_err(|error| refused(&error)).map(|_| text)?
+            }
+            _ => {
+                let days = types::spelling::days(&text).filter(|days| *days > 0);
+                format!("{}d", days.ok_or_else(|| refused(&"use whole days or weeks, such as 30d"))?)
+            }
+        };
+        attributes.insert((*name).to_owned(), checked);
     }
     Ok(attributes)
 }

@@ -16,7 +16,7 @@ use status::volume_backup::{
     RestoreReport, RestoreSpec, RestoreState, VolumeBackupAnswer, VolumeBackupRequest,
 };
 use types::{Encryption, OptionStorage, Redundancy, VolumeOption, VolumeOptions};
-use volume_api::{BACKUP_SCHEDULE, BACKUP_TARGET, ErrorCode, PartitionChoice, Refusal};
+use volume_api::{BACKUP_PARAMETERS, ErrorCode, PartitionChoice, Refusal};
 
 use super::{default_copies, find, is_new, own_cluster, partition};
 use crate::admin::objects::{own_classes, parameter};
@@ -276,7 +276,7 @@ fn make_dynamic(pv: &mut PersistentVolume, claim: &PersistentVolumeClaim, class:
     spec.mount_options.clone_from(&class.mount_options);
     spec.volume_attributes_class_name =
         claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.clone());
-    for name in [BACKUP_TARGET, BACKUP_SCHEDULE] {
+    for name in BACKUP_PARAMETERS {
         if let Some((csi, value)) = spec.csi.as_mut().zip(parameter(class, name)) {
             csi.volume_attributes.get_or_insert_default().insert(name.to_owned(), value.to_owned());
         }

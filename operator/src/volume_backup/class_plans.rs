@@ -10,7 +10,7 @@ use k8s_api::{BackupPlan, BackupPlanSpec, PlannedClaim};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use kube::api::PostParams;
-use volume_api::{BACKUP_SCHEDULE, BACKUP_TARGET};
+use volume_api::{BACKUP_AT, BACKUP_KEEP_AFTER_DELETION, BACKUP_SCHEDULE, BACKUP_TARGET, BACKUP_TIME_ZONE};
 
 use crate::Operator;
 use crate::api::{ApiError, delete_observed, string_map};
@@ -24,10 +24,18 @@ const FROM_CLASS: &str = "holdfast.io/from-storage-class";
 pub fn wanted(pv: &PersistentVolume) -> Option<BackupPlanSpec> {
     let spec = pv.spec.as_ref().filter(|_| is_bound(pv) && !is_alias(pv))?;
     let (attributes, claim) = (spec.csi.as_ref()?.volume_attributes.as_ref()?, spec.claim_ref.as_ref()?);
+    let days = attributes
+        .get(BACKUP_KEEP_AFTER_DELETION)
+        .and_then(|text| types::spelling::days(text))
+        .filter(|days| *days > 0);
     Some(BackupPlanSpec {
         target: attributes.get(BACKUP_TARGET)?.clone(),
         volumes: vec![PlannedClaim { namespace: claim.namespace.clone()?, claim: claim.name.clone()? }],
         schedule: attributes.get(BACKUP_SCHEDULE).cloned(),
+        at: attributes.get(BACKUP_AT).cloned(),
+        time_zone: attributes.get(BACKUP_TIME_ZONE).cloned(),
+        // A restored volume has the class's text unchecked, which the resource's schema might refuse.
+        keep_after_deletion: days.map(|days| format!("{days}d")),
         paused: false,
     })
 }

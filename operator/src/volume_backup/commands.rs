@@ -33,7 +33,7 @@ pub async fn check(
         }
         VolumeBackupRequest::Plan {
             name,
-            change: change @ (PlanChange::Set { .. } | PlanChange::Delete),
+            change: change @ (PlanChange::Set { .. } | PlanChange::SetTimes { .. } | PlanChange::Delete),
         } => {
             let verb = if *change == PlanChange::Delete { "delete" } else { "edit" };
             find::<BackupPlan>(operator, name).await?.map(|_| {

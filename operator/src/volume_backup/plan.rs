@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use backup_calendar::Calendar;
 use k8s_api::BackupPlan;
 use kube::ResourceExt;
 use status::volume_backup::{
@@ -115,6 +116,13 @@ fn wanted(plan: &BackupPlan, members: Vec<Member>) -> PlanSpec {
         target: plan.spec.target.clone(),
         volumes: members.iter().map(|(volume, _)| volume.clone()).collect(),
         schedule: plan.spec.schedule.as_deref().unwrap_or(DEFAULT_SCHEDULE).to_owned(),
+        at: plan.spec.at.clone(),
+        time_zone: plan.spec.time_zone.clone(),
+        keep_after_deletion_seconds: plan
+            .spec
+            .keep_after_deletion
+            .as_deref()
+            .and_then(types::spelling::seconds),
         paused: plan.spec.paused,
         claims: members.into_iter().collect(),
         owner: Some(format!("BackupPlan/{}", plan.name_any())),
@@ -136,7 +144,10 @@ async fn put(
     let is_unrelated = |PlanReport { spec, .. }: &PlanReport| {
         spec.target != wanted.target || spec.volumes.iter().all(|volume| !wanted.volumes.contains(volume))
     };
-    let may_replace = actual.is_some_and(is_unrelated) && wanted.schedule.parse::<types::Schedule>().is_ok();
+    // A mistake in the settings must not cost the plan.
+    let is_valid = wanted.schedule.parse::<types::Schedule>().is_ok()
+        && Calendar::parse(wanted.at.as_deref(), wanted.time_zone.as_deref()).is_ok();
+    let may_replace = actual.is_some_and(is_unrelated) && is_valid;
     let answer = match service.backups(request.clone()).await {
         Err(error) if may_replace && !error.is_temporary() => {
             change(service, &wanted.name, PlanChange::Delete).await?;

@@ -55,6 +55,8 @@ pub(super) fn spec(cluster: &Cluster, target: &BackupTarget) -> Result<TargetSpe
     let dir = PathBuf::from(volume_dir(&volume_name(target)));
     let invalid = || Obstacle::new("Invalid", "lock must be a duration such as 14d");
     let lock = target.lock.as_deref().map(|lock| types::spelling::seconds(lock).ok_or_else(invalid));
+    let bandwidth = target.bandwidth.as_deref().map(str::parse::<types::ByteSize>).transpose();
+    let bandwidth = bandwidth.map_err(|error| Obstacle::new("Invalid", format!("bandwidth: {error}")))?;
     let store = StoreSpec {
         bucket: target.bucket.clone(),
         endpoint: target.endpoint.clone(),
@@ -72,6 +74,7 @@ pub(super) fn spec(cluster: &Cluster, target: &BackupTarget) -> Result<TargetSpe
         store,
         key_file: dir.join(KEY),
         lock_seconds: lock.transpose()?,
+        bandwidth_bytes: bandwidth.map(|rate| rate.0),
         read_only: target.read_only,
         owner: Some(format!("Cluster/{}", cluster.name_any())),
     })

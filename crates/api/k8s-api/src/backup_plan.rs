@@ -43,6 +43,20 @@ pub struct BackupPlanSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
     pub schedule: Option<String>,
+    /// A time of day such as `02:30`, at which all intervals of the schedule begin; or a cron line such as `30 2 * * 1-5`, at whose
+    /// times backups are taken, while the schedule says which of them are kept. Default: midnight.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 256))]
+    pub at: Option<String>,
+    /// The time zone of `at` and of the schedule's days, for example `Europe/Berlin`. Default: UTC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 64))]
+    pub time_zone: Option<String>,
+    /// Let the scheduled backups expire this long after the volumes of all its claims are deleted, for example `30d`. Default: they
+    /// stay until you delete them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 16), regex(pattern = "^[1-9][0-9]*[dw]$"))]
+    pub keep_after_deletion: Option<String>,
     /// Set to true to stop scheduled backups and their expiry.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,

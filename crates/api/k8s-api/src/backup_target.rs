@@ -28,6 +28,10 @@ pub struct BackupTarget {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 16), regex(pattern = "^[0-9]+[mhdw]$"))]
     pub lock: Option<String>,
+    /// The most bytes per second that all its backups upload together, for example `50Mi`. Default: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 16), regex(pattern = "^[0-9]+(Ki|Mi|Gi)$"))]
+    pub bandwidth: Option<String>,
     /// Set to true to use the target only for restores. Nothing in the bucket is then written, deleted or locked.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub read_only: bool,

@@ -14,7 +14,7 @@ Change it with `holdfast volume set`, a VolumeAttributesClass, the Volume or the
 Where the table allows it, `holdfast policy set --path` sets it for one directory or file.
 
 A StorageClass also takes `backupTarget` and `backupSchedule`, which give each of its claims a plan of
-[volume backups](../operate/volume-backups.md).
+[volume backups](../operate/volume-backups.md), and `backupAt`, `backupTimeZone` and `backupKeepAfterDeletion` for that plan.
 ";
 
 /// The whole page.
