@@ -411,6 +411,17 @@ groups:
             Run `holdfast doctor --data DIR --check bucket`.
           runbook_url: docs/operate/runbooks.md#holdfastbucketdamaged
 
+      - alert: HoldfastBucketRuleHarmful
+        expr: max by (job) (holdfast_bucket_harmful_rules) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A lifecycle rule deletes or archives objects in the bucket.
+          description: >-
+            Data that exists only in the bucket will be lost when the rule acts.
+            Run `holdfast doctor --data DIR --check bucket`.
+          runbook_url: docs/operate/runbooks.md#holdfastbucketruleharmful
+
       - alert: HoldfastBucketLosesObjects
         expr: sum by (job) (increase(holdfast_bucket_lost_objects_total[1h])) > 0
         for: 5m
@@ -520,12 +531,23 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: Volume backups are damaged, or their locks are lapsing.
+          summary: Volume backups are damaged or threatened, or their locks are lapsing.
           description: >-
             {{ with $labels.plan }}The newest backup of plan {{ . }}{{ else }}Backups in target {{ $labels.target }}{{ end }}
             may not be restorable in full.
             Run `holdfast doctor --data DIR --check volume-backups`.
           runbook_url: docs/operate/runbooks.md#holdfastvolumebackupatrisk
+
+      - alert: HoldfastBackupTargetFailing
+        expr: max by (job, target) (holdfast_volume_backup_target_up) == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: A backup target fails its test or its maintenance.
+          description: >-
+            The backups in target {{ $labels.target }} may be neither verified nor kept locked.
+            Run `holdfast doctor --data DIR --check volume-backups`.
+          runbook_url: docs/operate/runbooks.md#holdfastbackuptargetfailing
 
       - alert: HoldfastBackupPlanNotReady
         expr: max by (job, plan) (holdfast_operator_plan_ready) == 0

@@ -66,6 +66,9 @@ pub struct BucketReport {
     /// Whether the store refuses uploads for lack of space.
     #[serde(default)]
     pub is_full: bool,
+    /// The names of the lifecycle rules that delete or archive its objects.
+    #[serde(default)]
+    pub harmful_rules: Vec<String>,
     /// Every object was looked for within so many seconds; `None` until this leader has looked for all of them.
     #[serde(default)]
     pub verified_age_seconds: Option<u64>,
@@ -92,6 +95,7 @@ impl Default for BucketReport {
             lost_objects: 0,
             undeletable_objects: 0,
             is_full: false,
+            harmful_rules: Vec::new(),
             verified_age_seconds: None,
         }
     }
@@ -102,10 +106,17 @@ impl BucketReport {
     pub fn problems(&self) -> Vec<Problem> {
         let warnings = [
             (Code::BucketBehind, self.delay_warning()),
-            (Code::BucketDamaged, self.damage_warning()),
+            (Code::BucketDamaged, self.damage_warning().or_else(|| self.rule_warning())),
             (Code::BucketGarbage, self.deletion_warning()),
         ];
         warnings.into_iter().filter_map(|(code, warning)| Some(Problem::new(code, warning?))).collect()
+    }
+
+    /// Why the bucket is going to lose objects.
+    pub fn rule_warning(&self) -> Option<String> {
+        let (location, rules) = (&self.location, crate::text::listed(&self.harmful_rules));
+        (!self.harmful_rules.is_empty())
+            .then(|| format!("lifecycle rules delete or archive the objects in {location}: {rules}"))
     }
 
     /// Why the bucket is not kept up to date.

@@ -635,6 +635,32 @@ tests:
         exp_samples: [{labels: '{alertname="HoldfastVolumeBackupAtRisk"}', value: 1}]
       - {expr: *firing, eval_time: 21m}
 
+  - name: a backup target fails its maintenance
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_volume_backup_target_up{job="holdfast", instance="m0", target="vault"}', values: 0x34 1x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 29m}
+      - expr: *firing
+        eval_time: 31m
+        exp_samples: [{labels: '{alertname="HoldfastBackupTargetFailing"}', value: 1}]
+      - {expr: *firing, eval_time: 36m}
+
+  - name: somebody adds a lifecycle rule to the bucket
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_bucket_harmful_rules{job="holdfast", instance="m0"}', values: 0x4 1x14 0x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m}
+      - expr: *firing
+        eval_time: 11m
+        exp_samples: [{labels: '{alertname="HoldfastBucketRuleHarmful"}', value: 1}]
+      - {expr: *firing, eval_time: 21m}
+
   - name: a BackupPlan never reaches the leader
     interval: 1m
     input_series:

@@ -64,6 +64,9 @@ function planState({ state, overdue, at_risk, message, progress }) {
   ];
 }
 
+const scheduleText = ({ schedule, at, time_zone: zone }) =>
+  at || zone ? `${schedule} at ${at ?? "00:00"} ${zone ?? "UTC"}` : schedule;
+
 const planTable = (rows, name, blank) =>
   table({
     name,
@@ -72,7 +75,7 @@ const planTable = (rows, name, blank) =>
     columns: [
       {
         title: "Plan",
-        cell: (row) => [h("span.name", row.name), h("small", `${row.schedule} to ${row.target}`)],
+        cell: (row) => [h("span.name", row.name), h("small", `${scheduleText(row)} to ${row.target}`)],
         sort: (row) => row.name,
       },
       { title: `${capital(claimNoun())}s`, kind: "text", cell: (row) => some(row.volumes, 3, claimLink) },
@@ -105,12 +108,16 @@ const targetTable = (rows) =>
       {
         title: "State",
         kind: "text",
-        cell: (row) => [badge(row.state), remark(row.message), row.problems.map((one) => remark(one.message))],
+        cell: (row) => [
+          badge(row.state),
+          [row.message, ...row.problems.map((one) => one.message), ...(row.warnings ?? [])].map(remark),
+        ],
       },
       {
         title: "Lock",
         cell: (row) => (row.read_only ? "Read-only" : row.lock_seconds ? duration(row.lock_seconds) : "None"),
       },
+      { title: "Size", kind: "number", cell: (row) => row.stored_bytes != null && bytes(row.stored_bytes) },
       { title: "Verified", kind: "number", cell: (row) => row.last_verified && moment(row.last_verified) },
     ],
   });

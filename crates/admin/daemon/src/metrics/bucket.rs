@@ -8,7 +8,7 @@ use status::bucket::{BucketReport, BucketState};
 /// A metric's name, its help text and its value.
 type Figure = (&'static str, &'static str, fn(&BucketReport) -> Option<u64>);
 
-const GAUGES: [Figure; 10] = [
+const GAUGES: [Figure; 11] = [
     ("bucket_current", "1 if the recovery point is within its objective, and has lost no object", |bucket| {
         Some(u64::from(bucket.state == BucketState::Current))
     }),
@@ -35,6 +35,9 @@ const GAUGES: [Figure; 10] = [
         Some(bucket.undeletable_objects)
     }),
     ("bucket_full", "1 if the store refuses uploads for lack of space", |bucket| Some(bucket.is_full.into())),
+    ("bucket_harmful_rules", "Lifecycle rules that delete or archive its objects", |bucket| {
+        Some(bucket.harmful_rules.len() as u64)
+    }),
 ];
 
 const COUNTERS: [Figure; 5] = [

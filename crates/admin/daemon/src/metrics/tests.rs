@@ -217,7 +217,8 @@ fn volume_backups() -> status::volume_backup::VolumeBackupsReport {
     let plan = serde_json::json!({
         "name": "db", "target": "vault", "state": "idle", "overdue": true, "last_complete": {"taken": 9},
     });
-    let target = serde_json::json!({"name": "vault", "state": "ready", "damaged_backups": 0});
+    let target =
+        serde_json::json!({"name": "vault", "state": "ready", "damaged_backups": 0, "stored_bytes": 9});
     serde_json::from_value(serde_json::json!({"plans": [plan], "targets": [target]})).expect("a report")
 }
 

@@ -37,13 +37,23 @@ const OF_PLANS: [Figure<PlanReport>; 7] = [
     }),
 ];
 
-const OF_TARGETS: [Figure<TargetReport>; 3] = [
+const OF_TARGETS: [Figure<TargetReport>; 5] = [
+    (
+        "target_stored_bytes",
+        "Size of the target's backups in the bucket; absent until it is measured",
+        |target| target.stored_bytes,
+    ),
+    ("target_expired_bytes", "The part of that which has expired, and cannot be removed yet", |target| {
+        target.stored_bytes.map(|_| target.expired_bytes)
+    }),
     ("target_up", "1 if the last test and the maintenance of the target have succeeded", |target| {
         Some((target.state == TargetState::Ready).into())
     }),
-    ("target_at_risk", "1 if the target has damaged backups, or its locks are not renewed", |target| {
-        Some(target.is_at_risk().into())
-    }),
+    (
+        "target_at_risk",
+        "1 if the target's backups are damaged or threatened, or their locks are not renewed",
+        |target| Some(target.is_at_risk().into()),
+    ),
     ("target_locked", "1 if the target uses Object Lock", |target| {
         Some(target.spec.lock_seconds.is_some().into())
     }),

@@ -155,6 +155,10 @@ pub(super) fn bucket(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         }
         None => {}
     }
+    if let Some(cause) = bucket.rule_warning() {
+        let advice = "remove these rules, or limit them to other prefixes";
+        add(Code::BucketDamaged, true, "data in the bucket will be lost", cause, advice, &check);
+    }
     if let Some(cause) = bucket.deletion_warning() {
         let advice = "release the objects, or grant s3:DeleteObject; each deletion is tried again once a day";
         add(Code::BucketGarbage, false, "some garbage stays in the bucket", cause, advice, &check);

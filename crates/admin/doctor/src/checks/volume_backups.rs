@@ -61,7 +61,7 @@ fn of_target(facts: &Facts<'_>, target: &TargetReport) -> Vec<Draft> {
             ),
             Code::VolumeBackupAtRisk => (
                 "has backups at risk",
-                "see what is damaged, and check the bucket's permissions and lifecycle rules",
+                "see what is damaged, and check who and which lifecycle rules can change the bucket",
                 format!("backup verify --target {word}"),
             ),
             _ => (

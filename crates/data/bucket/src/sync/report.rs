@@ -149,6 +149,7 @@ impl Shared {
             lost_objects,
             undeletable_objects: stats.undeletable,
             is_full: stats.lacks_room(),
+            harmful_rules: stats.findings.harmful_rules.clone(),
             verified_age_seconds: verified_at.map(|at| now.saturating_sub(at).as_secs()),
         }
     }

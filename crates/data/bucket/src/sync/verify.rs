@@ -36,6 +36,10 @@ const FAILURES_MAX: u32 = 5;
 /// The most objects of one kind whose failed GET is repeated in the next round.
 const UNANSWERED_MAX: usize = 4;
 
+/// The pause between two looks at the lifecycle rules, and that while one of them is harmful.
+const RULES_EVERY: Duration = Duration::from_secs(3_600);
+const HARMFUL_RULES_EVERY: Duration = Duration::from_secs(60);
+
 /// What the rounds tell the status. Times are by the monotonic clock.
 #[derive(Default)]
 pub(super) struct Findings {
@@ -47,6 +51,8 @@ pub(super) struct Findings {
     pub(super) lost_objects: u64,
     /// Every object was looked for since then.
     pub(super) verified_at: Option<Duration>,
+    /// The lifecycle rules that delete or archive objects.
+    pub(super) harmful_rules: Vec<String>,
 }
 
 /// A walk over all objects of one kind, in the order of their IDs, which takes several rounds and then begins again.
@@ -113,6 +119,7 @@ struct Verifier {
     roots: roots::State,
     blobs: Option<Walk>,
     repairs: repair::State,
+    rules_due: Duration,
 }
 
 impl Shared {
@@ -153,7 +160,19 @@ impl Shared {
             findings.verified_at = passes.map(|(metadata, blobs)| metadata.min(blobs));
         }
         let repairs = self.repair_blobs(&mut verifier.repairs, roots::newest_cut(&slots)).await;
+        self.read_rules(&mut verifier.rules_due).await;
         metadata.and(blobs).and(repairs)
+    }
+
+    /// Somebody may add a rule at any time, and its first deletions may be months away.
+    async fn read_rules(&self, due: &mut Duration) {
+        if self.elapsed() >= *due
+            && let Ok(rules) = self.parts.bucket.store.lifecycle().await
+        {
+            let harmful = rules.map(|rules| rules.harmful_rules).unwrap_or_default();
+            *due = self.elapsed() + if harmful.is_empty() { RULES_EVERY } else { HARMFUL_RULES_EVERY };
+            self.stats().findings.harmful_rules = harmful;
+        }
     }
 
     /// The number of rounds since 1970, on which all leaders agree.
