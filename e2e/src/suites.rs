@@ -175,6 +175,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("volume-backups::faults", Full, volume_backups::faults::run),
         suite("volume-backups::lock", Full, volume_backups::lock::run),
         suite("volume-backups::damage", Full, volume_backups::damage::run),
+        suite("volume-backups::mishaps", Full, volume_backups::mishaps::run),
         suite("volume-backups::restore-all", Full, volume_backups::restore_all::run),
         suite("volume-backups::manual", Full, volume_backups::manual::run),
         suite("volume-backups::postgres", Full, postgres::from_backups),

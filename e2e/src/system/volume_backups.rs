@@ -8,6 +8,7 @@
 //! | `overwrites` | uploads, space and restores after scattered overwrites |
 //! | `lock` | Object Lock |
 //! | `damage` | a lost pack |
+//! | `mishaps` | a restore that meets a corrupt pack or cannot fit; an emptied prefix; an outage; the times of a plan |
 //! | `faults` | failing requests, a killed worker and a copied machine at once |
 //! | `cluster` | a replicator; a new leader; the metric of an overdue plan |
 //! | `restore_all` | all volumes as of a time, with one command |
@@ -19,6 +20,7 @@ pub mod faults;
 pub mod files;
 pub mod lock;
 pub mod manual;
+pub mod mishaps;
 pub mod mount;
 pub mod one_machine;
 pub mod overwrites;

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::ensure;
+use status::volume_backup::Verified;
 
 use super::{Backups, DEADLINE, Machine, POLL, STAGE, fill};
 use crate::harness::s3::{Client, S3, Version};
@@ -48,6 +49,17 @@ fn needed(client: &Client) -> anyhow::Result<Vec<Version>> {
     Ok(versions)
 }
 
+/// Requires that `verify --full` reports the attack, and no damage.
+fn is_hidden_and_whole(vault: &Backups, id: &str) -> anyhow::Result<()> {
+    let output = vault.fails(&format!("verify {id} --full --json"), "deleted or overwritten")?;
+    let found: Verified = serde_json::from_slice(&output.stdout)?;
+    ensure!(
+        found.hidden_objects > 0 && found.damaged_backups.is_empty() && found.unread_bytes == 0,
+        "{found:?}"
+    );
+    Ok(())
+}
+
 fn overwrite_and_delete(dir: &Path, s3: &S3, client: &Client, machine: Machine) -> anyhow::Result<()> {
     let unlocked = Backups::vault(s3)?.0.join(" ");
     machine.backups.fails(&format!("target add plain --lock 1d {unlocked}"), "no Object Lock")?;
@@ -66,7 +78,7 @@ fn overwrite_and_delete(dir: &Path, s3: &S3, client: &Client, machine: Machine) 
         client.expect("PUT", key, &["--data-binary", "overwritten"])?;
         ensure!(client.expect("GET", key, &[])? == "overwritten", "void: {key} was not overwritten");
     }
-    vault.verify(&taken[2].1)?;
+    is_hidden_and_whole(&vault, &taken[2].1)?;
     for Version { key, .. } in &all {
         client.expect("DELETE", key, &[])?;
         ensure!(client.send("GET", key, &[])?.0 == 404, "void: {key} was not deleted");
@@ -81,7 +93,7 @@ fn overwrite_and_delete(dir: &Path, s3: &S3, client: &Client, machine: Machine) 
     new.backups.run(&format!("target add old --read-only {}", vault.0.join(" ")))?;
     for (name, id, _) in &taken {
         ensure!(listed.contains(id), "{id} is missing from {listed}");
-        vault.verify(id)?;
+        is_hidden_and_whole(&vault, id)?;
         new.backups.run(&format!("restore {id} --as {name}"))?;
     }
     new.end_with(&Vec::from_iter(taken.iter().map(|(name, _, files)| (*name, files))))
