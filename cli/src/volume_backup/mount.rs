@@ -1,5 +1,6 @@
 //! `holdfast backup mount`.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use daemon::signals::Signals;
 use fuse_mount::ReadAccess;
 use status::text::listed;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
 
 use super::choice::choose_with;
 use super::files::{open_repository, report_damage};
@@ -33,17 +35,27 @@ pub(super) async fn run(source: &Source, args: &BackupMountArgs) -> anyhow::Resu
         (_, true) => ReadAccess::OwnerUnchecked,
         _ => ReadAccess::Owner,
     };
-    let mut mount = backup_mount::mount(patient, scope, &args.dir, access, Box::new(warn)).await?;
+    let warned = Arc::new(Notify::new());
+    let notify = warned.clone();
+    let on_warning = Box::new(move |text: String| {
+        warn(text);
+        notify.notify_one();
+    });
+    let mut mount = backup_mount::mount(patient, scope, &args.dir, access, on_warning).await?;
     let dir = escaped(&args.dir.to_string_lossy()).to_string();
     let serve = async {
         let mut signals = Signals::take()?;
-        let hangup = hangup()?;
+        let mut hangup = pin!(hangup()?);
         print_line(format_args!("mounted {} on {dir}; press Ctrl-C to unmount", escaped(&title)))?;
-        // Each arm only waits, so dropping it loses nothing.
-        tokio::select! {
-            ended = mount.ended() => ended.context("cannot serve the mount"),
-            _ = signals.next() => Ok(()),
-            () = hangup => Ok(()),
+        loop {
+            // Each arm only waits, so dropping it loses nothing.
+            tokio::select! {
+                ended = mount.ended() => return ended.context("cannot serve the mount"),
+                _ = signals.next() => return Ok(()),
+                () = &mut hangup => return Ok(()),
+                // A mount may last for days, and the next backup must not build on the damage that it has met.
+                () = warned.notified() => report_damage(source, &target, &repository, None).await,
+            }
         }
     };
     let served: anyhow::Result<()> = serve.await;

@@ -133,6 +133,10 @@ impl Catalog {
             && let Some((one, time)) = kept.pop()
         {
             let name = one.name;
+            if marks.is_damaged(&name) {
+                self.warnings.add(format!("backup {} is damaged, so it is not `latest`", name.id));
+                continue;
+            }
             match self.read(one).await? {
                 Some(manifest) if manifest.is_partial() => self.warnings.add(format!(
                     "backup {} lacks files that the cluster could not read, so it is not `latest`",

@@ -73,6 +73,7 @@ struct World {
     s3: S3,
     machine: Machine,
     vault: Backups,
+    id: String,
     /// The mount point for the backups, and a mount of the snapshot that was taken with the backup.
     dir: PathBuf,
     snapshot: PathBuf,
@@ -111,13 +112,13 @@ impl World {
         rustix::fs::mknodat(CWD, source.join("null"), FileType::CharacterDevice, Mode::RUSR, null)?;
 
         machine.backups.plan("main", &vault, "default")?;
-        machine.backups.now("main")?;
+        let id = machine.backups.now("main")?;
         machine.up.ask("snapshot create default@same")?;
         machine.up.ask("volume clone default@same snapshot --read-only")?;
         machine.served.stop()?;
         let snapshot = machine.up.also_mount("snapshot")?;
         machine.served = machine.up.start()?;
-        Ok(World { s3, machine, vault, dir, snapshot })
+        Ok(World { s3, machine, vault, id, dir, snapshot })
     }
 
     fn compare(&self) -> anyhow::Result<()> {
@@ -194,7 +195,7 @@ impl World {
         let named: BTreeSet<u64> =
             found.damaged_files.iter().map(|file| inode(&file.path)).collect::<Result<_, _>>()?;
 
-        let (mount, mut intact) = (Mount::start(&self.vault, &self.dir, "main@latest")?, 0);
+        let (mount, mut intact) = (Mount::start(&self.vault, &self.dir, &self.id)?, 0);
         let paths = shell::read(Command::new("find").current_dir(&self.dir).args([".", "-type", "f"]))?;
         for path in paths.lines() {
             let read = fs::read(self.dir.join(path)).map_err(|error| error.raw_os_error());

@@ -1,6 +1,6 @@
 //! The directories above the volumes.
 
-use backup_format::{Manifest, Mark, VolumeManifest, WriteOptions};
+use backup_format::{Damage, Manifest, Mark, VolumeManifest, WriteOptions};
 use serde_json::json;
 
 use super::fixture::{MTIME, TIME, Target, backup};
@@ -55,11 +55,17 @@ async fn latest_is_the_last_complete_backup_by_number() {
     for object in target.publish(&backup("db", 1, 5, Vec::new())).await.objects() {
         target.store.flip(&object, 40);
     }
+    let backups = [target.publish(&backup("db", 1, 6, Vec::new())).await].into();
+    target
+        .repository
+        .report_damage(deleted.id.series, &Damage { backups, ..Damage::default() })
+        .await
+        .unwrap();
     let mounted = target.mount(Scope::Target).await;
     assert!(mounted.link("db/latest").await.ends_with("-2"));
     let names = mounted.list("db").await;
-    assert!(names.len() == 5 && !names.iter().any(|name| name.ends_with("-4")), "{names:?}");
-    assert_eq!(mounted.warnings.lock().len(), 2, "one for the damaged backup, and one for the partial one");
+    assert!(names.len() == 6 && !names.iter().any(|name| name.ends_with("-4")), "{names:?}");
+    assert_eq!(mounted.warnings.lock().len(), 3, "one for each newer backup that is listed");
 }
 
 #[tokio::test]
