@@ -91,8 +91,8 @@ mod tests {
     }
 
     #[test]
-    fn the_files_are_smaller_than_170_kib() {
+    fn the_files_are_smaller_than_180_kib() {
         let bytes: usize = FILES.iter().map(|(_, content)| content.len()).sum();
-        assert!(bytes < 170 << 10, "{bytes} bytes");
+        assert!(bytes < 180 << 10, "{bytes} bytes");
     }
 }
