@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::{bail, ensure};
-use backup_format::SeriesId;
-use status::problem::Problem;
+use backup_format::{BackupId, SeriesId};
+use status::problem::{Code, Problem};
 use status::text::listed;
 use status::volume_backup::{
     BackupEntry, BackupList, BackupState, Operation, Outcome, UnfinishedSeries, Verified,
@@ -231,6 +231,11 @@ pub(super) async fn delete(
     };
     let question = Question::new(format!("{question} This cannot be undone."));
     question.naming(&last.plan, series.is_some()).required("delete backups").ask(yes)?;
+    if let Some(series) = series.filter(|_| unreadable.is_empty())
+        && delete_at_once(source, series, &backups).await?
+    {
+        return Ok(());
+    }
     for BackupEntry { target, id, .. } in backups {
         delete_one(source, Some(target), &id).await?;
     }
@@ -238,6 +243,28 @@ pub(super) async fn delete(
         delete_one(source, source.target(), &id).await?;
     }
     Ok(())
+}
+
+/// Deletes all backups of a series with one sweep of the bucket. Returns `false` if they must be deleted one by one, as when a plan
+/// still writes the series, or on release 0.3.
+async fn delete_at_once(source: &Source, series: SeriesId, backups: &[BackupEntry]) -> anyhow::Result<bool> {
+    let [first, _, ..] = backups else { return Ok(false) };
+    if backups.iter().any(|backup| backup.target != first.target) {
+        return Ok(false);
+    }
+    let numbers = backups.iter().filter_map(|backup| backup.id.parse::<BackupId>().ok()).map(|id| id.number);
+    let operation = Operation::DeleteSeries {
+        target: first.target.clone(),
+        series: series.to_string(),
+        through: numbers.max().unwrap_or(0),
+    };
+    let is_declined = |problem: &Problem| matches!(problem.code, Code::InUse | Code::Refused);
+    match run_deletion(source, operation, &Vec::from_iter(backups.iter().map(|backup| backup.id.as_str())))
+        .await
+    {
+        Err(error) if error.downcast_ref().is_some_and(is_declined) => Ok(false),
+        deleted => deleted.map(|()| true),
+    }
 }
 
 /// Deletes a series of which the list shows no backup.
@@ -257,21 +284,23 @@ async fn delete_remains(
     if unreadable.is_empty() {
         let id = series.to_string();
         for target in targets {
-            run_deletion(source, Operation::DeleteSeries { target, series: id.clone() }, &id).await?;
+            run_deletion(source, Operation::DeleteSeries { target, series: id.clone(), through: 0 }, &[&id])
+                .await?;
         }
     }
     Ok(())
 }
 
 async fn delete_one(source: &Source, target: Option<String>, id: &str) -> anyhow::Result<()> {
-    run_deletion(source, Operation::Delete { target, backup: id.to_owned() }, id).await
+    run_deletion(source, Operation::Delete { target, backup: id.to_owned() }, &[id]).await
 }
 
-async fn run_deletion(source: &Source, operation: Operation, id: &str) -> anyhow::Result<()> {
+async fn run_deletion(source: &Source, operation: Operation, ids: &[&str]) -> anyhow::Result<()> {
     let Outcome::Deleted { locked_until } = source.run("deleting", operation).await? else {
         bail!(UNEXPECTED)
     };
     let lock =
         locked_until.map(|until| format!("; Object Lock keeps it in the bucket until {}", time(until)));
-    print_line(format_args!("{}: deleted{}", escaped(id), lock.unwrap_or_default()))
+    let lock = lock.unwrap_or_default();
+    ids.iter().try_for_each(|id| print_line(format_args!("{}: deleted{lock}", escaped(id))))
 }

@@ -148,12 +148,18 @@ impl Context {
                 stored = measure(&target, name.id.series).await;
                 Outcome::Deleted { locked_until: deleted.locked_until.map(types::Nanos::unix_secs) }
             }
-            Operation::DeleteSeries { series, .. } => {
+            Operation::DeleteSeries { series, through, .. } => {
                 let spec =
                     targets.first().ok_or_else(|| Problem::new(Code::NotFound, "the target was removed"))?;
                 let target = changeable(self.stores.open(spec, &self.site).await?)?;
                 let series = series.parse().map_err(of_format)?;
-                let deleted = target.upkeep.delete_remains(series).await.map_err(of_backup)?;
+                if self.in_use.lock().iter().any(|backup| backup.series == series) {
+                    let why = format!(
+                        "a backup of series {series} is being restored; see `holdfast backup restores`"
+                    );
+                    return Err(Problem::new(Code::InUse, why));
+                }
+                let deleted = target.upkeep.delete_through(series, *through).await.map_err(of_backup)?;
                 stored = measure(&target, series).await;
                 Outcome::Deleted { locked_until: deleted.locked_until.map(types::Nanos::unix_secs) }
             }

@@ -71,12 +71,15 @@ pub enum Operation {
         /// The backup's ID.
         backup: String,
     },
-    /// Deletes the data of a series that has no kept backup, and that no plan writes: [`Outcome::Deleted`].
+    /// Deletes a series that no plan writes: [`Outcome::Deleted`].
     DeleteSeries {
         /// The target.
         target: String,
         /// The series' ID.
         series: String,
+        /// It is refused if the series has a kept backup with a higher number. Release 0.3 takes this as 0.
+        #[serde(default)]
+        through: u64,
     },
 }
 

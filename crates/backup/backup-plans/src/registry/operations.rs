@@ -58,7 +58,7 @@ impl Registry {
             Operation::Probe { .. } => self.require_level().await?,
             _ => self.require_targets(target_of(operation))?,
         }
-        if let Operation::DeleteSeries { target, series } = operation {
+        if let Operation::DeleteSeries { target, series, .. } = operation {
             let series =
                 series.parse::<SeriesId>().map_err(|error| Problem::new(Code::Invalid, error.to_string()))?;
             step(self.require_unwritten(target, series)).await?;
@@ -128,6 +128,13 @@ impl Registry {
             (Some(Operation::Delete { backup, .. }), _) => {
                 self.forget_backup(&backup, remaining).await?;
                 self.forget_damage(&backup).await
+            }
+            (Some(Operation::DeleteSeries { target, series, .. }), _) => {
+                let name = series.parse().ok().map(|series| series_name(&target, series));
+                let Some(name) = name.filter(|name| self.get::<SeriesRecord>(name).is_some()) else {
+                    return Ok(());
+                };
+                self.change_series(&name, |series| series.verification.damaged_backups.clear()).await
             }
             _ => Ok(()),
         }

@@ -142,10 +142,13 @@ impl Upkeep {
         self.finish(survey, None, is_full, None).await
     }
 
-    /// As [`Upkeep::delete_series`], but refuses a series with a backup that has neither expired nor been deleted.
+    /// As [`Upkeep::delete_series`], but refuses a series with a backup above `through` that has neither expired nor been deleted.
     #[border::boxed]
-    pub async fn delete_remains(&self, series: SeriesId) -> Result<Deleted, Error> {
-        if !self.has_only_ended(&mut self.survey(series, false).await?).await? {
+    pub async fn delete_through(&self, series: SeriesId, through: u64) -> Result<Deleted, Error> {
+        let mut survey = self.survey(series, false).await?;
+        if !self.has_only_ended(&mut survey).await?
+            && survey.retained().iter().any(|name| name.id.number > through)
+        {
             let why = format!("series {series} has backups now; see `holdfast backup list`");
             return Err(Error::new(ErrorKind::Refused, why));
         }

@@ -179,9 +179,23 @@ async fn a_series_without_a_backup_is_listed_and_can_be_deleted() {
     let mut finished = rig.fork().await;
     finished.publish(manifest).await;
     assert_eq!(unfinished(&finished).await, []);
-    assert_eq!(finished.upkeep.delete_remains(SERIES).await.unwrap_err().kind, ErrorKind::Refused);
+    assert_eq!(finished.upkeep.delete_through(SERIES, 0).await.unwrap_err().kind, ErrorKind::Refused);
     finished.check_only(&[1], "finished").await;
 
-    assert_eq!(rig.upkeep.delete_remains(SERIES).await, Ok(GONE));
+    assert_eq!(rig.upkeep.delete_through(SERIES, 0).await, Ok(GONE));
     rig.check_only(&[], "deleted").await;
+}
+
+#[tokio::test]
+async fn deleting_a_series_costs_the_same_for_each_backup_and_spares_one_that_was_not_seen() {
+    let mut requests = Vec::new();
+    for count in [6, 60] {
+        let rig = Rig::with_backups(Kind::Versioned, "none", count).await;
+        assert_eq!(rig.upkeep.delete_through(SERIES, count - 1).await.unwrap_err().kind, ErrorKind::Refused);
+        rig.store.take_counts();
+        assert_eq!(rig.upkeep.delete_through(SERIES, count).await, Ok(GONE));
+        requests.push(rig.store.take_counts().requests);
+        rig.check_only(&[], "deleted").await;
+    }
+    assert!(requests[1] <= 11 * requests[0], "{requests:?}");
 }
