@@ -21,6 +21,11 @@ fn parse(text: &str) -> Option<u64> {
     let (date, rest) = text.split_once(['T', ' '])?;
     let (clock, zone) = rest.split_at(rest.find(['Z', 'U', '+', '-', ' '])?);
     let [year @ 1970..=9999, month @ 1..=12, day @ 1..=31] = numbers(date, '-')?[..] else { return None };
+    let (clock, fraction) =
+        clock.split_once('.').filter(|_| clock.matches(':').count() == 2).unwrap_or((clock, ""));
+    if !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
     let (hour, minute, second) = match numbers(clock, ':')?[..] {
         [hour, minute] => (hour, minute, 0),
         [hour, minute, second] => (hour, minute, second),
@@ -35,11 +40,20 @@ fn parse(text: &str) -> Option<u64> {
     }
     match zone.trim_start() {
         "Z" | "UTC" => Some(local),
-        zone => match (zone.get(..1)?, &numbers(zone.get(1..)?, ':')?[..]) {
-            ("+", &[hours @ 0..=14, minutes @ 0..=59]) => local.checked_sub(hours * 3_600 + minutes * 60),
-            ("-", &[hours @ 0..=14, minutes @ 0..=59]) => Some(local + hours * 3_600 + minutes * 60),
-            _ => None,
-        },
+        zone => {
+            let seconds = match numbers(zone.get(1..)?, ':')?[..] {
+                [hours @ 0..=14, minutes @ 0..=59] => hours * 3_600 + minutes * 60,
+                [both @ 0..=1400] if zone.len() == 5 && both % 100 < 60 => {
+                    both / 100 * 3_600 + both % 100 * 60
+                }
+                _ => return None,
+            };
+            match zone.get(..1)? {
+                "+" => local.checked_sub(seconds),
+                "-" => Some(local + seconds),
+                _ => None,
+            }
+        }
     }
 }
 
@@ -59,6 +73,7 @@ mod tests {
             "2000-02-29 23:59:00 UTC",
             "2000-03-01t00:59+01:00",
             "2000-02-29T18:29 -05:30",
+            "2000-03-01T01:29:00.123456+0130",
         ] {
             assert_eq!(text.parse(), Ok(Moment(951_868_740)), "{text}");
         }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use operator::restore::{Batch, Choices, Origin, Stage, Started};
+use status::volume::VolumeReport;
 use status::volume_backup::{
     BackedUpVolume, BackupEntry, RestoreReport, RestoreSpec, RestoreState, VolumeBackupRequest,
 };
@@ -138,6 +139,10 @@ impl<'a> Destination<'a> {
         }
         let all = self.start(backup, &volumes, &origins).await?;
         for ((item, begun), origin) in group.iter_mut().zip(all).zip(&origins) {
+            if self.claims.is_none() && begun.volume != item.name {
+                let note = format!("as volume {}, because {} exists", begun.volume, item.name);
+                item.note = Some(item.note.take().map_or(note.clone(), |other| format!("{note}; {other}")));
+            }
             if origin.as_ref().is_some_and(|origin| origin.is_done) {
                 item.end(State::Restored, "by an earlier command".to_owned());
             } else if !self.args.dry_run {
@@ -152,12 +157,26 @@ impl<'a> Destination<'a> {
         if let Some(claims) = &self.claims {
             return claims.origin(saved).await;
         }
-        let Some(RestoreReport { spec, state, .. }) = self.record(&saved.name).await? else {
+        self.origin_of(&self.new_name(&saved.name).await?).await
+    }
+
+    /// The name that a volume gets outside Kubernetes. Every new `up` has its own volume `default`.
+    async fn new_name(&self, saved: &str) -> anyhow::Result<String> {
+        let is_taken = saved == "default"
+            && self.origin_of(saved).await?.is_none()
+            && volume::find(self.server, saved).await?.is_some();
+        Ok(if is_taken { format!("{saved}-restored") } else { saved.to_owned() })
+    }
+
+    /// The restore that has created the volume with this name, or is about to.
+    async fn origin_of(&self, name: &str) -> anyhow::Result<Option<Origin>> {
+        let Some(RestoreReport { spec, state, volume_id, .. }) = self.record(name).await? else {
             return Ok(None);
         };
         let is_done = state == RestoreState::Done;
+        let is_replaced = |volume: VolumeReport| volume_id.is_some_and(|id| id != volume.id);
         if state == RestoreState::Failed
-            || (is_done && volume::find(self.server, &saved.name).await?.is_none())
+            || (is_done && volume::find(self.server, name).await?.is_none_or(is_replaced))
         {
             return Ok(None);
         }
@@ -193,38 +212,36 @@ impl<'a> Destination<'a> {
             let begun = |one: Started| Begun { volume: one.volume.clone(), claim: Some(one), copied: None };
             return Ok(claims.start(backup, volumes).await?.into_iter().map(begun).collect());
         }
-        let mut missing = Vec::new();
+        let (mut missing, mut begun) = (Vec::new(), Vec::new());
         for (saved, origin) in volumes.iter().zip(origins) {
-            let name = &saved.name;
+            let name = self.new_name(&saved.name).await?;
             let is_taken = match origin {
-                Some(origin) => origin.backup != backup.id || origin.volume != *name,
-                None => volume::find(self.server, name).await?.is_some(),
+                Some(origin) => origin.backup != backup.id || origin.volume != saved.name,
+                None => volume::find(self.server, &name).await?.is_some(),
             };
             ensure!(
                 !is_taken,
                 "volume {name} exists, and a restore replaces no volume; delete it, or use `backup restore {}` with --volume and --as",
                 backup.id
             );
-            missing.extend((origin.is_none() && !self.args.dry_run).then_some(name));
+            missing.extend((origin.is_none() && !self.args.dry_run).then(|| (name.clone(), &saved.name)));
+            begun.push(Begun { volume: name, claim: None, copied: None });
         }
-        for name in missing {
+        for (name, saved) in missing {
             let unencrypted =
                 self.args.unencrypted.then(|| (VolumeOptions::ENCRYPTION.to_owned(), "none".to_owned()));
             let spec = RestoreSpec {
-                name: name.clone(),
+                name,
                 target: Some(backup.target.clone()),
                 backup: backup.id.clone(),
-                volume: Some(name.clone()),
+                volume: Some(saved.clone()),
                 options: unencrypted.into_iter().collect(),
                 allow_unencrypted: self.args.unencrypted,
                 ..RestoreSpec::default()
             };
             ask(self.server, VolumeBackupRequest::Restore(spec)).await?;
         }
-        Ok(volumes
-            .iter()
-            .map(|saved| Begun { volume: saved.name.clone(), claim: None, copied: None })
-            .collect())
+        Ok(begun)
     }
 
     /// Asks how far the running restores have come.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use status::text::listed;
 use status::volume_backup::{BackedUpVolume, BackupEntry, BackupState};
 
 use super::{Item, State};
@@ -55,13 +56,38 @@ pub(super) fn select<'a>(backups: &'a [BackupEntry], scope: &Scope<'_>) -> Vec<I
                 heads.insert((backup.target.as_str(), series(backup)), saved);
             }
             if scope.namespaces.is_empty() || scope.namespaces.iter().any(|one| is_in(volume, one)) {
-                let name = if scope.by_claim { title(volume) } else { volume.name.clone() };
-                by_name.entry(name).or_default().push(saved);
+                by_name.entry(name_of(volume, scope)).or_default().push(saved);
             }
         }
     }
     let newest = heads.values().map(|head| head.time).max().unwrap_or(0);
-    by_name.into_iter().map(|(name, all)| choose(name, &all, &heads, newest, scope)).collect()
+    let mut items =
+        Vec::from_iter(by_name.into_iter().map(|(name, all)| choose(name, &all, &heads, newest, scope)));
+    note_partners(&mut items, scope);
+    items
+}
+
+fn name_of(volume: &BackedUpVolume, scope: &Scope<'_>) -> String {
+    if scope.by_claim { title(volume) } else { volume.name.clone() }
+}
+
+/// Notes where the volumes of one backup do not return together, because another plan has a newer backup of one of them.
+fn note_partners(items: &mut [Item<'_>], scope: &Scope<'_>) {
+    let chosen =
+        BTreeMap::from_iter(items.iter().filter_map(|item| Some((item.name.clone(), item.source?.0))));
+    for item in items {
+        let Some((backup, _)) = item.source else { continue };
+        let partners = backup.volumes.iter().map(|volume| name_of(volume, scope));
+        let apart =
+            listed(partners.filter(|name| chosen.get(name).is_some_and(|other| other.id != backup.id)));
+        if !apart.is_empty() {
+            let note = format!(
+                "not from the same instant as {apart}; `backup restore {}` restores them together",
+                backup.id
+            );
+            item.note = Some(item.note.take().map_or(note.clone(), |other| format!("{other}; {note}")));
+        }
+    }
 }
 
 /// The item of one name, which has `all` these backups. `newest` is the time of the newest backup of any name.
@@ -99,8 +125,11 @@ fn choose<'a>(
     };
     let Saved { backup, volume, .. } = found;
     item.show_source(backup, volume);
-    let is_head =
-        heads.get(&(backup.target.as_str(), series(backup))).is_some_and(|head| head.backup.id == backup.id);
+    let is_in_a_plan = in_time.iter().any(|one| {
+        heads
+            .get(&(one.backup.target.as_str(), series(one.backup)))
+            .is_some_and(|head| head.backup.id == one.backup.id)
+    });
     let replaced = in_time
         .iter()
         .rfind(|one| one.backup.state == BackupState::Complete && one.volume.name != volume.name);
@@ -108,7 +137,7 @@ fn choose<'a>(
         _ if scope.since.is_some_and(|since| in_time.iter().all(|one| one.time < since)) => {
             item.end(State::Skipped, "its last backup is from before --since".to_owned());
         }
-        _ if !is_head => {
+        _ if !is_in_a_plan => {
             item.end(State::Skipped, "it had left its plan by then; `backup restore` restores it".to_owned());
         }
         _ if scope.by_claim && volume.claim.is_none() => {

@@ -80,6 +80,19 @@ fn a_claim_that_has_left_its_plan_is_restored_only_as_of_an_earlier_time() {
 }
 
 #[test]
+fn a_claim_in_two_plans_gets_its_newest_backup_and_its_partners_say_so() {
+    let all = [
+        backup("a-1", 10, "v1:shop/data v2:shop/wal"),
+        backup("b-1", 20, "v2:shop/wal v3:shop/log"),
+        backup("b-2", 30, "v3:shop/log"),
+    ];
+    assert_eq!(chosen(&all, Scope::default()), "shop/data=a-1, shop/log=b-2, shop/wal=b-1");
+    let notes =
+        Vec::from_iter(select(&all, &Scope::default()).into_iter().map(|item| item.note.unwrap_or_default()));
+    assert!(notes[0].contains("same instant as v2") && notes[2].is_empty(), "{notes:?}");
+}
+
+#[test]
 fn a_claim_of_two_clusters_is_refused_and_one_of_two_plans_is_not() {
     let with = |second: &str| {
         let all =

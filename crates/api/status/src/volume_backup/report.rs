@@ -157,6 +157,9 @@ pub struct RestoreReport {
     pub state: RestoreState,
     /// Why it waits or has failed, and what to do. When it is done: which options this cluster could not keep.
     pub message: Option<String>,
+    /// The ID of the new volume, once that exists. Release 0.3 does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_id: Option<u32>,
     /// When it was requested.
     pub started: u64,
     /// How far it has come.
