@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use backup_format::{ExtractOptions, Extracted, Index, Repository, unfinished};
 use daemon::signals::Signals;
 use status::text::shell_word;
-use status::volume_backup::{BackupFile, FileKind, Operation, Outcome};
+use status::volume_backup::{BackupFile, FileKind, Operation, Outcome, VolumeBackupRequest};
 use tokio::sync::oneshot;
 use types::ByteSize;
 
@@ -181,22 +181,41 @@ pub(super) async fn open_repository(
     Ok(Repository::open(store, key).await?)
 }
 
-/// Records the damage that a command has met in the bucket, so that the next backup does not build on it.
+/// Records the damage that a command has met in the bucket, so that the next backup does not build on it. A cluster then finds all
+/// backups that it affects.
 pub(super) async fn report_damage(
     source: &Source,
     target: &str,
     repository: &Repository,
     backup: Option<backup_format::ManifestName>,
 ) {
-    if let Source::Cluster { server, .. } = source
-        && !targets::find(server, target).await.is_ok_and(|target| !target.spec.read_only)
-    {
+    let mut all = repository.damaged_series();
+    all.extend(backup.map(|name| name.id.series));
+    if all.is_empty() {
         return;
     }
-    if let Err(error) = repository.report_met_damage(backup).await {
-        warn(format_args!(
+    let report = async {
+        let Source::Cluster { server, .. } = source else {
+            return anyhow::Ok(repository.report_met_damage(backup).await.map(|()| false)?);
+        };
+        anyhow::ensure!(!targets::find(server, target).await?.spec.read_only, "the target is read-only");
+        repository.report_met_damage(backup).await?;
+        let mut is_checked = true;
+        for series in all {
+            let request =
+                VolumeBackupRequest::CheckSeries { target: target.to_owned(), series: series.to_string() };
+            is_checked &= super::ask(server, request).await.is_ok();
+        }
+        Ok(is_checked)
+    };
+    match report.await {
+        Ok(true) => {}
+        Ok(false) => {
+            warn(format_args!("other backups may share the damage; {} finds them", source.command("verify")))
+        }
+        Err(error) => warn(format_args!(
             "cannot record the damage in the bucket, so run `holdfast backup verify --full` on the cluster: {error}"
-        ));
+        )),
     }
 }
 

@@ -17,7 +17,10 @@ pub(crate) fn status_text(report: &VolumeBackupsReport) -> String {
         (0, Some(oldest)) => format!(", each with a backup from {} or later", time(oldest)),
         (lacking, _) => format!(", {} without a complete backup", count(lacking as u64, "plan")),
     };
-    let mut lines = vec![format!("volume backups: {targets}, {plans}{age}; see `holdfast backup plan list`")];
+    let stored = report.targets.iter().filter_map(|target| target.stored_bytes).reduce(u64::saturating_add);
+    let size = stored.map(|bytes| format!(" with {}", types::ByteSize(bytes))).unwrap_or_default();
+    let mut lines =
+        vec![format!("volume backups: {targets}{size}, {plans}{age}; see `holdfast backup plan list`")];
     for state in [PlanState::Failing, PlanState::Stopped, PlanState::Paused] {
         let names =
             listed(report.plans.iter().filter(|plan| plan.state == state).map(|plan| &plan.spec.name));

@@ -147,6 +147,8 @@ fn a_bucket_needs_its_key_and_excludes_a_target() {
         ("list --backup-key k".to_owned(), false),
         (format!("list {bucket} --backup-key k --target t"), false),
         ("target add t --backup-key k".to_owned(), false),
+        ("target set t --bandwidth 100MB/s".to_owned(), true),
+        ("target set t --bandwidth 100Mb/s".to_owned(), false),
         ("delete".to_owned(), false),
         ("delete latest --series 3f9a1c07b2d4e6f8".to_owned(), false),
     ] {

@@ -50,7 +50,7 @@ pub enum TargetWhat {
         lock: Option<Lock>,
 
         /// Limit the uploads of all its backups together, for example to 50MiB/s; or `none`.
-        #[arg(long, value_name = "RATE", value_parser = rate, group = "settings")]
+        #[arg(long, value_name = "RATE", value_parser = bandwidth, group = "settings")]
         bandwidth: Option<Rate>,
 
         /// Use the target only for restores.
@@ -98,7 +98,7 @@ pub struct AddTargetArgs {
     pub lock: Option<Lock>,
 
     /// Limit the uploads of all its backups together, for example to 50MiB/s. Restores are not limited.
-    #[arg(long, value_name = "RATE", value_parser = rate, conflicts_with = "read_only")]
+    #[arg(long, value_name = "RATE", value_parser = bandwidth, conflicts_with = "read_only")]
     pub bandwidth: Option<Rate>,
 
     /// Use the target only for restores, and change nothing in the bucket.
@@ -241,6 +241,15 @@ pub struct TimesArgs {
     /// Let the scheduled backups expire this long after all volumes of the plan are deleted, or `forever`; a bare number is days.
     #[arg(long, value_name = "DURATION", value_parser = kept)]
     pub keep_after_deletion: Option<Kept>,
+}
+
+/// Links are sold in bits, so `100Mb/s` must not become eight times as much.
+fn bandwidth(text: &str) -> Result<Rate, Box<dyn std::error::Error + Send + Sync>> {
+    let size = text.split('/').next().unwrap_or(text).trim_end();
+    if ["b", "bit", "bits", "bps"].iter().any(|unit| size.ends_with(unit)) {
+        return Err("give bytes per second, such as 12MB/s for 100 Mbit/s".into());
+    }
+    Ok(rate(text)?)
 }
 
 /// The seconds for which the backups of deleted volumes stay, or `None` until they are deleted.

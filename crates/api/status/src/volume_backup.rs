@@ -75,6 +75,13 @@ pub enum VolumeBackupRequest {
         /// The new volume.
         name: String,
     },
+    /// Begins the daily check of a series now, because the caller has met damage in it: [`VolumeBackupAnswer::Done`].
+    CheckSeries {
+        /// The target.
+        target: String,
+        /// The series' ID.
+        series: String,
+    },
     /// Has the worker carry out an operation, and waits a few seconds for it: [`VolumeBackupAnswer::Finished`] or
     /// [`VolumeBackupAnswer::Pending`]. An operation that fails is answered with a refusal.
     ///

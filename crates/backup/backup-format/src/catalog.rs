@@ -8,7 +8,7 @@ use types::{Nanos, calendar};
 
 use crate::error::joined;
 use crate::names::MANIFESTS;
-use crate::{BackupId, Error, Manifest, ManifestName, NAMED_MAX, Repository, SeriesId};
+use crate::{BackupId, Error, Manifest, ManifestName, NAMED_MAX, Presence, Repository, SeriesId};
 
 /// The most manifests that are fetched at once.
 const PARALLEL: usize = 32;
@@ -47,6 +47,11 @@ impl Repository {
     #[border::boxed]
     pub async fn manifests(&self, series: Option<SeriesId>) -> Result<Vec<Listed>, Error> {
         self.manifests_under(&series.map_or(MANIFESTS.to_owned(), SeriesId::manifests_prefix)).await
+    }
+
+    /// The manifests that listings have shown behind a delete marker since the last call.
+    pub fn take_hidden(&self) -> BTreeSet<ManifestName> {
+        std::mem::take(&mut *self.hidden.lock())
     }
 
     /// Lists and reads the manifests. An inner error means that this one is damaged or has a newer format.
@@ -164,11 +169,19 @@ impl Repository {
 
     async fn manifests_under(&self, prefix: &str) -> Result<Vec<Listed>, Error> {
         let mut by_name: BTreeMap<ManifestName, Vec<Version>> = BTreeMap::new();
-        for version in self.versions(prefix).await? {
+        for version in self.store().list(prefix, Depth::All).await?.versions {
             if let Some(name) = ManifestName::of_object(&version.name) {
                 by_name.entry(name).or_default().push(version);
             }
         }
+        by_name.retain(|name, versions| {
+            let mut copies = versions.chunk_by(|one, next| one.name == next.name);
+            if copies.any(|copy| Presence::of(copy, None) == Presence::Hidden) {
+                self.hidden.lock().insert(*name);
+            }
+            versions.retain(|version| !version.is_delete_marker);
+            !versions.is_empty()
+        });
         let listed = by_name.into_iter().map(|(name, versions)| {
             let uploaded = versions.iter().map(|version| version.uploaded).min().unwrap_or_default();
             let copies = versions.iter().map(|version| &version.name).collect::<BTreeSet<_>>().len() as u8;

@@ -93,10 +93,15 @@ impl Repository {
         }
     }
 
+    /// The series in which reads have met corrupt, missing or archived packs since [`Repository::take_damage`].
+    pub fn damaged_series(&self) -> BTreeSet<SeriesId> {
+        self.corrupt.lock().keys().copied().collect()
+    }
+
     /// Reports what [`Repository::take_damage`] returns, in all series.
     #[border::boxed]
     pub async fn report_met_damage(&self, backup: Option<ManifestName>) -> Result<(), Error> {
-        let mut all: BTreeSet<SeriesId> = self.corrupt.lock().keys().copied().collect();
+        let mut all = self.damaged_series();
         all.extend(backup.map(|name| name.id.series));
         for series in all {
             self.report_damage(

@@ -167,14 +167,9 @@ impl Repository {
     /// Reads a manifest from either copy and any version, even if listings omit it.
     #[border::boxed]
     pub async fn manifest(&self, name: &ManifestName) -> Result<Manifest, Error> {
-        let versions = self.manifest_versions(name).await?;
+        // The name of the first copy is a prefix of the second's.
+        let versions = self.versions(&name.objects()[0]).await?;
         self.sealed_manifest(name, &versions).await?.open(self.key())
-    }
-
-    /// The versions of both copies.
-    pub(crate) async fn manifest_versions(&self, name: &ManifestName) -> Result<Vec<Version>, Error> {
-        let [first, _] = name.objects();
-        self.versions(&first).await
     }
 
     pub(crate) async fn sealed_manifest(

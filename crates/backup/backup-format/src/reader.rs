@@ -241,6 +241,9 @@ impl Reader {
                 self.0.repository.corrupt.lock().entry(self.series()).or_default().insert(copy);
             }
         }
+        if opened.iter().any(Option::is_none) {
+            self.0.repository.corrupt.lock().entry(self.series()).or_default();
+        }
         let error = || lost(&pack.object(self.series()), why.clone());
         Ok(run.chunks.iter().zip(opened).map(|(chunk, plain)| (*chunk, plain.ok_or_else(error))).collect())
     }

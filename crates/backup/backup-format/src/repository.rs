@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use types::Nanos;
 
 use crate::patience::PatientStore;
-use crate::{Error, PackId, Patience, Reader, SeriesId};
+use crate::{Error, ManifestName, PackId, Patience, Reader, SeriesId};
 
 /// The volume backups under one prefix of a bucket.
 #[derive(Clone)]
@@ -23,8 +23,10 @@ pub struct Repository {
     store: Arc<dyn BackupStore>,
     key: RecoveryKey,
     lock: Option<(Duration, Arc<dyn Clock>)>,
-    /// The packs in which its readers have met a chunk with wrong bytes in every version.
+    /// The series in which its readers have met damage, each with the packs of which a chunk has wrong bytes in every version.
     pub(crate) corrupt: Arc<Mutex<BTreeMap<SeriesId, BTreeSet<PackId>>>>,
+    /// The manifests that its listings have shown behind a delete marker.
+    pub(crate) hidden: Arc<Mutex<BTreeSet<ManifestName>>>,
 }
 
 /// One place that may have the bytes of an object.
@@ -56,7 +58,7 @@ pub(crate) enum Fetched {
 impl Repository {
     /// A repository whose marker nobody has checked.
     pub(crate) fn unchecked(store: Arc<dyn BackupStore>, key: RecoveryKey) -> Repository {
-        Repository { store, key, lock: None, corrupt: Arc::default() }
+        Repository { store, key, lock: None, corrupt: Arc::default(), hidden: Arc::default() }
     }
 
     /// Makes each pack and manifest that is uploaded from now on immutable for `span`.

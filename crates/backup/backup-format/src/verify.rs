@@ -228,13 +228,14 @@ impl Check<'_> {
         let (problems, files) = (Vec::new(), Vec::new());
         let mut backup =
             VerifiedBackup { id: name.id, name, is_damaged: false, problems, damaged_files: 0, files };
-        let (versions, mut intact) = (self.repository.manifest_versions(&name).await?, None);
+        let listed = self.repository.store().list(&name.objects()[0], object::Depth::All).await?.versions;
+        let (uploads, mut intact) =
+            (Vec::from_iter(listed.iter().filter(|one| !one.is_delete_marker).cloned()), None);
         for object in name.objects() {
-            match self.repository.manifest_copy(&name, &object, &versions).await {
+            match self.repository.manifest_copy(&name, &object, &uploads).await {
                 Ok(bytes) => {
                     intact = Some(crate::SealedManifest { name, bytes });
-                    let versions =
-                        versions.iter().filter(|version| version.name == object).cloned().collect();
+                    let versions = listed.iter().filter(|version| version.name == object).cloned().collect();
                     self.note_if_hidden(HiddenObject { name: object, versions, hash: name.hash }, None)
                         .await?;
                 }

@@ -71,6 +71,10 @@ pub struct Assignment {
     pub start: Vec<Task>,
     /// The tasks for whose slots others are waiting. Each is to yield if it waits itself, or when its turn is over.
     pub contended: Vec<TaskId>,
+    /// The backups that are to yield at once, because their target has another bandwidth.
+    pub outdated: Vec<TaskId>,
+    /// The IDs of the volumes that are being restored.
+    pub restoring: Vec<u32>,
     /// The backups that are being restored, which must not be deleted.
     pub in_use: Vec<BackupId>,
 }
@@ -320,7 +324,7 @@ pub struct Source {
     pub path_policies: Vec<String>,
 }
 
-/// What a verification on request or a restore has found in one series.
+/// What a listing, a verification on request or a restore has found in one series.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Finding {
     /// The target.
@@ -334,4 +338,7 @@ pub struct Finding {
     /// The objects that somebody has deleted or overwritten.
     #[serde(default)]
     pub hidden_objects: u64,
+    /// Whether all data of the series was read, so that it has no other damage.
+    #[serde(default)]
+    pub is_whole: bool,
 }

@@ -94,6 +94,7 @@ impl Registry {
             Request::Restore(spec) => self.start_restore(by, spec, is_kubernetes).await,
             Request::ShowRestore { name } => self.show_restore(&name),
             Request::CancelRestore { name } => self.cancel_restore(by, &name).await,
+            Request::CheckSeries { target, series } => self.check_series(&target, &series).await,
             Request::Run { id, operation } => self.run_operation(by, id, operation).await,
         };
         answer.map_or_else(

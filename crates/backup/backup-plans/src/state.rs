@@ -84,6 +84,8 @@ pub(crate) struct Running {
     pub(crate) waiting: Option<String>,
     pub(crate) wait: Option<Wait>,
     pub(crate) has_yielded: bool,
+    /// The bandwidth of its target has changed since it began.
+    pub(crate) is_outdated: bool,
     pub(crate) finding: Option<Finding>,
     /// Its result, until that is recorded.
     pub(crate) result: Option<Result<Finished, Problem>>,
@@ -193,6 +195,7 @@ impl State {
         for (subject, running) in &self.running {
             let id = TaskId { subject: subject.clone(), number: running.number };
             if reported.contains(&id) {
+                assignment.outdated.extend(running.is_outdated.then(|| id.clone()));
                 assignment.keep.push(id);
             } else if running.result.is_none() {
                 match self.task(id, now) {
@@ -203,6 +206,7 @@ impl State {
         }
         self.running.retain(|subject, _| !obsolete.contains(subject));
         let restores = self.records.restores.values().filter(|restore| restore.ended.is_none());
+        assignment.restoring = restores.clone().filter_map(|restore| restore.volume).collect();
         assignment.in_use =
             restores.filter_map(|restore| Some(restore.source.as_ref()?.manifest.id)).collect();
         assignment

@@ -36,6 +36,8 @@ pub(crate) struct Meter {
     pub(crate) patience: Arc<Patience>,
     /// Whether other tasks want its slot.
     pub(crate) is_contended: AtomicBool,
+    /// Whether it is to start again with new settings.
+    pub(crate) is_outdated: AtomicBool,
     /// The damage that it has met.
     pub(crate) finding: Mutex<Option<Finding>>,
     steps: AtomicU64,
@@ -56,9 +58,10 @@ struct Pulse {
 
 impl Meter {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Meter {
-        let (bytes, is_contended, finding, steps, lack, is_stalled, yielded) = Default::default();
+        let (bytes, is_contended, is_outdated, finding, steps, lack, is_stalled, yielded) =
+            Default::default();
         let patience = Patience::new(clock, Patience::LONG);
-        Meter { bytes, patience, is_contended, finding, steps, lack, is_stalled, yielded }
+        Meter { bytes, patience, is_contended, is_outdated, finding, steps, lack, is_stalled, yielded }
     }
 
     /// Notes a step. A total of 0 means that it is not known.
@@ -134,13 +137,11 @@ impl Meter {
             if end.is_none() && self.steps.load(Relaxed) > 0 {
                 end = Some(Instant::now() + TURN.max(began.elapsed() * TURN_PER_PREPARATION));
             }
-            let should_yield = match self.waiting() {
-                // It could not save its work.
-                Some((Wait::Target, _)) => false,
-                Some(_) => true,
-                None => end.is_some_and(|end| Instant::now() >= end),
-            };
-            if should_yield && self.is_contended.load(Relaxed) {
+            let wait = self.waiting().map(|(wait, _)| wait);
+            let is_over = wait.is_some() || end.is_some_and(|end| Instant::now() >= end);
+            let should_yield = self.is_outdated.load(Relaxed) || is_over && self.is_contended.load(Relaxed);
+            // Without its target, it could not save its work.
+            if should_yield && wait != Some(Wait::Target) {
                 return;
             }
         }
@@ -190,6 +191,16 @@ mod tests {
         let has_yielded = meter.in_turns(work, Some(&stop)).await.is_none();
         assert_eq!(has_yielded, meter.has_yielded());
         has_yielded.then(|| (began.elapsed().as_secs() / 10 * 10, meter.waiting().map(|(wait, _)| wait)))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_outdated_task_saves_its_work_and_yields_at_once() {
+        let (meter, stop) = (Meter::new(Arc::new(SystemClock::new())), watch::Sender::new(false));
+        meter.is_outdated.store(true, Relaxed);
+        let (mut stopped, began) = (stop.subscribe(), Instant::now());
+        let work = async { Err::<(), _>(stopped.changed().await) };
+        assert!(meter.in_turns(work, Some(&stop)).await.is_none());
+        assert!(*stop.borrow() && began.elapsed() < super::STALL);
     }
 
     #[tokio::test(start_paused = true)]

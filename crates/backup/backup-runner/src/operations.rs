@@ -1,16 +1,19 @@
 //! What callers wait for, over one target or all.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use backup_format::{Manifest, ManifestName, Progress, Repository, SeriesId};
-use backup_plans::protocol::{Finished, PlanRef};
+use backup_plans::protocol::{Finding, Finished, PlanRef};
 use codec::RecoveryKey;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use object::BackupStore;
 use status::problem::{Code, Problem};
-use status::volume_backup::{BackupList, LastBackup, Operation, Outcome, Probed, TargetSpec, Verified};
+use status::volume_backup::{
+    BackupList, BackupState, LastBackup, Operation, Outcome, Probed, TargetSpec, Verified,
+};
 
 use crate::listing::{self, Filter};
 use crate::meter::Meter;
@@ -85,7 +88,7 @@ impl Context {
                     backup: backup.as_deref(),
                     search: search.as_ref(),
                 };
-                Outcome::Backups(self.list(targets, filter, cursor.as_deref()).await?)
+                Outcome::Backups(self.list(targets, filter, cursor.as_deref(), &mut findings).await?)
             }
             Operation::Files { backup, volume, path, cursor, .. } => {
                 let (target, _, manifest) = self.find(targets, backup).await?;
@@ -179,6 +182,7 @@ impl Context {
         targets: &[TargetSpec],
         filter: Filter<'_>,
         cursor: Option<&str>,
+        findings: &mut Vec<Finding>,
     ) -> Result<BackupList, Problem> {
         let (first, within) = cursor.and_then(|cursor| cursor.split_once('/')).unwrap_or_default();
         let rest = &targets[targets.partition_point(|spec| spec.name.as_str() < first)..];
@@ -186,7 +190,9 @@ impl Context {
         let page = async {
             let repository = self.stores.open(spec, &self.site).await?.repository;
             let within = Some(within).filter(|within| spec.name == first && !within.is_empty());
-            listing::backups(&spec.name, &repository, filter, within).await
+            let page = listing::backups(&spec.name, &repository, filter, within).await?;
+            findings.extend(hidden_backups(&spec.name, &repository, &page));
+            Ok::<_, Problem>(page)
         };
         let page = match page.await {
             Err(problem) if targets.len() > 1 && problem.code != Code::Invalid => {
@@ -258,6 +264,25 @@ impl Context {
         let (target, name) = self.find_one(targets, backup).await?;
         Ok((changeable(target)?, name))
     }
+}
+
+/// The series in which the listing of a page has shown that somebody has deleted backups which are still wanted.
+fn hidden_backups(target: &str, repository: &Repository, page: &BackupList) -> Vec<Finding> {
+    let wanted = page.backups.iter().filter(|backup| backup.state != BackupState::Deleted);
+    let (wanted, mut counts) =
+        (BTreeSet::from_iter(wanted.map(|backup| backup.id.as_str())), BTreeMap::new());
+    for name in repository.take_hidden().iter().filter(|name| wanted.contains(name.id.to_string().as_str())) {
+        *counts.entry(name.id.series).or_insert(0) += 1;
+    }
+    let finding = |(series, hidden_objects)| Finding {
+        target: target.to_owned(),
+        series,
+        backups: Vec::new(),
+        packs: Vec::new(),
+        hidden_objects,
+        is_whole: false,
+    };
+    counts.into_iter().map(finding).collect()
 }
 
 /// The bytes of a series in a target; `None` if the bucket does not tell.

@@ -60,7 +60,7 @@ impl Context {
         let copy = async {
             let manifest = target.repository.manifest(name).await?;
             let (saved, reader) = (manifest.volume(Some(volume))?, target.repository.reader(name.id.series));
-            restore::check_room(&self.site, &reader, &manifest.packs, saved, job.id).await?;
+            restore::check_room(&self.site, &reader, &manifest.packs, saved, &job).await?;
             let copied = restore::run(&self.site, &reader, saved, &job, &report).await;
             // What a partial backup never had is no damage.
             let is_damaged = match &copied {
@@ -100,7 +100,7 @@ impl Context {
 
 /// Tells the leader and the bucket about the damage that a restore has met.
 async fn record(target: &Target, name: &ManifestName, damage: &Damage, meter: &Meter) {
-    if damage.is_empty() || target.is_read_only {
+    if damage.is_empty() {
         return;
     }
     *meter.finding.lock() = Some(Finding {
@@ -109,8 +109,11 @@ async fn record(target: &Target, name: &ManifestName, damage: &Damage, meter: &M
         backups: damage.backups.iter().copied().collect(),
         packs: damage.packs.iter().rev().take(DAMAGED_PACKS_MAX).copied().collect(),
         hidden_objects: 0,
+        is_whole: false,
     });
-    if let Err(error) = target.repository.report_damage(name.id.series, damage).await {
+    if !target.is_read_only
+        && let Err(error) = target.repository.report_damage(name.id.series, damage).await
+    {
         tracing::warn!(%error, backup = %name.id, "cannot record damage in the bucket");
     }
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use backup::restore::{Job, Reserve};
 use backup_format::BackupId;
 use backup_plans::protocol::{Assignment, CheckIn, Finished, Task, TaskId, TaskReport, Work};
 use one_way::Site;
@@ -13,6 +14,7 @@ use status::problem::{Code, Problem};
 use status::volume_backup::Progress;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep_until, timeout};
+use types::VolumeId;
 
 use crate::json_len;
 use crate::meter::Meter;
@@ -49,6 +51,7 @@ pub(crate) struct Context {
     pub(crate) stores: Stores,
     /// The backups that are being restored.
     pub(crate) in_use: Mutex<Vec<BackupId>>,
+    reserve: Reserve,
     plan_locks: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
 
@@ -61,8 +64,8 @@ struct Started {
 impl Runner {
     /// A worker in the cluster with this ID, which runs about `slots` backups at once.
     pub fn new(site: Site, cluster: String, slots: usize, has_master_key: bool) -> Runner {
-        let (stores, in_use, plan_locks) = Default::default();
-        let context = Arc::new(Context { site, cluster, stores, in_use, plan_locks });
+        let (stores, in_use, reserve, plan_locks) = Default::default();
+        let context = Arc::new(Context { site, cluster, stores, in_use, reserve, plan_locks });
         Runner { context, slots, has_master_key, tasks: BTreeMap::new(), running: JoinSet::new() }
     }
 
@@ -133,7 +136,8 @@ impl Runner {
     }
 
     /// Returns whether that has changed the tasks.
-    fn follow(&mut self, Assignment { keep, start, contended, in_use }: Assignment) -> bool {
+    fn follow(&mut self, assignment: Assignment) -> bool {
+        let Assignment { keep, start, contended, outdated, in_use, restoring } = assignment;
         let before = self.tasks.len();
         self.tasks.retain(|id, task| {
             let is_kept = keep.contains(id);
@@ -141,10 +145,12 @@ impl Runner {
                 task.handle.abort();
             }
             task.meter.is_contended.store(contended.contains(id), Relaxed);
+            task.meter.is_outdated.store(outdated.contains(id), Relaxed);
             is_kept
         });
         let has_changed = self.tasks.len() < before || !start.is_empty();
         *self.context.in_use.lock() = in_use;
+        self.context.reserve.set_restoring(restoring.into_iter().map(VolumeId));
         for task in start {
             let (id, context) = (task.id.clone(), Arc::clone(&self.context));
             let meter = Arc::new(Meter::new(Arc::clone(&context.site.clock)));
@@ -169,8 +175,14 @@ impl Context {
             }
             Work::Locate { backup, volume } => self.locate(&targets, &backup, volume.as_deref()).await,
             Work::Restore { id, manifest, volume, is_partial } => {
-                self.restore(only()?, &manifest, &volume, backup::restore::Job { id, is_partial }, meter)
-                    .await
+                self.restore(
+                    only()?,
+                    &manifest,
+                    &volume,
+                    Job { id, is_partial, reserve: self.reserve.clone() },
+                    meter,
+                )
+                .await
             }
             Work::Operation { operation, plan } => {
                 self.operate(&targets, &operation, plan.as_ref(), meter).await

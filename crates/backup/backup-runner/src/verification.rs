@@ -78,10 +78,11 @@ pub(crate) async fn verify(
         let series = first.id.series;
         let (names, later) = rest.split_at(rest.partition_point(|name| name.id.series == series));
         rest = later;
-        let depth = if is_full { Depth::Full } else { Depth::Quick };
-        let reads_all = is_full && backup.is_none() && !is_read_only;
-        let reports =
-            if reads_all { Some(repository.damage_reports(series).await.map_err(of_format)?) } else { None };
+        let reports = repository.damage_reports(series).await.map_err(of_format)?;
+        let corrupt = reports.damage.packs.clone();
+        let read = corrupt.iter().rev().take(DAMAGED_PACKS_MAX).copied().collect();
+        let depth = if is_full { Depth::Full } else { Depth::Packs { read, corrupt } };
+        let is_whole = is_full && backup.is_none();
         let mut found = backup_format::verify(repository, names, depth, progress).await.map_err(of_format)?;
         if backup.is_none() && !found.is_clean() {
             // The packs of a backup that has expired meanwhile are rightly gone.
@@ -93,10 +94,12 @@ pub(crate) async fn verify(
         }
         add(verified, series, &found);
         let damage = found.damage();
-        let recorded = match &reports {
-            Some(reports) => repository.replace_reports(series, reports, &damage).await,
-            None if is_read_only => Ok(()),
-            None => repository.report_damage(series, &damage).await,
+        let recorded = if is_read_only {
+            Ok(())
+        } else if is_whole {
+            repository.replace_reports(series, &reports, &damage).await
+        } else {
+            repository.report_damage(series, &damage).await
         };
         match recorded {
             Err(Error::Store(error @ (ObjectError::Denied(_) | ObjectError::Full(_))))
@@ -125,6 +128,7 @@ pub(crate) async fn verify(
                 .take(DAMAGED_PACKS_MAX)
                 .collect(),
             hidden_objects: found.hidden.len() as u64,
+            is_whole,
         });
     }
     findings.sort_by_key(|finding| finding.backups.is_empty() && finding.hidden_objects == 0);

@@ -30,15 +30,17 @@ use types::{ByteSize, Errno, Ino, Nanos, VolumeOptions};
 pub use self::control::{cancel, finish, prepare, temporary_name};
 use self::import::{Importer, Reporter};
 use self::pages::Pages;
-pub use self::room::check_room;
+pub use self::room::{Reserve, check_room};
 
 /// What to restore, apart from the backup.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Job {
     /// The restore's ID, a random number.
     pub id: u64,
     /// Whether to continue without data that the backup lacks. Reads of such a range fail with `EIO`.
     pub is_partial: bool,
+    /// The space that it leaves free.
+    pub reserve: Reserve,
 }
 
 /// How far a restore has come, including its earlier attempts.
@@ -186,7 +188,7 @@ pub async fn run(
             let pages =
                 Pages::new(&index, &member.cursor, member.volume.options.is_encrypted(), job.is_partial)?;
             reporter.advance(pages.bytes());
-            Importer::attach(site, &group, job.id, &reporter).await?.import(pages).await?;
+            Importer::attach(site, &group, job, &reporter).await?.import(pages).await?;
         }
         command(site, &group, Action::Finish(job.id)).await?;
     }

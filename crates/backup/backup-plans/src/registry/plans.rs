@@ -331,7 +331,9 @@ fn next_ending(state: &State, name: &str, now: u64) -> Option<(Option<Ending>, O
     let known = &state.records.series.get(name).filter(|_| !state.is_drill)?.ending;
     let plan = state.records.writer_of(split_series_name(name)?.1);
     let ending = match plan {
-        Some(plan) => Ending::of(plan, known.as_ref()).filter(|_| state.is_stopped(plan)),
+        Some(plan) => {
+            Ending::of(plan, known.as_ref()).filter(|_| state.is_stopped(plan) && !plan.spec.paused)
+        }
         None => known.clone(),
     };
     let ending = ending.map(|ending| ending.advance(&state.volumes, now));
@@ -368,4 +370,33 @@ fn check_can_run(state: &State, plan: &PlanRecord) -> Result<(), Problem> {
         Code::Refused,
         format!("the volumes of plan {} are deleted", plan.spec.name),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use backup_format::SeriesId;
+    use status::volume_backup::LastBackup;
+
+    use super::next_ending;
+    use crate::records::{PlanRecord, SeriesRecord, series_name};
+    use crate::state::State;
+
+    #[test]
+    fn the_time_of_a_series_does_not_run_while_its_plan_is_paused() {
+        for paused in [false, true] {
+            let newest = Some(LastBackup { id: "0000000000000007-3".into(), ..LastBackup::default() });
+            let mut plan = PlanRecord {
+                newest,
+                series: Some(SeriesId(7)),
+                volume_ids: vec![1],
+                ..PlanRecord::default()
+            };
+            (plan.spec.keep_after_deletion_seconds, plan.spec.paused) = (Some(86_400), paused);
+            let (mut state, name) = (State::default(), series_name("vault", SeriesId(7)));
+            state.records.plans.insert("main".into(), plan);
+            state.records.series.insert(name.clone(), SeriesRecord::default());
+            state.volumes.insert(1, None);
+            assert_eq!(next_ending(&state, &name, 0).is_none(), paused);
+        }
+    }
 }

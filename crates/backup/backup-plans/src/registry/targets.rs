@@ -10,7 +10,7 @@ use status::text::listed;
 use status::volume_backup::{TargetSpec, VolumeBackupAnswer as Answer};
 
 use super::{Registry, not_found, step};
-use crate::protocol::Survey;
+use crate::protocol::{Subject, Survey};
 use crate::records::{PlanRecord, SeriesRecord, TargetRecord, series_name};
 use crate::require;
 use crate::state::{State, shortened};
@@ -39,8 +39,21 @@ impl Registry {
             )?;
             check_change(&self.state.lock(), &spec)?;
             match known {
-                Some(known) if TargetSpec { owner: spec.owner.clone(), ..known.spec.clone() } == spec => {
-                    self.put(&name, TargetRecord { spec, ..known }).await?
+                // A restart would discard the uploads since the last checkpoint.
+                Some(known)
+                    if TargetSpec {
+                        owner: spec.owner.clone(),
+                        bandwidth_bytes: spec.bandwidth_bytes,
+                        ..known.spec.clone()
+                    } == spec =>
+                {
+                    let has_new_rate = known.spec.bandwidth_bytes != spec.bandwidth_bytes;
+                    let outdate = |state: &mut State| {
+                        if has_new_rate {
+                            outdate_backups(state, &name);
+                        }
+                    };
+                    self.put_and(&name, TargetRecord { spec, ..known }, outdate).await?
                 }
                 known => {
                     let same_place = known
@@ -236,6 +249,13 @@ fn require_unused(state: &State, target: &str, by_restores: bool) -> Result<(), 
 }
 
 /// Ends the tasks that have a target's former settings, and their pauses.
+fn outdate_backups(state: &mut State, target: &str) {
+    for (subject, task) in &mut state.running {
+        let Subject::Plan(name) = subject else { continue };
+        task.is_outdated |= state.records.plans.get(name).is_some_and(|plan| plan.spec.target == target);
+    }
+}
+
 fn restart_tasks(state: &mut State, target: &str) {
     let subjects = state.running.keys().chain(state.retries.keys());
     let subjects: Vec<_> =

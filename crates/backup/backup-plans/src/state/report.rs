@@ -105,9 +105,11 @@ impl State {
         let mut add = |code, message: String| problems.push(Problem::new(code, message).about(name));
         if damaged_backups > 0 {
             let damaged = count(damaged_backups, "damaged backup");
+            // The bucket of a read-only target has no report of the packs to read.
+            let full = if target.is_writable { "" } else { " --full" };
             add(
                 Code::VolumeBackupAtRisk,
-                format!("target {name} has {damaged}; `holdfast backup verify` names the files"),
+                format!("target {name} has {damaged}; `holdfast backup verify{full}` names the files"),
             );
         }
         if let Some(danger) = &target.danger {
@@ -284,6 +286,7 @@ impl State {
             spec: restore.spec.clone(),
             state,
             message,
+            volume_id: restore.volume,
             started: restore.id / 1_000,
             progress: running.map_or(Progress { done_bytes, total_bytes }, |running| running.progress),
             damaged: restore.damaged,

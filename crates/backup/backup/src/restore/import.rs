@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use types::{Errno, ExtentId, PathPolicy, VolumeId};
 
 use super::pages::{Batch, Page, Pages};
-use super::room::{RESERVE_REACHED, is_reserve_reached};
-use super::{Progress, RestoreError, command};
+use super::room::RESERVE_REACHED;
+use super::{Job, Progress, RestoreError, command};
 
 /// The most pages in flight.
 const PAGES_AT_ONCE: usize = 8;
@@ -85,11 +85,13 @@ struct Stored {
 pub(super) struct Importer<'a> {
     site: &'a Site,
     group: &'a Group,
-    point: u64,
+    job: &'a Job,
     reporter: &'a Reporter<'a>,
     intake: Intake,
     /// The number of the page that is applied next.
     turn: watch::Sender<u64>,
+    /// The bytes of the pages that are being written.
+    sealing: AtomicU64,
     /// The committed extents that are not in the index yet.
     unindexed: Mutex<BTreeMap<Fingerprint, ExtentRow>>,
 }
@@ -99,7 +101,7 @@ impl<'a> Importer<'a> {
     pub(super) async fn attach(
         site: &'a Site,
         group: &'a Group,
-        point: u64,
+        job: &'a Job,
         reporter: &'a Reporter<'a>,
     ) -> Result<Importer<'a>, RestoreError> {
         let volume = &group.members[0].volume;
@@ -112,10 +114,11 @@ impl<'a> Importer<'a> {
         Ok(Importer {
             site,
             group,
-            point,
+            job,
             reporter,
             intake,
             turn: watch::Sender::new(0),
+            sealing: AtomicU64::new(0),
             unindexed: Mutex::default(),
         })
     }
@@ -143,7 +146,7 @@ impl<'a> Importer<'a> {
         let Page { cursor, next, mut batch, bytes } = page;
         let Stored { extents, written, indexed } = self.store(&mut batch).await?;
         let (records, is_last) = (batch.records, next.is_none());
-        let import = Import { point: self.point, volume: self.volume(), cursor, next, records, extents };
+        let import = Import { point: self.job.id, volume: self.volume(), cursor, next, records, extents };
         let mut turn = self.turn.subscribe();
         // The wait cannot fail, because the sender outlives it.
         _ = turn.wait_for(|next| *next == number).await.is_ok();
@@ -196,15 +199,26 @@ impl<'a> Importer<'a> {
             return Ok(Stored { extents: vec![older], ..Stored::default() });
         }
         let seal = || async {
-            if is_reserve_reached(&self.intake.extents, self.reporter.bytes.load(Relaxed)) {
-                return Err(Error::new(ErrorKind::NoSpace, RESERVE_REACHED));
-            }
-            self.intake.seal(PathPolicy::INHERIT, &batch.payload, DISKS_FULL).await
+            let bytes = batch.payload.len() as u64;
+            let in_flight = self.sealing.fetch_add(bytes, Relaxed) + bytes;
+            let sealed = self.seal_beyond_reserve(&batch.payload, in_flight).await;
+            self.sealing.fetch_sub(bytes, Relaxed);
+            sealed
         };
         let extents = self.reporter.wait_for_space(seal).await?;
         let written = extents.iter().map(|row| row.id).collect();
         let indexed = if let [row] = extents[..] { fingerprint.zip(Some(row)) } else { None };
         Ok(Stored { extents, written, indexed })
+    }
+
+    /// The free space does not show the bytes that are `in_flight` yet.
+    async fn seal_beyond_reserve(&self, payload: &[u8], in_flight: u64) -> Result<Vec<ExtentRow>, Error> {
+        let shortage =
+            self.job.reserve.shortage(self.site, self.volume(), &self.intake.extents, in_flight).await?;
+        if shortage.is_some_and(|(_, reserve)| reserve > 0) {
+            return Err(Error::new(ErrorKind::NoSpace, RESERVE_REACHED));
+        }
+        self.intake.seal(PathPolicy::INHERIT, payload, DISKS_FULL).await
     }
 
     fn due_for_index(

@@ -105,6 +105,9 @@ async fn the_backups_of_an_emptied_prefix_are_recovered_before_a_lifecycle_rule_
         let quick = verify(&world.repository, &[name], Depth::Quick, &Default::default()).await.unwrap();
         assert!(quick.is_clean() && quick.hidden.len() as u64 == needed + 2, "{quick:?}");
 
+        world.repository.manifests(None).await.unwrap();
+        assert_eq!(world.repository.take_hidden(), [name].into(), "a listing shows it too");
+
         let taken = world.back_up().await;
         assert_eq!((taken.hidden_packs, taken.uploaded_bytes), (needed, 0));
         assert_eq!(world.writer.verify(None).await.hidden_objects, 2, "both copies of the first manifest");

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use backup_format::{Entry, Keys, Manifest, PackId, PackKind};
 use namespace::{
-    Answer, Command, Commit, Content, LoggedWrite, MapSegment, NewKind, Query, Reply, XattrMode,
+    Answer, Command, Commit, Content, FallocateMode, LoggedWrite, MapSegment, NewKind, Query, Reply,
+    XattrMode,
 };
 use parking_lot::Mutex;
 use random::{Random, content};
@@ -51,8 +52,10 @@ impl Target {
         manifest: &Manifest,
         report: &(dyn Fn(Progress) + Sync),
     ) -> Result<Outcome, RestoreError> {
-        let (reader, job) =
-            (world.repository.reader(manifest.series), Job { id: ID, is_partial: self.is_partial });
+        let (reader, job) = (
+            world.repository.reader(manifest.series),
+            Job { id: ID, is_partial: self.is_partial, ..Job::default() },
+        );
         restore::run(&site(&self.cluster), &reader, &manifest.volumes[0], &job, report).await
     }
 
@@ -240,14 +243,27 @@ async fn a_restore_leaves_a_reserve_and_is_refused_if_it_cannot_fit() {
     world.create_file("file", 12, MIB).await;
     let (manifest, target) = (world.back_up().await.manifest, Target::prepared(options(false)).await);
     let (site, reader) = (site(&target.cluster), world.repository.reader(manifest.series));
-    let check = || restore::check_room(&site, &reader, &manifest.packs, &manifest.volumes[0], ID);
-    // A tenth of the disk is 102.4 MiB.
-    target.cluster.disk.set_used_by_others(910 << 20);
-    assert!(matches!(check().await, Err(RestoreError::NoRoom { .. })));
-    target.cluster.disk.set_used_by_others(900 << 20);
-    assert_eq!(check().await, Ok(()));
+    let check = async |free: u64, restoring: Vec<VolumeId>| {
+        target.cluster.disk.set_used_by_others((1_024 - free) << 20);
+        let job = Job { id: ID, ..Job::default() };
+        job.reserve.set_restoring(restoring);
+        restore::check_room(&site, &reader, &manifest.packs, &manifest.volumes[0], &job).await
+    };
+    assert_eq!(check(60, Vec::new()).await, Ok(()), "no application runs");
 
-    target.cluster.disk.set_used_by_others(918 << 20);
+    // Applications with 448 MiB get the largest reserve, which is a tenth of the disk: 102.4 MiB.
+    let others = Vec::from_iter(
+        (0..8).map(|number| target.cluster.create_volume(&format!("app{number}"), options(false))),
+    );
+    let mut mounts = Vec::from_iter(others.iter().map(|other| Mount::open(&target.cluster, *other).unwrap()));
+    for mount in &mut mounts {
+        let (ino, mode) = (mount.create(Ino::ROOT, "file", NewKind::File), FallocateMode::Allocate);
+        mount.call(Command::Fallocate { ino, mode, offset: 0, len: 56 << 20, kill_priv: false });
+    }
+    assert!(matches!(check(114, Vec::new()).await, Err(RestoreError::NoRoom { .. })));
+    assert_eq!([check(116, Vec::new()).await, check(60, others).await], [Ok(()), Ok(())]);
+
+    target.cluster.disk.set_used_by_others((1_024 - 110) << 20);
     let waits = Mutex::new(Vec::new());
     let make_room = |progress: Progress| {
         if let Some(why) = progress.waiting {
@@ -257,7 +273,7 @@ async fn a_restore_leaves_a_reserve_and_is_refused_if_it_cannot_fit() {
     };
     target.run(&world, &manifest, &make_room).await.unwrap();
     let waits = waits.into_inner();
-    assert!(matches!(&waits[..], [(why, 1..12), ..] if why.contains("reserved")), "{waits:?}");
+    assert!(matches!(&waits[..], [(why, 0..12), ..] if why.contains("reserved")), "{waits:?}");
 }
 
 #[tokio::test]

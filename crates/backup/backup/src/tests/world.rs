@@ -269,7 +269,8 @@ impl World {
 
 /// Restores a volume in a new cluster with another key, and reads it.
 pub(super) async fn restore(repository: &Repository, manifest: &Manifest, saved: &VolumeManifest) -> Tree {
-    let (cluster, job) = (Cluster::start(1, 0, Arc::default()), restore::Job { id: 1, is_partial: false });
+    let (cluster, job) =
+        (Cluster::start(1, 0, Arc::default()), restore::Job { id: 1, ..restore::Job::default() });
     let volume = cluster.create_volume(&restore::temporary_name(job.id), options(saved.is_encrypted));
     restore::prepare(&*cluster, job.id, volume, "restored").await.unwrap();
     restore::run(&site(&cluster), &repository.reader(manifest.series), saved, &job, &|_| {}).await.unwrap();
