@@ -8,7 +8,7 @@ use std::sync::Arc;
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{Answer, Command, Envelope, PolicyChange, Query, Reply, SnapshotChange, VolumeInfo};
 use types::limits::LimitKind;
-use types::{Errno, Feature, VolumeOption, VolumeOptions};
+use types::{Errno, Feature, VolumeId, VolumeOption, VolumeOptions};
 
 use crate::driver::clone_classes::is_faster;
 use crate::{Driver, DriverError};
@@ -153,9 +153,10 @@ async fn admit(
         && !options.is_read_only
     {
         provide(driver, &[&options]).await;
-        let theirs =
-            source.and_then(|source| driver.schemes().volumes.get(&source).map(VolumeOptions::device_class));
-        if theirs.is_some_and(|theirs| is_faster(options.device_class(), theirs)) {
+        // A source that is too new to be known may have any class.
+        let class_of =
+            |source: VolumeId| driver.schemes().volumes.get(&source).and_then(VolumeOptions::device_class);
+        if source.is_some_and(|source| is_faster(options.device_class(), class_of(source))) {
             driver.hints().unlabeled_clones.insert(volume);
         }
     }
