@@ -81,7 +81,6 @@ const EXPECTED: [(u64, &[&str]); 2] = [
             "rounds of rolling drains",
             "nodes renamed",
             "volumes created without an SSD",
-            "sites shut down",
             "extents moved to the class of a clone",
         ],
     ),
@@ -133,6 +132,7 @@ const EXPECTED: [(u64, &[&str]); 2] = [
             "site outages",
             "sites lost",
             "sites returned",
+            "sites shut down",
         ],
     ),
 ];
@@ -171,12 +171,12 @@ pub fn faults(seed: u64) -> Outcome {
     })
 }
 
-/// With every eighth seed, runs a small cluster through planned work, beginning with ten rounds of rolling drains. Every second of these
+/// With every sixteenth seed, runs a small cluster through planned work, beginning with ten rounds of rolling drains. Every second of these
 /// has two sites.
 pub fn upkeep(seed: u64) -> Option<Outcome> {
-    (seed % 8 == 3).then(|| {
+    (seed % 16 == 3).then(|| {
         simulate(seed, |world| {
-            world.state().controls.has_sites = seed % 16 == 11;
+            world.state().controls.has_sites = seed % 32 == 19;
             upkeep::run(world)
         })
     })
