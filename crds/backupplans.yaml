@@ -41,6 +41,18 @@ spec:
           spec:
             description: The desired state of a backup plan.
             properties:
+              at:
+                description: 'A time of day such as `02:30`, at which all intervals of the schedule begin; or a cron line such as `30 2 * * 1-5`, at whose times backups are taken, while the schedule says which of them are kept. Default: midnight.'
+                maxLength: 256
+                minLength: 1
+                nullable: true
+                type: string
+              keepAfterDeletion:
+                description: 'Let the scheduled backups expire this long after the volumes of all its claims are deleted, for example `30d`. Default: they stay until you delete them.'
+                maxLength: 16
+                nullable: true
+                pattern: ^[1-9][0-9]*[dw]$
+                type: string
               paused:
                 description: Set to true to stop scheduled backups and their expiry.
                 type: boolean
@@ -54,6 +66,12 @@ spec:
                 description: Name of one of the Cluster's `backupTargets`. A change starts a new series with a full upload; the old backups stay.
                 maxLength: 56
                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                type: string
+              timeZone:
+                description: 'The time zone of `at` and of the schedule''s days, for example `Europe/Berlin`. Default: UTC.'
+                maxLength: 64
+                minLength: 1
+                nullable: true
                 type: string
               volumes:
                 description: The claims, which are captured at the same instant. Each needs the label `backup.holdfast.io/NAME=allow`, where NAME is this BackupPlan's name.

@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum b13ae4e4
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 7b76997b
 ---
 apiVersion: v1
 kind: Namespace

@@ -56,6 +56,12 @@ spec:
                 items:
                   description: A prefix of an S3 bucket for volume backups.
                   properties:
+                    bandwidth:
+                      description: 'The most bytes per second that all its backups upload together, for example `50Mi`. Default: no limit.'
+                      maxLength: 16
+                      nullable: true
+                      pattern: ^[0-9]+(Ki|Mi|Gi)$
+                      type: string
                     bucket:
                       description: The bucket and a prefix that holds nothing else, for example `s3://backups/volumes`.
                       maxLength: 512
