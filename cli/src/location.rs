@@ -71,6 +71,7 @@ pub(crate) fn notes(stored: &StoredData) -> Vec<String> {
         }
         (false, None) => format!("{what}; no job is moving it yet"),
     }));
+    notes.extend(location.obstacle.clone().filter(|_| location.misplacement().is_none()));
     if location.inherited_bytes > 0 {
         notes.push(format!(
             "this clone shares {} with its source; that data follows the placement of the volume that wrote it, \
@@ -137,6 +138,7 @@ mod tests {
             ..DataLocation::default()
         };
         assert!(notes(stuck.clone()).contains("another class: ssd is full"));
+        assert_eq!(notes(DataLocation { wrong_class_bytes: 0, ..stuck.clone() }), "ssd is full");
         assert!(notes(DataLocation { is_moving: true, ..stuck }).contains("a job is moving it"));
         assert!(
             notes(DataLocation { inherited_bytes: 1, ..DataLocation::default() })

@@ -100,6 +100,8 @@ pub(crate) struct Schemes {
     pub(crate) of_clones: BTreeMap<VolumeId, BTreeSet<Redundancy>>,
     /// For each source, the faster classes that its clones ask for. They too are among the paths of its options.
     pub(crate) classes_of_clones: BTreeMap<VolumeId, BTreeSet<types::DeviceClass>>,
+    /// Those of them that no path of the source itself asks for.
+    pub(crate) classes_only_of_clones: BTreeMap<VolumeId, BTreeSet<types::DeviceClass>>,
     /// For each clone that asks for such a class, those sources.
     slower_sources: BTreeMap<VolumeId, Vec<VolumeId>>,
     /// For each purged source, the clone whose placement it has in `volumes`.

@@ -37,6 +37,8 @@ pub(crate) struct ExtentPolicy {
     /// `None` also if the extent's path has a class, which goes before the cold class.
     pub(crate) cold_class: Option<DeviceClass>,
     pub(crate) locality: VolumeLocality,
+    /// Whether only a clone asks for the class, and not the volume that wrote the extent.
+    pub(crate) is_for_clone: bool,
 }
 
 impl ExtentPolicy {
@@ -144,6 +146,9 @@ impl<'a> ExtentPolicies<'a> {
                 ),
                 cold_class: options.cold_device_class().filter(|_| !has_path_class),
                 locality: options.locality(),
+                is_for_clone: label
+                    .zip(schemes.classes_only_of_clones.get(&volume))
+                    .is_some_and(|(label, classes)| classes.contains(&label)),
             }))
         };
         self.known.entry((volume, label)).or_insert_with(look_up).clone()
@@ -153,7 +158,12 @@ impl<'a> ExtentPolicies<'a> {
     pub(crate) fn of(&mut self, row: &ExtentRow) -> Arc<ExtentPolicy> {
         self.known(row).unwrap_or_else(|| {
             let rule = Rule::of(row.id.volume, &types::VolumeOptions::default(), (None, None), 0);
-            Arc::new(ExtentPolicy { rule, cold_class: None, locality: VolumeLocality::None })
+            Arc::new(ExtentPolicy {
+                rule,
+                cold_class: None,
+                locality: VolumeLocality::None,
+                is_for_clone: false,
+            })
         })
     }
 

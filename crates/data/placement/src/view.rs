@@ -370,6 +370,10 @@ impl View {
     /// A slot that shares its node with another one, or whose zone has too many of them.
     pub(crate) fn misplaced_slot(&self, group: &GroupView) -> Option<usize> {
         let width = group.slots.len();
+        // A renamed node has no zone at first, and a single copy has no spread to restore.
+        if width == 1 && self.zone(group.slots[0].disk).is_none() {
+            return None;
+        }
         let is_excess = |at: &usize| !self.fits_zones(group.slots[*at].disk, group.disks().take(*at), width);
         self.colocated_slot(group).or_else(|| (0..width).find(is_excess))
     }

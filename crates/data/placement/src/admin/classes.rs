@@ -10,6 +10,7 @@ use types::{DeviceClass, Feature, OptionError, PathPolicy, Redundancy, VolumeOpt
 
 use super::{Answered, refused};
 use crate::demand::{Demand, Pool, strict_node};
+use crate::driver::clone_classes::is_faster;
 use crate::driver::{Driver, DriverError};
 use crate::feasibility::{self, explain_unplaceable};
 use crate::paths::Paths;
@@ -173,9 +174,43 @@ impl Driver {
         if pools(old) == pools(new) || new.classes().all(|class| class.is_none()) {
             return Ok(());
         }
+        if new.device_class() != old.device_class() {
+            self.check_shared_class(name, volume, new.device_class()).await?;
+        }
         let policies = Paths::of(self, volume.id).await?.effective().await?;
         let view = self.view();
         policies.into_iter().try_for_each(|policy| self.check_policy(&view, name, new, policy).map(drop))
+    }
+
+    /// Refuses a faster class for a clone if that class cannot hold the data that it shares, which keeps the redundancy of its source.
+    pub(super) async fn check_shared_class(
+        &self,
+        name: &str,
+        clone: &namespace::VolumeInfo,
+        class: Option<DeviceClass>,
+    ) -> Result<(), Problem> {
+        if clone.options.is_read_only || !is_faster(class, None) {
+            return Ok(());
+        }
+        let (ancestors, view) = (self.ancestors(clone.id).await?, self.view());
+        for id in ancestors {
+            let source = self.schemes().volumes.get(&id).cloned();
+            let Some(source) = source.filter(|source| is_faster(class, source.device_class())) else {
+                continue;
+            };
+            let policy = PathPolicy { device_class: class, ..PathPolicy::INHERIT };
+            let shared = for_path(&source, policy).map_err(|error| invalid(name, &error))?;
+            if self.check_classes(&view, &shared) == Err(Unplaceable::ClassTooSmall) {
+                let Problem { code, message, .. } = explain_unplaceable(Unplaceable::ClassTooSmall, &shared);
+                return Err(Problem::new(
+                    code,
+                    format!(
+                        "cannot change volume {name}: the data that it shares keeps the redundancy of its source, and {message}"
+                    ),
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Checks the policy of a path, together with what it inherits from the directories above it. Returns the options that then apply

@@ -79,6 +79,9 @@ impl Driver {
         let inherited = paths.policy(paths.parent(ino).await?).await?;
         let outer = inherited.redundancy.unwrap_or(own);
         let options = self.check_policy(&self.view(), name, &volume.options, changed(old).or(inherited))?;
+        if old.device_class != changed(old).device_class {
+            self.check_shared_class(name, &volume, changed(old).device_class).await?;
+        }
         let (from, to) = (old.redundancy.unwrap_or(outer), changed(old).redundancy.unwrap_or(outer));
         let moves_data = asked.redundancy.is_some() || old.redundancy != changed(old).redundancy;
         let mut bytes = 0;

@@ -36,7 +36,7 @@ pub(crate) fn room_for_copies(disk: &DiskView) -> u64 {
 }
 
 /// The disk space of one fragment of an extent: whole blocks, and one of header.
-fn fragment_size(row: &ExtentRow, scheme: Redundancy) -> u64 {
+pub(crate) fn fragment_size(row: &ExtentRow, scheme: Redundancy) -> u64 {
     BLOCK + u64::from(scheme.fragment_len(row.stored_len)).next_multiple_of(BLOCK)
 }
 

@@ -13,6 +13,7 @@ use status::location::{AwayShare, DataLocation, NodeShare};
 use store::DiskId;
 use types::{DeviceClass, GroupId, VolumeId, VolumeLocality};
 
+use crate::admin::space::fragment_size;
 use crate::driver::Driver;
 use crate::driver::clone_classes::is_faster;
 use crate::extent_policy::{ExtentPolicies, Misplaced};
@@ -39,6 +40,8 @@ pub(super) struct Usage {
     inherited_bytes: u64,
     wrong_class_bytes: u64,
     remote_bytes: u64,
+    /// The disk space of one copy of its own data, by the class that the data asks for.
+    pub(super) footprint: BTreeMap<Option<DeviceClass>, u64>,
     /// Its own data that has a class label, and is on that class.
     pub(super) labeled_bytes: u64,
     /// Whether some shared data is too slow, and does not even have the label that would move it.
@@ -56,10 +59,15 @@ impl Usage {
             if row.codec.class().is_some_and(|label| group.place.class == Some(label)) {
                 self.labeled_bytes += u64::from(row.stored_len);
             }
+            let policy = policies.of(row);
+            let class = if policy.is_cold(&group.place) { policy.cold_class } else { policy.class() };
+            *self.footprint.entry(class).or_default() += fragment_size(row, group.redundancy());
             match policies.report(row, group) {
+                // The clone that asks for that class counts it.
+                Some(Misplaced::Class) if policy.is_for_clone => {}
                 Some(Misplaced::Class) => self.wrong_class_bytes += u64::from(row.stored_len),
                 // A narrow volume with one copy may outgrow its node. It has not asked for locality.
-                Some(_) if policies.of(row).locality != VolumeLocality::None => {
+                Some(_) if policy.locality != VolumeLocality::None => {
                     self.remote_bytes += u64::from(row.stored_len);
                 }
                 _ => {}

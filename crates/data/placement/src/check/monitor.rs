@@ -319,11 +319,27 @@ impl Monitor {
         let is_own = |job: &&Job| owners().any(|owner| job.goal.moved_volume() == Some(owner));
         let job = self.driver.records().active_jobs().find(is_own).map(|job| (job.id(), job.is_running()));
         let obstacle = match job {
-            _ if location.wrong_class_bytes + location.remote_bytes == 0 => None,
+            _ if location.wrong_class_bytes + location.remote_bytes == 0 => self.exception(volume, &location),
             Some((id, is_running)) => (!is_running).then(|| format!("job {id} is paused")),
             None => owners().find_map(|owner| self.driver.hints().obstacles.get(&owner).cloned()),
         };
         DataLocation { is_moving: job.is_some_and(|(_, is_running)| is_running), obstacle, ..location }
+    }
+
+    /// Why data that is not misplaced is still not where the volume's owner has put it.
+    fn exception(&self, volume: VolumeId, location: &DataLocation) -> Option<String> {
+        let displacement = self.driver.hints().displacements.get(&volume).cloned();
+        let mut classes =
+            self.driver.schemes().classes_only_of_clones.get(&volume).cloned().unwrap_or_default();
+        classes.retain(|class| location.classes.contains_key(class.as_str()));
+        let shared = (!classes.is_empty()).then(|| {
+            format!(
+                "data that it shares with a clone is on {} disks, because that clone asks for them; the data returns when \
+                 no clone does",
+                status::text::listed(classes.iter().map(|class| class.as_str()))
+            )
+        });
+        displacement.into_iter().chain(shared).reduce(|first, second| format!("{first}; {second}"))
     }
 
     /// Fills in whether these snapshots can be read.

@@ -127,6 +127,7 @@ pub(super) async fn check(
     }
 
     own.labeled_bytes = usage.labeled_bytes;
+    driver.hints().footprints.insert(volume.id, std::mem::take(&mut usage.footprint));
 
     let (class, slower) = (slowest_class(&volume.options), driver.schemes().slower_sources_of(volume.id));
     let asks_for_faster = is_faster(class, None) && !slower.is_empty();

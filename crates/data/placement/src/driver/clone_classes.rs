@@ -25,6 +25,7 @@ impl Schemes {
     pub(super) fn share_classes(&mut self, purged: &BTreeSet<VolumeId>) {
         self.slower_sources.clear();
         self.classes_of_clones.clear();
+        self.classes_only_of_clones.clear();
         for (clone, ancestors) in self.ancestors.iter().filter(|(clone, _)| !purged.contains(*clone)) {
             let Some(options) = self.volumes.get(clone).filter(|options| !options.is_read_only) else {
                 continue;
@@ -41,6 +42,8 @@ impl Schemes {
         }
         for (id, classes) in &self.classes_of_clones {
             if let Some(options) = self.volumes.get_mut(id) {
+                let added = classes.iter().copied().filter(|class| !options.paths.classes.contains(class));
+                self.classes_only_of_clones.insert(*id, added.collect());
                 options.paths.classes.extend(classes);
                 options.paths.classes.sort();
                 options.paths.classes.dedup();

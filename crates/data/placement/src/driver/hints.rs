@@ -54,6 +54,10 @@ pub(crate) struct Hints {
     pub(crate) unlabeled_clones: BTreeSet<VolumeId>,
     /// Why the misplaced data of volumes was not moved.
     pub(crate) obstacles: BTreeMap<VolumeId, String>,
+    /// Why volumes with one copy do not return to their nodes, or stay together on one.
+    pub(crate) displacements: BTreeMap<VolumeId, String>,
+    /// The disk space of one copy of the extents that each volume has written, by the class that they ask for, as of its last check.
+    pub(crate) footprints: BTreeMap<VolumeId, BTreeMap<Option<types::DeviceClass>, u64>>,
     /// See [`Driver::set_node_names`].
     pub(crate) node_names: Option<NodeNames>,
     /// Volumes whose files may have wrong labels now, after a rollback or a replicated move.

@@ -16,7 +16,7 @@ use namespace::{PlacementAnswer, PlacementChange, PlacementQuery};
 use serde::{Deserialize, Serialize};
 use status::admin::NodeState;
 use store::Space;
-use types::{DeviceClass, Errno, VolumeId, VolumeOptions};
+use types::{ByteSize, DeviceClass, Errno, VolumeId, VolumeOptions};
 
 use super::homes::{is_valid, needs_home, spaces};
 use super::{BY_CLUSTER, Driver, DriverError, Schemes};
@@ -48,6 +48,7 @@ struct Homes {
 struct Displaced {
     id: VolumeId,
     class: Option<DeviceClass>,
+    /// The disk space that it needs on a node.
     bytes: u64,
     /// Its former homes, the oldest first, and then the present one. Empty if it never had one.
     nodes: Vec<String>,
@@ -91,6 +92,27 @@ impl<'a> Nodes<'a> {
         total.saturating_sub(free).saturating_add(volume.bytes) < total / 100 * HOME_FILLED_MAX_PERCENT
     }
 
+    /// Whether a node takes data of this class, or will once it has a zone. In stretch mode, a renamed node lacks one at first.
+    fn may_keep(&self, name: &str, class: Option<DeviceClass>) -> bool {
+        let awaits_zone = |disk: &&DiskView| disk.works && self.view.zone_name(disk).is_empty();
+        self.space(name, class).total > 0
+            || (self.view.stretch.is_some()
+                && self.disks(name).iter().any(awaits_zone)
+                && can_stay(self.view, self.disks(name), class))
+    }
+
+    /// Why a volume does not return to a former home.
+    fn obstacle(&self, name: &str, volume: &Displaced) -> String {
+        let condition = match self.space(name, volume.class).total {
+            0 => "that node is back in use".to_owned(),
+            _ => format!(
+                "its {} fit there before the disks are {HOME_FILLED_MAX_PERCENT}% full",
+                ByteSize(volume.bytes)
+            ),
+        };
+        format!("it had to leave node {name}, and returns once {condition}")
+    }
+
     /// Whether a volume needs another node now. While a drain is moving its data, it is too early to say which.
     fn must_leave(&self, name: &str, class: Option<DeviceClass>) -> bool {
         !can_stay(self.view, self.disks(name), class)
@@ -123,7 +145,8 @@ impl Census {
         self.by_origin.get(&(node.to_owned(), origin.to_owned())).copied().unwrap_or(0)
     }
 
-    /// Whether a node is the home of any volume that has not come from `origin`.
+    /// Whether a node is the home of any volume that has not come from `origin`. Any one may belong to the same database, so a
+    /// move to a node that merely has fewer could bring two members together.
     fn has_others(&self, node: &str, origin: &str) -> bool {
         self.all.get(node).is_some_and(|all| *all > self.count(node, origin))
     }
@@ -151,11 +174,13 @@ impl Driver {
         self.follow_moved_disks(&nodes).await?;
         let displaced = self.displaced(&nodes).await?;
         if displaced.is_empty() {
+            self.hints().displacements.clear();
             return Ok(());
         }
         let (mut census, mut changed) = (Census::of(&self.schemes(), &displaced), 0);
         // The first nodes of the volumes that are not apart on their last node yet.
         let mut unsettled = BTreeSet::new();
+        let mut obstacles = BTreeMap::new();
         for volume in &displaced {
             let origin = volume.nodes.first().map_or("", String::as_str);
             let (home, former) =
@@ -171,20 +196,35 @@ impl Driver {
                 continue;
             }
             unsettled.insert(origin);
-            if !self.may_start_placement() {
-                continue;
-            }
             let (homes, why) = match former.iter().position(|name| nodes.has_room(name, volume)) {
                 Some(at) => (former[..=at].to_vec(), "the volume returns to its node"),
                 None if are_all_gone => {
                     let names = view.nodes.iter().map(|node| &node.name).filter(|name| is_valid(name));
                     let free =
                         names.filter(|name| nodes.has_room(name, volume) && !census.has_others(name, origin));
-                    let Some(best) = free.max_by_key(|name| census.count(name, origin)) else { continue };
+                    let Some(best) = free.max_by_key(|name| census.count(name, origin)) else {
+                        let why = format!(
+                            "its node {origin} is gone, and it shares node {home} with other one-copy volumes; it moves \
+                             once a node with room has none, or choose its node with `holdfast policy set --node`"
+                        );
+                        obstacles.insert(volume.id, why);
+                        continue;
+                    };
                     (former.iter().chain([best]).cloned().collect(), "the volume's node was replaced")
                 }
-                None => continue,
+                None => {
+                    let awaited = former.iter().find(|name| !is_gone(name));
+                    obstacles.extend(awaited.map(|name| (volume.id, nodes.obstacle(name, volume))));
+                    continue;
+                }
             };
+            if !self.may_start_placement() {
+                obstacles.insert(
+                    volume.id,
+                    format!("it had to leave node {origin}, and moves again after other placement jobs"),
+                );
+                continue;
+            }
             let Some(info) = self.volume_with_data(volume.id).await? else { continue };
             // The job comes first, so that a leader failure cannot leave the new node without it.
             let (name, started) =
@@ -193,6 +233,7 @@ impl Driver {
             census.note_move(origin, home, homes.last().unwrap_or(home));
             self.set_homes(volume, homes).await?;
         }
+        self.hints().displacements = obstacles;
         for volume in &displaced {
             if volume.nodes.first().is_some_and(|origin| !unsettled.contains(origin.as_str())) {
                 self.forget_homes(volume.id).await?;
@@ -224,8 +265,7 @@ impl Driver {
                     }
                     None => continue,
                 };
-                let bytes = schemes.used.get(id).copied().unwrap_or(0);
-                displaced.push(Displaced { id: *id, class, bytes, nodes: homes });
+                displaced.push(Displaced { id: *id, class, bytes: 0, nodes: homes });
             }
         }
         for id in records.into_keys().filter(|id| self.service().is_reachable(*id)) {
@@ -236,7 +276,23 @@ impl Driver {
             }
         }
         displaced.retain(|volume| self.service().is_reachable(volume.id));
+        for volume in &mut displaced {
+            let sources = self.schemes().sources_following(volume.id);
+            volume.bytes =
+                sources.into_iter().chain([volume.id]).map(|id| self.footprint(id, volume.class)).sum();
+        }
         Ok(displaced)
+    }
+
+    /// The disk space that the extents of a volume need on disks of a class. Until its first check, the size of its files stands in.
+    fn footprint(&self, volume: VolumeId, class: Option<DeviceClass>) -> u64 {
+        let by_class = self.hints().footprints.get(&volume).cloned();
+        match by_class {
+            Some(all) => {
+                all.iter().filter(|(of, _)| class.is_none() || **of == class).map(|(_, bytes)| bytes).sum()
+            }
+            None => self.schemes().used.get(&volume).copied().unwrap_or(0),
+        }
     }
 
     /// Gives a volume the node that has most of its data, or else any that can take it. Returns whether there is one.
@@ -256,7 +312,7 @@ impl Driver {
         self.set_homes(volume, homes).await.map(|()| true)
     }
 
-    /// The node with most of a sample of the volume's data, among those that can take more.
+    /// The node with most of a sample of the volume's data, among those that may keep it.
     async fn holder(&self, nodes: &Nodes<'_>, volume: &Displaced) -> Result<Option<String>, DriverError> {
         let query = PlacementQuery::Extents { volume: volume.id, after: None, look: SAMPLE };
         let PlacementAnswer::Extents { rows, .. } = self.ask(query).await? else {
@@ -268,7 +324,7 @@ impl Driver {
                 *bytes.entry(node).or_default() += u64::from(row.stored_len);
             }
         }
-        bytes.retain(|node, _| is_valid(node) && nodes.space(node, volume.class).total > 0);
+        bytes.retain(|node, _| is_valid(node) && nodes.may_keep(node, volume.class));
         Ok(bytes.into_iter().max_by_key(|(_, bytes)| *bytes).map(|(node, _)| node.to_owned()))
     }
 
@@ -283,6 +339,7 @@ impl Driver {
 
     /// Keeps a volume from returning to its former homes. The caller holds `changing`.
     pub(crate) async fn forget_homes(&self, volume: VolumeId) -> Result<(), DriverError> {
+        self.hints().displacements.remove(&volume);
         let exists = self.records().has(&key(volume));
         if exists { self.delete_record(&key(volume)).await } else { Ok(()) }
     }

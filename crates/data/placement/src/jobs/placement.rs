@@ -17,6 +17,7 @@ use super::labels::{self, Position};
 use super::redundancy::MOUNTS_FOLLOW;
 use super::{Jobs, JobsStep};
 use crate::admin::space::FILLED_MAX_PERCENT;
+use crate::demand::Pool;
 use crate::destinations::{Destinations, STEP_BYTES, groups_at_once};
 use crate::driver::{Driver, DriverError};
 use crate::extent_policy::{ExtentPolicies, ExtentPolicy, Misplaced, Samples};
@@ -75,7 +76,8 @@ pub(super) struct Run {
 /// What a pass could not move.
 #[derive(Default)]
 struct Left {
-    /// The stored bytes without room, by the reason for moving them, and the explanation for the first of them. `None` is the spread.
+    /// The stored bytes without room, by the reason for moving them, and the explanation for the first of them. `None` is the spread,
+    /// or a class that the job is not responsible for.
     without_room: BTreeMap<Option<Misplaced>, (u64, String)>,
     /// The number of extents that are unreadable, or whose move was interrupted.
     failed: usize,
@@ -141,8 +143,13 @@ pub(super) fn explain(policy: &ExtentPolicy, why: Option<Misplaced>) -> String {
         ),
         (Some(Misplaced::Class | Misplaced::Pinning), home) => {
             let on = home.filter(|_| policy.locality == types::VolumeLocality::Strict);
+            let shared = if policy.is_for_clone {
+                " for shared data, which keeps the redundancy of its source"
+            } else {
+                ""
+            };
             format!(
-                "too few {class}disks{} are available and less than {FILLED_MAX_PERCENT}% full; the data follows when disks \
+                "too few {class}disks{} are available and less than {FILLED_MAX_PERCENT}% full{shared}; the data follows when disks \
                  are added or space is freed",
                 on.map(|home| format!(" of node {home}")).unwrap_or_default()
             )
@@ -331,7 +338,7 @@ fn plan<'a>(
 ) -> Option<ExtentId> {
     let groups = if driver.record::<u64>(RATE_LIMIT).is_some() { 1 } else { groups_at_once(view) };
     let limit = groups as u64 * STEP_BYTES;
-    let (mut policies, mut planned) = (ExtentPolicies::new(driver), 0);
+    let (mut policies, mut planned, mut short) = (ExtentPolicies::new(driver), 0, BTreeMap::new());
     for row in rows.iter().filter(|row| !row.is_offloaded()) {
         let Some(from) = view.find_group(row.group) else { continue };
         let (policy, scheme) = (policies.of(row), from.redundancy());
@@ -350,7 +357,15 @@ fn plan<'a>(
             continue;
         }
         let Some(to) = better_group(view, destinations, (row, from), (&policy, why), 0) else {
-            let (bytes, _) = run.left.without_room.entry(why).or_insert_with(|| (0, explain(&policy, why)));
+            // A source does not fail for its clone's class, nor a clone for its source's redundancy.
+            let is_optional = policy.is_for_clone
+                && why == Some(Misplaced::Class)
+                && (run.sources_begun == 0
+                    || *short
+                        .entry((scheme, policy.class()))
+                        .or_insert_with(|| view.is_short(Pool { scheme, class: policy.class() })));
+            let left = run.left.without_room.entry(why.filter(|_| !is_optional));
+            let (bytes, _) = left.or_insert_with(|| (0, explain(&policy, why)));
             *bytes += u64::from(row.stored_len);
             continue;
         };

@@ -196,6 +196,7 @@ impl Monitor {
                 backlog.volumes.remove(&id);
                 backlog.changed.remove(&id);
                 self.state.lock().forget(id);
+                self.driver.hints().footprints.remove(&id);
             }
         }
         let disks = self.learn_disks();

@@ -3,10 +3,13 @@
 use extents::Placement;
 use extents::memory::MemoryStore;
 use namespace::SlotState::{Absent, In};
-use status::admin::{AdminAnswer, AdminRequest, JobState, NodeIntent, NodeState};
+use status::admin::{AdminAnswer, AdminRequest, JobKind, JobState, NodeIntent, NodeState};
 use status::stretch::{Stretch, StretchChange, StretchReport};
 
 use super::super::{MINUTE, Nodes, SECOND, id};
+use super::groups::{cluster, options_of, used};
+use super::placed::{Volume, count};
+use super::upkeep::move_disk;
 
 const ZONE_A: [u8; 4] = [10, 20, 30, 40];
 
@@ -263,4 +266,19 @@ async fn a_data_center_is_not_drained_while_the_other_lacks_a_node() {
     let (state, why) = nodes.update(2, Some(NodeIntent::Drain), None).await;
     assert!(state == NodeState::Draining && why.is_some_and(|why| why.contains("node6")));
     assert_eq!(nodes.drain(1).await, NodeState::Draining);
+}
+
+#[tokio::test]
+async fn a_volume_with_one_copy_stays_on_a_renamed_node_that_has_no_zone_yet() {
+    let nodes = cluster(&[10, 20, 50, 60]).await;
+    nodes.stretch().await;
+    let volume = Volume::new(&nodes, "a", "redundancy=replica:1 node=node1", 4).await;
+    move_disk(&nodes, 10, "node9").await;
+    nodes.ask(AdminRequest::Rebalance).await;
+    for zone in [None, Some("a")] {
+        nodes.update(9, None, zone).await;
+        nodes.run(15 * SECOND).await;
+        assert_eq!(options_of(&nodes, volume.id).await.node(), Some("node9"));
+        assert_eq!((used(&nodes), count(&nodes, JobKind::Placement)), (vec![10], 0));
+    }
 }

@@ -54,7 +54,7 @@ async fn undrain(nodes: &Nodes, node: u8) {
 }
 
 /// Puts a disk into another node.
-async fn move_disk(nodes: &Nodes, disk: u8, node: &str) {
+pub(super) async fn move_disk(nodes: &Nodes, disk: u8, node: &str) {
     nodes.driver.left(id(disk));
     let store = Arc::clone(&nodes.disks[&disk]) as Arc<dyn FragmentStore>;
     nodes.driver.arrived(id(disk), node, store).await.expect("it is used");
@@ -104,6 +104,7 @@ async fn a_volume_whose_node_is_forgotten_takes_that_node_again_or_its_replaceme
         nodes.clock.advance(11 * MINUTE);
         nodes.run(3 * SECOND).await;
         assert_eq!(nodes.driver.view().find_node("node1"), None);
+        assert!(explanation(&nodes, members[0].id).await.contains("node1 is gone, and it shares node"));
         add(&mut nodes, disk, 64 << 20).await;
         nodes.run(20 * SECOND).await;
         assert_eq!(places(&nodes, &members).await, [node, "node2", "node3"]);
@@ -182,9 +183,9 @@ async fn classes(nodes: &Nodes, volume: &Volume) -> Vec<Option<DeviceClass>> {
 }
 
 /// Creates the clone `a` of a volume's first snapshot, as if the leader had changed right afterwards.
-async fn clone_on(nodes: &Nodes, source: VolumeId, class: &str) -> VolumeId {
+async fn clone_with(nodes: &Nodes, source: VolumeId, changes: &str) -> VolumeId {
     let mut options = options_of(nodes, source).await;
-    options.set(VolumeOptions::DEVICE_CLASS, class).expect("a class");
+    words(changes).iter().for_each(|(name, value)| options.set(name, value).expect("a valid option"));
     let service = &nodes.cluster.service;
     service
         .run(Command::Snapshot(SnapshotChange::Create { name: "s".into(), volumes: vec![(source, true)] }));
@@ -203,7 +204,7 @@ async fn location(nodes: &Nodes, volume: VolumeId) -> DataLocation {
 async fn shared_data_is_on_the_faster_class_of_a_clone_while_that_exists() {
     let nodes = cluster(&[10, 11, 20, 21]).await;
     let mut image = Volume::new(&nodes, "image", "redundancy=replica:2 deviceClass=hdd", 4).await;
-    let clone = clone_on(&nodes, image.id, "ssd").await;
+    let clone = clone_with(&nodes, image.id, "deviceClass=ssd").await;
     image.write(4..6).await;
     assert!(location(&nodes, clone).await.wrong_class_bytes > 0);
     nodes.run(15 * SECOND).await;
@@ -212,6 +213,7 @@ async fn shared_data_is_on_the_faster_class_of_a_clone_while_that_exists() {
     for volume in [clone, image.id] {
         assert_eq!(location(&nodes, volume).await.wrong_class_bytes, 0);
     }
+    assert!(explanation(&nodes, image.id).await.contains("shares with a clone is on ssd disks"));
 
     let widen = AdminRequest::ModifyVolume(ModifyVolume::new("image", words("spread=wide")));
     assert_eq!(nodes.job(widen, 15 * SECOND).await.state, JobState::Done);
@@ -228,7 +230,7 @@ async fn shared_data_is_on_the_faster_class_of_a_clone_while_that_exists() {
 async fn the_job_of_a_clone_ends_only_when_its_shared_data_has_moved() {
     let nodes = cluster(&[10, 11, 20, 21]).await;
     let image = Volume::new(&nodes, "image", "redundancy=replica:2 deviceClass=hdd", 4).await;
-    clone_on(&nodes, image.id, "hdd").await;
+    clone_with(&nodes, image.id, "deviceClass=hdd").await;
     let job = nodes.job(modify(None, "deviceClass=ssd"), 12 * SECOND).await;
     assert!(job.state == JobState::Done && job.done_bytes > 0, "{job:?}");
     assert_eq!(used(&nodes), [10, 20]);
@@ -254,5 +256,59 @@ async fn a_volume_follows_shared_mounts_only_while_they_are_on_one_node() {
         assert_eq!(options_of(&nodes, volume.id).await.node(), Some(home));
         assert!(volume.is_on(&nodes, home).await);
         service.run(Command::CloseSession { volume: volume.id, session: session.session().info().session });
+    }
+}
+
+async fn explanation(nodes: &Nodes, volume: VolumeId) -> String {
+    location(nodes, volume).await.obstacle.unwrap_or_default()
+}
+
+#[tokio::test]
+async fn a_volume_returns_if_its_stored_size_fits_and_says_why_it_waits() {
+    let nodes = cluster(&[10, 20, 30]).await;
+    let members = members(&nodes).await;
+    let volume = members[0].id;
+    empty(&nodes, 1).await;
+    nodes.run(2 * SECOND).await;
+    assert!(explanation(&nodes, volume).await.ends_with("node1, and returns once that node is back in use"));
+
+    // As with large snapshots.
+    nodes.driver.hints().footprints.insert(volume, [(None, 60 << 20)].into());
+    undrain(&nodes, 1).await;
+    nodes.run(2 * SECOND).await;
+    // As with compressed, shared or offloaded files.
+    nodes.driver.schemes().used.insert(volume, 1 << 30);
+    assert_eq!(count(&nodes, JobKind::Placement), 0);
+    assert!(explanation(&nodes, volume).await.contains("its 60.0 MiB fit there"));
+    // That check has measured it again.
+    nodes.run(20 * SECOND).await;
+    assert_eq!(places(&nodes, &members).await, ["node1", "node2", "node3"]);
+    assert_eq!(explanation(&nodes, volume).await, "");
+}
+
+#[tokio::test]
+async fn a_class_that_is_too_small_for_shared_data_is_refused_and_no_fault_of_the_source() {
+    for class in ["hdd", "ssd"] {
+        let nodes = cluster(&[10, 11, 21, 31]).await;
+        let image = Volume::new(&nodes, "image", "redundancy=replica:3 deviceClass=hdd", 4).await;
+        let clone = clone_with(&nodes, image.id, &format!("redundancy=replica:1 deviceClass={class}")).await;
+        if class == "hdd" {
+            for path in [None, Some("f0")] {
+                let answer = nodes.ask(modify(path, "deviceClass=ssd")).await;
+                let is_explained =
+                    |why: &str| why.contains("of its source") && why.contains("replica:3 needs 3");
+                assert!(
+                    matches!(&answer, AdminAnswer::Refused { why, .. } if is_explained(why)),
+                    "{answer:?}"
+                );
+            }
+            continue;
+        }
+        checked(&nodes).await;
+        nodes.run(70 * SECOND).await;
+        let states = Vec::from_iter(nodes.driver.records().jobs.values().map(|job| job.report.state));
+        assert!(states.contains(&JobState::Done) && !states.contains(&JobState::Failed), "{states:?}");
+        assert_eq!(checked(&nodes).await.report().misplaced, ["a"]);
+        assert!(explanation(&nodes, clone).await.contains("keeps the redundancy of its source"));
     }
 }
