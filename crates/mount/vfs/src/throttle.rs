@@ -12,7 +12,9 @@
 //! | `runs` | adjacent buffered writes, which count as one operation |
 //! | `speculative` | how cache fills and wasted read-ahead pay |
 //! | `waivers` | which requests pass for work that others wait for |
+//! | `deferred` | how write-back pays that has passed for a lock |
 
+mod deferred;
 mod runs;
 mod speculative;
 #[cfg(test)]
@@ -31,6 +33,7 @@ use tokio::time::{Instant, timeout};
 use types::VolumeOptions;
 use types::limits::{LimitKind, Limits};
 
+use self::deferred::Deferred;
 use self::runs::Runs;
 pub use self::ticket::Ticket;
 pub use self::waivers::Waiver;
@@ -62,6 +65,7 @@ struct State {
     /// The last shares from the leader.
     shares: Option<LimitShares>,
     waivers: Waivers,
+    deferred: Deferred,
     runs: Runs,
     /// The bytes of wasted read-ahead that have been charged, or arose without a limit.
     wasted: u64,

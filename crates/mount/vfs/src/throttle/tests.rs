@@ -244,3 +244,21 @@ async fn a_close_that_is_not_the_last_one_lifts_no_limit_for_long() {
     sleep(Duration::from_secs(20)).await;
     assert_eq!([few, many].map(|count| count.load(Ordering::Relaxed)), [1, 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn write_back_that_has_passed_for_a_lock_delays_only_the_sync_of_its_file() {
+    let write_back = write(0, 1, WriteFlags { write_back: true, sync: true, ..WriteFlags::default() });
+    let sync = |ino| Op::Fsync { ino: Ino(ino), handle: Handle(0), data_only: false };
+    // The cost of 60 s is paid once, whether or not a sync waits for it.
+    for (pause, expected) in [(0, 450..=600), (70, 0..=0)] {
+        let (throttle, slots) = (limited("maxIops=100"), Arc::new(Semaphore::new(64)));
+        let answered = send_in_background(&throttle, &slots, vec![write_back.clone(); 6_000]);
+        while answered.load(Ordering::Relaxed) < 6_000 {
+            Arc::clone(&throttle).expect_release(Handle(1));
+            sleep(Duration::from_millis(500)).await;
+        }
+        sleep(Duration::from_secs(pause)).await;
+        let waited = waits(&throttle, &[sync(9), sync(8), read(1)]).await;
+        assert!(expected.contains(&waited[0]) && waited[1..] == [0, 0], "{waited:?}");
+    }
+}

@@ -26,6 +26,8 @@ pub struct Ticket {
     bytes: u64,
     is_copy: bool,
     holds: Holds,
+    /// The file that it syncs.
+    syncs: Option<Ino>,
 }
 
 impl Ticket {
@@ -71,6 +73,7 @@ impl Ticket {
             bytes,
             is_copy,
             holds: Holds::of(op),
+            syncs: if let Op::Fsync { ino, .. } = op { Some(*ino) } else { None },
         })
     }
 
@@ -83,6 +86,7 @@ impl Ticket {
             bytes,
             is_copy: false,
             holds: Holds::Nothing,
+            syncs: None,
         };
         ticket.pay().await;
         ticket
@@ -98,18 +102,22 @@ impl Ticket {
 
     /// The ticket of one operation on names or attributes.
     pub fn of_metadata(throttle: Arc<Throttle>) -> Ticket {
-        Ticket { throttle, owed: [0, 0, 1], bytes: 0, is_copy: false, holds: Holds::Nothing }
+        Ticket { throttle, owed: [0, 0, 1], bytes: 0, is_copy: false, holds: Holds::Nothing, syncs: None }
     }
 
     /// Pays what it can without waiting. Returns whether the request may run.
     pub fn try_pay(&mut self) -> bool {
         let mut state = self.throttle.state();
-        let is_waived = state.waivers.admit(self.holds);
+        if state.waivers.admit(self.holds) {
+            state.force(self.holds, std::mem::take(&mut self.owed));
+            return true;
+        }
+        if self.syncs.is_some_and(|file| state.deferred.has(file)) {
+            return false;
+        }
         for kind in ORDER {
             let (owed, bucket) = (self.owed[kind as usize], state.bucket(kind));
-            if is_waived {
-                bucket.force(owed);
-            } else if self.waits_for(kind) && !bucket.try_take(owed) {
+            if self.waits_for(kind) && !bucket.try_take(owed) {
                 return false;
             }
             self.owed[kind as usize] = 0;
@@ -131,6 +139,7 @@ impl Ticket {
     }
 
     async fn pay_in_turn(&mut self) {
+        while self.syncs.is_some() && self.throttle.pay_deferred(self.syncs).await {}
         for kind in ORDER {
             if self.waits_for(kind) {
                 self.throttle.take(kind, self.owed[kind as usize]).await;
@@ -141,10 +150,7 @@ impl Ticket {
 
     /// Pays without waiting, for a request that must run now. This leaves a bounded debt.
     pub fn force(&mut self) {
-        let mut state = self.throttle.state();
-        for kind in ORDER {
-            state.bucket(kind).force(std::mem::take(&mut self.owed[kind as usize]));
-        }
+        self.throttle.state().force(self.holds, std::mem::take(&mut self.owed));
     }
 
     /// Corrects the payment to the bytes that the request has moved.

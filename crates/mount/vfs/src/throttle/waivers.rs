@@ -75,6 +75,11 @@ pub(super) struct Waivers {
 }
 
 impl Waivers {
+    /// Whether write-back passes for the release of a locked file.
+    pub(super) fn is_for_release(&self) -> bool {
+        self.covered.contains(&Covers::WriteBack)
+    }
+
     /// Whether a request may pass. If so, it must.
     pub(super) fn admit(&mut self, holds: Holds) -> bool {
         let is_covered = self.covered.iter().any(|covers| match (*covers, holds) {
@@ -154,11 +159,12 @@ impl Throttle {
     }
 
     /// While the slots may be full, write-back passes until the kernel has none left, and now and then another request.
-    async fn unblock_release(&self, handle: Handle) {
+    async fn unblock_release(self: &Arc<Self>, handle: Handle) {
         let (mut waiver, mut active, mut next_pass) = (None, Instant::now(), Instant::now());
         loop {
             let before = self.state().waivers.written_back;
             sleep(RELEASE_STEP).await;
+            self.start_payer();
             let mut state = self.state();
             let (is_crowded, now, waivers) = (state.waiting() >= CROWDED, Instant::now(), &mut state.waivers);
             let is_draining = waiver.is_some() && waivers.written_back != before;
