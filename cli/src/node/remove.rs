@@ -3,7 +3,8 @@
 use anyhow::{Context, bail, ensure};
 use daemon::routes::SESSIONS;
 use status::SessionReport;
-use status::admin::{NodeIntent, NodeReport, NodeState, NodeUpdate};
+use status::admin::{AdminAnswer, AdminRequest, NodeIntent, NodeReport, NodeState, NodeUpdate};
+use status::cache::DropRequest;
 use status::members::{Member, MemberRole, SILENT_SECONDS};
 
 use super::{NO_NODES, print_states, refreshed, update};
@@ -30,7 +31,9 @@ pub(super) async fn run(server: &Server, names: &[String], all: &[NodeReport]) -
     };
     if !others.is_empty() {
         let members = members(server).await?;
-        others.iter().try_for_each(|name| check_stopped(name, &members, &sessions))?;
+        for name in &others {
+            check_stopped(server, name, &members, &sessions).await?;
+        }
     }
 
     let removal =
@@ -72,10 +75,22 @@ async fn members(server: &Server) -> anyhow::Result<Vec<Member>> {
 }
 
 /// Checks that a node without disks is known and silent. The server would accept any name.
-fn check_stopped(name: &str, members: &[Member], sessions: &[SessionReport]) -> anyhow::Result<()> {
+async fn check_stopped(
+    server: &Server,
+    name: &str,
+    members: &[Member],
+    sessions: &[SessionReport],
+) -> anyhow::Result<()> {
     let of_members = members.iter().filter(|member| member.node == name).map(|member| member.silent);
     let of_sessions = sessions.iter().filter(|session| session.node == name).map(is_silent);
-    let silent: Vec<bool> = of_members.chain(of_sessions).collect();
+    let mut silent: Vec<bool> = of_members.chain(of_sessions).collect();
+    if silent.is_empty() {
+        // The leader may remember only its cache, and then fails to empty it. It refuses an unknown name.
+        let request = AdminRequest::DropCache(DropRequest { volume: None, node: Some(name.to_owned()) });
+        if let Ok(AdminAnswer::CacheDropped { nodes }) = server.ask(request).await {
+            silent.extend(nodes.iter().map(|node| node.error.is_some()));
+        }
+    }
     let name = escaped(name);
     ensure!(
         !silent.is_empty(),

@@ -82,6 +82,8 @@ impl MetadataPages {
         let mut answer =
             caches::drop_caches(request, service, Some(&nodes), |_| std::future::ready(None)).await;
         if let AdminAnswer::CacheDropped { nodes: outcomes } = &mut answer {
+            // One failure for each node is enough.
+            outcomes.retain(|one| one.error.is_none() || unheard.iter().all(|other| other.node != one.node));
             outcomes.extend(unheard);
         }
         answer

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use identity::{GATEWAY_SUFFIX, Role};
 use meta_client::MetaService;
 use remote::Nodes;
 use status::admin::AdminAnswer;
@@ -16,6 +17,9 @@ use super::admin::OWN_NODE;
 
 /// How long a process may take to delete its cached data.
 const DROPPED_WITHIN: Duration = Duration::from_secs(20);
+
+const UNREACHABLE: &str =
+    "is not reachable; repeat the command when it is back, or remove the node if it is gone";
 
 /// Handles a request on the processes that `nodes` knows, and on this one: `drop_own` returns `None` if it has no cache.
 pub async fn drop_caches<F: Future<Output = Option<Dropped>>>(
@@ -35,10 +39,18 @@ pub async fn drop_caches<F: Future<Output = Option<Dropped>>>(
     if let Some(nodes) = nodes {
         nodes.driver().until_clients_are_known().await;
         nodes.forget_departed().await;
+        let owners = match nodes.cache_owners().await {
+            Ok(owners) => owners,
+            Err(error) => return AdminAnswer::later(error.to_string()),
+        };
         let mut members = nodes.members().all();
+        let mut outcomes = absent(owners, &members);
+        outcomes.retain(|outcome| request.includes(&outcome.node));
         members.retain(|member| may_have_cache(member) && request.includes(&member.node));
         let asked: Vec<_> = members.iter().map(|member| ask(nodes, member, volume)).collect();
-        dropped.extend(join_all(asked).await.into_iter().flatten());
+        outcomes.extend(join_all(asked).await.into_iter().flatten());
+        outcomes.sort_by(|a, b| a.node.cmp(&b.node));
+        dropped.extend(outcomes);
     }
     match &request.node {
         Some(node) if dropped.is_empty() => AdminAnswer::refused(format!(
@@ -46,6 +58,25 @@ pub async fn drop_caches<F: Future<Output = Option<Dropped>>>(
         )),
         _ => AdminAnswer::CacheDropped { nodes: by_node(dropped) },
     }
+}
+
+/// A failure for each process that has a cache, and that this leader has never heard or has forgotten.
+fn absent(mut owners: BTreeSet<(String, Role)>, members: &[Member]) -> Vec<Dropped> {
+    for member in members {
+        match member.role {
+            MemberRole::Agent => owners.remove(&(member.node.clone(), Role::Agent)),
+            MemberRole::Client | MemberRole::Gateway => owners.remove(&(member.node.clone(), Role::Client)),
+            _ => continue,
+        };
+    }
+    let failure = |(node, role): (String, Role)| {
+        let why = match node.ends_with(GATEWAY_SUFFIX) {
+            true => format!("the gateway {UNREACHABLE}; on one machine, start it once with `--read-cache 0`"),
+            false => format!("the {role} {UNREACHABLE}"),
+        };
+        Dropped::of(node, Err(why))
+    };
+    owners.into_iter().map(failure).collect()
 }
 
 /// A failure for each node of a cluster that has a volume mounted, but is neither among the members nor removed. The leader's
@@ -101,9 +132,7 @@ async fn ask(nodes: &Nodes, member: &Member, volume: Option<VolumeId>) -> Option
     let relay = if member.role == MemberRole::Agent { members.agent_relay() } else { members.relay() };
     let failed = |why: &str| Some(Dropped::of(&member.node, Err(format!("the {} {why}", member.role))));
     if member.silent {
-        return failed(
-            "is not reachable; repeat the command when it is back, or remove the node if it is gone",
-        );
+        return failed(UNREACHABLE);
     }
     let request = Relayed::DropCache { volume: volume.map(|volume| volume.0) };
     let body = serde_json::to_vec(&request).expect("a request serializes to JSON");
@@ -117,5 +146,23 @@ async fn ask(nodes: &Nodes, member: &Member, volume: Option<VolumeId>) -> Option
     match serde_json::from_slice::<Option<Dropped>>(&reply) {
         Ok(dropped) => dropped.map(|dropped| Dropped { node: member.node.clone(), ..dropped }),
         Err(_) => failed("gave an unexpected answer; check that it runs the same release"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Member, Role, absent};
+
+    #[test]
+    fn a_cache_whose_process_is_no_member_is_a_failure() {
+        let member =
+            serde_json::json!({"node": "a", "role": "client", "age_seconds": 0, "silent": false, "level": 2});
+        let members: [Member; 1] = [serde_json::from_value(member).expect("a member")];
+        let owners = [("a", Role::Agent), ("a", Role::Client), ("b", Role::Client)];
+        let failures = absent(owners.map(|(node, role)| (node.to_owned(), role)).into(), &members);
+        let failures =
+            failures.into_iter().map(|one| format!("{}: {}", one.node, one.error.expect("an error")));
+        let starts = Vec::from_iter(failures.filter_map(|text| Some(text.split_once(';')?.0.to_owned())));
+        assert_eq!(starts, ["a: the agent is not reachable", "b: the client is not reachable"]);
     }
 }

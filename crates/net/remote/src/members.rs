@@ -80,6 +80,12 @@ impl Members {
             .collect()
     }
 
+    /// Whether each process has a cache; `None` until it has sent figures.
+    pub(crate) fn caches(&self) -> Vec<((String, Role), Option<bool>)> {
+        let has_cache = |known: &Known| known.stats.as_ref().map(|stats| stats.read_cache.is_some());
+        self.known.lock().iter().map(|(process, known)| (process.clone(), has_cache(known))).collect()
+    }
+
     /// Forgets a process until it calls again.
     pub(crate) fn forget(&self, process: &(String, Role)) {
         self.known.lock().remove(process);

@@ -1,5 +1,6 @@
 //! Membership: the live nodes, as the metadata service knows them by heartbeats. It is in memory only.
 
+mod caches;
 mod departures;
 mod devices;
 pub(crate) mod liveness;
@@ -184,6 +185,7 @@ impl Nodes {
         tokio::spawn(monitor_nodes(Arc::downgrade(&nodes)));
         tokio::spawn(forget_replaced_agents(Arc::downgrade(&nodes)));
         tokio::spawn(departures::keep_forgetting(Arc::downgrade(&nodes)));
+        tokio::spawn(caches::keep_records(Arc::downgrade(&nodes)));
         tokio::spawn(devices::keep_records(Arc::downgrade(&nodes)));
         Ok(nodes)
     }

@@ -59,26 +59,33 @@ impl Nodes {
     }
 
     pub(crate) async fn forget_departed_after(&self, silence: Duration) {
-        let silent = self.members.by_age(silence, true);
-        if silent.is_empty() {
-            return;
+        // After an error, the next round tries again.
+        for process in self.gone_among(self.members.by_age(silence, true)).await.unwrap_or_default() {
+            tracing::info!(node = process.0, role = ?process.1, "forgetting a process that will not return");
+            self.members.forget(&process);
         }
-        let Ok(disks) = self.driver.disk_nodes().await else { return };
-        let with_disks: BTreeSet<String> = disks.into_iter().filter_map(|(_, node, _)| node).collect();
+    }
+
+    /// Those of these processes that will not return if they are silent.
+    pub(super) async fn gone_among(
+        &self,
+        mut processes: Vec<(String, Role)>,
+    ) -> Result<Vec<(String, Role)>, DriverError> {
+        if processes.is_empty() {
+            return Ok(processes);
+        }
+        let mut with_disks = BTreeSet::new();
+        if processes.iter().any(|(_, role)| *role == Role::Agent) {
+            with_disks.extend(self.driver.disk_nodes().await?.into_iter().filter_map(|(_, node, _)| node));
+        }
         let departed = self.departed_names();
-        for process in &silent {
-            let (node, role) = process;
-            let is_gone = match role {
-                // Membership in the Raft group decides about replicas.
-                Role::Metadata => false,
-                Role::Agent => departed.contains(node) || !with_disks.contains(node),
-                Role::Client | Role::Operator | Role::Replicator => departed.contains(node),
-            };
-            if is_gone {
-                tracing::info!(node, ?role, "forgetting a process that will not return");
-                self.members.forget(process);
-            }
-        }
+        processes.retain(|(node, role)| match role {
+            // Membership in the Raft group decides about replicas.
+            Role::Metadata => false,
+            Role::Agent => departed.contains(node) || !with_disks.contains(node),
+            Role::Client | Role::Operator | Role::Replicator => departed.contains(node),
+        });
+        Ok(processes)
     }
 
     /// Deletes the records of nodes that have returned, and old ones. `now` is in seconds since 1970.
