@@ -1,6 +1,7 @@
 //! Where the data of a volume is, as `policy get` and `volume describe` show it.
 
-use status::damage::StoredData;
+use status::admin::FileFault;
+use status::damage::{Condition, StoredData};
 use status::location::{DataLocation, UNKNOWN_CLASS};
 use status::text::listed;
 use types::ByteSize;
@@ -58,9 +59,13 @@ pub(crate) fn notes(stored: &StoredData) -> Vec<String> {
     let mut notes = Vec::new();
     if !stored.away_nodes.is_empty() {
         let nodes = listed(&stored.away_nodes);
-        notes.push(format!(
-            "some of its data is on disks that are away, on {nodes}; `holdfast doctor` says what to do"
-        ));
+        // Data that is lost for another reason is reported as damage.
+        let is_damaged = stored.damage.as_ref().is_some_and(|damage| damage.fault == FileFault::Lost);
+        let what = match stored.condition {
+            Some(Condition::Lost) if !is_damaged => format!("data is lost with the removal of {nodes}"),
+            _ => format!("some of its data is on disks that are away, on {nodes}"),
+        };
+        notes.push(format!("{what}; `holdfast doctor` says what to do"));
     }
     let Some(location) = &stored.location else { return notes };
     notes.extend(location.misplacement().map(|what| match (location.is_moving, &location.obstacle) {
@@ -90,7 +95,7 @@ fn size(bytes: u64) -> String {
 mod tests {
     use status::location::{AwayShare, NodeShare};
 
-    use super::{DataLocation, StoredData, classes, nodes, notes, table};
+    use super::{Condition, DataLocation, StoredData, classes, nodes, notes, table};
 
     fn location(shares: impl IntoIterator<Item = (String, Option<&'static str>)>) -> DataLocation {
         let share = |(node, class): (String, Option<&str>)| NodeShare {
@@ -125,6 +130,13 @@ mod tests {
         let text = table(&stored.with_away([away("b", 1 << 20), away("c", 0), away("c", 0)])).to_string();
         let rows = text.lines().skip(1).map(|line| Vec::from_iter(line.split_whitespace()).join(" "));
         assert_eq!(Vec::from_iter(rows), ["a - 1.0 MiB", "c - 2.0 MiB (away)", "b - 1.0 MiB (away)"]);
+    }
+
+    #[test]
+    fn data_on_a_removed_node_is_lost() {
+        let condition = Some(Condition::Lost);
+        let stored = StoredData { condition, away_nodes: vec!["n3".into()], ..StoredData::default() };
+        assert!(notes(&stored)[0].starts_with("data is lost with the removal of n3"));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use ::doctor::kubernetes::PodProblem;
 use serde_json::json;
+use status::damage::Condition;
 use status::finding::{Finding, Listing};
 use status::members::{Member, MemberRole};
 use status::overview::{Health, Platform};
@@ -251,4 +252,122 @@ fn no_step_gives_up_data_while_a_node_is_away() {
             "{text}"
         );
     }
+}
+
+/// The causes outside Kubernetes, as text.
+fn told(world: &World) -> String {
+    for_people(&[], &world.listed_elsewhere(Platform::Cluster, Listing::ByCause))
+}
+
+#[track_caller]
+fn assert_tells(world: &World, present: &[&str], absent: &[&str]) {
+    let text = told(world);
+    let is_right =
+        present.iter().all(|words| text.contains(words)) && !absent.iter().any(|words| text.contains(words));
+    assert!(is_right, "expected {present:?} without {absent:?} in:\n{text}");
+}
+
+fn set_state(world: &mut World, name: &str, state: &str) {
+    let nodes = &mut world.report().placement.get_or_insert_default().nodes;
+    let zone = nodes.iter().find(|node| node.name == name).map(|node| node.zone.clone()).unwrap_or_default();
+    nodes.retain(|node| node.name != name);
+    nodes.push(parsed(
+        json!({"name": name, "zone": zone, "state": state, "online": false, "disks": [], "has_data": true}),
+    ));
+}
+
+#[test]
+fn writes_wait_without_a_majority_of_the_copies() {
+    let mut world = after(|w| [0, 2].into_iter().for_each(|node| stop_agent(w, node)));
+    for (redundancy, effect) in [
+        ("replica:3", "db, web can be read, but their writes wait"),
+        ("ec:4+2", "db, web can be read, but their writes wait"),
+        ("replica:2", "db keeps working with fewer copies"),
+    ] {
+        world.volume().redundancy = redundancy.into();
+        assert_tells(&world, &[effect, "2 failures and 0 warnings"], &["web keep"]);
+    }
+}
+
+#[test]
+fn a_removed_node_is_not_waited_for() {
+    let mut world = after(|w| {
+        stop_agent(w, 1);
+        strand(w, "n1");
+        set_state(w, "n1", "removed");
+        w.report().data.slots_stuck = 1;
+    });
+    let policy = world.overview.claims[0].policy.as_mut().expect("a policy");
+    policy.stored.as_mut().expect("a check").condition = Some(Condition::Lost);
+    let (always, never) =
+        (["node n1 was removed", "add a node", "1 failure and 0 warnings"], ["bring", "wait"]);
+    assert_tells(&world, &always, &never);
+    assert_tells(&world, &["db has lost some of its data", "give up the lost files of db"], &["purge"]);
+    world.overview.claims[0].policy.as_mut().expect("a policy").options =
+        parsed(json!({"locality": "strict"}));
+    assert_tells(&world, &always, &never);
+    assert_tells(&world, &["db is lost", "evict the sessions of db, then delete and purge db"], &[]);
+    world.overview.claims.remove(0);
+    assert_tells(&world, &["purge the deleted volumes", "volume list --deleted"], &["bring"]);
+}
+
+#[test]
+fn a_drained_zone_that_is_off_is_a_warning_about_the_claims_that_lack_copies() {
+    let mut world = after(|w| {
+        turn_off_west(w);
+        w.metadata().replicas[2].state = ReplicaState::Follows;
+        (w.report().data.groups_on_last_copy, w.overview.claims[1].lacks_copies) = (1, false);
+        w.overview
+            .claims
+            .iter_mut()
+            .flat_map(|claim| &mut claim.details)
+            .for_each(|volume| volume.redundancy = "replica:2".into());
+    });
+    set_state(&mut world, "n1", "drained");
+    assert_tells(&world, &["FAILURE nodes: zone west is down (no"], &[]);
+    set_state(&mut world, "n2", "drained");
+    assert_tells(
+        &world,
+        &["zone west is down for maintenance", "node undrain", "claims: db\n"],
+        &["FAILURE"],
+    );
+}
+
+#[test]
+fn a_dead_client_without_disks_is_sent_to_its_own_procedure() {
+    let world = after(|w| {
+        w.report().disks.remove(1);
+        silence(w, 1, |_| true);
+    });
+    assert_tells(&world, &["node n1 is down", "#remove-a-node-without-disks"], &[]);
+}
+
+#[test]
+fn a_class_that_lacks_a_node_or_space_is_one_finding() {
+    let mut world = after(|w| {
+        faults::place(w, json!({"deviceClass": "ssd"}), json!({"wrong_class_bytes": 1}));
+        w.overview.claims[1].policy = w.overview.claims[0].policy.clone();
+        w.report().disks.iter_mut().for_each(|disk| (disk.class, disk.free_bytes) = (Some("ssd".into()), 90));
+    });
+    let mut failed = World { overview: world.overview.clone(), kubernetes: world.kubernetes.clone() };
+    lose_disk(&mut failed, 2, DiskState::Failed);
+    assert_tells(&failed, &["on n2 has failed", "1 failure and 0 warnings"], &[]);
+    world.report().disks[2].class = Some("hdd".into());
+    assert_tells(
+        &world,
+        &["ssd is on 2 of the 3 nodes needed; n2 has none", "claims: db, web", " 1 warning"],
+        &[],
+    );
+    world.report().disks.iter_mut().for_each(|disk| disk.class = Some("hdd".into()));
+    assert_tells(&world, &["there is no disk of class ssd", " 1 warning"], &[]);
+}
+
+#[test]
+fn a_disk_of_another_node_is_no_help_for_a_full_strict_node() {
+    let world = after(|w| {
+        stop_agent(w, 2);
+        (w.report().disks[0].free_bytes, w.report().disks[1].free_bytes) = (4, 90);
+        faults::place(w, json!({"locality": "strict", "node": "n0"}), json!({}));
+    });
+    assert_tells(&world, &["add such a disk to that node"], &["bring back the disks"]);
 }

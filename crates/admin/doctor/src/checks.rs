@@ -23,6 +23,7 @@
 //! | `memory` | pods that use far more memory than they request |
 //! | `workloads` | FUSE, kubelet's directory, Holdfast's pods, the Cluster resource |
 //! | `outages` | no check: which zones, nodes, processes and disks are down |
+//! | `redundancy` | no check: whether enough nodes are left for the copies of a claim |
 //! | `causes` | no check: the findings that follow from one cause |
 
 mod background;
@@ -42,6 +43,7 @@ mod outages;
 mod placement;
 mod read_cache;
 mod readability;
+mod redundancy;
 mod replica_lag;
 mod replication;
 mod stretch;

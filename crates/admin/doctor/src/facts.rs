@@ -1,9 +1,10 @@
 //! The input of the checks.
 
+use status::admin::NodeState;
 use status::finding::Severity;
 use status::members::{Member, MemberStats};
 use status::overview::{Claim, Health, Overview, Platform};
-use status::{DiskState, MetadataReport, Report};
+use status::{DiskReport, DiskState, MetadataReport, Report};
 
 use crate::kubernetes::Kubernetes;
 
@@ -38,7 +39,23 @@ impl<'a> Facts<'a> {
 
     /// Whether a disk is away. It may return with its data and its space, so no advice is then to delete anything.
     pub(crate) fn has_away_disks(&self) -> bool {
-        self.leader().is_some_and(|report| report.disks.iter().any(|disk| disk.state == DiskState::Away))
+        self.leader().is_some_and(|report| report.disks.iter().any(|disk| self.may_return(disk)))
+    }
+
+    /// Whether a disk is away, and nobody has given up its node.
+    pub(crate) fn may_return(&self, disk: &DiskReport) -> bool {
+        disk.state == DiskState::Away && !self.is_on(disk, NodeState::Removed)
+    }
+
+    /// Whether the node of a disk is in this state.
+    pub(crate) fn is_on(&self, disk: &DiskReport, state: NodeState) -> bool {
+        disk.node.as_deref().is_some_and(|node| self.node_state(node) == Some(state))
+    }
+
+    /// The state of a storage node.
+    pub(crate) fn node_state(&self, name: &str) -> Option<NodeState> {
+        let nodes = &self.leader()?.placement.as_ref()?.nodes;
+        nodes.iter().find(|node| node.name == name).map(|node| node.state)
     }
 
     /// The processes whose figures are current.

@@ -47,10 +47,15 @@ pub(super) fn narrowed(guess: Option<(Health, Problem)>, policy: &Policy) -> Opt
     let is_confined = has(VolumeOptions::SPREAD, "narrow") || has(VolumeOptions::LOCALITY, "strict");
     let would_fail = matches!(guess, Some((Health::Failed, _)));
     let is_trusted = stored.is_current || is_confined && would_fail;
+    let is_damaged = stored.damage.as_ref().is_some_and(|damage| damage.fault == FileFault::Lost);
     match stored.condition {
         Some(Condition::Unavailable) if !stored.away_nodes.is_empty() => {
             let message =
                 format!("some of its data is only on unreachable disks, on {}", listed(&stored.away_nodes));
+            Some((Health::Failed, Problem::new(Code::DataUnavailable, message)))
+        }
+        Some(Condition::Lost) if would_fail && !is_damaged && !stored.away_nodes.is_empty() => {
+            let message = format!("data is lost with the removal of {}", listed(&stored.away_nodes));
             Some((Health::Failed, Problem::new(Code::DataUnavailable, message)))
         }
         Some(Condition::Healthy) if is_trusted => None,

@@ -4,15 +4,19 @@
 //! |---|---|
 //! | `outage` | what an outage is called, and the safest step |
 //! | `impact` | the findings and the claims that an outage explains |
+//! | `maintenance` | the words for nodes that an administrator has drained or removed |
+//! | `classes` | a device class that is full, or is on too few nodes |
 //! | `resources` | full disks, an unreachable bucket or backup target, and the disk of a metadata replica |
 
+mod classes;
 mod impact;
+mod maintenance;
 mod outage;
 mod resources;
 
 use std::collections::BTreeSet;
 
-use status::finding::{Finding, Symptom};
+use status::finding::{Finding, Severity, Symptom};
 use status::problem::Code;
 use status::{ReplicaState, Report};
 
@@ -23,6 +27,9 @@ use crate::Facts;
 /// The problems of a status document that are a cause, or have one.
 const OF_CAUSES: [Code; 4] =
     [Code::BucketBehind, Code::MetadataDiskHung, Code::VolumeBackupFailing, Code::ZoneDown];
+
+/// As warnings, these name all claims but affect none yet.
+const RISKS: [Code; 4] = [Code::ReplicaAway, Code::ZoneBehind, Code::ZoneDegraded, Code::ZoneDown];
 
 /// An event, with the findings that follow from it.
 struct Cause {
@@ -57,7 +64,9 @@ impl Cause {
             if is_described {
                 continue;
             }
-            draft.claims.extend(symptom.claims.iter().cloned());
+            if symptom.severity != Severity::Warning || !RISKS.contains(&symptom.code) {
+                draft.claims.extend(symptom.claims.iter().cloned());
+            }
             match untold.iter_mut().find(|(code, _)| *code == symptom.code) {
                 Some((_, summaries)) => summaries.extend([symptom.summary.as_str()]),
                 None => untold.push((symptom.code, [symptom.summary.as_str()].into())),
@@ -78,7 +87,8 @@ impl Cause {
 pub(super) fn group(facts: &Facts<'_>, observed: Vec<Observation>) -> Vec<Finding> {
     let outages = outages::all(facts);
     let of_outages = outages.iter().filter_map(|one| outage::describe(facts, one, &observed));
-    let causes: Vec<Cause> = of_outages.chain(resources::all(facts, &observed)).collect();
+    let causes: Vec<Cause> =
+        of_outages.chain(resources::all(facts, &observed)).chain(classes::all(facts, &observed)).collect();
     let explained: BTreeSet<usize> = causes.iter().flat_map(|one| &one.symptoms).map(|(at, _)| *at).collect();
     let mut findings: Vec<Finding> = causes.into_iter().map(|one| one.into_finding(&observed)).collect();
     let rest = observed.into_iter().enumerate().filter(|(at, _)| !explained.contains(at));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use status::admin::NodeState;
 use status::finding::Severity::{Failure, Warning};
 use status::overview::Claim;
 use status::problem::Code;
@@ -10,7 +11,7 @@ use status::{DiskReport, DiskState, Report, UpState, released};
 use types::ByteSize;
 
 use super::metadata::{host_of, node_of};
-use super::{Draft, Part, failure_if, percent};
+use super::{Draft, Part, failure_if, percent, redundancy};
 use crate::Facts;
 
 /// Free space thresholds in percent. Below the first, space is low; below the second, writes are about to fail.
@@ -34,6 +35,11 @@ pub(super) fn name_of(disk: &DiskReport) -> String {
 
 /// The advice and the command for an unavailable disk. Retiring cannot be undone, so it is suggested only for a broken disk.
 fn remedy(facts: &Facts<'_>, disk: &DiskReport) -> (String, String) {
+    if facts.is_on(disk, NodeState::Removed) {
+        let advice =
+            "its node was removed; add a node if too few are left, and give up the data that only it had";
+        return (advice.into(), facts.holdfast("doctor"));
+    }
     let retire = facts.holdfast(&format!("disk fail {}", disk.uuid));
     if disk.hung {
         let advice = "find the cause in the kernel log; the disk returns by itself within five minutes of the last hang";
@@ -103,14 +109,19 @@ pub(super) fn copies(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         None if data.slots_filling > 0 => ("stop no node until the rebuild has finished".into(), facts.holdfast("status")),
         None => ("add a node or a disk, or lower the redundancy of the claims".into(), facts.holdfast("disk list")),
     };
+    let do_writes_wait = unavailable().next().is_some() && !redundancy::unwritable(facts).is_empty();
+    // A drain accepts that some files have only one copy while its nodes are off.
+    let is_planned = unavailable().next().is_some()
+        && unavailable().all(|disk| disk.state == DiskState::Away && facts.is_on(disk, NodeState::Drained));
     let summary = match (is_lost, data.groups_on_last_copy) {
         (true, _) => "some files have no reachable copy, so their reads and writes wait",
+        _ if do_writes_wait => "some files can be read, but have so few copies that their writes wait",
         (false, 1..) => "some files are down to their last copy",
         (false, 0) => "some files have fewer copies than they should",
     };
     found.push(Draft {
         code: if is_lost { Code::DataUnavailable } else { Code::DataAtRisk },
-        severity: failure_if(is_lost || data.groups_on_last_copy > 0),
+        severity: failure_if(is_lost || do_writes_wait || (data.groups_on_last_copy > 0 && !is_planned)),
         summary: summary.into(),
         cause: causes.join("; "),
         advice,

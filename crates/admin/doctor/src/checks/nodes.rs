@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use status::admin::NodeState;
 use status::finding::Severity::Warning;
 use status::members::{Member, MemberRole};
 use status::problem::{Code, MANUAL, Problem, RENEWAL};
@@ -43,13 +44,25 @@ pub(super) fn silent(facts: &Facts<'_>) -> Vec<(Part, Draft)> {
     }
     for node in outages::without_agent(facts).filter(|node| down.iter().all(|other| other.as_str() != *node))
     {
+        let (cause, advice, command) = match facts.node_state(node) {
+            Some(NodeState::Removed) => (
+                "its node was removed, but some data still depends on its disks",
+                "follow the finding about the removal",
+                facts.holdfast("doctor"),
+            ),
+            _ => (
+                "it has stopped, or its node is off or cut off",
+                "check the node and its network first, and otherwise restart the agent",
+                facts.restart("agent", node),
+            ),
+        };
         let draft = Draft {
             code: Code::NodeSilent,
             severity: Warning,
             summary: format!("the agent on {node} does not answer"),
-            cause: "it has stopped, or its node is off or cut off".into(),
-            advice: "check the node and its network first, and otherwise restart the agent".into(),
-            command: facts.restart("agent", node),
+            cause: cause.into(),
+            advice: advice.into(),
+            command,
             claims: Vec::new(),
         };
         found.push((Part::Node(node.to_owned()), draft));

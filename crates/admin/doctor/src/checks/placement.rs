@@ -129,8 +129,10 @@ impl Shortage<'_> {
             };
             (format!("only {free}% ({left}) of the disks{of_class}{on_node} is free"), cause)
         };
+        let mut all = facts.leader().into_iter().flat_map(|report| &report.disks);
+        let has_away_disks = all.any(|disk| self.covers(disk) && facts.may_return(disk));
         let advice = match node {
-            _ if facts.has_away_disks() => "bring back the disks that are away, or add such a disk",
+            _ if has_away_disks => "bring back the disks that are away, or add such a disk",
             Some(_) => {
                 "add such a disk to that node, or delete data; a strict volume cannot move to another node"
             }

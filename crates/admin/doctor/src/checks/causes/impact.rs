@@ -1,20 +1,23 @@
 //! What follows from an outage: the claims that suffer, and the findings that it explains.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use status::admin::FileFault;
+use status::LateCause;
+use status::admin::{FileFault, NodeState};
+use status::damage::Condition;
 use status::finding::Severity::Warning;
 use status::members::MemberRole;
 use status::overview::Claim;
 use status::problem::Code;
 use status::text::listed;
-use status::{LateCause, Report};
 use types::{ByteSize, VolumeOptions};
 
+use super::maintenance::nodes_in;
 use crate::Facts;
+use crate::checks::data::is_unavailable;
 use crate::checks::leases::late_holders;
 use crate::checks::outages::{Outage, Scope, stretch, zone_of};
-use crate::checks::{Draft, Observation, Part};
+use crate::checks::{Draft, Observation, Part, redundancy};
 
 /// An outage, and the titles of the claims that it affects.
 pub(super) struct Impact<'a> {
@@ -22,13 +25,17 @@ pub(super) struct Impact<'a> {
     outage: &'a Outage<'a>,
     /// Some of their data is only on its disks.
     waiting: BTreeSet<String>,
+    /// Of these, the ones that wait in vain, because its nodes were removed.
+    lost: BTreeSet<String>,
+    /// They can be read, but too few nodes are left for their writes.
+    unwritable: BTreeSet<String>,
     /// They only lack copies.
     degraded: BTreeSet<String>,
     /// They are mounted by its clients.
     mounted: BTreeSet<String>,
     /// Its clients keep their other mounts waiting.
     blocked: BTreeSet<String>,
-    /// They ask for one of its nodes, or for a class whose disks it has.
+    /// They ask for one of its nodes, or for a class that has too few disks without it.
     displaced: BTreeSet<String>,
 }
 
@@ -52,22 +59,35 @@ impl<'a> Impact<'a> {
             })
             .map(|holder| &holder.volume)
             .collect();
-        let usable = facts.leader().into_iter().flat_map(Report::usable_disks);
-        let usable: BTreeSet<&str> = usable.map(|disk| disk.class_name()).collect();
-        let classes = outage.disks.iter().map(|disk| disk.class_name());
-        let lost_classes: BTreeSet<&str> = classes.filter(|class| !usable.contains(class)).collect();
+        let left_of = |class: &str| {
+            redundancy::places(facts, |disk| disk.class_name() == class && !is_unavailable(&disk))
+        };
+        let classes: BTreeSet<&str> = outage.disks.iter().map(|disk| disk.class_name()).collect();
+        let left: BTreeMap<&str, usize> = classes.into_iter().map(|class| (class, left_of(class))).collect();
+        let is_removed = !nodes_in(facts, outage, NodeState::Removed).is_empty();
+        let is_lost = |claim: &Claim| {
+            let stored = claim.policy.as_ref().and_then(|policy| policy.stored.as_ref());
+            is_removed && stored.is_some_and(|stored| stored.condition == Some(Condition::Lost))
+        };
+        let too_few = if outage.disks.is_empty() { BTreeSet::new() } else { redundancy::unwritable(facts) };
+        let unwritable = titles(&|claim| !claim.waits_for_disks() && too_few.contains(&claim.title()));
         Impact {
             facts,
             outage,
             waiting: titles(&|claim| lacks_copies(claim) && claim.waits_for_disks()),
-            degraded: titles(&|claim| lacks_copies(claim) && !claim.waits_for_disks()),
+            lost: titles(&|claim| lacks_copies(claim) && claim.waits_for_disks() && is_lost(claim)),
+            degraded: &titles(&|claim| lacks_copies(claim) && !claim.waits_for_disks()) - &unwritable,
+            unwritable,
             mounted: titles(&|claim| claim.mounts.iter().any(|mount| has_client(&mount.node))),
             blocked: titles(&|claim| held.contains(&claim.volume)),
             displaced: titles(&|claim| {
                 claim.option(VolumeOptions::NODE).is_some_and(|node| with_disks.contains(node))
                     || claim
                         .option(VolumeOptions::DEVICE_CLASS)
-                        .is_some_and(|class| lost_classes.contains(class))
+                        .and_then(|class| left.get(class))
+                        .is_some_and(|left| {
+                            *left < redundancy::of(claim).map_or(1, |redundancy| redundancy.width())
+                        })
             }),
         }
     }
@@ -76,8 +96,20 @@ impl<'a> Impact<'a> {
         !self.waiting.is_empty()
     }
 
+    pub(super) fn has_degraded_claims(&self) -> bool {
+        !self.degraded.is_empty() || !self.unwritable.is_empty()
+    }
+
+    pub(super) fn has_lost(&self, claim: &Claim) -> bool {
+        self.lost.contains(&claim.title())
+    }
+
     pub(super) fn claims(&self) -> Vec<String> {
-        [&self.waiting, &self.degraded, &self.mounted, &self.blocked].into_iter().flatten().cloned().collect()
+        [&self.waiting, &self.unwritable, &self.degraded, &self.mounted, &self.blocked]
+            .into_iter()
+            .flatten()
+            .cloned()
+            .collect()
     }
 
     /// The effects on claims and copies, the worst first. `copies` is the finding of that check, if the outage explains it.
@@ -86,24 +118,37 @@ impl<'a> Impact<'a> {
             (!claims.is_empty())
                 .then(|| format!("{} {}", listed(claims), if claims.len() == 1 { one } else { several }))
         };
-        let mut effects = Vec::from_iter(about(
-            &self.waiting,
+        let is_strict = |claim: &Claim| claim.option(VolumeOptions::LOCALITY) == Some("strict");
+        let wholly = BTreeSet::from_iter(self.facts.claims(|claim| self.has_lost(claim) && is_strict(claim)));
+        let mut effects = Vec::from_iter(about(&wholly, "is lost", "are lost"));
+        effects.extend(about(
+            &(&self.lost - &wholly),
+            "has lost some of its data",
+            "have lost some of their data",
+        ));
+        effects.extend(about(
+            &(&self.waiting - &self.lost),
             "cannot reach some of its data, so its applications wait",
             "cannot reach some of their data, so their applications wait",
         ));
         // The data may be that of a volume in the trash.
         let is_unnamed = |copies: &&Draft| match copies.code {
             Code::DataUnavailable => self.waiting.is_empty(),
-            _ => self.degraded.is_empty() && self.waiting.is_empty(),
+            _ => !self.has_degraded_claims() && self.waiting.is_empty(),
         };
         effects.extend(copies.filter(is_unnamed).map(|copies| copies.summary.clone()));
+        effects.extend(about(
+            &self.unwritable,
+            "can be read, but its writes wait",
+            "can be read, but their writes wait",
+        ));
         effects.extend(about(
             &self.degraded,
             "keeps working with fewer copies",
             "keep working with fewer copies",
         ));
         if let Some(data) =
-            self.facts.leader().map(|report| &report.data).filter(|_| !self.degraded.is_empty())
+            self.facts.leader().map(|report| &report.data).filter(|_| self.has_degraded_claims())
         {
             if data.groups_on_last_copy > 0 {
                 effects.push("some files are down to their last copy, so stop no other node".into());
@@ -139,10 +184,11 @@ impl<'a> Impact<'a> {
 
     fn explains_for_claims(&self, draft: &Draft) -> bool {
         let names = |claims: &BTreeSet<String>| draft.claims.iter().any(|claim| claims.contains(claim));
+        let waits = || names(&self.waiting) || names(&self.unwritable);
         match draft.code {
-            Code::MountStalled | Code::LateLeaseHolder => names(&self.waiting) || names(&self.blocked),
+            Code::MountStalled | Code::LateLeaseHolder => waits() || names(&self.blocked),
             Code::MountFailed | Code::VolumeBackupOverdue | Code::VolumeBackupFailing => names(&self.waiting),
-            Code::JobStalled => names(&self.waiting) || names(&self.displaced),
+            Code::JobStalled => waits() || names(&self.displaced),
             Code::Misplaced => names(&self.displaced),
             _ => false,
         }
@@ -150,7 +196,9 @@ impl<'a> Impact<'a> {
 
     fn explains_for_disks(&self, draft: &Draft) -> bool {
         let Some(report) = self.facts.leader() else { return false };
-        let is_own = |claim: &String| self.waiting.contains(claim) || self.degraded.contains(claim);
+        let is_own = |claim: &String| {
+            [&self.waiting, &self.unwritable, &self.degraded].iter().any(|all| all.contains(claim))
+        };
         match draft.code {
             Code::DataAtRisk => true,
             Code::DataUnavailable => {

@@ -1,4 +1,4 @@
-//! The finding of an outage: what is down, and the safest step. No step gives up data that may return.
+//! The finding of an outage: what is down, and the safest step. No step gives up data before its node is removed.
 
 use status::DiskState;
 use status::finding::Severity::Warning;
@@ -6,14 +6,14 @@ use status::members::MemberRole;
 use status::problem::Code;
 use status::text::{count, listed, shell_word, span};
 
-use super::Cause;
 use super::impact::Impact;
+use super::{Cause, maintenance};
 use crate::Facts;
 use crate::checks::data::name_of;
 use crate::checks::outages::{Outage, Scope, is_missing};
 use crate::checks::{Draft, Observation};
 
-const PAGE: &str = "docs/operate/nodes-and-disks.md";
+pub(super) const PAGE: &str = "docs/operate/nodes-and-disks.md";
 
 /// `None` if no check has noticed the outage.
 pub(super) fn describe(facts: &Facts<'_>, outage: &Outage<'_>, observed: &[Observation]) -> Option<Cause> {
@@ -44,11 +44,13 @@ pub(super) fn describe(facts: &Facts<'_>, outage: &Outage<'_>, observed: &[Obser
             ("disks", of_disks(facts, outage, disk, impact.has_waiting_claims()))
         }
     };
+    maintenance::note_drain(facts, outage, &mut draft);
     // Kubernetes knows why the process does not run.
     if let Some(pod) = with(Code::PodNotRunning) {
         draft.cause = format!("{}: {}", pod.summary, pod.cause);
         (draft.advice, draft.command) = (pod.advice.clone(), pod.command.clone());
     }
+    maintenance::note_removal(facts, outage, &impact, with(Code::DataUnavailable).is_some(), &mut draft);
     draft.claims = impact.claims();
     let symptoms = explained.iter().map(|at| (*at, is_described(outage, observed[*at].draft.code))).collect();
     Some(Cause { check, draft, effects, symptoms })
@@ -108,11 +110,16 @@ fn of_node(facts: &Facts<'_>, outage: &Outage<'_>, node: &str) -> Draft {
             format!("its {processes} {does} not answer: the node is off or cut off, or {it} stopped"),
         ),
     };
+    let has_disks = facts.node_state(node).is_some() || !outage.disks.is_empty();
+    let section = match has_disks || !outage.replicas.is_empty() {
+        true => "replace-or-remove-a-node",
+        false => "remove-a-node-without-disks",
+    };
     let advice = match (outage.scope, names.is_empty()) {
         (Scope::Processes(_), true) => "restart it, and it catches up by itself".to_owned(),
         (Scope::Processes(_), false) => "start them, and they catch up by themselves".to_owned(),
         _ => format!(
-            "bring the node back, and it catches up by itself; only if it is gone for good, see {PAGE}#replace-or-remove-a-node"
+            "bring the node back, and it catches up by itself; only if it is gone for good, see {PAGE}#{section}"
         ),
     };
     let command = match (outage.roles.as_slice(), facts.kubernetes) {

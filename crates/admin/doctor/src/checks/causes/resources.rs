@@ -34,7 +34,7 @@ pub(super) fn all(facts: &Facts<'_>, observed: &[Observation]) -> Vec<Cause> {
 }
 
 /// Whether a finding names claims, and only these.
-fn names_only(found: &Observation, claims: &BTreeSet<String>) -> bool {
+pub(super) fn names_only(found: &Observation, claims: &BTreeSet<String>) -> bool {
     !found.draft.claims.is_empty() && found.draft.claims.iter().all(|claim| claims.contains(claim))
 }
 
