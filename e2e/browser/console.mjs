@@ -89,12 +89,14 @@ test("volume backups are planned, taken and restored, and a bucket is not listed
   // This server has no bucket, so its answers get the state, and it refuses each request after parsing it.
   const now = Math.floor(Date.now() / 1000);
   const target = { state: "ready", message: null, problems: [], read_only: false, last_verified: now - 9000 };
-  const plan = { target: "vault", schedule: "1h:24", state: "idle", overdue: false, at_risk: null, message: null };
+  const vault = { name: "vault", store: { bucket: "s3://vault/east" }, lock_seconds: 14 * 86400 };
+  const times = { schedule: "1h:24", at: null, time_zone: null };
+  const plan = { ...times, target: "vault", state: "idle", overdue: false, at_risk: null, message: null };
   const progress = { done_bytes: 3e8, total_bytes: 1e9 };
   const restore = { backup: "3f9a1c07b2d4e6f8-1", message: null, damaged: 0, owner: null, started: now - 60, progress };
   const volume_backups = {
     worker: "node-1",
-    targets: [{ ...target, name: "vault", store: { bucket: "s3://vault/east" }, lock_seconds: 14 * 86400 }],
+    targets: [{ ...target, ...vault, warnings: [], stored_bytes: 4e9 }],
     plans: [
       { ...plan, name: "hourly", volumes: ["default"], last_complete: { taken: now - 600 } },
       { ...plan, name: "late", volumes: ["db"], last_complete: null, state: "failing", overdue: true, message: MARKUP },
