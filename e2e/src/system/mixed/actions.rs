@@ -178,6 +178,7 @@ const EXCLUDED: &[(&str, &[&str])] = &[
         "it changes no volume that can be mounted",
         &["backup create-key", "backup keep", "backup cancel-restore"],
     ),
+    ("it repeats `backup restore` for many volumes", &["backup restore-all"]),
     ("it needs a refused bucket; the stage `bucket` tests it", &["bucket take-over", "bucket change-key"]),
     ("it replaces the whole cluster; the stage `bucket` tests it", &["rebuild"]),
     ("it needs Kubernetes; the suite `cluster::migrate` tests it", &["migrate"]),
