@@ -51,6 +51,8 @@ pub struct Leading {
     pub level: LevelRaiser,
     /// Admits members and rotates the CA.
     pub issuer: Arc<Issuer>,
+    /// The names of clients that this leader may never have heard from.
+    client_names: Arc<ClientNames>,
     rotating: JoinHandle<()>,
     watching: JoinHandle<()>,
 }
@@ -149,6 +151,7 @@ impl Leading {
         let (fencing, evicting) = (fence(asked.clone()), fence(partitions.route(asked, Access::Background)));
         let (watched, clock) = (Arc::clone(&fencing), clock.clone());
         let (rows, driver, heard) = (Arc::clone(&store), backend.driver.clone(), Arc::clone(&nodes));
+        let client_names = Arc::clone(&names);
         let watching = tokio::spawn(async move {
             tokio::join!(
                 watched.watch(clock.clone(), || heard.departed()),
@@ -181,6 +184,7 @@ impl Leading {
         let server = MetadataServer::new(answers.clone(), Arc::clone(&nodes));
         let rotating = tokio::spawn(Arc::clone(&issuer).run());
         Ok(Leading {
+            client_names,
             backend,
             nodes,
             answers,
@@ -203,8 +207,8 @@ impl Leading {
 
     /// The handler of administrative requests.
     pub fn admin(&self, is_kubernetes: bool) -> Admin {
-        let nodes = Arc::clone(&self.nodes);
-        let node_name = Box::new(move |node| nodes.name_of(node));
+        let (nodes, recorded) = (Arc::clone(&self.nodes), Arc::clone(&self.client_names));
+        let node_name = Box::new(move |node| nodes.name_of(node).or_else(|| recorded.name_of(node)));
         self.backend.admin(InstallationInfo { fixed_sizes: None, is_kubernetes, node_name })
     }
 
