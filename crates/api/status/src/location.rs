@@ -61,7 +61,7 @@ pub struct DataLocation {
     pub inherited_bytes: u64,
     /// Whether a job is moving the volume's data.
     pub is_moving: bool,
-    /// Why the misplaced data stays where it is, once the leader has tried to move it.
+    /// Why the data stays where it is: it is misplaced and cannot move, its volume waits for its node, or a clone has asked for that.
     pub obstacle: Option<String>,
 }
 
