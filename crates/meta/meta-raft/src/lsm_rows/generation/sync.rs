@@ -16,8 +16,12 @@ use crate::lsm_rows::merges::{self, Load};
 use crate::lsm_rows::{Room, check, room};
 use crate::rows::{Applied, SyncError};
 
-/// With this many runs in level 0, a sync waits for the merges. Every run slows reads down.
+/// With this many runs in level 0, each sync pauses for the merges. Every run slows reads down.
 const RUNS_BEHIND: usize = 20;
+
+/// The length of that pause. The merges of a large store can take minutes. Waiting for their end would fill the log,
+/// which only a sync frees, and so stop all commands.
+const PAUSE: Duration = Duration::from_secs(2);
 
 /// The load is light if flushes are at least this far apart.
 const LIGHT_LOAD: Duration = Duration::from_secs(5);
@@ -37,6 +41,14 @@ pub(super) struct Syncs {
 impl Syncs {
     fn is_merging(&self) -> bool {
         self.merging.as_ref().is_some_and(|thread| !thread.is_finished())
+    }
+
+    /// Waits for the merges, but at most for [`PAUSE`].
+    fn pause_for_merges(&self) {
+        let began = Instant::now();
+        while self.is_merging() && began.elapsed() < PAUSE {
+            std::thread::sleep(PAUSE / 100);
+        }
     }
 
     fn wait_for_merges(&mut self) -> Result<()> {
@@ -123,7 +135,14 @@ impl Generation {
         let is_light = syncs.began.replace(Instant::now()).is_none_or(|last| last.elapsed() >= LIGHT_LOAD);
         let (load, mut room) = (if is_light { Load::Light } else { Load::Busy }, make_room());
         if syncs.is_merging() {
-            if room.background_budget(self.unsynced_bytes()) > 0 && self.tree.l0_run_count() < RUNS_BEHIND {
+            if room.background_budget(self.unsynced_bytes()) > 0 && room::takes_a_run(&self.tree) {
+                let runs = self.tree.l0_run_count();
+                if runs >= RUNS_BEHIND {
+                    if runs.is_multiple_of(RUNS_BEHIND) {
+                        tracing::info!(runs, "compaction of the metadata store is behind");
+                    }
+                    syncs.pause_for_merges();
+                }
                 return self.flush().map(|_| true);
             }
             syncs.wait_for_merges()?;
@@ -225,5 +244,42 @@ impl Generation {
         }
         let watermark = self.watermark();
         self.tree.get_version_history_lock().maintenance(&self.path, watermark)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use namespace::{Batch, Write};
+
+    use super::*;
+
+    #[test]
+    fn a_long_merge_does_not_stop_syncs() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, log) = (folder.path().join("rows"), [1; 16]);
+        Generation::create(&path, log).unwrap();
+        let rows = Generation::open(&path, 0, log).unwrap();
+        let (release, held) = mpsc::channel::<()>();
+        rows.syncs.lock().merging = Some(std::thread::spawn(move || {
+            let _ = held.recv_timeout(Duration::from_secs(120));
+            Ok(())
+        }));
+        let sync = || {
+            // Each flush overlaps the one before, and so adds a run.
+            let batch = Batch::from([(vec![1], Write::Put(vec![7]))]);
+            rows.commit(batch, Applied::default()).unwrap();
+            rows.sync(|| Room::Measured { free: 1 << 40, keep: 0, shrink: false }).unwrap();
+            assert_eq!(rows.unsynced_bytes(), 0);
+        };
+        (0..=RUNS_BEHIND).for_each(|_| sync());
+        assert!(rows.tree.l0_run_count() > RUNS_BEHIND && rows.syncs.lock().is_merging());
+
+        drop(release);
+        rows.syncs.lock().wait_for_merges().unwrap();
+        sync();
+        rows.syncs.lock().wait_for_merges().unwrap();
+        assert_eq!(rows.tree.l0_run_count(), 0);
     }
 }
