@@ -18,48 +18,9 @@ impl FromStr for Moment {
 }
 
 fn parse(text: &str) -> Option<u64> {
-    let (date, rest) = text.split_once(['T', ' '])?;
-    let (clock, zone) = rest.split_at(rest.find(['Z', 'U', '+', '-', ' '])?);
-    let [year @ 1970..=9999, month @ 1..=12, day @ 1..=31] = numbers(date, '-')?[..] else { return None };
-    let (clock, fraction) =
-        clock.split_once('.').filter(|_| clock.matches(':').count() == 2).unwrap_or((clock, ""));
-    if !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    let (hour, minute, second) = match numbers(clock, ':')?[..] {
-        [hour, minute] => (hour, minute, 0),
-        [hour, minute, second] => (hour, minute, second),
-        _ => return None,
-    };
-    // Years begin in March, so that a leap day is the last of its year.
-    let (years, months) = (year - u64::from(month <= 2), (month + 9) % 12);
-    let days = 365 * years + years / 4 - years / 100 + years / 400 + (153 * months + 2) / 5 + day - 719_469;
-    let local = days * 86_400 + hour * 3_600 + minute * 60 + second;
-    if types::calendar(local) != [year, month, day, hour, minute, second] {
-        return None;
-    }
-    match zone.trim_start() {
-        "Z" | "UTC" => Some(local),
-        zone => {
-            let seconds = match numbers(zone.get(1..)?, ':')?[..] {
-                [hours @ 0..=14, minutes @ 0..=59] => hours * 3_600 + minutes * 60,
-                [both @ 0..=1400] if zone.len() == 5 && both % 100 < 60 => {
-                    both / 100 * 3_600 + both % 100 * 60
-                }
-                _ => return None,
-            };
-            match zone.get(..1)? {
-                "+" => local.checked_sub(seconds),
-                "-" => Some(local + seconds),
-                _ => None,
-            }
-        }
-    }
-}
-
-fn numbers(text: &str, separator: char) -> Option<Vec<u64>> {
-    let is_number = |part: &str| part.len() <= 4 && part.bytes().all(|byte| byte.is_ascii_digit());
-    text.split(separator).map(|part| part.parse().ok().filter(|_| is_number(part))).collect()
+    let (date, time) = text.split_once(['T', ' '])?;
+    let time = time.replace(' ', "").replace("UTC", "Z");
+    format!("{date}T{time}").parse::<jiff::Timestamp>().ok()?.as_second().try_into().ok()
 }
 
 #[cfg(test)]

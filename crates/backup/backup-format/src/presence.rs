@@ -3,12 +3,16 @@
 //! In a versioned bucket, a deletion or an overwrite leaves the true version behind as a noncurrent one. Readers still find it, but
 //! a lifecycle rule deletes it after some days. So a backup that needs it is sound only once that version is current again.
 
+use futures_util::future::try_join_all;
 use object::{ObjectError, Version};
 
 use crate::bytes::sha256;
 use crate::pack_list::PACK_MAX;
 use crate::repository::{Fetched, Source};
 use crate::{Error, PackId, Repository};
+
+/// The most objects that are recovered at once. Each may have to be read.
+const RECOVERED_AT_ONCE: usize = 4;
 
 /// What the listed versions of one object say about it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,9 +69,19 @@ impl Repository {
         Ok(matches!(fetched, Fetched::Bytes(bytes) if sha256(&bytes) == *hash))
     }
 
-    /// Makes the true version of an object the current one again. Returns `false` if there is none, or the store does not allow it.
+    /// Makes the true version of each object the current one again. Returns `false` for an object that has none, or where the store
+    /// does not allow it.
     #[border::boxed]
-    pub async fn recover(&self, hidden: &HiddenObject) -> Result<bool, Error> {
+    pub async fn recover(&self, hidden: &[HiddenObject]) -> Result<Vec<bool>, Error> {
+        let mut results = Vec::with_capacity(hidden.len());
+        for batch in hidden.chunks(RECOVERED_AT_ONCE) {
+            let recoveries: Vec<_> = batch.iter().map(|object| self.recover_one(object)).collect();
+            results.extend(try_join_all(recoveries).await?);
+        }
+        Ok(results)
+    }
+
+    async fn recover_one(&self, hidden: &HiddenObject) -> Result<bool, Error> {
         let (markers, uploads): (Vec<&Version>, Vec<&Version>) =
             hidden.versions.iter().partition(|version| version.is_delete_marker);
         let (mut overwrites, mut true_bytes) = (Vec::new(), None);

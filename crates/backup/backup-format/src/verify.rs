@@ -21,15 +21,6 @@ const PROBLEMS_MAX: usize = 20;
 /// their size, and are neither hidden nor archived.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Depth {
-    /// Nothing else.
-    Quick,
-    /// One of `of` parts of the packs.
-    Sample {
-        /// Which part, modulo `of`.
-        part: u64,
-        /// The number of parts.
-        of: u64,
-    },
     /// Some packs.
     Packs {
         /// Those to read.
@@ -42,10 +33,11 @@ pub enum Depth {
 }
 
 impl Depth {
+    /// Reads no pack.
+    pub const QUICK: Depth = Depth::Packs { read: BTreeSet::new(), corrupt: BTreeSet::new() };
+
     fn reads(&self, pack: PackId) -> bool {
         match self {
-            Depth::Quick => false,
-            Depth::Sample { part, of } => pack.random.checked_rem(*of) == part.checked_rem(*of),
             Depth::Packs { read, .. } => read.contains(&pack),
             Depth::Full => true,
         }

@@ -8,7 +8,7 @@ use futures_util::future::{join_all, try_join_all};
 use namespace::NewKind;
 use status::problem::{Code, Problem};
 use status::volume_backup::{
-    BackedUpVolume, BackupEntry, BackupFile, BackupList, BackupState, FileKind, FileList, Search,
+    BackedUpVolume, BackupEntry, BackupFile, BackupList, BackupState, FileKind, FileList, Operation, Search,
     UnfinishedSeries,
 };
 
@@ -21,8 +21,8 @@ pub(crate) const PAGE_BYTES: usize = 512 << 10;
 /// How many manifests are read at once.
 const PARALLEL: usize = 32;
 
-/// Which backups to list; see [`Operation::List`](status::volume_backup::Operation::List).
-#[derive(Clone, Copy)]
+/// Which backups to list; see [`Operation::List`].
+#[derive(Clone, Copy, Default)]
 pub(crate) struct Filter<'a> {
     pub(crate) plan: Option<&'a str>,
     pub(crate) volume: Option<&'a str>,
@@ -31,6 +31,19 @@ pub(crate) struct Filter<'a> {
 }
 
 impl Filter<'_> {
+    /// The filter of a listing. Any other operation has an empty one.
+    pub(crate) fn of(operation: &Operation) -> Filter<'_> {
+        let Operation::List { plan, volume, backup, search, .. } = operation else {
+            return Filter::default();
+        };
+        Filter {
+            plan: plan.as_deref(),
+            volume: volume.as_deref(),
+            backup: backup.as_deref(),
+            search: search.as_ref(),
+        }
+    }
+
     fn matches(&self, entry: &BackupEntry) -> bool {
         self.plan.is_none_or(|plan| entry.plan == plan)
             && self.volume.is_none_or(|name| search::has(entry, Name::Volume(name)))

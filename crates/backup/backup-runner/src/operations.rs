@@ -37,13 +37,8 @@ pub async fn inspect(
 ) -> Result<Outcome, Problem> {
     let repository = Repository::open(store, key).await.map_err(of_format)?;
     match operation {
-        Operation::List { plan, volume, backup, search, cursor, .. } => {
-            let filter = Filter {
-                plan: plan.as_deref(),
-                volume: volume.as_deref(),
-                backup: backup.as_deref(),
-                search: search.as_ref(),
-            };
+        Operation::List { cursor, .. } => {
+            let filter = Filter::of(operation);
             listing::backups(name, &repository, filter, cursor.as_deref()).await.map(Outcome::Backups)
         }
         Operation::Files { backup, volume, path, cursor, .. } => {
@@ -81,13 +76,8 @@ impl Context {
                 }
                 Outcome::Probed(Probed { existed: probed.existed, warnings: probed.warnings })
             }
-            Operation::List { plan, volume, backup, search, cursor, .. } => {
-                let filter = Filter {
-                    plan: plan.as_deref(),
-                    volume: volume.as_deref(),
-                    backup: backup.as_deref(),
-                    search: search.as_ref(),
-                };
+            Operation::List { cursor, .. } => {
+                let filter = Filter::of(operation);
                 Outcome::Backups(self.list(targets, filter, cursor.as_deref(), &mut findings).await?)
             }
             Operation::Files { backup, volume, path, cursor, .. } => {

@@ -36,20 +36,18 @@ fn files(verification: &Verification) -> Vec<String> {
 #[tokio::test]
 async fn it_says_what_it_has_not_read_and_trusts_no_listing() {
     let series = series().await;
-    let (quick, full) = (series.verify(Depth::Quick).await, series.verify(Depth::Full).await);
+    let (quick, full) = (series.verify(Depth::QUICK).await, series.verify(Depth::Full).await);
     assert!(quick.is_clean() && full.is_clean());
     assert_eq!((quick.packs_read, quick.bytes_not_read), (0, series.writer.packs().bytes()));
     assert_eq!(
         (full.packs_read, full.bytes_read, full.bytes_not_read),
         (full.packs, quick.bytes_not_read, 0)
     );
-    let mut sampled = 0;
-    for part in 0..3 {
-        sampled += series.verify(Depth::Sample { part, of: 3 }).await.packs_read;
-    }
-    assert_eq!(sampled, full.packs);
+    let read = series.writer.packs().iter().map(|(pack, _)| pack).take(1).collect();
+    let sample = series.verify(Depth::Packs { read, corrupt: Default::default() }).await;
+    assert!(sample.packs_read == 1 && sample.bytes_not_read > 0, "{sample:?}");
     series.store.hide_from_listings(|_| true);
-    assert!(series.verify(Depth::Quick).await.is_clean());
+    assert!(series.verify(Depth::QUICK).await.is_clean());
     series.store.fail_from(3, Fault::Before);
     let outage = verify(&series.repository, &[series.backups[0].0], Depth::Full, &Progress::default()).await;
     assert!(matches!(outage, Err(Error::Store(_))));
@@ -61,11 +59,11 @@ async fn it_names_exactly_the_files_with_lost_data() {
     let pack = &series.objects(".data")[0];
     let bytes = series.store.get(pack, None).await.unwrap();
     series.store.flip(pack, 100);
-    assert!(series.verify(Depth::Quick).await.is_clean());
+    assert!(series.verify(Depth::QUICK).await.is_clean());
     assert_eq!(files(&series.verify(Depth::Full).await), ["/dir/a", "/dir/a", ""]);
 
     series.store.put(pack, bytes[..1500].to_vec()).await.unwrap();
-    assert_eq!(files(&series.verify(Depth::Quick).await), ["/dir/b"; 3]);
+    assert_eq!(files(&series.verify(Depth::QUICK).await), ["/dir/b"; 3]);
     let reader = series.repository.reader(SERIES);
     let wanted = [3, 4].map(|ino| (types::Ino(ino), 0..1000));
     let ranges = reader.index(series.backups[0].1.volumes[0].root).ranges(&wanted).await.unwrap();
@@ -73,7 +71,7 @@ async fn it_names_exactly_the_files_with_lost_data() {
     assert!(read[0] == Ok(content(1, 1000)) && read[1].is_err(), "the start of a truncated pack is readable");
 
     series.store.lose(pack);
-    let verification = series.verify(Depth::Quick).await;
+    let verification = series.verify(Depth::QUICK).await;
     assert_eq!(files(&verification), ["/dir/a /dir/b", "/dir/a /dir/b", "/dir/b"]);
     assert_eq!(
         verification.damaged_packs.iter().map(|lost| lost.pack.object(SERIES)).collect::<Vec<_>>(),
@@ -94,7 +92,7 @@ async fn only_file_data_depends_on_a_single_object() {
         assert!(verification.backups.iter().any(|backup| !backup.problems.is_empty()), "{lost}");
         if lost.ends_with(".index") {
             store.lose(&lost.replace(".index", ".copy"));
-            let verification = series.verify(Depth::Quick).await;
+            let verification = series.verify(Depth::QUICK).await;
             assert!(verification.backups.iter().any(|backup| backup.is_damaged), "{lost}");
             assert_eq!(verification.damaged_packs.len(), 2, "{lost}");
         }
@@ -123,6 +121,6 @@ async fn a_backup_that_expires_meanwhile_is_not_damage() {
             objects.drain(..).for_each(|object| store.lose(&object));
         }
     });
-    assert!(series.verify(Depth::Quick).await.is_clean());
-    assert!(!series.verify(Depth::Quick).await.is_clean(), "a backup that is missing from the start is");
+    assert!(series.verify(Depth::QUICK).await.is_clean());
+    assert!(!series.verify(Depth::QUICK).await.is_clean(), "a backup that is missing from the start is");
 }

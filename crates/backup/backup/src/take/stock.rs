@@ -3,13 +3,9 @@
 use std::collections::BTreeSet;
 
 use backup_format::{HiddenObject, PackId, PackList, Presence, SeriesId};
-use futures_util::future::try_join_all;
 
 use super::{DAMAGED_PACKS_MAX, Worker};
 use crate::Error;
-
-/// The most packs that are recovered at once. Each may have to be read.
-const RECOVERED_AT_ONCE: usize = 4;
 
 pub(super) struct Intact {
     /// Each with its size.
@@ -41,7 +37,7 @@ impl Worker<'_> {
         // The caller's list may be cut short. If the reports do not have the rest, any earlier pack may be damaged.
         let is_cut_short = known.len() >= DAMAGED_PACKS_MAX && known.is_disjoint(&reported);
         let trusted_from = known.first().filter(|_| is_cut_short);
-        let (mut packs, mut hidden) = (BTreeSet::new(), Vec::new());
+        let (mut packs, mut hidden, mut objects) = (BTreeSet::new(), Vec::new(), Vec::new());
         for (pack, versions) in self.repository.packs(series).await? {
             if reported.contains(&pack) || known.contains(&pack) || Some(&pack) < trusted_from {
                 continue;
@@ -52,21 +48,14 @@ impl Worker<'_> {
                     packs.extend(versions.last().map(|last| (pack, last.size)))
                 }
                 (Presence::Hidden, Some(info)) => {
-                    hidden.push((
-                        pack,
-                        info.size,
-                        HiddenObject { name: pack.object(series), versions, hash: info.hash },
-                    ));
+                    hidden.push((pack, info.size));
+                    objects.push(HiddenObject { name: pack.object(series), versions, hash: info.hash });
                 }
                 _ => {}
             }
         }
-        for batch in hidden.chunks(RECOVERED_AT_ONCE) {
-            let recoveries: Vec<_> =
-                batch.iter().map(|(.., object)| self.repository.recover(object)).collect();
-            for ((pack, size, _), is_recovered) in batch.iter().zip(try_join_all(recoveries).await?) {
-                packs.extend(is_recovered.then_some((*pack, *size)));
-            }
+        for (pack, is_recovered) in hidden.iter().zip(self.repository.recover(&objects).await?) {
+            packs.extend(is_recovered.then_some(*pack));
         }
         Ok(Intact { packs, hidden: hidden.len() as u64 })
     }

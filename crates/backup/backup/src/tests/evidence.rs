@@ -81,7 +81,7 @@ async fn an_archived_pack_is_damage_until_it_is_copied_back() {
     let (world, Taken { name, manifest, .. }, packs) = with_backup(Kind::Plain, 3).await;
     let object = packs[0].object(manifest.series);
     world.writer.store.set_archived(&object, true);
-    let quick = verify(&world.repository, &[name], Depth::Quick, &Default::default()).await.unwrap();
+    let quick = verify(&world.repository, &[name], Depth::QUICK, &Default::default()).await.unwrap();
     assert_eq!(quick.damage(), Damage { packs: BTreeSet::new(), backups: [name].into() });
     world.writer.verify(None).await;
     assert_eq!(world.check_sound(manifest.series).await, 0);
@@ -102,7 +102,7 @@ async fn the_backups_of_an_emptied_prefix_are_recovered_before_a_lifecycle_rule_
                 store.shared().delete(&object).await.unwrap();
             }
         }
-        let quick = verify(&world.repository, &[name], Depth::Quick, &Default::default()).await.unwrap();
+        let quick = verify(&world.repository, &[name], Depth::QUICK, &Default::default()).await.unwrap();
         assert!(quick.is_clean() && quick.hidden.len() as u64 == needed + 2, "{quick:?}");
 
         world.repository.manifests(None).await.unwrap();

@@ -134,25 +134,25 @@ impl Upkeep {
     /// Deletes all backups of a series, and the packs of its unfinished ones. No plan of this cluster may write it.
     #[border::boxed]
     pub async fn delete_series(&self, series: SeriesId) -> Result<Deleted, Error> {
-        if !self.series().await?.contains(&series) {
-            return Err(not_found(format!("series {series}")));
-        }
-        let mut survey = self.survey(series, false).await?;
-        let is_full = self.mark_series(&mut survey).await?;
-        self.finish(survey, None, is_full, None).await
+        self.delete_through(series, u64::MAX).await
     }
 
     /// As [`Upkeep::delete_series`], but refuses a series with a backup above `through` that has neither expired nor been deleted.
     #[border::boxed]
     pub async fn delete_through(&self, series: SeriesId, through: u64) -> Result<Deleted, Error> {
+        if !self.series().await?.contains(&series) {
+            return Err(not_found(format!("series {series}")));
+        }
         let mut survey = self.survey(series, false).await?;
-        if !self.has_only_ended(&mut survey).await?
+        if through < u64::MAX
+            && !self.has_only_ended(&mut survey).await?
             && survey.retained().iter().any(|name| name.id.number > through)
         {
             let why = format!("series {series} has backups now; see `holdfast backup list`");
             return Err(Error::new(ErrorKind::Refused, why));
         }
-        self.delete_series(series).await
+        let is_full = self.mark_series(&mut survey).await?;
+        self.finish(survey, None, is_full, None).await
     }
 
     /// Deletes a series whose plan is deleted, if its last backup was deleted before that and has stayed only as the plan's base.

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 
 use backup_format::{Depth, ManifestName, PackId, Progress, SeriesId};
-use futures_util::future::try_join_all;
 use object::ObjectError;
 use serde::{Deserialize, Serialize};
 
@@ -23,9 +22,6 @@ pub(super) const PARTS: u64 = 80;
 /// A widened verification reads at least so many parts, and so many packs.
 const WIDENED_PARTS: u64 = 8;
 const WIDENED_PACKS: u64 = 256;
-
-/// The most objects that are recovered at once. Each may have to be read.
-const RECOVERED_AT_ONCE: usize = 4;
 
 /// The result for one series.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -128,10 +124,7 @@ impl Upkeep {
 
     /// Makes the hidden objects and marks current again, as far as the store allows.
     async fn recover(&self, survey: &Survey, found: &backup_format::Verification) -> Result<(), Error> {
-        for batch in found.hidden.chunks(RECOVERED_AT_ONCE) {
-            let recoveries: Vec<_> = batch.iter().map(|object| self.repository.recover(object)).collect();
-            try_join_all(recoveries).await?;
-        }
+        self.repository.recover(&found.hidden).await?;
         for marker in survey.marks.delete_markers() {
             is_allowed(self.store().remove(marker).await)?;
         }
