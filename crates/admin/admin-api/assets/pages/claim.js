@@ -135,11 +135,12 @@ function whereabouts(place, volume) {
     ...away.map((share) => row(share, share.bytes, "away")),
   ].filter(({ size }) => size > 0);
   const total = sum(rows, ({ size }) => size);
-  const next = place.is_moving ? "A job is moving it." : "No job is moving it yet.";
+  const next = place.is_moving ? "A job is moving it." : place.obstacle ? "" : "No job is moving it yet.";
   const astray = (size, what) => size > 0 && h("p", `${bytes(size)} ${what}. ${next}`);
   const notes = [
     astray(place.wrong_class_bytes, "is on disks of another class"),
     astray(place.remote_bytes, "has no copy on the volume's node"),
+    !place.is_moving && place.obstacle && h("p", `The data stays where it is: ${place.obstacle}.`),
     volume?.source && h("p", "Data that this clone shares follows the placement of the volume that wrote it."),
   ].filter(Boolean);
   return card(
