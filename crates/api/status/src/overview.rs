@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use types::VolumeOptions;
 
 use crate::admin::{NodeReport, Policy};
 use crate::members::{Member, MountStats, Traffic};
@@ -205,6 +206,11 @@ impl Claim {
     /// The value of one of its options, if it is known.
     pub fn option(&self, name: &str) -> Option<&str> {
         self.policy.as_ref()?.options.as_ref()?.get(name).map(String::as_str)
+    }
+
+    /// Whether its only copy must stay on its node.
+    pub fn has_strict_locality(&self) -> bool {
+        self.option(VolumeOptions::LOCALITY) == Some("strict")
     }
 
     /// The options whose limits slow down any of its mounts at the moment.

@@ -71,8 +71,8 @@ pub(super) fn all(report: &Report, members: &[Member], groups: &[Copies], claims
 
 /// The nodes without which a volume is unavailable, although no drain waits for it.
 fn needed_nodes(claim: &Claim) -> impl Iterator<Item = &str> {
-    let is_strict = claim.option(VolumeOptions::LOCALITY) == Some("strict");
-    let mut nodes = BTreeSet::from_iter(claim.option(VolumeOptions::NODE).filter(|_| is_strict));
+    let mut nodes =
+        BTreeSet::from_iter(claim.option(VolumeOptions::NODE).filter(|_| claim.has_strict_locality()));
     if claim.waits_for_disks() {
         nodes.extend(claim.away_nodes());
     }

@@ -118,8 +118,9 @@ impl<'a> Impact<'a> {
             (!claims.is_empty())
                 .then(|| format!("{} {}", listed(claims), if claims.len() == 1 { one } else { several }))
         };
-        let is_strict = |claim: &Claim| claim.option(VolumeOptions::LOCALITY) == Some("strict");
-        let wholly = BTreeSet::from_iter(self.facts.claims(|claim| self.has_lost(claim) && is_strict(claim)));
+        let wholly = BTreeSet::from_iter(
+            self.facts.claims(|claim| self.has_lost(claim) && claim.has_strict_locality()),
+        );
         let mut effects = Vec::from_iter(about(&wholly, "is lost", "are lost"));
         effects.extend(about(
             &(&self.lost - &wholly),

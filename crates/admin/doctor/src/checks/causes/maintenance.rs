@@ -3,7 +3,6 @@
 use status::admin::NodeState;
 use status::overview::Claim;
 use status::text::{listed, shell_word};
-use types::VolumeOptions;
 
 use super::impact::Impact;
 use super::outage::PAGE;
@@ -51,8 +50,7 @@ pub(super) fn note_removal(
     let nodes = nodes_in(facts, outage, NodeState::Removed);
     let (Some(report), false) = (facts.leader(), nodes.is_empty()) else { return };
     let lost = facts.overview.claims.iter().filter(|claim| impact.has_lost(claim));
-    let (strict, partly): (Vec<&Claim>, Vec<&Claim>) =
-        lost.partition(|claim| claim.option(VolumeOptions::LOCALITY) == Some("strict"));
+    let (strict, partly): (Vec<&Claim>, Vec<&Claim>) = lost.partition(|claim| claim.has_strict_locality());
     let titles = |claims: &[&Claim]| listed(claims.iter().map(|claim| claim.title()));
     let (mut steps, mut command) = (Vec::new(), None);
     if !partly.is_empty() {
