@@ -1,7 +1,10 @@
-//! The messages with which a mount follows its volume's options, and gets its share of the volume's limits.
+//! The messages with which a mount follows its volume's options, and gets its share of the volume's limits and of the log.
 
-use crate::VolumeInfo;
 use crate::wire::wire_struct;
+use crate::{Command, Content, VolumeInfo};
+
+/// Changing this many map rows takes about as long as another command.
+const SEGMENTS_PER_COMMAND: usize = 2;
 
 /// A part of each of a volume's limits, in millionths.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,6 +37,22 @@ pub struct Pace {
     pub is_contended: bool,
     /// The volume is above its share of the intent log.
     pub pauses_intents: bool,
+}
+
+impl Command {
+    /// About how long it takes to apply this command, in units of a simple one. At least 1, except for an empty journal.
+    pub fn work(&self) -> usize {
+        let segments = match self {
+            Command::Journal { commands } => return commands.iter().map(|item| item.command.work()).sum(),
+            Command::Commit(commit) => match &commit.content {
+                Content::Segments { segments, .. } => segments.len(),
+                Content::Inline(_) => 0,
+            },
+            Command::Rewrite { from, to, .. } => from.len().max(to.len()),
+            _ => 0,
+        };
+        (segments / SEGMENTS_PER_COMMAND).max(1)
+    }
 }
 
 impl From<[u32; 3]> for LimitShares {

@@ -40,7 +40,7 @@ const WAITING_BYTES_MAX: usize = 4 << 20;
 const BATCH_BYTES: usize = 192 << 10;
 
 /// The most commands in a batch while other volumes use the same log. Their commands wait while a batch is applied, and that time
-/// depends on the number of commands far more than on their bytes.
+/// depends on the number of commands far more than on their bytes. A command counts with its [work](Command::work).
 const COMMANDS_IF_CONTENDED: usize = 64;
 
 const _: () = {
@@ -364,14 +364,15 @@ impl Queue {
     pub(super) fn take(&self) -> Taken {
         let state = self.state.lock();
         debug_assert!(!state.items.is_empty(), "a batch has at least one command");
-        let (mut commands, mut wanting, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let (mut commands, mut wanting, mut bytes, mut work) = (Vec::new(), Vec::new(), 0, 0);
         for (seq, item) in (state.first..).zip(&state.items) {
             let wants = item.journaled.expected == Expected::Reply;
             let full = bytes + item.bytes > BATCH_BYTES || wanting.len() + usize::from(wants) > BATCH_REPLIES;
+            work += item.journaled.command.work();
             let ends = match state.sent {
                 // Repeat the previous engine's batch exactly, whatever size limits that engine used.
                 Some(sent) => seq > sent,
-                None => full || commands.len() == state.batch_max,
+                None => full || work > state.batch_max,
             };
             if !commands.is_empty() && ends {
                 break;
@@ -505,9 +506,9 @@ pub(super) fn weight(command: &Command) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use namespace::{Expected, Journaled};
+    use namespace::{Command, Expected, Journaled, Segment};
     use request_id::RequestId;
-    use types::Nanos;
+    use types::{ExtentId, Ino, Nanos, SessionId, VolumeId};
 
     use super::{Queue, nothing};
 
@@ -529,6 +530,23 @@ mod tests {
             batch.commands.len()
         });
         assert_eq!(lengths, [100, 64, 512]);
+    }
+
+    #[test]
+    fn commands_with_many_segments_fill_a_batch_sooner() {
+        let queue = Queue::new(0, None);
+        let extent = ExtentId { volume: VolumeId(1), session: SessionId(1), counter: 1 };
+        let from = vec![Segment { start: 0, len: 1, extent, offset: 0 }; 256];
+        let command = Command::Rewrite { ino: Ino(2), from, extents: Vec::new(), to: Vec::new() };
+        for seq in 1..=8 {
+            let command = command.clone();
+            queue.push(seq, 0, Journaled { time: Nanos(1), expected: Expected::Reply, command }, None);
+        }
+        let lengths = [false, true].map(|is_contended| {
+            queue.set_contended(is_contended);
+            queue.take().commands.len()
+        });
+        assert_eq!(lengths, [4, 1]);
     }
 
     #[test]

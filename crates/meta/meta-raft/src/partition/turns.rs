@@ -31,7 +31,7 @@ const COMMANDS: usize = 512;
 /// No more commands are added to a log entry once it has reached this size.
 const BYTES: usize = 256 * 1024;
 
-/// The cost of a turn. Each command costs 1, also within a mount's batch.
+/// The cost of a turn. Each command costs its [work](Command::work), also within a mount's batch.
 const TURN: u32 = 64;
 
 /// This many bytes cost as much as a command.
@@ -109,11 +109,8 @@ impl Turns {
         if call.envelope.slot.is_some() {
             self.contention.note(volume, call.queued);
         }
-        let commands = match &call.envelope.command {
-            Command::Journal { commands } => commands.len(),
-            _ => 1,
-        };
-        self.queue.push(volume, (commands + call.bytes / BYTES_PER_COMMAND) as u64, call);
+        let cost = call.envelope.command.work() + call.bytes / BYTES_PER_COMMAND;
+        self.queue.push(volume, cost as u64, call);
     }
 }
 
@@ -132,14 +129,19 @@ fn routine_volume(envelope: &Envelope) -> Option<VolumeId> {
 mod tests {
     use std::time::Duration;
 
-    use namespace::{Command, Envelope, SlotRef};
+    use namespace::{Command, Commit, Content, Envelope, Segment, SlotRef};
     use tokio::sync::{mpsc, oneshot};
-    use types::{Epoch, SessionId, VolumeId};
+    use types::{Dseq, Epoch, ExtentId, Grant, Ino, SessionId, VolumeId};
 
     use super::{CALLS, Call, Turns};
 
-    /// Queues one command for each volume, where 0 stands for a barrier. Returns the entries, with the positions of their commands.
     fn entries(volumes: &[u32]) -> Vec<Vec<usize>> {
+        entries_of_commits(volumes, 1)
+    }
+
+    /// Queues a commit of so many segments for each volume, where 0 stands for a barrier. Returns the entries, with the positions
+    /// of their commands.
+    fn entries_of_commits(volumes: &[u32], segments: usize) -> Vec<Vec<usize>> {
         let (sender, arrivals) = mpsc::channel(CALLS);
         for (position, volume) in volumes.iter().enumerate() {
             let slot = SlotRef {
@@ -149,7 +151,17 @@ mod tests {
                 slot: 0,
                 seq: 1,
             };
-            let command = Command::DeleteVolume { volume: VolumeId(position as u32) };
+            let extent = ExtentId { volume: slot.volume, session: slot.session, counter: 1 };
+            let segments = vec![Segment { start: 0, len: 1, extent, offset: 0 }; segments];
+            let command = Command::Commit(Commit {
+                ino: Ino(position as u64),
+                grant: Grant(1),
+                applied: Dseq(1),
+                content: Content::Segments { extents: Vec::new(), segments },
+                size: 1,
+                mtime: None,
+                kill_priv: false,
+            });
             let (envelope, reply) =
                 (Envelope { slot: (*volume != 0).then_some(slot), command }, oneshot::channel().0);
             assert!(
@@ -159,7 +171,7 @@ mod tests {
             );
         }
         let position = |call: Call| match call.envelope.command {
-            Command::DeleteVolume { volume } => volume.0 as usize,
+            Command::Commit(commit) => commit.ino.0 as usize,
             _ => unreachable!("no other command was queued"),
         };
         let mut turns = Turns::new(arrivals);
@@ -177,6 +189,13 @@ mod tests {
         volumes.push(2);
         let shared = entries(&volumes);
         assert_eq!((shared[0].len(), shared[0].last(), shared[1].len()), (65, Some(&1000), 64));
+    }
+
+    #[test]
+    fn a_commit_of_many_segments_is_a_whole_turn() {
+        let volumes = [1, 1, 1, 2];
+        assert_eq!(entries_of_commits(&volumes, 2).len(), 1);
+        assert_eq!(entries_of_commits(&volumes, 256), [vec![0, 3], vec![1], vec![2]]);
     }
 
     #[test]
