@@ -42,6 +42,9 @@ fn overlap() -> usize {
     (budget::sizing().threads / 4).max(2)
 }
 
+/// The most separate file ranges in a commit. Other commands wait while the service changes their map rows.
+const RANGES: usize = 256;
+
 /// The first and the longest pause before a failed flush is retried.
 const RETRY_FIRST: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
@@ -150,6 +153,8 @@ impl Vfs {
         last: Dseq,
         charge: &mut TakenCharge<'_>,
     ) -> Result<(), Errno> {
+        // Nothing else changes the file's size or inline data during a flush, so each commit tells the next one.
+        let mut known = None;
         loop {
             let records = self.arena.records(node.ino, last);
             if records.is_empty() {
@@ -157,16 +162,20 @@ impl Vfs {
             }
             let places: Vec<Dirty> =
                 records.iter().map(|r| Dirty { range: r.range(), grant: r.grant }).collect();
-            let flushed = match &layout::whole_block_batches(&places)[..] {
-                [] | [_] => self.flush_batch(node, &records[..layout::batch(&places)], charge).await,
+            let ranges_max = RANGES;
+            let flushed = match &layout::whole_block_batches(&places, ranges_max)[..] {
+                [] | [_] => {
+                    self.flush_batch(node, &records[..layout::batch(&places, ranges_max)], known, charge)
+                        .await
+                }
                 batches => {
                     let batches: Vec<&[Record]> =
                         batches.iter().map(|batch| &records[batch.clone()]).collect();
-                    Box::pin(self.flush_overlapping(node, &batches, charge)).await
+                    Box::pin(self.flush_overlapping(node, &batches, known, charge)).await
                 }
             };
             match flushed {
-                Ok(()) => {}
+                Ok(after) => known = Some(after),
                 // The file was deleted, so its writes are not needed.
                 Err(Errno::ESTALE) if self.is_deleted(node).await => {
                     self.free_records(node, last);
@@ -185,18 +194,20 @@ impl Vfs {
         self.volume.ask(query).await == Err(Errno::ESTALE)
     }
 
-    /// Seals and commits consecutive records of an inode, which all have the same write grant.
+    /// Seals and commits consecutive records of an inode, which all have the same write grant. `known` is the result of
+    /// the flush's previous batch.
     async fn flush_batch(
         &self,
         node: &Node,
         records: &[Record],
+        known: Option<Before>,
         charge: &mut TakenCharge<'_>,
-    ) -> Result<(), Errno> {
+    ) -> Result<Before, Errno> {
         let (Some(last), Some(end)) = (records.last(), records.iter().map(|r| r.range().end).max()) else {
-            return Ok(());
+            return self.rows_before(node, known).await;
         };
-        let (before, content) = self.content_after(node, last.dseq, records, end).await?;
-        self.commit(node, records, &before, content, charge).await
+        let (before, content) = self.content_after(node, last.dseq, records, end, known).await?;
+        self.commit(node, records, before, content, charge).await
     }
 
     /// Seals each batch while the previous one is committed. The batches consist of whole blocks, so their
@@ -205,8 +216,9 @@ impl Vfs {
         &self,
         node: &Node,
         batches: &[&[Record]],
+        known: Option<Before>,
         charge: &mut TakenCharge<'_>,
-    ) -> Result<(), Errno> {
+    ) -> Result<Before, Errno> {
         let has_failed = &AtomicBool::new(false);
         let mut seals = Vec::with_capacity(batches.len());
         for &batch in batches {
@@ -216,18 +228,15 @@ impl Vfs {
             });
         }
         let mut sealed = pin!(stream::iter(seals).buffered(overlap()));
-        let (mut result, mut next) = (Ok(()), sealed.next().await);
+        let (mut result, mut next) = tokio::join!(self.rows_before(node, known), sealed.next());
         // After a failure, the seals that have begun are awaited, so that their extents can be discarded.
         while let Some(Some((batch, content))) = next {
+            has_failed.store(result.is_err(), Ordering::Relaxed);
             let (so_far, charge) = (result, &mut *charge);
             let committed = async move {
                 let content = content.map_err(|errno| so_far.err().unwrap_or(errno))?;
-                let before = match so_far {
-                    Ok(()) => self.rows_before(node).await,
-                    Err(errno) => Err(errno),
-                };
-                match before {
-                    Ok(before) => self.commit(node, batch, &before, content, charge).await,
+                match so_far {
+                    Ok(before) => self.commit(node, batch, before, content, charge).await,
                     Err(errno) => {
                         self.discard(&content).await;
                         Err(errno)
@@ -235,21 +244,20 @@ impl Vfs {
                 }
             };
             (result, next) = tokio::join!(committed, sealed.next());
-            has_failed.store(result.is_err(), Ordering::Relaxed);
         }
         result
     }
 
-    /// Makes the sealed content of a batch part of the file, and frees its records.
+    /// Makes the sealed content of a batch part of the file, and frees its records. Returns the file's new state.
     async fn commit(
         &self,
         node: &Node,
         records: &[Record],
-        before: &Before,
+        before: Before,
         content: Content,
         charge: &mut TakenCharge<'_>,
-    ) -> Result<(), Errno> {
-        let Some(last) = records.last() else { return Ok(()) };
+    ) -> Result<Before, Errno> {
+        let Some(last) = records.last() else { return Ok(before) };
         debug_assert!(
             records.iter().all(|record| record.grant == last.grant),
             "a commit has one write grant"
@@ -262,6 +270,7 @@ impl Vfs {
             }
             Content::Inline(_) => (Vec::new(), Vec::new()),
         };
+        let inline = before.inline_after(&content);
         let _turn = if self.volume.is_block { Some(self.pending_commits.turn().await) } else { None };
         let (kill_priv, mtime) = {
             let state = node.state();
@@ -294,7 +303,7 @@ impl Vfs {
                 }
                 drop(state);
                 self.free_records(node, last.dseq);
-                Ok(())
+                Ok(Before { attr, inline })
             }
             Ok(refused) => {
                 ids.iter().for_each(|id| self.volume.extents.abandoned(*id));

@@ -1,5 +1,6 @@
 //! Computes how dirty ranges are grouped into commits and extents. Does no I/O.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use types::{BLOCK, EXTENT_MAX, Grant};
@@ -11,42 +12,60 @@ pub(crate) struct Dirty {
     pub(crate) grant: Grant,
 }
 
-/// The most bytes and records in one commit. They occupy the arena until the commit is done, and its segments
-/// must fit in one log entry. A full batch ends at an extent boundary if possible.
+/// The most bytes and records in one commit. They occupy the arena until the commit is done, and each range that is sealed
+/// searches the records. A full batch ends at an extent boundary if possible.
 const BATCH_BYTES: u64 = 8 * EXTENT_MAX;
-const BATCH_RECORDS: usize = 256;
+const BATCH_RECORDS: usize = 8192;
 
 /// How many of these writes, given in write order, go into the next commit: at least one, and all with the
-/// same grant.
-pub(crate) fn batch(writes: &[Dirty]) -> usize {
-    let (mut bytes, mut aligned) = (0, 0);
+/// same grant. Their [union] has at most `ranges_max` ranges, which bounds the commit's segments.
+pub(crate) fn batch(writes: &[Dirty], ranges_max: usize) -> usize {
+    let (mut bytes, mut aligned, mut ranges) = (0, 0, BTreeMap::new());
     for (count, write) in writes.iter().enumerate() {
         bytes += write.range.end - write.range.start;
-        if count > 0 && (write.grant != writes[0].grant || bytes > BATCH_BYTES || count == BATCH_RECORDS) {
+        join(&mut ranges, write.range.clone());
+        let is_full = bytes > BATCH_BYTES || count == BATCH_RECORDS || ranges.len() > ranges_max;
+        if count > 0 && (write.grant != writes[0].grant || is_full) {
             // Cut at an extent boundary only in the second half, or the batch could become tiny.
             let cut_aligned = write.grant == writes[0].grant && aligned > count / 2;
             return if cut_aligned { aligned } else { count };
         }
-        if write.range.end.is_multiple_of(EXTENT_MAX) {
+        // A scattered write that happens to end there leaves no extent to complete.
+        if write.range.end.is_multiple_of(EXTENT_MAX) && ranges.len() <= ranges_max / 2 {
             aligned = count + 1;
         }
     }
     writes.len()
 }
 
+/// Adds a range to a union, which maps the start of each of its ranges to the end.
+fn join(ranges: &mut BTreeMap<u64, u64>, mut new: Range<u64>) {
+    while let Some((&start, &end)) = ranges.range(..=new.end).next_back()
+        && end >= new.start
+    {
+        ranges.remove(&start);
+        new = new.start.min(start)..new.end.max(end);
+    }
+    ranges.insert(new.start, new.end);
+}
+
 /// The leading [batches](batch) of these writes that cover only whole blocks.
-pub(crate) fn whole_block_batches(writes: &[Dirty]) -> Vec<Range<usize>> {
-    let is_whole = |range: &Range<u64>| range.start.is_multiple_of(BLOCK) && range.end.is_multiple_of(BLOCK);
+pub(crate) fn whole_block_batches(writes: &[Dirty], ranges_max: usize) -> Vec<Range<usize>> {
     let (mut batches, mut start) = (Vec::new(), 0);
     while start < writes.len() {
-        let end = start + batch(&writes[start..]);
-        if !union(writes[start..end].iter().map(|write| write.range.clone())).iter().all(is_whole) {
+        let end = start + batch(&writes[start..], ranges_max);
+        if !union(writes[start..end].iter().map(|write| write.range.clone())).iter().all(is_whole_blocks) {
             break;
         }
         batches.push(start..end);
         start = end;
     }
     batches
+}
+
+/// Whether a range can be stored without reading the old bytes around it.
+pub(crate) fn is_whole_blocks(range: &Range<u64>) -> bool {
+    range.start.is_multiple_of(BLOCK) && range.end.is_multiple_of(BLOCK)
 }
 
 /// The union of these ranges, as sorted ranges that neither overlap nor adjoin.

@@ -11,7 +11,7 @@ use extents::SealError;
 use futures_util::{StreamExt, stream};
 use namespace::limits::INLINE_MAX;
 use namespace::{Answer, Attr, Content, ExtentRow, Segment};
-use types::{Dseq, Errno, PathPolicy};
+use types::{BLOCK, Dseq, EXTENT_MAX, Errno, PathPolicy};
 
 use crate::node::Node;
 use crate::vfs::Vfs;
@@ -24,17 +24,39 @@ const SEALS: usize = 8;
 /// them.
 const LARGE: u64 = 64 << 10;
 
+/// How many gaps of one extent are read at once: one in each of its blocks.
+const GAPS: usize = (EXTENT_MAX / BLOCK) as usize;
+
+/// A file range between dirty ones, and its committed bytes.
+type Gap = (Range<u64>, Result<Vec<u8>, Errno>);
+
 /// A file's committed state before a commit.
+#[derive(Clone, Copy)]
 pub(crate) struct Before {
     pub(crate) attr: Attr,
-    /// The file's inline data, which is stored in a metadata row instead of an extent: the whole file, or its
-    /// first bytes.
-    inline: Vec<u8>,
+    /// The length of the file's inline data, which is stored in a metadata row instead of an extent: the whole
+    /// file, or its first bytes.
+    pub(crate) inline: u64,
+}
+
+impl Before {
+    /// The length of the inline data once `content` is committed. A segment in the first block replaces all of it.
+    pub(crate) fn inline_after(&self, content: &Content) -> u64 {
+        match content {
+            Content::Inline(bytes) => bytes.len() as u64,
+            Content::Segments { segments, .. }
+                if segments.iter().any(|segment| segment.start < INLINE_MAX) =>
+            {
+                0
+            }
+            Content::Segments { .. } => self.inline,
+        }
+    }
 }
 
 impl Vfs {
     /// Seals these records. Returns the file's state before their commit, and the content to commit. `end` is
-    /// the highest file offset that they reach.
+    /// the highest file offset that they reach. `known` is that state, if the caller has it.
     ///
     /// A file that had no inline data most likely still has none, and its size is cached. So its data is
     /// sealed while the service is asked to confirm that, and a sync waits for the service once instead of
@@ -45,40 +67,39 @@ impl Vfs {
         through: Dseq,
         records: &[Record],
         end: u64,
+        known: Option<Before>,
     ) -> Result<(Before, Content), Errno> {
         let mut expected = {
             let state = node.state();
-            state.attr().map(|attr| attr.size).filter(|size| state.is_in_extents && *size > INLINE_MAX)
+            state
+                .attr()
+                .map(|attr| attr.size)
+                .filter(|size| known.is_none() && state.is_in_extents && *size > INLINE_MAX)
         };
         loop {
             let asked = match expected {
                 Some(_) => None,
-                None => Some(self.rows_before(node).await?),
+                None => Some(self.rows_before(node, known).await?),
             };
             let (old, inline) = match &asked {
-                Some(before) => (before.attr.size, before.inline.len()),
+                Some(before) => (before.attr.size, before.inline),
                 None => (expected.unwrap_or(0), 0),
             };
             let size = old.max(end);
-            let asks = async {
-                match asked {
-                    Some(before) => Ok(before),
-                    None => self.rows_before(node).await,
-                }
-            };
+            let asks = self.rows_before(node, asked);
             let (before, content) = if size <= self.inline_max() {
                 let before = asks.await;
                 match self.small_content(node, through, size).await {
                     // The old bytes are in an unreadable extent, so the file cannot be made inline.
                     Err(Errno::EIO) => {
-                        (before, Box::pin(self.seal_all(node, through, records, inline as u64, size)).await)
+                        (before, Box::pin(self.seal_all(node, through, records, inline, size)).await)
                     }
                     content => (before, content),
                 }
             } else {
-                tokio::join!(asks, self.seal_all(node, through, records, inline as u64, size))
+                tokio::join!(asks, self.seal_all(node, through, records, inline, size))
             };
-            let is_expected = |before: &Before| before.attr.size == old && before.inline.len() == inline;
+            let is_expected = |before: &Before| before.attr.size == old && before.inline == inline;
             match (before, content) {
                 (Ok(before), Ok(content)) if is_expected(&before) => {
                     node.state().is_in_extents = inline == 0 && size > INLINE_MAX;
@@ -114,10 +135,14 @@ impl Vfs {
         Ok(Content::Inline(bytes))
     }
 
-    pub(crate) async fn rows_before(&self, node: &Node) -> Result<Before, Errno> {
+    /// The file's committed state. Asks the service unless it is `known`.
+    pub(crate) async fn rows_before(&self, node: &Node, known: Option<Before>) -> Result<Before, Errno> {
+        if let Some(before) = known {
+            return Ok(before);
+        }
         match self.volume.file_head(node.ino).await? {
-            Answer::Inline { bytes, attr } => Ok(Before { attr, inline: bytes }),
-            Answer::Map { prefix, attr, .. } => Ok(Before { attr, inline: prefix }),
+            Answer::Inline { bytes, attr } => Ok(Before { attr, inline: bytes.len() as u64 }),
+            Answer::Map { prefix, attr, .. } => Ok(Before { attr, inline: prefix.len() as u64 }),
             other => Err(errno::of_wrong_answer(&other)),
         }
     }
@@ -257,24 +282,19 @@ impl Vfs {
     ) -> Result<(IoBuf, Vec<Range<u64>>), Errno> {
         let (mut buffer, mut ranges) = (IoBuf::zeroed(len as usize), Vec::with_capacity(pack.len()));
         let (bytes, mut filled) = (&mut *buffer, 0);
-        for range in pack {
+        for (range, gaps) in pack.iter().zip(self.read_gaps(node, dirty, pack).await) {
             let first = filled;
             let place = |part: &Range<u64>| {
                 first + (part.start - range.start) as usize..first + (part.end - range.start) as usize
             };
             filled = place(range).end;
             let mut lost = Vec::new();
-            for gap in layout::gaps(range, dirty) {
-                // Read the first block separately: it may be inline, and inline bytes must not be left out
-                // because a later extent is unreadable.
-                let middle = INLINE_MAX.clamp(gap.start, gap.end);
-                for gap in [gap.start..middle, middle..gap.end].into_iter().filter(|gap| !gap.is_empty()) {
-                    match self.read_rows(node.ino, gap.start, &mut bytes[place(&gap)]).await {
-                        Ok(_) => {}
-                        // Lost bytes next to a write must not make it fail. They keep their map rows.
-                        Err(Errno::EIO) if self.volume.broken().is_none() => lost.push(gap),
-                        Err(errno) => return Err(errno),
-                    }
+            for (gap, read) in gaps {
+                match read {
+                    Ok(old) => bytes[place(&gap)].copy_from_slice(&old),
+                    // Lost bytes next to a write must not make it fail. They keep their map rows.
+                    Err(Errno::EIO) if self.volume.broken().is_none() => lost.push(gap),
+                    Err(errno) => return Err(errno),
                 }
             }
             self.lay_over(node, through, range.start, &mut bytes[first..filled])?;
@@ -290,6 +310,30 @@ impl Vfs {
             buffer = IoBuf::from_bytes(&buffer[..filled]);
         }
         Ok((buffer, ranges))
+    }
+
+    /// Reads the committed bytes of the parts of a pack that are not dirty, concurrently. Returns those of each range.
+    async fn read_gaps(&self, node: &Node, dirty: &[Range<u64>], pack: &[Range<u64>]) -> Vec<Vec<Gap>> {
+        let mut reads = Vec::new();
+        for (index, range) in pack.iter().enumerate() {
+            for gap in layout::gaps(range, dirty) {
+                // Read the first block separately: it may be inline, and inline bytes must not be left out
+                // because a later extent is unreadable.
+                let middle = INLINE_MAX.clamp(gap.start, gap.end);
+                for gap in [gap.start..middle, middle..gap.end].into_iter().filter(|gap| !gap.is_empty()) {
+                    reads.push(async move {
+                        let mut bytes = vec![0; (gap.end - gap.start) as usize];
+                        let read = self.read_rows(node.ino, gap.start, &mut bytes).await;
+                        (index, (gap, read.map(|_| bytes)))
+                    });
+                }
+            }
+        }
+        let (mut gaps, mut reads) = (vec![Vec::new(); pack.len()], pin!(stream::iter(reads).buffered(GAPS)));
+        while let Some((index, gap)) = reads.next().await {
+            gaps[index].push(gap);
+        }
+        gaps
     }
 
     fn lay_over(&self, node: &Node, through: Dseq, offset: u64, bytes: &mut [u8]) -> Result<(), Errno> {

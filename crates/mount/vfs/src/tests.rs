@@ -20,6 +20,7 @@ mod reads;
 mod renames;
 mod streams;
 mod stress;
+mod syncs;
 mod takeover;
 mod trouble;
 mod warm;

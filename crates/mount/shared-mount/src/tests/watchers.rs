@@ -17,7 +17,7 @@ struct Counts {
     lines: u64,
     polls: u64,
     flushes: u64,
-    /// A flush stores one for every 256 writes. A write that is written through counts only here.
+    /// A flush of adjacent writes stores one, or two at a boundary. A write that is written through counts only here.
     extents: u64,
 }
 

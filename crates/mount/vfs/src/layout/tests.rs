@@ -13,9 +13,22 @@ fn writes(count: usize, len: u64) -> Vec<Dirty> {
 }
 
 #[test]
+fn a_batch_counts_merged_ranges() {
+    let all = writes(2000, 10);
+    let (even, odd): (Vec<Dirty>, Vec<Dirty>) =
+        all.iter().cloned().partition(|write| write.range.start.is_multiple_of(20));
+    assert_eq!((batch(&all, 256), batch(&even, 256)), (2000, 256));
+    let backward: Vec<Dirty> = all.into_iter().rev().collect();
+    assert_eq!(batch(&backward, 1), 2000);
+    let filled = [&even[..256], &odd[..255], &even[256..]].concat();
+    assert_eq!(batch(&filled, 256), 256 + 255 + 255, "writes that fill gaps make room");
+}
+
+#[test]
 fn a_batch_is_bounded_and_of_one_grant() {
+    let batch = |writes: &[Dirty]| batch(writes, 256);
     assert_eq!(batch(&writes(5, 100)), 5);
-    assert_eq!(batch(&writes(1000, 10)), BATCH_RECORDS);
+    assert_eq!(batch(&writes(10_000, 10)), BATCH_RECORDS);
     let stream = writes(300, 128 << 10);
     assert_eq!(batch(&stream) as u64 * (128 << 10), BATCH_BYTES, "a stream is cut where an extent ends");
     let shifted: Vec<Dirty> = stream[3..].to_vec();
@@ -64,6 +77,14 @@ fn blocks_of_a_range() {
 }
 
 proptest! {
+    #[test]
+    fn a_batch_ends_before_its_union_has_too_many_ranges(ranges in vec((0_u64..500, 1_u64..30), 1..60)) {
+        let dirty = |(start, len): (u64, u64)| Dirty { range: start..start + len, grant: Grant(1) };
+        let writes: Vec<Dirty> = ranges.into_iter().map(dirty).collect();
+        let fits = |count: &usize| union(writes[..*count].iter().map(|write| write.range.clone())).len() <= 8;
+        assert_eq!(batch(&writes, 8), (1..=writes.len()).take_while(fits).count());
+    }
+
     #[test]
     fn nothing_dirty_is_left_out(
         ranges in vec((0_u64..3 << 20, 1_u64..300_000), 1..20),

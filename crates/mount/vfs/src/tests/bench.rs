@@ -61,6 +61,8 @@ pub(crate) struct Service {
     pub(crate) cache: Mutex<Option<extents::ExtentCache>>,
     /// If set, replies arrive only on the second poll, so that other tasks run in between.
     pub(crate) slow: AtomicBool,
+    /// The time that a query takes. A command takes twice as long, as with three replicas.
+    pub(crate) round_trip: Mutex<Duration>,
     /// While set, commands are applied but their replies are held back.
     pub(crate) silent: tokio::sync::watch::Sender<bool>,
     /// While set, the answers to queries are held back.
@@ -128,11 +130,17 @@ impl Service {
         self.apply(Envelope { slot: None, command }).expect("a service that answers")
     }
 
-    async fn later<T>(slow: bool, answer: T) -> T {
-        if slow {
-            tokio::task::yield_now().await;
+    fn later<T>(&self, round_trips: u32, answer: T) -> impl Future<Output = T> + use<T> {
+        let (slow, delay) = (self.slow.load(Ordering::Relaxed), *self.round_trip.lock() * round_trips);
+        async move {
+            if slow {
+                tokio::task::yield_now().await;
+            }
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
+            answer
         }
-        answer
     }
 }
 
@@ -158,7 +166,7 @@ fn stopped(error: RowsError) -> CallError {
 impl MetaService for Service {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
         let mut silent = self.silent.subscribe();
-        let answer = Service::later(self.slow.load(Ordering::Relaxed), self.apply(envelope));
+        let answer = self.later(2, self.apply(envelope));
         Box::pin(async move {
             drop(silent.wait_for(|silent| !silent).await);
             answer.await
@@ -175,7 +183,7 @@ impl MetaService for Service {
             _ => namespace::query(&rigging.rows, &query).map_err(stopped),
         };
         let mut thinks = self.thinks.subscribe();
-        let answer = Service::later(self.slow.load(Ordering::Relaxed), answer);
+        let answer = self.later(1, answer);
         Box::pin(async move {
             drop(thinks.wait_for(|thinks| !thinks).await);
             answer.await
@@ -282,6 +290,7 @@ impl Bench {
             groups: Mutex::default(),
             cache: Mutex::default(),
             slow,
+            round_trip: Mutex::default(),
             silent,
             thinks,
         });
