@@ -199,6 +199,11 @@ impl WriteBackClient {
         self.pauses_intents.store(pace.pauses_intents, Ordering::Relaxed);
     }
 
+    /// Whether other volumes compete for the leader's log.
+    pub fn is_contended(&self) -> bool {
+        self.queue.is_contended()
+    }
+
     /// Whether the volume is above its share of the intent log.
     pub fn pauses_intents(&self) -> bool {
         self.pauses_intents.load(Ordering::Relaxed)

@@ -45,6 +45,10 @@ fn overlap() -> usize {
 /// The most separate file ranges in a commit. Other commands wait while the service changes their map rows.
 const RANGES: usize = 256;
 
+/// As [`RANGES`], while no other volume and no small sync is likely to wait. Such a commit takes as long as a full batch of
+/// other commands.
+const RANGES_IF_ALONE: usize = 1024;
+
 /// The first and the longest pause before a failed flush is retried.
 const RETRY_FIRST: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
@@ -162,7 +166,8 @@ impl Vfs {
             }
             let places: Vec<Dirty> =
                 records.iter().map(|r| Dirty { range: r.range(), grant: r.grant }).collect();
-            let ranges_max = RANGES;
+            let is_alone = !self.volume.session.is_contended() && self.intents.is_empty();
+            let ranges_max = if is_alone { RANGES_IF_ALONE } else { RANGES };
             let flushed = match &layout::whole_block_batches(&places, ranges_max)[..] {
                 [] | [_] => {
                     self.flush_batch(node, &records[..layout::batch(&places, ranges_max)], known, charge)

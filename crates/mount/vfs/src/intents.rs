@@ -72,6 +72,11 @@ impl Intents {
         (self.sent.load(Ordering::Relaxed), self.logged().bytes)
     }
 
+    /// Whether no file has intents, so that the mount has had no small sync lately.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.logged().files.is_empty()
+    }
+
     /// Whether a file may have intents.
     pub(crate) fn has(&self, ino: Ino) -> bool {
         self.logged().files.contains_key(&ino)

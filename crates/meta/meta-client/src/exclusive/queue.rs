@@ -204,6 +204,10 @@ impl Queue {
         self.state.lock().batch_max = if is_contended { COMMANDS_IF_CONTENDED } else { JOURNAL_COMMANDS_MAX };
     }
 
+    pub(super) fn is_contended(&self) -> bool {
+        self.state.lock().batch_max == COMMANDS_IF_CONTENDED
+    }
+
     /// Protects the queued command of the request `unique` from being withdrawn. Returns `false` if there is
     /// no such command.
     pub(super) fn promise(&self, unique: u64) -> bool {

@@ -110,7 +110,7 @@ async fn statfs_counts_no_byte_twice_while_it_is_flushed() {
     let dir = dir(&bench, Ino::ROOT, "dir").await;
     bench.vfs.set_quota(dir, Some(64 * MIB), None).await.expect("a quota");
     let (ino, handle) = file(&bench, dir, "f").await;
-    for at in (0..300).map(|number| number * 2 * BLOCK) {
+    for at in (0..1100).map(|number| number * 2 * BLOCK) {
         bench.write(ino, handle, at, &[1; BLOCK as usize]).await.expect("write");
     }
     bench.service.slow.store(true, Ordering::Relaxed);
@@ -131,7 +131,7 @@ async fn statfs_counts_no_byte_twice_while_it_is_flushed() {
             }
             tokio::task::yield_now().await;
         };
-        assert_eq!(space.free, 64 * MIB / BLOCK - 300, "after {steps} steps");
+        assert_eq!(space.free, 64 * MIB / BLOCK - 1100, "after {steps} steps");
         tokio::task::yield_now().await;
     }
     assert_eq!(bench.service.calls("Commit"), 2, "in {steps} steps");

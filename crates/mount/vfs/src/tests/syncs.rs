@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use namespace::{Answer, Pace, Query};
 use random::Random;
 use store::FragmentStore;
 use tokio::time::{Instant, sleep};
@@ -91,10 +92,23 @@ async fn the_old_bytes_around_scattered_sectors_are_read_together() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flush_asks_for_the_state_of_its_file_once() {
-    let mut rig = Rig::new(32 * MIB).await;
-    let cost = rig.sync(scattered(4096, 32 * MIB), BLOCK).await;
-    assert_eq!(cost, Cost { round_trips: 1 + 2 * 16, commits: 16, blocks: 4096 + 16 });
+async fn scattered_pages_take_one_query_and_few_commits_unless_those_would_delay_others() {
+    let (mut rig, pages) = (Rig::new(32 * MIB).await, scattered(4096, 32 * MIB));
+    let cost = |commits| Cost { round_trips: 1 + 2 * commits, commits, blocks: 4096 + 16 };
+    assert_eq!(rig.sync(pages.clone(), BLOCK).await, cost(4));
+
+    let Answer::Volume(volume) = rig.bench.service.query(&Query::Volume { volume: rig.bench.volume }) else {
+        panic!("no volume")
+    };
+    let pace = Pace { volume, shares: None, is_contended: true, pauses_intents: false };
+    rig.bench.vfs.client().follow(&pace);
+    assert_eq!(rig.sync(pages.clone(), BLOCK).await, cost(16), "beside another volume");
+    rig.bench.vfs.client().follow(&Pace { is_contended: false, ..pace });
+
+    let (log, handle) = rig.bench.create("log").await;
+    rig.bench.write(log, handle, BLOCK, b"small").await.expect("write");
+    rig.bench.fsync(log, handle).await.expect("fsync");
+    assert_eq!(rig.sync(pages, BLOCK).await, cost(16), "beside small syncs");
     rig.check_after_power_cut().await;
 }
 
