@@ -21,7 +21,7 @@ use crate::vfs::Vfs;
 impl Vfs {
     /// Journals the buffered writes of a file.
     pub(crate) async fn journal_content(&self, ino: Ino) -> Result<(), Errno> {
-        Box::pin(self.log_or_flush(&self.node(ino))).await.map(drop)
+        Box::pin(self.journal_writes(&self.node(ino), true)).await.map(drop)
     }
 
     /// Journals the buffered writes of the file with this name, or of all files below the directory.

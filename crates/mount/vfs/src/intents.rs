@@ -16,6 +16,7 @@ use planted_bugs::Bug;
 use rustc_hash::FxHashMap;
 use types::{Dseq, Errno, Ino};
 
+use crate::layout;
 use crate::node::Node;
 use crate::vfs::Vfs;
 
@@ -31,6 +32,13 @@ const FILES_MAX: usize = 256;
 /// the limits.
 const FLUSH_BYTES: u64 = 1 << 20;
 const FLUSH_FILES: usize = FILES_MAX / 2;
+
+/// From this size on, a sync of whole blocks goes to the disks directly. Logging it would save a round trip, but write its
+/// bytes twice.
+const BULK_BYTES: u64 = 48 << 10;
+
+/// The most writes in an intent.
+const WRITES_MAX: usize = (INTENT_MAX / LOGGED_WRITE_OVERHEAD) as usize;
 
 /// How long a shared mount caches whether its volume has two-way replication.
 const TWO_WAY_TTL: Duration = Duration::from_secs(1);
@@ -80,6 +88,14 @@ impl Intents {
     /// Whether a file may have intents.
     pub(crate) fn has(&self, ino: Ino) -> bool {
         self.logged().files.contains_key(&ino)
+    }
+
+    /// Whether a file has an intent that is smaller than [`BULK_BYTES`].
+    fn has_small(&self, ino: Ino) -> bool {
+        self.logged()
+            .files
+            .get(&ino)
+            .is_some_and(|file| file.costs.iter().any(|(_, cost)| *cost < BULK_BYTES))
     }
 
     /// The files that should be flushed now to keep room for further intents.
@@ -173,11 +189,31 @@ impl Vfs {
     /// Logs or commits every write that was accepted for a file before this call. They are durable once the journal is, up to
     /// the returned position.
     pub(crate) async fn log_or_flush(&self, node: &Node) -> Result<Option<LogPosition>, Errno> {
-        if self.arena.summary(node.ino).is_some() && self.log_intent(node).await {
+        self.journal_writes(node, !self.is_bulk(node.ino)).await
+    }
+
+    /// As [`Vfs::log_or_flush`]. The writes are logged if the caller allows it and it is possible.
+    pub(crate) async fn journal_writes(
+        &self,
+        node: &Node,
+        may_log: bool,
+    ) -> Result<Option<LogPosition>, Errno> {
+        if may_log && self.arena.summary(node.ino).is_some() && self.log_intent(node).await {
             return Ok(Some(self.volume.session.mark()));
         }
         self.flush_node(node).await?;
         Ok(node.state().committed)
+    }
+
+    /// Whether a sync should flush the file even if its writes fit in an intent. Not if the flush would have to read old data,
+    /// or to store the writes of many small syncs too.
+    fn is_bulk(&self, ino: Ino) -> bool {
+        let Some(after) = self.intents.logged_through(ino).filter(|_| !self.intents.has_small(ino)) else {
+            return false;
+        };
+        let dirty = layout::union(self.arena.records_after(ino, after, WRITES_MAX).iter().map(Record::range));
+        dirty.iter().all(layout::is_whole_blocks)
+            && dirty.iter().map(layout::block_bytes).sum::<u64>() >= BULK_BYTES
     }
 
     /// Whether this mount should use the intent log at the moment.
@@ -260,8 +296,7 @@ impl Vfs {
             (is_inline || loses_mtime || state.failing.is_some(), mtime)
         };
         let after = self.intents.logged_through(node.ino).filter(|_| !needs_flush)?;
-        let most = (INTENT_MAX / LOGGED_WRITE_OVERHEAD) as usize;
-        let mut records = self.arena.records_after(node.ino, after, most + 1);
+        let mut records = self.arena.records_after(node.ino, after, WRITES_MAX + 1);
         if let Some(mtime) = mtime {
             // A replay raises the mtime to the time of each write, which must not undo a later utimes(2).
             let state = node.state();

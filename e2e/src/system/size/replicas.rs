@@ -13,8 +13,8 @@ use crate::harness::loopback::Daemon;
 use crate::harness::wait::pausing;
 use crate::system::{Run, Tally};
 
-/// A sync of this size puts its data into the log.
-const SYNC_BYTES: u64 = 64 << 10;
+/// A sync of this size puts its data into the log, because it does not consist of whole blocks.
+const SYNC_BYTES: u64 = (64 << 10) + 1;
 const SYNC_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The gate shrinks the log.

@@ -108,7 +108,7 @@ async fn a_synchronous_write_is_logged_and_a_large_or_inline_one_is_flushed() {
     let (ino, _) = bench.create("file").await;
     let handle = bench.open_as(ino, OpenFlags { sync: true, ..READ_WRITE }).await;
     let mut calls = Vec::new();
-    for len in [PAGE, 64 << 10, 128 << 10] {
+    for len in [PAGE, 32 << 10, 128 << 10] {
         bench.write(ino, handle, 0, &vec![1; len]).await.expect("write");
         calls.push((bench.service.calls("Intent"), bench.service.calls("Commit")));
     }

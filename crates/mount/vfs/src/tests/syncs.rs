@@ -121,3 +121,30 @@ async fn each_batch_knows_what_the_previous_one_has_done_to_the_inline_data() {
     assert!(rig.sync(offsets, 1).await.commits >= 4);
     rig.check_after_power_cut().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_group_commit_is_written_once_and_a_small_sync_takes_one_commit() {
+    const BULK: u64 = 64 << 10;
+    let mut rig = Rig::new(MIB).await;
+    let logged = Cost { round_trips: 2, commits: 0, blocks: 0 };
+    for blocks in [16, 64] {
+        let stored = Cost { round_trips: 3, commits: 1, blocks: blocks + 1 };
+        assert_eq!(rig.sync([BULK], blocks * BLOCK).await, stored);
+    }
+    assert_eq!(rig.bench.service.calls("Intent"), 0);
+    assert_eq!(rig.sync([BULK + 1], BULK).await, logged, "a flush would have to read");
+    assert_eq!(rig.sync([4 * BULK], BULK).await.commits, 1, "an earlier large intent is no reason to log");
+    assert_eq!(rig.sync([0], BLOCK).await, logged);
+    assert_eq!(rig.sync([8 * BULK], BULK).await, logged, "among small syncs");
+    rig.check_after_power_cut().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_of_64_kib_gets_its_name_without_waiting_for_the_disks() {
+    let bench = Bench::with_intents().await;
+    let (ino, handle) = bench.nameless().await;
+    bench.write(ino, handle, 0, &vec![1; 64 << 10]).await.expect("write");
+    bench.link(ino, "file").await.expect("link");
+    bench.vfs.wait_durable().await.expect("durable");
+    assert_eq!((bench.service.calls("Intent"), bench.store.fragments()), (1, 0));
+}
