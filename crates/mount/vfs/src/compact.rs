@@ -11,7 +11,7 @@
 //! be freed just after they found it in the map, so they read the map again.
 //!
 //! The effort depends on the free space ([`Need`]). With plenty, only very wasteful windows are rewritten,
-//! slowly, and preferably between flushes. With less, smaller gains suffice. Writers that find no space wait
+//! slowly, preferably between flushes, and after their writes have ended (`busy`). With less, smaller gains suffice. Writers that find no space wait
 //! for as long as compaction makes progress.
 //!
 //! Compaction needs space itself. It never uses space that is reserved for buffered writes. When space is
@@ -20,6 +20,7 @@
 //! A block volume tolerates more rows, and is compacted at the pace of its writes; see `block`.
 
 mod block;
+mod busy;
 mod heat;
 mod rewrite;
 mod unchanged;
@@ -40,6 +41,7 @@ use tokio::sync::{Notify, watch};
 use types::{Errno, Ino};
 
 use self::block::Device;
+use self::busy::BusyWindows;
 pub(crate) use self::rewrite::COMMITS;
 pub(crate) use self::unchanged::{Replacement, range_of};
 use self::walk::Compactor;
@@ -122,6 +124,7 @@ pub(crate) struct Compaction {
     failed: AtomicU64,
     /// Windows that have had small writes since they were last examined.
     written: Mutex<BTreeSet<(Ino, u64)>>,
+    busy: Mutex<BusyWindows>,
     /// Files whose data has changed since they were last examined.
     changed: Mutex<BTreeSet<Ino>>,
     device: Device,
@@ -149,6 +152,7 @@ impl Compaction {
             lost: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             written: Mutex::default(),
+            busy: Mutex::default(),
             changed: Mutex::default(),
             device: Device::default(),
         }
@@ -291,9 +295,16 @@ impl Compaction {
         self.waiting.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether a window is worth rewriting at this urgency.
+    /// Whether a window is worth rewriting now, at this urgency. One that waits for its writes to end is examined again.
     fn wants(&self, need: Need, window: &FragmentedWindow) -> bool {
-        need.wants(window, if self.volume.is_block { heat::ROWS } else { NEEDLESS_ROWS })
+        if !need.wants(window, if self.volume.is_block { heat::ROWS } else { NEEDLESS_ROWS }) {
+            return false;
+        }
+        let waits = need == Need::Little && self.busy.lock().can_wait(window, self.volume.clock.elapsed());
+        if waits {
+            self.examine_again(window);
+        }
+        !waits
     }
 
     fn need(&self) -> Need {

@@ -16,13 +16,13 @@ const PAGE: usize = 4096;
 
 /// Pages of a window of compaction, and windows of the file.
 const WINDOW: usize = (1 << 20) / PAGE;
-const WINDOWS: usize = 4;
+const WINDOWS: usize = 10;
 const PAGES: usize = WINDOW * WINDOWS;
 
 /// So many pages are written in a window, which one flush scatters more than compaction tolerates.
 const STAY: u64 = 64;
 
-/// The least time in a window. The others are left alone meanwhile: what changes all the time is not compacted.
+/// The least time in a window. The others are left alone meanwhile, because compaction waits until the writes have ended.
 const STAY_TIME: Duration = Duration::from_millis(500);
 
 /// The file, and the version of each page that was acknowledged last.

@@ -66,6 +66,25 @@ async fn a_busy_window_is_compacted_when_the_writes_end() {
 }
 
 #[tokio::test]
+async fn a_half_overwritten_window_is_compacted_only_if_its_writer_stops_there() {
+    let world = World::new();
+    let mount = world.mount().await;
+    let (ino, _) = mount.create("f").await;
+    for at in [0, MIB as u64] {
+        mount.write(ino, at, &pattern(MIB, 1)).await.expect("write");
+    }
+    let mut rewritten = Vec::new();
+    for quarters in [0..3, 3..7, 7..7] {
+        for quarter in quarters {
+            mount.write(ino, quarter * EXTENT_MAX / 4, &pattern(MIB / 4, 2)).await.expect("write");
+        }
+        mount.shared.vfs.compact_shared().await.expect("compacted");
+        rewritten.push(mount.shared.vfs.stats().compaction.windows);
+    }
+    assert_eq!(rewritten, [0, 0, 1]);
+}
+
+#[tokio::test]
 async fn the_walk_finds_what_another_mount_has_left() {
     let world = World::new();
     let [one, other] = [world.mount().await, world.mount().await];

@@ -64,6 +64,7 @@ struct State {
 impl Compaction {
     /// Records a commit to a block volume. `pieces` are its ranges that are shorter than a window.
     pub(crate) fn note_device_writes(&self, ino: Ino, pieces: &[Range<u64>]) {
+        self.busy.lock().note(ino, pieces.iter().map(|piece| piece.start), self.volume.clock.elapsed());
         self.note_change(ino, |heat| pieces.iter().for_each(|piece| heat.note_write(piece)));
     }
 

@@ -201,6 +201,7 @@ impl Compaction {
         if starts.len() > 1 {
             self.note_changed_file(ino);
         }
+        self.busy.lock().note(ino, starts.iter().copied(), self.volume.clock.elapsed());
         let mut written = self.written();
         let first = written.is_empty();
         for start in starts {
@@ -212,6 +213,15 @@ impl Compaction {
         drop(written);
         if first {
             self.wake.notify_one();
+        }
+    }
+
+    /// Has a later walk examine a window again.
+    pub(super) fn examine_again(&self, window: &FragmentedWindow) {
+        self.note_changed_file(window.ino);
+        let mut written = self.written();
+        if !self.volume.is_block && written.len() < WRITTEN_MAX {
+            written.insert((window.ino, window.start / EXTENT_MAX * EXTENT_MAX));
         }
     }
 

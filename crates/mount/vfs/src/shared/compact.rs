@@ -48,8 +48,8 @@ struct Noted {
     written_before: BTreeSet<Window>,
     /// Windows to check in the next round, even if nobody writes to them.
     again: BTreeSet<Window>,
-    /// The remaining windows of this round, each with whether it is still being written.
-    due: VecDeque<(Window, bool)>,
+    /// The remaining windows of this round, each with the number of rounds in a row, up to 2, in which it was just written.
+    due: VecDeque<(Window, u8)>,
     /// Where the walk over the volume continues, if one is in progress.
     walk: Option<(Ino, u64)>,
     /// The calls since the last step.
@@ -86,8 +86,10 @@ impl Noted {
             return;
         }
         let (written, again) = (std::mem::take(&mut self.written), std::mem::take(&mut self.again));
-        let is_busy = |window| written.contains(window) && self.written_before.contains(window);
-        self.due = written.union(&again).map(|window| (*window, is_busy(window))).collect();
+        let rounds = |window| {
+            u8::from(written.contains(window)) * (1 + u8::from(self.written_before.contains(window)))
+        };
+        self.due = written.union(&again).map(|window| (*window, rounds(window))).collect();
         self.written_before = written;
     }
 
@@ -110,8 +112,11 @@ fn window_at(ino: Ino, offset: u64) -> Window {
     (ino, offset / EXTENT_MAX * EXTENT_MAX)
 }
 
-fn is_worth_it(window: &FragmentedWindow, is_busy: bool) -> bool {
-    let (rows, part) = if is_busy { (NEEDLESS_ROWS_BUSY, 1) } else { (NEEDLESS_ROWS, 2) };
+/// Whether to rewrite a window that was written in the last so many `rounds`.
+fn is_worth_it(window: &FragmentedWindow, rounds: u8) -> bool {
+    let rows = if rounds > 1 { NEEDLESS_ROWS_BUSY } else { NEEDLESS_ROWS };
+    // A writer that overwrites the window in order frees its half-dead extent by itself.
+    let part = if rounds > 0 { 1 } else { 2 };
     window.needless_rows > rows || window.waste >= BLOCK && part * window.waste >= window.bytes
 }
 
@@ -127,19 +132,20 @@ impl Vfs {
         self.pieces.noted().begin_round();
         let mut rewrites = 0;
         while rewrites < REWRITES_MAX {
-            let Some((window, is_busy)) = self.pieces.noted().due.pop_front() else { break };
+            let Some((window, rounds)) = self.pieces.noted().due.pop_front() else { break };
             let (weighed, _) = self.scattered(window).await?;
             let Some(weighed) = weighed.into_iter().find(|one| window_at(one.ino, one.start) == window)
             else {
                 continue;
             };
-            if is_worth_it(&weighed, is_busy) {
+            let is_rewritten = is_worth_it(&weighed, rounds);
+            if is_rewritten {
                 rewrites += 1;
                 self.rewrite_window(window.0, window.1).await?;
             }
             // Check a busy window again: writes may have arrived during the rewrite, or its writer may have
             // stopped.
-            if is_busy {
+            if rounds > 1 || !is_rewritten && is_worth_it(&weighed, 0) {
                 self.pieces.noted().again.insert(window);
             }
         }
@@ -149,7 +155,7 @@ impl Vfs {
     async fn walk(&self) -> Result<(), Errno> {
         let Some(from) = self.pieces.noted().walk_from() else { return Ok(()) };
         let (weighed, next) = self.scattered(from).await?;
-        let found = weighed.iter().filter(|one| is_worth_it(one, false));
+        let found = weighed.iter().filter(|one| is_worth_it(one, 0));
         let mut noted = self.pieces.noted();
         noted.has_found = found.clone().next().is_some();
         noted.again.extend(found.map(|one| window_at(one.ino, one.start)));

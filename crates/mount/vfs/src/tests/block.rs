@@ -222,3 +222,16 @@ async fn only_the_root_of_a_block_volume_has_the_marker() {
     assert_eq!(bench.run(marker(ino)).await, Err(Errno::EOPNOTSUPP));
     assert_eq!(Bench::new().await.run(marker(Ino::ROOT)).await, Err(Errno::EOPNOTSUPP));
 }
+
+#[tokio::test]
+async fn a_journal_that_is_overwritten_in_order_is_not_rewritten() {
+    let device = Device::new(4 * MIB, 1 << 30).await;
+    device.write(0, 4 * MIB, 1).await.expect("write");
+    device.flush().await;
+    for at in (0..4 * MIB).step_by(64 << 10) {
+        device.write(at, 64 << 10, 2).await.expect("write");
+        device.flush().await;
+        while device.bench.vfs.compaction.compact_hottest().await.expect("compaction") {}
+    }
+    assert_eq!(device.bench.vfs.stats().compaction.bytes, 0);
+}

@@ -8,6 +8,7 @@ use super::{
     BUSY_WAITS, CHANGED_MAX, Compactor, LOOK, Last, Need, REST, REST_UNHURRIED, Survey, WRITTEN_MAX,
 };
 use crate::Handle;
+use crate::compact::busy::QUIET;
 use crate::tests::bench::{Bench, Sizes};
 
 const PAGE: u64 = 4096;
@@ -66,6 +67,9 @@ async fn what_was_written_in_pieces_does_not_wait_for_the_next_walk_over_everyth
     pages(&bench, ino, handle, 3, 100).await;
     assert_eq!(bench.vfs.compaction.written().len(), 2);
     one_walk(&bench, &mut compactor, || ()).await;
+    assert_eq!(bench.vfs.stats().compaction.windows, 0, "they may still be written");
+    bench.clock.advance(QUIET);
+    one_walk(&bench, &mut compactor, || ()).await;
     let stats = bench.vfs.stats().compaction;
     assert_eq!((stats.walks, stats.windows, stats.lost), (0, 2, 0));
     assert!(bench.vfs.compaction.written().is_empty());
@@ -75,6 +79,32 @@ async fn what_was_written_in_pieces_does_not_wait_for_the_next_walk_over_everyth
     let pause = bench.vfs.compaction.step(&mut compactor).await.expect("a step");
     assert!(pause > Duration::ZERO && pause <= REST[0], "{pause:?}");
     assert!(compactor.walk.is_none());
+}
+
+/// Writes 4 MiB of a file in order, in one commit of `step` bytes each second. Returns the bytes that compaction has rewritten.
+async fn rewritten_of_a_log(old_bytes: usize, step: usize) -> u64 {
+    let bench = Bench::new().await;
+    let (ino, handle) = whole(&bench, "log", old_bytes).await;
+    let mut compactor = Compactor::default();
+    for at in (0..(4 << 20) + 10 * step).step_by(step) {
+        if at < 4 << 20 {
+            bench.write(ino, handle, at as u64, &vec![2; step]).await.expect("write");
+            bench.fsync(ino, handle).await.expect("fsync");
+        }
+        let next = bench.clock.elapsed() + Duration::from_secs(1);
+        while bench.clock.elapsed() < next {
+            let pause = bench.vfs.compaction.step(&mut compactor).await.expect("a step");
+            bench.clock.advance(pause.min(next.saturating_sub(bench.clock.elapsed())));
+        }
+    }
+    bench.vfs.stats().compaction.bytes
+}
+
+#[tokio::test]
+async fn a_log_is_rewritten_only_for_its_rows_and_then_once() {
+    assert_eq!(rewritten_of_a_log(4 << 20, 128 << 10).await, 0, "it frees the old extents by itself");
+    assert_eq!(rewritten_of_a_log(0, 128 << 10).await, 0);
+    assert_eq!(rewritten_of_a_log(0, 16 << 10).await, 4 << 20);
 }
 
 #[tokio::test]
@@ -114,6 +144,7 @@ async fn windows_that_begin_with_a_hole_are_not_passed_over() {
             bench.fsync(ino, handle).await.expect("fsync");
         }
     }
+    bench.clock.advance(QUIET);
     let mut compactor = rested(&bench);
     one_walk(&bench, &mut compactor, || ()).await;
     assert_eq!(bench.vfs.stats().compaction.windows, 8);
@@ -126,6 +157,7 @@ async fn waiting_for_a_quiet_moment_makes_no_rest_longer() {
     for window in 0..4 {
         pages(&bench, ino, handle, window, 64).await;
     }
+    bench.clock.advance(QUIET);
     let mut compactor = Compactor::default();
     let busy = || _ = bench.vfs.flusher.flushes.fetch_add(1, Ordering::Relaxed);
     assert_eq!(bench.vfs.compaction.step(&mut compactor).await, Ok(Duration::ZERO), "a walk begins");
