@@ -3,7 +3,8 @@
 //! If a disk is a preallocated file, its filesystem journals the first write to each block, and the next
 //! flush waits for that. This would nearly double the latency of a small put that is flushed alone. The
 //! blocks that small puts will use next are therefore zeroed in the background. They cannot be allocated
-//! meanwhile, so no data is overwritten. The same loop preallocates space for a growing disk file.
+//! meanwhile, so no data is overwritten. Blocks that were written before the disk was opened are skipped, if the
+//! filesystem can tell. The same loop preallocates space for a growing disk file.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,13 +41,15 @@ impl Freshener<'_> {
     /// Zeroes the next run of unused blocks. Returns `false` if enough blocks are ready.
     async fn fill(&self) -> Result<bool, IoError> {
         let Some(run) = self.shared.alloc.take_fresh() else { return Ok(false) };
-        let zeros = IoBuf::zeroed(run.blocks as usize * BLOCK as usize);
-        let at = ByteOffset((self.shared.first_block() + run.block) * BLOCK);
-        // If this write fails or is dropped, the blocks stay reserved. That is harmless, because the store
-        // has stopped.
-        self.shared.dev.write(at, vec![zeros], Durability::Buffered, IoClass::Background).await?;
-        // Flush now, so that the next put's flush does not have to wait for the filesystem's journal.
-        self.shared.dev.flush().await?;
+        let (at, len) = ((self.shared.first_block() + run.block) * BLOCK, u64::from(run.blocks) * BLOCK);
+        if !self.shared.dev.is_written(at..at + len) {
+            let zeros = vec![IoBuf::zeroed(len as usize)];
+            // If this write fails or is dropped, the blocks stay reserved. That is harmless, because the store
+            // has stopped.
+            self.shared.dev.write(ByteOffset(at), zeros, Durability::Buffered, IoClass::Background).await?;
+            // Flush now, so that the next put's flush does not have to wait for the filesystem's journal.
+            self.shared.dev.flush().await?;
+        }
         self.shared.alloc.give_back_fresh(run);
         Ok(true)
     }

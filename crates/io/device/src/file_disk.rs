@@ -376,6 +376,10 @@ impl BlockDev for FileDisk {
         self.shared.reserved_end(&part)
     }
 
+    fn is_written(&self, part: Range<u64>) -> bool {
+        room::is_written(&self.shared.file, &part)
+    }
+
     fn reserve(&self, part: Range<u64>) -> IoFuture<bool> {
         self.change_room(move |shared| shared.reserve(part))
     }

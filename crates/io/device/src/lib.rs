@@ -153,6 +153,12 @@ pub trait BlockDev: Send + Sync + 'static {
         Ok(part.end)
     }
 
+    /// Whether all blocks of a range are known to have been written, so that [`Geometry::first_writes_cost`] does not apply
+    /// to them. It may miss ranges of more than 1 MiB.
+    fn is_written(&self, _part: Range<u64>) -> bool {
+        false
+    }
+
     /// Preallocates a byte range, so that writes to it cannot fail for lack of space. Returns
     /// `false` if the filesystem is too full, in which case the range may be partly preallocated.
     fn reserve(&self, _part: Range<u64>) -> IoFuture<bool> {

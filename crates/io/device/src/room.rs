@@ -89,6 +89,16 @@ pub(crate) fn hole_end(file: &File, part: &Range<u64>) -> std::io::Result<u64> {
     }
 }
 
+/// Whether ordinary extents cover a range. Any flag but [`LAST`], such as for unwritten or shared blocks, may mean that a
+/// write has to change the filesystem's metadata.
+pub(crate) fn is_written(file: &File, part: &Range<u64>) -> bool {
+    let Ok((extents, mapped)) = extents(file, part.clone()) else { return false };
+    let end = extents[..mapped].iter().try_fold(part.start, |at, extent| {
+        (extent.logical <= at && extent.flags & !LAST == 0).then_some(extent.logical + extent.length)
+    });
+    end.is_some_and(|end| end >= part.end)
+}
+
 /// Whether the file's filesystem lacks FIEMAP.
 pub(crate) fn lacks_extents(file: &File) -> bool {
     matches!(extents(file, 0..1), Err(Errno::OPNOTSUPP))
@@ -192,7 +202,7 @@ pub(crate) fn is_full(error: &std::io::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{reserve, reserved_end, rewrite};
+    use super::{is_written, lacks_extents, reserve, reserved_end, rewrite};
     use std::os::unix::fs::{FileExt, MetadataExt};
 
     #[test]
@@ -225,6 +235,18 @@ mod tests {
         let part = 20 << 20..(20 << 20) + 4096;
         rewrite(&file, part.clone()).expect("room");
         assert_eq!(hole(part.start, 24 << 20), part.end, "others may write behind the part");
+    }
+
+    #[test]
+    fn only_blocks_with_data_count_as_written() {
+        const MIB: u64 = 1 << 20;
+        let file = tempfile::tempfile().expect("a file");
+        file.set_len(12 * MIB).expect("a length");
+        reserve(&file, 0..8 * MIB).expect("room");
+        file.write_all_at(&vec![7; 2 << 20], 0).expect("write");
+        file.sync_all().expect("sync");
+        let written = [MIB, MIB + 4096, 6 * MIB, 10 * MIB].map(|at| is_written(&file, &(at..at + MIB)));
+        assert_eq!(written, [!lacks_extents(&file), false, false, false]);
     }
 
     #[test]

@@ -238,9 +238,10 @@ async fn blocks_of_a_file_are_written_before_small_puts_need_them() {
     assert_clean(&running.store).await;
     running.close().await;
 
-    let disk = formatted(BYTES).await;
-    let running = open(&disk).await;
-    put(&running.store, 1, &content(1, 0, 5_000)).await.expect("put");
-    assert_eq!(writes(&disk).len(), 1, "a block device needs none of it");
-    running.close().await;
+    for disk in [formatted(BYTES).await, formatted(BYTES).await.like_a_written_file()] {
+        let running = open(&disk).await;
+        put(&running.store, 1, &content(1, 0, 5_000)).await.expect("put");
+        assert_eq!(writes(&disk).len(), 1, "a block device or a used file needs none of it");
+        running.close().await;
+    }
 }

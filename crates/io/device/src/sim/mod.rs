@@ -58,6 +58,7 @@ pub struct SimDisk {
     state: Arc<Mutex<State>>,
     bytes: u64,
     first_writes_cost: bool,
+    is_written: bool,
 }
 
 struct State {
@@ -85,12 +86,17 @@ impl SimDisk {
 
     fn with(cache: Cache, bytes: u64) -> SimDisk {
         let state = State { cache, faults: Faults::default(), log: Vec::new(), history: None, gone: false };
-        SimDisk { state: Arc::new(Mutex::new(state)), bytes, first_writes_cost: false }
+        SimDisk { state: Arc::new(Mutex::new(state)), bytes, first_writes_cost: false, is_written: false }
     }
 
     /// Makes the disk report that the first write to each block is slow, as a preallocated file does.
     pub fn like_a_file(self) -> SimDisk {
         SimDisk { first_writes_cost: true, ..self }
+    }
+
+    /// As [`SimDisk::like_a_file`], for a file whose blocks have all been written before.
+    pub fn like_a_written_file(self) -> SimDisk {
+        SimDisk { is_written: true, ..self.like_a_file() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -300,6 +306,10 @@ impl BlockDev for SimDisk {
             volatile_cache: true,
             first_writes_cost: self.first_writes_cost,
         }
+    }
+
+    fn is_written(&self, _part: std::ops::Range<u64>) -> bool {
+        self.is_written
     }
 
     fn read(&self, at: ByteOffset, buf: IoBuf, _class: IoClass) -> IoFuture<IoBuf> {
