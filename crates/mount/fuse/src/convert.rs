@@ -50,6 +50,7 @@ pub(crate) fn read_flags(flags: i32, fills_pages: bool) -> ReadFlags {
         fills_pages,
         vectored: true,
         bypasses_cache: false,
+        uses_memory_cache: false,
     }
 }
 

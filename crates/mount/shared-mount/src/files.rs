@@ -71,7 +71,7 @@ impl SharedMount {
     /// Opens a file whose attributes were just read.
     ///
     /// A descriptor uses the page cache only if it cannot write. A cached write would fill pages, and choose the offset of an
-    /// append, before the engine hears of it.
+    /// append, before the engine hears of it. The reads of other descriptors use the engine's memory cache.
     pub(crate) async fn open_shown(
         &self,
         ctx: Ctx,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clock::Clock;
 use meta_client::{Leases, Session, SessionError};
 use namespace::{Answer, Attr, Query, row_of_session};
-use types::{Errno, Ino, VolumeId};
+use types::{Consistency, Errno, Ino, VolumeId};
 use vfs::{Ctx, Notice, Op, Outcome, TimeToLive, Vfs, errno};
 
 use crate::claims::LastLookups;
@@ -155,11 +155,13 @@ impl SharedMount {
             Op::GetXattr { ino, name } => self.getxattr(ctx, ino, name).await,
             Op::Open { flags, .. } if is_checked => Box::pin(self.open_checked(ctx, id, flags)).await,
             Op::Open { flags, .. } => Box::pin(self.open(ctx, id, flags)).await,
-            Op::Read { offset, len, flags, .. } => {
+            Op::Read { ino, handle, offset, len, mut flags } => {
                 if flags.fills_pages {
                     return Box::pin(self.fill(id, offset..offset + u64::from(len), op, ctx)).await;
                 }
-                self.run(op, ctx).await
+                flags.uses_memory_cache =
+                    !flags.direct && self.leases().consistency() != Consistency::Uncached;
+                self.run(Op::Read { ino, handle, offset, len, flags }, ctx).await
             }
             Op::Flush { ino, handle, owner } => {
                 Box::pin(self.close(ino, handle, owner)).await;

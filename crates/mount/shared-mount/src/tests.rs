@@ -8,6 +8,7 @@ mod files;
 mod intents;
 mod leases;
 mod locks;
+mod memory_cache;
 mod names;
 mod pages;
 mod privileges;

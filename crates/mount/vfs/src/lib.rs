@@ -14,7 +14,7 @@
 //! | `seal`, `layout`, `pack` | how dirty ranges become extents |
 //! | `path_policy`, `path_space` | the storage policy of a file, and renames between policies; the space of its device class |
 //! | `intents`, `replay` | the intent log: small syncs; their recovery by the next mount |
-//! | `read`, `read_ahead`, `follow`, `seek`, `copy` | reads, warm-up and read-ahead, extents that have moved, holes, copy_file_range(2) |
+//! | `read`, `read_ahead`, `follow`, `seek`, `copy` | reads, their memory cache, warm-up and read-ahead, extents that have moved, holes, copy_file_range(2) |
 //! | `space`, `charge`, `quota`, `reservations`, `room`, `statfs` | space reservation: `ENOSPC` and `EDQUOT`; free space |
 //! | `owner_quota`, `allowances` | user and group quotas: setting them, and chown(2); the bytes that each owner may still write |
 //! | `throttle` | the volume's limits on bytes and operations per second |

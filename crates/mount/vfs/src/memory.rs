@@ -20,8 +20,10 @@ pub struct Memory {
     pub writes: Arc<Budget>,
     /// For cached metadata rows.
     pub rows: Arc<Budget>,
-    /// For data that was fetched ahead of sequential readers.
+    /// For data that was fetched ahead of sequential readers, and for the memory caches of shared mounts.
     pub reads: Arc<Budget>,
+    /// The part of `reads` that the memory caches may take together.
+    pub cached_reads: Arc<Budget>,
     /// For extents that are being written to the disks.
     pub seals: Arc<Budget>,
 }
@@ -35,6 +37,7 @@ impl Memory {
             writes: Budget::new(plan.writes, Arena::LEAST),
             rows: Budget::new(plan.rows, OWN_ROWS),
             reads: Budget::new(plan.read_ahead, 0),
+            cached_reads: Budget::new(plan.read_ahead / 2, 0),
             seals: Budget::new(plan.seals, EXTENT_MAX),
         }
     }

@@ -63,6 +63,8 @@ pub struct ReadFlags {
     pub vectored: bool,
     /// The caller keeps a copy of its own, so the read adds nothing to the read cache, and starts no read-ahead.
     pub bypasses_cache: bool,
+    /// The page cache cannot keep the bytes for the caller, so the mount may keep them in its own memory.
+    pub uses_memory_cache: bool,
 }
 
 /// Flags of a single write, in addition to those of its open file.

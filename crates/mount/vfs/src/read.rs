@@ -1,8 +1,8 @@
 //! Reads: the committed data that a file's map refers to, overlaid with the file's buffered writes.
 //!
-//! A read looks up the map, gets the extent ranges from read-ahead, the disks or the bucket, fills holes with
-//! zeros, and copies the buffered writes over the result. If buffered writes cover the whole range, it skips
-//! the map.
+//! A read looks up the map, gets the extent ranges from the memory cache, read-ahead, the disks or the
+//! bucket, fills holes with zeros, and copies the buffered writes over the result. If buffered writes cover
+//! the whole range, it skips the map.
 //!
 //! A read normally holds no lock, so it checks for three races and retries:
 //!
@@ -16,21 +16,25 @@
 mod abandon;
 mod chunks;
 mod fetch;
+mod memory_cache;
 mod parts;
 mod warm;
 
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use extents::{Caching, ReadExtentError};
 use futures_util::future::BoxFuture;
-use namespace::{Answer, Attr, Query};
+use namespace::{Answer, Attr, Lease, Query};
 use types::{Errno, FILE_SIZE_MAX, Ino};
 
 pub use self::abandon::Abandonment;
 pub use self::chunks::Chunks;
+use self::fetch::Placed;
 pub(crate) use self::fetch::fetch;
+pub(crate) use self::memory_cache::MemoryCache;
 pub(crate) use self::parts::{Part, merge};
 use crate::errno;
 use crate::node::Node;
@@ -58,6 +62,8 @@ struct Sources<'a> {
     /// The read-ahead batches that overlap its range.
     ahead: &'a [Arc<Batch>],
     caching: Caching,
+    /// If the read uses the memory cache: a flag that is set when it misses there.
+    has_missed: Option<&'a AtomicBool>,
 }
 
 impl Vfs {
@@ -80,12 +86,16 @@ impl Vfs {
             }
         };
         let range = offset..offset.saturating_add(len.into());
-        let read = Read { handle, range: range.start..range.end.min(size), size, is_direct: flags.direct };
+        let uses_memory_cache = flags.uses_memory_cache && len <= memory_cache::READ_MAX;
+        let (wanted, is_direct) = (range.start..range.end.min(size), flags.direct);
+        let read = Read { handle, range: wanted, size, is_direct, uses_memory_cache };
         let (ahead, caching) = match flags.bypasses_cache {
             true => (Vec::new(), Caching::HitsOnly),
             false => (self.read_ahead.note(&self.volume, ino, &read).await, Caching::Use),
         };
-        let sources = Sources { ahead: &ahead, caching };
+        let has_missed = AtomicBool::new(false);
+        let sources =
+            Sources { ahead: &ahead, caching, has_missed: uses_memory_cache.then_some(&has_missed) };
         let mut has_flushed = false;
         let chunks = loop {
             match self.read_shown(&node, offset, len, sources).await {
@@ -99,6 +109,10 @@ impl Vfs {
                 read => break read?,
             }
         };
+        // The page cache would have served this read for free. Without a lease, it has asked the service for the map.
+        if uses_memory_cache && !has_missed.load(Ordering::Relaxed) && self.holds_read_lease(ino) {
+            self.throttle.refund_read(chunks.len() as u64);
+        }
         if !flags.keeps_atime {
             self.touch(&node);
         }
@@ -187,7 +201,7 @@ impl Vfs {
         let range = offset..offset + bytes.len() as u64;
         // The type is erased, because the compiler otherwise exceeds its recursion limit in the callers of a
         // flush.
-        let sources = Sources { ahead: &[], caching: Caching::HitsOnly };
+        let sources = Sources { ahead: &[], caching: Caching::HitsOnly, has_missed: None };
         let read: BoxFuture<'_, _> = Box::pin(self.read_mapped(ino, &range, sources));
         let (chunks, attr) = Abandonment::scope(None, read).await?;
         let mut filled = 0;
@@ -249,13 +263,7 @@ impl Vfs {
             };
             let shown = at..end.min(attr.size);
             let parts: Vec<Part> = segments.iter().filter_map(|segment| Part::of(segment, &shown)).collect();
-            let placed = abandon::unless_abandoned(pin!(fetch::fetch(
-                &self.volume,
-                parts,
-                sources.ahead,
-                sources.caching
-            )))
-            .await;
+            let placed = abandon::unless_abandoned(pin!(self.fetch_parts(parts, sources))).await;
             let placed = placed.ok_or(Errno::EINTR)?;
             // Bytes that no extent contains are inline at the start of the file, and zeros elsewhere.
             let pad = |chunks: &mut Chunks, until: u64| {
@@ -272,6 +280,32 @@ impl Vfs {
             }
             at = end;
         }
+    }
+
+    /// Returns the bytes of `parts`, in the order of the file.
+    async fn fetch_parts(
+        &self,
+        parts: Vec<Part>,
+        sources: Sources<'_>,
+    ) -> Result<Vec<Placed>, ReadExtentError> {
+        let Some(has_missed) = sources.has_missed else {
+            return fetch(&self.volume, parts, sources.ahead, sources.caching).await;
+        };
+        let cache = &self.read_ahead.memory_cache;
+        let (mut placed, misses) = cache.lookup(&parts);
+        if !misses.is_empty() {
+            has_missed.store(true, Ordering::Relaxed);
+            let fetched =
+                Box::pin(fetch(&self.volume, misses.clone(), sources.ahead, sources.caching)).await?;
+            cache.insert(&misses, &fetched);
+            placed.extend(fetched);
+            placed.sort_unstable_by_key(|(at, _)| *at);
+        }
+        Ok(placed)
+    }
+
+    fn holds_read_lease(&self, ino: Ino) -> bool {
+        self.leases().is_some_and(|leases| leases.holds(ino, Lease::Read))
     }
 }
 

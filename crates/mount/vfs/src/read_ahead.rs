@@ -28,7 +28,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use budget::Budget;
 use extents::{Access, bucket_span};
 use namespace::{Answer, Query};
 use parking_lot::{Mutex, MutexGuard};
@@ -43,8 +42,9 @@ pub use self::memory::ReadAheadStats;
 pub(crate) use self::readers::IDLE;
 use self::readers::Readers;
 use self::stream::Order;
+use crate::memory::Memory;
 use crate::op::Handle;
-use crate::read::Part;
+use crate::read::{MemoryCache, Part};
 use crate::volume::Volume;
 
 const SHARDS: usize = 16;
@@ -69,20 +69,24 @@ pub(crate) struct Read {
     /// The committed size of the file, or `u64::MAX` if that is unknown.
     pub(crate) size: u64,
     pub(crate) is_direct: bool,
+    /// Whether the reader looks in the memory cache first, so that cached ranges need no read-ahead.
+    pub(crate) uses_memory_cache: bool,
 }
 
 /// The read-ahead of one mount.
 pub(crate) struct ReadAhead {
     shards: [Mutex<FxHashMap<Ino, Readers>>; SHARDS],
     pool: Arc<Pool>,
+    pub(crate) memory_cache: MemoryCache,
     whole_file_credits: AtomicU32,
 }
 
 impl ReadAhead {
-    pub(crate) fn new(budget: &Arc<Budget>) -> Arc<ReadAhead> {
+    pub(crate) fn new(memory: &Memory) -> Arc<ReadAhead> {
         Arc::new(ReadAhead {
             shards: std::array::from_fn(|_| Mutex::default()),
-            pool: Pool::new(budget),
+            pool: Pool::new(&memory.reads),
+            memory_cache: MemoryCache::new(memory),
             whole_file_credits: AtomicU32::new(WHOLE_FILE_CREDITS),
         })
     }
@@ -106,7 +110,12 @@ impl ReadAhead {
         let (batches, order) = self.with_readers(ino, |readers| readers.note(read, &self.pool));
         if let Some(order) = order {
             volume.prefetch_map(ino, end);
-            runtime.spawn(Arc::clone(self).fetch_batch(Arc::clone(volume), ino, order));
+            runtime.spawn(Arc::clone(self).fetch_batch(
+                Arc::clone(volume),
+                ino,
+                order,
+                read.uses_memory_cache,
+            ));
         }
         batches
     }
@@ -119,8 +128,9 @@ impl ReadAhead {
         }
     }
 
-    /// Frees the read-ahead data of idle readers. Call it once a second.
+    /// Frees the read-ahead data of idle readers, and trims the memory cache. Call it once a second.
     pub(crate) fn trim(&self) {
+        self.memory_cache.trim();
         let is_memory_short = self.pool.is_short();
         for shard in &self.shards {
             let mut shard = shard.lock();
@@ -155,7 +165,7 @@ impl ReadAhead {
         let account = self.pool.account();
         let memory = account.reserve(read.size)?;
         let (parts, end) = parts_of(volume, ino, 0..read.size).await;
-        let (batch, calls) = Batch::plan(0..end, parts, &[], memory);
+        let (batch, calls) = Batch::plan(0..end, self.to_fetch(parts, read.uses_memory_cache), &[], memory);
         let batch = Arc::new(batch);
         self.with_readers(ino, |readers| readers.add_whole(read, Arc::clone(&batch), account));
         for call in calls {
@@ -166,7 +176,7 @@ impl ReadAhead {
 
     /// Reads the map for a requested batch, hands the batch to its stream, and fetches it. No read waits for
     /// the map: until the stream has the batch, reads fetch their own bytes.
-    async fn fetch_batch(self: Arc<Self>, volume: Arc<Volume>, ino: Ino, order: Order) {
+    async fn fetch_batch(self: Arc<Self>, volume: Arc<Volume>, ino: Ino, order: Order, skips_cached: bool) {
         let Order { range, reach, memory } = order;
         let account = Arc::clone(&memory.account);
         let (mut parts, mut end) = parts_of(&volume, ino, range.clone()).await;
@@ -189,6 +199,7 @@ impl ReadAhead {
         });
         let Some((reusable, range)) = found else { return };
         let parts = parts.iter().filter_map(|part| part.clip(&range)).collect();
+        let parts = self.to_fetch(parts, skips_cached);
         let (batch, calls) = Batch::plan(range, parts, &reusable, memory);
         drop(reusable);
         match self.shard(ino).get_mut(&ino).and_then(|readers| readers.stream(&account)) {
@@ -202,6 +213,10 @@ impl ReadAhead {
         if let Some(first) = first {
             first.await;
         }
+    }
+
+    fn to_fetch(&self, parts: Vec<Part>, skips_cached: bool) -> Vec<Part> {
+        if skips_cached { self.memory_cache.missing(&parts) } else { parts }
     }
 
     fn with_readers<T>(&self, ino: Ino, work: impl FnOnce(&mut Readers) -> T) -> T {

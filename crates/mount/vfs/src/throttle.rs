@@ -114,6 +114,16 @@ impl Throttle {
         self.changed.notify_waiters();
     }
 
+    /// Takes back the payment for a read of `bytes` that has caused no work outside this mount.
+    pub(crate) fn refund_read(&self, bytes: u64) {
+        if self.is_limited.load(Ordering::Relaxed) {
+            let mut state = self.state();
+            state.bucket(LimitKind::Bytes).correct(bytes, 0);
+            state.bucket(LimitKind::Iops).correct(1, 0);
+            self.changed.notify_waiters();
+        }
+    }
+
     /// The mount's report to the leader. It covers the time since the last one.
     pub fn demand(&self) -> Demand {
         let mut state = self.state();

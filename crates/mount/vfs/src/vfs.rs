@@ -143,7 +143,7 @@ impl Vfs {
             quotas: Quotas::new(),
             compaction: Compaction::new(&volume, &space, &flusher.flushes, &pending_commits),
             pending_commits,
-            read_ahead: ReadAhead::new(&memory.reads),
+            read_ahead: ReadAhead::new(&memory),
             seals: SealBudget::new(&memory.seals),
             warming: SealBudget::new(&memory.reads),
             changes: Changes::default(),

@@ -94,10 +94,7 @@ impl Ticket {
 
     /// Takes back the payment for a read that was not needed.
     pub(crate) fn refund(self) {
-        let mut state = self.throttle.state();
-        state.bucket(LimitKind::Bytes).correct(self.bytes, 0);
-        state.bucket(LimitKind::Iops).correct(1, 0);
-        self.throttle.changed.notify_waiters();
+        self.throttle.refund_read(self.bytes);
     }
 
     /// The ticket of one operation on names or attributes.
