@@ -17,7 +17,10 @@
 //!   cannot yield wrong bytes. The read fails instead, and reports the row with [`Maps::note_outdated`].
 
 mod edit;
+mod misses;
 mod pieces;
+mod rows;
+mod windows;
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -31,7 +34,8 @@ use rustc_hash::FxHashMap;
 use types::{ExtentId, Ino};
 
 pub(super) use self::edit::Edit;
-use self::pieces::{PIECE_BYTES, Pieces};
+use self::misses::Misses;
+use self::pieces::Pieces;
 use super::cache::Seq;
 
 const SHARDS: usize = 16;
@@ -112,6 +116,7 @@ struct File {
     /// As in [`Answer::Map`]; `None` until the first fill has ended.
     prefix: Option<Vec<u8>>,
     pieces: Pieces,
+    misses: Misses,
     /// The fills in flight, each with the file ranges that concurrent edits change.
     fills: Vec<(u64, Vec<Range<u64>>)>,
     used: AtomicU64,
@@ -122,7 +127,7 @@ struct File {
 
 impl File {
     fn bytes(&self) -> u64 {
-        FILE_BYTES + self.prefix.as_ref().map_or(0, Vec::len) as u64 + self.pieces.len() as u64 * PIECE_BYTES
+        FILE_BYTES + self.prefix.as_ref().map_or(0, Vec::len) as u64 + self.pieces.bytes()
     }
 
     /// The range to prefetch for a sequential reader at `offset`, if less than half a prefetch is cached
@@ -174,9 +179,13 @@ impl Maps {
 
     /// What to fetch for a stream at `offset` of a file whose map is partly cached.
     pub(super) fn begin_prefetch(&self, ino: Ino, offset: u64) -> Option<Prefetch> {
-        let mut range = self.shard(ino).read().get(&ino)?.next_prefetch(ino, offset)?;
+        let (mut range, piece_bytes) = {
+            let files = self.shard(ino).read();
+            let file = files.get(&ino)?;
+            (file.next_prefetch(ino, offset)?, file.pieces.bytes() / file.pieces.len().max(1) as u64)
+        };
         // More would evict the segments that other streams are about to use.
-        if self.share.lock().room() < 8 * u64::from(range.max) * PIECE_BYTES {
+        if self.share.lock().room() < 8 * u64::from(range.max) * piece_bytes {
             range.max /= 2;
         }
         let running = Arc::new(());
@@ -309,7 +318,10 @@ impl Maps {
                 if excess == 0 {
                     break;
                 }
-                self.update(ino, |file| file.pieces.forget_first(excess.div_ceil(PIECE_BYTES) as usize));
+                self.update(ino, |file| {
+                    file.pieces.forget_first(excess);
+                    file.misses.note_eviction();
+                });
                 self.remove_if(ino, |file| file.pieces.len() == 0);
             }
         }
@@ -346,6 +358,12 @@ impl Maps {
 }
 
 impl Fill<'_> {
+    /// The range to fetch for a read that has missed `wanted`.
+    pub(super) fn widen(&self, wanted: &MapRange) -> MapRange {
+        let files = self.maps.shard(self.ino).read();
+        files.get(&self.ino).map_or_else(|| wanted.clone(), |file| file.misses.widen(wanted))
+    }
+
     /// Caches the service's answer to `fetched`.
     pub(super) fn finish(self, fetched: &MapRange, answer: &Answer) {
         let Answer::Map { prefix, segments, attr } = answer else { return };
@@ -353,7 +371,8 @@ impl Fill<'_> {
         self.maps.update(self.ino, |file| {
             let Some((_, edited)) = file.fills.iter().find(|(id, _)| *id == self.id) else { return };
             edited.iter().for_each(|range| pieces.forget(range));
-            file.pieces.merge(pieces);
+            file.pieces.merge(&pieces);
+            file.misses.note_answer(&fetched.range, segments);
             file.attr.get_or_insert(*attr);
             file.prefix.get_or_insert_with(|| prefix.clone());
         });

@@ -3,15 +3,12 @@
 use std::sync::atomic::Ordering;
 
 use namespace::{Answer, Attr, Batch, ExtentRow, Query, RowOwner};
-use types::{BLOCK, EXTENT_MAX, Ino};
+use types::Ino;
 
 use super::maps::{MapRange, Prefetch};
 use super::view::Missing;
 use super::{Look, State, WriteBackClient};
 use crate::SessionError;
-
-/// The segments that a miss fetches beyond those that were asked for.
-const EXTRA_SEGMENTS: u32 = 16;
 
 /// Why a map is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -108,7 +105,7 @@ impl WriteBackClient {
         count_miss();
         self.queue.wait(needed).await?;
         if let Some(fill) = fill {
-            let fetched = if purpose == Purpose::Miss { widened(wanted) } else { wanted.clone() };
+            let fetched = if purpose == Purpose::Miss { fill.widen(wanted) } else { wanted.clone() };
             let mut answer = self.read_inode(ino, self.query_for(&fetched)).await?;
             fill.finish(&fetched, &answer);
             let is_complete = match &mut answer {
@@ -153,15 +150,6 @@ impl WriteBackClient {
     fn query_for(&self, MapRange { ino, range, max }: &MapRange) -> Query {
         Query::Map { volume: self.info().volume, ino: *ino, start: range.start, end: range.end, max: *max }
     }
-}
-
-/// The range that a cache miss fetches. It covers the wanted range, unless that range consists of segments
-/// shorter than a block.
-fn widened(MapRange { ino, range, max }: &MapRange) -> MapRange {
-    let blocks = u32::try_from(range.end.saturating_sub(range.start) / BLOCK).unwrap_or(u32::MAX);
-    let end = range.end.saturating_add(u64::from(EXTRA_SEGMENTS) * EXTENT_MAX);
-    let max = blocks.saturating_add(EXTRA_SEGMENTS).min(*max).max(EXTRA_SEGMENTS);
-    MapRange { ino: *ino, range: range.start..end, max }
 }
 
 /// Replaces the attributes in the service's answer with the mount's cached attributes, if those are at least

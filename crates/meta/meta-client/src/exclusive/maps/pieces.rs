@@ -1,74 +1,56 @@
 //! The cached parts of one file's map.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
 
 use namespace::{ExtentRow, MapSegment};
 
-/// A segment or a hole. Its start is its key in [`Pieces`].
-#[derive(Clone, Debug)]
-struct Piece {
-    end: u64,
-    is_hole: bool,
-    /// As in [`MapSegment::data`]. The row is behind a pointer because it is large, and would waste space in
-    /// the unused slots of B-tree nodes.
-    row: Option<Arc<ExtentRow>>,
-    offset: u32,
-}
+use super::rows::Rows;
+use super::windows::{PIECE_BYTES, Piece, Source, Windows};
 
-impl Piece {
-    fn hole(end: u64) -> Piece {
-        Piece { end, is_hole: true, row: None, offset: 0 }
-    }
-
-    fn of(segment: &MapSegment) -> Piece {
-        let (row, offset) = segment.data.map_or((None, 0), |(row, offset)| (Some(Arc::new(row)), offset));
-        Piece { end: segment.start + segment.len, is_hole: false, row, offset }
-    }
-}
-
-/// The most memory that a piece takes. The nodes of a B-tree that is filled in order are half empty.
-pub(super) const PIECE_BYTES: u64 =
-    (2 * size_of::<(u64, Piece)>() + size_of::<(u64, u64, ExtentRow)>()) as u64;
+/// The most pieces that eviction removes before it checks how much memory that has freed.
+const EVICTED_AT_ONCE: u64 = 64;
 
 /// Non-overlapping segments and holes of a file. A gap between them is a range that is not cached.
 ///
 /// Each segment is exactly one of the service's map rows, because compaction replaces rows only if it names them exactly.
 #[derive(Debug, Default)]
-pub(super) struct Pieces(BTreeMap<u64, Piece>);
+pub(super) struct Pieces {
+    windows: Windows,
+    /// Each piece of an extent has one reference to its row.
+    rows: Rows,
+}
 
 impl Pieces {
     /// Builds the pieces from the service's answer to a query for at most `max` segments of `range`.
     pub(super) fn from_answer(range: &Range<u64>, max: u32, segments: &[MapSegment]) -> Pieces {
-        let (mut pieces, mut at) = (Vec::with_capacity(segments.len() + 1), range.start);
+        let (mut pieces, mut at) = (Pieces::default(), range.start);
         for segment in segments {
-            if at < segment.start {
-                pieces.push((at, Piece::hole(segment.start)));
-            }
+            pieces.insert(Piece { start: at, end: segment.start, source: Source::Hole });
             at = segment.start + segment.len;
-            pieces.push((segment.start, Piece::of(segment)));
+            pieces.insert_segment(segment);
         }
-        if segments.len() < max as usize && at < range.end {
-            pieces.push((at, Piece::hole(range.end)));
+        if segments.len() < max as usize {
+            pieces.insert(Piece { start: at, end: range.end, source: Source::Hole });
         }
-        Pieces(pieces.into_iter().collect())
+        pieces
     }
 
     pub(super) fn len(&self) -> usize {
-        self.0.len()
+        self.windows.len()
+    }
+
+    /// The memory that the pieces and their rows take.
+    pub(super) fn bytes(&self) -> u64 {
+        self.windows.bytes() + self.rows.bytes()
     }
 
     /// The first `max` segments that touch a range, if all of them are known.
     pub(super) fn segments(&self, range: &Range<u64>, max: u32) -> Option<Vec<MapSegment>> {
         let (mut segments, mut at) = (Vec::new(), range.start);
-        let mut pieces = self.touching(range);
+        let mut pieces = self.windows.touching(range);
         while at < range.end && segments.len() < max as usize {
-            let (start, piece) = pieces.next().filter(|(start, _)| *start <= at)?;
-            if !piece.is_hole {
-                let data = piece.row.as_deref().map(|row| (*row, piece.offset));
-                segments.push(MapSegment { start, len: piece.end - start, data });
-            }
+            let piece = pieces.next().filter(|piece| piece.start <= at)?;
+            segments.extend(self.segment_of(&piece));
             at = piece.end;
         }
         Some(segments)
@@ -76,10 +58,10 @@ impl Pieces {
 
     /// The first unknown offset in a range, unless `limit` known pieces come before it.
     pub(super) fn first_unknown(&self, range: &Range<u64>, limit: u32) -> Option<u64> {
-        let (mut pieces, mut at) = (self.touching(range), range.start);
+        let (mut pieces, mut at) = (self.windows.touching(range), range.start);
         for _ in 0..limit {
             match pieces.next() {
-                Some((start, piece)) if start <= at => at = piece.end,
+                Some(piece) if piece.start <= at => at = piece.end,
                 _ => return (at < range.end).then_some(at),
             }
         }
@@ -88,59 +70,102 @@ impl Pieces {
 
     /// Adds a segment as a commit does: the segments that it overlaps keep their other bytes.
     pub(super) fn overwrite(&mut self, segment: MapSegment) {
-        self.remove(&(segment.start..segment.start + segment.len), |_| true);
-        self.0.insert(segment.start, Piece::of(&segment));
+        self.clear(&(segment.start..segment.start + segment.len), |_| true);
+        self.insert_segment(&segment);
     }
 
     /// Makes a range unknown, together with the whole of each segment that touches it.
     pub(super) fn forget(&mut self, range: &Range<u64>) {
-        self.remove(range, |piece| piece.is_hole);
+        self.clear(range, |piece| piece.source == Source::Hole);
     }
 
     /// Forgets the segments whose extents match.
     pub(super) fn forget_extents(&mut self, matches: impl Fn(&ExtentRow) -> bool) {
-        self.0.retain(|_, piece| !piece.row.as_deref().is_some_and(&matches));
+        if !self.rows.any(&matches) {
+            return;
+        }
+        let is_matching = |piece: &Piece| match piece.source {
+            Source::Extent { slot, .. } => matches(self.rows.get(slot)),
+            Source::Hole | Source::Preallocated => false,
+        };
+        let matching: Vec<Piece> = self.windows.touching(&(0..u64::MAX)).filter(is_matching).collect();
+        self.windows.remove(&matching);
+        self.release(&matching);
     }
 
-    /// Forgets the first `count` pieces, which a sequential reader has passed.
-    pub(super) fn forget_first(&mut self, count: usize) {
-        match self.0.keys().nth(count).copied() {
-            Some(kept) => self.0 = self.0.split_off(&kept),
-            None => self.0.clear(),
+    /// Frees about `bytes` of memory by forgetting the first pieces, which a sequential reader has passed.
+    pub(super) fn forget_first(&mut self, bytes: u64) {
+        let kept = self.bytes().saturating_sub(bytes);
+        while self.bytes() > kept && self.len() > 0 {
+            let count = (self.bytes() - kept).div_ceil(PIECE_BYTES).min(EVICTED_AT_ONCE);
+            let first: Vec<Piece> = self.windows.touching(&(0..u64::MAX)).take(count as usize).collect();
+            self.windows.remove(&first);
+            self.release(&first);
         }
     }
 
     /// Adds newer pieces, replacing the cached pieces that they overlap.
-    pub(super) fn merge(&mut self, newer: Pieces) {
-        for (start, piece) in newer.0 {
-            self.forget(&(start..piece.end));
-            self.0.insert(start, piece);
+    pub(super) fn merge(&mut self, newer: &Pieces) {
+        for piece in newer.windows.touching(&(0..u64::MAX)) {
+            self.forget(&(piece.start..piece.end));
+            match newer.segment_of(&piece) {
+                Some(segment) => self.insert_segment(&segment),
+                None => self.insert(piece),
+            }
+        }
+    }
+
+    /// `None` for a hole.
+    fn segment_of(&self, piece: &Piece) -> Option<MapSegment> {
+        let data = match piece.source {
+            Source::Hole => return None,
+            Source::Preallocated => None,
+            Source::Extent { slot, offset } => Some((*self.rows.get(slot), offset)),
+        };
+        Some(MapSegment { start: piece.start, len: piece.end - piece.start, data })
+    }
+
+    fn insert_segment(&mut self, segment: &MapSegment) {
+        let source = match &segment.data {
+            Some((row, offset)) => Source::Extent { slot: self.rows.acquire(row), offset: *offset },
+            None => Source::Preallocated,
+        };
+        let piece = Piece { start: segment.start, end: segment.start + segment.len, source };
+        self.insert(piece);
+        self.release(&[piece]);
+    }
+
+    /// Adds a piece in an unknown range, unless it is empty or invalid.
+    fn insert(&mut self, piece: Piece) {
+        if self.windows.insert(&piece)
+            && let Source::Extent { slot, .. } = piece.source
+        {
+            self.rows.retain(slot);
+        }
+    }
+
+    fn release(&mut self, pieces: &[Piece]) {
+        for piece in pieces {
+            if let Source::Extent { slot, .. } = piece.source {
+                self.rows.release(slot);
+            }
         }
     }
 
     /// Removes the pieces that touch a range. Those that `may_split` accepts keep their parts outside it.
-    fn remove(&mut self, range: &Range<u64>, may_split: impl Fn(&Piece) -> bool) {
-        let touched: Vec<(u64, Piece)> =
-            self.touching(range).map(|(start, piece)| (start, piece.clone())).collect();
-        for (start, piece) in touched {
-            self.0.remove(&start);
-            if start < range.start && may_split(&piece) {
-                self.0.insert(start, Piece { end: range.start, ..piece.clone() });
-            }
-            if piece.end > range.end && may_split(&piece) {
-                // A piece of an extent is at most 1 MiB long.
-                let skipped = if piece.row.is_some() { (range.end - start) as u32 } else { 0 };
-                self.0.insert(range.end, Piece { offset: piece.offset + skipped, ..piece });
-            }
+    fn clear(&mut self, range: &Range<u64>, may_split: impl Fn(&Piece) -> bool) {
+        let touched: Vec<Piece> = self.windows.touching(range).collect();
+        self.windows.remove(&touched);
+        if let Some(first) = touched.first().filter(|first| first.start < range.start && may_split(first)) {
+            self.insert(Piece { end: range.start, ..*first });
         }
-    }
-
-    fn touching(&self, range: &Range<u64>) -> impl Iterator<Item = (u64, &Piece)> {
-        let starts = match self.0.range(..=range.start).next_back() {
-            _ if range.is_empty() => 0..0,
-            Some((start, piece)) if piece.end > range.start => *start..range.end,
-            _ => range.clone(),
-        };
-        self.0.range(starts).map(|(start, piece)| (*start, piece))
+        if let Some(last) = touched.last().filter(|last| last.end > range.end && may_split(last)) {
+            let mut rest = Piece { start: range.end, ..*last };
+            if let Source::Extent { offset, .. } = &mut rest.source {
+                *offset += (range.end - last.start) as u32;
+            }
+            self.insert(rest);
+        }
+        self.release(&touched);
     }
 }

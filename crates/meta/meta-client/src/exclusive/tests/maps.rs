@@ -15,7 +15,7 @@ use namespace::{
 use random::Random;
 use test_support::settings::histories;
 use tokio::sync::watch;
-use types::{BLOCK, Codec, Dseq, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos};
+use types::{BLOCK, Codec, Dseq, EXTENT_MAX, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos};
 
 use super::{Hand, ROOT, Slow, VOLUME, arena_of, create, turns, visible_answer};
 use crate::exclusive::{WriteBackClient, WriteBackOptions};
@@ -28,6 +28,8 @@ const SPAN: u64 = 40 * BLOCK;
 struct Late {
     near: Arc<Slow>,
     is_paused: watch::Sender<bool>,
+    /// The segments in all answers so far.
+    segments_sent: Arc<AtomicU64>,
 }
 
 impl MetaService for Late {
@@ -41,10 +43,14 @@ impl MetaService for Late {
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
         let (near, mut is_paused) = (Arc::clone(&self.near), self.is_paused.subscribe());
+        let segments_sent = Arc::clone(&self.segments_sent);
         Box::pin(async move {
             drop(is_paused.wait_for(|is_paused| !is_paused).await);
             turns(near.turns()).await;
             let answer = near.read(query).await;
+            if let Ok(Answer::Map { segments, .. }) = &answer {
+                segments_sent.fetch_add(segments.len() as u64, Ordering::Relaxed);
+            }
             turns(3 * near.turns()).await;
             answer
         })
@@ -63,8 +69,11 @@ struct Mounted {
 
 impl Mounted {
     async fn new(seed: u64, budget: u64) -> Mounted {
-        let service =
-            Arc::new(Late { near: Slow::new(seed, true, 1 << 50), is_paused: watch::Sender::new(false) });
+        let service = Arc::new(Late {
+            near: Slow::new(seed, true, 1 << 50),
+            is_paused: watch::Sender::new(false),
+            segments_sent: Arc::default(),
+        });
         let session = Session::open(service.clone(), VOLUME, 1, 1).await.expect("a session");
         let journal = Arc::clone(arena_of(session.info()).journal());
         let clock = Arc::new(Hand(AtomicI64::new(1_000_000)));
@@ -349,7 +358,7 @@ async fn commits_keep_the_map_and_a_truncation_drops_it() {
 #[tokio::test]
 async fn a_miss_fetches_its_neighbors_and_a_stream_stays_ahead_within_the_budget() {
     const SEGMENTS: u64 = 6_000;
-    let mounted = Mounted::with_segments(SEGMENTS, 600 << 10).await;
+    let mounted = Mounted::with_segments(SEGMENTS, 80 << 10).await;
     mounted.segments(block(0)).await;
     assert!(mounted.cached(block(2 * 16)).is_some() && mounted.cached(block(2 * 17)).is_none());
     let (misses, mut prefetches) = (mounted.mount.map_misses(), 0);
@@ -367,6 +376,33 @@ async fn a_miss_fetches_its_neighbors_and_a_stream_stays_ahead_within_the_budget
     assert_eq!(mounted.mount.map_misses(), misses);
     assert!((2..60).contains(&prefetches), "{prefetches} prefetches");
     assert_eq!(mounted.cached(block(0)), None, "the whole map exceeds the budget");
+}
+
+#[tokio::test]
+async fn an_aged_map_takes_one_miss_for_each_window_and_16_bytes_for_each_piece() {
+    // Each segment is followed by a hole.
+    const SEGMENTS: u64 = 4_096;
+    const WINDOWS: u64 = 2 * SEGMENTS * BLOCK / EXTENT_MAX;
+    let read_at_random = async |mounted: &Mounted| {
+        let mut random = Random::new(1);
+        for number in (0..2_000).map(|_| random.below(2 * SEGMENTS)) {
+            assert_eq!(mounted.segments(block(number)).await.len() as u64, 1 - number % 2);
+        }
+        mounted.mount.map_misses()
+    };
+    let mounted = Mounted::with_segments(SEGMENTS, 2 * SEGMENTS * 16).await;
+    let misses = read_at_random(&mounted).await;
+    assert!((WINDOWS..WINDOWS + 8).contains(&misses), "{misses} misses");
+    for start in (0..WINDOWS).map(|window| window * EXTENT_MAX) {
+        let query = mounted.query(start..start + EXTENT_MAX, 256);
+        assert_eq!(mounted.cached(start..start + EXTENT_MAX), Some(mounted.stored(&query)));
+    }
+
+    // If the map does not fit, a miss is as cheap for the service as in a file that was written in order.
+    let mounted = Mounted::with_segments(SEGMENTS, SEGMENTS * 4).await;
+    let misses = read_at_random(&mounted).await;
+    let sent = mounted.service.segments_sent.load(Ordering::Relaxed);
+    assert!(misses > 1_000 && sent < 20 * misses, "{sent} segments in {misses} misses");
 }
 
 #[tokio::test]
