@@ -302,6 +302,12 @@ impl NegotiatedInit {
         self.flags & PASSTHROUGH != 0
     }
 
+    /// Whether a file that is opened with `FOPEN_DIRECT_IO` can both be mapped and be written in parallel (Linux 6.9).
+    /// From 6.6 to 6.8, allowing mappings turns parallel writes off, and earlier kernels refuse shared mappings.
+    pub fn writes_in_parallel(&self) -> bool {
+        self.minor >= 40 && self.flags & DIRECT_IO_ALLOW_MMAP != 0
+    }
+
     /// Whether the kernel can resend requests that a dead process had read (FUSE_NOTIFY_RESEND, Linux 6.9).
     pub fn resends(&self) -> bool {
         self.offered & HAS_RESEND != 0

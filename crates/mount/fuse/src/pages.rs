@@ -1,11 +1,11 @@
 //! Keeps the page cache of an exclusive mount coherent in three cases that the kernel does not handle.
 //!
-//! # Asynchronous direct writes
+//! # Direct writes
 //!
 //! The kernel drops the cached pages of a range before and after an O_DIRECT write. But it skips the second drop if
-//! the write completes after its system call (io_submit(2), io_uring(7)). A concurrent buffered read would then leave
-//! stale pages forever. So if the file's page cache was used recently, the range is invalidated before the write is
-//! answered.
+//! the write completes after its system call (io_submit(2), io_uring(7)), and older kernels also skip it for a file
+//! that was opened for parallel writes. A concurrent buffered read would then leave stale pages forever. So if the
+//! file's page cache was used recently, the range is invalidated before the write is answered.
 //!
 //! # Failed buffered writes
 //!
@@ -223,7 +223,8 @@ impl Filesystem for PageCoherence {
                     Ok(outcome)
                 });
             }
-            Op::Read { ino, flags, .. } if !flags.direct => self.uses_pages(*ino),
+            // A mapping fills pages even if its descriptor has O_DIRECT.
+            Op::Read { ino, flags, .. } if flags.fills_pages => self.uses_pages(*ino),
             Op::Write { ino, offset, flags, .. } if flags.direct => {
                 let (ino, offset, since) = (*ino, *offset, Instant::now());
                 return Box::pin(async move {
@@ -269,6 +270,11 @@ impl Filesystem for PageCoherence {
                     }
                     Arc::clone(&self.inner).handle(op, ctx).await
                 });
+            }
+            // A parallel write may have cleared set-ID bits, which the kernel does not notice. The file cannot be executed
+            // before this descriptor is closed.
+            Op::Flush { ino, handle, .. } if handle.writes() && handle.is_sync() => {
+                forget_attributes(self.device.as_fd(), *ino);
             }
             // Reads from the page cache do not update the kernel's cached atime, so invalidate the attributes. This
             // cannot block, because the kernel holds the inode until this request is answered.

@@ -33,7 +33,7 @@ impl Handle {
     }
 
     /// Whether each write is durable before it returns.
-    pub(crate) fn is_sync(self) -> bool {
+    pub fn is_sync(self) -> bool {
         self.0 >> 60 & SYNC != 0
     }
 

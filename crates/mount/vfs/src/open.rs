@@ -165,7 +165,7 @@ impl Vfs {
     }
 
     /// Returns the inode's late error if this handle has not reported it yet, and marks it as reported.
-    fn report_late_error(&self, node: &Node, handle: Handle) -> Result<(), Errno> {
+    pub(crate) fn report_late_error(&self, node: &Node, handle: Handle) -> Result<(), Errno> {
         let unreported = self.take_unreported(node.ino);
         let Some((errno, count)) = self.pending_late_error(node, handle) else { return unreported };
         let mut state = node.state();

@@ -63,7 +63,11 @@ impl Vfs {
             let outcome = match op {
                 Op::Write { ino, handle, data, flags, .. } => {
                     let sync = handle.is_sync() || flags.sync;
-                    self.written(ctx, Some(&self.node(*ino)), sync, data.len() as u64).await?
+                    let node = self.node(*ino);
+                    let losses_before = self.begin_direct_write(&node, *handle, *flags).await?;
+                    let outcome = self.written(ctx, Some(&node), sync, data.len() as u64).await?;
+                    losses_before.map_or(Ok(()), |losses| self.end_direct_write(&node, *handle, losses))?;
+                    outcome
                 }
                 Op::CopyRange { to, to_handle, .. } => {
                     self.written(ctx, Some(&self.node(*to)), to_handle.is_sync(), record.len.into()).await?

@@ -48,7 +48,7 @@ pub(crate) struct Leased {
     pub(crate) attr_stamp: Option<u64>,
     /// Identifies the write lease under which the write grant was taken; see [`Leases::write_term`].
     pub(crate) term: Option<u64>,
-    /// The file is known to have no file capabilities during that write lease.
+    /// The file is known to have no file capabilities: during that write lease, or on an exclusive mount.
     pub(crate) has_no_capability: bool,
     /// The file is unlinked, and the service confirmed during that write lease that it keeps the file for
     /// this session.

@@ -4,6 +4,7 @@ mod classes;
 mod clocks;
 mod compact;
 mod copies;
+mod direct;
 mod discards;
 mod files;
 mod full;

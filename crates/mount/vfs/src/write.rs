@@ -15,6 +15,7 @@
 //! Only the last piece carries the request ID. After a failover, a resent write therefore counts as done only
 //! if all of it was buffered; otherwise it is written again.
 
+mod direct;
 mod fallocate;
 
 use std::ops::Range;
@@ -92,6 +93,7 @@ impl Vfs {
             return Err(Errno::EFBIG);
         }
         let label = self.label_of(&node).await?;
+        let losses_before = self.begin_direct_write(&node, handle, flags).await?;
         let kill_priv = flags.kill_priv;
         let mut written = 0;
         while written < data.len() {
@@ -117,7 +119,9 @@ impl Vfs {
                 Err(error) => return Err(error),
             }
         }
-        self.written(ctx, Some(&node), handle.is_sync() || flags.sync, written as u64).await
+        let outcome = self.written(ctx, Some(&node), handle.is_sync() || flags.sync, written as u64).await?;
+        losses_before.map_or(Ok(()), |losses| self.end_direct_write(&node, handle, losses))?;
+        Ok(outcome)
     }
 
     /// The outcome of a write of `bytes` bytes. If `sync` is set, first makes them durable.

@@ -7,7 +7,7 @@ use vfs::{Abandonment, Op, Outcome};
 
 use super::connection::{Connection, Ticket};
 use super::header::Header;
-use super::reply::{Shape, Told, encode};
+use super::reply::{OpenMode, Shape, Told, encode};
 use super::waiting::{Mode, Waiter};
 use crate::answer::{Answer, NoReply, forget};
 use crate::prefault;
@@ -60,6 +60,19 @@ impl From<&Op> for OpClass {
     }
 }
 
+/// Whether `op` opens a file whose writes should share commits. The kernel would otherwise hold the inode's lock until
+/// each of them is durable.
+///
+/// `O_DSYNC` without `O_DIRECT` needs the page cache, and `O_DIRECT` alone holds the lock only briefly.
+fn wants_parallel_writes(op: &Op) -> bool {
+    match op {
+        Op::Open { flags, .. }
+        | Op::Create { open: Some(flags), .. }
+        | Op::CreateNameless { open: flags, .. } => flags.write && flags.direct && flags.sync,
+        _ => false,
+    }
+}
+
 /// The pending reply to one request. If it is dropped unsent, the request stays pending in the kernel, until the next
 /// engine asks for a resend or the connection ends.
 pub(super) struct Reply {
@@ -68,6 +81,7 @@ pub(super) struct Reply {
     request: u64,
     pid: u32,
     shape: Shape,
+    open_mode: OpenMode,
     op_class: OpClass,
     waits: bool,
     abandonment: Option<Arc<Abandonment>>,
@@ -87,6 +101,10 @@ impl Reply {
             request: header.request(),
             pid: header.pid,
             shape,
+            open_mode: OpenMode {
+                has_locks: connection.agreed.is_shared(),
+                is_parallel: wants_parallel_writes(op) && connection.agreed.writes_in_parallel(),
+            },
             op_class: OpClass::from(op),
             waits: false,
             abandonment: None,
@@ -169,7 +187,7 @@ impl Answer for Reply {
             return Err(Errno::EINTR);
         }
         let undoing = self.undoing(&outcome);
-        let body = encode(self.shape, outcome, self.connection.agreed.is_shared());
+        let body = encode(self.shape, outcome, self.open_mode);
         let told = match &body {
             Ok(body) => body.listed.as_ref().map_or(Ok(()), |listed| self.learn(listed)),
             Err(error) => Err(*error),

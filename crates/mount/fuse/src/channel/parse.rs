@@ -8,7 +8,7 @@ use super::header::Header;
 use super::reply::Shape;
 use super::wire::{
     FSYNC_FDATASYNC, Fields, LK_FLOCK, LOCK_EXCLUSIVE, LOCK_NONE, LOCK_SHARED, Malformed, READ_LOCKOWNER,
-    SETXATTR_ACL_KILL_SGID, WRITE_CACHE, WRITE_KILL_SUIDGID, fattr, opcode as code,
+    SETXATTR_ACL_KILL_SGID, WRITE_CACHE, WRITE_KILL_SUIDGID, WRITE_LOCKOWNER, fattr, opcode as code,
 };
 use crate::convert;
 
@@ -85,7 +85,12 @@ pub(super) fn request(header: &Header, body: &[u8], asked: Asked) -> Result<Call
 }
 
 /// Decodes a WRITE request. `data` supplies its payload, which may be in a separate buffer.
-pub(super) fn write(header: &Header, body: &[u8], data: impl FnOnce() -> Vec<u8>) -> Result<Call, Malformed> {
+pub(super) fn write(
+    header: &Header,
+    body: &[u8],
+    is_shared: bool,
+    data: impl FnOnce() -> Vec<u8>,
+) -> Result<Call, Malformed> {
     let mut fields = Fields(body);
     let handle = Handle(fields.u64()?);
     let offset = fields.u64()?;
@@ -93,7 +98,10 @@ pub(super) fn write(header: &Header, body: &[u8], data: impl FnOnce() -> Vec<u8>
     let bits = fields.u32()?;
     let (kill_priv, write_back) = (bits & WRITE_KILL_SUIDGID != 0, bits & WRITE_CACHE != 0);
     fields.skip::<8>()?; // lock owner
-    let flags = convert::write_flags(kill_priv, write_back, fields.u32()? as i32);
+    let mut flags = convert::write_flags(kill_priv, write_back, fields.u32()? as i32);
+    // A file that was opened with FOPEN_DIRECT_IO stays direct if fcntl(2) clears O_DIRECT. On a shared mount, all
+    // writable files are.
+    flags.direct |= !is_shared && bits & WRITE_LOCKOWNER != 0;
     fields.skip::<4>()?;
     let data = data();
     if data.len() != size as usize {

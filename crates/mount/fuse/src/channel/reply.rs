@@ -53,6 +53,15 @@ pub(super) enum Shape {
     ListingPlus { size: u32, asked: u32 },
 }
 
+/// What decides the flags in the reply to an open, beside its outcome.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct OpenMode {
+    /// The filesystem, not the kernel, manages file locks.
+    pub(super) has_locks: bool,
+    /// The file bypasses the page cache, and the kernel may send its writes in parallel.
+    pub(super) is_parallel: bool,
+}
+
 /// The body of a reply, without its header.
 #[derive(Default, Debug)]
 pub(super) struct Body {
@@ -74,9 +83,8 @@ pub(super) struct Told {
 }
 
 /// Encodes an outcome as a reply body. Fails with `ERANGE` if an extended attribute does not fit, and with `EIO` for
-/// an outcome of the wrong kind, which is a filesystem bug. `has_locks` says that the filesystem, not the kernel,
-/// manages file locks.
-pub(super) fn encode(shape: Shape, outcome: Outcome, has_locks: bool) -> Result<Body, Errno> {
+/// an outcome of the wrong kind, which is a filesystem bug.
+pub(super) fn encode(shape: Shape, outcome: Outcome, mode: OpenMode) -> Result<Body, Errno> {
     let outcome = match (shape, outcome) {
         (Shape::Bytes, Outcome::Chunks(chunks)) if chunks.slices().len() <= CHUNKS_MAX => {
             return Ok(Body { moved: chunks.len() as u64, chunks: Some(chunks), ..Body::default() });
@@ -100,13 +108,13 @@ pub(super) fn encode(shape: Shape, outcome: Outcome, has_locks: bool) -> Result<
         (Shape::Statx, Outcome::Attr { attr, ttl }) => statx_out(&mut message, &attr, ttl),
         (Shape::Created, Outcome::Created { nodeid, attr, ttl, handle, keep_cache, direct }) => {
             entry(&mut message, nodeid, &attr, ttl);
-            open_out(&mut message, handle, keep_cache, direct, has_locks);
+            open_out(&mut message, handle, keep_cache, direct, mode);
         }
         (Shape::Open, Outcome::Opened { handle, keep_cache, direct }) => {
-            open_out(&mut message, handle, keep_cache, direct, has_locks);
+            open_out(&mut message, handle, keep_cache, direct, mode);
         }
         (Shape::Open, Outcome::Passthrough { handle, backing, direct }) => {
-            let noflush = if has_locks { 0 } else { fopen::NOFLUSH };
+            let noflush = if mode.has_locks { 0 } else { fopen::NOFLUSH };
             let direct = if direct { fopen::DIRECT_IO } else { 0 };
             message.u64(handle.0).u32(fopen::PASSTHROUGH | noflush | direct).u32(backing);
         }
@@ -125,12 +133,12 @@ pub(super) fn encode(shape: Shape, outcome: Outcome, has_locks: bool) -> Result<
         (Shape::Offset, Outcome::Offset(offset)) => _ = message.u64(offset),
         (Shape::Lock, Outcome::Lock(found)) => {
             let (range, pid) = found.unwrap_or((LockRange { start: 0, last: 0, exclusive: false }, 0));
-            let mode = match found {
+            let kind = match found {
                 None => LOCK_NONE,
                 Some(_) if range.exclusive => LOCK_EXCLUSIVE,
                 Some(_) => LOCK_SHARED,
             };
-            message.u64(range.start).u64(range.last).u32(mode).u32(pid);
+            message.u64(range.start).u64(range.last).u32(kind).u32(pid);
         }
         (Shape::StatFs, Outcome::StatFs(space)) => {
             message.u64(space.blocks).u64(space.free).u64(space.free).u64(space.files).u64(space.files_free);
@@ -149,11 +157,15 @@ pub(super) fn encode(shape: Shape, outcome: Outcome, has_locks: bool) -> Result<
 }
 
 /// Appends a `fuse_open_out`.
-fn open_out(message: &mut Message, handle: Handle, keep_cache: bool, direct: bool, has_locks: bool) {
+fn open_out(message: &mut Message, handle: Handle, keep_cache: bool, direct: bool, mode: OpenMode) {
     // A close needs a FLUSH only to report write errors or, on a shared mount, to release file locks.
-    let noflush = if handle.writes() || direct || has_locks { 0 } else { fopen::NOFLUSH };
+    let noflush = if handle.writes() || direct || mode.has_locks { 0 } else { fopen::NOFLUSH };
     let keep_cache = if keep_cache { fopen::KEEP_CACHE } else { 0 };
-    let cached = if direct { fopen::DIRECT_IO } else { fopen::CACHE_DIR };
+    let cached = match (mode.is_parallel, direct) {
+        (true, _) => fopen::DIRECT_IO | fopen::PARALLEL_DIRECT_WRITES,
+        (false, true) => fopen::DIRECT_IO,
+        (false, false) => fopen::CACHE_DIR,
+    };
     message.u64(handle.0).u32(noflush | keep_cache | cached).u32(0);
 }
 

@@ -125,7 +125,8 @@ fn serve(
     thread("fuse-interrupts".to_string(), move || {
         let answer = |waiter: Waiter, told: Result<Outcome, Errno>| {
             connection.server.cancel_if_throttled(waiter.ticket.unique);
-            let body = told.and_then(|outcome| reply::encode(waiter.shape, outcome, agreed.is_shared()));
+            let mode = reply::OpenMode { has_locks: agreed.is_shared(), is_parallel: false };
+            let body = told.and_then(|outcome| reply::encode(waiter.shape, outcome, mode));
             connection
                 .reply(&waiter.ticket, body.as_ref().map(|body| &body.bytes[..]).map_err(|error| *error));
         };
@@ -296,7 +297,7 @@ fn call(connection: &Connection, header: &Header, buffer: &mut Buffer) -> Result
     let body = header.body(buffer.received())?;
     if header.opcode == opcode::WRITE {
         let head: [u8; HEAD] = buffer.head().try_into().map_err(|_| Malformed::Short)?;
-        return write(header, &head[HEADER_LEN..], || buffer.take_data());
+        return write(header, &head[HEADER_LEN..], connection.agreed.is_shared(), || buffer.take_data());
     }
     let server = &connection.server;
     let (names, plus) = (server.names_fit.ask(), server.plus_fit.ask());

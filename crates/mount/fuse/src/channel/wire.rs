@@ -74,6 +74,9 @@ pub(super) mod fopen {
     pub const CACHE_DIR: u32 = 1 << 3;
     /// A close sends no FLUSH (Linux 5.16).
     pub const NOFLUSH: u32 = 1 << 5;
+    /// With `DIRECT_IO`: writes within the file's size take the inode's lock in shared mode, unless the file is also
+    /// mapped or open without `DIRECT_IO`.
+    pub const PARALLEL_DIRECT_WRITES: u32 = 1 << 6;
     /// Reads and mappings go to a backing file (Linux 6.9).
     pub const PASSTHROUGH: u32 = 1 << 7;
 }
@@ -82,6 +85,8 @@ pub(super) mod fopen {
 pub(super) const READ_LOCKOWNER: u32 = 1 << 1;
 /// A WRITE flag: the request writes back dirty pages.
 pub(super) const WRITE_CACHE: u32 = 1 << 0;
+/// A WRITE flag: the write is made directly for a process. Writes through the page cache lack it.
+pub(super) const WRITE_LOCKOWNER: u32 = 1 << 1;
 
 /// A WRITE flag: the write must clear the file's set-ID bits.
 pub(super) const WRITE_KILL_SUIDGID: u32 = 1 << 2;

@@ -228,13 +228,13 @@ fn from_elsewhere() -> Option<Fixture> {
     let memory = Memory::new();
     let begun = fuse_mount::shake_hands(device.as_fd()).map(|agreed| {
         let kept = HeldMount { device, place: place.clone(), agreed, was_served: false, requests: None };
-        Session::resume(memory.clone(), &kept, 1, runtime.handle().clone())
+        Session::resume(memory.clone(), &kept, 1, runtime.handle().clone()).map(|session| (session, agreed))
     });
-    let Ok(Ok(session)) = begun else {
+    let Ok(Ok((session, agreed))) = begun else {
         let gone = place.unmount(true);
         panic!("not served: {:?} ({gone:?})", begun.map(|served| served.err()));
     };
-    Some(Fixture { memory, session, dir, runtime, _folder: folder, _alone: alone })
+    Some(Fixture { memory, session, agreed, dir, runtime, _folder: folder, _alone: alone })
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod lifecycle;
 mod mapped;
 mod memory;
 mod names;
+mod parallel;
 mod requests;
 mod scaling;
 mod takeover;
@@ -31,6 +32,7 @@ static ALONE: Mutex<()> = Mutex::new(());
 struct Fixture {
     memory: Arc<Memory>,
     session: Session,
+    agreed: fuse_mount::NegotiatedInit,
     dir: PathBuf,
     runtime: Runtime,
     _folder: tempfile::TempDir,
@@ -63,9 +65,10 @@ fn fixture() -> Option<Fixture> {
     let memory = Memory::new();
     let runtime = runtime();
     let begun = fuse_mount::begin(&dir, "holdfast:tested").expect("a mount");
-    let session = Session::resume(memory.clone(), &begun.into(), 1, runtime.handle().clone());
+    let held: fuse::HeldMount = begun.into();
+    let session = Session::resume(memory.clone(), &held, 1, runtime.handle().clone());
     let session = session.expect("served");
-    Some(Fixture { memory, session, dir, runtime, _folder: folder, _alone: alone })
+    Some(Fixture { memory, session, agreed: held.agreed, dir, runtime, _folder: folder, _alone: alone })
 }
 
 impl Fixture {

@@ -31,7 +31,10 @@ fn mount(
     prepare(&mut kept);
     let session = Session::resume(wrap(Arc::clone(&memory)), &kept, readers, runtime.handle().clone());
     let session = session.expect("served");
-    Some((Fixture { memory, session, dir, runtime, _folder: folder, _alone: alone }, kept))
+    Some((
+        Fixture { memory, session, agreed: kept.agreed, dir, runtime, _folder: folder, _alone: alone },
+        kept,
+    ))
 }
 
 fn control(kept: &HeldMount) -> BackgroundControl {

@@ -56,6 +56,12 @@ impl Vfs {
         attr: &Attr,
         clears_set_id: bool,
     ) -> Result<bool, Errno> {
+        self.ensure_no_capability(node).await?;
+        Ok(clears_set_id && without_set_id(attr.mode) != attr.mode)
+    }
+
+    /// Removes the capabilities of a file that only this mount can change at the moment.
+    pub(crate) async fn ensure_no_capability(&self, node: &Node) -> Result<(), Errno> {
         if !node.state().leased.has_no_capability {
             let _no_setxattr = node.size.read().await;
             let query =
@@ -67,7 +73,7 @@ impl Vfs {
             }
             node.state().leased.has_no_capability = true;
         }
-        Ok(clears_set_id && without_set_id(attr.mode) != attr.mode)
+        Ok(())
     }
 
     async fn remove_capability(&self, ino: Ino) -> Result<(), Errno> {

@@ -78,6 +78,7 @@ impl Service {
         }
         match &envelope.command {
             Command::Journal { commands } => {
+                *rigging.calls.entry("Journal").or_default() += 1;
                 for item in commands {
                     *rigging.calls.entry(kind_of(&item.command)).or_default() += 1;
                 }

@@ -25,7 +25,7 @@ fn parse(request_bytes: &[u8]) -> Result<Call, Malformed> {
     let body = &request_bytes[header.body(request_bytes.len())?];
     if header.opcode == code::WRITE {
         let (fields, data) = body.split_at_checked(40).ok_or(Malformed::Short)?;
-        return write(&header, fields, || data.to_vec());
+        return write(&header, fields, false, || data.to_vec());
     }
     request(&header, body, ASKED)
 }

@@ -210,5 +210,5 @@ proptest! {
 
 /// Encodes a reply as an exclusive mount would.
 fn encoded(shape: Shape, outcome: Outcome) -> Result<super::Body, Errno> {
-    super::encode(shape, outcome, false)
+    super::encode(shape, outcome, super::OpenMode::default())
 }
