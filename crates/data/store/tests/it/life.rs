@@ -155,6 +155,21 @@ impl CloneBytes for device::IoVec {
 }
 
 #[tokio::test]
+async fn a_put_costs_one_flush_and_at_most_three_blocks_beside_its_data() {
+    let disk = formatted(16 << 20).await;
+    let running = open(&disk).await;
+    for blocks in [1, 16, 64, 256] {
+        let before = disk.op_log().len();
+        put(&running.store, blocks, &content(blocks, 0, (blocks * BLOCK) as usize)).await.expect("put");
+        let ops = &disk.op_log()[before..];
+        let flushes = ops.iter().filter(|op| op.kind == OpKind::Flush).count();
+        let written: u64 = ops.iter().filter(|op| matches!(op.kind, OpKind::Write(_))).map(|op| op.len).sum();
+        // Its header, its journal batch, and the empty batch that follows if the store becomes idle.
+        assert!(flushes == 1 && (2..=3).contains(&(written / BLOCK - blocks)), "{ops:?}");
+    }
+}
+
+#[tokio::test]
 async fn concurrent_puts_share_a_flush() {
     let disk = formatted(8 << 20).await;
     let running = open(&disk).await;
