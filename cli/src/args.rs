@@ -178,7 +178,7 @@ pub enum Command {
     /// With --bucket, the commands list, show, ls, extract and verify need no cluster. For backups of the metadata, see
     /// `holdfast metadata backup`.
     Backup(Box<VolumeBackupArgs>),
-    /// Move a claim of another StorageClass into Holdfast.
+    /// Move a claim into Holdfast, or to another of its StorageClasses.
     ///
     /// The command copies the files while the application runs. Then stop the application, and repeat the command with --finish.
     /// The claim keeps its name, and the old volume is kept unchanged. After an interruption, repeat the same command.

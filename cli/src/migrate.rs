@@ -47,7 +47,9 @@ pub fn run(args: &MigrateArgs) -> anyhow::Result<ExitCode> {
             let command = format!("kubectl holdfast migrate {claim} --finish {}", tunnel.flags());
             format!("{claim} is copied. Stop the application, and then run: {}", command.trim_end())
         }
-        Outcome::Finished { old_volume: None } => format!("{claim} is already on Holdfast."),
+        Outcome::Finished { old_volume: None } => format!(
+            "{claim} is already on Holdfast. To move it to another StorageClass, use --storage-class."
+        ),
         Outcome::Finished { old_volume: Some(old) } => {
             format!(
                 "{claim} is on Holdfast. Its old PersistentVolume, {}, was kept.",

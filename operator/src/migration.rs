@@ -1,4 +1,4 @@
-//! `kubectl holdfast migrate`: moves a claim of another StorageClass into Holdfast, with the user's own permissions.
+//! `kubectl holdfast migrate`: moves a claim into Holdfast, or to another of its StorageClasses, with the user's own permissions.
 //!
 //! The command reads the objects, takes the one step that `steps` derives from them, and repeats. It keeps no state that
 //! matters, so it resumes after an interruption at any point.

@@ -21,7 +21,7 @@ pub struct MigrateArgs {
     #[arg(long, conflicts_with_all = ["finish", "storage_class", "size", "image", "compare_all", "exclude", "skip_xattr"])]
     pub abandon: bool,
 
-    /// StorageClass of the new volume [default: holdfast].
+    /// StorageClass of the new volume; required for a claim that is already on Holdfast [default: holdfast].
     #[arg(long, value_name = "NAME")]
     pub storage_class: Option<String>,
 

@@ -4,13 +4,16 @@ use k8s_openapi::api::core::v1::{
     ContainerStateTerminated, ObjectReference, PersistentVolume, PersistentVolumeClaim,
     PersistentVolumeClaimSpec, Pod, VolumeResourceRequirements,
 };
+use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
 use serde_json::json;
+use types::VolumeOptions;
 
 use super::record::{Application, MIGRATED_FROM, MIGRATION, Phase, Record, WAITING, label};
 use super::{NEW_DIR, OLD_DIR, SCRATCH_DIR};
+use crate::DRIVER;
 use crate::api::{quantities, string_map};
 use crate::static_pv::ClaimName;
 
@@ -68,6 +71,18 @@ pub fn holder(volume: &PersistentVolume) -> Option<&ObjectReference> {
     volume.spec.as_ref()?.claim_ref.as_ref()
 }
 
+pub fn is_on_holdfast(volume: &PersistentVolume) -> bool {
+    volume.spec.as_ref().and_then(|spec| spec.csi.as_ref()).is_some_and(|csi| csi.driver == DRIVER)
+}
+
+/// Whether the volume is a Holdfast volume that is mounted with a key, and its copy in this class would not be encrypted.
+pub fn loses_encryption(volume: &PersistentVolume, class: &StorageClass) -> bool {
+    let csi = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
+    let cipher = class.parameters.as_ref().and_then(|all| all.get(VolumeOptions::ENCRYPTION));
+    csi.is_some_and(|csi| csi.driver == DRIVER && csi.node_stage_secret_ref.is_some())
+        && cipher.is_none_or(|cipher| cipher.trim().eq_ignore_ascii_case("none"))
+}
+
 /// Whether the volume is a different directory on each node.
 pub fn differs_by_node(volume: &PersistentVolume) -> bool {
     volume.spec.as_ref().is_some_and(|spec| spec.host_path.is_some() && spec.node_affinity.is_none())
@@ -75,7 +90,7 @@ pub fn differs_by_node(volume: &PersistentVolume) -> bool {
 
 /// The application's fsGroup, if kubelet has probably not applied it to the old volume. Holdfast will apply it.
 pub fn ignored_group(volume: &PersistentVolume, claim: &PersistentVolumeClaim, users: &[Pod]) -> Option<i64> {
-    let spec = volume.spec.as_ref()?;
+    let spec = volume.spec.as_ref().filter(|_| !is_on_holdfast(volume))?;
     let is_ignored = spec.host_path.is_some() || spec.nfs.is_some() || has_mode(claim, "ReadWriteMany");
     users.iter().find_map(|pod| pod.spec.as_ref()?.security_context.as_ref()?.fs_group).filter(|_| is_ignored)
 }

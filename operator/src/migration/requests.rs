@@ -9,7 +9,7 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 use types::VolumeOptions;
 
-use super::objects::{CONTAINER, ending, ignored_group, is_bound, phase, volume_of};
+use super::objects::{CONTAINER, ending, ignored_group, is_bound, loses_encryption, phase, volume_of};
 use super::record::{MIGRATION, OLD_CLAIM, RETAIN, Record, WAITING, label};
 use super::steps::Step;
 use super::{Objects, Outcome, POD_POLL, POLL, Report};
@@ -115,7 +115,7 @@ impl<'a> Requests<'a> {
         let pod = || objects.pod.as_ref().context("the pod does not exist");
         let done = match step {
             Step::Begin(record) => {
-                self.prepare(record).await?;
+                self.prepare(record, old()?).await?;
                 if let Some(group) = ignored_group(old()?, &record.claim, &objects.users) {
                     show(Report::Done(&format!(
                         "warning: the old storage may ignore the pod's fsGroup, but Holdfast gives group {group} access to all files \
@@ -227,9 +227,15 @@ impl<'a> Requests<'a> {
     }
 
     /// Completes a new record, and checks all that can be checked before anything changes.
-    async fn prepare(&self, record: &mut Record) -> anyhow::Result<()> {
+    async fn prepare(&self, record: &mut Record, old: &PersistentVolume) -> anyhow::Result<()> {
         let name = &record.storage_class;
         let class = self.class(name).await?;
+        ensure!(
+            !loses_encryption(old, &class),
+            "claim {} has an encryption key, and StorageClass {name} would store its files unencrypted; choose a class with \
+             the parameter encryption",
+            self.name
+        );
         let locality = class.parameters.as_ref().and_then(|all| all.get(VolumeOptions::LOCALITY));
         record.is_strict = locality.is_some_and(|locality| locality == "strict");
         ensure!(

@@ -7,7 +7,7 @@ use kube::ResourceExt;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::objects::{holder, is_bound, policy, volume_of};
+use super::objects::{holder, is_bound, loses_encryption, policy, volume_of};
 use super::record::{MIGRATION, Phase, RETAIN, Record, WAITING};
 use super::steps::{Run, Step};
 use super::{Choices, EXIT_FULL, Goal, Objects, Outcome};
@@ -345,4 +345,47 @@ fn a_pass_that_ended_before_the_command_does_not_count_as_its_own() {
     let before = model.content["new"];
     model.run(&choices(Goal::Copy));
     assert!(model.content["new"] > before);
+}
+
+#[test]
+fn a_claim_on_holdfast_moves_only_to_another_class_that_is_named() {
+    let to = |class: &str| Choices { storage_class: Some(class.into()), ..choices(Goal::Finish) };
+    let mut start = Model::new();
+    start.spec("old").csi.as_mut().expect("a CSI volume").driver = crate::DRIVER.into();
+    let spec = start.claims.get_mut("data").and_then(|claim| claim.spec.as_mut()).expect("a claim");
+    spec.storage_class_name = Some("holdfast".into());
+    spec.access_modes = Some(vec!["ReadWriteMany".into()]);
+    for unchanged in [choices(Goal::Finish), to("holdfast")] {
+        assert_eq!(start.run(&unchanged), Outcome::Finished { old_volume: None });
+        assert!(start.created == 0 && start.record().is_none());
+    }
+    for steps in 1.. {
+        let mut model = start.clone();
+        let has_ended = model.run_for(steps, &to("holdfast-shared")).expect("no error").is_some();
+        // Later commands need not name the class, and may.
+        for repeated in [choices(Goal::Finish), to("holdfast-shared")] {
+            assert_eq!(model.run(&repeated), Outcome::Finished { old_volume: Some("old".into()) });
+            model.assert_ends_on("new");
+            assert_eq!(json!(model.claims["data"])["spec"]["storageClassName"], "holdfast-shared");
+        }
+        if has_ended {
+            assert!(steps > 15);
+            return;
+        }
+    }
+}
+
+#[test]
+fn an_encrypted_claim_needs_a_class_that_encrypts() {
+    for (driver, secret, parameters, loses) in [
+        (crate::DRIVER, json!({"name": "keys"}), json!({"consistency": "cached"}), true),
+        (crate::DRIVER, json!({"name": "keys"}), json!({"encryption": "none"}), true),
+        (crate::DRIVER, json!({"name": "keys"}), json!({"encryption": "aes-256-gcm"}), false),
+        (crate::DRIVER, Value::Null, Value::Null, false),
+        ("ceph", json!({"name": "login"}), Value::Null, false),
+    ] {
+        let csi = json!({"driver": driver, "volumeHandle": "v", "nodeStageSecretRef": secret});
+        let class = parse(json!({"metadata": {}, "provisioner": crate::DRIVER, "parameters": parameters}));
+        assert_eq!(loses_encryption(&parse(json!({"spec": {"csi": csi}})), &class), loses, "{parameters}");
+    }
 }

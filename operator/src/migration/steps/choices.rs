@@ -4,9 +4,10 @@ use anyhow::{Context, bail, ensure};
 use kube::ResourceExt;
 
 use super::{Run, Step, is_deleted};
-use crate::DRIVER;
 use crate::admin::quantity;
-use crate::migration::objects::{application, capacity, is_bound, policy, requested_bytes, saved};
+use crate::migration::objects::{
+    application, capacity, is_bound, is_on_holdfast, policy, requested_bytes, saved,
+};
 use crate::migration::record::{MIGRATED_FROM, Phase, Record};
 use crate::migration::{Choices, Goal, Objects, Outcome};
 use crate::static_pv::DEFAULT_CLASS;
@@ -19,7 +20,10 @@ impl Run<'_> {
         let old = objects.old_volume.as_ref().filter(|_| is_bound(claim) && !is_deleted(claim));
         let old =
             old.with_context(|| format!("claim {name} is not bound to a volume, or is being deleted"))?;
-        if old.spec.as_ref().and_then(|spec| spec.csi.as_ref()).is_some_and(|csi| csi.driver == DRIVER) {
+        // A repeated command finds the claim in the class that it names.
+        let class = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
+        let changes_class = self.choices.storage_class.as_ref().is_some_and(|chosen| Some(chosen) != class);
+        if is_on_holdfast(old) && !changes_class {
             ensure!(
                 self.choices.goal != Goal::Abandon,
                 "claim {name} is on Holdfast, and no migration is in progress"
