@@ -46,10 +46,10 @@ pub(crate) struct Diagnosis {
     pub causes: Vec<Finding>,
 }
 
-/// Prints the findings. The exit code is 0 without any, 1 for warnings, and 2 for failures.
+/// Prints the findings. The exit code is 0 without any or for hints, 1 for warnings, and 2 for failures.
 pub fn run(args: &DoctorArgs) -> ExitCode {
     ExitCode::from(match report(args) {
-        Ok(None) => 0,
+        Ok(None | Some(Severity::Hint)) => 0,
         Ok(Some(Severity::Warning)) => 1,
         Ok(Some(Severity::Failure)) => FAILURES,
         Err(error) => {
@@ -259,7 +259,11 @@ fn paragraph(label: &str, finding: &Finding) -> String {
 
 /// A paragraph for each finding.
 pub(crate) fn paragraphs(findings: &[Finding]) -> String {
-    let label = |finding: &Finding| if finding.severity == Severity::Failure { "FAILURE" } else { "WARNING" };
+    let label = |finding: &Finding| match finding.severity {
+        Severity::Failure => "FAILURE",
+        Severity::Warning => "WARNING",
+        Severity::Hint => "HINT",
+    };
     findings.iter().map(|finding| paragraph(label(finding), finding)).collect()
 }
 
@@ -280,7 +284,9 @@ pub(crate) fn for_people(checks: &[&str], findings: &[Finding]) -> String {
     let checks = count(checks.len() as u64, "check");
     text + &match findings.iter().any(|finding| finding.check == INCOMPLETE) {
         true => format!("{failures} and {warnings}; not everything could be checked\n"),
-        false if findings.is_empty() => format!("{checks} found no problem\n"),
+        false if findings.iter().all(|finding| finding.severity == Severity::Hint) => {
+            format!("{checks} found no problem\n")
+        }
         false => format!("{checks} found {failures} and {warnings}\n"),
     }
 }

@@ -22,7 +22,7 @@
 //! | `holder_link` | the connection to the holder, which keeps the mounts' descriptors |
 //! | `volume_server` | the server of the volume API: attach, flush and detach for a CSI driver |
 //! | `quotas`, `report` | quota requests; a mount in the status document |
-//! | `traffic` | the rates of all mounts, for the overview |
+//! | `traffic`, `strict_writes` | the rates of all mounts, for the overview; what small writes cost in the mode `strict` |
 //! | `unmount` | unmounting at shutdown |
 
 mod error;
@@ -43,6 +43,7 @@ mod shared;
 mod snapshots;
 mod start;
 mod stats;
+mod strict_writes;
 mod traffic;
 pub mod unmount;
 pub mod volume_server;

@@ -126,6 +126,11 @@ impl Mount {
         }
     }
 
+    /// The writes in the mode `strict` since the last call.
+    pub(crate) fn take_write_tally(&self) -> vfs::WriteTally {
+        self.volume.get().vfs.take_write_tally()
+    }
+
     /// Flushes all writes accepted so far; later writes may stay buffered. On `Ok`, the metadata service has committed
     /// all of them.
     #[border::boxed]

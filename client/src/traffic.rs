@@ -7,13 +7,14 @@ use status::members::{MountStats, Traffic};
 
 use crate::ClientStats;
 use crate::mounts::Mounts;
+use crate::strict_writes::StrictWritesMeter;
 
 /// The measurements that a rate spans. They cover the 10 s between two samples of the history, which thus misses no burst.
 const WINDOW: usize = 5;
 
-/// Each mount's latest counters, newest first, by its number.
+/// Each mount's latest counters, newest first, and its meter of writes, by its number.
 #[derive(Default)]
-pub struct TrafficMeter(BTreeMap<u32, VecDeque<(Instant, Counters)>>);
+pub struct TrafficMeter(BTreeMap<u32, (VecDeque<(Instant, Counters)>, StrictWritesMeter)>);
 
 /// The counters of a mount from which its rates are computed.
 #[derive(Clone, Copy)]
@@ -41,7 +42,7 @@ impl TrafficMeter {
         let (mut earlier, mut volumes) = (std::mem::take(&mut self.0), BTreeMap::<String, MountStats>::new());
         for one in mounts.all() {
             let (now, sum) = (one.mount.stats(), volumes.entry(one.name.clone()).or_default());
-            let mut window = earlier.remove(&one.number).unwrap_or_default();
+            let (mut window, mut writes) = earlier.remove(&one.number).unwrap_or_default();
             let counters = Counters::of(&now);
             let traffic =
                 window.back().map(|(at, before)| between(*before, counters, at.elapsed().as_secs_f64()));
@@ -51,9 +52,14 @@ impl TrafficMeter {
             sum.lost_files += now.files.lost;
             sum.session_lost |= one.mount.is_over();
             sum.device_failed |= now.files.device_failed;
+            sum.strict_writes.extend(writes.measure(
+                Instant::now(),
+                &now.operations,
+                one.mount.take_write_tally(),
+            ));
             window.push_front((Instant::now(), counters));
             window.truncate(WINDOW);
-            self.0.insert(one.number, window);
+            self.0.insert(one.number, (window, writes));
         }
         volumes.into_iter().map(|(volume, stats)| MountStats { volume, ..stats }).collect()
     }

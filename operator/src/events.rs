@@ -25,6 +25,16 @@ pub fn of_owner(owner: &OwnerReference, pod: &Pod) -> ObjectReference {
     }
 }
 
+/// Completes the `claimRef` of a PersistentVolume. One that a user has written may lack the kind, by which `kubectl describe` selects
+/// events.
+pub fn of_claim(claim: &ObjectReference) -> ObjectReference {
+    ObjectReference {
+        api_version: Some("v1".into()),
+        kind: Some("PersistentVolumeClaim".into()),
+        ..claim.clone()
+    }
+}
+
 /// A reference to a node. `kubectl describe node` finds events whose UID is the node's name.
 pub fn of_node(name: &str) -> ObjectReference {
     ObjectReference {

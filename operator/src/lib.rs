@@ -221,6 +221,7 @@ async fn lead(operator: &Arc<Operator>) {
         () = idle::run(&operator.caches.volumes, operator) => {}
         () = volume::claims::follow(operator) => {}
         () = volume::health::follow(operator) => {}
+        () = volume::small_writes::follow(operator) => {}
         () = idle::run(&operator.caches.snapshots, operator) => {}
         () = gateway::reconcile_all(Arc::clone(operator)) => {}
         () = replication::reconcile_all(Arc::clone(operator)) => {}

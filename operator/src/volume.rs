@@ -8,6 +8,7 @@ mod partition;
 mod restore;
 mod rollback;
 pub mod settings;
+pub mod small_writes;
 mod survey;
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 7b76997b
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum f58ce2cc
 ---
 apiVersion: v1
 kind: Namespace

@@ -188,6 +188,18 @@ fn a_full_cache_and_a_volume_at_its_limit_are_no_findings_but_the_limit_is_expla
 }
 
 #[test]
+fn a_hint_is_shown_after_the_problems_and_is_none_itself() {
+    let mut world = World::healthy();
+    faults::small_writes(&mut world);
+    let text = for_people(&["small-writes"], &world.listed_on_kubernetes(Listing::ByCause));
+    assert!(text.starts_with("HINT small-writes: apps/db") && text.ends_with("found no problem\n"), "{text}");
+    assert!(world.elsewhere(Platform::Cluster)[0].advice.contains("--consistency cached"));
+    world.volume().inodes = 95;
+    let checks = Vec::from_iter(world.on_kubernetes().into_iter().map(|finding| finding.check));
+    assert_eq!(checks, ["full-claims", "small-writes"]);
+}
+
+#[test]
 fn a_replica_that_is_catching_up_is_no_finding_but_is_explained() {
     for (state, words) in [("receiving", "is receiving all rows"), ("catching-up", "is catching up")] {
         let mut world = World::healthy();

@@ -110,7 +110,8 @@ impl Doctor {
         let output = shell::output(&mut self.shell(&self.line(&format!("doctor --json {flags}"))))?;
         let Printed { findings } =
             serde_json::from_slice(&output.stdout).with_context(|| shell::printed(&output))?;
-        let code = findings.iter().map(|finding| if finding.severity == "failure" { 2 } else { 1 }).max();
+        let problems = findings.iter().filter(|finding| finding.severity != "hint");
+        let code = problems.map(|finding| if finding.severity == "failure" { 2 } else { 1 }).max();
         ensure!(output.status.code() == code.or(Some(0)), "{} for {findings:#?}", output.status);
         Ok(findings)
     }

@@ -173,6 +173,7 @@ fn trimming_keeps_what_decisions_depend_on() {
         json!({
             "metadata": metadata,
             "spec": {
+                "accessModes": ["ReadWriteMany"],
                 "capacity": {"storage": "1Gi"}, "claimRef": {"namespace": "n", "name": "c", "uid": "u"},
                 "csi": {"driver": DRIVER, "volumeHandle": "h"}, "hostPath": {"path": "/p"},
                 "nodeAffinity": {"required": {"nodeSelectorTerms": []}},

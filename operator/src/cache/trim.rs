@@ -70,6 +70,7 @@ impl Trim for Node {
 impl Trim for PersistentVolume {
     fn trim_body(&mut self) {
         self.spec = self.spec.take().map(|spec| PersistentVolumeSpec {
+            access_modes: spec.access_modes,
             capacity: spec.capacity,
             claim_ref: spec.claim_ref,
             csi: spec.csi.map(

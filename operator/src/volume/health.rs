@@ -114,7 +114,7 @@ pub async fn follow(operator: &Operator) {
 }
 
 /// The ID and the status of a volume that exists and is not being erased.
-fn identify(volume: &Volume) -> Option<(u32, &VolumeStatus)> {
+pub(super) fn identify(volume: &Volume) -> Option<(u32, &VolumeStatus)> {
     let status = volume.status.as_ref().filter(|_| !volume.spec.erase)?;
     Some((u32::try_from(status.volume_id?).ok()?, status))
 }
@@ -170,14 +170,15 @@ impl Changes {
                     .into_iter()
                     .flatten()
                 {
-                    tell(ObjectReference::clone(claim), health, status.strict_node(), operator).await;
+                    tell(events::of_claim(claim), health, status.strict_node(), operator).await;
                 }
             }
         }
     }
 }
 
-fn claims_by_handle(pvs: &[Arc<PersistentVolume>]) -> HashMap<&str, Vec<&ObjectReference>> {
+/// The claims that are bound to each volume.
+pub(super) fn claims_by_handle(pvs: &[Arc<PersistentVolume>]) -> HashMap<&str, Vec<&ObjectReference>> {
     let mut claims: HashMap<&str, Vec<&ObjectReference>> = HashMap::new();
     for pv in pvs.iter().filter(|pv| is_bound(pv) && !is_alias(pv)) {
         if let Some((handle, claim)) =
@@ -190,12 +191,6 @@ fn claims_by_handle(pvs: &[Arc<PersistentVolume>]) -> HashMap<&str, Vec<&ObjectR
 }
 
 async fn tell(claim: ObjectReference, health: VolumeHealth, node: Option<&str>, operator: &Operator) {
-    // A reference that a user has written may lack these, and `kubectl describe` selects events by kind.
-    let claim = ObjectReference {
-        api_version: Some("v1".into()),
-        kind: Some("PersistentVolumeClaim".into()),
-        ..claim
-    };
     let (reason, text) = (format!("Volume{}", health.name()), health.describe(node));
     match advice(health) {
         Some(advice) => events::warn(&operator.client, claim, &reason, format!("{text}; {advice}")).await,

@@ -204,6 +204,7 @@ pub const ALL: &[Fault] = &[
     ("mounts Failure [db]", "client --field-selector spec.nodeName=n1", |w| {
         w.mount().oldest_request_seconds = 30
     }),
+    ("small-writes Hint [db]", "migrate apps/db --storage-class holdfast-shared", small_writes),
     ("lease-holders Warning [db]", "session list", |w| late_holder(w, 3, None)),
     ("lease-holders Warning [db]", "session list", |w| late_holder(w, 11, Some("fenced"))),
     ("lease-holders Failure [db]", "session list", |w| late_holder(w, 30, None)),
@@ -503,4 +504,9 @@ fn fill_ssd(w: &mut World, options: serde_json::Value) {
         (disk.class, disk.free_bytes) = (Some(class.into()), free);
     }
     place(w, options, json!({}));
+}
+
+pub fn small_writes(world: &mut World) {
+    world.mount().strict_writes =
+        parsed(json!([{"writes": 600, "bufferable": 600, "waiting_ms": 15_000, "files": [[1, 600]]}]));
 }

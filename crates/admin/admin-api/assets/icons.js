@@ -20,6 +20,7 @@ const PATHS = {
   good: `${SHIELD}M7 10l2 2l4-4`,
   warn: "M10 3l8 14H2zM10 8.5v3M10 14.2v.1",
   bad: `${CIRCLE}M7.5 7.5l5 5M12.5 7.5l-5 5`,
+  hint: `${CIRCLE}M10 9.5v4.5M10 6.4v.2`,
   plain: `${CIRCLE}M8 8a2 2 0 1 1 3 1.7q-1 .5-1 1.5M10 14v.1`,
   power: "M10 2.5v7M6 5.2a6.5 6.5 0 1 0 8 0",
   search: "M3 9a6 6 0 1 0 12 0A6 6 0 1 0 3 9M13.5 13.5l4 4",

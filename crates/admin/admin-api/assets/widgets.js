@@ -172,7 +172,7 @@ export function finding(found) {
   return h(
     "article.finding",
     { class: tone },
-    icon(tone),
+    icon(found.severity === "hint" ? "hint" : tone),
     h(
       "div",
       h("h3", prose(found.summary)),

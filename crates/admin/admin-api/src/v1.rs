@@ -123,7 +123,7 @@ impl Api {
                 let overview = self.overview(asked.fresh).await;
                 let findings = self.backend().findings(&overview, listing).await;
                 // Equal keys keep the order of the checks, in which causes come before their effects.
-                asked.page(&findings, |one| u8::from(one.severity != Severity::Failure).to_string())
+                asked.page(&findings, |one| (Severity::Failure as u8 - one.severity as u8).to_string())
             }
             "claims" => {
                 let overview = self.overview(asked.fresh).await;

@@ -19,6 +19,7 @@
 //! | `keys` | encrypted volumes whose keys cannot be rotated |
 //! | `block` | nodes without loop devices; devices that a node keeps open |
 //! | `leases` | mounts of shared volumes that keep others waiting |
+//! | `small_writes` | shared volumes that would be faster in the mode `cached` |
 //! | `read_cache` | read caches whose disks fail, hang or have no space |
 //! | `memory` | pods that use far more memory than they request |
 //! | `workloads` | FUSE, kubelet's directory, Holdfast's pods, the Cluster resource |
@@ -46,6 +47,7 @@ mod readability;
 mod redundancy;
 mod replica_lag;
 mod replication;
+mod small_writes;
 mod stretch;
 mod volume_backups;
 mod workloads;
@@ -58,6 +60,7 @@ use status::problem::Code;
 
 pub use self::causes::shows_cause;
 pub use self::data::capacity_warning;
+pub use self::small_writes::SmallWrites;
 use crate::Facts;
 
 /// The check that reports missing facts. While it has a finding, the silence of another check proves nothing.
@@ -111,6 +114,7 @@ pub const CHECKS: &[Check] = &[
     everywhere("corruption", data::corruption),
     everywhere(leases::NAME, leases::holders),
     everywhere("mounts", claims::mounts),
+    everywhere(small_writes::NAME, small_writes::small_writes),
     everywhere("full-claims", claims::full),
     everywhere(read_cache::NAME, read_cache::caches),
     everywhere("certificates", nodes::certificates),
@@ -175,7 +179,7 @@ struct Observation {
     draft: Draft,
 }
 
-/// Runs all checks. Failures come first.
+/// Runs all checks. Failures come first, and hints last.
 pub fn examine(facts: &Facts<'_>, listing: Listing) -> Vec<Finding> {
     let mut observed = Vec::new();
     for check in CHECKS {

@@ -23,6 +23,6 @@ pub mod kubernetes;
 mod notes;
 pub mod redact;
 
-pub use crate::checks::{CHECKS, Check, INCOMPLETE, capacity_warning, examine, shows_cause};
+pub use crate::checks::{CHECKS, Check, INCOMPLETE, SmallWrites, capacity_warning, examine, shows_cause};
 pub use crate::facts::Facts;
 pub use crate::notes::{notes, replica_notes};

@@ -8,6 +8,8 @@ use crate::problem::Code;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {
+    /// Nothing is wrong, but another setting would work better. It does not change the exit code of `doctor`.
+    Hint,
     /// It needs attention.
     Warning,
     /// Data is unavailable or in danger.

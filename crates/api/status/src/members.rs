@@ -114,6 +114,26 @@ pub struct MountStats {
     pub cached_bytes: u64,
     /// The options, such as `maxIops`, whose limits have slowed it down in the last seconds.
     pub at_limits: Vec<String>,
+    /// One entry for each mount in the mode `strict` that has written in the last minute.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub strict_writes: Vec<StrictWrites>,
+}
+
+/// The writes of a mount in the mode `strict`, in the last minute.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StrictWrites {
+    /// All writes.
+    pub writes: u64,
+    /// The small ones that the mode `cached` would have buffered.
+    pub bufferable: u64,
+    /// Syncs of files, directories and the whole mount.
+    pub syncs: u64,
+    /// For how long programs were waiting for writes, without waits for limits. It is at most the minute.
+    pub waiting_ms: u64,
+    /// The written files whose inode numbers have the lowest hashes, as the hash and the number of writes. Mounts that write the same
+    /// files thus list the same ones.
+    pub files: Vec<(u32, u64)>,
 }
 
 /// The requests that reach mounts. Reads from the kernel's page cache do not.

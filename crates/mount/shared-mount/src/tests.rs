@@ -18,6 +18,7 @@ mod resume;
 mod stale_paths;
 mod stalls;
 mod takeover;
+mod tally;
 mod watchers;
 
 use std::fs::File;

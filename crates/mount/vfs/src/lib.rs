@@ -101,6 +101,6 @@ pub use read_ahead::ReadAheadStats;
 pub use resent::StaleKernelState;
 
 pub use reservations::DiskReservations;
-pub use shared::{LockLoss, Loss, LossError};
+pub use shared::{LockLoss, Loss, LossError, WriteTally};
 pub use throttle::{Throttle, Ticket, Waiver};
 pub use vfs::{Parts, Vfs, VfsStats};

@@ -14,6 +14,7 @@
 //! | `inherited` | the replies of fenced sessions, which the arena keeps |
 //! | `privileges` | removal of file capabilities when data changes |
 //! | `compact` | compaction of small writes beside other writers |
+//! | `tally` | the writes in the mode `strict` that the mode `cached` would buffer |
 
 mod buffer;
 mod compact;
@@ -23,6 +24,7 @@ mod other_writers;
 mod privileges;
 mod replay;
 mod stalled;
+mod tally;
 mod unreported;
 mod write_through;
 
@@ -35,6 +37,7 @@ pub(crate) use self::compact::Pieces;
 pub(crate) use self::inherited::inherited_replies;
 pub(crate) use self::loss::LOCKS_LOST;
 pub use self::loss::{LockLoss, Loss, LossError};
+pub use self::tally::WriteTally;
 pub(crate) use self::unreported::Unreported;
 use crate::errno;
 use crate::node::Node;

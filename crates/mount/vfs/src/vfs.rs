@@ -27,7 +27,7 @@ use crate::quota::Quotas;
 use crate::read_ahead::{ReadAhead, ReadAheadStats};
 use crate::reservations::DiskReservations;
 use crate::room::DiskRoom;
-use crate::shared::{Pieces, Unreported};
+use crate::shared::{Pieces, Unreported, WriteTally};
 use crate::space::Space;
 use crate::table::{NodeRef, Table};
 use crate::throttle::Throttle;
@@ -109,6 +109,7 @@ pub struct Vfs {
     pub(crate) room: DiskRoom,
     /// The file ranges to which a shared mount has made small writes, for compaction.
     pub(crate) pieces: Pieces,
+    pub(crate) tally: Mutex<WriteTally>,
     pub(crate) unreported: Unreported,
     /// The open handles of a block volume's file that have failed a request, because they had lost writes.
     pub(crate) failed_devices: Mutex<HashSet<Handle>>,
@@ -155,6 +156,7 @@ impl Vfs {
             names: NameLocks::new(),
             room,
             pieces: Pieces::default(),
+            tally: Mutex::default(),
             unreported: Unreported::default(),
             failed_devices: Mutex::default(),
             serial: AtomicU32::new(serial),

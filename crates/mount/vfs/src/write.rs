@@ -84,6 +84,7 @@ impl Vfs {
         self.volume.check_not_broken()?;
         let node = self.node(ino);
         if self.is_shared() {
+            self.tally_write(&node, handle, data.len(), flags);
             return Box::pin(self.write_shared(ctx, &node, handle, offset, data, flags)).await;
         }
         let attr = self.known_attr(&node).await?;

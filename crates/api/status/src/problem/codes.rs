@@ -192,6 +192,8 @@ codes! {
     WritesLost = "writes-lost",
     /// A mount of a shared volume keeps others waiting.
     LateLeaseHolder = "late-lease-holder",
+    /// Programs wait for many small writes to a volume in the mode `strict`, which the mode `cached` would buffer.
+    ManySmallWrites = "many-small-writes",
 
     // Certificates
     /// The certificate has expired or will soon, or its renewal keeps failing.
