@@ -7,6 +7,7 @@ use identity::{Name, Role};
 use namespace::FEATURE_LEVEL;
 use parking_lot::Mutex;
 use status::members::{Member, MemberRole, MemberStats, SILENT_SECONDS};
+use tokio::sync::watch;
 
 use crate::relay::Relay;
 use crate::uplink::{stamped, time_ms};
@@ -28,12 +29,20 @@ struct Known {
     offsets: VecDeque<i64>,
 }
 
+impl Known {
+    /// `None` until it has sent figures.
+    fn has_cache(&self) -> Option<bool> {
+        self.stats.as_ref().map(|stats| stats.read_cache.is_some())
+    }
+}
+
 /// The processes of a cluster.
 #[derive(Default)]
 pub struct Members {
     known: Mutex<BTreeMap<(String, Role), Known>>,
     relay: Relay,
     agent_relay: Relay,
+    cache_changes: watch::Sender<()>,
 }
 
 impl Members {
@@ -65,6 +74,9 @@ impl Members {
             *known = new();
         }
         if let Some(stats) = stats {
+            if known.has_cache() != Some(stats.read_cache.is_some()) {
+                self.cache_changes.send_replace(());
+            }
             known.offsets.push_front((stats.time_ms as i64).saturating_sub(time_ms() as i64));
             known.offsets.truncate(OFFSETS);
             (known.heard, known.stats) = (Instant::now(), Some(stats));
@@ -82,13 +94,18 @@ impl Members {
 
     /// Whether each process has a cache; `None` until it has sent figures.
     pub(crate) fn caches(&self) -> Vec<((String, Role), Option<bool>)> {
-        let has_cache = |known: &Known| known.stats.as_ref().map(|stats| stats.read_cache.is_some());
-        self.known.lock().iter().map(|(process, known)| (process.clone(), has_cache(known))).collect()
+        self.known.lock().iter().map(|(process, known)| (process.clone(), known.has_cache())).collect()
+    }
+
+    /// Changes when a process first says whether it has a cache, says otherwise, or is forgotten as departed.
+    pub(crate) fn cache_changes(&self) -> watch::Receiver<()> {
+        self.cache_changes.subscribe()
     }
 
     /// Forgets a process until it calls again.
     pub(crate) fn forget(&self, process: &(String, Role)) {
         self.known.lock().remove(process);
+        self.cache_changes.send_replace(());
     }
 
     /// All processes, sorted by node.
