@@ -126,7 +126,7 @@ impl Lags {
     /// Runs on Raft's thread until the partition stops.
     pub(crate) async fn run(self: Arc<Lags>, partition: Partition<LsmRows>) {
         while partition.stopped().is_none() {
-            meta_raft::sleep(INTERVAL).await;
+            meta_raft::sleep_aligned(INTERVAL).await;
             let leads = partition.standing().borrow().leads.is_some();
             let members = if leads { partition.replicas().1 } else { Vec::new() };
             self.observe(&members, Instant::now());

@@ -17,7 +17,7 @@ use crate::space::Watch;
 const STEPS: u32 = 1000;
 
 /// How often to look whether a volume has something to reclaim.
-const LOOK: Duration = Duration::from_millis(200);
+const LOOK: Duration = Duration::from_millis(250);
 
 /// Between two commands while there is more: others have their turn, and a million rows take less than a minute.
 const BETWEEN: Duration = Duration::from_millis(20);
@@ -113,10 +113,12 @@ fn may_delete(command: &Command) -> bool {
 /// Reclaims as long as this replica leads. It begins with every volume: what was deleted before is not known.
 pub(crate) async fn reclaim(leading: Leading, deleted: Deleted, changed: &ChangedVolumes, watch: &Watch) {
     deleted.add(EVERY);
-    let (mut pause, mut searched) = (LOOK, None);
+    let (mut has_more, mut searched) = (false, None);
     while !leading.is_over() {
-        meta_raft::sleep(pause).await;
-        pause = LOOK;
+        match std::mem::take(&mut has_more) {
+            true => meta_raft::sleep(BETWEEN).await,
+            false => meta_raft::sleep_aligned(LOOK).await,
+        }
         if watch.space() == Space::Full {
             continue;
         }
@@ -131,12 +133,12 @@ pub(crate) async fn reclaim(leading: Leading, deleted: Deleted, changed: &Change
                 // The next round goes on, so that several volumes take turns.
                 Ok(Reply::Left(left)) if left > 0 => {
                     deleted.add(volume);
-                    pause = BETWEEN;
+                    has_more = true;
                 }
                 Ok(Reply::Volume(other)) => {
                     deleted.add(volume);
                     deleted.add(other);
-                    pause = BETWEEN;
+                    has_more = true;
                 }
                 Ok(_) => {}
                 Err(_) => return,

@@ -109,7 +109,7 @@ impl Watch {
             if shrinks {
                 shrink_at = Instant::now() + SHRINK_PAUSE.max(began.elapsed() * SHRINK_PAUSE_FACTOR);
             }
-            meta_raft::sleep(LOOK).await;
+            meta_raft::sleep_aligned(LOOK).await;
         }
     }
 

@@ -93,7 +93,7 @@ impl Disks {
     ) {
         let mut hand_over_at = Instant::now();
         while partition.stopped().is_none() {
-            meta_raft::sleep(INTERVAL).await;
+            meta_raft::sleep_aligned(INTERVAL).await;
             let leads = partition.standing().borrow().leads.is_some();
             if !leads && partition.standing().borrow().leader.is_some() {
                 self.others.lock().clear();

@@ -48,7 +48,7 @@ impl Watch {
                 partition.hand_over_to(&successors).await;
                 hand_over_at = Instant::now() + HAND_OVER_PAUSE;
             }
-            meta_raft::sleep(LOOK).await;
+            meta_raft::sleep_aligned(LOOK).await;
         }
     }
 

@@ -50,7 +50,7 @@ pub use partition::{
 };
 pub use record::{Ballot, Payload, Position, Record};
 pub use rows::{Applied, FormatError, Row, RowStore, RowView, Scratch, ScratchRoom, Stage, SyncError};
-pub use runtime::{Executor, Host, draw, sleep, spawn};
+pub use runtime::{Executor, Host, draw, sleep, sleep_aligned, spawn};
 pub use seed::{begin_log, make_only, seed_log, seeded};
 pub use sim_rows::{SimFrozen, SimRows, SimStaged, SimView};
 pub use stop::{OnFailure, Stopped};

@@ -4,7 +4,8 @@
 //! | module | has |
 //! |---|---|
 //! | `lead` | leadership: the lease within which reads need no quorum, and when a leader without a quorum steps down |
-//! | `open`, `tasks` | election timeout and heartbeat interval, recovery; the start of the background tasks, log retention |
+//! | `open`, `tasks` | election timeout, recovery; the start of the background tasks, log retention |
+//! | `ticks` | the heartbeat interval; when openraft's timer runs |
 //! | `batcher`, `turns` | group commit of commands, and backpressure while the log is nearly full; the order of commands among volumes |
 //! | `checkpointer` | checkpoints of the rows, and the log purge that follows |
 //! | `membership`, `bootstrap` | membership changes: learners, voters, removal; how a group begins, and how a replica joins it |
@@ -22,6 +23,7 @@ mod membership;
 mod open;
 mod space;
 mod tasks;
+mod ticks;
 mod turns;
 
 pub use answers::LeaveError;

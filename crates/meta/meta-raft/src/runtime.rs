@@ -40,3 +40,15 @@ pub(crate) fn now() -> Duration {
 pub fn sleep(span: Duration) -> impl Future<Output = ()> + Send {
     <Rt as AsyncRuntime>::sleep(span)
 }
+
+/// Sleeps for at most `period`, until that clock reaches a multiple of it. Periodic tasks whose periods divide each
+/// other thus wake the thread together.
+pub fn sleep_aligned(period: Duration) -> impl Future<Output = ()> + Send {
+    adapter::Sleep::aligned(period)
+}
+
+/// How often the executors of this thread have run out of work, and have had to be woken.
+#[cfg(test)]
+pub(crate) fn wakeups() -> u64 {
+    executor::WAKEUPS.get()
+}

@@ -38,7 +38,7 @@ use crate::machine::{Machine, Progress, StateMachine};
 use crate::raft_types::Types;
 use crate::record::Position;
 use crate::rows::{RowStore, SyncError};
-use crate::runtime::Rt;
+use crate::runtime::{Rt, now, sleep_aligned};
 use crate::stop::Stop;
 
 /// The limits that trigger a checkpoint of the rows; the first one reached applies. They bound the log replay at a
@@ -61,6 +61,9 @@ impl Default for CheckpointPolicy {
 
 /// How often the task checks whether a checkpoint is due.
 const LOOK: Duration = Duration::from_millis(100);
+
+/// How often it checks while all is checkpointed and purged, and no entry is applied.
+const IDLE_LOOK: Duration = Duration::from_secs(1);
 
 /// How long the shutdown of a replicated partition waits for commands in flight. Without a majority they would never
 /// commit.
@@ -90,7 +93,8 @@ impl<R: RowStore, M: StateMachine> Checkpointer<R, M> {
         let mut commands = 0;
         loop {
             let look = LOOK.min(self.checkpoint_policy.span);
-            let due = match Rt::select3(self.orders.recv(), self.pressed.notified(), Rt::sleep(look)).await {
+            let (began, pause) = (now(), self.pause(look));
+            let due = match Rt::select3(self.orders.recv(), self.pressed.notified(), pause).await {
                 Select3::First(Some(Order::Sync(done))) => {
                     self.checkpoint().await;
                     commands = self.progress.commands.load(Ordering::Relaxed);
@@ -103,7 +107,7 @@ impl<R: RowStore, M: StateMachine> Checkpointer<R, M> {
                 Select3::First(None) => return,
                 Select3::Second(()) => true,
                 Select3::Third(()) => {
-                    elapsed += look;
+                    elapsed += now() - began;
                     let changed = self.progress.commands.load(Ordering::Relaxed) - commands;
                     let behind = *self.progress.applied.borrow() != self.synced();
                     (elapsed >= self.checkpoint_policy.span && behind)
@@ -121,6 +125,24 @@ impl<R: RowStore, M: StateMachine> Checkpointer<R, M> {
             } else if self.storage.shared.backlog.bytes() > 0 {
                 self.update_backlog(None).await;
             }
+        }
+    }
+
+    /// Waits until the next check. Cancel safe.
+    fn pause(&self, look: Duration) -> impl Future<Output = ()> + Send + use<R, M> {
+        let log = &self.storage.shared;
+        let (mut applied, mut sent_from) = (self.progress.applied.subscribe(), log.sent_from.subscribe());
+        let is_synced = *self.progress.applied.borrow() == self.synced();
+        let is_idle = is_synced && !self.needs_purge_retry() && log.backlog.bytes() == 0;
+        async move {
+            if is_idle {
+                let first =
+                    Rt::select3(applied.changed(), sent_from.changed(), sleep_aligned(IDLE_LOOK)).await;
+                if matches!(first, Select3::Third(())) {
+                    return;
+                }
+            }
+            Rt::sleep(look).await;
         }
     }
 

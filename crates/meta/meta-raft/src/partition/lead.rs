@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::RaftMetrics;
-use openraft_rt::{AsyncRuntime, Select2, WatchReceiver};
+use openraft_rt::{AsyncRuntime, Select3, WatchReceiver};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
@@ -46,8 +46,14 @@ const _: () = assert!(RELIED_ON.as_millis() < LEASE.as_millis(), "the leader's l
 /// A leader that has not reached a quorum for this long stops serving, so that clients look for another leader.
 const ALONE_MAX: Duration = Duration::from_millis(1500);
 
-/// How often the lease is checked.
-const LOOK: Duration = Duration::from_millis(50);
+/// For this long after hearing from its group, a replica has no timeout to watch.
+pub(super) const CALM: Duration = Duration::from_millis(375);
+
+const _: () =
+    assert!(CALM.as_millis() < LEASE.as_millis() / 2, "the shortest election timeout must end later");
+
+/// How often the lease is checked after that.
+const LOOK: Duration = Duration::from_millis(20);
 
 /// The metrics of openraft: term, leader, membership and replication.
 pub(crate) type MetricsReceiver = openraft::alias::WatchReceiverOf<Types, RaftMetrics<Types>>;
@@ -132,6 +138,17 @@ impl Leadership {
         self.lock().heard = Some(now());
     }
 
+    /// When this replica last heard from another replica as its leader.
+    pub(super) fn last_heard(&self) -> Option<Duration> {
+        self.lock().heard
+    }
+
+    /// Whether nothing but a message can change the standing within [`CALM`].
+    fn is_calm(&self) -> bool {
+        let lease = self.lock();
+        now() < lease.until || lease.heard.is_some_and(|heard| now() < heard + CALM)
+    }
+
     /// Gives up the lease for the rest of `term`, so that another replica may become the leader.
     pub(crate) fn give_up(&self, term: u64) {
         let mut lease = self.lock();
@@ -205,7 +222,8 @@ impl Drop for Changing {
 pub(super) async fn follow(mut told: MetricsReceiver, leads: Arc<Leadership>, stop: Stop) {
     while stop.stopped().is_none() {
         leads.update(&told.borrow_watched());
-        if let Select2::First(Err(_)) = Rt::select2(told.changed(), Rt::sleep(LOOK)).await {
+        let pause = Rt::sleep(if leads.is_calm() { CALM } else { LOOK });
+        if let Select3::First(Err(_)) = Rt::select3(told.changed(), stop.wait(), pause).await {
             break;
         }
     }

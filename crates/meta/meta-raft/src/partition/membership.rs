@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Raft, RaftMetrics};
-use openraft_rt::{AsyncRuntime, WatchReceiver};
+use openraft_rt::WatchReceiver;
 use status::problem::{Code, Problem};
 
 use super::lead::{LeaderInfo, Leadership, members};
@@ -33,7 +33,7 @@ use crate::machine::{Machine, StateMachine};
 use crate::members::Members;
 use crate::raft_types::Types;
 use crate::rows::RowStore;
-use crate::runtime::{Rt, now};
+use crate::runtime::{now, sleep_aligned};
 
 /// How often the leader checks whether a learner has caught up.
 const LOOK: Duration = Duration::from_millis(250);
@@ -133,7 +133,7 @@ pub(super) async fn run<R: RowStore, M: StateMachine>(
         if leading.map(drop).is_err() {
             return;
         }
-        Rt::sleep(LOOK).await;
+        sleep_aligned(LOOK).await;
         let (wanted, silent) = {
             let told = told.borrow_watched();
             let (members, heard, mut has) = (members(&told), heard(&told), known(&told));

@@ -139,6 +139,7 @@ fn config(has_others: bool) -> Config {
     let lease = LEASE.as_millis() as u64;
     Config {
         cluster_name: "holdfast".into(),
+        // The timeout of a heartbeat. `ticks.rs` sends them.
         heartbeat_interval: lease / 8,
         election_timeout_min: lease / 2,
         election_timeout_max: lease,

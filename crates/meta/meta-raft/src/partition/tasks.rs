@@ -14,7 +14,9 @@ use super::checkpointer::Checkpointer;
 use super::lead::Leadership;
 use super::space::OwnSpace;
 use super::turns::Turns;
-use super::{CALLS, Call, CheckpointPolicy, Counts, Group, Order, Partition, bootstrap, lead, membership};
+use super::{
+    CALLS, Call, CheckpointPolicy, Counts, Group, Order, Partition, bootstrap, lead, membership, ticks,
+};
 use crate::log::GroupLog;
 use crate::machine::{Machine, Progress, StateMachine};
 use crate::network::PeerClient;
@@ -63,6 +65,7 @@ impl<R: RowStore, M: StateMachine> Tasks<R, M> {
         let asks = self.spawn_answers(space.clone(), settings.was_member);
         let Tasks { id, raft, leads, rows, storage, progress, client, stop, votes_from, .. } = self;
         let log = storage.shared;
+        Rt::spawn(ticks::run(raft.clone(), leads.clone()));
         if let Some(others) = settings.others {
             Rt::spawn(enable_elections_later(raft.clone(), votes_from));
             Rt::spawn(lead::follow(raft.metrics(), leads.clone(), stop.clone()));

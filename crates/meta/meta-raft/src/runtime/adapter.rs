@@ -102,6 +102,12 @@ impl Sleep {
     fn until(deadline: Duration) -> Sleep {
         Sleep { deadline, timer: None }
     }
+
+    /// Resolves at the next multiple of `period`, which must not be zero.
+    pub(super) fn aligned(period: Duration) -> Sleep {
+        let now = executor::now();
+        Sleep::until(now + period - Duration::from_nanos((now.as_nanos() % period.as_nanos()) as u64))
+    }
 }
 
 impl Future for Sleep {

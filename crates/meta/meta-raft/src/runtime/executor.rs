@@ -23,6 +23,12 @@ const STUCK: Duration = Duration::from_secs(2 * 3600);
 /// How much simulated time one poll takes.
 const POLL: Duration = Duration::from_micros(1);
 
+#[cfg(test)]
+thread_local! {
+    /// How often the executors of this thread have run out of work.
+    pub(super) static WAKEUPS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+}
+
 /// An executor that polls one task at a time.
 ///
 /// Dropping it drops all tasks at their current await points, which simulations use as a crash. A panic in a task
@@ -116,6 +122,8 @@ impl Executor {
 
     /// Waits until a task is ready or the next timer is due.
     fn wait(&self, next_timer: Option<Duration>) {
+        #[cfg(test)]
+        WAKEUPS.set(WAKEUPS.get() + 1);
         if let Some(clock) = &self.shared.simulated {
             let deadline = next_timer.expect("a simulation in which nothing will ever happen hangs");
             clock.advance(deadline.saturating_sub(self.shared.now()));

@@ -328,4 +328,5 @@ fn a_replica_does_not_serve_alone() {
 }
 
 mod backlog;
+mod idle;
 mod lags;
