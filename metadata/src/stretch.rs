@@ -238,7 +238,7 @@ pub(crate) async fn steer(main: Weak<Replica>, own: String, witness_reaches: wat
         }
         let Some(layout) = layout else {
             drop(main);
-            tokio::time::sleep(IDLE_INTERVAL).await;
+            clock::sleep_aligned(IDLE_INTERVAL).await;
             main_heard = Instant::now();
             continue;
         };

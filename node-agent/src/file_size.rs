@@ -84,7 +84,7 @@ pub(crate) fn watch(path: PathBuf, store: Store, keep_free_percent: u8) -> Watch
                     gib.map(|gib| disk_file::problem(&format!("the disk file {}", path.display()), gib));
                 reported.iter().for_each(|problem| filesystems::set(problem, true));
             }
-            tokio::time::sleep(INTERVAL).await;
+            clock::sleep_aligned(INTERVAL).await;
         }
     }))
 }

@@ -67,6 +67,6 @@ async fn run(disks: Vec<(PathBuf, Store)>, mut recorded: Vec<u64>, percent: u8) 
             format!("{} cannot grow, because {percent}% of its filesystem must stay free", path.display())
         });
         daemon::filesystems::report(Code::DiskCannotGrow, cramped);
-        tokio::time::sleep(INTERVAL).await;
+        clock::sleep_aligned(INTERVAL).await;
     }
 }

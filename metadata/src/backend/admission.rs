@@ -16,7 +16,7 @@ use crate::{Service, ServiceStats};
 /// The burst that pauses all volumes, in seconds of the rate. It leaves room for what a flood sends until its mounts ask for advice.
 const BURST_SECONDS: u64 = 8;
 
-const POLL: Duration = Duration::from_millis(200);
+const POLL: Duration = Duration::from_millis(250);
 
 /// A leaky bucket that holds [`BURST_SECONDS`] of intents.
 struct Bucket {
@@ -50,7 +50,7 @@ pub(super) async fn watch(service: Weak<Service>, driver: Weak<Driver>, rate: u6
             bucket.admits(&service.stats(), elapsed) && service.other_stats().iter().all(has_room),
         );
         drop((service, driver));
-        tokio::time::sleep(POLL).await;
+        clock::sleep_aligned(POLL).await;
     }
 }
 

@@ -119,7 +119,7 @@ impl Starter {
 
     async fn watch(self, mut observed: Arc<Observed>, sync: Weak<Mutex<Arc<BucketSync>>>) {
         loop {
-            tokio::time::sleep(WATCH_EVERY).await;
+            clock::sleep_aligned(WATCH_EVERY).await;
             if observed.is_outdated() {
                 let Some(sync) = sync.upgrade() else { return };
                 tracing::info!("the metadata partitions have changed, so the bucket sync starts again");

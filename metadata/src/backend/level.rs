@@ -47,6 +47,6 @@ pub(super) async fn watch(
             );
         }
         drop((service, driver));
-        tokio::time::sleep(POLL).await;
+        clock::sleep_aligned(POLL).await;
     }
 }

@@ -268,7 +268,7 @@ impl Coordinator {
                 *self.transfer.lock() = next_transfer(&groups);
                 balanced = Instant::now();
             }
-            tokio::time::sleep(INTERVAL).await;
+            clock::sleep_aligned(INTERVAL).await;
         }
     }
 }

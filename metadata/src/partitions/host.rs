@@ -254,7 +254,7 @@ fn create(path: &Path, options: &Options, is_new: bool) -> anyhow::Result<()> {
 
 async fn keep_adjusting(host: Weak<Host>) {
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        clock::sleep_aligned(INTERVAL).await;
         let Some(host) = host.upgrade() else { return };
         host.adjust().await;
     }

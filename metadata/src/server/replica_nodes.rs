@@ -39,7 +39,7 @@ pub(super) async fn keep_recording(pages: Weak<MetadataPages>) {
         if let Some(nodes) = nodes.filter(|_| all.len() > 1) {
             record(all, &nodes).await;
         }
-        tokio::time::sleep(stats::INTERVAL).await;
+        clock::sleep_aligned(stats::INTERVAL).await;
     }
 }
 

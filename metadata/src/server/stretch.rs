@@ -155,6 +155,6 @@ async fn keep_recording(pages: Weak<MetadataPages>, witness_reaches: watch::Send
             }
         }
         drop(pages);
-        tokio::time::sleep(stats::INTERVAL).await;
+        clock::sleep_aligned(stats::INTERVAL).await;
     }
 }

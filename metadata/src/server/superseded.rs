@@ -81,7 +81,7 @@ impl Guard {
             if let Err(error) = self.check(INTERVAL).await {
                 return error;
             }
-            tokio::time::sleep(INTERVAL).await;
+            clock::sleep_aligned(INTERVAL).await;
         }
     }
 

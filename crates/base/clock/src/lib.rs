@@ -2,8 +2,8 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use types::Nanos;
 
@@ -23,6 +23,23 @@ pub trait Clock: Send + Sync + 'static {
 pub fn stopwatch() -> impl Fn() -> Duration + Send + Sync + 'static {
     let start = Instant::now();
     move || start.elapsed()
+}
+
+/// The next time at which `phase` plus a multiple of `period` has passed since a point that is fixed for the process. It is at most
+/// `period` away, which must not be zero.
+pub fn next_multiple(period: Duration, phase: Duration) -> tokio::time::Instant {
+    static EPOCH: LazyLock<tokio::time::Instant> = LazyLock::new(tokio::time::Instant::now);
+    let (epoch, now) = (*EPOCH, tokio::time::Instant::now());
+    // A paused clock of a test may be behind the epoch.
+    let since = now.duration_since(epoch).as_nanos() as i128 - epoch.duration_since(now).as_nanos() as i128;
+    let passed = (since - phase.as_nanos() as i128).rem_euclid(period.as_nanos() as i128);
+    now + period - Duration::from_nanos(passed as u64)
+}
+
+/// Sleeps for at most `period`, until its [`next_multiple`]. Periodic tasks whose periods divide each other thus wake the process
+/// together. Needs a tokio runtime with its timer.
+pub fn sleep_aligned(period: Duration) -> tokio::time::Sleep {
+    tokio::time::sleep_until(next_multiple(period, Duration::ZERO))
 }
 
 /// The machine's own clocks. [`Clock::sleep`] needs a tokio runtime with its timer.

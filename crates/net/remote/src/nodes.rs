@@ -569,7 +569,7 @@ async fn monitor_nodes(nodes: Weak<Nodes>) {
         let beat = if nodes.map.has_first() { BEAT } else { FIRST_MAP_WITHIN / 8 };
         // Both waits are cancel safe: the next iteration reads the state anew.
         tokio::select! {
-            () = tokio::time::sleep(beat) => {}
+            () = clock::sleep_aligned(beat) => {}
             // The driver of a standalone process answers `false` at once.
             true = nodes.driver.changed(&seen) => tokio::time::sleep(nodes.gathering_time().min(BEAT)).await,
         }

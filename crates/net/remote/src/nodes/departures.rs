@@ -118,7 +118,7 @@ impl Nodes {
 /// Forgets departed processes and withdraws removals, until `nodes` is dropped.
 pub(super) async fn keep_forgetting(nodes: Weak<Nodes>) {
     loop {
-        tokio::time::sleep(PERIOD).await;
+        clock::sleep_aligned(PERIOD).await;
         let Some(nodes) = nodes.upgrade() else { return };
         nodes.forget_departed().await;
         if let Err(error) = nodes.withdraw_removals(nodes.driver.wall()).await {

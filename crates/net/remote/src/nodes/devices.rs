@@ -106,7 +106,7 @@ impl Nodes {
 /// Writes the records until `nodes` is dropped.
 pub(super) async fn keep_records(nodes: Weak<Nodes>) {
     loop {
-        tokio::time::sleep(BEAT).await;
+        clock::sleep_aligned(BEAT).await;
         let Some(nodes) = nodes.upgrade() else { return };
         nodes.devices.save(&nodes.driver).await;
     }
