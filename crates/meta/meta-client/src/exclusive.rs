@@ -39,7 +39,8 @@
 //! | `about` | the read and write sets of commands and queries |
 //! | `read` | queries, from the cache or the service |
 //! | `maps`, `read_map` | the cache of file maps; queries for maps, their misses and prefetches |
-//! | `shared` | shared mounts: which commands and queries the leases cover, and how the others are sent |
+//! | `shared` | shared mounts: which commands and queries the leases cover |
+//! | `direct` | shared mounts: commands that bypass the journal, and the cached directories that follow them |
 //! | `resume` | failover: a new engine sends the commands that the previous one left in the journal |
 
 mod about;
@@ -47,6 +48,7 @@ mod beside;
 mod cache;
 mod call;
 mod command_log;
+mod direct;
 mod fetch;
 mod maps;
 mod queue;

@@ -40,12 +40,15 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 
 /// Direct commands that change an inode within this time of each other form a series.
 ///
-/// Each change drops the inode's cached rows, and a directory's are expensive to fetch again. So within a series a few reads after
-/// each change go to the service instead. Their number starts at zero, and doubles whenever a change drops rows that were fetched
-/// since the last one.
+/// A change drops the inode's cached rows unless they can follow it, and a directory's are expensive to fetch again. So within a
+/// series a few reads after each change go to the service instead. Their number starts at zero, and doubles whenever a change drops
+/// rows that were fetched since the last one.
 const SERIES_GAP: Duration = Duration::from_millis(500);
 const DIRECT_READS_MIN: u32 = 4;
 const DIRECT_READS_MAX: u32 = 64;
+
+/// After this many changes of a series, a directory that is still leased is fetched again, because its rows may follow the next ones.
+const REFETCH_AFTER: u32 = 16;
 
 /// How long [`Leases::await_return`] waits. Returning a lease takes longer only if something is wrong with
 /// the disks or the service.
@@ -86,6 +89,8 @@ struct Recent {
     /// the cache; see [`SERIES_GAP`].
     reads: u32,
     direct_reads: u32,
+    /// The changes that a directory's rows have not followed.
+    unfollowed: u32,
     /// The lease that the service last refused, and when.
     refused: Option<(Lease, Duration)>,
 }
@@ -107,7 +112,13 @@ pub enum Polled {
 }
 
 /// Marks inodes as being changed by a direct command, until it is dropped.
-pub(crate) struct Changing<'a>(&'a Leases, Vec<Ino>);
+pub(crate) struct Changing<'a> {
+    leases: &'a Leases,
+    inos: Vec<Ino>,
+    /// The directories among them, and those whose cached rows have followed the command.
+    dirs: Vec<Ino>,
+    followed: Vec<Ino>,
+}
 
 /// Marks leases as being returned, until it is dropped.
 pub struct Returning<'a>(&'a Leases, Vec<Ino>);
@@ -115,14 +126,25 @@ pub struct Returning<'a>(&'a Leases, Vec<Ino>);
 /// A lease request in flight. If it is dropped, the leases that it is granted are ignored.
 struct Acquiring<'a>(&'a Leases, Acquisition);
 
+impl Changing<'_> {
+    pub(crate) fn note_followed(&mut self, dir: Ino) {
+        self.followed.push(dir);
+    }
+}
+
 impl Drop for Changing<'_> {
     fn drop(&mut self) {
-        let (mut state, now) = (self.0.state(), self.0.now());
+        let (mut state, now) = (self.leases.state(), self.leases.now());
         let stamp = state.holdings.next_stamp();
-        for ino in &self.1 {
+        for ino in &self.inos {
+            let may_follow = self.dirs.contains(ino) && state.holdings.lease(*ino) >= Lease::Read;
             let recent = state.recent.entry(*ino).or_default();
-            if recent.changed.is_none_or(|last| now >= last + SERIES_GAP) {
-                recent.direct_reads = 0;
+            recent.unfollowed += u32::from(may_follow);
+            if self.followed.contains(ino)
+                || recent.unfollowed >= REFETCH_AFTER
+                || recent.changed.is_none_or(|last| now >= last + SERIES_GAP)
+            {
+                (recent.direct_reads, recent.unfollowed) = (0, 0);
             } else if recent.reads >= recent.direct_reads {
                 recent.direct_reads = (2 * recent.direct_reads).clamp(DIRECT_READS_MIN, DIRECT_READS_MAX);
             }
@@ -541,10 +563,10 @@ impl Leases {
         self.state().recent.get(&ino).is_some_and(|recent| recent.changed.is_some())
     }
 
-    pub(crate) fn begin_change(&self, inos: &[Ino]) -> Changing<'_> {
+    pub(crate) fn begin_change(&self, inos: &[Ino], dirs: Vec<Ino>) -> Changing<'_> {
         let mut state = self.state();
         inos.iter().for_each(|ino| state.recent.entry(*ino).or_default().changing += 1);
-        Changing(self, inos.to_vec())
+        Changing { leases: self, inos: inos.to_vec(), dirs, followed: Vec::new() }
     }
 
     pub(crate) fn lower(&self, ino: Ino, keeps: Lease) {

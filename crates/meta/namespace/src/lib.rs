@@ -47,6 +47,7 @@
 //! | `partitions` | which partition stores a volume; the rows of all partitions as one namespace |
 //! | `level`, `placement` | the feature level; closed groups, slot moves, relocation of extents and the placement driver's records |
 //! | `journal` | commands that an exclusive mount runs locally, on both the client and the service |
+//! | `follow` | what a command that the service has run did to the directory that a shared mount caches |
 //! | `query`, `cluster_rows`, `answer`, `bounds`, `limits`, `files` | reads; limits of queries; limits of files and names; which files use which extents |
 //! | `old_clients` | answers without the volume options that releases before 0.3 cannot decode |
 //! | `inventory` | all names, inodes and quotas of a volume, for the export |
@@ -83,6 +84,7 @@ mod fallocate;
 mod fenced;
 mod files;
 mod fingerprints;
+mod follow;
 mod footprint;
 mod gateway;
 mod groups;
@@ -181,6 +183,7 @@ pub use fenced::{
 };
 pub use files::maps;
 pub use fingerprints::{FINGERPRINTS_MAX, Fingerprint, fingerprinted, rows_of_fingerprints};
+pub use follow::follow_directory;
 pub use footprint::{attribute_bytes, attribute_bytes_of, volume_size, volume_size_of};
 pub use gateway::{Expect, GATEWAY_INCARNATION, Publish, SessionKind, row_of_secret, volume_secret};
 pub use groups::{GROUPS_MAX, GROUPS_MAX_AT_LEVEL_0};

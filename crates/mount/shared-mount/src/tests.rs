@@ -15,6 +15,7 @@ mod privileges;
 mod races;
 mod renames;
 mod resume;
+mod round_trips;
 mod stale_paths;
 mod stalls;
 mod takeover;
@@ -186,7 +187,11 @@ impl World {
             None => self.service.clone(),
         };
         let session = SharedSession::open(service, self.volume, 7, 1).await.expect("a session");
-        let mut mount = self.over(session, consistency, None).await;
+        self.joined(self.over(session, consistency, None).await).await
+    }
+
+    /// Lets a mount take leases, if the service grants any.
+    async fn joined(&self, mut mount: Mount) -> Mount {
         if self.leases.is_some() {
             mount.polls = Some(tokio::spawn(Arc::clone(&mount.shared).run_leases()));
             while mount.shared.leases().position().0 as u32 == 0 {

@@ -266,6 +266,24 @@ impl Cache {
         }
     }
 
+    /// Takes the rows of an inode out of the cache, unless a journaled command concerns them.
+    pub(super) fn take(&mut self, ino: Ino, acked: Seq) -> Option<Group> {
+        self.groups.get(&ino).filter(|group| group.blocked == 0 && !group.is_busy(acked))?;
+        let group = self.groups.remove(&ino)?;
+        self.bytes = self.bytes.saturating_sub(group.bytes);
+        Some(group)
+    }
+
+    /// Caches the rows that [`Cache::take`] has returned again. Returns `false` if the inode has others by now.
+    pub(super) fn put_back(&mut self, ino: Ino, group: Group) -> bool {
+        let is_vacant = !self.groups.contains_key(&ino);
+        if is_vacant {
+            self.bytes += group.bytes;
+            self.groups.insert(ino, group);
+        }
+        is_vacant
+    }
+
     /// Forgets the rows of an inode.
     fn empty(&mut self, ino: Ino) -> &mut Group {
         let group = self.groups.entry(ino).or_default();

@@ -7,8 +7,7 @@
 //! 2. The command is journaled without a prediction, and its caller waits for the reply. This needs the same
 //!    leases, and is only for commands that involve no directory entry.
 //! 3. The command is sent *directly*: it waits until the journal is durable, and then uses a command slot of
-//!    its own while the service recalls conflicting leases. The mount drops its cached rows of the changed
-//!    inodes.
+//!    its own while the service recalls conflicting leases; see `direct`.
 //!
 //! Because leases cover the journal's commands, the service never delays a journal batch to recall a lease.
 //! So returning a lease, which flushes the journal, never waits for another mount, and two mounts cannot
@@ -26,7 +25,6 @@ use namespace::{
     Answer, Batch, Command, DirEntry, Expected, FileKind, Lease, Mark, Query, RenameMode, Reply, SlotRef,
     WHOLE_VOLUME,
 };
-use tokio::sync::MutexGuard;
 use types::{Consistency, Errno, ExtentId, Ino, Nanos};
 
 use super::queue::Queue;
@@ -41,23 +39,14 @@ const ACQUISITIONS_MAX: u32 = 6;
 /// The additional client state of a shared mount.
 pub(super) struct Shared {
     pub(super) session: SharedSession,
-    leases: Leases,
+    pub(super) leases: Leases,
     /// Held while inode numbers are being reserved.
     reserving: tokio::sync::Mutex<()>,
     /// The number of direct commands in flight that remove or move a name. Each changes an inode that is not
     /// known until its reply arrives.
-    unlinking: AtomicU32,
+    pub(super) unlinking: AtomicU32,
     /// See [`WriteBackClient::keep_replies_at_service`].
     keeps_replies: AtomicBool,
-}
-
-/// Counts a command in [`Shared::unlinking`], until it is dropped.
-struct Unlinking<'a>(&'a Shared);
-
-impl Drop for Unlinking<'_> {
-    fn drop(&mut self) {
-        self.0.unlinking.fetch_sub(1, Ordering::Relaxed);
-    }
 }
 
 /// Tracks one command's attempts to get what its prediction needs.
@@ -433,36 +422,5 @@ impl WriteBackClient {
         state.reserved = first.0..first.0 + count;
         state.cache.forget_shared(self.queue.acked());
         Ok(count > 0)
-    }
-
-    /// Sends a command outside the journal, once all journaled commands are durable. The service recalls
-    /// other mounts' leases on the command's inodes, and this mount drops its own cached rows of them.
-    pub(super) async fn call_directly(
-        &self,
-        shared: &Shared,
-        mut state: MutexGuard<'_, State>,
-        unique: u64,
-        command: Command,
-    ) -> Result<Reply, SessionError> {
-        let inos = match &command {
-            Command::UnpinAll { inos } => inos.clone(),
-            command => command.targets().changed,
-        };
-        let _changing = shared.leases.begin_change(&inos);
-        let _unlinking = command.targets().names.iter().any(|name| name.is_unlinked).then(|| {
-            shared.unlinking.fetch_add(1, Ordering::Relaxed);
-            Unlinking(shared)
-        });
-        inos.iter().for_each(|ino| state.cache.invalidate(*ino, self.queue.acked()));
-        let last = self.queue.last();
-        drop(state);
-        self.queue.wait(last).await?;
-        let reply = shared.session.call_for(unique, command).await?;
-        let unlinked = reply.unlinked();
-        if !unlinked.is_empty() {
-            let mut state = self.lock().await;
-            unlinked.into_iter().for_each(|ino| state.cache.invalidate(ino, self.queue.acked()));
-        }
-        Ok(reply)
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of volumes with several concurrent sessions.
 
 mod courtesy;
+mod follow;
 
 use alloc::boxed::Box;
 use alloc::vec;

@@ -1,0 +1,137 @@
+//! Counts what a call costs a mount that works alone in a shared volume.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use meta_client::{MetaFuture, MetaService, SharedSession};
+use namespace::{Answer, Envelope, LeaseAction, LeaseRequest, LeaseResponse, Query, Reply};
+use types::{Consistency, Errno, Ino};
+use vfs::{Op, Outcome, RenameFlags};
+
+use super::{Mount, World};
+
+/// A mount's connection to the service.
+pub(super) struct Link {
+    service: Arc<dyn MetaService>,
+    commits: AtomicU64,
+    /// All other requests, except polls.
+    queries: AtomicU64,
+}
+
+impl MetaService for Link {
+    fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
+        self.commits.fetch_add(1, Ordering::Relaxed);
+        self.service.call(envelope)
+    }
+
+    fn read(&self, query: Query) -> MetaFuture<Answer> {
+        self.queries.fetch_add(1, Ordering::Relaxed);
+        self.service.read(query)
+    }
+
+    fn lease(&self, request: LeaseRequest) -> MetaFuture<LeaseResponse> {
+        let is_poll = matches!(request.action, LeaseAction::Poll { .. });
+        self.queries.fetch_add((!is_poll).into(), Ordering::Relaxed);
+        self.service.lease(request)
+    }
+}
+
+impl Link {
+    /// The commits and the queries since the last call.
+    pub(super) fn take_counts(&self) -> (u64, u64) {
+        (self.commits.swap(0, Ordering::Relaxed), self.queries.swap(0, Ordering::Relaxed))
+    }
+}
+
+impl World {
+    pub(super) fn at_newest_level() -> World {
+        World { level: types::FEATURE_LEVEL, ..World::new() }.with_leases()
+    }
+
+    pub(super) async fn linked_mount(&self, consistency: Consistency) -> (Mount, Arc<Link>) {
+        let service: Arc<dyn MetaService> = self.leases.clone().expect("a lease server");
+        let (commits, queries) = Default::default();
+        let link = Arc::new(Link { service, commits, queries });
+        let session = SharedSession::open(link.clone(), self.volume, 7, 1).await.expect("a session");
+        (self.joined(self.over(session, consistency, None).await).await, link)
+    }
+}
+
+impl Mount {
+    /// The inode that has a name in the root, after the requests with which the kernel finds it.
+    async fn walk_to(&self, name: &str) -> Option<Ino> {
+        assert!(self.run(Op::GetAttr { ino: Ino::ROOT }).await.is_ok());
+        match self.run(Op::Lookup { parent: Ino::ROOT, name: name.into() }).await {
+            Ok(Outcome::Entry { attr, .. }) => Some(attr.ino),
+            Ok(Outcome::NoEntry { .. }) => None,
+            other => panic!("lookup {name}: {other:?}"),
+        }
+    }
+
+    async fn walk_and_create(&self, name: &str) {
+        assert_eq!(self.walk_to(name).await, None);
+        let (ino, handle) = self.create(name).await;
+        for op in [Op::Flush { ino, handle, owner: 1 }, Op::Release { ino, handle }] {
+            assert_eq!(self.run(op).await, Ok(Outcome::Done));
+        }
+    }
+
+    async fn root_attr(&self) -> Result<namespace::Attr, Errno> {
+        self.shared.attr(Ino::ROOT).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_of_a_name_costs_one_commit_and_no_query_in_the_mode_strict() {
+    let world = World::at_newest_level();
+    let other = world.mount_as(Consistency::Uncached).await;
+    let (mount, link) = world.linked_mount(Consistency::Strict).await;
+    mount.walk_and_create("first").await;
+    link.take_counts();
+    for number in 0..40 {
+        mount.walk_and_create(&format!("{number}")).await;
+    }
+    assert_eq!(link.take_counts(), (40, 0));
+
+    for number in 0..40 {
+        assert!(mount.walk_to(&format!("{number}")).await.is_some());
+    }
+    link.take_counts();
+    for number in 0..20 {
+        let (parent, name, new_name) = (Ino::ROOT, format!("{number}"), format!("new {number}"));
+        assert_eq!(mount.walk_to(&new_name).await, None);
+        let (name, new_name, flags) = (name.into(), new_name.into(), RenameFlags::default());
+        let rename = Op::Rename { parent, name, new_parent: parent, new_name, flags };
+        for op in [rename, Op::Unlink { parent, name: format!("{}", number + 20).into() }] {
+            assert_eq!(mount.run(op).await, Ok(Outcome::Done));
+        }
+    }
+    // An empty file costs a rename one query, for the marks of lost writers.
+    assert_eq!(link.take_counts(), (40, 20));
+    assert_eq!(mount.names(Ino::ROOT).await, other.names(Ino::ROOT).await);
+    assert_eq!(mount.root_attr().await, other.root_attr().await);
+    assert_eq!(link.take_counts(), (0, 0));
+    world.check();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_directory_follows_no_command_that_another_change_has_overlapped() {
+    let world = World::at_newest_level();
+    let (other, mount) = (world.mount_as(Consistency::Uncached).await, world.mount().await);
+    for round in 0..60 {
+        // Lets the contention of the last round pass.
+        tokio::time::sleep(std::time::Duration::from_secs(7)).await;
+        assert_eq!(mount.walk_to("absent").await, None);
+        let (rival, names) =
+            (if round % 2 == 0 { &other } else { &mount }, [0, 1].map(|n| format!("{round}.{n}")));
+        let later = async {
+            for _ in 0..round / 2 {
+                tokio::task::yield_now().await;
+            }
+            mount.create(&names[1]).await
+        };
+        tokio::join!(rival.create(&names[0]), later);
+        assert_eq!(mount.names(Ino::ROOT).await, other.names(Ino::ROOT).await, "round {round}");
+        assert_eq!(mount.root_attr().await, other.root_attr().await, "round {round}");
+    }
+}
