@@ -93,6 +93,8 @@ pub enum Feature {
     ReclaimCursors,
     /// The use of each page is counted, and the dead bytes of extents are freed by repacking.
     Repacking,
+    /// A fence record has the replies to the last journal batch.
+    FencedJournals,
 }
 
 impl Feature {
@@ -140,7 +142,8 @@ impl Feature {
             | Feature::CompressedBackups
             | Feature::BackupCalendars
             | Feature::ReclaimCursors
-            | Feature::Repacking => 3,
+            | Feature::Repacking
+            | Feature::FencedJournals => 3,
         }
     }
 

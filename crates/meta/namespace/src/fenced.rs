@@ -9,7 +9,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
-use types::{Ino, Nanos, SessionId, VolumeId};
+use types::{Feature, Ino, Nanos, SessionId, VolumeId};
 
 use crate::command::Reply;
 use crate::gateway::SessionKind;
@@ -47,7 +47,7 @@ const AGES_CHECKED: usize = 16;
 pub struct FenceRecord {
     /// The sequence number of the session's last applied journal batch; 0 if there was none.
     pub journal_seq: u64,
-    /// The kernel request ID and the reply of the last command in each slot.
+    /// The kernel request ID and the reply of the last command in each slot. The reply to the journal batch has the ID 0.
     pub replies: Vec<(u64, Reply)>,
     /// The locks that the session held.
     pub locks: Vec<LostLock>,
@@ -89,12 +89,14 @@ pub(crate) fn fence(tx: &mut Tx<'_, '_>, session: SessionId) -> Outcome<Reply> {
         delete_aged(tx, open.node)?;
         courtesy::keep(tx, session, &locks);
         let mut record = FenceRecord { locks, time: tx.now, ..FenceRecord::default() };
-        let slots = keys::slots(tx.id, session);
+        let (slots, keeps_batch) = (keys::slots(tx.id, session), tx.has(Feature::FencedJournals)?);
         row::scan(&*tx.over, &slots, &keys::after(&slots), false, &mut |key, slot: Slot| {
             if key.last() == Some(&JOURNAL_SLOT) {
                 record.journal_seq = slot.seq;
             }
-            record.replies.extend(slot.request.0.map(|request| (request, slot.reply)));
+            let has_replies = matches!(&slot.reply, Reply::Journaled { replies, .. } if !replies.is_empty());
+            let request = slot.request.0.or((keeps_batch && has_replies).then_some(0));
+            record.replies.extend(request.map(|request| (request, slot.reply)));
             true
         })?;
         tx.put(key(tx.id, open.node, session), &record);

@@ -1,5 +1,6 @@
 //! A fenced mount resumes in a new session.
 
+mod in_flight;
 mod locks;
 
 use std::os::fd::AsFd;

@@ -1,10 +1,11 @@
 //! Counts what a call costs a mount that works alone in a shared volume.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use meta_client::{MetaFuture, MetaService, SharedSession};
+use meta_client::{CallError, MetaFuture, MetaService, SharedSession};
 use namespace::{Answer, Envelope, LeaseAction, LeaseRequest, LeaseResponse, Query, Reply};
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 use types::{Consistency, Errno, Ino};
 use vfs::{Op, Outcome, RenameFlags};
 
@@ -16,12 +17,25 @@ pub(super) struct Link {
     commits: AtomicU64,
     /// All other requests, except polls.
     queries: AtomicU64,
+    /// Commands wait while it is locked.
+    gate: Arc<RwLock<()>>,
+    loses_reply: AtomicBool,
 }
 
 impl MetaService for Link {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
         self.commits.fetch_add(1, Ordering::Relaxed);
-        self.service.call(envelope)
+        let (service, gate) = (Arc::clone(&self.service), Arc::clone(&self.gate));
+        let loses_reply = self.loses_reply.swap(false, Ordering::Relaxed);
+        Box::pin(async move {
+            if loses_reply {
+                service.call(envelope).await?;
+                drop(gate.read().await);
+                return Err(CallError::Lost("the test has dropped the reply".into()));
+            }
+            drop(gate.read().await);
+            service.call(envelope).await
+        })
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
@@ -37,6 +51,12 @@ impl MetaService for Link {
 }
 
 impl Link {
+    /// Holds commands back until the guard is dropped. If `applies_one`, the next is applied, and its reply is lost.
+    pub(super) async fn hold_commands(&self, applies_one: bool) -> OwnedRwLockWriteGuard<()> {
+        self.loses_reply.store(applies_one, Ordering::Relaxed);
+        Arc::clone(&self.gate).write_owned().await
+    }
+
     /// The commits and the queries since the last call.
     pub(super) fn take_counts(&self) -> (u64, u64) {
         (self.commits.swap(0, Ordering::Relaxed), self.queries.swap(0, Ordering::Relaxed))
@@ -50,8 +70,8 @@ impl World {
 
     pub(super) async fn linked_mount(&self, consistency: Consistency) -> (Mount, Arc<Link>) {
         let service: Arc<dyn MetaService> = self.leases.clone().expect("a lease server");
-        let (commits, queries) = Default::default();
-        let link = Arc::new(Link { service, commits, queries });
+        let (commits, queries, gate, loses_reply) = Default::default();
+        let link = Arc::new(Link { service, commits, queries, gate, loses_reply });
         let session = SharedSession::open(link.clone(), self.volume, 7, 1).await.expect("a session");
         (self.joined(self.over(session, consistency, None).await).await, link)
     }

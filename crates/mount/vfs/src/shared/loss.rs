@@ -12,13 +12,13 @@
 //! - A file whose locks were lost is marked, unless the next session gets those locks back.
 //!
 //! The service may have applied the last journal batch although its reply never arrived. The sequence number
-//! in the fence record shows whether it did.
+//! in the fence record shows whether it did. From feature level 3 on, the record has that reply too.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
-use arena::{Arena, CreateError, FoundEntry, MemoryFailed, Owner, RecoverError};
+use arena::{Arena, CreateError, FoundCommandJournal, FoundEntry, MemoryFailed, Owner, RecoverError};
 use namespace::{Command, Expected, FenceRecord, Journaled, LostLock, Reply, SessionInfo};
 use planted_bugs::Bug;
 use types::{Dseq, Errno, Ino, SessionId};
@@ -98,6 +98,8 @@ impl Loss {
         let (arena, arena::Recovery { journal, .. }) = Arena::recover(arena.try_clone_to_owned()?)?;
         let FenceRecord { journal_seq, mut replies, locks, .. } = record;
         let is_incomplete = arena.abandon()?;
+        let batch = replies.iter().position(|(unique, _)| *unique == 0).map(|at| replies.remove(at).1);
+        let mut of_batch = replies_in(batch.filter(|_| journal_seq == journal.seq), &journal)?;
         // A failed or empty attempt changed nothing, and must not hide a later attempt of the same request in
         // another slot.
         replies.retain(|(_, reply)| !matches!(reply, Reply::Failed(_) | Reply::Copied { bytes: 0, .. }));
@@ -113,7 +115,11 @@ impl Loss {
                     with_lost_data.is_none(),
                 ));
             } else if entry.unique != 0 {
-                replies.push((entry.unique, reply_to(&arena, entry)?));
+                match of_batch.remove(&entry.jseq) {
+                    Some(Reply::Failed(_) | Reply::Copied { bytes: 0, .. }) => {}
+                    Some(reply) => replies.push((entry.unique, reply)),
+                    None => replies.push((entry.unique, reply_to(&arena, entry)?)),
+                }
             }
         }
         for dirty in arena.dirty(usize::MAX) {
@@ -199,6 +205,24 @@ fn changed_by(Journaled { expected, command, .. }: &Journaled, with_commits: boo
         (Expected::Ino(created), _) => [command.targets().changed, vec![*created]].concat(),
         _ => command.targets().changed,
     }
+}
+
+/// Splits the reply to the journal batch in flight into those of the commands whose callers waited, by journal position.
+fn replies_in(
+    batch: Option<Reply>,
+    journal: &FoundCommandJournal,
+) -> Result<BTreeMap<u64, Reply>, LossError> {
+    let (Some(Reply::Journaled { replies, .. }), Some((first, last))) = (batch, journal.busy) else {
+        return Ok(BTreeMap::new());
+    };
+    let mut waiting = Vec::new();
+    for entry in journal.entries.iter().filter(|entry| (first..=last).contains(&entry.jseq)) {
+        // The placeholder of a withdrawn command gets a reply too.
+        if entry.is_withdrawn || namespace::decode_journaled(&entry.command)?.expected == Expected::Reply {
+            waiting.push(entry.jseq);
+        }
+    }
+    Ok(waiting.into_iter().zip(replies.into_iter().map(|reply| *reply.0)).collect())
 }
 
 /// The stored reply to an applied command. If only the service knew the reply, the request fails with `EIO`.

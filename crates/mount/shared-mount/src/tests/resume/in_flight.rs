@@ -1,0 +1,47 @@
+//! Requests whose commands are on their way at the time of a fence.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use types::{Consistency, Errno};
+use vfs::{Op, Outcome, WriteFlags};
+
+use super::{APPEND, DONE, Node, World, overwrite, pattern, write};
+use crate::tests::round_trips::Link;
+
+impl Node {
+    pub(super) async fn linked(consistency: Consistency) -> (Node, Arc<Link>) {
+        let world = World::at_newest_level();
+        let other = world.mount_as(Consistency::Uncached).await;
+        let (mount, link) = world.linked_mount(consistency).await;
+        (Node::of(world, mount, other), link)
+    }
+
+    /// Fences the mount while the command of a request, or its reply, is on its way. No file may lose a change.
+    async fn run_through_fence(&mut self, link: &Link, op: Op, is_applied: bool) -> Result<Outcome, Errno> {
+        let held = link.hold_commands(is_applied).await;
+        let (front, ctx) = (Arc::clone(&self.front), self.mount.ctx(0));
+        let waiting = tokio::spawn(async move { front.serve(op, ctx).await });
+        sleep(Duration::from_millis(100)).await;
+        assert!(!waiting.is_finished());
+        self.end_session(false).await;
+        drop(held);
+        assert_eq!(self.resume().await, 0);
+        waiting.await.expect("no panic")
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_waits_for_a_journal_batch_takes_effect_once() {
+    for is_applied in [false, true] {
+        let (mut node, link) = Node::linked(Consistency::Cached).await;
+        let (file, data) = (node.file("file", b"-").await, pattern(100_000, 1));
+        // The mount gets the write lease.
+        assert_eq!(node.run(overwrite(file, &data)).await, Ok(Outcome::Written(100_000)));
+        assert_eq!(node.run(Op::SyncFs).await, DONE);
+        let append = write(file, &data, WriteFlags { sync: true, ..APPEND });
+        assert_eq!(node.run_through_fence(&link, append, is_applied).await, Ok(Outcome::Written(100_000)));
+        assert!(node.other.read(file.0, 0, 1 << 20).await == Ok(data.repeat(2)), "applied: {is_applied}");
+    }
+}
