@@ -213,6 +213,7 @@ pub(super) fn check_lease(caller: &Caller, request: &LeaseRequest) -> Result<(),
         | LeaseAction::Join { .. }
         | LeaseAction::AwaitFlush { .. }
         | LeaseAction::ListMarks { .. }
+        | LeaseAction::AcquireOnly { .. }
         | LeaseAction::Pace { .. } => 0,
     };
     if count > LEASES_PER_MESSAGE {

@@ -95,6 +95,8 @@ pub enum Feature {
     Repacking,
     /// A fence record has the replies to the last journal batch.
     FencedJournals,
+    /// Mounts in the mode `strict` put small writes into the intent log.
+    LoggedWrites,
 }
 
 impl Feature {
@@ -143,7 +145,8 @@ impl Feature {
             | Feature::BackupCalendars
             | Feature::ReclaimCursors
             | Feature::Repacking
-            | Feature::FencedJournals => 3,
+            | Feature::FencedJournals
+            | Feature::LoggedWrites => 3,
         }
     }
 

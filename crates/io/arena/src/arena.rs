@@ -212,13 +212,39 @@ impl Arena {
         state.set_header(header)
     }
 
+    /// Whether every record was in the intent log before it was added, so that none is lost with the arena.
+    pub fn is_logged_first(&self) -> bool {
+        self.read().header.init_flags & layout::LOGGED_FIRST != 0
+    }
+
+    /// Sets what [`Arena::is_logged_first`] returns, also for later engines.
+    pub fn set_logged_first(&self, is_logged_first: bool) -> Result<(), MemoryFailed> {
+        if self.is_logged_first() == is_logged_first {
+            return Ok(());
+        }
+        let mut state = self.write();
+        let flag = if is_logged_first { layout::LOGGED_FIRST } else { 0 };
+        let header =
+            Header { init_flags: (state.header.init_flags & !layout::LOGGED_FIRST) | flag, ..state.header };
+        state.set_header(header)
+    }
+
+    /// Takes a sequence number for a write that is logged first, and then added with [`Arena::restore`].
+    pub fn reserve_dseq(&self) -> Result<Dseq, MemoryFailed> {
+        let mut state = self.write();
+        let dseq = state.next;
+        raise_bound(&mut state, dseq)?;
+        state.next = Dseq(dseq.0 + 1);
+        Ok(dseq)
+    }
+
     /// Copies a write into the arena. On return it survives an engine crash, and is visible through
     /// [`Arena::overlay`].
     pub fn accept(&self, write: Write<'_>) -> Result<Dseq, AcceptError> {
         self.add(write, None)
     }
 
-    /// Like [`Arena::accept`], for a write whose sequence number was assigned by an earlier session. Later
+    /// Like [`Arena::accept`], for a write that has its sequence number already. Later
     /// writes get higher numbers.
     ///
     /// # Panics
@@ -242,10 +268,7 @@ impl Arena {
         let crc = crc32c(data);
         let mut state = self.write();
         let dseq = dseq.unwrap_or(state.next);
-        if dseq.0 >= state.header.dseq_below {
-            let header = Header { dseq_below: dseq.0 + DSEQ_STEP, ..state.header };
-            state.set_header(header)?;
-        }
+        raise_bound(&mut state, dseq)?;
         let size = layout::footprint(len);
         let at = state.place(size)?.ok_or(AcceptError::ArenaFull)?;
         let record = Record { ino, grant, dseq, offset, len, unique, time, kill_priv, times_set: false, at };
@@ -517,6 +540,15 @@ impl Arena {
     fn write(&self) -> RwLockWriteGuard<'_, State> {
         self.state.write()
     }
+}
+
+/// Makes the bound in the header cover a sequence number that is about to be used.
+fn raise_bound(state: &mut State, dseq: Dseq) -> Result<(), MemoryFailed> {
+    if dseq.0 < state.header.dseq_below {
+        return Ok(());
+    }
+    let header = Header { dseq_below: dseq.0 + DSEQ_STEP, ..state.header };
+    state.set_header(header)
 }
 
 impl AsFd for Arena {

@@ -50,12 +50,15 @@ pub struct Owner {
     pub epoch: Epoch,
 }
 
+/// The flag of an arena whose records were all in the intent log before they were added.
+pub(crate) const LOGGED_FIRST: u64 = 1 << 63;
+
 /// The decoded header of an arena.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Header {
     pub(crate) version: u32,
     pub(crate) owner: Owner,
-    /// Unused, but part of the format.
+    /// Only [`LOGGED_FIRST`] is used. The other bits are preserved.
     pub(crate) init_flags: u64,
     /// An exclusive upper bound for all write sequence numbers assigned so far.
     pub(crate) dseq_below: u64,

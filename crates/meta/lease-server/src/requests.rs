@@ -25,6 +25,17 @@ struct Sender {
     generation: u64,
 }
 
+/// What a request for leases is content with.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wanted {
+    /// Its inodes or the whole volume, unless the first inode is contended.
+    AnyThatCover,
+    /// The same, but never the whole volume.
+    Exactly,
+    /// Its first inode, even if that is contended.
+    ForPages,
+}
+
 impl Server {
     pub(crate) async fn answer(self: Arc<Self>, request: LeaseRequest) -> Result<LeaseResponse, CallError> {
         let LeaseRequest { volume, session, generation, action } = request;
@@ -33,7 +44,11 @@ impl Server {
             LeaseAction::Poll { after, waits } => volume.poll(sender, after, waits).await,
             LeaseAction::Join { leader } => volume.join(sender, leader).await,
             LeaseAction::Acquire { inos, lease, for_pages } => {
-                volume.acquire(sender, inos, lease, for_pages).await
+                let wanted = if for_pages { Wanted::ForPages } else { Wanted::AnyThatCover };
+                volume.acquire(sender, inos, lease, wanted).await
+            }
+            LeaseAction::AcquireOnly { ino } => {
+                volume.acquire(sender, vec![ino], Lease::Write, Wanted::Exactly).await
             }
             LeaseAction::Release(returned) => {
                 let was_late = volume.with(|table, now| table.release(session, generation, &returned, now));
@@ -175,14 +190,14 @@ impl Volume {
         sender: Sender,
         inos: Vec<Ino>,
         lease: Lease,
-        for_pages: bool,
+        wanted: Wanted,
     ) -> Result<LeaseResponse, CallError> {
         let Sender { session, generation } = sender;
         let is_valid = lease >= Lease::Read
             && !inos.contains(&WHOLE_VOLUME)
             && self.with(|table, _| table.is_current(session, generation));
         let granted = match is_valid && !inos.is_empty() {
-            true => self.grant(sender, &inos, lease, for_pages).await,
+            true => self.grant(sender, &inos, lease, wanted).await,
             false => Ok((Vec::new(), 0)),
         };
         let (inos, serial) = match granted {
@@ -206,14 +221,14 @@ impl Volume {
         sender: Sender,
         inos: &[Ino],
         lease: Lease,
-        for_pages: bool,
+        wanted: Wanted,
     ) -> Result<(Vec<Ino>, u64), CallError> {
         let Sender { session, generation } = sender;
         let (first, others) = (inos[0], &inos[1..]);
         let grant_free =
             |inos: &[Ino]| self.with(|table, now| table.grant_free(session, generation, inos, lease, now));
         if lease == Lease::Write
-            && !for_pages
+            && wanted == Wanted::AnyThatCover
             && self.is_alone().await?
             && self.record(session, &[WHOLE_VOLUME], lease).await?
         {
@@ -223,7 +238,7 @@ impl Volume {
             }
         }
         // A request for a contended file is repeated every 100 ms, and must not cost a commit.
-        let is_wanted = for_pages && !self.is_overdue(first)
+        let is_wanted = wanted == Wanted::ForPages && !self.is_overdue(first)
             || self.with(|table, now| table.is_worth_leasing(first, lease, now));
         let is_wanted = is_wanted && self.with(|table, _| table.mark_on(first, Some(session)).is_none());
         if !self.record(session, if is_wanted { inos } else { others }, lease).await? {

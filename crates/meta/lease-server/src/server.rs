@@ -202,7 +202,10 @@ impl MetaService for LeaseServer {
     }
 
     fn lease(&self, request: LeaseRequest) -> MetaFuture<LeaseResponse> {
-        let is_read = matches!(request.action, LeaseAction::Acquire { .. } | LeaseAction::Read { .. });
+        let is_read = matches!(
+            request.action,
+            LeaseAction::Acquire { .. } | LeaseAction::AcquireOnly { .. } | LeaseAction::Read { .. }
+        );
         self.0.common.counters.reads.add(is_read.into());
         let server = Arc::clone(&self.0);
         Box::pin(async move { server.answer(request).await })

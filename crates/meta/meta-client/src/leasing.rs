@@ -16,6 +16,7 @@
 //! and checks afterwards that the lease has been held since that stamp. A *direct* command, which bypasses
 //! the journal, suspends caching of its inodes while it runs.
 
+mod changes;
 mod marks;
 
 use std::pin::pin;
@@ -33,22 +34,11 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use types::{Consistency, Ino, Nanos};
 
+use self::changes::Recent;
 use crate::{CallError, Session, SessionError};
 
 /// After a refusal the mount does not ask for the same lease again for this long.
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
-
-/// Direct commands that change an inode within this time of each other form a series.
-///
-/// A change drops the inode's cached rows unless they can follow it, and a directory's are expensive to fetch again. So within a
-/// series a few reads after each change go to the service instead. Their number starts at zero, and doubles whenever a change drops
-/// rows that were fetched since the last one.
-const SERIES_GAP: Duration = Duration::from_millis(500);
-const DIRECT_READS_MIN: u32 = 4;
-const DIRECT_READS_MAX: u32 = 64;
-
-/// After this many changes of a series, a directory that is still leased is fetched again, because its rows may follow the next ones.
-const REFETCH_AFTER: u32 = 16;
 
 /// How long [`Leases::await_return`] waits. Returning a lease takes longer only if something is wrong with
 /// the disks or the service.
@@ -76,25 +66,6 @@ struct State {
     recent: FxHashMap<Ino, Recent>,
 }
 
-/// The recent direct changes and lease refusals of one inode.
-#[derive(Default)]
-struct Recent {
-    /// The number of this mount's direct commands that are changing the inode.
-    changing: u32,
-    /// When the last direct command ended.
-    changed: Option<Duration>,
-    /// The lease stamp taken when the last direct command ended.
-    stamp: u64,
-    /// The cache misses since the last direct command, and how many of them go to the service without filling
-    /// the cache; see [`SERIES_GAP`].
-    reads: u32,
-    direct_reads: u32,
-    /// The changes that a directory's rows have not followed.
-    unfollowed: u32,
-    /// The lease that the service last refused, and when.
-    refused: Option<(Lease, Duration)>,
-}
-
 /// The answer to a poll.
 #[derive(Debug)]
 pub enum Polled {
@@ -111,48 +82,11 @@ pub enum Polled {
     Unsupported,
 }
 
-/// Marks inodes as being changed by a direct command, until it is dropped.
-pub(crate) struct Changing<'a> {
-    leases: &'a Leases,
-    inos: Vec<Ino>,
-    /// The directories among them, and those whose cached rows have followed the command.
-    dirs: Vec<Ino>,
-    followed: Vec<Ino>,
-}
-
 /// Marks leases as being returned, until it is dropped.
 pub struct Returning<'a>(&'a Leases, Vec<Ino>);
 
 /// A lease request in flight. If it is dropped, the leases that it is granted are ignored.
 struct Acquiring<'a>(&'a Leases, Acquisition);
-
-impl Changing<'_> {
-    pub(crate) fn note_followed(&mut self, dir: Ino) {
-        self.followed.push(dir);
-    }
-}
-
-impl Drop for Changing<'_> {
-    fn drop(&mut self) {
-        let (mut state, now) = (self.leases.state(), self.leases.now());
-        let stamp = state.holdings.next_stamp();
-        for ino in &self.inos {
-            let may_follow = self.dirs.contains(ino) && state.holdings.lease(*ino) >= Lease::Read;
-            let recent = state.recent.entry(*ino).or_default();
-            recent.unfollowed += u32::from(may_follow);
-            if self.followed.contains(ino)
-                || recent.unfollowed >= REFETCH_AFTER
-                || recent.changed.is_none_or(|last| now >= last + SERIES_GAP)
-            {
-                (recent.direct_reads, recent.unfollowed) = (0, 0);
-            } else if recent.reads >= recent.direct_reads {
-                recent.direct_reads = (2 * recent.direct_reads).clamp(DIRECT_READS_MIN, DIRECT_READS_MAX);
-            }
-            (recent.changing, recent.changed) = (recent.changing - 1, Some(now));
-            (recent.stamp, recent.reads) = (stamp, 0);
-        }
-    }
-}
 
 impl Drop for Returning<'_> {
     fn drop(&mut self) {
@@ -169,20 +103,6 @@ impl Drop for Acquiring<'_> {
 }
 
 impl State {
-    /// Whether this mount's own direct commands keep it from caching an inode.
-    fn is_changing(&self, ino: Ino, now: Duration) -> bool {
-        let is_paused = |recent: &Recent| {
-            recent.reads < recent.direct_reads
-                && recent.changed.is_some_and(|changed| now < changed + SERIES_GAP)
-                && self.holdings.lease(ino) < Lease::Write
-        };
-        self.recent_of(ino).any(|recent| recent.changing > 0 || is_paused(recent))
-    }
-
-    fn recent_of(&self, ino: Ino) -> impl Iterator<Item = &Recent> {
-        [ino, WHOLE_VOLUME].into_iter().filter_map(|key| self.recent.get(&key))
-    }
-
     /// Whether it makes sense to ask for a lease in order to cache an inode.
     fn wants(&self, ino: Ino, lease: Lease, now: Duration) -> bool {
         let refused = self.recent.get(&ino).and_then(|recent| recent.refused);
@@ -459,7 +379,7 @@ impl Leases {
                 recent.entry(key).and_modify(|recent| recent.reads = recent.reads.saturating_add(1));
             }
         }
-        let is_used = if lease == Lease::Write { self.writes_back() } else { self.caches_reads() };
+        let is_used = self.caches_reads() || lease == Lease::Write && self.writes_back();
         if is_used { self.acquire_if_wanted(ino, others, lease).await } else { Ok(None) }
     }
 
@@ -497,9 +417,14 @@ impl Leases {
             let holdings = &mut self.state().holdings;
             (holdings.generation(), Acquiring(self, holdings.begin_acquire()))
         };
-        let LeaseResponse::Granted { inos, serial, time } =
-            self.ask(generation, LeaseAction::Acquire { inos, lease, for_pages }).await?
-        else {
+        let action = match inos[..] {
+            // A mount that buffers nothing has no use for the whole volume, whose lease would make all its files wait if it fails.
+            [ino] if lease == Lease::Write && !for_pages && !self.writes_back() => {
+                LeaseAction::AcquireOnly { ino }
+            }
+            _ => LeaseAction::Acquire { inos, lease, for_pages },
+        };
+        let LeaseResponse::Granted { inos, serial, time } = self.ask(generation, action).await? else {
             return Ok((Vec::new(), Nanos(i64::MIN)));
         };
         self.state().holdings.end_acquire(acquiring.1, &inos, lease, serial, self.now());
@@ -561,12 +486,6 @@ impl Leases {
 
     pub(crate) fn was_changed_lately(&self, ino: Ino) -> bool {
         self.state().recent.get(&ino).is_some_and(|recent| recent.changed.is_some())
-    }
-
-    pub(crate) fn begin_change(&self, inos: &[Ino], dirs: Vec<Ino>) -> Changing<'_> {
-        let mut state = self.state();
-        inos.iter().for_each(|ino| state.recent.entry(*ino).or_default().changing += 1);
-        Changing { leases: self, inos: inos.to_vec(), dirs, followed: Vec::new() }
     }
 
     pub(crate) fn lower(&self, ino: Ino, keeps: Lease) {

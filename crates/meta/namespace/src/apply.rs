@@ -254,7 +254,7 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         Command::RemoveXattr { ino, name, cred: _ } => xattrs::remove(tx, *ino, name),
         Command::GrantWrite { ino } => sessions::grant_write(tx, *ino, slot.session),
         Command::Commit(commit) => commit::commit(tx, slot.session, commit),
-        Command::Intent(logged) => intent::log(tx, tx.is_under_lease.then_some(slot.session), logged),
+        Command::Intent(logged) => intent::apply(tx, slot.session, logged),
         Command::Replay(replay) => intent::abandoned::replay(tx, slot.session, replay),
         Command::Fallocate { ino, mode, offset, len, kill_priv } => {
             fallocate::fallocate(tx, *ino, *mode, *offset, *len, *kill_priv)

@@ -434,7 +434,8 @@ pub enum Command {
     },
     /// Adds written data to a file. No space limit applies, because the mount checked the limits when it accepted the writes.
     Commit(Commit),
-    /// Stores small synced writes until a commit includes them. Only in a `Journal`, and from feature level 1 on.
+    /// Stores small synced writes until a commit includes them, from feature level 1 on. Outside a `Journal` it needs level 3
+    /// and the write lease of a shared session. It then has one write, allocates its blocks, and gets `Reply::Written`.
     Intent(Intent),
     /// Commits the intents of a shared mount whose session is closed. Only in a `Journal`, and from feature level 2 on.
     Replay(Replay),

@@ -8,7 +8,7 @@ use crate::commit::{inline, set_inline};
 use crate::limits::INLINE_MAX;
 use crate::map::{MapEdit, touching};
 use crate::query::FileKind;
-use crate::row::data::MapData;
+use crate::row::data::{Map, MapData};
 use crate::row::inode;
 use crate::tx::{Outcome, Tx};
 
@@ -52,23 +52,7 @@ pub(crate) fn fallocate(
         }
         match mode {
             FallocateMode::Allocate | FallocateMode::AllocateKeepSize => {
-                let mut at = from;
-                for (start, row) in &rows {
-                    if edit.is_cut(*start, row) {
-                        edit.remove(tx, *start, row);
-                        continue;
-                    }
-                    // A block in which a map row starts or ends is already allocated, so fill only the whole blocks
-                    // between rows.
-                    let gap = start / BLOCK * BLOCK;
-                    if at < gap {
-                        edit.put(tx, at, gap - at, MapData::Unwritten);
-                    }
-                    at = (start + row.len).next_multiple_of(BLOCK);
-                }
-                if at < end {
-                    edit.put(tx, at, end - at, MapData::Unwritten);
-                }
+                fill_gaps(tx, &mut edit, &rows, from, end)
             }
             FallocateMode::PunchHole => edit.clear_rows(tx, &rows, from, end),
             FallocateMode::Zero | FallocateMode::ZeroKeepSize => {
@@ -88,6 +72,39 @@ pub(crate) fn fallocate(
         attrs::kill_priv(tx, ino)?;
     }
     Ok(Reply::Attr(tx.inode(ino)?.attr(ino)))
+}
+
+/// Allocates the blocks of a small write that the file lacks, within all limits. Its size and its times stay as they are.
+pub(crate) fn reserve(tx: &mut Tx<'_, '_>, ino: Ino, offset: u64, end: u64) -> Outcome<()> {
+    let from = if tx.inode(ino)?.has(inode::INLINE) { offset.max(INLINE_MAX) } else { offset };
+    if from >= end {
+        return Ok(());
+    }
+    let mut edit = MapEdit::begin(tx, ino)?;
+    let blocks_end = end.next_multiple_of(BLOCK).min(FILE_SIZE_MAX);
+    let rows = touching(tx.over, tx.id, ino, from / BLOCK * BLOCK, blocks_end, usize::MAX)?;
+    fill_gaps(tx, &mut edit, &rows, from, end);
+    edit.finish(tx)
+}
+
+/// Preallocates the parts of `from..end` that lie between `rows`, which must include all map rows that overlap the range.
+fn fill_gaps(tx: &mut Tx<'_, '_>, edit: &mut MapEdit, rows: &[(u64, Map)], from: u64, end: u64) {
+    let mut at = from;
+    for (start, row) in rows {
+        if edit.is_cut(*start, row) {
+            edit.remove(tx, *start, row);
+            continue;
+        }
+        // A block in which a map row starts or ends is already allocated, so fill only the whole blocks between rows.
+        let gap = start / BLOCK * BLOCK;
+        if at < gap {
+            edit.put(tx, at, gap - at, MapData::Unwritten);
+        }
+        at = (start + row.len).next_multiple_of(BLOCK);
+    }
+    if at < end {
+        edit.put(tx, at, end - at, MapData::Unwritten);
+    }
 }
 
 /// Zeroes the inline bytes in the range. Punching a hole over all of them deletes the inline row.

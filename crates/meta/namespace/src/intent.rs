@@ -4,7 +4,7 @@
 //! intent puts the data into the metadata log instead, so that an fsync needs only one. docs/design/intent-log.md
 //! explains the design.
 //!
-//! An intent changes neither the inode nor its map, and no query of the file sees it. The mount that logged it still
+//! An intent changes neither the size nor the content of its file, and no query of the file sees it. The mount that logged it still
 //! has the writes in its arena, and commits them later as usual. If that mount is lost, another one replays the rows
 //! before the file is used.
 //!
@@ -30,6 +30,7 @@ use crate::level::has_feature;
 use crate::query::{Attr, FileKind, Query};
 use crate::row;
 use crate::row::inode::Inode;
+use crate::row::session::Session;
 use crate::rows::{Rows, RowsError};
 use crate::stalled::BufferedWrites;
 use crate::tx::{Fail, Outcome, Tx};
@@ -150,8 +151,7 @@ pub(crate) fn log(tx: &mut Tx<'_, '_>, logger: Option<SessionId>, intent: &Inten
     if !tx.has(Feature::Intents)? {
         return Err(Errno::EOPNOTSUPP.into());
     }
-    let is_in_journal = tx.is_under_lease || !tx.may_be_shared;
-    let Some(last) = intent.last().filter(|_| is_in_journal) else { return Err(Errno::EINVAL.into()) };
+    let Some(last) = intent.last() else { return Err(Errno::EINVAL.into()) };
     let is_encrypted = tx.volume.options.0.as_ref().is_some_and(|options| options.is_encrypted());
     if intent.cipher.is_some() != is_encrypted && has_feature(tx.over, Feature::ExtendedIntents)? {
         return Err(Errno::EINVAL.into());
@@ -175,6 +175,31 @@ pub(crate) fn log(tx: &mut Tx<'_, '_>, logger: Option<SessionId>, intent: &Inten
     }
     tx.put(keys::intent(tx.id, intent.ino, last), intent);
     Ok(Reply::Done)
+}
+
+/// Runs an `Intent` command of a mount.
+pub(crate) fn apply(tx: &mut Tx<'_, '_>, session: SessionId, intent: &Intent) -> Outcome<Reply> {
+    if tx.is_under_lease || !tx.may_be_shared {
+        let logger = tx.is_under_lease.then_some(session);
+        return log(tx, logger, intent);
+    }
+    if !tx.has(Feature::Intents)? {
+        return Err(Errno::EOPNOTSUPP.into());
+    }
+    // Outside a journal, it has one write that is not acknowledged yet. So it can be refused, and all limits apply.
+    let is_shared = tx.get::<Session>(&keys::session(tx.id, session))?.is_some_and(|open| open.is_shared);
+    let is_allowed = is_shared && tx.has(Feature::LoggedWrites)?;
+    let ([write], Some(last), true) = (&intent.writes[..], intent.last(), is_allowed) else {
+        return Err(Errno::EINVAL.into());
+    };
+    let inode = tx.inode(intent.ino)?;
+    if intent.grant != inode.grant || last <= inode.applied {
+        return Err(Errno::ESTALE.into());
+    }
+    log(tx, Some(session), intent)?;
+    let bytes = write.data.len() as u32;
+    crate::fallocate::reserve(tx, intent.ino, write.offset, write.offset + u64::from(bytes))?;
+    Ok(Reply::Written { attr: tx.inode(intent.ino)?.attr(intent.ino), bytes })
 }
 
 /// Whether the file has intents. A mount does not cache these rows, so a prediction sees none.
@@ -357,6 +382,7 @@ impl Command {
         match self {
             Self::Intent(intent) => intent.cost(),
             Self::Journal { commands } => commands.iter().map(|item| item.command.intent_bytes()).sum(),
+            Self::ForRequest { command, .. } => command.0.intent_bytes(),
             _ => 0,
         }
     }

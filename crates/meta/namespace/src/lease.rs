@@ -146,6 +146,11 @@ pub enum LeaseAction {
         /// Its last inode.
         last: Ino,
     },
+    /// As `Acquire` for one write lease, but the response never has [`WHOLE_VOLUME`]. It needs feature level 3.
+    AcquireOnly {
+        /// The inode.
+        ino: Ino,
+    },
 }
 
 /// An inode that an operation reads or changes.
@@ -255,6 +260,7 @@ wire_enum!(LeaseAction {
     13 => Pace { demand },
     14 => Mark { number, stalled, ended },
     15 => ListMarks { first, last },
+    16 => AcquireOnly { ino },
 });
 wire_enum!(LeaseResponse {
     0 => Done,

@@ -74,9 +74,29 @@ impl Drop for Flushing<'_> {
 impl SharedMount {
     /// Stores the buffered writes and the mapped pages under leases that are being returned, or marks their files.
     pub(crate) async fn store_or_mark(self: &Arc<Self>, inos: &[Ino]) -> Result<(), SessionError> {
+        let logging = self.vfs.files_being_logged(inos);
+        let once_logged = async {
+            if logging.is_empty() {
+                return Ok(());
+            }
+            // An intent may wait for a command slot, and those may all wait for other mounts.
+            while timeout(PATIENCE, self.vfs.until_logged(&logging)).await.is_err() {
+                self.vfs.withdraw_logging(&logging);
+            }
+            self.store_or_mark_except(&logging, &[]).await
+        };
+        let (others, logged) = tokio::join!(self.store_or_mark_except(inos, &logging), once_logged);
+        others.and(logged)
+    }
+
+    async fn store_or_mark_except(
+        self: &Arc<Self>,
+        inos: &[Ino],
+        except: &[Ino],
+    ) -> Result<(), SessionError> {
         let mut mapped: Vec<NodeId> = inos.iter().flat_map(|ino| self.mapped_for_writing(*ino)).collect();
-        mapped.retain(|id| !self.leases().is_marked(id.ino()));
-        let (mut files, flush) = self.flush_unmarked(inos);
+        mapped.retain(|id| !self.leases().is_marked(id.ino()) && !except.contains(&id.ino()));
+        let (mut files, flush) = self.flush_unmarked(inos, except);
         files.extend(mapped.iter().map(|id| id.ino()));
         let mount = Arc::clone(self);
         self.finish_or_mark(&files, async move { _ = tokio::join!(flush, mount.recall_pages_of(&mapped)) })
@@ -85,7 +105,7 @@ impl SharedMount {
 
     /// The same for removed files that this mount is about to release. They may be open on another, which needs their data.
     pub(crate) async fn store_or_mark_orphans(&self, inos: &[Ino]) -> Result<(), SessionError> {
-        let (files, flush) = self.flush_unmarked(inos);
+        let (files, flush) = self.flush_unmarked(inos, &[]);
         let _returning = self.leases().begin_return(files.clone());
         self.finish_or_mark(&files, flush).await?;
         self.stalls.released.lock().extend(inos.iter().filter(|ino| self.leases().is_marked(**ino)));
@@ -150,9 +170,13 @@ impl SharedMount {
     }
 
     /// The dirty files among `inos` that no background flush has yet, and a flush of them that ends only with the session.
-    fn flush_unmarked(&self, inos: &[Ino]) -> (Vec<Ino>, impl Future<Output = ()> + Send + use<>) {
+    fn flush_unmarked(
+        &self,
+        inos: &[Ino],
+        except: &[Ino],
+    ) -> (Vec<Ino>, impl Future<Output = ()> + Send + use<>) {
         let (vfs, mut dirty) = (Arc::clone(&self.vfs), self.vfs.dirty_for_recall(inos));
-        dirty.retain(|ino| !self.leases().is_marked(*ino));
+        dirty.retain(|ino| !self.leases().is_marked(*ino) && !except.contains(ino));
         (dirty.clone(), async move {
             let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
             while vfs.flush_files(&dirty).await.is_err() && !vfs.is_over() {

@@ -8,6 +8,7 @@ mod files;
 mod intents;
 mod leases;
 mod locks;
+mod log_first;
 mod memory_cache;
 mod names;
 mod pages;

@@ -139,7 +139,7 @@ impl Intents {
     }
 
     /// Counts an intent that is about to be sent, if there is room for it.
-    fn reserve(&self, ino: Ino, last: Dseq, cost: u64) -> bool {
+    pub(crate) fn reserve(&self, ino: Ino, last: Dseq, cost: u64) -> bool {
         let mut logged = self.logged();
         let has_room = logged.bytes + cost <= BYTES_MAX
             && (logged.files.len() < FILES_MAX || logged.files.contains_key(&ino));
@@ -149,9 +149,21 @@ impl Intents {
         has_room
     }
 
+    /// Undoes the last [`Intents::reserve`] of a file, because the service has not stored that intent.
+    pub(crate) fn cancel(&self, ino: Ino, last: Dseq) {
+        let Logged { files, bytes } = &mut *self.logged();
+        let Some(file) = files.get_mut(&ino) else { return };
+        if let Some((_, cost)) = file.costs.pop_back_if(|(reserved, _)| *reserved == last) {
+            *bytes -= cost;
+        }
+        if file.costs.is_empty() {
+            files.remove(&ino);
+        }
+    }
+
     /// Records that a reserved intent is in the journal at `place`. Returns whether the logged files are due
     /// for a flush.
-    fn journaled(&self, ino: Ino, last: Dseq, place: LogPosition) -> bool {
+    pub(crate) fn journaled(&self, ino: Ino, last: Dseq, place: LogPosition) -> bool {
         self.sent.fetch_add(1, Ordering::Relaxed);
         let mut logged = self.logged();
         if let Some(file) = logged.files.get_mut(&ino) {
@@ -184,6 +196,7 @@ impl Vfs {
     pub(crate) fn is_logged(&self, ino: Ino, last: Dseq) -> bool {
         let logged = self.intents.logged().files.get(&ino).and_then(|file| file.through);
         logged.is_some_and(|(through, place)| through >= last && self.volume.session.is_durable(place))
+            || self.arena.is_logged_first()
     }
 
     /// Logs or commits every write that was accepted for a file before this call. They are durable once the journal is, up to
@@ -232,7 +245,7 @@ impl Vfs {
     /// Whether the volume may have two-way replication, which rules out intents. It sends only committed
     /// data, and cannot replay. If this mount were lost, the other site would get its files without their
     /// logged writes.
-    async fn may_be_two_way(&self) -> bool {
+    pub(crate) async fn may_be_two_way(&self) -> bool {
         let now = self.volume.clock.elapsed();
         let known = *self.intents.two_way.lock();
         if let Some((_, is_two_way)) = known.filter(|(asked, _)| now < *asked + TWO_WAY_TTL) {

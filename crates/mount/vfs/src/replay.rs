@@ -30,6 +30,9 @@ impl Vfs {
 
     /// Restores logged writes that the arena lacks, and then adopts all buffered writes in the arena.
     pub(crate) async fn recover_writes(&self) -> Result<(), Errno> {
+        if !self.is_strict() {
+            self.arena.set_logged_first(false).map_err(|failed| errno::of_memory(&failed))?;
+        }
         let mut logged = self.logged_files().await?;
         if let Some(leases) = self.leases() {
             logged.retain(|(_, logger)| *logger == Some(self.volume.session.info().session));

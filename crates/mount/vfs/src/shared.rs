@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `buffer` | buffering under a write lease, and its credit of space |
 //! | `write_through` | writes that are durable when they return |
+//! | `log_first` | small writes in the mode `strict`, which are in the intent log before they are buffered |
 //! | `replay` | replay of the intents that another shared mount has left behind |
 //! | `stalled` | the writes of files whose leases are returned without a flush |
 //! | `other_writers` | renames, links and syncs that wait for the stalled files of other mounts |
@@ -19,6 +20,7 @@
 mod buffer;
 mod compact;
 mod inherited;
+mod log_first;
 mod loss;
 mod other_writers;
 mod privileges;
@@ -30,11 +32,12 @@ mod write_through;
 
 use meta_client::{Leases, SessionError, WriteBackClient};
 use namespace::{Answer, Command, Query, QuotaInfo, Reply, VolumeInfo};
-use types::{Errno, Feature, Ino};
+use types::{Consistency, Errno, Feature, Ino};
 
 pub(crate) use self::buffer::credit_for;
 pub(crate) use self::compact::Pieces;
 pub(crate) use self::inherited::inherited_replies;
+pub(crate) use self::log_first::BeingLogged;
 pub(crate) use self::loss::LOCKS_LOST;
 pub use self::loss::{LockLoss, Loss, LossError};
 pub use self::tally::WriteTally;
@@ -60,6 +63,7 @@ pub(crate) struct Leased {
     pub(crate) writing_through: u32,
     /// The file's version after the last of them, which has waited for all earlier writes of any mount.
     pub(crate) written_through: Option<u64>,
+    series: log_first::Series,
 }
 
 impl Vfs {
@@ -70,6 +74,10 @@ impl Vfs {
 
     pub(crate) fn is_shared(&self) -> bool {
         self.leases().is_some()
+    }
+
+    pub(crate) fn is_strict(&self) -> bool {
+        self.leases().is_some_and(|leases| leases.consistency() == Consistency::Strict)
     }
 
     /// Whether the cluster's feature level allows leases.

@@ -27,7 +27,7 @@ use crate::quota::Quotas;
 use crate::read_ahead::{ReadAhead, ReadAheadStats};
 use crate::reservations::DiskReservations;
 use crate::room::DiskRoom;
-use crate::shared::{Pieces, Unreported, WriteTally};
+use crate::shared::{BeingLogged, Pieces, Unreported, WriteTally};
 use crate::space::Space;
 use crate::table::{NodeRef, Table};
 use crate::throttle::Throttle;
@@ -97,6 +97,7 @@ pub struct Vfs {
     pub(crate) throttle: Arc<Throttle>,
     pub(crate) flusher: Flusher,
     pub(crate) intents: Intents,
+    pub(crate) being_logged: BeingLogged,
     /// The files of an exclusive mount whose intents are corrupt.
     pub(crate) unreplayed: RwLock<HashSet<Ino>>,
     /// Inodes without a name that are not open any more.
@@ -150,6 +151,7 @@ impl Vfs {
             changes: Changes::default(),
             throttle,
             intents: Intents::default(),
+            being_logged: BeingLogged::default(),
             unreplayed: RwLock::default(),
             orphans: Orphans::default(),
             writes_ended: RwLock::new(false),

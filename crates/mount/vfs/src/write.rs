@@ -284,7 +284,7 @@ impl Vfs {
     }
 
     /// The write grant under which the mount commits a file's writes. It is requested on the first write.
-    async fn grant(&self, node: &Node) -> Result<Grant, Errno> {
+    pub(crate) async fn grant(&self, node: &Node) -> Result<Grant, Errno> {
         if let Some(grant) = node.state().grant {
             return Ok(grant);
         }

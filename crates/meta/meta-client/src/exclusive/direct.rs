@@ -6,9 +6,9 @@
 
 use std::sync::atomic::Ordering;
 
-use namespace::{Command, Reply, Targets};
+use namespace::{Command, Intent, Reply, Targets};
 use tokio::sync::MutexGuard;
-use types::Ino;
+use types::{Errno, Ino};
 
 use super::beside::InFlightRead;
 use super::cache::Group;
@@ -35,6 +35,28 @@ struct SetAside {
 }
 
 impl WriteBackClient {
+    /// Logs the write of the request `unique` outside the journal, whose commands it does not depend on. The caller keeps the file's
+    /// write lease until this returns. `allocated` is what the file takes so far.
+    ///
+    /// # Errors
+    /// If the session is over, or the service is read-only.
+    pub async fn log_write(
+        &self,
+        unique: u64,
+        intent: Intent,
+        allocated: u64,
+    ) -> Result<Reply, SessionError> {
+        let Some(shared) = &self.shared else { return Ok(Reply::Failed(Errno::EINVAL)) };
+        self.check()?;
+        let reply = shared.session.call_for(unique, Command::Intent(intent)).await?;
+        if let Reply::Written { attr, .. } = &reply
+            && attr.allocated != allocated
+        {
+            self.lock().await.cache.invalidate(attr.ino, self.queue.acked());
+        }
+        Ok(reply)
+    }
+
     /// Sends a command outside the journal, once all journaled commands are durable. The service recalls
     /// other mounts' leases on the command's inodes.
     pub(super) async fn call_directly(

@@ -242,7 +242,7 @@ impl WriteBackClient {
     }
 
     /// Whether [`WriteBackClient::keep_replies_at_service`] was called, as it is by gateways.
-    fn keeps_replies_at_service(&self) -> bool {
+    pub fn keeps_replies_at_service(&self) -> bool {
         self.shared.as_ref().is_some_and(|shared| shared.keeps_replies.load(Ordering::Relaxed))
     }
 

@@ -127,6 +127,7 @@ fn lease_messages_have_the_bytes_of_the_format() {
             vec![13, 1, 4, 0, 0, 0, 5, 0, 0, 0, 6, 0, 0, 0, 0],
         ),
         (LeaseAction::ListMarks { first: Ino(4), last: Ino(5) }, [&[15][..], &word(4), &word(5)].concat()),
+        (LeaseAction::AcquireOnly { ino: Ino(4) }, [&[16][..], &word(4)].concat()),
         (LeaseAction::Join { leader: 4 }, [&[2][..], &word(4)].concat()),
         (
             LeaseAction::Acquire { inos: vec![Ino(4)], lease: Lease::Write, for_pages: false },

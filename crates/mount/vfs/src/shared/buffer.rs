@@ -85,6 +85,11 @@ impl Vfs {
                 }
             }
         }
+        if self.should_log_first(ctx, node, data.len(), flags)
+            && Box::pin(self.log_first(ctx, node, at, data, flags.kill_priv)).await?
+        {
+            return Ok(Outcome::Written(data.len() as u32));
+        }
         if self.is_block() && !flags.append {
             return Box::pin(self.write_all_through(ctx, node, offset, data, flags)).await;
         }
@@ -100,6 +105,19 @@ impl Vfs {
         data: &[u8],
         clears_set_id: bool,
     ) -> Result<(), Errno> {
+        let piece = self.piece_under_lease(ctx, node, at, data, clears_set_id).await?;
+        self.write_piece(node, &piece).await
+    }
+
+    /// Takes the file's write lease, and prepares a write for the arena. `EAGAIN` if it must be written through.
+    pub(super) async fn piece_under_lease<'a>(
+        &self,
+        ctx: Ctx,
+        node: &Node,
+        at: Option<u64>,
+        data: &'a [u8],
+        clears_set_id: bool,
+    ) -> Result<Piece<'a>, Errno> {
         let term = Some(self.write_term(node).await?);
         let attr = self.known_attr(node).await?;
         self.check_data(&attr, true)?;
@@ -114,11 +132,7 @@ impl Vfs {
         let kill_priv = self.buffered_write_kills_priv(node, &attr, clears_set_id).await?;
         let owners = self.volume.allowances.owners_of(&attr);
         let (unique, request) = (ctx.unique, ctx.unique);
-        self.write_piece(
-            node,
-            &Piece { offset, data, unique, request, is_first: true, kill_priv, label, owners, term },
-        )
-        .await
+        Ok(Piece { offset, data, unique, request, is_first: true, kill_priv, label, owners, term })
     }
 
     /// Whether the service keeps an unlinked file for this session. After a fence, the kernel may have a file

@@ -80,7 +80,7 @@ impl Loss {
     }
 
     /// Determines the loss from the arena of a dead engine. It is not known which of its buffered writes were
-    /// synced, so all count as lost.
+    /// synced, so all count as lost, except in the mode `strict`.
     ///
     /// # Errors
     /// If its arena cannot be examined.
@@ -125,7 +125,7 @@ impl Loss {
         for dirty in arena.dirty(usize::MAX) {
             let records = arena.records(dirty.ino, Dseq(u64::MAX));
             accepted.extend(records.iter().map(|record| record.unique).filter(|unique| *unique != 0));
-            files.extend(with_lost_data.is_none().then_some(dirty.ino));
+            files.extend((with_lost_data.is_none() && !arena.is_logged_first()).then_some(dirty.ino));
         }
         accepted.sort_unstable();
         let unreported = Unreported::default();

@@ -65,6 +65,7 @@ impl Vfs {
         node.state().leased.writing_through += 1;
         let _writing = WritingThrough(node);
         self.throttle.end_run(node.ino);
+        self.until_logged(&[node.ino]).await;
         self.flush_node(node).await?;
         // The last known mode saves a round trip for each write.
         let seen = node.state().attr();
@@ -81,7 +82,7 @@ impl Vfs {
         let guess = at.unwrap_or_else(|| seen.map_or(0, |attr| attr.size));
         let inline_max = self.inline_max();
         let (mut is_inline, mut has_head) = (guess + len as u64 <= inline_max, guess < inline_max);
-        let (asked, mut tries) = (self.table.asked(), 0);
+        let (asked, began, mut tries) = (self.table.asked(), self.volume.now(), 0);
         let written = loop {
             if !is_inline && extent.is_none() {
                 let sealed = self.seal_what_fits(policy, &data[..len]).await?;
@@ -128,6 +129,7 @@ impl Vfs {
             Reply::Written { attr, bytes } => {
                 self.table.store_change(node, asked, attr);
                 node.state().leased.written_through = Some(attr.version());
+                self.note_written_through(node, &attr, data.len(), began);
                 let start = at.unwrap_or(attr.size.saturating_sub(bytes.into()));
                 if let Some(extent) = &extent {
                     self.volume.duplicates.note(

@@ -45,3 +45,17 @@ async fn a_request_that_waits_for_a_journal_batch_takes_effect_once() {
         assert!(node.other.read(file.0, 0, 1 << 20).await == Ok(data.repeat(2)), "applied: {is_applied}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_fence_loses_no_logged_write_of_the_mode_strict_and_repeats_none() {
+    for is_applied in [false, true] {
+        let (mut node, link) = Node::linked(Consistency::Strict).await;
+        let file = node.file("file", b"-").await;
+        let data = [&b"-"[..], &node.world.begin_series(&node.mount, file.0).await, b"once"].concat();
+        let append = write(file, b"once", APPEND);
+        assert_eq!(node.run_through_fence(&link, append, is_applied).await, Ok(Outcome::Written(4)));
+        assert!(node.other.read(file.0, 0, 1 << 20).await == Ok(data), "applied: {is_applied}");
+        assert_eq!((node.run(super::fsync(file)).await, node.run(Op::SyncFs).await), (DONE, DONE));
+        node.world.check();
+    }
+}
