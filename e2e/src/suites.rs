@@ -265,6 +265,8 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::migrate", Full, |_, tally| kubernetes::full(tally, 3, &["migrate"])),
         exclusive("cluster::locality", Full, |_, tally| kubernetes::full(tally, 3, &["preferred"])),
         exclusive("cluster::local-claims", Full, |_, tally| kubernetes::full(tally, 3, &["strict"])),
+        exclusive("cluster::rename", Full, |_, tally| kubernetes::full(tally, 5, &["rename"])),
+        exclusive("cluster::stretch", Full, |_, tally| kubernetes::full(tally, 5, &["stretch"])),
         exclusive("cluster::partitions", Full, |_, tally| kubernetes::full(tally, 3, &["partitions"])),
         exclusive("cluster::gateways", Full, |_, tally| kubernetes::full(tally, 3, &["gateways"])),
         exclusive("cluster::replication", Full, |_, tally| kubernetes::full(tally, 3, &["replication"])),

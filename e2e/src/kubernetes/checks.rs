@@ -52,6 +52,7 @@ mod snapshots;
 mod steps;
 mod teardown;
 mod upgrade;
+mod upkeep;
 mod values;
 mod work;
 
@@ -101,6 +102,8 @@ const LONG: &[(&str, Check)] = &[
     ("migrate", migrate::run),
     ("preferred", locality::preferred),
     ("strict", locality::strict),
+    ("rename", upkeep::rename),
+    ("stretch", upkeep::stretch),
     ("gateways", gateways::run),
     ("replication", replication::run),
     ("plugin", plugin::run),

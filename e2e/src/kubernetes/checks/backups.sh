@@ -9,6 +9,7 @@ storage_pods() {
 }
 pv_of() { apps get pvc "$1" --output 'jsonpath={.spec.volumeName}'; }
 sums() { in_pod "$1" 'cd /data; md5sum name dir/large; readlink link; stat -c "%a %u" name'; }
+prints() { [[ $("${@:2}") == *$1* ]]; }
 is_gone() { [ -z "$(system get --ignore-not-found "$1" --output name)" ]; }
 
 # Deletes the namespace, and waits until its volumes are gone too.
@@ -30,9 +31,10 @@ add_target() {
     system create secret generic e2e-vault --from-literal "AWS_ACCESS_KEY_ID=$3" --from-literal "AWS_SECRET_ACCESS_KEY=$4" \
         --from-literal "backupKey=$(printf %064d 7)"
     upgrade --set cluster.replicator.keySecret=e2e-keys \
-        --set-json "cluster.backupTargets=[{\"name\": \"vault\", \"bucket\": \"$1\", \"endpoint\": \"$2\", \"secretName\": \"e2e-vault\"}]"
+        --set-json "cluster.backupTargets=[{\"name\": \"vault\", \"bucket\": \"$1\", \"endpoint\": \"$2\", \"secretName\": \"e2e-vault\", \"bandwidth\": \"50Mi\"}]"
     await has statefulset/holdfast-replicator .status.readyReplicas 1
     is_gone service/holdfast-replicator
+    await prints '50* MiB/s' kubectl holdfast backup target show vault
 }
 
 plan() {
@@ -44,6 +46,9 @@ provisioner: csi.holdfast.io
 parameters:
   backupTarget: vault
   backupSchedule: "1d:3"
+  backupAt: "02:30"
+  backupTimeZone: Europe/Berlin
+  backupKeepAfterDeletion: 30d
   encryption: aes-256-gcm
   csi.storage.k8s.io/node-stage-secret-name: e2e-keys
   csi.storage.k8s.io/node-stage-secret-namespace: holdfast-system
@@ -65,6 +70,8 @@ EOF
     apps label pvc data wal backup.holdfast.io/db=allow
     await has_reason hfb/db Working
     await has_reason "hfb/$(pv_of solo)" Working
+    prints '1d:3 at 02:30 Europe/Berlin' kubectl holdfast backup plan show "$(pv_of solo)"
+    has "hfb/$(pv_of solo)" .spec.keepAfterDeletion 30d
 }
 
 back_up() {
