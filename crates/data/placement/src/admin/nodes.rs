@@ -34,6 +34,11 @@ impl Driver {
         }
     }
 
+    /// Records the zone of a node that has no disks. Durable on return.
+    pub(crate) async fn set_client_zone(&self, node: &str, zone: &str) -> Result<(), DriverError> {
+        self.put_record(&format!("{CLIENT_ZONE}{node}"), &zone).await
+    }
+
     fn client_zone(&self, node: &str) -> String {
         self.record(&format!("{CLIENT_ZONE}{node}")).unwrap_or_default()
     }
@@ -57,7 +62,7 @@ impl Driver {
         for (node, zone) in changes {
             match zone {
                 "" => self.forget_client_zone(node).await?,
-                zone => self.put_record(&format!("{CLIENT_ZONE}{node}"), &zone).await?,
+                zone => self.set_client_zone(node, zone).await?,
             }
         }
         Ok(())

@@ -1,6 +1,7 @@
 //! Keeps the records of disks and nodes current, and grants the drains of nodes.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use namespace::PlacementChange;
 use status::admin::NodeState;
@@ -11,6 +12,9 @@ use crate::plan::release::{self, Doubts, Verdict};
 use crate::presence::Successors;
 use crate::records::{DiskRecord, Goal, Job, NodeRecord, disk_key, node_key};
 use crate::view::{DiskView, View};
+
+/// The absence after which a drained disk outside the data centers is forgotten. A restart of its agent takes less.
+const OUTSIDE_FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
 impl Driver {
     /// The caller holds `changing`.
@@ -31,10 +35,17 @@ impl Driver {
                 self.set_node_state(&node.name, NodeState::Active, None).await?;
             }
         }
-        let is_known = |name: &&String| view.find_node(name).is_some();
-        let stale: Vec<String> =
-            self.records().nodes.keys().filter(|name| !is_known(name)).cloned().collect();
-        for name in stale {
+        let stale: Vec<(String, NodeRecord)> = {
+            let records = self.records();
+            let unknown = records.nodes.iter().filter(|(name, _)| view.find_node(name).is_none());
+            unknown.map(|(name, record)| (name.clone(), record.clone())).collect()
+        };
+        for (name, record) in stale {
+            // The witness's replica still needs the zone of its node.
+            let is_witness = view.stretch.as_ref().is_some_and(|stretch| stretch.witness_zone == record.zone);
+            if is_witness && record.state != NodeState::Removed {
+                self.set_client_zone(&name, &record.zone).await?;
+            }
             self.write_record(&node_key(&name), None).await?;
         }
         self.grant_drains().await?;
@@ -44,7 +55,14 @@ impl Driver {
     async fn record_disk(&self, view: &View, disk: &DiskView) -> Result<(), DriverError> {
         let known = self.records().disks.get(&disk.id).cloned();
         let is_unused = disk.slots == 0 && disk.store.is_none() && disk.job.is_none();
+        // A drained disk is remembered so that it stays empty. Outside the data centers, stretch mode sees to that.
+        let is_outside = view
+            .stretch
+            .as_ref()
+            .zip(disk.node)
+            .is_some_and(|(stretch, node)| !stretch.is_data_zone(&view.nodes[node].record.zone));
         let is_gone = disk.is_retired
+            || (disk.is_draining && is_outside && disk.absent_for >= OUTSIDE_FORGOTTEN_AFTER)
             || view.node_state(disk) == NodeState::Removed
             || (!disk.is_draining && disk.successors != Successors::None);
         if is_unused && is_gone {

@@ -10,6 +10,7 @@ use super::super::{MINUTE, Nodes, SECOND, id};
 use super::groups::{cluster, options_of, used};
 use super::placed::{Volume, count};
 use super::upkeep::move_disk;
+use crate::records::uuid;
 
 const ZONE_A: [u8; 4] = [10, 20, 30, 40];
 
@@ -281,4 +282,19 @@ async fn a_volume_with_one_copy_stays_on_a_renamed_node_that_has_no_zone_yet() {
         assert_eq!(options_of(&nodes, volume.id).await.node(), Some("node9"));
         assert_eq!((used(&nodes), count(&nodes, JobKind::Placement)), (vec![10], 0));
     }
+}
+
+#[tokio::test]
+async fn the_drained_disk_of_the_witness_is_forgotten_and_its_zone_is_not() {
+    let (mut nodes, _, _) = Nodes::with_files(4, &[10, 20, 50, 60], 1).await;
+    nodes.add(90, 64 << 20).await;
+    nodes.stretch().await;
+    nodes.update(9, None, Some("c")).await;
+    nodes.job(AdminRequest::DrainDisk { disk: uuid(id(90)) }, 5 * SECOND).await;
+    let is_listed = |nodes: &Nodes| nodes.driver.report().nodes.iter().any(|node| node.name == "node9");
+    nodes.destroy(90);
+    nodes.run(6 * SECOND).await;
+    assert!(is_listed(&nodes));
+    nodes.outlast_timeouts().await;
+    assert_eq!((is_listed(&nodes), nodes.driver.zone_of("node9").as_str()), (false, "c"));
 }
