@@ -140,11 +140,13 @@ pub enum Bug {
     RepackIgnoresRevivedPages = 65,
     /// Repacking frees an extent that a protected backup names.
     RepackTakesNoHold = 66,
+    /// A lock request does not recall the lease under which another mount grants the locks of the file.
+    LockNotRecalled = 67,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 66] = [
+    pub const ALL: [Bug; 67] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -211,6 +213,7 @@ impl Bug {
         Bug::HistoryUsesUncounted,
         Bug::RepackIgnoresRevivedPages,
         Bug::RepackTakesNoHold,
+        Bug::LockNotRecalled,
     ];
 
     /// Whether the bug shows only with several Raft replicas.
@@ -232,7 +235,7 @@ impl Bug {
     pub fn is_in_leases(self) -> bool {
         self.is_in_lease_protocol()
             || (Bug::MapOutlivesLease as u8..=Bug::WakeUpAssumed as u8).contains(&(self as u8))
-            || matches!(self, Bug::StalledWritesDiscarded | Bug::MarksNotRepeated)
+            || matches!(self, Bug::StalledWritesDiscarded | Bug::MarksNotRepeated | Bug::LockNotRecalled)
     }
 
     /// Whether the bug is in the lease protocol itself. The crate `protocol-models` also catches these bugs.

@@ -97,6 +97,8 @@ pub enum Feature {
     FencedJournals,
     /// Mounts in the mode `strict` put small writes into the intent log.
     LoggedWrites,
+    /// A mount grants the locks of a file itself while no other mount uses them.
+    LockLeases,
 }
 
 impl Feature {
@@ -146,7 +148,8 @@ impl Feature {
             | Feature::ReclaimCursors
             | Feature::Repacking
             | Feature::FencedJournals
-            | Feature::LoggedWrites => 3,
+            | Feature::LoggedWrites
+            | Feature::LockLeases => 3,
         }
     }
 

@@ -138,7 +138,9 @@ impl Volume {
     /// Logs the waits that have begun or ended since the last call.
     pub(crate) fn watch_late(self: &Arc<Self>) {
         let (late, now) = self.with(|table, now| {
-            let with_files = |late: Late| (late, table.stalled_files(late.session).take(NAMED_MAX).collect());
+            let of_inode = |late: Late| Late { ino: namespace::leased_inode(late.ino), ..late };
+            let with_files =
+                |late: Late| (of_inode(late), table.stalled_files(late.session).take(NAMED_MAX).collect());
             (table.late(now).into_iter().map(with_files).collect::<Vec<_>>(), now)
         });
         let (begun, ended) = self.late().update(&late, now);

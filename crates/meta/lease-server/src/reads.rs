@@ -16,6 +16,16 @@ impl Server {
     pub(crate) fn read(self: &Arc<Self>, session: Option<SessionId>, query: Query) -> MetaFuture<Answer> {
         let has_writers =
             |volume| self.loaded(volume).is_none_or(|volume| volume.with(|table, _| table.has_writers()));
+        if let Query::TestLock { volume, ino, session, .. } = query
+            && has_writers(volume)
+        {
+            let (server, inodes) = (Arc::clone(self), vec![(namespace::lock_lease(ino), Access::Read)]);
+            return Box::pin(async move {
+                let request = Request { session: Some(session), inodes, ..Request::default() };
+                server.volume(volume).await?.admit(request).await?;
+                server.common.service.read(query).await
+            });
+        }
         let Some(target) = query.target().filter(|(volume, _)| has_writers(*volume)) else {
             return self.common.service.read(query);
         };

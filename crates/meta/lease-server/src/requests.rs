@@ -10,7 +10,7 @@ use namespace::{
     Answer, Downgrade, Lease, LeaseAction, LeaseRequest, LeaseResponse, Query, REPLAY_WANTED, WHOLE_VOLUME,
 };
 use tokio::time::{Instant, timeout_at};
-use types::{Ino, Nanos, SessionId};
+use types::{Feature, Ino, Nanos, SessionId};
 
 use crate::server::Server;
 use crate::volume::Volume;
@@ -195,6 +195,7 @@ impl Volume {
         let Sender { session, generation } = sender;
         let is_valid = lease >= Lease::Read
             && !inos.contains(&WHOLE_VOLUME)
+            && (!inos.iter().copied().any(namespace::is_lock_lease) || self.has_lock_leases().await?)
             && self.with(|table, _| table.is_current(session, generation));
         let granted = match is_valid && !inos.is_empty() {
             true => self.grant(sender, &inos, lease, wanted).await,
@@ -256,6 +257,12 @@ impl Volume {
         let (mut inos, serial) = if others.is_empty() { (Vec::new(), 0) } else { grant_free(others) };
         inos.extend(granted.map(|_| first));
         Ok((inos, serial.max(granted.unwrap_or(0))))
+    }
+
+    /// Whether this partition accepts locks in a journal. It may learn of a new feature level after the mounts.
+    async fn has_lock_leases(&self) -> Result<bool, CallError> {
+        let level = self.common.service.read(namespace::row_of_level()).await?;
+        Ok(namespace::shows_feature(&level, Feature::LockLeases))
     }
 
     async fn is_alone(self: &Arc<Self>) -> Result<bool, CallError> {

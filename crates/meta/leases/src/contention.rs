@@ -126,7 +126,10 @@ impl Contention {
 
     /// The inodes with more than one recall, the most contended first.
     pub(crate) fn list(&self) -> Vec<Contended> {
-        let streaks = self.streaks.iter().filter(|(_, streak)| streak.recalls > 1);
+        let streaks = self
+            .streaks
+            .iter()
+            .filter(|(key, streak)| streak.recalls > 1 && !namespace::is_lock_lease(**key));
         let mut list: Vec<_> =
             streaks.map(|(ino, streak)| Contended { ino: *ino, recalls: streak.recalls }).collect();
         list.sort_by_key(|one| core::cmp::Reverse(one.recalls));

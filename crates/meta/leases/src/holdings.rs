@@ -6,7 +6,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::time::Duration;
 
-use namespace::{Lease, WHOLE_VOLUME};
+use namespace::{Lease, WHOLE_VOLUME, is_lock_lease};
 use planted_bugs::Bug;
 use types::Ino;
 
@@ -196,7 +196,7 @@ impl Holdings {
 
     /// Notes that a write lease is in use, so that it is not returned as idle.
     pub fn touch(&mut self, ino: Ino, now: Duration) {
-        for key in [ino, WHOLE_VOLUME] {
+        for key in keys_covering(ino) {
             self.held.entry(key).and_modify(|holding| holding.used = now);
         }
     }
@@ -249,6 +249,11 @@ impl Holdings {
     }
 
     fn covering(&self, ino: Ino) -> impl Iterator<Item = &Holding> {
-        [WHOLE_VOLUME, ino].into_iter().filter_map(|key| self.held.get(&key))
+        keys_covering(ino).filter_map(|key| self.held.get(&key))
     }
+}
+
+/// The leases that may cover an inode. That on the whole volume includes no lock leases.
+fn keys_covering(ino: Ino) -> impl Iterator<Item = Ino> {
+    (!is_lock_lease(ino)).then_some(WHOLE_VOLUME).into_iter().chain([ino])
 }

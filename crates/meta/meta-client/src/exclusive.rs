@@ -41,6 +41,7 @@
 //! | `maps`, `read_map` | the cache of file maps; queries for maps, their misses and prefetches |
 //! | `shared` | shared mounts: which commands and queries the leases cover |
 //! | `direct` | shared mounts: commands that bypass the journal, and the cached directories that follow them |
+//! | `locks` | shared mounts: file locks that the mount grants itself, under a lease |
 //! | `resume` | failover: a new engine sends the commands that the previous one left in the journal |
 
 mod about;
@@ -50,6 +51,7 @@ mod call;
 mod command_log;
 mod direct;
 mod fetch;
+mod locks;
 mod maps;
 mod queue;
 mod ranges;
@@ -76,6 +78,7 @@ use types::{ExtentId, Ino, Nanos};
 use self::about::inodes_of;
 use self::cache::{Cache, Seq};
 use self::command_log::CommandLog;
+pub use self::locks::{LockRequest, LockRoute};
 use self::maps::Maps;
 pub use self::maps::Prefetch;
 use self::queue::{Queue, Withdrawn};
@@ -216,7 +219,8 @@ impl WriteBackClient {
     pub async fn trim(&self) {
         self.maps.trim();
         let mut state = self.lock().await;
-        if self.shared.is_some() {
+        if let Some(shared) = &self.shared {
+            shared.locks.trim(&shared.leases, self.queue.acked());
             // Setting a quota recalls leases, so a mount that held none was not notified of it.
             state.cache.forget_owner_quotas();
         }
@@ -302,9 +306,9 @@ impl WriteBackClient {
         self.session.promises(true);
     }
 
-    /// The position of the last journaled command.
+    /// The position of the last journaled command. Locks and unlocks do not count, because no sync needs them.
     pub fn mark(&self) -> LogPosition {
-        LogPosition(self.queue.last())
+        LogPosition(self.queue.last_change())
     }
 
     /// Whether all commands up to `place` are durable.

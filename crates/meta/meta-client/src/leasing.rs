@@ -149,7 +149,7 @@ impl Leases {
     }
 
     /// Whether the mode caches under read leases.
-    fn caches_reads(&self) -> bool {
+    pub(crate) fn caches_reads(&self) -> bool {
         matches!(self.consistency, Consistency::Strict | Consistency::Cached)
     }
 
@@ -418,6 +418,7 @@ impl Leases {
             (holdings.generation(), Acquiring(self, holdings.begin_acquire()))
         };
         let action = match inos[..] {
+            [ino] if namespace::is_lock_lease(ino) => LeaseAction::AcquireOnly { ino },
             // A mount that buffers nothing has no use for the whole volume, whose lease would make all its files wait if it fails.
             [ino] if lease == Lease::Write && !for_pages && !self.writes_back() => {
                 LeaseAction::AcquireOnly { ino }

@@ -33,7 +33,10 @@ mod session;
 mod slots;
 mod watch;
 
-pub use exclusive::{LogPosition, Precondition, Prefetch, ResumeError, WriteBackClient, WriteBackOptions};
+pub use exclusive::{
+    LockRequest, LockRoute, LogPosition, Precondition, Prefetch, ResumeError, WriteBackClient,
+    WriteBackOptions,
+};
 pub use fenced::{evict_command, fence_command, find_fence_record};
 pub use leasing::{Leases, Polled, Returning};
 pub use remote::{Remote, Wire, WireError, WireFuture};

@@ -163,7 +163,8 @@ fn of_journal(commands: &[Journaled]) -> Spec {
     let mut all = Spec::original(VERSION, None);
     for Journaled { command, .. } in commands {
         let one = command.spec();
-        all.level = all.level.max(one.level);
+        all.level =
+            all.level.max(if command.is_of_locks() { Feature::LockLeases.level() } else { one.level });
         // Released journals have the other commands in the first version; see docs/FORMATS/rows.md.
         if one.version >= WITH_OWNER_QUOTAS || matches!(command, Command::Intent(_)) {
             all.version = all.version.max(one.version);

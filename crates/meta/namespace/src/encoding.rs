@@ -34,10 +34,10 @@ pub(crate) const FOR_REQUEST: u8 = 52;
 
 /// The tags of commands that may not be nested in another command. They either contain commands themselves, or may be
 /// unknown to a release that knows the enclosing command.
-pub(crate) const STANDS_ALONE: [u8; 10] =
-    [JOURNAL, FOR_REQUEST, LOCK, UNLOCK, RESUME_FROM, PUBLISH, SET_SESSION_KIND, PLACEMENT, SNAPSHOT, POLICY];
+pub(crate) const STANDS_ALONE: [u8; 8] =
+    [JOURNAL, FOR_REQUEST, RESUME_FROM, PUBLISH, SET_SESSION_KIND, PLACEMENT, SNAPSHOT, POLICY];
 
-/// The tags of [`Command::Lock`] and [`Command::Unlock`].
+/// The tags of [`Command::Lock`] and [`Command::Unlock`]. They may be in a journal, but not in a `ForRequest`.
 const LOCK: u8 = 48;
 const UNLOCK: u8 = 49;
 
@@ -341,7 +341,7 @@ impl Wire for LeafCommand {
     fn read(from: &mut Reader<'_>) -> Result<LeafCommand, DecodeError> {
         // Check the tag before decoding, because deeply nested commands would overflow the stack.
         match from.peek() {
-            Some(tag) if STANDS_ALONE.contains(&tag) => {
+            Some(tag) if STANDS_ALONE.contains(&tag) || [LOCK, UNLOCK].contains(&tag) => {
                 Err(DecodeError::Tag { what: "a request's command", tag })
             }
             _ => Ok(LeafCommand(Box::new(Wire::read(from)?))),

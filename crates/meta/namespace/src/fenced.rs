@@ -15,8 +15,8 @@ use crate::command::Reply;
 use crate::gateway::SessionKind;
 use crate::keys::{self, KeyReader, kind};
 use crate::lock::{LockOwner, LockRange};
-use crate::locks::courtesy;
 use crate::locks::keys::{self as lock_keys, LockKey, class};
+use crate::locks::{courtesy, watch};
 use crate::overlay::Overlay;
 use crate::query::{Query, SessionInfo};
 use crate::row::lock::{Held, Owned};
@@ -88,6 +88,7 @@ pub(crate) fn fence(tx: &mut Tx<'_, '_>, session: SessionId) -> Outcome<Reply> {
         }
         delete_aged(tx, open.node)?;
         courtesy::keep(tx, session, &locks);
+        watch::begin(tx, session, open.leases)?;
         let mut record = FenceRecord { locks, time: tx.now, ..FenceRecord::default() };
         let (slots, keeps_batch) = (keys::slots(tx.id, session), tx.has(Feature::FencedJournals)?);
         row::scan(&*tx.over, &slots, &keys::after(&slots), false, &mut |key, slot: Slot| {
@@ -134,7 +135,7 @@ pub(crate) fn resume(
 /// Deletes a record and its courtesy locks.
 fn delete(over: &mut Overlay<'_>, volume: VolumeId, key: &[u8]) -> Result<(), RowsError> {
     if let Some(record) = row::get::<FenceRecord>(&*over, key)? {
-        courtesy::forget(over, volume, SessionId(keys::last_u64(key)), &record.locks);
+        courtesy::forget(over, volume, SessionId(keys::last_u64(key)), &record.locks)?;
         over.delete(key.to_vec());
     }
     Ok(())

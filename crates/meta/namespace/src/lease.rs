@@ -23,6 +23,24 @@ pub const WHOLE_VOLUME: Ino = Ino(0);
 /// treats it as the recall of a lease that it does not hold.
 pub const REPLAY_WANTED: Ino = Ino(u64::MAX);
 
+/// The lowest key of a lease on a file's locks. All inode numbers are below it.
+pub const FIRST_LOCK_LEASE: Ino = Ino(1 << 63);
+
+/// The key of the lease on a file's locks. Its holder grants them itself. It is independent of the leases on the file.
+pub fn lock_lease(file: Ino) -> Ino {
+    Ino(file.0 | FIRST_LOCK_LEASE.0)
+}
+
+/// Whether a key is a [`lock_lease`].
+pub fn is_lock_lease(key: Ino) -> bool {
+    (FIRST_LOCK_LEASE..REPLAY_WANTED).contains(&key)
+}
+
+/// The inode that the lease with this key concerns.
+pub fn leased_inode(key: Ino) -> Ino {
+    Ino(key.0 & !FIRST_LOCK_LEASE.0)
+}
+
 /// The most inodes in one message.
 pub const LEASES_PER_MESSAGE: usize = 4_096;
 
@@ -148,7 +166,7 @@ pub enum LeaseAction {
     },
     /// As `Acquire` for one write lease, but the response never has [`WHOLE_VOLUME`]. It needs feature level 3.
     AcquireOnly {
-        /// The inode.
+        /// The inode, or a [`lock_lease`].
         ino: Ino,
     },
 }

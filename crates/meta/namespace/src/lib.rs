@@ -36,7 +36,7 @@
 //! | `bucket` | the objects in the bucket, and the rows of a rebuilt cluster |
 //! | `projects`, `owners`, `footprint` | directory quotas; user and group quotas; the limits on a volume's inodes and attribute bytes |
 //! | `essential` | the commands that a service without free space still accepts |
-//! | `lock`, `locks` | advisory file locks: request and info types; owners and the wait queue |
+//! | `lock`, `locks` | advisory file locks: request and info types; owners and the wait queue, locks under a lease, and those of fenced sessions |
 //! | `reclaim`, [`dead_extents`], `leaving`, `deletion` | garbage collection of files and extents; paging through the dead ones; the space that it will free; volume deletion |
 //! | `snapshots` | snapshots, clones, rollback and the trash |
 //! | [`two_way`] | transactions, the ledger and the queries of two-way replication |
@@ -201,8 +201,8 @@ pub use journal::{
 };
 pub use keys::{NAMESPACE_TABLE, RAFT_TABLE, is_of_disks, volume_of_range};
 pub use lease::{
-    Downgrade, Flushed, InodeUse, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest, LeaseResponse,
-    REPLAY_WANTED, WHOLE_VOLUME,
+    Downgrade, FIRST_LOCK_LEASE, Flushed, InodeUse, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest,
+    LeaseResponse, REPLAY_WANTED, WHOLE_VOLUME, is_lock_lease, leased_inode, lock_lease,
 };
 pub use lease_scope::{InoRanges, LeaseScope, lease_scopes, rows_of_lease_scopes};
 pub use level::{feature_level, level_in, row_of_level, shows_feature};
@@ -212,7 +212,9 @@ pub use locks::answer::{
     HeldLock, LockedFile, granted_requests, granted_to, held_locks, is_granted_to, locked_by, locked_files,
     rows_of_locks,
 };
+pub use locks::leased::{LEASED_RANGES_MAX, LockTable, coalesce_locks, rows_of_file_locks};
 pub use locks::ranges::{clear as clear_lock_range, set as set_lock_range};
+pub use locks::watch::{is_undisturbed, row_of_lock_watch};
 pub use memory::MemoryRows;
 pub use merged::Merged;
 pub use old_clients::{UnsupportedOption, adapt_for_old_client};

@@ -64,6 +64,13 @@ pub struct Lock {
     pub range: LockRange,
 }
 
+impl Lock {
+    /// Whether its range is not empty, and is the whole file for flock(2).
+    pub(crate) fn is_valid(&self) -> bool {
+        self.range.start <= self.range.last && (self.owner.kind == LockKind::Record || self.range.is_whole())
+    }
+}
+
 /// A held lock or a queued request, as queries report it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LockInfo {

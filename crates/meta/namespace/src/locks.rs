@@ -16,12 +16,16 @@
 //!
 //! The locks and requests of a closed session stop counting immediately. Reclaim deletes their rows later, and then
 //! grants the requests that were waiting for them.
+//!
+//! A mount that alone uses the locks of a file grants them itself, and sends the commands in its journal; see `leased`.
 
 pub(crate) mod answer;
 pub(crate) mod courtesy;
 mod deadlock;
 pub(crate) mod keys;
+pub(crate) mod leased;
 pub(crate) mod ranges;
+pub(crate) mod watch;
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -34,7 +38,7 @@ use crate::lock::{Lock, LockKind, LockOwner, LockRange};
 use crate::row::lock::{Held, Owned, Place, Waiting};
 use crate::row::{self, Empty};
 use crate::rows::{Rows, RowsError};
-use crate::tx::{Outcome, Tx};
+use crate::tx::{Fail, Outcome, Tx};
 
 /// The most locked ranges of one kind on a file, over all owners. SQLite takes three for each connection.
 pub(crate) const RANGES_MAX: usize = 8_192;
@@ -114,6 +118,7 @@ impl FileLocks {
     /// Grants a lock, which must not conflict with any other. Returns whether the owner already had locks on the file.
     fn grant(&mut self, tx: &mut Tx<'_, '_>, session: SessionId, lock: &Lock) -> Outcome<bool> {
         courtesy::revoke(tx, self.ino, lock)?;
+        watch::note_grant(tx, session, self.ino, lock)?;
         let party = (session, lock.owner.id);
         let (at, had_some) = match self.place_of(party) {
             Some(at) => (at, true),
@@ -218,8 +223,7 @@ pub(crate) fn lock(
     waits: bool,
 ) -> Outcome<Reply> {
     let Lock { owner: LockOwner { kind, id }, range, .. } = *lock;
-    let is_range = range.start <= range.last && (kind == LockKind::Record || range.is_whole());
-    if !is_range || (waits && request == 0) {
+    if !lock.is_valid() || (waits && request == 0) {
         return Err(Errno::EINVAL.into());
     }
     if request != 0 {
@@ -229,7 +233,11 @@ pub(crate) fn lock(
             return Ok(Reply::Done);
         }
     }
-    tx.inode(ino)?;
+    match tx.inode(ino).map(drop) {
+        // A mount that has resumed after a fence may have a deleted file open, and cannot know that it is deleted.
+        Err(Fail::Errno(Errno::ESTALE)) if tx.answered => return Ok(Reply::Done),
+        found => found?,
+    }
     let party = (session, id);
     let mut file = FileLocks::read(tx.over, tx.id, ino, kind)?;
     let mut may_free = false;
@@ -244,6 +252,9 @@ pub(crate) fn lock(
     let place_key = keys::waits(tx.id, session, id, request);
     let place: Option<Place> = if request == 0 { None } else { tx.get(&place_key)? };
     let is_free = file.is_free(party, range);
+    if tx.answered && !is_free {
+        return Err(Errno::EAGAIN.into());
+    }
     if let Some(Place { ino, kind, number }) = place
         && (is_free || !waits)
     {

@@ -2,10 +2,11 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
+use planted_bugs::Bug;
 use types::{Ino, VolumeId};
 
 use crate::command::{Command, Reply};
-use crate::lease::WHOLE_VOLUME;
+use crate::lease::{WHOLE_VOLUME, lock_lease};
 use crate::placement::PlacementQuery;
 use crate::query::{Answer, Query};
 use crate::snapshots::keys::{is_versioned, local};
@@ -25,7 +26,7 @@ pub struct TargetName<'a> {
 /// The inodes and names that a command affects, as far as they are known before it runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Targets<'a> {
-    /// The inodes that it changes; [`WHOLE_VOLUME`] if it can change any.
+    /// The inodes that it changes; [`WHOLE_VOLUME`] if it can change any. A [`lock_lease`] stands for the locks of a file.
     pub changed: Vec<Ino>,
     /// An inode that it only reads.
     pub read: Option<Ino>,
@@ -73,14 +74,17 @@ impl Command {
             }
             // Recall all leases, so that other mounts flush and then read the new limits.
             Command::OwnerQuota(..) => (vec![WHOLE_VOLUME], None, vec![]),
+            Command::Lock { .. } if planted_bugs::is(Bug::LockNotRecalled) => return Targets::default(),
+            Command::Lock { ino, .. } => (vec![lock_lease(*ino)], None, vec![]),
+            Command::ResumeFrom { locks, .. } => {
+                (locks.iter().map(|(ino, _)| lock_lease(*ino)).collect(), None, vec![])
+            }
             // The sender holds the leases, or the file is blocked.
             Command::Journal { .. } | Command::Intent(..) | Command::Replay(..) => return Targets::default(),
-            // No lease covers what these change.
+            // No lease covers what these change. A session that has a lock on a file keeps all others from using its lock lease.
             Command::Unpin { .. }
             | Command::UnpinAll { .. }
-            | Command::Lock { .. }
             | Command::Unlock { .. }
-            | Command::ResumeFrom { .. }
             | Command::ReserveInodes
             | Command::SetSessionKind(..) => return Targets::default(),
             // These are about the cluster, sessions or whole volumes, and change no file that is mounted.

@@ -3,8 +3,12 @@
 //! The metadata service stores the locks and queues the requests that must wait. One waiting request on this mount
 //! polls on behalf of all, so waiting costs the service only an occasional query per mount.
 //!
+//! A mount that alone uses the locks of a file grants them itself. So each request is first routed by the metadata client.
+//!
 //! Locking a range is idempotent. A request that the kernel resends after an engine failure is therefore simply run
 //! again, and needs no command slot while it waits.
+
+mod unsent;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::RangeInclusive;
@@ -12,12 +16,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use meta_client::{LockRoute, SessionError};
 use namespace::{
     Answer, Command, Lock, LockKind, LockOwner, LockRange, LockedFile, LostLock, Query, Reply,
     granted_requests, granted_to, locked_by, locked_files,
 };
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Notify, OnceCell, RwLock};
+use tokio::sync::{Notify, OnceCell, OwnedMutexGuard, RwLock};
 use types::{Backoff, Errno, Ino, SessionId};
 use vfs::{Ctx, Handle, Outcome, errno};
 
@@ -38,8 +43,8 @@ const RECENT_CLOSE: Duration = Duration::from_secs(1);
 /// How often the service is asked who owns the awaited locks, which makes it notice dead nodes.
 const TEST_EVERY: Duration = Duration::from_secs(2);
 
-/// The number of mutexes over which lock owners are spread to order their commands.
-const ORDERS: usize = 32;
+/// Serializes the commands of one owner on one file.
+type Order = Arc<tokio::sync::Mutex<()>>;
 
 /// An owner that may have locks on a file.
 #[derive(Clone, Copy, Default)]
@@ -66,7 +71,7 @@ pub(crate) struct Locks {
     turn: tokio::sync::Mutex<()>,
     /// Serializes each owner's commands. The kernel reuses a closed file's owner ID for the next file opened, so a late
     /// unlock could otherwise release the new file's lock.
-    order: [tokio::sync::Mutex<()>; ORDERS],
+    orders: Mutex<BTreeMap<(Ino, LockOwner), Order>>,
     /// Read-locked by each final close that releases locks.
     releasing: RwLock<()>,
     /// Signals a local unlock, after which a waiter on this mount may have been granted the lock.
@@ -92,6 +97,23 @@ struct Entry<'a> {
 impl Drop for Entry<'_> {
     fn drop(&mut self) {
         self.of.waiting().remove(&self.request);
+    }
+}
+
+/// Holds back the other commands of an owner on a file, until it is dropped.
+struct InOrder<'a> {
+    of: &'a Locks,
+    key: (Ino, LockOwner),
+    guard: Option<OwnedMutexGuard<()>>,
+}
+
+impl Drop for InOrder<'_> {
+    fn drop(&mut self) {
+        self.guard = None;
+        let mut orders = self.of.orders.lock();
+        if orders.get(&self.key).is_some_and(|order| Arc::strong_count(order) == 1) {
+            orders.remove(&self.key);
+        }
     }
 }
 
@@ -145,8 +167,9 @@ impl Locks {
         kind == LockKind::Flock || self.owned().range(owners_of(ino)).any(is_closed)
     }
 
-    fn order(&self, ino: Ino, owner: LockOwner) -> &tokio::sync::Mutex<()> {
-        &self.order[((ino.0 ^ owner.id ^ owner.id >> 8) % ORDERS as u64) as usize]
+    async fn order(&self, ino: Ino, owner: LockOwner) -> InOrder<'_> {
+        let order = Arc::clone(self.orders.lock().entry((ino, owner)).or_default());
+        InOrder { of: self, key: (ino, owner), guard: Some(order.lock_owned().await) }
     }
 
     fn find(&self, ino: Ino, owner: LockOwner) -> Option<Owned> {
@@ -215,17 +238,50 @@ impl SharedMount {
         if let Some(waiting) = self.locks.waiting().get(&request) {
             waiting.is_interrupted.store(true, Ordering::Relaxed);
             waiting.called.notify_one();
+            self.vfs.client().withdraw(request);
         }
     }
 
     pub(crate) async fn lock(&self, ctx: Ctx, ino: Ino, lock: Lock, waits: bool) -> Result<Outcome, Errno> {
         self.find_locks().await?;
+        let entry = waits.then(|| self.locks.begin(ctx.unique, ino, lock));
+        let may_be_stale = self.locks.may_be_stale(ino, lock.owner.kind, self.clock.elapsed());
+        let mut is_retry = false;
+        let request = loop {
+            let order = self.locks.order(ino, lock.owner).await;
+            match self.route(ino, Command::Lock { ino, lock, request: 0, waits }).await? {
+                LockRoute::Service(request) => break request,
+                LockRoute::Local(Reply::Done) => {
+                    self.locks.note_told(ino, lock.owner, lock.handle);
+                    return Ok(Outcome::Done);
+                }
+                LockRoute::Local(_) => drop(order),
+            }
+            if is_retry || !self.may_be_closed(may_be_stale).await {
+                return Err(Errno::EAGAIN);
+            }
+            is_retry = true;
+        };
+        self.lock_at_service(entry, ino, lock).await?;
+        if self.vfs.may_take_lock_leases() {
+            self.vfs.client().consider_lock_lease(ino, request).await;
+        }
+        // Record the owner again: a concurrent close may have removed the earlier record.
+        self.locks.note_told(ino, lock.owner, lock.handle);
+        Ok(Outcome::Done)
+    }
+
+    async fn route(&self, ino: Ino, command: Command) -> Result<LockRoute<Reply>, Errno> {
+        self.vfs.client().route_lock(ino, command).await.map_err(|error| self.vfs.session_failed(&error))
+    }
+
+    /// Has the service grant a lock. A request that waits for it has an `entry`.
+    async fn lock_at_service(&self, entry: Option<Entry<'_>>, ino: Ino, lock: Lock) -> Result<(), Errno> {
         // The file may have been created in the journal.
         self.vfs.client().sync().await.map_err(|error| match self.vfs.session_failed(&error) {
             Errno::ENOSPC => Errno::ENOLCK,
             error => error,
         })?;
-        let entry = waits.then(|| self.locks.begin(ctx.unique, ino, lock));
         let request = entry.as_ref().map_or(0, |entry| entry.request);
         self.locks.note(ino, lock.owner, lock.handle);
         let may_be_stale = self.locks.may_be_stale(ino, lock.owner.kind, self.clock.elapsed());
@@ -233,22 +289,22 @@ impl SharedMount {
         loop {
             let waits = entry.as_ref().is_some_and(|entry| !entry.waiting.is_interrupted());
             let reply = {
-                let _order = self.locks.order(ino, lock.owner).lock().await;
-                self.call_lock(Command::Lock { ino, lock, request, waits }).await
+                let _order = self.locks.order(ino, lock.owner).await;
+                let command = Command::Lock { ino, lock, request, waits };
+                match waits && !is_retry {
+                    // The service holds it back while it recalls the lock lease of another mount, which may be dead.
+                    true => self.reply_of(self.vfs.client().call_withdrawably(request, command).await),
+                    false => self.call_lock(command).await,
+                }
             };
             match reply {
-                Err(_) if entry.is_some() && self.leave_queue(ino, lock, request).await => {
-                    self.locks.note_told(ino, lock.owner, lock.handle);
-                    return Ok(Outcome::Done);
-                }
+                // It was withdrawn before it was queued.
+                Err(Errno::EINTR) => return Err(Errno::EINTR),
+                Err(_) if entry.is_some() && self.leave_queue(ino, lock, request).await => return Ok(()),
                 // The service is not accepting changes.
                 Err(Errno::ENOSPC) => return Err(Errno::ENOLCK),
                 Err(error) => return Err(error),
-                Ok(Reply::Done) => {
-                    // Record the owner again: a concurrent close may have removed the earlier record.
-                    self.locks.note_told(ino, lock.owner, lock.handle);
-                    return Ok(Outcome::Done);
-                }
+                Ok(Reply::Done) => return Ok(()),
                 Ok(Reply::Blocked) => {}
                 Ok(other) => return Err(errno::of_wrong_reply(&other)),
             }
@@ -263,6 +319,7 @@ impl SharedMount {
                 return Err(Errno::EINTR);
             }
             self.wait(&entry.waiting).await;
+            is_retry = true;
         }
     }
 
@@ -292,7 +349,11 @@ impl SharedMount {
 
     /// Runs an idempotent command that belongs to no kernel request. `Reply::Failed` becomes an error.
     async fn call_lock(&self, command: Command) -> Result<Reply, Errno> {
-        match self.session().call(command).await {
+        self.reply_of(self.session().call(command).await)
+    }
+
+    fn reply_of(&self, called: Result<Reply, SessionError>) -> Result<Reply, Errno> {
+        match called {
             Ok(Reply::Failed(errno)) => Err(errno),
             Ok(reply) => Ok(reply),
             Err(error) => Err(self.vfs.session_failed(&error)),
@@ -371,6 +432,11 @@ impl SharedMount {
     }
 
     async fn test_lock(&self, ino: Ino, owner: LockOwner, range: LockRange) -> Result<Outcome, Errno> {
+        let routed = self.vfs.client().route_lock_test(ino, owner, range).await;
+        let _request = match routed.map_err(|error| self.vfs.session_failed(&error))? {
+            LockRoute::Local(found) => return Ok(Outcome::Lock(found)),
+            LockRoute::Service(request) => request,
+        };
         let info = self.session().info();
         let (volume, session) = (info.volume, info.session);
         match self.ask(Query::TestLock { volume, ino, session, owner, range }).await? {
@@ -391,11 +457,13 @@ impl SharedMount {
     ) -> Result<Outcome, Errno> {
         self.find_locks().await?;
         let Some(before) = self.locks.find(ino, owner) else { return Ok(Outcome::Done) };
-        match self.call_lock(Command::Unlock { ino, owner, start, last }).await? {
-            Reply::Done => {}
-            other => return Err(errno::of_wrong_reply(&other)),
+        let command = Command::Unlock { ino, owner, start, last };
+        if let LockRoute::Service(_request) = self.route(ino, command.clone()).await? {
+            match self.call_lock(command).await? {
+                Reply::Done => self.locks.unlocked.notify_one(),
+                other => return Err(errno::of_wrong_reply(&other)),
+            }
         }
-        self.locks.unlocked.notify_one();
         let mut owned = self.locks.owned();
         let is_unchanged = owned.get(&(ino, owner)).is_some_and(|now| now.asked == before.asked);
         if start == 0 && last >= LockRange::LAST && is_unchanged {
@@ -441,7 +509,7 @@ impl SharedMount {
         if !owners.is_empty() {
             let _releasing = self.locks.releasing.read().await;
             for owner in owners {
-                let _order = self.locks.order(ino, owner).lock().await;
+                let _order = self.locks.order(ino, owner).await;
                 if self.locks.find(ino, owner).is_some_and(|now| now.handle == handle.0) {
                     self.unlock_all(ino, owner).await;
                 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use meta_client::{Polled, SessionError};
-use namespace::{Downgrade, Lease, REPLAY_WANTED, WHOLE_VOLUME};
+use namespace::{Downgrade, Lease, REPLAY_WANTED, WHOLE_VOLUME, is_lock_lease};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -101,8 +101,15 @@ impl SharedMount {
             }
             match polled {
                 Ok(Polled::Recalls(_, recalls)) if recalls.is_empty() => sleep_until(sent + POLL_MIN).await,
-                Ok(Polled::Recalls(generation, recalls)) => {
+                Ok(Polled::Recalls(generation, mut recalls)) => {
                     after = recalls.iter().map(|recall| recall.serial).fold(after, u64::max);
+                    let of_locks = take_lock_leases(&mut recalls);
+                    if !of_locks.is_empty() {
+                        let mount = Arc::clone(self);
+                        returns.spawn(
+                            async move { mount.return_lock_leases(generation, of_locks).await.is_ok() },
+                        );
+                    }
                     let of_names = recalls.iter().filter(|recall| recall.keeps == Lease::None);
                     of_names.for_each(|recall| self.lifetimes.note_recall(recall.ino));
                     if sent > read_by_others.0 + SCAN_WINDOW {
@@ -223,6 +230,21 @@ impl SharedMount {
         leases.release(generation, &returned).await
     }
 
+    /// Sends the locks that the mount has granted itself. The kernel caches nothing under these leases.
+    async fn return_lock_leases(
+        &self,
+        generation: u64,
+        returned: Vec<Downgrade>,
+    ) -> Result<(), SessionError> {
+        if returned.is_empty() {
+            return Ok(());
+        }
+        let _returning = self.leases().begin_return(returned.iter().map(|one| one.ino).collect());
+        let lowered: Vec<_> = returned.iter().map(|one| (one.ino, one.keeps)).collect();
+        self.vfs.client().lower_leases(&lowered).await?;
+        self.leases().release(generation, &returned).await
+    }
+
     /// Gives up everything that the lowered leases do not cover. Their return must have begun.
     async fn lower(self: &Arc<Self>, lowered: &[(Ino, Lease)]) -> Result<(), SessionError> {
         let inos: Vec<Ino> = lowered.iter().map(|(ino, _)| *ino).collect();
@@ -265,7 +287,10 @@ impl SharedMount {
             let (generation, serial) = self.leases().position();
             let idle =
                 self.idle_leases(write_idle).into_iter().map(|(ino, keeps)| Downgrade { ino, keeps, serial });
-            let idle: Vec<_> = idle.collect();
+            let mut idle: Vec<_> = idle.collect();
+            if let Err(error) = self.return_lock_leases(generation, take_lock_leases(&mut idle)).await {
+                return error;
+            }
             if !idle.is_empty()
                 && let Err(error) = self.return_leases(generation, idle).await
             {
@@ -285,6 +310,9 @@ impl SharedMount {
             |ino| self.pages.as_ref().is_some_and(|pages| !pages.leased(ino, Lease::None).is_empty());
         let may_be_stored_to = |ino| self.pages.as_ref().is_some_and(|pages| pages.may_be_stored_to(ino));
         let keeps = |(ino, lease, idle): (Ino, Lease, Duration)| match lease {
+            _ if is_lock_lease(ino) => {
+                (lease < Lease::Write || idle >= WRITE_IDLE).then_some((ino, Lease::None))
+            }
             _ if excess > 0 && ino != WHOLE_VOLUME && !has_pages(ino) => {
                 excess -= 1;
                 Some((ino, Lease::None))
@@ -299,4 +327,10 @@ impl SharedMount {
         };
         held.into_iter().filter_map(keeps).collect()
     }
+}
+
+/// Takes the lock leases out of a list. They are returned entirely, because only a write lease on locks is of use.
+fn take_lock_leases(returned: &mut Vec<Downgrade>) -> Vec<Downgrade> {
+    let of_locks = returned.extract_if(.., |one| is_lock_lease(one.ino));
+    of_locks.map(|one| Downgrade { keeps: Lease::None, ..one }).collect()
 }

@@ -7,6 +7,7 @@ mod datasets;
 mod files;
 mod intents;
 mod leases;
+mod lock_leases;
 mod locks;
 mod log_first;
 mod memory_cache;

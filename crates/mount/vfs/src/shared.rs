@@ -85,6 +85,11 @@ impl Vfs {
         self.volume.extents.metadata_features().has(Feature::Leases)
     }
 
+    /// Whether it allows a mount to grant locks itself.
+    pub fn may_take_lock_leases(&self) -> bool {
+        self.volume.extents.metadata_features().has(Feature::LockLeases)
+    }
+
     /// The mount's client of the metadata service.
     pub fn client(&self) -> &WriteBackClient {
         &self.volume.session

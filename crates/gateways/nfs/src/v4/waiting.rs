@@ -78,7 +78,8 @@ impl<'a> Request<'a> {
         let saved = saved.map(|(_, file)| InodeUse::change(file.ino));
         Ok(match (op, saved) {
             (Op::Access | Op::GetAttr | Op::Verify | Op::NVerify | Op::LookupP | Op::LayoutGet, _)
-            | (Op::ReadDir | Op::ReadLink | Op::Lock | Op::LockT, _) => vec![read()],
+            | (Op::ReadDir | Op::ReadLink, _) => vec![read()],
+            (Op::Lock | Op::LockT, _) => vec![read(), InodeUse::read(namespace::lock_lease(ino))],
             (Op::Read | Op::Commit, _) => vec![read(), InodeUse::content(ino)],
             (Op::Write | Op::SetAttr | Op::Create, _) => vec![change()],
             (Op::Lookup, _) => vec![read(), read().of_entry(component(&mut args)?)],

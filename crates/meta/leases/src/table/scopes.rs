@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 use core::time::Duration;
 
-use namespace::{InoRanges, Lease, LeaseScope, WHOLE_VOLUME};
+use namespace::{FIRST_LOCK_LEASE, InoRanges, Lease, LeaseScope, WHOLE_VOLUME};
 use types::{Ino, SessionId};
 
 use super::{Holder, Table};
@@ -97,7 +97,8 @@ impl Scoping {
     /// The range that is added for an inode. That of a new file is the rest of its reservation, which no other session can use.
     fn range_for(&self, ino: Ino) -> RangeInclusive<Ino> {
         match &self.reserved {
-            _ if ino == WHOLE_VOLUME => WHOLE_VOLUME..=Ino(u64::MAX),
+            // The lease on the whole volume includes no lock leases.
+            _ if ino == WHOLE_VOLUME => WHOLE_VOLUME..=Ino(FIRST_LOCK_LEASE.0 - 1),
             Some(reserved) if reserved.contains(&ino) => reserved.clone(),
             _ => Ino(ino.0.saturating_sub(self.padding).max(1))..=Ino(ino.0.saturating_add(self.padding)),
         }

@@ -110,7 +110,7 @@ impl WriteBackClient {
     /// pending, and a read-only service does not rule the command out.
     ///
     /// `may_delete` is set when a deletion is admitted to a read-only service, and lasts for all its attempts.
-    async fn lock_when_admitted(
+    pub(super) async fn lock_when_admitted(
         &self,
         command: &Command,
         bytes: usize,

@@ -86,7 +86,7 @@ impl WriteBackClient {
             }
         }
         let mut changing = shared.leases.begin_change(&inos, dirs);
-        let last = self.queue.last();
+        let last = self.queue.last_change();
         drop(state);
         self.queue.wait(last).await?;
         let followed = (!aside.is_empty()).then(|| command.clone());

@@ -114,6 +114,8 @@ struct State {
     /// The position of the first of `items`.
     first: Seq,
     bytes: usize,
+    /// The last command that is neither a lock nor an unlock.
+    last_change: Seq,
     /// The last command that a caller waits for. Commands up to it are sent without delay.
     wanted: Seq,
     /// The last command of a batch that an earlier engine may have sent.
@@ -162,6 +164,7 @@ impl Queue {
             withdrawn,
             first: acked + 1,
             bytes: 0,
+            last_change: acked,
             wanted: 0,
             sent,
             deletion: 0,
@@ -188,6 +191,9 @@ impl Queue {
         }
         if journaled.command.deletes() && journaled.command != nothing() {
             state.deletion = seq;
+        }
+        if !journaled.command.is_of_locks() {
+            state.last_change = seq;
         }
         let was_empty = state.items.is_empty();
         let tell = was_empty || waiter.is_some() || state.items.len() + 1 == state.batch_max;
@@ -222,6 +228,11 @@ impl Queue {
         state.first + state.items.len() as u64 - 1
     }
 
+    /// As [`Queue::last`], without locks and unlocks.
+    pub(super) fn last_change(&self) -> Seq {
+        self.state.lock().last_change
+    }
+
     /// Whether the queue has reached its limit of commands or bytes.
     pub(super) fn is_full(&self) -> bool {
         let state = self.state.lock();
@@ -233,12 +244,13 @@ impl Queue {
         self.state.lock().items.len()
     }
 
-    /// Whether a command waits whose loss an application would notice. Access times do not count, and removed files are released
-    /// with the session in any case.
+    /// Whether a command waits whose loss an application would notice. Access times do not count, and removed files and locks are
+    /// released with the session in any case.
     pub(super) fn has_changes(&self) -> bool {
         self.state.lock().items.iter().any(|item| {
             let command = &item.journaled.command;
             !matches!(command, Command::Touch { .. } | Command::Unpin { .. } | Command::UnpinAll { .. })
+                && !command.is_of_locks()
         })
     }
 

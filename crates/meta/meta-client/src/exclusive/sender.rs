@@ -15,6 +15,9 @@ use crate::{CallError, Session, SessionError};
 /// How long the sender collects commands for a batch while no caller waits.
 const LINGER: Duration = Duration::from_millis(10);
 
+/// How many times as long it waits while it has only locks and unlocks. Most of those cancel each other.
+const LOCK_LINGERS: u32 = 10;
+
 /// The pause before retrying a batch that the service refused because its own disk is full.
 const RETRY: Duration = Duration::from_millis(250);
 
@@ -37,11 +40,18 @@ pub(super) async fn run(
         if !wanted {
             gather(&queue, clock.as_ref()).await;
         }
-        let Taken { commands, wanting, may_be_there, first, last, precedes_deletion, request_id } =
+        for _ in 1..LOCK_LINGERS {
+            if queue.due().1 || queue.last_change() > queue.acked() {
+                break;
+            }
+            gather(&queue, clock.as_ref()).await;
+        }
+        let Taken { mut commands, wanting, may_be_there, first, last, precedes_deletion, request_id } =
             queue.take();
         // This task alone uses the journal's slot.
         let seq = session.next_sequence();
         log.sends(seq, first, last).await;
+        namespace::coalesce_locks(&mut commands);
         let journal = Command::Journal { commands };
         // A read-only service accepts deletions, but a deletion cannot overtake earlier commands. So those
         // commands use the service's reserved space too. They are few, because the mount accepts no more once

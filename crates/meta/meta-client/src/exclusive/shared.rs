@@ -27,6 +27,7 @@ use namespace::{
 };
 use types::{Consistency, Errno, ExtentId, Ino, Nanos};
 
+use super::locks::LeasedLocks;
 use super::queue::Queue;
 use super::view::{Missing, View};
 use super::{Look, ResumeError, State, WriteBackClient, WriteBackOptions, look};
@@ -40,6 +41,7 @@ const ACQUISITIONS_MAX: u32 = 6;
 pub(super) struct Shared {
     pub(super) session: SharedSession,
     pub(super) leases: Leases,
+    pub(super) locks: LeasedLocks,
     /// Held while inode numbers are being reserved.
     reserving: tokio::sync::Mutex<()>,
     /// The number of direct commands in flight that remove or move a name. Each changes an inode that is not
@@ -230,8 +232,8 @@ impl WriteBackClient {
 
     fn sharing(mut self, session: SharedSession, consistency: Consistency) -> WriteBackClient {
         let leases = Leases::new(Arc::clone(&self.session), consistency);
-        let (reserving, unlinking, keeps_replies) = Default::default();
-        self.shared = Some(Shared { session, leases, reserving, unlinking, keeps_replies });
+        let (locks, reserving, unlinking, keeps_replies) = Default::default();
+        self.shared = Some(Shared { session, leases, locks, reserving, unlinking, keeps_replies });
         self
     }
 
@@ -283,6 +285,7 @@ impl WriteBackClient {
         let mut may_have_changes = false;
         for (ino, keeps) in lowered.iter().copied() {
             may_have_changes |= ino == WHOLE_VOLUME
+                || namespace::is_lock_lease(ino)
                 || state
                     .cache
                     .group(ino, self.queue.acked())
@@ -334,10 +337,21 @@ impl WriteBackClient {
 
     /// Waits until the journal is durable up to `last`. Other mounts are waiting, so the commands may use the reserved space of
     /// a read-only service. If that is used up, they wait for space.
-    async fn send_journal(&self, last: u64) -> Result<(), SessionError> {
+    pub(super) async fn send_journal(&self, last: u64) -> Result<(), SessionError> {
         let _ = self.queue.drain_for_deletion().await;
         self.queue.passed(last).await;
         self.check()
+    }
+
+    /// As [`Session::call`](crate::Session::call), but [`WriteBackClient::withdraw`] of `unique` may end it with `EINTR`.
+    ///
+    /// # Errors
+    /// If the session is over, or the service is read-only.
+    pub async fn call_withdrawably(&self, unique: u64, command: Command) -> Result<Reply, SessionError> {
+        match &self.shared {
+            Some(shared) => shared.session.call_withdrawably(unique, command).await,
+            None => self.session.call(command).await,
+        }
     }
 
     /// See [`SharedSession::withdraw`].

@@ -118,17 +118,35 @@ impl SharedSession {
             return self.session.call(command).await;
         }
         let command = Command::ForRequest { request, command: LeafCommand(Box::new(command)) };
-        let withdrawal = Withdrawal::possible();
-        self.requests.lock().running.insert(request, withdrawal.clone());
-        let called = self.session.call_and_keep(command, took_effect, false, withdrawal).await;
-        self.requests.lock().running.remove(&request);
-        let (reply, slot) = called?;
+        let (reply, slot) = self.run(request, command, took_effect).await?;
         if let Some(slot) = slot.filter(|_| took_effect(&reply))
             && let Some(older) = self.requests.lock().slots.insert(request, slot)
         {
             self.session.inner.give_back(older);
         }
         Ok(reply)
+    }
+
+    /// As [`Session::call`], for an idempotent command that [`SharedSession::withdraw`] may end.
+    pub(crate) async fn call_withdrawably(
+        &self,
+        request: u64,
+        command: Command,
+    ) -> Result<Reply, SessionError> {
+        self.run(request, command, |_| false).await.map(|(reply, _)| reply)
+    }
+
+    async fn run(
+        &self,
+        request: u64,
+        command: Command,
+        kept: fn(&Reply) -> bool,
+    ) -> Result<(Reply, Option<u8>), SessionError> {
+        let withdrawal = Withdrawal::possible();
+        self.requests.lock().running.insert(request, withdrawal.clone());
+        let called = self.session.call_and_keep(command, kept, false, withdrawal).await;
+        self.requests.lock().running.remove(&request);
+        called
     }
 
     /// Makes the command that a request has in flight fail with `EINTR`, unless the service has applied it.

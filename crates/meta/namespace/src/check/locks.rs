@@ -9,7 +9,7 @@ use super::{Check, Fault};
 use crate::keys::kind;
 use crate::locks::keys::{self, LockKey};
 use crate::locks::ranges;
-use crate::row::lock::{Held, Owned, Place, Waiting};
+use crate::row::lock::{Held, Owned, Place, Waiting, Watch};
 use crate::rows::RowsError;
 
 impl Check<'_> {
@@ -45,6 +45,10 @@ impl Check<'_> {
                 // A courtesy lock outlives its session, so the session is not checked.
                 LockKey::Courtesy { .. } => {
                     self.one::<Held>(&key)?;
+                    continue;
+                }
+                LockKey::Watch { .. } => {
+                    self.one::<Watch>(&key)?;
                     continue;
                 }
             };

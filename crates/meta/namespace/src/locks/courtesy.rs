@@ -28,18 +28,30 @@ pub(crate) fn keep(tx: &mut Tx<'_, '_>, fenced: SessionId, locks: &[LostLock]) {
     }
 }
 
-/// Deletes the remaining courtesy locks of a fenced session.
-pub(crate) fn forget(over: &mut Overlay<'_>, volume: VolumeId, fenced: SessionId, locks: &[LostLock]) {
+/// Deletes the remaining courtesy locks of a fenced session, and its watch.
+pub(crate) fn forget(
+    over: &mut Overlay<'_>,
+    volume: VolumeId,
+    fenced: SessionId,
+    locks: &[LostLock],
+) -> Result<(), RowsError> {
     locks.iter().for_each(|lock| over.delete(keys::courtesy(volume, lock.ino, fenced, lock.owner)));
+    let watch = keys::of_session(volume, class::WATCH, fenced);
+    if over.get(&watch)?.is_some() {
+        over.delete(watch);
+    }
+    Ok(())
 }
 
-/// Deletes all courtesy locks of a volume.
+/// Deletes all courtesy locks and watches of a volume.
 pub(crate) fn revoke_all(over: &mut Overlay<'_>, volume: VolumeId) -> Result<(), RowsError> {
-    let (prefix, mut found) = (keys::of_class(volume, class::COURTESY), Vec::new());
-    over.scan(&prefix, &row_keys::after(&prefix), false, &mut |key, _| {
-        found.push(key.to_vec());
-        true
-    })?;
+    let mut found = Vec::new();
+    for prefix in [class::COURTESY, class::WATCH].map(|class| keys::of_class(volume, class)) {
+        over.scan(&prefix, &row_keys::after(&prefix), false, &mut |key, _| {
+            found.push(key.to_vec());
+            true
+        })?;
+    }
     found.into_iter().for_each(|key| over.delete(key));
     Ok(())
 }

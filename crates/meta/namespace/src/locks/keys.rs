@@ -22,6 +22,8 @@ pub(crate) mod class {
     pub(crate) const GRANTED: u8 = 5;
     /// By file: the ranges that an owner had locked when its session was fenced.
     pub(crate) const COURTESY: u8 = 6;
+    /// By session: the locks that others got on the files whose lock leases it had when it was fenced.
+    pub(crate) const WATCH: u8 = 7;
 }
 
 /// The classes of lock rows that are keyed by session.
@@ -41,6 +43,11 @@ pub(crate) fn is_of_class(key: &[u8], class: u8) -> bool {
 /// The prefix of one file's rows for one kind of lock, in the class `HELD`, `QUEUE` or `COURTESY`.
 pub(crate) fn of_file(volume: VolumeId, class: u8, ino: Ino, of: LockKind) -> Vec<u8> {
     with(volume, kind::LOCK, &[&[class], &ino.0.to_be_bytes(), &[of as u8]])
+}
+
+/// The same for both kinds of locks.
+pub(crate) fn of_inode(volume: VolumeId, class: u8, ino: Ino) -> Vec<u8> {
+    with(volume, kind::LOCK, &[&[class], &ino.0.to_be_bytes()])
 }
 
 pub(crate) fn held(volume: VolumeId, ino: Ino, session: SessionId, owner: LockOwner) -> Vec<u8> {
@@ -107,6 +114,7 @@ pub(crate) enum LockKey {
     Waits { session: SessionId, id: u64, request: u64 },
     Granted { session: SessionId, request: u64 },
     Courtesy { ino: Ino, session: SessionId, owner: LockOwner },
+    Watch { session: SessionId },
 }
 
 impl LockKey {
@@ -137,6 +145,7 @@ impl LockKey {
             }
             class::WAITS => LockKey::Waits { session, id: rest.u64()?, request: rest.u64()? },
             class::GRANTED => LockKey::Granted { session, request: rest.u64()? },
+            class::WATCH => LockKey::Watch { session },
             _ => return None,
         })
     }
@@ -151,6 +160,7 @@ impl fmt::Display for LockKey {
             LockKey::Courtesy { ino, session, owner: LockOwner { kind, id } } => {
                 write!(f, "courtesy lock ino {ino} {kind:?} session {session} owner {id:x}")
             }
+            LockKey::Watch { session } => write!(f, "lock watch of session {session}"),
             LockKey::Queued { ino, kind, number } => {
                 write!(f, "lock queue ino {ino} {kind:?} number {number}")
             }

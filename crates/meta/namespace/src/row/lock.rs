@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 use types::{Ino, SessionId};
 
+use crate::lease_scope::InoRanges;
 use crate::lock::{Lock, LockKind, LockRange};
 use crate::wire::wire_struct;
 
@@ -43,3 +44,23 @@ pub(crate) struct Place {
     pub(crate) number: u64,
 }
 wire_struct!(Place { ino, kind, number });
+
+/// The locks that were granted on some files since a session was fenced. Keyed by that session.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Watch {
+    /// The keys of the lock leases that the session may have had.
+    pub(crate) leases: InoRanges,
+    /// No two are equal.
+    pub(crate) grants: Vec<WatchedGrant>,
+}
+wire_struct!(Watch { leases, grants });
+
+/// A lock that a session was granted at least once.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct WatchedGrant {
+    pub(crate) session: SessionId,
+    pub(crate) ino: Ino,
+    pub(crate) kind: LockKind,
+    pub(crate) range: LockRange,
+}
+wire_struct!(WatchedGrant { session, ino, kind, range });

@@ -2,6 +2,7 @@
 
 mod courtesy;
 mod follow;
+mod leased;
 
 use alloc::boxed::Box;
 use alloc::vec;

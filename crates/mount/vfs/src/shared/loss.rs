@@ -9,6 +9,7 @@
 //!   sync reports.
 //! - A request in flight whose command was applied keeps its reply, so that it does not run twice.
 //! - A write request in flight that was already buffered fails, because it may or may not have been stored.
+//! - Locks and unlocks that the mount had granted itself count like those that the service knew.
 //! - A file whose locks were lost is marked, unless the next session gets those locks back.
 //!
 //! The service may have applied the last journal batch although its reply never arrived. The sequence number
@@ -19,7 +20,9 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
 use arena::{Arena, CreateError, FoundCommandJournal, FoundEntry, MemoryFailed, Owner, RecoverError};
-use namespace::{Command, Expected, FenceRecord, Journaled, LostLock, Reply, SessionInfo};
+use namespace::{
+    Command, Expected, FenceRecord, Journaled, LockOwner, LockTable, LostLock, Reply, SessionInfo,
+};
 use planted_bugs::Bug;
 use types::{Dseq, Errno, Ino, SessionId};
 
@@ -49,6 +52,8 @@ pub struct Loss {
     pub accepted: Vec<u64>,
     /// The locks that the session held, and that the next one does not have.
     pub locks: Vec<LostLock>,
+    /// The owners whose locks on a file differ from those in the fence record.
+    unsent: BTreeSet<(Ino, LockOwner)>,
 }
 
 /// Why the old arena cannot be examined.
@@ -108,12 +113,12 @@ impl Loss {
         let applied =
             journal.busy.filter(|_| journal_seq >= journal.seq).map_or(journal.acked, |(_, last)| last);
         let (mut files, mut accepted) = (BTreeSet::new(), Vec::new());
+        let mut table = LockTable(locks.clone());
         for entry in journal.entries.iter().filter(|entry| !entry.is_withdrawn) {
             if entry.jseq > applied {
-                files.extend(changed_by(
-                    &namespace::decode_journaled(&entry.command)?,
-                    with_lost_data.is_none(),
-                ));
+                let journaled = namespace::decode_journaled(&entry.command)?;
+                table.apply(&journaled.command);
+                files.extend(changed_by(&journaled, with_lost_data.is_none()));
             } else if entry.unique != 0 {
                 match of_batch.remove(&entry.jseq) {
                     Some(Reply::Failed(_) | Reply::Copied { bytes: 0, .. }) => {}
@@ -135,7 +140,22 @@ impl Loss {
         files.iter().for_each(|ino| unreported.add(*ino));
         let unraised = files.clone();
         files.extend(with_lost_data.map(Unreported::files).unwrap_or_default());
-        Ok(Loss { arena, files, unraised, is_incomplete, unreported, replies, accepted, locks })
+        let recorded: BTreeMap<_, _> =
+            locks.iter().map(|lock| ((lock.ino, lock.owner), &lock.ranges)).collect();
+        let unsent =
+            table.0.iter().filter(|lock| recorded.get(&(lock.ino, lock.owner)) != Some(&&lock.ranges));
+        let unsent = unsent.map(|lock| (lock.ino, lock.owner)).collect();
+        Ok(Loss {
+            arena,
+            files,
+            unraised,
+            is_incomplete,
+            unreported,
+            replies,
+            accepted,
+            locks: table.0,
+            unsent,
+        })
     }
 
     /// The session that was fenced.
@@ -146,6 +166,11 @@ impl Loss {
     /// Whether a file has certainly lost none of the changes that the mount had accepted.
     pub fn is_intact(&self, ino: Ino) -> bool {
         !self.is_incomplete && !self.files.contains(&ino)
+    }
+
+    /// Whether the service did not have the last changes of one of the `locks`.
+    pub fn is_unsent(&self, lock: &LostLock) -> bool {
+        self.unsent.contains(&(lock.ino, lock.owner))
     }
 
     /// How many files and directories have lost changes.
@@ -201,6 +226,7 @@ impl Loss {
 fn changed_by(Journaled { expected, command, .. }: &Journaled, with_commits: bool) -> Vec<Ino> {
     match (expected, command) {
         (Expected::Reply, _) | (_, Command::GrantWrite { .. } | Command::Touch { .. }) => Vec::new(),
+        (_, Command::Lock { .. }) => Vec::new(),
         (_, Command::Commit(_)) if !with_commits => Vec::new(),
         (Expected::Ino(created), _) => [command.targets().changed, vec![*created]].concat(),
         _ => command.targets().changed,

@@ -96,3 +96,36 @@ async fn no_lock_is_restored_if_an_engine_died_that_may_have_dropped_dirty_pages
     node.resume().await;
     assert_eq!((node.is_locked(file).await, node.run(read(file)).await), (false, EIO));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_that_was_not_sent_is_restored_unless_another_mount_took_it() {
+    for mode in [Consistency::Strict, Consistency::Cached] {
+        let (mut node, link) = Node::linked(mode).await;
+        let released = node.locked_file("released").await;
+        let (kept, taken) = (node.file("kept", b"-").await, node.file("taken", b"-").await);
+        for file in [released, kept, taken] {
+            assert!(node.mount.lease_locks(file.0).await);
+        }
+        let held = link.hold_commands(false).await;
+        let unlock = |ino| Op::Unlock { ino, owner: OWNER, start: 0, last: u64::MAX };
+        let set = |file: (Ino, Handle)| Op::SetLock { ino: file.0, lock: lock(file), waits: false };
+        for op in [unlock(released.0), set(kept), set(taken)] {
+            assert_eq!(node.run(op).await, DONE);
+        }
+        node.end_session(false).await;
+        drop(held);
+        let third = node.world.mount().await;
+        assert!(!third.lease_locks(kept.0).await, "its locks would not show in the watch");
+        assert_eq!((third.run(set(taken)).await, third.run(unlock(taken.0)).await), (DONE, DONE));
+        assert_eq!(node.resume().await, 0);
+
+        let locked =
+            [node.is_locked(released).await, node.is_locked(kept).await, node.is_locked(taken).await];
+        assert_eq!(locked, [false, true, false], "{mode}");
+        assert_eq!(node.mount.shared.vfs.files_with_lost_locks(), [taken.0]);
+        assert_eq!((node.run(fsync(kept)).await, node.run(read(taken)).await), (DONE, EIO));
+        assert_eq!(node.run(Op::Release { ino: kept.0, handle: kept.1 }).await, DONE);
+        assert!(!node.is_locked(kept).await);
+        node.world.check();
+    }
+}

@@ -1,0 +1,159 @@
+//! Locks that a mount grants itself, under the [lease on a file's locks](crate::lock_lease). docs/design/lock-leases.md explains
+//! the design.
+//!
+//! The mount does so only while all locks on the file are its own, and no request waits at the service. Its table then gives the
+//! same results as the rows, and the commands follow in its journal.
+
+use alloc::vec::Vec;
+use types::{Ino, SessionId, VolumeId};
+
+use super::keys::{self, LockKey, class};
+use super::ranges;
+use crate::command::{Command, Reply};
+use crate::fenced::LostLock;
+use crate::journal::Journaled;
+use crate::keys as row_keys;
+use crate::lease::lock_lease;
+use crate::lock::{LockKind, LockOwner, LockRange};
+use crate::query::Query;
+use crate::row;
+use crate::row::lock::{Held, Watch};
+
+/// The most ranges of a file that a mount keeps in its table.
+pub const LEASED_RANGES_MAX: usize = 256;
+
+impl Command {
+    /// Whether it is a `Lock` or an `Unlock`.
+    pub fn is_of_locks(&self) -> bool {
+        matches!(self, Command::Lock { .. } | Command::Unlock { .. })
+    }
+}
+
+/// The locks of one session.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct LockTable(pub Vec<LostLock>);
+
+/// The queries that show whether a session may use a file's lock lease; [`LockTable::of_rows`] reads all their rows.
+///
+/// Under the lease, a request can still become a lock, and a lock a courtesy lock. So they must be run in this order.
+pub fn rows_of_file_locks(volume: VolumeId, ino: Ino) -> [Query; 4] {
+    let (of_file, all) = (|class| keys::of_inode(volume, class, ino), LEASED_RANGES_MAX as u32 + 1);
+    [
+        (of_file(class::QUEUE), 1),
+        (of_file(class::HELD), all),
+        (of_file(class::COURTESY), 1),
+        (keys::of_class(volume, class::WATCH), all),
+    ]
+    .map(|(from, max)| Query::Rows { to: row_keys::after(&from), from, max })
+}
+
+impl LockTable {
+    /// A session's locks on a file, without their handles. `None` if the service must grant the locks of this file.
+    pub fn of_rows(own: SessionId, file: Ino, rows: &[(Vec<u8>, Vec<u8>)]) -> Option<LockTable> {
+        let mut table = LockTable::default();
+        for (key, value) in rows {
+            match LockKey::of(key)? {
+                LockKey::Held { ino, session, owner } if session == own => {
+                    let Held { pid, ranges } = row::parse(key, value).ok()?;
+                    table.0.push(LostLock { ino, owner, handle: 0, pid, ranges });
+                }
+                LockKey::Watch { .. }
+                    if !row::parse::<Watch>(key, value).ok()?.leases.contains(lock_lease(file)) => {}
+                _ => return None,
+            }
+        }
+        (rows.len().max(table.ranges()) <= LEASED_RANGES_MAX).then_some(table)
+    }
+
+    /// The reply of the service to a lock or an unlock. `None` if the command must be sent to it instead.
+    pub fn predict(&self, command: &Command) -> Option<Reply> {
+        // A command adds at most two ranges.
+        if self.ranges() + 2 > LEASED_RANGES_MAX {
+            return None;
+        }
+        match *command {
+            Command::Unlock { start, last, .. } if start <= last => Some(Reply::Done),
+            Command::Lock { ino, lock, waits, .. } if lock.is_valid() => {
+                // A conversion of an flock(2) that fails releases the old lock.
+                let converts = lock.owner.kind == LockKind::Flock && self.find(ino, lock.owner).is_some();
+                match self.conflict(ino, lock.owner, lock.range) {
+                    None => Some(Reply::Done),
+                    Some(_) => (!waits && !converts).then_some(Reply::Blocked),
+                }
+            }
+            _ => None,
+        }
+    }
+
+    /// Applies a lock that was granted, or an unlock. Returns `false` if the command needs no journal entry.
+    pub fn apply(&mut self, command: &Command) -> bool {
+        match *command {
+            Command::Lock { ino, lock, .. } => {
+                let (owner, handle, pid) = (lock.owner, lock.handle, lock.pid);
+                let mut held = self.find(ino, owner).map_or_else(Vec::new, |at| self.0.remove(at).ranges);
+                if owner.kind == LockKind::Flock {
+                    held.clear();
+                }
+                ranges::set(&mut held, lock.range);
+                self.0.push(LostLock { ino, owner, handle, pid, ranges: held });
+                true
+            }
+            Command::Unlock { ino, owner, start, last } => {
+                let Some(at) = self.find(ino, owner) else { return false };
+                let was_locked = ranges::clear(&mut self.0[at].ranges, start, last);
+                if self.0[at].ranges.is_empty() {
+                    self.0.remove(at);
+                }
+                was_locked
+            }
+            _ => false,
+        }
+    }
+
+    /// Answers `F_GETLK`: the conflicting lock of another owner with the lowest offset, and the process that has it.
+    pub fn conflict(&self, ino: Ino, owner: LockOwner, range: LockRange) -> Option<(LockRange, u32)> {
+        let is_rival =
+            |held: &&LostLock| (held.ino, held.owner.kind) == (ino, owner.kind) && held.owner != owner;
+        let first = |held: &LostLock| Some((*held.ranges.iter().find(|own| own.excludes(&range))?, held.pid));
+        self.0.iter().filter(is_rival).filter_map(first).min_by_key(|(range, _)| range.start)
+    }
+
+    fn find(&self, ino: Ino, owner: LockOwner) -> Option<usize> {
+        self.0.iter().position(|held| (held.ino, held.owner) == (ino, owner))
+    }
+
+    fn ranges(&self) -> usize {
+        self.0.iter().map(|held| held.ranges.len()).sum()
+    }
+}
+
+/// Removes the locks and unlocks from a journal batch whose ranges a later unlock in it clears.
+///
+/// The result depends only on the batch, because a repeated batch must have the same bytes.
+pub fn coalesce_locks(commands: &mut Vec<Journaled>) {
+    if !commands.iter().any(|item| item.command.is_of_locks()) {
+        return;
+    }
+    let mut cleared: Vec<(Ino, LockOwner, u64, u64)> = Vec::new();
+    commands.reverse();
+    commands.retain(|item| {
+        let (ino, owner, start, last) = match item.command {
+            Command::Lock { ino, lock, .. } => (ino, lock.owner, lock.range.start, lock.range.last),
+            Command::Unlock { ino, owner, start, last } => (ino, owner, start, last),
+            _ => return true,
+        };
+        if cleared
+            .iter()
+            .any(|&(file, of, from, to)| (file, of) == (ino, owner) && from <= start && last <= to)
+        {
+            return false;
+        }
+        match item.command {
+            // This lock may be free only because of earlier commands of other owners.
+            Command::Lock { .. } => cleared.retain(|&(file, of, ..)| file != ino || of == owner),
+            _ => cleared.push((ino, owner, start, last)),
+        }
+        true
+    });
+    commands.reverse();
+}

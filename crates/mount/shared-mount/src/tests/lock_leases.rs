@@ -1,0 +1,186 @@
+//! Locks that a mount grants itself. `sim --component leases` mixes them with failovers, fences and leader changes.
+
+use std::time::Duration;
+
+use namespace::{Lease, Lock, LockKind, LockOwner, LockRange, lock_lease};
+use tokio::time::{Instant, sleep, timeout};
+use types::{Consistency, Errno, Ino};
+use vfs::{Filesystem, Handle, Op, Outcome};
+
+use super::{Mount, READ_WRITE, THREAD, World};
+
+const DONE: Result<Outcome, Errno> = Ok(Outcome::Done);
+
+const fn record(id: u64) -> LockOwner {
+    LockOwner { kind: LockKind::Record, id }
+}
+
+const fn byte(at: u64) -> LockRange {
+    LockRange { start: at, last: at, exclusive: true }
+}
+
+fn request(ino: Ino, owner: LockOwner, range: LockRange, waits: bool) -> Op {
+    let handle = Handle::new(READ_WRITE, 0, 0).0;
+    Op::SetLock { ino, lock: Lock { owner, handle, pid: THREAD, range }, waits }
+}
+
+fn unlock(ino: Ino, owner: LockOwner) -> Op {
+    Op::Unlock { ino, owner, start: 0, last: LockRange::LAST }
+}
+
+impl Mount {
+    /// Locks and unlocks a file until a mount would have its lock lease. Returns whether this one has.
+    pub(super) async fn lease_locks(&self, ino: Ino) -> bool {
+        for _ in 0..3 {
+            assert_eq!(self.run(request(ino, record(99), byte(99), false)).await, DONE);
+            assert_eq!(self.run(unlock(ino, record(99))).await, DONE);
+        }
+        self.shared.leases().holds(lock_lease(ino), Lease::Write)
+    }
+
+    async fn try_lock(&self, ino: Ino, id: u64, at: u64) -> Result<Outcome, Errno> {
+        self.run(request(ino, record(id), byte(at), false)).await
+    }
+
+    async fn holder_of(&self, ino: Ino, at: u64) -> Option<(LockRange, u32)> {
+        match self.run(Op::GetLock { ino, owner: record(98), range: byte(at) }).await {
+            Ok(Outcome::Lock(found)) => found,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_uncontended_lock_waits_for_no_round_trip() {
+    for mode in [Consistency::Strict, Consistency::Cached] {
+        let world = World::at_newest_level();
+        let (other, (mount, link)) = (world.mount().await, world.linked_mount(mode).await);
+        let (ino, handle) = other.create("file").await;
+        assert!(mount.lease_locks(ino).await);
+        assert_eq!(mount.run(Op::Fsync { ino, handle, data_only: true }).await, DONE);
+        sleep(Duration::from_millis(200)).await;
+        let held = link.hold_commands(false).await;
+        link.take_counts();
+        let calls = async {
+            for _ in 0..100 {
+                let whole = LockOwner { kind: LockKind::Flock, id: 1 };
+                assert_eq!(mount.run(request(ino, whole, LockRange::whole(true), true)).await, DONE);
+                assert_eq!(
+                    (mount.try_lock(ino, 1, 5).await, mount.try_lock(ino, 2, 5).await),
+                    (DONE, Err(Errno::EAGAIN))
+                );
+                assert_eq!(mount.holder_of(ino, 5).await, Some((byte(5), THREAD)));
+                assert_eq!(
+                    (mount.run(unlock(ino, record(1))).await, mount.run(unlock(ino, whole)).await),
+                    (DONE, DONE)
+                );
+            }
+            assert_eq!(mount.shared.vfs.client().sync().await, Ok(()));
+        };
+        timeout(Duration::from_millis(1), calls).await.expect("no call waits for the service");
+        drop(held);
+        sleep(Duration::from_millis(200)).await;
+        // The sender may have taken the first of them as a batch of their own.
+        let (commits, queries) = link.take_counts();
+        assert!((1..=2).contains(&commits) && queries == 0, "{mode}: {commits} commits, {queries} queries");
+        assert_eq!((mount.shared.locks(), other.holder_of(ino, 5).await), ((0, 0), None));
+        world.check();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_request_of_another_mount_first_gets_the_unsent_locks() {
+    for (is_test, other_mode) in [(false, Consistency::Cached), (true, Consistency::Uncached)] {
+        let world = World::at_newest_level();
+        let (other, (mount, link)) =
+            (world.mount_as(other_mode).await, world.linked_mount(Consistency::Strict).await);
+        let (ino, _) = mount.create("file").await;
+        assert!(mount.lease_locks(ino).await);
+        assert_eq!(other.write(ino, 0, b"data").await, Ok(4));
+        assert!(
+            mount.shared.leases().holds(lock_lease(ino), Lease::Write),
+            "the use of the data recalls no lock"
+        );
+        let held = link.hold_commands(false).await;
+        assert_eq!(mount.try_lock(ino, 1, 5).await, DONE);
+        let mut is_refused = Box::pin(async {
+            match is_test {
+                true => other.holder_of(ino, 5).await.is_some(),
+                false => other.try_lock(ino, 1, 5).await == Err(Errno::EAGAIN),
+            }
+        });
+        assert!(timeout(Duration::from_millis(500), &mut is_refused).await.is_err());
+        drop(held);
+        assert!(is_refused.await);
+
+        assert_eq!(other.try_lock(ino, 1, 6).await, DONE);
+        sleep(Duration::from_secs(3)).await;
+        assert!(!mount.lease_locks(ino).await, "another mount has a lock");
+        assert_eq!(mount.try_lock(ino, 1, 6).await, Err(Errno::EAGAIN));
+        world.check();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_must_wait_joins_the_queue_of_the_service() {
+    let world = World::at_newest_level();
+    let mount = world.mount().await;
+    let (ino, _) = mount.create("file").await;
+    assert!(mount.lease_locks(ino).await);
+    assert_eq!((mount.try_lock(ino, 1, 5).await, mount.try_lock(ino, 2, 6).await), (DONE, DONE));
+    let release = async {
+        for _ in 0..200 {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(mount.run(request(ino, record(1), byte(6), true)).await, Err(Errno::EDEADLK));
+        mount.run(unlock(ino, record(1))).await
+    };
+    assert_eq!(tokio::join!(mount.run(request(ino, record(2), byte(5), true)), release), (DONE, DONE));
+    assert_eq!(mount.try_lock(ino, 1, 5).await, Err(Errno::EAGAIN));
+    world.check();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_holder_delays_locks_for_12_s_and_a_signal_ends_the_wait() {
+    let world = World::at_newest_level();
+    let (mount, other) = (world.mount().await, world.mount().await);
+    let ((ino, _), (unrelated, _)) = (other.create("file").await, other.create("unrelated").await);
+    assert!(mount.lease_locks(ino).await);
+    mount.fall_silent();
+    let (began, ctx) = (Instant::now(), other.ctx(0));
+    let mut waiting = Box::pin(other.shared.serve(request(ino, record(1), byte(5), true), ctx));
+    assert!(timeout(Duration::from_secs(1), &mut waiting).await.is_err());
+    assert_eq!(other.try_lock(unrelated, 1, 5).await, DONE);
+    assert_eq!(Filesystem::interrupt(&*other.shared, ctx.unique, false), None);
+    assert_eq!((waiting.await, began.elapsed().as_secs()), (Err(Errno::EINTR), 1));
+    assert_eq!(other.try_lock(ino, 2, 5).await, DONE);
+    assert!(began.elapsed() <= Duration::from_secs(12));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_lock_lease_is_returned_and_its_locks_stay() {
+    let world = World::at_newest_level();
+    let (mount, other) = (world.mount().await, world.mount().await);
+    let (ino, _) = other.create("file").await;
+    assert!(mount.lease_locks(ino).await);
+    assert_eq!(mount.try_lock(ino, 1, 5).await, DONE);
+    sleep(Duration::from_secs(7)).await;
+    mount.fall_silent();
+    let began = Instant::now();
+    assert_eq!((other.try_lock(ino, 1, 5).await, began.elapsed()), (Err(Errno::EAGAIN), Duration::ZERO));
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_lock_is_a_commit_below_level_3_and_in_the_other_modes() {
+    let newest = types::FEATURE_LEVEL;
+    for (level, mode) in
+        [(2, Consistency::Cached), (newest, Consistency::Uncached), (newest, Consistency::CloseToOpen)]
+    {
+        let world = World { level, ..World::new() }.with_leases();
+        let (ino, _) = world.mount().await.create("file").await;
+        let (mount, link) = world.linked_mount(mode).await;
+        link.take_counts();
+        assert!(!mount.lease_locks(ino).await);
+        assert_eq!(link.take_counts(), (6, 0), "{mode}");
+    }
+}
