@@ -57,7 +57,7 @@ const RECOVERY: Duration = Duration::from_secs(3);
 const CALLS_PER_POINT: u64 = 10;
 
 /// The events that a run of many worlds must include, or it proves little.
-pub const EVENTS: [&str; 24] = [
+pub const EVENTS: [&str; 25] = [
     "leader changes",
     "pauses",
     "partitions",
@@ -79,6 +79,7 @@ pub const EVENTS: [&str; 24] = [
     "expired readers",
     "fenced writers",
     "replays",
+    "writes that were logged first",
     "names from the kernel",
     "attributes from the kernel",
     "pages from the kernel",
@@ -269,7 +270,10 @@ impl World {
         let (first, second, third) = (application(0).run(), application(1).run(), application(2).watch());
         let stands_by = node == BYSTANDER && self.scenario.has_bystander();
         let ordinary = async {
-            if stands_by { Ok(()) } else { tokio::try_join!(biased; first, second, third).map(drop) }
+            if stands_by {
+                return Ok(());
+            }
+            tokio::try_join!(biased; first, second, third, application(5).write_series()).map(drop)
         };
         let (.., was_silent) =
             tokio::try_join!(biased; ordinary, application(3).play_part(), self.disturb(&mount))?;

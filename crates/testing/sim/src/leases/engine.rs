@@ -99,6 +99,8 @@ impl Mount {
     ) -> anyhow::Result<Arc<Mount>> {
         let node = Node::new(world, number);
         let skew = (node.dice.below(120_000) as i64 - 60_000) * 1_000_000;
+        // In this mode, only a node with the right time logs its writes.
+        let skew = if mode == Consistency::Strict && node.dice.percent(80) { 0 } else { skew };
         let mount = Arc::new(Mount {
             number,
             kernel: Kernel::new(Arc::clone(world), Arc::clone(&node)),
@@ -282,7 +284,7 @@ impl Mount {
         let groups = vec![Group::numbered(GroupId(1), vec![Arc::new(agents) as Arc<_>])];
         let features = match self.mode {
             Consistency::Uncached => MetadataFeatures { level: 0, intents: false, extended_intents: false },
-            _ => MetadataFeatures { level: 2, intents: true, extended_intents: true },
+            _ => MetadataFeatures { level: types::FEATURE_LEVEL, intents: true, extended_intents: true },
         };
         let (placement, first) =
             (FixedPlacement::with_features(groups, features), 1 + (arena.engines_before() << 32));

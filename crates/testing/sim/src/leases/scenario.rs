@@ -188,7 +188,7 @@ impl World {
     /// Such a moment is short, and a fault then does the most harm.
     async fn wait_for_moment(&self, mount: &Mount, tries: u32, is_moment: fn(&Mount) -> bool) {
         for _ in 0..tries {
-            if mount.mode != Consistency::Cached || self.is_ending() || is_moment(mount) {
+            if mount.mode == Consistency::Uncached || self.is_ending() || is_moment(mount) {
                 break;
             }
             sleep(Duration::from_millis(5)).await;

@@ -52,13 +52,13 @@ fn deposed() -> CallError {
 }
 
 impl Service {
-    /// A service at feature level 2, with one disk and one volume.
+    /// A service at the newest feature level, with one disk and one volume.
     pub(super) fn start(seed: u64) -> Arc<Service> {
         let service =
             Arc::new(Service { dice: Dice::new(seed), began: Instant::now(), state: Mutex::default() });
         let (name, cred) = (b"leases".to_vec(), Cred { uid: 0, gid: 0 });
         for command in [
-            Command::Placement(PlacementChange::RaiseLevel { level: 2 }),
+            Command::Placement(PlacementChange::RaiseLevel { level: types::FEATURE_LEVEL }),
             Command::AddDisk { disk: [0; 16], bytes: 1 << 30 },
             Command::AddGroup { disks: vec![[0; 16]] },
             Command::CreateVolume { name, limit: 1 << 30, hash_key: [1; 16], mode: 0o700, cred },
@@ -146,6 +146,9 @@ impl Service {
         let is_replay = |item: &Journaled| matches!(item.command, Command::Replay(_));
         if matches!(&envelope.command, Command::Journal { commands } if commands.iter().any(is_replay)) {
             *state.stats.entry("replays").or_default() += 1;
+        }
+        if matches!(envelope.command, Command::ForRequest { .. }) && envelope.command.intent_bytes() > 0 {
+            *state.stats.entry("writes that were logged first").or_default() += 1;
         }
         let time = Nanos(START.0 + self.began.elapsed().as_nanos() as i64);
         let entry = Entry { time, commands: vec![envelope] };

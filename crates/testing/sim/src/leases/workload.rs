@@ -224,7 +224,8 @@ impl<'a> Application<'a> {
     /// Whether a loss of unsynced changes explains an error: it is reported, the call has waited for those changes, or the
     /// inode itself was lost.
     fn is_explained(&self, name: &str, errno: Errno) -> bool {
-        let is_report = errno == Errno::EIO && ["fsync", "close"].contains(&name);
+        let may_lose = self.mount.mode != Consistency::Strict;
+        let is_report = may_lose && errno == Errno::EIO && ["fsync", "close"].contains(&name);
         let has_lost = |loss: &Loss| loss.mount == self.mount.number && loss.from <= Instant::now();
         let is_explained = self.tolerates_losses
             && (is_report || errno == Errno::ESTALE)

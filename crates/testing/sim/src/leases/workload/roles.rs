@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use namespace::NewKind;
 use tokio::time::{sleep, sleep_until};
+use types::Consistency;
 
 use super::super::kernel::Inode;
 use super::super::scenario::{BYSTANDER, SICK, Scenario};
+use super::super::syscalls::File;
 use super::{Application, DIRECTORIES, FILES, Stop};
 
 /// The directory in which the slow caller's file is replaced.
@@ -129,12 +131,7 @@ impl Application<'_> {
     /// Writes to a file in the node's directory through one descriptor, and syncs only now and then. A fault therefore finds a write
     /// lease and unsynced writes, and a sync follows it.
     async fn keep_writing(&self) -> Result<(), Stop> {
-        let dir = self.directory(self.home).await?;
-        let file =
-            match self.create(&dir, self.dice.pick(&FILES), NewKind::File).await.or_else(refused_as_none)? {
-                Some(file) => file,
-                None => self.open_path(&dir, self.dice.pick(&FILES), false).await?,
-            };
+        let file = self.open_at_home().await?;
         for _ in (0..4).take_while(|_| !self.world.is_ending()) {
             for _ in 0..3 {
                 unless_wrong(self.write(&file).await)?;
@@ -143,6 +140,32 @@ impl Application<'_> {
             unless_wrong(self.fsync(&file).await)?;
         }
         self.close(file).await
+    }
+
+    /// Makes series of small writes, which a mount in the mode `strict` logs.
+    pub(in super::super) async fn write_series(self) -> anyhow::Result<()> {
+        while self.mount.mode == Consistency::Strict && !self.world.is_ending() {
+            let series = async {
+                let file = self.open_at_home().await?;
+                for _ in (0..20).take_while(|_| !self.world.is_ending()) {
+                    unless_wrong(self.write(&file).await)?;
+                    sleep(self.dice.millis(60)).await;
+                }
+                self.close(file).await
+            };
+            unless_wrong(series.await)?;
+            sleep(self.dice.millis(5_000)).await;
+        }
+        Ok(())
+    }
+
+    /// Opens a file in the node's directory for writing.
+    async fn open_at_home(&self) -> Result<File, Stop> {
+        let dir = self.directory(self.home).await?;
+        match self.create(&dir, self.dice.pick(&FILES), NewKind::File).await.or_else(refused_as_none)? {
+            Some(file) => Ok(file),
+            None => self.open_path(&dir, self.dice.pick(&FILES), false).await,
+        }
     }
 
     /// Does what `ls -l` does, in a directory of the writers.
