@@ -15,12 +15,14 @@
 //! | `kernel`, `syscalls` | the kernel's caches and the notices that invalidate them; system calls over those caches |
 //! | `threads` | the states of the kernel's threads, as the engine sees them |
 //! | `workload` | the calls that applications make, and what each one shows or changes |
+//! | `locks` | programs that take file locks, and the check that those exclude each other |
 //! | `history` | the check of all results against all changes |
 
 mod agents;
 mod engine;
 mod history;
 mod kernel;
+mod locks;
 mod network;
 mod scenario;
 mod service;
@@ -57,7 +59,7 @@ const RECOVERY: Duration = Duration::from_secs(3);
 const CALLS_PER_POINT: u64 = 10;
 
 /// The events that a run of many worlds must include, or it proves little.
-pub const EVENTS: [&str; 25] = [
+pub const EVENTS: [&str; 28] = [
     "leader changes",
     "pauses",
     "partitions",
@@ -79,6 +81,9 @@ pub const EVENTS: [&str; 25] = [
     "expired readers",
     "fenced writers",
     "replays",
+    "journaled locks",
+    "refused locks",
+    "lost locks",
     "writes that were logged first",
     "names from the kernel",
     "attributes from the kernel",
@@ -182,6 +187,7 @@ struct World {
     store: Arc<MemoryStore>,
     habits: Habits,
     history: Mutex<History>,
+    holds: Mutex<Vec<locks::Hold>>,
     events: Mutex<BTreeMap<&'static str, u64>>,
     /// Each session with its mount and the time at which it began to serve, in that order.
     sessions: Mutex<Vec<(SessionId, u64, Instant)>>,
@@ -199,6 +205,7 @@ impl World {
             store: Arc::new(MemoryStore::new(1 << 30)),
             habits: Habits::draw(&dice),
             history: Mutex::new(History::new()),
+            holds: Mutex::default(),
             events: Mutex::default(),
             sessions: Mutex::default(),
             failure: Mutex::default(),
@@ -273,7 +280,7 @@ impl World {
             if stands_by {
                 return Ok(());
             }
-            tokio::try_join!(biased; first, second, third, application(5).write_series()).map(drop)
+            tokio::try_join!(biased; first, second, third, application(5).write_series(), locks::keep_locking(&self, &mount)).map(drop)
         };
         let (.., was_silent) =
             tokio::try_join!(biased; ordinary, application(3).play_part(), self.disturb(&mount))?;

@@ -232,9 +232,10 @@ impl Mount {
 
     async fn replace_session(&self, filesystem: &Resumable, link: &Link) -> anyhow::Result<()> {
         filesystem.until_over().await;
-        let record =
+        let mut record =
             find_fence_record(link, self.kept()?.0).await.context("its session ended without a fence")?;
         filesystem.drain().await;
+        filesystem.mount().context("it has no mount")?.retain_known_locks(&mut record.locks);
         let old = self
             .engine
             .lock()
@@ -248,13 +249,21 @@ impl Mount {
         self.resume(filesystem, link, Loss::of_mount(&vfs, record)?).await
     }
 
-    async fn resume(&self, filesystem: &Resumable, link: &Link, loss: Loss) -> anyhow::Result<()> {
+    async fn resume(&self, filesystem: &Resumable, link: &Link, mut loss: Loss) -> anyhow::Result<()> {
         *self.node.stopped_until.lock() = Some(Instant::now());
         if let Some(mut table) = self.open_files()? {
             filesystem.drop_pages(&mut table, &self.notify(link)).await;
         }
         let opened = self.open(link, Some(&loss)).await?;
-        filesystem.resume(self.serve(opened, link, true)?, loss);
+        let shared = self.serve(opened, link, true)?;
+        filesystem.restore_locks(&shared, &mut loss).await;
+        // Calls that began before this moment belong to the old session.
+        if let Some((.., began)) =
+            self.world.sessions.lock().iter_mut().rfind(|(_, mount, _)| *mount == self.number)
+        {
+            *began = Instant::now();
+        }
+        filesystem.resume(shared, loss);
         self.node.trace(format_args!("{self} resumes"));
         self.world.saw("resumed mounts");
         Ok(())

@@ -147,6 +147,10 @@ impl Service {
         if matches!(&envelope.command, Command::Journal { commands } if commands.iter().any(is_replay)) {
             *state.stats.entry("replays").or_default() += 1;
         }
+        if matches!(&envelope.command, Command::Journal { commands } if commands.iter().any(|item| item.command.is_of_locks()))
+        {
+            *state.stats.entry("journaled locks").or_default() += 1;
+        }
         if matches!(envelope.command, Command::ForRequest { .. }) && envelope.command.intent_bytes() > 0 {
             *state.stats.entry("writes that were logged first").or_default() += 1;
         }
