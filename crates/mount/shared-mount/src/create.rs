@@ -1,15 +1,20 @@
 //! New inodes, and open(2) with `O_CREAT` of a name that another mount has made since the kernel's lookup.
 
+use std::time::Duration;
+
 use namespace::{ACCESS_ACL, Attr, FileKind};
-use types::Errno;
+use types::{Consistency, Errno, Ino};
 use vfs::{Ctx, Op, OpenFlags, Outcome, TimeToLive, without_set_id};
 
 use crate::lifetimes::Shown;
 use crate::mount::{NO_TIME, SharedMount};
-use crate::references::Place;
+use crate::references::{Creation, Place};
 
 /// How many times other mounts may create and remove a name during one open(2).
 const RACES_MAX: u32 = 1_000;
+
+/// A later request for a new file's attributes may belong to another call: the kernel's own users of files need not check them.
+const OPEN_MAX: Duration = Duration::from_millis(100);
 
 /// The permission bits of one class of users.
 const READ: u16 = 0o4;
@@ -75,7 +80,19 @@ impl SharedMount {
         if let Some(pages) = &self.pages {
             pages.open_created(id, handle, &attr)?;
         }
+        if ctx.pid != 0 && self.leases().consistency() == Consistency::Strict {
+            self.references.note_creation(Creation { pid: ctx.pid, time: self.clock.elapsed(), attr });
+        }
         Ok(Outcome::Created { nodeid: id.0, attr, ttl, handle, keep_cache: false, direct: true })
+    }
+
+    /// The attributes that a file was created with, if the request for them is part of the same open(2).
+    ///
+    /// They have got no lifetime, so the kernel asks for them again before that call returns (`may_open` in fs/namei.c). Newer ones
+    /// would cost two round trips, and the call need not see what others have changed since it began.
+    pub(crate) fn attr_of_creation(&self, ctx: Ctx, ino: Ino) -> Option<Attr> {
+        let Creation { pid, time, attr } = self.references.take_creation(ino)?;
+        (pid == ctx.pid && self.clock.elapsed() < time + OPEN_MAX).then_some(attr)
     }
 
     /// Opens a file that another mount created, and reports it as newly created, so the kernel checks no permissions.

@@ -10,6 +10,9 @@ use crate::nodeid::NodeId;
 
 impl SharedMount {
     pub(crate) async fn getattr(&self, ctx: Ctx, id: NodeId) -> Result<Outcome, Errno> {
+        if let Some(attr) = self.attr_of_creation(ctx, id.ino()) {
+            return Ok(Outcome::Attr { attr, ttl: NO_TIME.attr });
+        }
         // A read that waits for this reply goes on to use the cached pages.
         if self.leases().is_doubtful(id.ino()) {
             Box::pin(self.recall_doubtful_pages(id)).await;

@@ -63,6 +63,15 @@ struct Reference {
     is_nameless: bool,
     /// The inode's node IDs; never empty.
     ids: Vec<Known>,
+    /// Set from the creation of a file until the first request for its attributes.
+    creation: Option<Box<Creation>>,
+}
+
+/// The reply to an open(2) that has created a file.
+pub(crate) struct Creation {
+    pub(crate) pid: u32,
+    pub(crate) time: Duration,
+    pub(crate) attr: Attr,
 }
 
 /// One node ID of an inode.
@@ -259,6 +268,20 @@ impl References {
             table.add(id, attr, Some(place));
         }
         fits
+    }
+
+    pub(crate) fn note_creation(&self, creation: Creation) {
+        if let Some(reference) = self.table().inodes.get_mut(&creation.attr.ino) {
+            reference.creation = Some(Box::new(creation));
+        }
+    }
+
+    /// Returns the creation of a file once, unless another caller has found the file since.
+    pub(crate) fn take_creation(&self, ino: Ino) -> Option<Creation> {
+        let mut table = self.table();
+        let reference = table.inodes.get_mut(&ino)?;
+        let creation = reference.creation.take()?;
+        matches!(reference.ids[..], [Known { lookups: 1, .. }]).then_some(*creation)
     }
 
     /// The node ID of the kernel's dentry at a place. Of a file's hard links, only the last one that the kernel was given is known.

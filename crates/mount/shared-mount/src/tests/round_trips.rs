@@ -7,9 +7,9 @@ use meta_client::{CallError, MetaFuture, MetaService, SharedSession};
 use namespace::{Answer, Envelope, LeaseAction, LeaseRequest, LeaseResponse, Query, Reply};
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 use types::{Consistency, Errno, Ino};
-use vfs::{Op, Outcome, RenameFlags};
+use vfs::{Ctx, Filesystem, Handle, Op, Outcome, RenameFlags};
 
-use super::{Mount, World};
+use super::{Mount, THREAD, World, create};
 
 /// A mount's connection to the service.
 pub(super) struct Link {
@@ -88,9 +88,32 @@ impl Mount {
         }
     }
 
+    async fn run_in(&self, pid: u32, op: Op) -> Outcome {
+        let ctx = Ctx { pid, ..self.ctx(0) };
+        let outcome = self.shared.serve(op, ctx).await;
+        self.shared.answered(ctx.unique);
+        outcome.expect("it succeeds")
+    }
+
+    async fn create_in_thread(&self, name: &str) -> (Ino, Handle) {
+        match self.run_in(THREAD, create(name)).await {
+            Outcome::Created { attr, handle, .. } => (attr.ino, handle),
+            other => panic!("create {name}: {other:?}"),
+        }
+    }
+
+    async fn size_in_thread(&self, pid: u32, ino: Ino) -> u64 {
+        match self.run_in(pid, Op::GetAttr { ino }).await {
+            Outcome::Attr { attr, .. } => attr.size,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Sends the requests of open(2) with `O_CREAT`, and of close(2).
     async fn walk_and_create(&self, name: &str) {
         assert_eq!(self.walk_to(name).await, None);
-        let (ino, handle) = self.create(name).await;
+        let (ino, handle) = self.create_in_thread(name).await;
+        assert_eq!(self.size_in_thread(THREAD, ino).await, 0);
         for op in [Op::Flush { ino, handle, owner: 1 }, Op::Release { ino, handle }] {
             assert_eq!(self.run(op).await, Ok(Outcome::Done));
         }
@@ -153,5 +176,23 @@ async fn a_directory_follows_no_command_that_another_change_has_overlapped() {
         tokio::join!(rival.create(&names[0]), later);
         assert_eq!(mount.names(Ino::ROOT).await, other.names(Ino::ROOT).await, "round {round}");
         assert_eq!(mount.root_attr().await, other.root_attr().await, "round {round}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_call_that_creates_a_file_gets_the_attributes_of_its_creation() {
+    let world = World::at_newest_level();
+    let (other, mount) = (world.mount_as(Consistency::Uncached).await, world.mount().await);
+    for case in ["asked", "another thread", "found", "late"] {
+        let (ino, _) = mount.create_in_thread(case).await;
+        match case {
+            "asked" => assert_eq!(mount.size_in_thread(THREAD, ino).await, 0),
+            "found" => assert_eq!(mount.walk_to(case).await, Some(ino)),
+            "late" => world.clock.advance(std::time::Duration::from_secs(1)),
+            _ => {}
+        }
+        assert_eq!(other.write(ino, 0, b"data").await, Ok(4));
+        let pid = THREAD + u32::from(case == "another thread");
+        assert_eq!(mount.size_in_thread(pid, ino).await, 4, "{case}");
     }
 }

@@ -74,9 +74,9 @@ impl Thread<'_> {
         attempt(true).await
     }
 
-    /// `fuse_permission`, which needs a directory's current attributes.
-    async fn check_access(&self, dir: &Inode) -> Result<(), Errno> {
-        self.stat(dir).await.map(drop)
+    /// `fuse_permission`, which needs current attributes.
+    async fn check_access(&self, inode: &Inode) -> Result<(), Errno> {
+        self.stat(inode).await.map(drop)
     }
 
     /// Enters the inode of a reply, and gives its name a lifetime. The name keeps its dentry if it has that inode already.
@@ -191,7 +191,7 @@ impl Thread<'_> {
         kind: NewKind,
     ) -> Result<(Ino, Option<File>), Errno> {
         self.check_access(dir).await?;
-        let _locked = dir.lock.write().await;
+        let locked = dir.lock.write().await;
         match self.find(dir, name, true).await {
             Ok(_) => return Err(Errno::EEXIST),
             Err(Errno::ENOENT) => {}
@@ -211,6 +211,11 @@ impl Thread<'_> {
         dir.invalidate(|size| size);
         // Such a reply is not checked against the invalidations that have overtaken it.
         let inode = self.link(dir, name, entry, u64::MAX).await;
+        drop(locked);
+        if opened.is_some() {
+            // `may_open`. It fails only if a fence has lost the file, which the later calls find too.
+            let _ = self.check_access(&inode).await;
+        }
         Ok((entry.1.ino, opened.map(|(handle, is_direct)| self.file(inode, handle, is_direct))))
     }
 
