@@ -230,10 +230,15 @@ impl Table {
         }
         inos.iter().for_each(|ino| holder.scoping.note_used(*ino));
         if self.lease(session, WHOLE_VOLUME) < Lease::Write {
+            // A late copy of an earlier return of all leases must not end these. Every write lease that is held was granted after it.
+            let written = self.holders.get(&session).into_iter().flat_map(|holder| &holder.written);
+            let mut serials =
+                written.filter_map(|ino| self.holding(session, *ino)).map(|holding| holding.granted);
+            let granted = serials.find(|serial| *serial > 0).unwrap_or(0);
             for ino in inos {
                 // A late copy of the journal must not undo a recall.
                 if !self.holdings.contains_key(ino) && !self.stalled.contains_key(ino) {
-                    self.set(session, *ino, Lease::Write, 0);
+                    self.set(session, *ino, Lease::Write, granted);
                 }
             }
         }

@@ -4,7 +4,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use namespace::Lease;
+use namespace::{Downgrade, Lease, WHOLE_VOLUME};
 use types::{Ino, SessionId};
 
 use crate::contention::Contention;
@@ -82,6 +82,19 @@ fn a_late_release_does_not_end_a_newer_grant() {
     assert_eq!(table.grant_free(A, 1, &[FILE], Lease::Read, START).0, [FILE]);
     table.release(A, 1, &recalls, START);
     assert_eq!(table.sessions().next(), Some((A, 1, 0)));
+}
+
+#[test]
+fn a_late_release_of_all_leases_does_not_end_those_on_newer_files() {
+    let mut table = table_with(Lease::Write);
+    let all = [Downgrade { ino: WHOLE_VOLUME, keeps: Lease::None, serial: 1 }];
+    table.release(A, 1, &all, START);
+    let (_, serial) = table.grant_free(A, 1, &[Ino::ROOT], Lease::Write, START);
+    assert!(table.note_created(A, &[FILE]));
+    table.release(A, 1, &all, START);
+    assert_eq!(table.sessions().next(), Some((A, 2, 2)));
+    table.release(A, 1, &[Downgrade { ino: FILE, keeps: Lease::Read, serial }], START);
+    assert_eq!(table.sessions().next(), Some((A, 2, 1)), "the mount can still return it of its own accord");
 }
 
 #[test]
