@@ -87,6 +87,7 @@ impl Application<'_> {
                 (Scenario::SickHolder { start, .. }, BYSTANDER) => self.stand_by(start).await,
                 (Scenario::NoAgents { for_all: true, .. }, BYSTANDER) => self.list_long().await,
                 (Scenario::NoAgents { start, .. }, BYSTANDER) => self.stand_by(start).await,
+                (Scenario::NoAgents { for_all: false, start, .. }, 1) => self.read_stalled(start).await,
                 (
                     Scenario::SickHolder { .. } | Scenario::OutageOfAll { .. } | Scenario::NoAgents { .. },
                     _,
@@ -166,6 +167,16 @@ impl Application<'_> {
             Some(file) => Ok(file),
             None => self.open_path(&dir, self.dice.pick(&FILES), false).await,
         }
+    }
+
+    /// Reads the files of the node that has lost the agents at `start`, once it has had time to write some.
+    async fn read_stalled(&self, start: Duration) -> Result<(), Stop> {
+        sleep_until(self.world.began + start + Duration::from_secs(2)).await;
+        let dir = self.lookup(&self.mount.kernel.root, DIRECTORIES[SICK as usize]).await?;
+        for name in FILES {
+            unless_wrong(self.read_file(&dir, name).await)?;
+        }
+        Ok(())
     }
 
     /// Does what `ls -l` does, in a directory of the writers.
