@@ -94,7 +94,14 @@ impl Driver {
         let view = self.view();
         let disks = view.disks_by_node();
         for update in updates {
-            let Some(at) = view.find_node(&update.name) else { continue };
+            let Some(at) = view.find_node(&update.name) else {
+                // Its last disk has just been forgotten. If one returns before the record is deleted, the record applies again.
+                let has_record = self.records().nodes.contains_key(&update.name);
+                if has_record && update.intent == Some(NodeIntent::Stay) {
+                    self.set_node_state(&update.name, NodeState::Active, None).await?;
+                }
+                continue;
+            };
             let known = &view.nodes[at].record;
             if let Some(zone) = update.zone.clone().filter(|zone| *zone != known.zone) {
                 self.put_record(&node_key(&update.name), &NodeRecord { zone, ..known.clone() }).await?;

@@ -180,6 +180,16 @@ async fn one_node_is_drained_at_a_time_and_a_reboot_copies_nothing() {
 }
 
 #[tokio::test]
+async fn a_node_is_undrained_while_only_its_record_is_left() {
+    let (nodes, _, _) = Nodes::with_files(2, &[10, 20], 1).await;
+    nodes.driver.set_node_state("node9", NodeState::Drained, None).await.expect("recorded");
+    let update = NodeUpdate { name: "node9".into(), zone: None, intent: Some(NodeIntent::Stay) };
+    nodes.ask(AdminRequest::UpdateNodes { nodes: vec![update] }).await;
+    let state = nodes.driver.records().nodes.get("node9").map(|record| record.state);
+    assert_eq!(state, Some(NodeState::Active));
+}
+
+#[tokio::test]
 async fn all_nodes_can_be_drained_at_once_and_destroyed() {
     for copies in [1, 2, 3] {
         let (mut nodes, mount, rows) = Nodes::with_files(copies, &[10, 20, 30], 12).await;
