@@ -9,7 +9,6 @@ storage_pods() {
 }
 pv_of() { apps get pvc "$1" --output 'jsonpath={.spec.volumeName}'; }
 sums() { in_pod "$1" 'cd /data; md5sum name dir/large; readlink link; stat -c "%a %u" name'; }
-prints() { [[ $("${@:2}") == *$1* ]]; }
 is_gone() { [ -z "$(system get --ignore-not-found "$1" --output name)" ]; }
 
 # Deletes the namespace, and waits until its volumes are gone too.

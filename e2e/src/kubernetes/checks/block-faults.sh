@@ -16,7 +16,7 @@ echo 0 > /count; setsid sh -c "sh -e /writer 2> /errors; touch /failed" > /dev/n
 
 goes_on() { in_pod "$1" 'before=$(cat /count); sleep 1; [ "$(cat /count)" -gt "$before" ]'; }
 has_failed() { in_pod "$1" 'test -e /failed'; }
-doctor_says() { [[ $(kubectl holdfast doctor --check "$1" || true) == *"$2"* ]]; }
+doctor_says() { prints "$2" kubectl holdfast doctor --check "$1"; }
 
 restarts() {
     local component pod

@@ -13,6 +13,9 @@ in_pod() { apps exec "$1" -- sh -ec "$2"; }
 # manual SECTION [BLOCK]: runs the commands of a section of the page.
 manual() { for block in "manual/$1".${2:-*}; do . "$block"; done; }
 
+# prints PATTERN COMMAND...: whether the command's output or errors contain the glob pattern, whatever its exit code.
+prints() { [[ $("${@:2}" 2>&1) == *$1* ]]; }
+
 # refused TEXT COMMAND...: the command must fail and print the text.
 refused() {
     local printed

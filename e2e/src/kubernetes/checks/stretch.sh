@@ -1,7 +1,6 @@
 # The steps of the check `stretch`. Nodes 1 and 2 are in the zone east, 3 and 4 in west, and node 5 is the witness.
 
-says() { [[ $(kubectl holdfast "${@:2}" 2>&1) == *"$1"* ]]; }
-survives() { says 'survives the loss of any one zone' node stretch; }
+survives() { prints 'survives the loss of any one zone' kubectl holdfast node stretch; }
 is_ready() { has clusters.holdfast.io/holdfast .status.phase Ready; }
 app() { apps get pods --field-selector status.phase=Running --output 'jsonpath={.items[0].metadata.name}'; }
 
@@ -53,7 +52,7 @@ drain() {
 }
 
 work_without_east() {
-    await says 'down for maintenance' doctor
+    await prints 'down for maintenance' kubectl holdfast doctor
     is_intact "$(app)"
     fill "$(app)" 8
 }
@@ -62,6 +61,6 @@ undrain() {
     kubectl uncordon node1 node2
     await survives
     await is_ready
-    await says 'found no problem' doctor
+    await prints 'found no problem' kubectl holdfast doctor
     is_intact "$(app)"
 }
