@@ -27,7 +27,8 @@ use crate::{
 /// # Errors
 /// A row cannot be read or decoded, and the replica must stop. An invalid command is never the cause.
 pub fn apply(rows: &dyn Rows, entry: &Entry) -> Result<(Batch, Vec<Reply>), RowsError> {
-    let mut over = Overlay::new(rows);
+    let remembered = packing::remembered::Remembered::new(rows);
+    let mut over = Overlay::new(&remembered);
     let now = time::of_entry(rows, entry.time)?;
     over.put(keys::clock(), row::value(&Clock { last: now }));
     over.set_savepoint();

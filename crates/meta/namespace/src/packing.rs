@@ -13,6 +13,7 @@
 //! | `uses` | the use of each page of one extent |
 //! | `rows` | the keys, and a volume's totals |
 //! | `account` | the pass that updates uses, carriers, totals and the index after commands |
+//! | `remembered` | the old rows that this pass needs, as the commands have read them |
 //! | `count` | the walk that counts the data of earlier releases |
 //! | `candidates` | the query for the emptiest extents |
 //! | `commit` | the commands that begin repacking and move members |
@@ -21,6 +22,7 @@ pub(crate) mod account;
 pub(crate) mod candidates;
 pub(crate) mod commit;
 pub(crate) mod count;
+pub(crate) mod remembered;
 pub(crate) mod rows;
 pub(crate) mod uses;
 

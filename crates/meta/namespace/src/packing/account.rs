@@ -114,7 +114,7 @@ pub(crate) fn settled(rows: &dyn Rows, batch: Batch) -> Result<Batch, RowsError>
 }
 
 /// The volume and the kind of an extent row, a map row or an old version of a map row.
-fn counted_kind(key: &[u8]) -> Option<(VolumeId, u8)> {
+pub(super) fn counted_kind(key: &[u8]) -> Option<(VolumeId, u8)> {
     let (volume, kind, mut rest) = KeyReader::open(key)?;
     let is_counted = match kind {
         kind::HISTORY => rest.byte() == Some(kind::MAP),

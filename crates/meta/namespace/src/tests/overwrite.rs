@@ -7,7 +7,7 @@ use types::{BLOCK, Ino, VolumeId};
 
 use super::{World, done};
 use crate::rows::{Rows, RowsError};
-use crate::{Answer, Command, FallocateMode, Query, apply};
+use crate::{Answer, Command, FallocateMode, PlacementChange, Query, apply};
 
 const MIB: u64 = 1 << 20;
 
@@ -101,4 +101,42 @@ fn nearby_segments_share_a_scan_unless_many_rows_lie_between_them() {
     let tiny: Vec<_> = (0..1_000).map(|row| (row * 8, 8)).collect();
     let (_, rows) = cost(&tiny, &[(0, 8), (7_992, 8)]);
     assert!(rows < 100, "{rows} rows");
+}
+
+/// A row store that counts its reads of single rows.
+struct Reads<'a>(&'a dyn Rows, Cell<u64>);
+
+impl Rows for Reads<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
+        self.1.update(|reads| reads + 1);
+        self.0.get(key)
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        backward: bool,
+        each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), RowsError> {
+        self.0.scan(from, to, backward, each)
+    }
+}
+
+#[test]
+fn counting_the_pages_of_an_overwrite_adds_one_read_for_each_old_extent() {
+    let reads = |level, pages: u64| {
+        let mut world = World::new();
+        world.service(Command::Placement(PlacementChange::RaiseLevel { level }));
+        let ino = world.file("f");
+        let apart: Vec<_> = (0..pages).map(|page| (page * 4 * MIB, BLOCK as u32)).collect();
+        done(world.write(ino, &apart)).unwrap();
+        let before = world.rows.clone();
+        done(world.write(ino, &apart)).unwrap();
+        let rows = Reads(&before, Cell::new(0));
+        apply(&rows, world.log.last().unwrap()).unwrap();
+        rows.1.get()
+    };
+    let [without, with] = [2, 3].map(|level| reads(level, 20) - reads(level, 10));
+    assert_eq!(with - without, 10, "{with} reads instead of {without}");
 }
