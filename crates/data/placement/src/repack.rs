@@ -28,7 +28,7 @@ use types::{EXTENT_MAX, ExtentId, Feature, SessionId, VolumeId};
 
 use self::carriers::Kind;
 use self::disks::Targets;
-use self::effort::Effort;
+use self::effort::{Effort, Growth};
 use crate::driver::{Driver, DriverError};
 use crate::stats::{PlacementStats, add};
 use crate::view::View;
@@ -85,6 +85,7 @@ struct Progress {
     /// The size of carriers, while the disks refuse larger ones.
     limit: Option<u32>,
     unreadable: BTreeMap<ExtentId, Duration>,
+    growth: Growth,
 }
 
 impl Repack {
@@ -150,19 +151,23 @@ impl Step<'_> {
             self.driver.hints().repacked.insert(self.volume);
         }
         let redundancy = self.driver.redundancy_of(self.volume);
-        let takes_all = self.takes_all && space.candidates > 0;
-        let fill_below =
-            |effort: Effort| if takes_all { FILL_PARTS } else { effort.fill_below(&space, redundancy) };
+        let (now, takes_all) = (self.driver.elapsed(), self.takes_all && space.candidates > 0);
+        let rests_at = self.progress.growth.note(space.dead, now).filter(|_| !takes_all);
+        let least = if rests_at.is_some() { Effort::Relaxed } else { Effort::Normal };
+        let retry = Some(rests_at.unwrap_or(now + RETRY));
+        let fill_below = |effort: Effort| match takes_all {
+            true => FILL_PARTS,
+            false => effort.max(least).fill_below(&space, redundancy),
+        };
         if fill_below(Effort::Full) == 0 {
             return Ok(self.rest(None));
         }
-        let now = self.driver.elapsed();
         if !has_begun && !self.driver.all_clients_read_carriers() {
             return Ok(self.rest(Some(now + RETRY)));
         }
         let view = view.get_or_insert_with(|| self.driver.view());
         if fill_below(Effort::of_cluster(view)) == 0 {
-            return Ok(self.rest(Some(now + RETRY)));
+            return Ok(self.rest(retry));
         }
         let Waste { mut candidates, next, .. } = self.ask(LOOK).await?;
         let effort_for = |candidate: &Candidate| Effort::of_group(view, candidate.row.group);
@@ -173,14 +178,14 @@ impl Step<'_> {
             candidate.fill < fill_below(effort_for(candidate))
                 && !self.progress.unreadable.contains_key(&candidate.row.id)
         });
-        let effort = candidates.iter().map(effort_for).max().unwrap_or(Effort::Normal);
+        let effort = candidates.iter().map(effort_for).fold(least, Effort::max);
         let candidates = if takes_all { candidates } else { effort.enough(candidates, &space, redundancy) };
         let has_repacked = self.repack(view, candidates, effort).await?;
 
         self.progress.steps += u32::from(has_repacked);
         match next.filter(|_| !is_beyond && self.progress.steps < STEPS_PER_PASS) {
             Some(next) => self.progress.cursor = next,
-            None if self.progress.steps == 0 => return Ok(self.rest(Some(now + RETRY))),
+            None if self.progress.steps == 0 => return Ok(self.rest(retry)),
             None => (self.progress.cursor, self.progress.steps) = (Vec::new(), 0),
         }
         Ok(if has_repacked && effort > Effort::Normal { RepackStep::Urgent } else { RepackStep::More })

@@ -3,6 +3,8 @@
 //! Freeing a dead byte costs more the fuller its extent is: one that is two thirds in use needs two bytes copied for each byte freed.
 //! Waiting lets extents empty by themselves, so waste is tolerated while there is room for it.
 
+use std::time::Duration;
+
 use namespace::{Candidate, ExtentSpace, FILL_PARTS};
 use store::Space;
 use types::{BLOCK, GroupId, Redundancy};
@@ -16,9 +18,33 @@ const NEGLIGIBLE: u64 = 1 << 20;
 const CHEAP_FILL: u8 = FILL_PARTS / 4;
 const CHEAP_FROM: u64 = 32 << 20;
 
+/// A volume is at rest once its waste has not grown for this long.
+const REST_AFTER: Duration = Duration::from_secs(5);
+
+/// Whether a volume is being overwritten.
+#[derive(Default)]
+pub(super) struct Growth {
+    /// Its dead bytes at the last look.
+    dead: Option<u64>,
+    rests_at: Duration,
+}
+
+impl Growth {
+    /// Notes the dead bytes. Returns when the volume will be at rest, unless it is already.
+    pub(super) fn note(&mut self, dead: u64, now: Duration) -> Option<Duration> {
+        if self.dead.replace(dead).is_some_and(|before| before < dead) {
+            self.rests_at = now + REST_AFTER;
+        }
+        Some(self.rests_at).filter(|at| now < *at)
+    }
+}
+
 /// How hard repacking works.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Effort {
+    /// The volume's waste is growing, and half of each disk is free. Waste may equal the needed bytes, which takes a seventh of the
+    /// copying under random writes.
+    Relaxed,
     /// Waste may be a fifth of the needed bytes.
     Normal,
     /// Less than an eighth of a disk is free. Waste may be a tenth.
@@ -32,7 +58,8 @@ impl Effort {
         match () {
             () if space.free < space.total / 16 => Effort::Full,
             () if space.free < space.total / 8 => Effort::Short,
-            () => Effort::Normal,
+            () if space.free < space.total / 2 => Effort::Normal,
+            () => Effort::Relaxed,
         }
     }
 
@@ -52,6 +79,7 @@ impl Effort {
     fn excess(self, space: &ExtentSpace, redundancy: Option<Redundancy>) -> u64 {
         let needed = space.stored.saturating_sub(space.dead);
         let tolerated = match self {
+            Effort::Relaxed => needed,
             Effort::Normal => needed / 5,
             Effort::Short => needed / 10,
             Effort::Full => needed / 32,
@@ -96,7 +124,24 @@ fn overhead(redundancy: Option<Redundancy>) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{CHEAP_FILL, Effort, ExtentSpace, FILL_PARTS, Redundancy};
+    use super::{CHEAP_FILL, Duration, Effort, ExtentSpace, FILL_PARTS, Growth, Redundancy, Space};
+
+    #[test]
+    fn a_volume_rests_soon_after_its_waste_has_last_grown() {
+        let mut growth = Growth::default();
+        let looks = [(9, 0), (10, 1), (4, 2), (5, 3), (5, 7), (5, 8), (1, 9)];
+        let rests = looks.map(|(dead, at)| growth.note(dead, Duration::from_secs(at)).map(|at| at.as_secs()));
+        assert_eq!(rests, [None, Some(6), Some(6), Some(8), Some(8), None, None]);
+    }
+
+    #[test]
+    fn waste_may_equal_the_data_only_while_half_of_a_disk_is_free() {
+        let fill = |free, dead: u64| {
+            let space = ExtentSpace { stored: (20 + dead) << 20, dead: dead << 20, ..ExtentSpace::default() };
+            Effort::of(Space { total: 100, free }).fill_below(&space, None)
+        };
+        assert_eq!([fill(50, 20), fill(49, 20), fill(50, 22)], [0, FILL_PARTS, FILL_PARTS]);
+    }
 
     #[test]
     fn fuller_disks_and_wider_codes_tolerate_less() {
