@@ -5,7 +5,8 @@
 //! room to spare, so a class or a node that stays full starts none.
 
 use namespace::ExtentRow;
-use status::admin::JobState;
+use status::admin::{JobReport, JobState};
+use status::text::span;
 use types::{VolumeId, VolumeLocality};
 
 use super::Jobs;
@@ -25,9 +26,11 @@ const SAMPLES_PER_STEP: usize = 64;
 /// The percentage of a disk that must be free beyond what a job leaves free. Otherwise each deleted file would start a job.
 const MARGIN_PERCENT: u64 = 5;
 
-/// Seconds without a correction after the volume's last job was canceled, or was a correction that failed to move anything.
+/// Seconds without a correction after the volume's last job was canceled.
 const AFTER_CANCEL: u64 = 86_400;
-const AFTER_FAILURE: u64 = 3_600;
+
+/// Seconds without a correction after so many in a row have failed to move anything. A node that reboots is enough to fail one.
+const AFTER_FAILURES: [u64; 4] = [60, 300, 900, 3_600];
 
 impl Driver {
     /// Whether the cluster may start one more placement job by itself.
@@ -113,16 +116,14 @@ impl Jobs {
     fn pause_after_last_job(&self, volume: VolumeId) -> Option<String> {
         let (wall, records) = (self.driver.wall(), self.driver.records());
         let is_own = |job: &&Job| matches!(job.goal, Goal::Placement { volume: id, .. } if id == volume.0);
-        let last = &records.jobs.values().rfind(is_own)?.report;
-        let (first, end) = (last.history.first()?, last.history.last()?);
+        let own = records.jobs.values().rev().filter(is_own).map(|job| &job.report);
+        let last = own.clone().next()?;
         let (pause, what) = match last.state {
-            JobState::Canceled => (AFTER_CANCEL, "was canceled; another one starts a day later"),
-            _ if first.by == BY_CLUSTER && last.done_bytes == 0 && last.state == JobState::Failed => {
-                (AFTER_FAILURE, "could not move it; another one starts an hour later")
-            }
-            _ => return None,
+            JobState::Canceled => (AFTER_CANCEL, "was canceled"),
+            _ => (pause_after_failures(own)?, "could not move it"),
         };
-        (wall.abs_diff(end.at) < pause).then(|| format!("job {} {what}", last.id))
+        let is_paused = wall.abs_diff(last.history.last()?.at) < pause;
+        is_paused.then(|| format!("job {} {what}; another one starts {} later", last.id, span(pause)))
     }
 
     /// Starts a job, unless the volume is gone. One that is active already notices a change of the options by itself.
@@ -136,5 +137,45 @@ impl Jobs {
             self.driver.start_placement((volume, &name), false, info.used, started).await?;
         }
         Ok(())
+    }
+}
+
+/// The seconds to wait if the last of a volume's jobs, which come newest first, are corrections that failed to move anything.
+fn pause_after_failures<'a>(jobs: impl Iterator<Item = &'a JobReport>) -> Option<u64> {
+    let is_fruitless = |job: &&JobReport| {
+        let is_correction = job.history.first().is_some_and(|first| first.by == BY_CLUSTER);
+        is_correction && job.done_bytes == 0 && job.state == JobState::Failed
+    };
+    AFTER_FAILURES.into_iter().zip(jobs.take_while(is_fruitless)).last().map(|(pause, _)| pause)
+}
+
+#[cfg(test)]
+mod tests {
+    use status::admin::{JobEvent, JobKind};
+
+    use super::{BY_CLUSTER, JobReport, JobState, pause_after_failures};
+
+    fn failed(by: &str, done_bytes: u64) -> JobReport {
+        JobReport {
+            id: 1,
+            kind: JobKind::Placement,
+            target: "home".into(),
+            state: JobState::Failed,
+            done_bytes,
+            total_bytes: 9,
+            remaining_seconds: None,
+            message: None,
+            history: vec![JobEvent { at: 0, by: by.into(), action: "started".into() }],
+        }
+    }
+
+    #[test]
+    fn the_pause_grows_with_the_corrections_in_a_row_that_moved_nothing() {
+        let (fruitless, partial, manual) = (failed(BY_CLUSTER, 0), failed(BY_CLUSTER, 5), failed("root", 0));
+        let pause = |jobs: &[&JobReport]| pause_after_failures(jobs.iter().copied());
+        assert_eq!(pause(&[&fruitless, &partial, &fruitless]), Some(60));
+        assert_eq!(pause(&[&fruitless; 2]), Some(300));
+        assert_eq!(pause(&[&fruitless; 9]), Some(3_600));
+        assert_eq!([pause(&[&partial, &fruitless]), pause(&[&manual])], [None; 2]);
     }
 }
