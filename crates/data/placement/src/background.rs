@@ -129,11 +129,9 @@ struct Loops {
 
 impl Loops {
     async fn reclaim(mut self, reclaim: Reclaim) {
-        let Pace { reclaim_every, between_steps, .. } = self.pace;
         let mut trouble = None;
         loop {
-            let outcome =
-                reclaim.step().await.map(|freed| if freed > 0 { between_steps } else { reclaim_every });
+            let outcome = reclaim.step().await.map(|freed| crate::reclaim::pause_after(freed, &self.pace));
             let pause = self.judge("freeing dead extents", outcome, &mut trouble);
             if self.pause(pause).await {
                 return;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use meta_client::{CallError, MetaService, VolumeWatch};
@@ -11,6 +12,7 @@ use store::{DeleteError, DiskId};
 use tokio::sync::Mutex;
 use types::{Errno, ExtentId, GroupId, VolumeId};
 
+use crate::background::Pace;
 use crate::driver::Driver;
 use crate::stats::{PlacementStats, add};
 
@@ -19,6 +21,16 @@ const BATCH: u32 = 512;
 
 /// A cursor is dropped after this many batches that were not full, because extents before it may have died meanwhile.
 const SHORT_BATCHES_MAX: u32 = 16;
+
+/// The pause after a step that has freed so many extents. Each step costs a flush on every disk and a metadata commit, however
+/// little it frees, so a trickle of dead extents is collected for a while.
+pub(crate) fn pause_after(freed: u64, pace: &Pace) -> Duration {
+    match freed {
+        0 => pace.reclaim_every,
+        _ if freed < u64::from(BATCH / 4) => pace.between_steps.max(pace.reclaim_every / 5),
+        _ => pace.between_steps,
+    }
+}
 
 /// Why a step failed. It can be retried.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -214,5 +226,29 @@ impl Reclaim {
             Reply::Failed(errno) => Err(ReclaimError::Refused(errno)),
             _ => Err(ReclaimError::Protocol),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::{BATCH, Pace, pause_after};
+
+    /// The steps within ten seconds, and the extents that are left, if one dies at each `interval`.
+    fn steps(interval: Duration) -> (u32, u64) {
+        let died = |now: Duration| 1 + now.div_duration_f64(interval) as u64;
+        let (mut now, mut freed, mut steps) = (Duration::ZERO, 0, 0);
+        while now < Duration::from_secs(10) {
+            let batch = (died(now) - freed).min(BATCH.into());
+            (now, freed, steps) = (now + pause_after(batch, &Pace::default()), freed + batch, steps + 1);
+        }
+        (steps, died(now) - freed)
+    }
+
+    #[test]
+    fn steady_overwrites_share_steps_and_a_flood_leaves_no_backlog() {
+        assert_eq!(steps(Duration::from_millis(5)).0, 50);
+        assert!(steps(Duration::from_micros(50)).1 <= BATCH.into());
     }
 }
