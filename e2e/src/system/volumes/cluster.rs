@@ -36,7 +36,7 @@ fn grows(lab: &mut Lab) -> anyhow::Result<()> {
     lab.ask_leader(&["volume", "resize", "small", "--size=16MiB"])?;
     write().context("write after `volume resize`")?;
     let delete = ["volume", "delete", "small", "--yes"];
-    refused(lab.ask_leader(&delete), "mounted on client-2")?;
+    refused(lab.ask_leader(&delete), "mounted on node-2")?;
     lab.remove_client(2)?;
     lab.ask_leader(&delete).map(drop)
 }
