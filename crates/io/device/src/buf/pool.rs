@@ -95,7 +95,12 @@ pub(super) fn take(blocks: usize) -> Vec<Block> {
     }
     let capacity = blocks.next_multiple_of(STEP);
     let reused = pool().take(capacity);
-    reused.unwrap_or_else(|| Vec::with_capacity(capacity))
+    reused.unwrap_or_else(|| {
+        // One call costs less than a fault for each page. Linux before 5.14 refuses it, and the pages then fault.
+        let mut buffer = Vec::with_capacity(capacity);
+        advise(&mut buffer, libc::MADV_POPULATE_WRITE);
+        buffer
+    })
 }
 
 /// Keeps a buffer for reuse, or frees it.
@@ -128,8 +133,13 @@ fn watch() {
 }
 
 /// Frees a buffer, and returns its pages to the kernel at once.
-#[allow(unsafe_code)]
 fn release(mut buffer: Vec<Block>) {
+    advise(&mut buffer, libc::MADV_DONTNEED);
+}
+
+/// Empties a buffer, and has the kernel allocate or drop its pages.
+#[allow(unsafe_code)]
+fn advise(buffer: &mut Vec<Block>, advice: libc::c_int) {
     buffer.clear();
     // SAFETY: sysconf has no preconditions.
     let Ok(page @ 1..) = usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }) else { return };
@@ -137,13 +147,32 @@ fn release(mut buffer: Vec<Block>) {
     let start = buffer.as_mut_ptr().cast::<u8>();
     let skip = start.addr().next_multiple_of(page) - start.addr();
     let bytes = (buffer.capacity() * size_of::<Block>()).saturating_sub(skip) / page * page;
-    // SAFETY: these whole pages lie within the vector's allocation, which this function owns and does not read again.
-    unsafe { libc::madvise(start.wrapping_add(skip).cast(), bytes, libc::MADV_DONTNEED) };
+    // SAFETY: these whole pages lie within the vector's allocation, which is borrowed exclusively and holds no element.
+    // Both kinds of advice leave them mapped.
+    unsafe { libc::madvise(start.wrapping_add(skip).cast(), bytes, advice) };
 }
 
 #[cfg(test)]
 mod tests {
     use super::Pool;
+
+    #[test]
+    #[allow(unsafe_code)]
+    fn a_new_buffer_takes_no_fault_for_each_page() {
+        // SAFETY: the range is empty. A kernel that does not know the advice refuses even that.
+        if unsafe { libc::madvise(std::ptr::null_mut(), 0, libc::MADV_POPULATE_WRITE) } != 0 {
+            return test_support::skip::because("no MADV_POPULATE_WRITE");
+        }
+        let faults = || {
+            let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
+            stat.rsplit(") ").next().unwrap().split(' ').nth(7).unwrap().parse::<u64>().unwrap()
+        };
+        // No other test uses this size class.
+        let (mut buffer, before) = (super::take(268), faults());
+        buffer.resize(268, super::Block([1; 4096]));
+        let faults = faults() - before;
+        assert!(faults < 30, "{faults} faults");
+    }
 
     #[test]
     fn the_pool_is_bounded_and_keeps_only_what_a_period_used() {
