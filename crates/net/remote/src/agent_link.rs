@@ -14,7 +14,7 @@ use store::{DiskId, StorageAddress};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
-use crate::remote_store::SILENCE;
+use crate::remote_store::{SILENCE, SmallReads};
 use crate::storage_link::{self, StorageLink};
 
 /// A link closes after one whole period of this length without a call.
@@ -28,6 +28,7 @@ pub(crate) struct DiskShare {
     pub calls: Arc<Share>,
     /// Held by the one put that is being sent again because the agent was busy.
     pub retry: Semaphore,
+    pub small_reads: SmallReads,
 }
 
 /// An on-demand link to one agent.
@@ -151,11 +152,17 @@ impl AgentLink {
         let mut disks = self.disks.lock();
         let known = disks.iter().filter(|(id, _)| *id == disk).find_map(|(_, share)| share.upgrade());
         known.unwrap_or_else(|| {
-            let share = Arc::new(DiskShare { calls: Arc::default(), retry: Semaphore::new(1) });
+            let (calls, small_reads) = Default::default();
+            let share = Arc::new(DiskShare { calls, retry: Semaphore::new(1), small_reads });
             disks.retain(|(_, share)| share.strong_count() > 0);
             disks.push((disk, Arc::downgrade(&share)));
             share
         })
+    }
+
+    /// Starts a task, also from a thread without a runtime.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.runtime.spawn(task);
     }
 
     /// Sleeps, also on a thread without a runtime.

@@ -1,6 +1,7 @@
 //! The fragment store of a disk on another node, over RPC.
 
 mod calls;
+mod merging;
 mod reads;
 
 use std::ops::Range;
@@ -20,6 +21,7 @@ use store::{
 use types::{Epoch, Feature, FragmentId, GroupId};
 
 use self::calls::{DiskLink, Wrong};
+pub(crate) use self::merging::SmallReads;
 use crate::agent_link::{AgentLink, LARGE};
 use crate::free_space::Observed;
 use crate::kind;
@@ -209,7 +211,11 @@ impl FragmentStore for RemoteStore {
     }
 
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {
-        Box::pin(self.to.read((id, range), false))
+        // An agent treats a call with several ranges as an application's, whoever sends it.
+        match self.is_for_client {
+            true => self.to.read_merging((id, range)),
+            false => Box::pin(self.to.read((id, range), false)),
+        }
     }
 
     fn read_background(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {

@@ -26,7 +26,7 @@ const BUSY_ATTEMPTS: u32 = 25;
 pub(super) struct DiskLink {
     pub disk: DiskId,
     pub link: Arc<AgentLink>,
-    share: Arc<DiskShare>,
+    pub share: Arc<DiskShare>,
 }
 
 /// Why a call failed: an error of the disk, or no answer.

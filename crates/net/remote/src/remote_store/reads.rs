@@ -11,7 +11,7 @@ use super::calls::{DiskLink, Wrong};
 use crate::kind;
 use crate::messages::reads::{RANGES_MAX, RangeDone, Read, ReadCall, ReadDone, answer_bytes};
 
-type Outcome = Result<Verified, ReadError>;
+pub(super) type Outcome = Result<Verified, ReadError>;
 
 impl DiskLink {
     pub(super) fn read(
@@ -30,7 +30,7 @@ impl DiskLink {
     }
 
     /// Reads at least one range, and no more than fit one call.
-    fn read_batch(&self, reads: Vec<Read>) -> impl Future<Output = Vec<Outcome>> + Send + use<> {
+    pub(super) fn read_batch(&self, reads: Vec<Read>) -> impl Future<Output = Vec<Outcome>> + Send + use<> {
         let (from, request_id, volume) =
             (self.clone(), RequestId::current_or_new(), budget::current_volume());
         let bytes = reads.iter().map(|(_, range)| answer_bytes(range)).sum();

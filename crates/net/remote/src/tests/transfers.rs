@@ -178,6 +178,47 @@ async fn many_ranges_are_split_into_calls_that_fit_and_larger_calls_are_refused(
 }
 
 #[tokio::test]
+async fn small_reads_that_wait_together_share_calls_and_fail_alone() {
+    let cluster = Cluster::new();
+    let (agent, at) = Agent::start(&cluster, Limits::default()).await;
+    let (id, rotten) = (fragment(1, 1), 20_u32);
+    agent.store(id, MIB).await;
+    agent.disks[0].rot(id, rotten as usize * 16_384);
+    let disk = RemoteStore::for_client(DISKS[0], cluster.agent_link(at, Role::Client), Default::default());
+    // The first seven go at once. The others fill calls of a quarter of all, and of at most eight.
+    let cases = [
+        (7, 4_096, 1, false, 7),
+        (16, 4_096, 1, false, 7 + 3),
+        (63, 8_192, 1, false, 7 + 7),
+        (31, 4_096, 12, false, 7 + 12),
+        (32, 8_193, 1, false, 32),
+        (32, 4_096, 1, true, 32),
+    ];
+    for (count, len, volumes, is_old, calls) in cases {
+        agent.is_old.store(is_old, Ordering::Relaxed);
+        let read = |number: u32| (id, number * 16_384..number * 16_384 + len);
+        let start = |number: u32| {
+            budget::with_volume(VolumeId(1 + number % volumes), || disk.read(id, read(number).1))
+        };
+        let outcomes = futures_util::future::join_all((0..count).map(start)).await;
+        for (number, outcome) in (0..).zip(outcomes) {
+            match bytes(outcome) {
+                Ok(found) => assert!(number != rotten && found == content(&read(number)), "read {number}"),
+                Err(error) => {
+                    assert!(number == rotten && matches!(error, ReadError::Damaged { .. }), "{error}")
+                }
+            }
+        }
+        assert_eq!(agent.calls.swap(0, Ordering::Relaxed), calls, "{count} reads of {len} bytes");
+    }
+
+    // Abandoned reads are not sent, and no longer count as in flight.
+    drop((0..32).map(|_| disk.read(id, 0..4_096)).collect::<Vec<_>>());
+    disk.read(id, 0..4_096).await.expect("a block");
+    assert_eq!(agent.calls.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test]
 async fn the_puts_of_a_slow_disk_leave_memory_for_the_other_disks() {
     let cluster = Cluster::new();
     // Six puts fit, and a slow disk gets two.
