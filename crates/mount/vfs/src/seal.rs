@@ -27,9 +27,6 @@ const LARGE: u64 = 64 << 10;
 /// How many gaps of one extent are read at once: one in each of its blocks.
 const GAPS: usize = (EXTENT_MAX / BLOCK) as usize;
 
-/// A file range between dirty ones, and its committed bytes.
-type Gap = (Range<u64>, Result<Vec<u8>, Errno>);
-
 /// A file's committed state before a commit.
 #[derive(Clone, Copy)]
 pub(crate) struct Before {
@@ -281,30 +278,22 @@ impl Vfs {
         len: u64,
     ) -> Result<(IoBuf, Vec<Range<u64>>), Errno> {
         let (mut buffer, mut ranges) = (IoBuf::zeroed(len as usize), Vec::with_capacity(pack.len()));
-        let (bytes, mut filled) = (&mut *buffer, 0);
-        for (range, gaps) in pack.iter().zip(self.read_gaps(node, dirty, pack).await) {
-            let first = filled;
-            let place = |part: &Range<u64>| {
+        let (bytes, mut first, mut filled) = (&mut *buffer, 0, 0);
+        let lost = self.read_gaps(node, dirty, pack, bytes).await?;
+        for (range, lost) in pack.iter().zip(lost) {
+            let place = move |part: &Range<u64>| {
                 first + (part.start - range.start) as usize..first + (part.end - range.start) as usize
             };
-            filled = place(range).end;
-            let mut lost = Vec::new();
-            for (gap, read) in gaps {
-                match read {
-                    Ok(old) => bytes[place(&gap)].copy_from_slice(&old),
-                    // Lost bytes next to a write must not make it fail. They keep their map rows.
-                    Err(Errno::EIO) if self.volume.broken().is_none() => lost.push(gap),
-                    Err(errno) => return Err(errno),
+            self.lay_over(node, through, range.start, &mut bytes[place(range)])?;
+            for kept in layout::gaps(range, &lost) {
+                let from = place(&kept);
+                if from.start != filled {
+                    bytes.copy_within(from.clone(), filled);
                 }
+                filled += from.len();
+                ranges.push(kept);
             }
-            self.lay_over(node, through, range.start, &mut bytes[first..filled])?;
-            for gap in lost.iter().rev() {
-                let gap = place(gap);
-                bytes.copy_within(gap.end..filled, gap.start);
-                filled -= gap.len();
-                bytes[filled..filled + gap.len()].fill(0);
-            }
-            ranges.extend(layout::gaps(range, &lost));
+            first = place(range).end;
         }
         if filled < len as usize {
             buffer = IoBuf::from_bytes(&buffer[..filled]);
@@ -312,28 +301,44 @@ impl Vfs {
         Ok((buffer, ranges))
     }
 
-    /// Reads the committed bytes of the parts of a pack that are not dirty, concurrently. Returns those of each range.
-    async fn read_gaps(&self, node: &Node, dirty: &[Range<u64>], pack: &[Range<u64>]) -> Vec<Vec<Gap>> {
+    /// Concurrently reads the committed bytes of the parts of a pack that are not dirty, into their places in `bytes`. Returns
+    /// the unreadable parts of each range.
+    async fn read_gaps(
+        &self,
+        node: &Node,
+        dirty: &[Range<u64>],
+        pack: &[Range<u64>],
+        mut bytes: &mut [u8],
+    ) -> Result<Vec<Vec<Range<u64>>>, Errno> {
         let mut reads = Vec::new();
         for (index, range) in pack.iter().enumerate() {
+            let mut at = range.start;
             for gap in layout::gaps(range, dirty) {
                 // Read the first block separately: it may be inline, and inline bytes must not be left out
                 // because a later extent is unreadable.
                 let middle = INLINE_MAX.clamp(gap.start, gap.end);
                 for gap in [gap.start..middle, middle..gap.end].into_iter().filter(|gap| !gap.is_empty()) {
+                    let (passed, rest) = std::mem::take(&mut bytes).split_at_mut((gap.end - at) as usize);
+                    let place = &mut passed[(gap.start - at) as usize..];
+                    (bytes, at) = (rest, gap.end);
                     reads.push(async move {
-                        let mut bytes = vec![0; (gap.end - gap.start) as usize];
-                        let read = self.read_rows(node.ino, gap.start, &mut bytes).await;
-                        (index, (gap, read.map(|_| bytes)))
+                        let read = self.read_rows(node.ino, gap.start, place).await;
+                        (index, gap, read)
                     });
                 }
             }
+            bytes = &mut std::mem::take(&mut bytes)[(range.end - at) as usize..];
         }
-        let (mut gaps, mut reads) = (vec![Vec::new(); pack.len()], pin!(stream::iter(reads).buffered(GAPS)));
-        while let Some((index, gap)) = reads.next().await {
-            gaps[index].push(gap);
+        let (mut lost, mut reads) = (vec![Vec::new(); pack.len()], pin!(stream::iter(reads).buffered(GAPS)));
+        while let Some((index, gap, read)) = reads.next().await {
+            match read {
+                Ok(_) => {}
+                // Lost bytes next to a write must not make it fail. They keep their map rows.
+                Err(Errno::EIO) if self.volume.broken().is_none() => lost[index].push(gap),
+                Err(errno) => return Err(errno),
+            }
         }
-        gaps
+        Ok(lost)
     }
 
     fn lay_over(&self, node: &Node, through: Dseq, offset: u64, bytes: &mut [u8]) -> Result<(), Errno> {

@@ -49,6 +49,23 @@ async fn only_lost_bytes_fail_and_they_can_be_overwritten() {
 }
 
 #[tokio::test]
+async fn the_ranges_behind_lost_bytes_keep_their_old_bytes_in_a_shared_extent() {
+    let bench = Bench::new().await;
+    let (ino, handle) = damaged(&bench).await;
+    let offsets = [5000, 20_000, EXTENT_MAX + 5000, EXTENT_MAX + 20_000];
+    for (byte, offset) in (2_u8..).zip(offsets) {
+        bench.write(ino, handle, offset, &[byte; 2]).await.expect("write");
+    }
+    bench.fsync(ino, handle).await.expect("fsync");
+    for (byte, offset) in (2_u8..).zip(offsets) {
+        let around = if offset < EXTENT_MAX { Err(Errno::EIO) } else { Ok(vec![1, byte, byte, 1]) };
+        assert_eq!(bench.read(ino, handle, offset, 2).await, Ok(vec![byte; 2]));
+        assert_eq!(bench.read(ino, handle, offset - 1, 4).await, around);
+    }
+    bench.service.check(bench.volume);
+}
+
+#[tokio::test]
 async fn a_damaged_file_can_be_truncated_and_written_again() {
     let bench = Bench::new().await;
     let (ino, handle) = damaged(&bench).await;
