@@ -217,6 +217,15 @@ pub struct MountReport {
     /// Opens that the file cache has served since the engine started.
     #[serde(default)]
     pub file_cache_opens: u64,
+    /// Memory that holds what was read from files that are open for writing on a shared mount.
+    #[serde(default)]
+    pub memory_cache_bytes: u64,
+    /// Reads that this cache has served since the engine started.
+    #[serde(default)]
+    pub memory_cache_hits: u64,
+    /// Reads that it could not serve entirely.
+    #[serde(default)]
+    pub memory_cache_misses: u64,
     /// Lookups of a file's map that waited for the metadata service, since the engine started.
     #[serde(default)]
     pub map_misses: u64,

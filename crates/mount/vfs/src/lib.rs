@@ -96,7 +96,7 @@ pub use op::{
     Ctx, Handle, Listed, Op, OpenFlags, Outcome, ReadFlags, RenameFlags, SeekTo, StatFs, TimeToLive, Warmed,
     WriteFlags,
 };
-pub use read::{Abandonment, Chunks};
+pub use read::{Abandonment, Chunks, MemoryCacheStats};
 pub use read_ahead::ReadAheadStats;
 pub use resent::StaleKernelState;
 

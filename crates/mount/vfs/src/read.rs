@@ -35,6 +35,7 @@ pub use self::chunks::Chunks;
 use self::fetch::Placed;
 pub(crate) use self::fetch::fetch;
 pub(crate) use self::memory_cache::MemoryCache;
+pub use self::memory_cache::MemoryCacheStats;
 pub(crate) use self::parts::{Part, merge};
 use crate::errno;
 use crate::node::Node;

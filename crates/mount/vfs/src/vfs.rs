@@ -24,6 +24,7 @@ use crate::op::{Ctx, Handle, Op, Outcome};
 use crate::orphans::Orphans;
 use crate::pending_commits::PendingCommits;
 use crate::quota::Quotas;
+use crate::read::MemoryCacheStats;
 use crate::read_ahead::{ReadAhead, ReadAheadStats};
 use crate::reservations::DiskReservations;
 use crate::room::DiskRoom;
@@ -77,6 +78,8 @@ pub struct VfsStats {
     pub compaction: CompactionStats,
     /// What read-ahead has fetched and wasted.
     pub read_ahead: ReadAheadStats,
+    /// The hits, misses and size of the memory cache.
+    pub memory_cache: MemoryCacheStats,
 }
 
 /// One mount of a volume.
@@ -319,6 +322,7 @@ impl Vfs {
             device_failed: !self.failed_devices.lock().is_empty(),
             compaction: self.compaction.stats(),
             read_ahead: self.read_ahead.stats(),
+            memory_cache: self.read_ahead.memory_cache.stats(),
         }
     }
 

@@ -89,6 +89,10 @@ fn of_mounts(registry: &mut Registry, report: &Report) {
     );
     let help = "Opens served by the node's file cache";
     counter(registry, "client_file_cache_opens", help, None, "volume", mounts(|m| m.file_cache_opens));
+    let help = "Reads served by the memory cache of a shared mount";
+    counter(registry, "client_memory_cache_hits", help, None, "volume", mounts(|m| m.memory_cache_hits));
+    let help = "Reads that the memory cache could not serve entirely";
+    counter(registry, "client_memory_cache_misses", help, None, "volume", mounts(|m| m.memory_cache_misses));
     let help = "Files that lost unflushed writes";
     counter(registry, "client_lost_files", help, None, "volume", mounts(|m| m.lost));
     let help = "Times that a fenced shared mount has resumed in a new session";

@@ -68,6 +68,14 @@ fn client(gauges: &mut Gauges<'_>, mounts: &[MountReport]) {
     gauges.each("client_file_cache", help, Some(Unit::Bytes), "volume", mounts, |m| {
         (m.volume.clone(), m.file_cache_bytes)
     });
+    let mut cached = BTreeMap::<&str, u64>::new();
+    for mount in mounts {
+        *cached.entry(&mount.volume).or_default() += mount.memory_cache_bytes;
+    }
+    let (help, cached) = ("Size of the memory cache of a shared mount", Vec::from_iter(cached));
+    gauges.each("client_memory_cache", help, Some(Unit::Bytes), "volume", &cached, |(volume, bytes)| {
+        (volume.to_string(), *bytes)
+    });
 }
 
 fn locks(gauges: &mut Gauges<'_>, mounts: &[MountReport]) {

@@ -103,6 +103,9 @@ fn full() -> Report {
         file_cache_files: 1,
         file_cache_bytes: 1,
         file_cache_opens: 1,
+        memory_cache_bytes: 11,
+        memory_cache_hits: 12,
+        memory_cache_misses: 13,
         map_misses: 7,
         read_ahead_bytes: 9,
         read_ahead_unused_bytes: 8,
@@ -267,6 +270,7 @@ fn two_mounts_of_a_volume_export_their_total_traffic_and_their_worst_state() {
     for (name, value) in [
         ("volume_read_bytes_total", 20),
         ("volume_written_bytes_total", 40),
+        ("client_memory_cache_bytes", 22),
         ("client_oldest_request_seconds", 40),
         ("client_session_lost", 1),
     ] {
@@ -354,6 +358,9 @@ fn a_scrape_has_figures_and_histograms() {
         "holdfast_raft_applied_entries_total{partition=\"0\"} 7",
         "holdfast_client_flush_failures{volume=\"default\"} 6",
         "holdfast_client_failed_flushes_total{volume=\"default\"} 6",
+        "holdfast_client_memory_cache_bytes{volume=\"default\"} 11",
+        "holdfast_client_memory_cache_hits_total{volume=\"default\"} 12",
+        "holdfast_client_memory_cache_misses_total{volume=\"default\"} 13",
         "holdfast_client_map_misses_total{volume=\"default\"} 7",
         "holdfast_client_read_ahead_bytes_total{volume=\"default\"} 9",
         "holdfast_client_read_ahead_unused_bytes_total{volume=\"default\"} 8",

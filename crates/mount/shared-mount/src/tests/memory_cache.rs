@@ -90,6 +90,9 @@ async fn direct_reads_page_fills_and_the_mode_uncached_fetch_every_time() {
             assert!(mount.run(read_of(ino, 100, flags)).await.is_ok());
         }
         assert_eq!(fetched.load(Ordering::Relaxed), expected * PAGE, "{consistency:?} {flags:?}");
+        let stats = mount.shared.vfs().stats().memory_cache;
+        let counts = if expected == 1 { (2, 1, true) } else { (0, 0, false) };
+        assert_eq!((stats.hits, stats.misses, stats.bytes >= PAGE), counts, "{consistency:?} {flags:?}");
     }
 }
 

@@ -7,7 +7,7 @@
 //! the file's current map. Eviction uses the CLOCK algorithm, so a hit takes only a read lock.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 
 use budget::Share;
 use device::Bytes;
@@ -30,11 +30,24 @@ const IDLE: u32 = 300;
 /// An extent and an offset in its plaintext.
 type Key = (ExtentId, u32);
 
+/// What a mount's memory cache has done since the engine started, and its size.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct MemoryCacheStats {
+    /// Lookups that found all their extent ranges.
+    pub hits: u64,
+    /// Lookups that left something to fetch.
+    pub misses: u64,
+    /// The memory that the cache holds.
+    pub bytes: u64,
+}
+
 /// See the module.
 pub(crate) struct MemoryCache {
     state: RwLock<State>,
     /// Seconds since the last read.
     idle: AtomicU32,
+    hits: AtomicU64,
+    misses: AtomicU64,
 }
 
 struct State {
@@ -62,7 +75,13 @@ impl MemoryCache {
     pub(crate) fn new(memory: &Memory) -> MemoryCache {
         let shares = [memory.reads.join(), memory.cached_reads.join()];
         let state = State { entries: BTreeMap::new(), clock: VecDeque::new(), bytes: 0, shares };
-        MemoryCache { state: RwLock::new(state), idle: AtomicU32::new(0) }
+        let (idle, hits, misses) = Default::default();
+        MemoryCache { state: RwLock::new(state), idle, hits, misses }
+    }
+
+    pub(crate) fn stats(&self) -> MemoryCacheStats {
+        let (hits, misses) = (self.hits.load(Relaxed), self.misses.load(Relaxed));
+        MemoryCacheStats { hits, misses, bytes: self.state.read().bytes }
     }
 
     /// Divides the parts of a read into the bytes that are cached, and the pieces that are not.
@@ -77,6 +96,11 @@ impl MemoryCache {
             }
             hits.push((hit.at, entry.data.slice(hit.place_in(&(start..hit.within.end)))));
         });
+        if !misses.is_empty() {
+            self.misses.fetch_add(1, Relaxed);
+        } else if !hits.is_empty() {
+            self.hits.fetch_add(1, Relaxed);
+        }
         (hits, misses)
     }
 
@@ -167,7 +191,7 @@ mod tests {
     use proptest::prelude::{prop, proptest};
     use types::{Codec, GroupId, LayoutId, SessionId, VolumeId};
 
-    use super::{Bytes, ENTRY_BYTES, ExtentId, IDLE, Memory, MemoryCache, Part};
+    use super::{Bytes, ENTRY_BYTES, ExtentId, IDLE, Memory, MemoryCache, MemoryCacheStats, Part};
 
     const PAGE: u32 = 4096;
 
@@ -220,7 +244,9 @@ mod tests {
         for number in 1..200 {
             assert_eq!((read(&cache, &page(number)), read(&cache, &page(0))), (PAGE as usize, 0));
         }
-        assert_eq!(cache.state.read().bytes, room);
+        // A hole or inline data is neither a hit nor a miss.
+        cache.lookup(&[]);
+        assert_eq!(cache.stats(), MemoryCacheStats { hits: 199, misses: 200, bytes: room });
         assert!(read_ahead.room() < unshared);
         (0..IDLE).for_each(|_| cache.trim());
         assert_eq!(cache.state.read().bytes, room);
