@@ -11,7 +11,7 @@
 //! | `machine` | the replicated state machine: log entries are applied as batches of rows |
 //! | `rows`, `lsm_rows` | the row store: its interface; the LSM tree on disk |
 //! | `snapshot`, `seed` | snapshots for lagging replicas; logs that start from a snapshot, for a new replica, a restore or quorum recovery |
-//! | `network`, `message` | RPC between replicas: timeouts and retries, replay of the backlog; encoding of votes, entries and snapshots |
+//! | `network`, `message` | RPC between replicas: pipelined replication, timeouts and retries, replay of the backlog; encoding of votes, entries and snapshots |
 //! | `members` | voters and learners, with their addresses |
 //! | `stop` | partition shutdown and its reason |
 //! | `runtime` | the async runtime under openraft: one thread, deterministic in simulations |

@@ -1,6 +1,7 @@
 //! The network between replicas: requests, timeouts and the sending of snapshots, over any transport.
 
 mod replay;
+mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -9,17 +10,20 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::Stream;
 use openraft::OptionalSend;
 use openraft::alias::{SnapshotOf, VoteOf};
+use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft_rt::{AsyncRuntime, Select2};
 use parking_lot::Mutex;
 
+use self::stream::AppendStream;
 use crate::log::LogShared;
 use crate::machine::Snapshot;
 use crate::message::{Candidate, Head, Request, Response};
@@ -129,6 +133,13 @@ pub(crate) struct Network<R> {
     _of: PhantomData<fn() -> R>,
 }
 
+impl<R> Clone for Network<R> {
+    fn clone(&self) -> Network<R> {
+        let (client, log) = (self.client.clone(), Arc::clone(&self.log));
+        Network { client, log, to: self.to, address: self.address.clone(), _of: PhantomData }
+    }
+}
+
 /// Creates openraft's client for each other replica.
 pub(crate) struct ClientFactory<R> {
     pub(crate) client: PeerClient,
@@ -165,6 +176,40 @@ impl<R: RowStore> Network<R> {
             Ok(Response::Refused(why)) => Err(unreachable(&Unreachable(why)).into()),
             Ok(response) => Ok(response),
             Err(why) => Err(unreachable(&why).into()),
+        }
+    }
+
+    /// Sends entries, or a heartbeat.
+    async fn send_entries(
+        &self,
+        rpc: AppendEntriesRequest<Types>,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        let request = Request::Append {
+            ballot: (&rpc.vote).into(),
+            before: rpc.prev_log_id.map(Into::into),
+            committed: rpc.leader_commit.map(Into::into),
+            entries: rpc.entries.iter().map(|entry| (entry.log_id.into(), payload_of(entry))).collect(),
+        };
+        let first = rpc.entries.first().map(|entry| entry.log_id.index);
+        let given_up = async {
+            match first {
+                Some(first) => self.log.is_given_up(first).await,
+                None => std::future::pending().await,
+            }
+        };
+        let answered = match Rt::select2(given_up, self.ask(&request, APPEND_WITHIN)).await {
+            // These entries are about to be purged, so openraft will ask for a snapshot instead.
+            Select2::First(()) => {
+                Err(NetworkError::new(&Unreachable("it lags too far behind to catch up from the log".into()))
+                    .into())
+            }
+            Select2::Second(answered) => answered,
+        };
+        match answered? {
+            Response::Appended => Ok(AppendEntriesResponse::Success),
+            Response::Conflict => Ok(AppendEntriesResponse::Conflict),
+            Response::Higher(ballot) => Ok(AppendEntriesResponse::HigherVote(ballot.into())),
+            other => Err(refused(other).into()),
         }
     }
 
@@ -221,6 +266,9 @@ fn candidate(rpc: &VoteRequest<Types>) -> Candidate {
     }
 }
 
+/// A follower's answers to a stream of appends, in their order.
+type AppendResults<'a> = BoxStream<'a, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+
 impl<R: RowStore> RaftNetworkV2<Types> for Network<R> {
     type SnapshotData = Snapshot<R>;
 
@@ -229,33 +277,26 @@ impl<R: RowStore> RaftNetworkV2<Types> for Network<R> {
         rpc: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let request = Request::Append {
-            ballot: (&rpc.vote).into(),
-            before: rpc.prev_log_id.map(Into::into),
-            committed: rpc.leader_commit.map(Into::into),
-            entries: rpc.entries.iter().map(|entry| (entry.log_id.into(), payload_of(entry))).collect(),
-        };
-        let first = rpc.entries.first().map(|entry| entry.log_id.index);
-        let given_up = async {
-            match first {
-                Some(first) => self.log.is_given_up(first).await,
-                None => std::future::pending().await,
-            }
-        };
-        let answered = match Rt::select2(given_up, self.ask(&request, APPEND_WITHIN)).await {
-            // These entries are about to be purged, so openraft will ask for a snapshot instead.
-            Select2::First(()) => {
-                Err(NetworkError::new(&Unreachable("it lags too far behind to catch up from the log".into()))
-                    .into())
-            }
-            Select2::Second(answered) => answered,
-        };
-        match answered? {
-            Response::Appended => Ok(AppendEntriesResponse::Success),
-            Response::Conflict => Ok(AppendEntriesResponse::Conflict),
-            Response::Higher(ballot) => Ok(AppendEntriesResponse::HigherVote(ballot.into())),
-            other => Err(refused(other).into()),
-        }
+        self.send_entries(rpc).await
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        _option: RPCOption,
+    ) -> BoxFuture<'s, Result<AppendResults<'s>, RPCError<Types>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+    {
+        let results = futures_util::stream::unfold(
+            AppendStream::new(Network::clone(self), input),
+            |mut stream| async move {
+                let result = stream.next_result().await?;
+                Some((result, stream))
+            },
+        );
+        let results: AppendResults<'s> = Box::pin(results);
+        Box::pin(std::future::ready(Ok(results)))
     }
 
     async fn vote(

@@ -12,8 +12,10 @@
 //! | `level` | the feature levels that other replicas support, and the check of a replica that joins |
 //! | `space` | the free space of replicas; when a full follower refuses entries |
 //! | `answers` | requests of other replicas: votes, entries, snapshots; confirmation of reads by a quorum; leadership transfer |
+//! | `arrivals` | restores the order of pipelined appends on a follower |
 
 mod answers;
+mod arrivals;
 mod batcher;
 mod bootstrap;
 mod checkpointer;

@@ -158,6 +158,7 @@ impl RaftLogStorage<Types> for GroupLog {
                 records.push(record);
             }
         }
+        self.shared.appended.notify_waiters();
         if planted_bugs::is(Bug::EntryNotDurable) {
             callback.io_completed(Ok(()));
             return self.send(records, Done::Nothing).await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use openraft::storage::IOFlushed;
 use openraft_rt::AsyncRuntime;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use super::backlog::Backlog;
 use super::recover::Contents;
@@ -49,6 +49,8 @@ pub(crate) struct Job {
 pub(crate) struct LogShared {
     pub(crate) group: u32,
     contents: Mutex<Contents>,
+    /// Signals that entries were added to `contents`.
+    pub(super) appended: Notify,
     /// The last entry that is durable.
     pub(crate) durable: watch::Sender<Option<Position>>,
     /// The log's used bytes and its capacity.
@@ -69,6 +71,7 @@ impl LogShared {
         Arc::new(LogShared {
             group,
             contents: Mutex::new(contents),
+            appended: Notify::new(),
             durable,
             space,
             purges: AtomicU64::new(0),
@@ -107,6 +110,17 @@ impl LogShared {
 
     pub(crate) fn contents(&self) -> MutexGuard<'_, Contents> {
         self.contents.lock()
+    }
+
+    /// Waits until entry `index` has been appended. It need not be durable.
+    pub(crate) async fn has_entry(&self, index: u64) {
+        loop {
+            let appended = self.appended.notified();
+            if self.contents().next() > index {
+                return;
+            }
+            appended.await;
+        }
     }
 
     /// Waits until the entry at `position` is durable or purged.

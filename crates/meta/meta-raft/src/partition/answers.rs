@@ -16,6 +16,7 @@ use status::problem::{Code, Problem};
 use status::released;
 use tokio::sync::{RwLock, mpsc, oneshot};
 
+use super::arrivals::Arrivals;
 use super::lead::{LEASE, Leadership, members};
 use super::space::{self, OwnSpace, Space};
 use super::{level, membership};
@@ -74,6 +75,7 @@ pub(super) struct Answers<R: RowStore, M: StateMachine> {
     pub(super) space: OwnSpace,
     pub(super) rows: Arc<R>,
     pub(super) receiving: Receiving<R>,
+    pub(super) arrivals: Arrivals,
     /// Keeps appends and snapshot installation apart. Appends hold it shared. A snapshot holds it exclusively from
     /// its last check until it is installed.
     pub(super) appending: RwLock<()>,
@@ -161,6 +163,7 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
                 if self.log.contents().vote.is_none_or(|vote| vote.term <= ballot.term) {
                     self.leads.heard();
                 }
+                self.arrivals.wait_for(ballot.term, before).await;
                 let _appending = match entries.is_empty() {
                     true => None,
                     false if !self.space.takes_entries(&self.log, || self.rows.unsynced_bytes()) => {
@@ -175,6 +178,7 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
                 if planted_bugs::is(planted_bugs::Bug::ApplyUncommitted) {
                     committed = committed.max(entries.last().map(|(at, _)| *at));
                 }
+                self.arrivals.note(entries.last().map(|(at, _)| *at).or(before));
                 let rpc = AppendEntriesRequest::<Types> {
                     vote: ballot.into(),
                     prev_log_id: before.map(Into::into),

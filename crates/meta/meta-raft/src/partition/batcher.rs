@@ -11,7 +11,7 @@ use openraft::impls::ProgressResponder;
 use openraft_rt::AsyncRuntime;
 use tokio::sync::{Notify, Semaphore, watch};
 
-use super::turns::Turns;
+use super::turns::{TURN, Turns, cost_of};
 use super::{Counts, Deposed, ReplySender};
 use crate::machine::{Machine, StateMachine};
 use crate::raft_types::{LogIdT, Proposal, Types};
@@ -20,8 +20,15 @@ use crate::rows::RowStore;
 use crate::runtime::Rt;
 use crate::stop::Stop;
 
-/// The maximum number of log entries that are proposed but not yet applied.
-pub(super) const IN_FLIGHT: usize = 2;
+/// An entry holds slots from its proposal until it is applied: a large one so many, a small one fewer.
+const SLOTS_PER_ENTRY: usize = 4;
+
+/// Eight small entries can be in flight, so that they need not wait for each other's round trips. Only two large ones can,
+/// because every later command waits while they are applied.
+pub(super) const SLOTS: usize = 7 + SLOTS_PER_ENTRY;
+
+/// The cost of commands for which an entry holds one slot.
+const COST_PER_SLOT: usize = TURN as usize / SLOTS_PER_ENTRY;
 
 /// The task that combines queued commands into log entries and proposes them.
 pub(super) struct Batcher<R: RowStore, M: StateMachine> {
@@ -31,6 +38,8 @@ pub(super) struct Batcher<R: RowStore, M: StateMachine> {
     pub(super) calls: Turns,
     /// The maximum size of a log entry in bytes.
     pub(super) entry_max: usize,
+    /// Without other replicas an entry waits only for the disk. More entries in flight would then only share fewer flushes.
+    pub(super) has_others: bool,
     pub(super) space: watch::Receiver<(u64, u64)>,
     pub(super) pressed: Arc<Notify>,
     pub(super) counts: Arc<Counts>,
@@ -42,11 +51,17 @@ impl<R: RowStore, M: StateMachine> Batcher<R, M> {
     /// Runs until all senders of commands are gone.
     pub(super) async fn run(mut self) {
         while self.calls.wait().await {
-            // Collect the commands only after getting a slot, so that all commands that arrive during the wait
+            // Collect the commands only after getting the slots, so that all commands that arrive during the wait
             // share one entry.
-            let Ok(slot) = self.slots.clone().acquire_owned().await else { return };
+            let Ok(mut slots) = self.slots.clone().acquire_many_owned(SLOTS_PER_ENTRY as u32).await else {
+                return;
+            };
             self.wait_for_space().await;
             let calls = self.calls.take_entry(self.entry_max, self.clock.elapsed());
+            if self.has_others {
+                let needed = calls.iter().map(cost_of).sum::<usize>().div_ceil(COST_PER_SLOT);
+                drop(slots.split(SLOTS_PER_ENTRY - needed.clamp(1, SLOTS_PER_ENTRY)));
+            }
             let term = calls.first().and_then(|first| first.term);
             let (commands, replies): (Vec<_>, Vec<_>) =
                 calls.into_iter().map(|call| (call.envelope, call.reply)).unzip();
@@ -68,7 +83,7 @@ impl<R: RowStore, M: StateMachine> Batcher<R, M> {
             let stop = self.stop.clone();
             Rt::spawn(async move {
                 let result = answered.await;
-                drop(slot);
+                drop(slots);
                 match result {
                     Ok(Ok(response)) => answer(replies, response.data),
                     // Refused, or truncated by the next leader, which did not have the entry.

@@ -240,7 +240,7 @@ impl<R: RowStore, M: StateMachine> Checkpointer<R, M> {
     async fn close(mut self) {
         // Holding all slots means that no entry is in flight. Commands that are still queued fail when the partition
         // stops.
-        let all = self.slots.clone().acquire_many_owned(super::batcher::IN_FLIGHT as u32);
+        let all = self.slots.clone().acquire_many_owned(super::batcher::SLOTS as u32);
         let (stop, has_others) = (self.stop.clone(), self.kept > 0);
         let given_up = async {
             match has_others {

@@ -9,7 +9,8 @@ use openraft_rt::{AsyncRuntime, WatchReceiver};
 use tokio::sync::{Notify, RwLock, Semaphore, mpsc};
 
 use super::answers::{ASKS, Answers, Ask};
-use super::batcher::{Batcher, IN_FLIGHT};
+use super::arrivals::Arrivals;
+use super::batcher::{Batcher, SLOTS};
 use super::checkpointer::Checkpointer;
 use super::lead::Leadership;
 use super::space::OwnSpace;
@@ -99,13 +100,14 @@ impl<R: RowStore, M: StateMachine> Tasks<R, M> {
     ) -> (mpsc::Sender<Call>, mpsc::Sender<Order>) {
         let (calls, call_queue) = mpsc::channel(CALLS);
         let (orders, order_queue) = mpsc::channel(16);
-        let (pressed, slots) = (Arc::new(Notify::new()), Arc::new(Semaphore::new(IN_FLIGHT)));
+        let (pressed, slots) = (Arc::new(Notify::new()), Arc::new(Semaphore::new(SLOTS)));
         let batcher = Batcher {
             raft: self.raft.clone(),
             machine: self.machine.clone(),
             clock: settings.clock.clone(),
             calls: Turns::new(call_queue),
             entry_max: settings.command_max,
+            has_others: settings.others.is_some(),
             space: self.storage.shared.space.subscribe(),
             pressed: pressed.clone(),
             counts: counts.clone(),
@@ -143,6 +145,7 @@ impl<R: RowStore, M: StateMachine> Tasks<R, M> {
             log: self.storage.shared.clone(),
             rows: self.rows.clone(),
             receiving: Receiving::new(self.rows.clone()),
+            arrivals: Arrivals::new(),
             appending: RwLock::default(),
             votes_from: self.votes_from,
             was_member,

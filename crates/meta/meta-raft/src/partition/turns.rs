@@ -32,7 +32,7 @@ const COMMANDS: usize = 512;
 const BYTES: usize = 256 * 1024;
 
 /// The cost of a turn. Each command costs its [work](Command::work), also within a mount's batch.
-const TURN: u32 = 64;
+pub(super) const TURN: u32 = 64;
 
 /// This many bytes cost as much as a command.
 const BYTES_PER_COMMAND: usize = 4096;
@@ -109,9 +109,13 @@ impl Turns {
         if call.envelope.slot.is_some() {
             self.contention.note(volume, call.queued);
         }
-        let cost = call.envelope.command.work() + call.bytes / BYTES_PER_COMMAND;
-        self.queue.push(volume, cost as u64, call);
+        self.queue.push(volume, cost_of(&call) as u64, call);
     }
+}
+
+/// About how long a command takes to log and apply, in units of a simple one.
+pub(super) fn cost_of(call: &Call) -> usize {
+    call.envelope.command.work() + call.bytes / BYTES_PER_COMMAND
 }
 
 /// The volume in whose turn a command goes, or `None` for a barrier.

@@ -60,8 +60,19 @@ impl Machine {
         others: &[&str],
         checkpoint_policy: CheckpointPolicy,
     ) -> Partition<SimRows> {
+        self.start_with(wire, Arc::new(wire.clone()), others, checkpoint_policy).await
+    }
+
+    /// Starts a replica that is reached through `wire`, and sends its own requests through `peers`.
+    async fn start_with(
+        &mut self,
+        wire: &Wire,
+        peers: Arc<dyn Peers>,
+        others: &[&str],
+        checkpoint_policy: CheckpointPolicy,
+    ) -> Partition<SimRows> {
         let group = Group {
-            peers: Arc::new(wire.clone()),
+            peers,
             address: self.address.clone(),
             others: others.iter().map(|at| (*at).to_owned()).collect(),
             may_begin: true,
@@ -330,3 +341,4 @@ fn a_replica_does_not_serve_alone() {
 mod backlog;
 mod idle;
 mod lags;
+mod pipelines;
