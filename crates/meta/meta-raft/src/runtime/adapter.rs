@@ -105,8 +105,8 @@ impl Sleep {
 
     /// Resolves at the next multiple of `period`, which must not be zero.
     pub(super) fn aligned(period: Duration) -> Sleep {
-        let now = executor::now();
-        Sleep::until(now + period - Duration::from_nanos((now.as_nanos() % period.as_nanos()) as u64))
+        let deadline = (executor::now().as_nanos() + 1).next_multiple_of(period.as_nanos());
+        Sleep::until(Duration::from_nanos(deadline as u64))
     }
 }
 
