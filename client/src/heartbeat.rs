@@ -1,9 +1,10 @@
 //! A mount's periodic tasks: running its background work, reporting which extent IDs are settled, and following its
-//! volume's options and its share of the limits.
+//! volume's options, its share of the limits and the feature level.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use arena::Arena;
 use clock::Clock;
 use extents::Extents;
 use meta_client::{Session, SessionError, WriteBackClient};
@@ -24,6 +25,7 @@ const THROTTLED_BEAT: Duration = Duration::from_millis(250);
 /// Aborting the task is safe if aborting `work` is: the settled mark only grows, and the next heartbeat sends it again.
 pub(crate) fn spawn<W: Future<Output = ()> + Send + 'static>(
     client: Arc<WriteBackClient>,
+    arena: Arc<Arena>,
     extents: Arc<Extents>,
     throttle: Arc<Throttle>,
     clock: Arc<dyn Clock>,
@@ -39,7 +41,7 @@ pub(crate) fn spawn<W: Future<Output = ()> + Send + 'static>(
         };
         tokio::select! {
             () = works => {}
-            () = follow_options(&client, &extents, &throttle, clock.as_ref()) => {}
+            () = follow_options(&client, &arena, &extents, &throttle, clock.as_ref()) => {}
             () = settle(session, &extents, clock.as_ref()) => {}
         }
     })
@@ -68,7 +70,13 @@ async fn settle(session: &Session, extents: &Extents, clock: &dyn Clock) {
 }
 
 /// Reads the volume's options from the service, never from the mount's cached rows.
-async fn follow_options(client: &WriteBackClient, extents: &Extents, throttle: &Throttle, clock: &dyn Clock) {
+async fn follow_options(
+    client: &WriteBackClient,
+    arena: &Arc<Arena>,
+    extents: &Extents,
+    throttle: &Throttle,
+    clock: &dyn Clock,
+) {
     let is_shared = client.leases().is_some();
     loop {
         let is_paced = extents.metadata_features().has(Feature::Limits);
@@ -81,6 +89,9 @@ async fn follow_options(client: &WriteBackClient, extents: &Extents, throttle: &
                 throttle.set_shares(shares);
             }
             throttle.follow(&pace.volume.options);
+        }
+        if extents.metadata_features().has(namespace::PIPELINED_BATCHES) {
+            client.allow_pipelining(arena).await;
         }
         let throttled = async {
             throttle.until_waiting().await;

@@ -83,8 +83,14 @@ impl RunningVolume {
                 }
             }
         };
-        let heartbeat =
-            heartbeat::spawn(Arc::clone(&session), extents, Arc::clone(vfs.throttle()), clock, tidy);
+        let heartbeat = heartbeat::spawn(
+            Arc::clone(&session),
+            Arc::clone(&arena),
+            extents,
+            Arc::clone(vfs.throttle()),
+            clock,
+            tidy,
+        );
         let (flushed, compacted) = (Arc::clone(&vfs), Arc::clone(&vfs));
         let (stop_flusher, stop) = stop_channel();
         let flusher = tokio::spawn(async move { flushed.run_flusher(stop).await });

@@ -6,6 +6,7 @@
 mod granted;
 mod late;
 mod lease;
+mod order;
 mod rights;
 
 use std::collections::HashMap;
@@ -31,6 +32,7 @@ use types::{SessionId, VolumeId};
 
 use self::granted::Polls;
 use self::late::LastCommands;
+use self::order::BatchOrder;
 pub use self::rights::{Caller, Role};
 use self::rights::{Refused, Right};
 
@@ -60,6 +62,7 @@ struct Inner {
     /// The same for sessions on clones of the volume.
     clone_readers: Readers,
     late: Mutex<LastCommands>,
+    order: BatchOrder,
     polls: Polls,
     /// Polls for flush requests, apart so that they leave room for those of locks and leases.
     flush_polls: Polls,
@@ -95,6 +98,7 @@ impl MetaRpcService {
             readers,
             clone_readers,
             late,
+            order: BatchOrder::default(),
             polls,
             flush_polls,
             waiters,
@@ -267,7 +271,15 @@ impl Inner {
                 let once = once.ok_or_else(late)?;
                 self.waiters.on_behalf_of(caller.node, once.reply(call)).await
             }
-            None => self.waiters.on_behalf_of(caller.node, self.service.call_promised(envelope)).await,
+            None => {
+                let batch = envelope.slot.filter(|_| matches!(envelope.command, Command::Journal { .. }));
+                let call = || self.service.call_promised(envelope);
+                let reply = match batch {
+                    Some(slot) => self.order.in_turn(slot, call).await,
+                    None => call(),
+                };
+                self.waiters.on_behalf_of(caller.node, reply).await
+            }
         };
         self.polls.note(may_free);
         match reply {

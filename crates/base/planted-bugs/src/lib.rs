@@ -142,11 +142,13 @@ pub enum Bug {
     RepackTakesNoHold = 66,
     /// A lock request does not recall the lease under which another mount grants the locks of the file.
     LockNotRecalled = 67,
+    /// A journal batch that has overtaken its predecessor is applied.
+    BatchOvertakes = 68,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 67] = [
+    pub const ALL: [Bug; 68] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -214,6 +216,7 @@ impl Bug {
         Bug::RepackIgnoresRevivedPages,
         Bug::RepackTakesNoHold,
         Bug::LockNotRecalled,
+        Bug::BatchOvertakes,
     ];
 
     /// Whether the bug shows only with several Raft replicas.
@@ -226,9 +229,10 @@ impl Bug {
         (Bug::SweepOpenLayout as u8..=Bug::NoAuditAfterRestart as u8).contains(&(self as u8))
     }
 
-    /// Whether the bug is in the intent log, and shows only with a mount.
+    /// Whether the bug is in the intent log or the journal, and shows only with a mount.
     pub fn is_in_intent_log(self) -> bool {
         (Bug::IntentAfterItsCommit as u8..=Bug::SyncTrustsFlush as u8).contains(&(self as u8))
+            || self == Bug::BatchOvertakes
     }
 
     /// Whether the bug shows only with several shared mounts.

@@ -203,6 +203,11 @@ impl Arena {
         self.raise_version(layout::WITH_EXTENDED_INTENTS)
     }
 
+    /// Raises the arena's format version to allow several batches in flight, which an engine of release 0.3 could not repeat.
+    pub fn allow_pipelining(&self) -> Result<(), MemoryFailed> {
+        self.raise_version(layout::WITH_PIPELINING)
+    }
+
     fn raise_version(&self, version: u32) -> Result<(), MemoryFailed> {
         if self.read().header.version >= version {
             return Ok(());

@@ -3,6 +3,7 @@
 
 use checksum::{crc32c, crc32c_of};
 
+use crate::journal::BATCHES_MAX;
 use crate::layout::{u32_at, u64_at};
 use crate::ring::{END, RING_END};
 
@@ -126,9 +127,11 @@ pub(crate) fn read_mark(bytes: &[u8]) -> Option<(u64, u64)> {
     (bytes[..MARK] == mark(place, jseq)).then_some((place, jseq))
 }
 
-/// The size in bytes of a command slot that describes a range of journal entries.
-pub(crate) const SLOT: usize = 48;
-/// The slot type for a range of journal entries.
+/// The offset within a command slot of the numbers that delimit its batches.
+const BOUNDS_AT: usize = 32;
+/// The largest size of a command slot in bytes.
+pub(crate) const SLOT_MAX: usize = BOUNDS_AT + 8 * (BATCHES_MAX + 1);
+/// The slot type for consecutive ranges of journal entries.
 const KIND_RANGE: u32 = 1;
 
 /// Encodes a command slot's first word: its sequence number and its busy flag.
@@ -136,28 +139,34 @@ pub(crate) fn slot_word(seq: u64, is_busy: bool) -> u64 {
     seq << 1 | u64::from(is_busy)
 }
 
-/// Encodes a busy command slot: entries `first` to `last` are in flight under the sequence number `seq`.
-pub(crate) fn slot(seq: u64, first: u64, last: u64) -> [u8; SLOT] {
-    let mut bytes = [0; SLOT];
-    let mut put = |at: usize, field: &[u8]| bytes[at..at + field.len()].copy_from_slice(field);
-    put(0, &slot_word(seq, true).to_le_bytes());
-    put(12, &KIND_RANGE.to_le_bytes());
-    put(24, &16_u32.to_le_bytes());
-    put(32, &first.to_le_bytes());
-    put(40, &last.to_le_bytes());
+/// Encodes a busy command slot. `batches` has the first and last entry of each batch in flight, and the last one has the sequence
+/// number `seq`. There must be at least one, and no gap between them.
+pub(crate) fn slot(seq: u64, batches: &[(u64, u64)]) -> Vec<u8> {
+    let mut bytes = vec![0; BOUNDS_AT];
+    bytes[..8].copy_from_slice(&slot_word(seq, true).to_le_bytes());
+    bytes[12..16].copy_from_slice(&KIND_RANGE.to_le_bytes());
+    bytes[24..28].copy_from_slice(&(8 * (batches.len() as u32 + 1)).to_le_bytes());
+    bytes.extend_from_slice(&batches[0].0.to_le_bytes());
+    bytes.extend(batches.iter().flat_map(|(_, last)| last.to_le_bytes()));
     let crc = crc32c_of([&bytes[..8], &bytes[12..]]);
     bytes[8..12].copy_from_slice(&crc.to_le_bytes());
     bytes
 }
 
-/// Decodes a command slot into its sequence number and the range of entries in flight, if any. Returns `None`
-/// if it is corrupt.
-pub(crate) fn read_slot(bytes: &[u8; SLOT]) -> Option<(u64, Option<(u64, u64)>)> {
+/// Decodes a command slot into its sequence number and its batches. Returns `None` if it is corrupt.
+pub(crate) fn read_slot(bytes: &[u8; SLOT_MAX]) -> Option<(u64, Vec<(u64, u64)>)> {
     let word = u64_at(bytes, 0);
     let seq = word >> 1;
     if word & 1 == 0 {
-        return Some((seq, None));
+        return Some((seq, Vec::new()));
     }
-    let (first, last) = (u64_at(bytes, 32), u64_at(bytes, 40));
-    (*bytes == slot(seq, first, last)).then_some((seq, Some((first, last))))
+    let count =
+        (u32_at(bytes, 24) as usize / 8).checked_sub(1).filter(|count| (1..=BATCHES_MAX).contains(count))?;
+    let (mut batches, mut first) = (Vec::new(), u64_at(bytes, BOUNDS_AT));
+    for number in 1..=count {
+        let last = Some(u64_at(bytes, BOUNDS_AT + 8 * number)).filter(|last| *last >= first)?;
+        batches.push((first, last));
+        first = last.checked_add(1)?;
+    }
+    (seq >= count as u64 && bytes.starts_with(&slot(seq, &batches))).then_some((seq, batches))
 }

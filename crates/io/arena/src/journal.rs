@@ -7,8 +7,8 @@
 //!
 //! 1. [`CommandJournal::append`] stores the command, with its FUSE request's unique ID and its reply.
 //! 2. [`CommandJournal::set_busy`] records in the *command slot* which entries are about to be sent, and
-//!    under which sequence number. A new engine resends exactly that batch, so the service can deduplicate
-//!    it.
+//!    under which sequence numbers. A new engine resends exactly those batches, so the service can deduplicate
+//!    them.
 //! 3. [`CommandJournal::ack`] records that the service has stored the entries.
 //! 4. The ring's head moves past an entry once it is acknowledged and its request has been answered. Until
 //!    then, a resent request gets the stored reply instead of being executed again.
@@ -33,6 +33,9 @@ use crate::ring::{RING_END, RING_START, Ring};
 /// service has acknowledged.
 pub(crate) const HEAD_MARK: u64 = JOURNAL.0;
 pub(crate) const ACKED_MARK: u64 = JOURNAL.0 + 64;
+
+/// The most batches in flight that the command slot can list.
+pub const BATCHES_MAX: usize = 8;
 
 /// A metadata command to append to the journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -152,7 +155,7 @@ impl CommandJournal {
     }
 
     /// Withdraws a command that was rejected. The entry keeps its sequence number but has no effect, and its
-    /// request is forgotten. It must not be part of the batch in flight.
+    /// request is forgotten. It must not be part of a batch in flight.
     ///
     /// # Panics
     ///
@@ -165,10 +168,16 @@ impl CommandJournal {
         Ok(())
     }
 
-    /// Records that entries `first` to `last` will be sent under the sequence number `seq`. Call it before
-    /// sending them.
-    pub fn set_busy(&self, seq: u64, first: u64, last: u64) -> Result<(), MemoryFailed> {
-        self.state().memory.write(SLOTS.0, &entry::slot(seq, first, last), &[])
+    /// Records the first and last entry of each batch in flight, before the last one is sent under the sequence number `seq`.
+    /// More than one needs [`Arena::allow_pipelining`](crate::Arena::allow_pipelining).
+    ///
+    /// # Panics
+    ///
+    /// If there is no batch, more than [`BATCHES_MAX`], or a gap between them.
+    pub fn set_busy(&self, seq: u64, batches: &[(u64, u64)]) -> Result<(), MemoryFailed> {
+        let is_consecutive = batches.is_sorted_by(|before, after| before.1 + 1 == after.0);
+        assert!((1..=BATCHES_MAX).contains(&batches.len()) && is_consecutive, "invalid batches: {batches:?}");
+        self.state().memory.write(SLOTS.0, &entry::slot(seq, batches), &[])
     }
 
     /// Records that no batch is in flight, and that `seq` is the last sequence number used. Either that batch

@@ -12,6 +12,8 @@ pub(crate) const VERSION: u32 = 2;
 pub(crate) const WITH_INTENTS: u32 = 3;
 /// The format version of an arena whose mount may use intents on an encrypted volume or a shared mount.
 pub(crate) const WITH_EXTENDED_INTENTS: u32 = 4;
+/// The format version of an arena whose command slot may list several batches.
+pub(crate) const WITH_PIPELINING: u32 = 5;
 
 /// The smallest page size, and the unit in which memory is counted and released.
 pub(crate) const PAGE: u64 = 4096;
@@ -82,9 +84,7 @@ pub enum LayoutError {
     #[error("the shared memory has no arena header")]
     NotAnArena,
     /// The arena has a format version that this release does not support.
-    #[error(
-        "unsupported arena version {0} (this release reads versions {VERSION} to {WITH_EXTENDED_INTENTS})"
-    )]
+    #[error("unsupported arena version {0} (this release reads versions {VERSION} to {WITH_PIPELINING})")]
     Version(u32),
     /// The header does not match its checksum.
     #[error("the arena header is corrupt")]
@@ -165,7 +165,7 @@ impl Header {
             return Err(LayoutError::NotAnArena);
         }
         let version = u32_at(bytes, 8);
-        if !(VERSION..=WITH_EXTENDED_INTENTS).contains(&version) {
+        if !(VERSION..=WITH_PIPELINING).contains(&version) {
             return Err(LayoutError::Version(version));
         }
         let crc = crc32c_of([&bytes[..12], &[0; 4], &bytes[16..]]);

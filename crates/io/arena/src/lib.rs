@@ -43,7 +43,7 @@ mod tests;
 pub use arena::{AcceptError, Arena, CreateError, Options, RECORD_MAX, Write};
 pub use index::{Record, Summary};
 pub use inherited::INHERITED_MAX;
-pub use journal::{AppendError, CommandJournal, Entry, RanEntry};
+pub use journal::{AppendError, BATCHES_MAX, CommandJournal, Entry, RanEntry};
 pub use late_errors::LateError;
 pub use layout::{LayoutError, Owner};
 pub use memory::MemoryFailed;

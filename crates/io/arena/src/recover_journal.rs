@@ -2,14 +2,14 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use crate::entry::{self, IN_ORDER, SLOT, WITHDRAWN, WRAPS};
+use crate::entry::{self, IN_ORDER, SLOT_MAX, WITHDRAWN, WRAPS};
 use crate::journal::{ACKED_MARK, CommandJournal, HEAD_MARK, Held, State, is_place};
 use crate::layout::{JOURNAL, SLOTS, u32_at};
 use crate::memory::Memory;
 use crate::recover::RecoverError;
 use crate::ring::{RING_START, Ring};
 
-/// The recovered command journal: the locally executed commands, and the batch that was in flight.
+/// The recovered command journal: the locally executed commands, and the batches that were in flight.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FoundCommandJournal {
     /// The entries that may be unacknowledged or whose requests may be resent, in order and without gaps.
@@ -18,9 +18,22 @@ pub struct FoundCommandJournal {
     pub acked: u64,
     /// The last sequence number that the command slot used.
     pub seq: u64,
-    /// The first and last entry of the batch sent under `seq`, if its outcome is unknown. It may have
-    /// arrived, so it must be resent first, with the same sequence number and the same bytes.
-    pub busy: Option<(u64, u64)>,
+    /// The first and last entry of each batch whose outcome is unknown. Their sequence numbers are consecutive, and end with
+    /// `seq`. They may have arrived, so they must be resent first, with the same numbers and the same bytes.
+    pub busy: Vec<(u64, u64)>,
+}
+
+impl FoundCommandJournal {
+    /// The sequence number of the last batch whose outcome is known.
+    pub fn answered_seq(&self) -> u64 {
+        self.seq - self.busy.len() as u64
+    }
+
+    /// The one of the `busy` batches that has this sequence number.
+    pub fn batch(&self, seq: u64) -> Option<(u64, u64)> {
+        let index = seq.checked_sub(self.answered_seq() + 1)?;
+        self.busy.get(usize::try_from(index).ok()?).copied()
+    }
 }
 
 /// A recovered journal entry.
@@ -85,15 +98,15 @@ impl CommandJournal {
         if acked < first - 1 || acked > last {
             return Err(damaged(ACKED_MARK));
         }
-        let mut slot = [0; SLOT];
+        let mut slot = [0; SLOT_MAX];
         memory.read(SLOTS.0, &mut slot)?;
-        let (seq, busy) = entry::read_slot(&slot).ok_or(damaged(SLOTS.0))?;
-        // The batch in flight must start right after the acknowledged entries, unless it was acknowledged and
-        // the slot was not yet freed.
-        if busy.is_some_and(|(from, to)| from > to || to > last || (from != acked + 1 && to != acked)) {
+        let (seq, mut busy) = entry::read_slot(&slot).ok_or(damaged(SLOTS.0))?;
+        // The slot still lists the batches that were acknowledged since it was written. The others must start right after those.
+        let is_aligned = busy.is_empty() || busy.iter().any(|&(from, to)| from == acked + 1 || to == acked);
+        if !is_aligned || busy.iter().any(|&(_, to)| to > last) {
             return Err(damaged(SLOTS.0));
         }
-        let busy = busy.filter(|(_, to)| *to > acked);
+        busy.retain(|&(_, to)| to > acked);
         let (ring, scratch) = (Ring { head, tail: at }, Vec::new());
         let state = State { memory, ring, held, first, acked, awaited, scratch };
         Ok((CommandJournal::from_state(state), FoundCommandJournal { entries, acked, seq, busy }))

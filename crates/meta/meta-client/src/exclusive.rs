@@ -35,7 +35,7 @@
 //! | `cache`, `ranges`, `view` | the metadata cache and its eviction (LRU); the fully cached key ranges; the cache as input for the state machine |
 //! | `fetch`, `beside` | cache misses; reads in flight, and detection of stale results |
 //! | `command_log` | the write-back log in the arena, which outlives the engine |
-//! | `queue`, `sender` | commands that are not yet durable: order, batches (group commit), backpressure |
+//! | `queue`, `sender` | commands that are not yet durable: order, batches (group commit) and their pipelining, backpressure |
 //! | `about` | the read and write sets of commands and queries |
 //! | `read` | queries, from the cache or the service |
 //! | `maps`, `read_map` | the cache of file maps; queries for maps, their misses and prefetches |
@@ -66,7 +66,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use arena::CommandJournal;
+use arena::{Arena, CommandJournal};
 use budget::Budget;
 use clock::Clock;
 use inline_poll::InlinePolled;
@@ -83,6 +83,7 @@ use self::maps::Maps;
 pub use self::maps::Prefetch;
 use self::queue::{Queue, Withdrawn};
 pub use self::resume::ResumeError;
+use self::sender::Sender;
 use self::shared::Shared;
 use self::view::{Missing, View};
 use crate::{CallError, Session, SessionError};
@@ -160,10 +161,11 @@ impl WriteBackClient {
         journal: Arc<CommandJournal>,
     ) -> Result<WriteBackClient, SessionError> {
         let last = applied_time(&session).await?;
-        let (queue, log) = (Queue::new(0, None), CommandLog::new(journal, Arc::clone(&clock)));
-        Ok(WriteBackClient::with(session, queue, log, clock, options, last))
+        let (queue, log) = (Queue::new(0), CommandLog::new(journal, Arc::clone(&clock)));
+        Ok(WriteBackClient::with(session, queue, log, clock, options, last, Vec::new()))
     }
 
+    /// `in_flight` has the batches that a previous engine may have sent.
     fn with(
         session: Arc<Session>,
         queue: Arc<Queue>,
@@ -171,16 +173,17 @@ impl WriteBackClient {
         clock: Arc<dyn Clock>,
         options: WriteBackOptions,
         last: Nanos,
+        in_flight: Vec<(Seq, Seq)>,
     ) -> WriteBackClient {
         let maps = Arc::new(Maps::new(options.budget.join()));
-        let sender = sender::run(
+        let sender = Sender::new(
             Arc::clone(&session),
             Arc::clone(&queue),
             log.clone(),
             Arc::clone(&maps),
             Arc::clone(&clock),
         );
-        let sender = tokio::spawn(InlinePolled::new(sender));
+        let sender = tokio::spawn(InlinePolled::new(sender.run(in_flight)));
         let cache = Cache::new(options.budget.join(), Arc::clone(&maps));
         let state = Mutex::new(State { cache, last, unknown: 0, reserved: 0..0 });
         WriteBackClient {
@@ -195,6 +198,21 @@ impl WriteBackClient {
             sender,
             shared: None,
             names_changed: parking_lot::Mutex::default(),
+        }
+    }
+
+    /// Lets several batches be in flight from now on, if the volume's partition has [`namespace::PIPELINED_BATCHES`]. Otherwise
+    /// call it again later. `arena` is the one that contains this mount's journal.
+    #[border::boxed]
+    pub async fn allow_pipelining(&self, arena: &Arc<Arena>) {
+        if self.log.is_pipelined() || self.shared.is_some() {
+            return;
+        }
+        let (query, parse) = namespace::lookup_pipelining(self.info().volume);
+        if let Ok(Answer::Rows(rows)) = self.session.read(query).await
+            && parse(&rows).unwrap_or(false)
+        {
+            self.log.allow_pipelining(arena);
         }
     }
 

@@ -12,8 +12,8 @@
 //! - A command that a read-only service refuses was never logged, so the slot's next command reuses its
 //!   sequence number.
 //! - After any other error the outcome is unknown. The session then ends, and the slot is never reused.
-//! - A shared session reserves [`JOURNAL_SLOT`] for its journal batches, so that they never wait for a slot
-//!   behind commands that wait for another mount.
+//! - Journal batches have a slot of their own, whose rules are in `exclusive::sender`. A shared session reserves
+//!   [`JOURNAL_SLOT`] for them, so that they never wait for a slot behind commands that wait for another mount.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -111,6 +111,8 @@ struct Inner {
     /// The session reserves [`JOURNAL_SLOT`] for its journal, because other commands run concurrently with
     /// journal batches.
     is_shared: bool,
+    /// The journal's slot is not among the free ones.
+    has_journal: AtomicBool,
     /// One permit for each free slot in `slots`.
     permits: Semaphore,
     slots: Mutex<SlotTable>,
@@ -223,6 +225,7 @@ impl Session {
                 service,
                 info,
                 is_shared,
+                has_journal: AtomicBool::new(is_shared),
                 clock,
                 permits,
                 slots,
@@ -232,11 +235,6 @@ impl Session {
                 is_closing: AtomicBool::new(false),
             }),
         }
-    }
-
-    /// The sequence number of the next [`Session::call_journal`].
-    pub(crate) fn next_sequence(&self) -> u64 {
-        self.inner.slots().next_of(if self.inner.is_shared { JOURNAL_SLOT } else { 0 })
     }
 
     /// The identity of the session.
@@ -252,34 +250,7 @@ impl Session {
     /// waits for its reply, because the slot must not be reused earlier.
     #[border::boxed]
     pub async fn call(&self, command: Command) -> Result<Reply, SessionError> {
-        self.call_and_keep(command, |_| false, false, Withdrawal::default()).await.map(|(reply, _)| reply)
-    }
-
-    /// As [`Session::call`], for a journal batch; only one may be in flight. If `is_promised`, the batch is
-    /// sent with [`MetaService::call_promised`], and is refused if the service's reserved space is used up.
-    pub(crate) async fn call_journal(
-        &self,
-        command: Command,
-        is_promised: bool,
-    ) -> Result<Reply, SessionError> {
-        if !self.inner.is_shared {
-            return self
-                .call_and_keep(command, |_| false, is_promised, Withdrawal::default())
-                .await
-                .map(|(reply, _)| reply);
-        }
-        if let Some(over) = self.inner.over().clone() {
-            return Err(over);
-        }
-        self.call_in(
-            JOURNAL_SLOT,
-            self.next_sequence(),
-            command,
-            |_| false,
-            is_promised,
-            Withdrawal::default(),
-        )
-        .await
+        self.call_and_keep(command, |_| false, Withdrawal::default()).await.map(|(reply, _)| reply)
     }
 
     /// Sends a request about the session's leases until it is answered. Dropping it is safe.
@@ -316,7 +287,6 @@ impl Session {
         &self,
         command: Command,
         kept: fn(&Reply) -> bool,
-        is_promised: bool,
         withdrawal: Withdrawal,
     ) -> Result<(Reply, Option<u8>), SessionError> {
         let inner = &self.inner;
@@ -327,23 +297,10 @@ impl Session {
         let permit = inner.permits.acquire().await.map_err(|_closed| inner.why_over())?;
         let (slot, seq) = inner.slots().take().expect("a permit is a free slot");
         permit.forget();
-        self.call_in(slot, seq, command, kept, is_promised, withdrawal).await.map(|reply| (reply, Some(slot)))
-    }
-
-    async fn call_in(
-        &self,
-        slot: u8,
-        seq: u64,
-        command: Command,
-        kept: fn(&Reply) -> bool,
-        is_promised: bool,
-        withdrawal: Withdrawal,
-    ) -> Result<Reply, SessionError> {
-        let (inner, info) = (&self.inner, self.inner.info);
-        let slot_ref = SlotRef { volume: info.volume, session: info.session, epoch: info.epoch, slot, seq };
-        let envelope = Envelope { slot: Some(slot_ref), command };
-        let slot_use = Arc::clone(inner).use_slot(slot, envelope, kept, is_promised, withdrawal);
-        RunToEnd::new(slot_use).await
+        let SessionInfo { volume, session, epoch, .. } = inner.info;
+        let envelope = Envelope { slot: Some(SlotRef { volume, session, epoch, slot, seq }), command };
+        let reply = RunToEnd::new(Arc::clone(inner).use_slot(slot, envelope, kept, withdrawal)).await?;
+        Ok((reply, Some(slot)))
     }
 
     /// Sets whether further commands are sent as promised; see [`MetaService::call_promised`].
@@ -404,7 +361,7 @@ impl Session {
     /// Durable on return. Dropping the future leaves the session open until the node's next start.
     pub async fn close(&self) -> Result<(), SessionError> {
         let inner = &self.inner;
-        let slots = SLOTS as u32 - u32::from(inner.is_shared);
+        let slots = SLOTS as u32 - u32::from(inner.has_journal.load(Ordering::Relaxed));
         let all = inner.permits.acquire_many(slots).await.map_err(|_closed| inner.why_over())?;
         all.forget();
         inner.is_closing.store(true, Ordering::Release);
@@ -427,10 +384,9 @@ impl Inner {
         slot: u8,
         envelope: Envelope,
         kept: fn(&Reply) -> bool,
-        is_promised: bool,
         withdrawal: Withdrawal,
     ) -> Result<Reply, SessionError> {
-        let sent = match withdrawal.unless_requested(self.send(&envelope, is_promised)).await {
+        let sent = match withdrawal.unless_requested(self.send(&envelope, false)).await {
             Some(sent) => sent,
             None => Box::pin(self.withdraw(&envelope)).await,
         };
@@ -507,6 +463,7 @@ impl Inner {
     }
 }
 
+mod journal;
 mod make_way;
 #[cfg(test)]
 mod once;

@@ -252,7 +252,13 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::XATTR => format!("xattr ino {} {}", rest.u64()?, rest.rest().escape_ascii()),
         kind::SYMLINK => format!("symlink ino {}", rest.u64()?),
         kind::SESSION => format!("session {}", SessionId(rest.u64()?)),
-        kind::SLOT => format!("slot session {} slot {}", SessionId(rest.u64()?), rest.byte()?),
+        kind::SLOT => {
+            let slot = format!("slot session {} slot {}", SessionId(rest.u64()?), rest.byte()?);
+            match rest.byte() {
+                Some(kept) => format!("{slot} kept reply {kept}"),
+                None => slot,
+            }
+        }
         kind::LEASE_SCOPE => format!("lease scope session {}", SessionId(rest.u64()?)),
         kind::FENCED => format!("fenced node {} session {}", rest.u64()?, SessionId(rest.u64()?)),
         kind::WRITER => format!("writer ino {}", rest.u64()?),

@@ -60,7 +60,8 @@ pub enum Reply {
         /// The length of the range; 0 if the volume is near its inode limit.
         count: u64,
     },
-    /// A sequence number of the slot was used for two different commands, or was skipped. This is a bug in the client.
+    /// A sequence number of the slot was used for two different commands, or an earlier one is missing. This is a bug
+    /// in the client, unless a journal batch has overtaken its predecessor.
     SlotMisuse,
     /// The command is a late duplicate, and its slot has been reused since. It was applied once, but its reply is no
     /// longer stored.

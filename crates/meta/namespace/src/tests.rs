@@ -2,6 +2,7 @@
 
 mod backup_plans;
 mod backups;
+mod batches;
 mod block;
 mod corrupt;
 mod data;

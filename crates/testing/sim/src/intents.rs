@@ -1,8 +1,9 @@
 //! A mount with the intent log, through power cuts and engine failovers.
 //!
 //! The real `Vfs`, arena and state machine run a seeded mix of writes, syncs, truncates, hole punches, attribute changes and
-//! renames, with flushes in the background. Each life of the mount ends after a random number of steps of the metadata service,
+//! renames, with flushes and syncs in the background. Each life of the mount ends after a random number of steps of the metadata service,
 //! often in the middle of its own recovery. The next life compares the files with what was acknowledged.
+//! After a few lives the feature level is raised, and the mount has several batches in flight.
 
 mod model;
 mod service;
@@ -17,9 +18,9 @@ use clock::Clock;
 use extents::memory::MemoryStore;
 use extents::{Extents, FixedPlacement, Group, MetadataFeatures};
 use meta_client::{MetaService, Session, WriteBackClient, WriteBackOptions};
-use namespace::{Command, SessionInfo};
+use namespace::{Command, PlacementChange, SessionInfo};
 use random::Random;
-use types::GroupId;
+use types::{FEATURE_LEVEL, GroupId};
 use vfs::{Parts, Vfs};
 
 use self::service::{NODE, Service, VOLUME};
@@ -29,13 +30,22 @@ use crate::report::{Report, Violation};
 /// Lives of the mount in one world.
 const LIVES: u64 = 40;
 
+/// So many of them come before the feature level is raised.
+const LIVES_AT_LEVEL_1: u64 = 8;
+
 /// Runs worlds from `seed` on until `points` lives have ended, or a promise was broken.
 pub fn run(seed: u64, points: u64) -> Report {
     let mut report = Report::new();
     for seed in (0..).map(|number| seed.wrapping_add(number)) {
         let mut world = World::new(seed);
         for life in 0..LIVES {
+            if life == LIVES_AT_LEVEL_1 {
+                world
+                    .service
+                    .apply_now(Command::Placement(PlacementChange::RaiseLevel { level: FEATURE_LEVEL }));
+            }
             let ended = world.live();
+            world.service.take_events().into_iter().for_each(|(event, count)| report.saw(event, count));
             let operation = world.workload.operation;
             report.crashed(operation, 1, 1);
             if let Err(error) = ended {
@@ -121,22 +131,27 @@ impl World {
         let journal = Arc::clone(arena.journal());
         let session =
             WriteBackClient::new(session, self.clock(), WriteBackOptions::default(), journal).await?;
-        Vfs::start(self.parts(session, arena)).await.map_err(anyhow::Error::msg)
+        Vfs::start(self.parts(session, arena).await).await.map_err(anyhow::Error::msg)
     }
 
     /// Takes over from an engine that died.
     async fn resume(&self, arena: OwnedFd) -> anyhow::Result<Vfs> {
         let (arena, recovery) = Arena::recover(arena)?;
         anyhow::ensure!(recovery.damaged.is_empty(), "damaged records: {:?}", recovery.damaged);
+        if recovery.journal.busy.len() > 1 {
+            self.service.saw("takeovers of several batches");
+        }
         let Owner { volume, session, epoch } = arena.owner();
         let info = SessionInfo { volume, session, epoch, node: NODE };
         let (options, journal) =
             (WriteBackOptions::default(), (Arc::clone(arena.journal()), recovery.journal));
         let session = WriteBackClient::resume(self.meta(), info, self.clock(), options, journal).await?;
-        Vfs::resume(self.parts(session, arena)).await.map_err(anyhow::Error::msg)
+        Vfs::resume(self.parts(session, arena).await).await.map_err(anyhow::Error::msg)
     }
 
-    fn parts(&self, session: WriteBackClient, arena: Arena) -> Parts {
+    async fn parts(&self, session: WriteBackClient, arena: Arena) -> Parts {
+        let arena = Arc::new(arena);
+        session.allow_pipelining(&arena).await;
         let groups = vec![Group::numbered(GroupId(1), vec![Arc::clone(&self.store) as Arc<_>])];
         let placement = FixedPlacement::with_features(
             groups,
@@ -146,7 +161,7 @@ impl World {
         Parts {
             extents: Arc::new(Extents::new(VOLUME, session.info().session, first, placement, None)),
             session: Arc::new(session),
-            arena: Arc::new(arena),
+            arena,
             clock: self.clock(),
             reservations: Arc::default(),
             memory: Arc::default(),

@@ -28,6 +28,11 @@ fn promises_are_kept_and_planted_bugs_are_caught() {
     }
     let report = sim::meta::run(1, 100);
     assert_eq!(report.violations(), &[], "nothing is planted");
+    let intents = sim::intents::run(1, 200);
+    assert_eq!(intents.violations(), []);
+    for event in ["batches that came early", "replies that were gone", "takeovers of several batches"] {
+        assert!(intents.events().contains_key(event), "{event}: {:?}", intents.events());
+    }
     let replicas = sim::replicas::run(1, 4_000);
     assert_eq!(replicas.violations(), []);
     planted_bugs::plant(Some(Bug::ReadUnconfirmed));

@@ -1,4 +1,4 @@
-//! Checks the encoding of version 2 against the example in docs/FORMATS/arena.md.
+//! Checks the encoding of versions 2 and 5 against the example in docs/FORMATS/arena.md.
 
 use types::{Dseq, Errno, Ino};
 
@@ -33,6 +33,9 @@ const ENTRIES: &str = "\
 const SLOT: &str = "\
     09000000 00000000 0c8b2cc1 01000000 00000000 00000000 10000000 00000000 \
     02000000 00000000 02000000 00000000";
+const PIPELINED_SLOT: &str = "\
+    0b000000 00000000 1cb302a4 01000000 00000000 00000000 18000000 00000000 \
+    02000000 00000000 02000000 00000000 03000000 00000000";
 const LATE_ERROR: &str = "\
     77000000 00000000 01000000 05000000";
 
@@ -52,10 +55,10 @@ fn sample() -> Arena {
     assert_eq!(journal.append(entry), Ok(1));
     let entry = Entry { unique: 0, command: b"commit", reply: b"", reply_room: 8 };
     assert_eq!(journal.append(entry), Ok(2));
-    journal.set_busy(3, 1, 1).expect("stored");
+    journal.set_busy(3, &[(1, 1)]).expect("stored");
     journal.ack(1).expect("stored");
     journal.set_free(3).expect("stored");
-    journal.set_busy(4, 2, 2).expect("stored");
+    journal.set_busy(4, &[(2, 2)]).expect("stored");
     arena.raise_late_error(Ino(0x77), Errno::EIO).expect("raised");
     arena
 }
@@ -95,8 +98,24 @@ fn version_2_is_read() {
         command: command.into(),
         is_withdrawn: false,
     });
-    let journal = FoundCommandJournal { entries: entries.into(), acked: 1, seq: 4, busy: Some((2, 2)) };
+    let journal = FoundCommandJournal { entries: entries.into(), acked: 1, seq: 4, busy: vec![(2, 2)] };
     assert_eq!(recovery.journal, journal);
     let ran = RanEntry { jseq: 1, reply: Some(b"made".into()) };
     assert_eq!(found.journal().find_unique(0x56), Ok(Some(ran)));
+}
+
+#[test]
+fn version_5_has_several_batches_in_its_slot() {
+    let arena = sample();
+    assert_eq!(
+        arena.journal().append(Entry { unique: 0, command: b"intent", reply: b"", reply_room: 0 }),
+        Ok(3)
+    );
+    arena.allow_pipelining().expect("a header");
+    arena.journal().set_busy(5, &[(2, 2), (3, 3)]).expect("stored");
+    let fd = fd_of(&arena);
+    assert_eq!(peek(&fd, 8, 4), [5, 0, 0, 0]);
+    assert_eq!(hex::encode(peek(&fd, SLOTS.0, 56)), hex::encode(unhex(PIPELINED_SLOT)));
+    let found = Arena::recover(fd).expect("an arena").1.journal;
+    assert_eq!((found.seq, found.busy), (5, vec![(2, 2), (3, 3)]));
 }

@@ -9,12 +9,12 @@ use proptest::prelude::{
 };
 
 use super::{fd_of, frozen, pages, peek, poke, small, stores};
-use crate::entry::{MARK, SLOT, mark};
+use crate::entry::{MARK, mark, slot};
 use crate::journal::{ACKED_MARK, HEAD_MARK};
 use crate::layout::SLOTS;
 use crate::memory::Memory;
 use crate::ring::{RING_END, RING_START};
-use crate::{AppendError, Arena, CommandJournal, Entry, FoundCommandJournal, RecoverError};
+use crate::{AppendError, Arena, BATCHES_MAX, CommandJournal, Entry, FoundCommandJournal, RecoverError};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -53,7 +53,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     ];
     let send = (1..12_u64).prop_map(|most| Step::Send { most });
     let answered = (0..4_usize).prop_map(|which| Step::Answered { which });
-    vec(prop_oneof![8 => append, 2 => rare, 3 => send, 3 => Just(Step::Replied), 3 => answered], 1..60)
+    vec(prop_oneof![8 => append, 2 => rare, 5 => send, 3 => Just(Step::Replied), 3 => answered], 1..60)
 }
 
 /// One command of the model.
@@ -72,13 +72,18 @@ struct Model {
     all: Vec<Ran>,
     acked: u64,
     seq: u64,
-    busy: Option<(u64, u64)>,
+    busy: Vec<(u64, u64)>,
     awaited: BTreeSet<u64>,
 }
 
 impl Model {
     fn last(&self) -> u64 {
         self.all.len() as u64
+    }
+
+    /// The last entry that was sent.
+    fn sent(&self) -> u64 {
+        self.busy.last().map_or(self.acked, |(_, last)| *last)
     }
 
     /// Returns whether a recovered journal is consistent with this model.
@@ -92,9 +97,8 @@ impl Model {
                     && ran.is_withdrawn == entry.is_withdrawn
             });
         let needed = self.awaited.iter().map(|unique| unique / 2).chain([self.acked + 1]).min();
-        let busy = self.busy.filter(|(_, to)| *to > self.acked);
         same && needed.is_some_and(|needed| first <= needed)
-            && (found.acked, found.seq, found.busy) == (self.acked, self.seq, busy)
+            && (found.acked, found.seq, &found.busy) == (self.acked, self.seq, &self.busy)
     }
 }
 
@@ -156,13 +160,14 @@ proptest! {
                         journal.set_reply(jseq, &ran.reply).expect("stored");
                     }
                 }
-                Step::Send { most } if model.busy.is_none() && model.acked < model.last() => {
-                    let range = (model.acked + 1, (model.acked + most).min(model.last()));
-                    (model.seq, model.busy) = (model.seq + 1, Some(range));
-                    journal.set_busy(model.seq, range.0, range.1).expect("stored");
+                Step::Send { most } if model.busy.len() < BATCHES_MAX && model.sent() < model.last() => {
+                    let range = (model.sent() + 1, (model.sent() + most).min(model.last()));
+                    model.seq += 1;
+                    model.busy.push(range);
+                    journal.set_busy(model.seq, &model.busy).expect("stored");
                 }
-                Step::Refused { withdraw } if model.busy.is_some() => {
-                    (model.seq, model.busy) = (model.seq - 1, None);
+                Step::Refused { withdraw } if model.busy.len() == 1 => {
+                    (model.seq, model.busy) = (model.seq - 1, Vec::new());
                     journal.set_free(model.seq).expect("stored");
                     check(&dead, &before, &model)?;
                     if withdraw {
@@ -175,14 +180,14 @@ proptest! {
                         check(&dead, &before, &model)?;
                     }
                 }
-                Step::Replied if model.busy.is_some() => {
-                    model.acked = model.busy.map_or(0, |(_, last)| last);
+                Step::Replied if !model.busy.is_empty() => {
+                    model.acked = model.busy.remove(0).1;
                     journal.ack(model.acked).expect("stored");
                     check(&dead, &before, &model)?;
-                    let before = model.clone();
-                    model.busy = None;
-                    journal.set_free(model.seq).expect("stored");
-                    check(&dead, &before, &model)?;
+                    if model.busy.is_empty() {
+                        journal.set_free(model.seq).expect("stored");
+                        check(&dead, &model, &model)?;
+                    }
                     journal.reclaim().expect("stored");
                 }
                 Step::Answered { which } => {
@@ -276,15 +281,17 @@ fn any_flipped_bit_that_matters_is_told() {
     let arena = small();
     append(&arena, 6, b"first");
     append(&arena, 0, b"second");
-    arena.journal().set_busy(9, 1, 2).expect("stored");
+    let batches = [(1, 1), (2, 2)];
+    arena.journal().set_busy(9, &batches).expect("stored");
     let fd = fd_of(&arena);
     let sound = found(&fd);
-    assert_eq!((sound.entries.len(), sound.seq, sound.busy), (2, 9, Some((1, 2))));
+    assert_eq!((sound.entries.len(), sound.seq, sound.answered_seq()), (2, 9, 7));
+    assert_eq!([7, 8, 9, 10].map(|seq| sound.batch(seq)), [None, Some((1, 1)), Some((2, 2)), None]);
     let entry = 48 + 8;
     let places = [(RING_START, entry + 4), (RING_START + entry + 8, entry + 4)].into_iter().chain([
         (HEAD_MARK, MARK as u64),
         (ACKED_MARK, MARK as u64),
-        (SLOTS.0, SLOT as u64),
+        (SLOTS.0, slot(9, &batches).len() as u64),
     ]);
     let mut told = 0;
     for (from, len) in places {

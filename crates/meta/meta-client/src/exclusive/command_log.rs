@@ -4,10 +4,10 @@
 //! docs/design/takeover.md gives the order of the writes. If the kernel cannot allocate memory for a write,
 //! the write is retried until it succeeds: its effect is already promised, and waiting loses nothing.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use arena::{AppendError, CommandJournal, Entry, MemoryFailed};
+use arena::{AppendError, Arena, CommandJournal, Entry, MemoryFailed};
 use clock::Clock;
 use namespace::{Journaled, Reply};
 
@@ -29,12 +29,23 @@ pub(super) struct CommandLog {
     clock: Arc<dyn Clock>,
     /// The last entry that a previous engine wrote.
     found: Seq,
+    /// The journal's arena, once several batches may be in flight.
+    pipelined: Arc<OnceLock<Arc<Arena>>>,
 }
 
 impl CommandLog {
     pub(super) fn new(journal: Arc<CommandJournal>, clock: Arc<dyn Clock>) -> CommandLog {
         let found = journal.last();
-        CommandLog { journal, clock, found }
+        CommandLog { journal, clock, found, pipelined: Arc::default() }
+    }
+
+    pub(super) fn allow_pipelining(&self, arena: &Arc<Arena>) {
+        assert!(Arc::ptr_eq(arena.journal(), &self.journal), "the arena has another journal");
+        self.pipelined.get_or_init(|| Arc::clone(arena));
+    }
+
+    pub(super) fn is_pipelined(&self) -> bool {
+        self.pipelined.get().is_some()
     }
 
     pub(super) fn reply_to(&self, unique: u64) -> Result<Option<Reply>, SessionError> {
@@ -85,15 +96,19 @@ impl CommandLog {
         }
     }
 
-    /// Records that the commands `first..=last` are about to be sent as a batch with the slot sequence number
+    /// Records the first and last command of each batch in flight. The last one is about to be sent with the slot sequence number
     /// `seq`.
-    pub(super) async fn sends(&self, seq: u64, first: Seq, last: Seq) {
-        self.store(|| self.journal.set_busy(seq, first, last)).await;
+    pub(super) async fn sends(&self, seq: u64, batches: &[(Seq, Seq)]) {
+        // The version rises as late as possible, so that an older engine can return after a failed upgrade.
+        if let Some(arena) = self.pipelined.get().filter(|_| batches.len() > 1) {
+            self.store(|| arena.allow_pipelining()).await;
+        }
+        self.store(|| self.journal.set_busy(seq, batches)).await;
     }
 
-    /// Records that the batch `seq` is durable up to the command `last`, and stores the service's replies for
-    /// the requests in it.
-    pub(super) async fn acked(&self, seq: u64, last: Seq, replies: &[(Seq, Reply)]) {
+    /// Records that the commands up to `last` are durable, and stores the service's replies for their requests. `freed` is the
+    /// sequence number of their batch, if no other is in flight.
+    pub(super) async fn acked(&self, last: Seq, replies: &[(Seq, Reply)], freed: Option<u64>) {
         for (jseq, reply) in replies {
             let mut reply = namespace::encode_reply(reply);
             if reply.len() > REPLY_ROOM {
@@ -107,14 +122,16 @@ impl CommandLog {
             self.store(|| self.journal.set_reply(*jseq, &reply)).await;
         }
         self.store(|| self.journal.ack(last)).await;
-        self.store(|| self.journal.set_free(seq)).await;
+        if let Some(seq) = freed {
+            self.store(|| self.journal.set_free(seq)).await;
+        }
         if let Err(error) = self.journal.reclaim() {
             // The next batch tries again.
             tracing::debug!(%error, "cannot release unused command journal space");
         }
     }
 
-    /// Records that the service refused the batch `seq` without logging it, so that the sequence number is
+    /// Records that the service refused the only batch, `seq`, without logging it, so that the sequence number is
     /// still unused.
     pub(super) async fn refused(&self, seq: u64) {
         self.store(|| self.journal.set_free(seq - 1)).await;

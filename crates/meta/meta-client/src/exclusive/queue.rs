@@ -1,7 +1,7 @@
 //! The write-back queue: the journaled commands that are not yet durable at the service, in journal order.
 //!
-//! Callers [`push`](Queue::push) commands. The sender task copies a prefix as a batch with [`Queue::take`],
-//! and removes it with [`Queue::ack`] once the service has replied. Only one batch is in flight, so a refused
+//! Callers [`push`](Queue::push) commands. The sender task copies some as a batch with [`Queue::take`],
+//! and removes them with [`Queue::ack`] once the service has replied, oldest batch first. A refused
 //! batch is simply taken again. Commands normally wait briefly to form larger batches, but are sent at once
 //! when a caller waits for one or a batch is full.
 //!
@@ -10,8 +10,6 @@
 //! - Positions are consecutive and equal those in the arena's journal. A withdrawn command keeps its position
 //!   as a no-op.
 //! - `acked` only grows, and all commands up to it are durable.
-//! - A batch that a previous engine may have sent is taken with exactly the same commands, because the
-//!   service recognizes the repeat by its sequence number alone.
 //! - A command is withdrawn only while its caller still waits for the reply.
 //!
 //! The queue is bounded in commands and bytes; beyond that, callers wait for acks.
@@ -88,9 +86,9 @@ pub(super) struct Taken {
     pub(super) commands: Vec<Journaled>,
     /// The commands that need a reply from the service: each one's position and kernel request ID (0: none).
     pub(super) wanting: Vec<(Seq, u64)>,
-    /// A previous engine may have sent this batch already. It must be resent unchanged until the service
-    /// replies.
-    pub(super) may_be_there: bool,
+    /// The sums of their [work](Command::work) and their [`weight`].
+    work: usize,
+    bytes: usize,
     /// The position of the first command.
     pub(super) first: Seq,
     /// The position of the last command.
@@ -118,8 +116,6 @@ struct State {
     last_change: Seq,
     /// The last command that a caller waits for. Commands up to it are sent without delay.
     wanted: Seq,
-    /// The last command of a batch that an earlier engine may have sent.
-    sent: Option<Seq>,
     /// A deletion needs the commands up to this one to be applied.
     deletion: Seq,
     /// The requests that wait, oldest first, each with the command that it waits for.
@@ -154,10 +150,8 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Creates an empty queue whose first command has the position `acked + 1`. If a previous engine had a
-    /// batch in flight, `sent` is the position of that batch's last command; the caller pushes those commands
-    /// next.
-    pub(super) fn new(acked: Seq, sent: Option<Seq>) -> Arc<Queue> {
+    /// Creates an empty queue whose first command has the position `acked + 1`.
+    pub(super) fn new(acked: Seq) -> Arc<Queue> {
         let (items, withdrawn) = (VecDeque::new(), Vec::new());
         let state = State {
             items,
@@ -166,7 +160,6 @@ impl Queue {
             bytes: 0,
             last_change: acked,
             wanted: 0,
-            sent,
             deletion: 0,
             requests: Vec::new(),
             batch_max: JOURNAL_COMMANDS_MAX,
@@ -376,33 +369,51 @@ impl Queue {
         (!state.items.is_empty(), full || state.wanted >= state.first)
     }
 
-    /// Returns the next batch, without removing its commands. The queue must not be empty.
-    pub(super) fn take(&self) -> Taken {
+    /// Whether a caller waits for the command at `seq` or a later one.
+    pub(super) fn is_wanted(&self, seq: Seq) -> bool {
         let state = self.state.lock();
-        debug_assert!(!state.items.is_empty(), "a batch has at least one command");
+        state.wanted >= seq && seq < state.first + state.items.len() as u64
+    }
+
+    /// Whether these batches together reach the limits of one.
+    pub(super) fn fill_a_batch<'a>(&self, batches: impl Iterator<Item = &'a Taken>) -> bool {
+        let (work, bytes) =
+            batches.fold((0, 0), |(work, bytes), batch| (work + batch.work, bytes + batch.bytes));
+        work >= self.state.lock().batch_max || bytes >= BATCH_BYTES
+    }
+
+    /// Returns a batch that begins with the queued command at `first`, without removing its commands.
+    pub(super) fn take(&self, first: Seq) -> Taken {
+        self.take_until(first, None)
+    }
+
+    /// Returns a batch that was sent before, whatever size limits applied to it then.
+    pub(super) fn take_again(&self, first: Seq, last: Seq) -> Taken {
+        self.take_until(first, Some(last))
+    }
+
+    fn take_until(&self, first: Seq, last: Option<Seq>) -> Taken {
+        let state = self.state.lock();
         let (mut commands, mut wanting, mut bytes, mut work) = (Vec::new(), Vec::new(), 0, 0);
-        for (seq, item) in (state.first..).zip(&state.items) {
-            let wants = item.journaled.expected == Expected::Reply;
+        for (seq, item) in (first..).zip(state.items.range((first - state.first) as usize..)) {
+            let (wants, its_work) =
+                (item.journaled.expected == Expected::Reply, item.journaled.command.work());
             let full = bytes + item.bytes > BATCH_BYTES || wanting.len() + usize::from(wants) > BATCH_REPLIES;
-            work += item.journaled.command.work();
-            let ends = match state.sent {
-                // Repeat the previous engine's batch exactly, whatever size limits that engine used.
-                Some(sent) => seq > sent,
-                None => full || work > state.batch_max,
-            };
+            let ends = last.map_or(full || work + its_work > state.batch_max, |last| seq > last);
             if !commands.is_empty() && ends {
                 break;
             }
-            bytes += item.bytes;
+            (bytes, work) = (bytes + item.bytes, work + its_work);
             if wants {
                 wanting.push((seq, item.unique));
             }
             commands.push(item.journaled.clone());
         }
-        let (first, last) = (state.first, state.first + commands.len() as u64 - 1);
-        let (may_be_there, precedes_deletion) = (state.sent.is_some(), state.deletion >= first);
-        let request_id = state.requests.first().map_or_else(RequestId::generate, |(_, id)| *id);
-        Taken { commands, wanting, may_be_there, first, last, precedes_deletion, request_id }
+        assert!(!commands.is_empty(), "a batch has at least one command");
+        let (last, precedes_deletion) = (first + commands.len() as u64 - 1, state.deletion >= first);
+        let waiting = state.requests.iter().find(|(seq, _)| *seq >= first);
+        let request_id = waiting.map_or_else(RequestId::generate, |(_, id)| *id);
+        Taken { commands, wanting, work, bytes, first, last, precedes_deletion, request_id }
     }
 
     /// The IDs of the requests that wait for the service, for the log.
@@ -416,7 +427,6 @@ impl Queue {
         let mut replies = replies.into_iter();
         let mut told = Vec::new();
         let mut state = self.state.lock();
-        state.sent = None;
         state.requests.retain(|(seq, _)| *seq > last);
         while state.first <= last
             && let Some(item) = state.items.pop_front()
@@ -521,65 +531,4 @@ pub(super) fn weight(command: &Command) -> usize {
 }
 
 #[cfg(test)]
-mod tests {
-    use namespace::{Command, Expected, Journaled, Segment};
-    use request_id::RequestId;
-    use types::{ExtentId, Ino, Nanos, SessionId, VolumeId};
-
-    use super::{Queue, nothing};
-
-    #[test]
-    fn contention_shortens_batches_except_one_that_an_earlier_engine_has_sent() {
-        let queue = Queue::new(0, Some(100));
-        for seq in 1..=1000 {
-            queue.push(
-                seq,
-                0,
-                Journaled { time: Nanos(1), expected: Expected::Success, command: nothing() },
-                None,
-            );
-        }
-        let lengths = [true, true, false].map(|is_contended| {
-            queue.set_contended(is_contended);
-            let batch = queue.take();
-            queue.ack(batch.last, Vec::new(), None);
-            batch.commands.len()
-        });
-        assert_eq!(lengths, [100, 64, 512]);
-    }
-
-    #[test]
-    fn commands_with_many_segments_fill_a_batch_sooner() {
-        let queue = Queue::new(0, None);
-        let extent = ExtentId { volume: VolumeId(1), session: SessionId(1), counter: 1 };
-        let from = vec![Segment { start: 0, len: 1, extent, offset: 0 }; 256];
-        let command = Command::Rewrite { ino: Ino(2), from, extents: Vec::new(), to: Vec::new() };
-        for seq in 1..=8 {
-            let command = command.clone();
-            queue.push(seq, 0, Journaled { time: Nanos(1), expected: Expected::Reply, command }, None);
-        }
-        let lengths = [false, true].map(|is_contended| {
-            queue.set_contended(is_contended);
-            queue.take().commands.len()
-        });
-        assert_eq!(lengths, [4, 1]);
-    }
-
-    #[test]
-    fn a_batch_has_the_id_of_the_first_request_that_waits_for_it() {
-        let queue = Queue::new(0, None);
-        let ids = [RequestId::generate(), RequestId::generate()];
-        for (seq, id) in (1..).zip(ids) {
-            queue.push(
-                seq,
-                0,
-                Journaled { time: Nanos(1), expected: Expected::Reply, command: nothing() },
-                None,
-            );
-            id.during(|| queue.want(seq));
-        }
-        assert_eq!((queue.take().request_id, queue.waiting_requests()), (ids[0], ids.to_vec()));
-        queue.ack(1, Vec::new(), None);
-        assert_eq!((queue.take().request_id, queue.waiting_requests()), (ids[1], vec![ids[1]]));
-    }
-}
+mod tests;

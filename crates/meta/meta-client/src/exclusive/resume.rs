@@ -1,7 +1,7 @@
 //! Engine failover: a new engine continues with the session and journal of an engine that died.
 //!
-//! The new engine first resends the batch that was in flight, with the same sequence number and the same
-//! commands, so that the service applies it exactly once. It then sends all other commands that are not
+//! The new engine first resends the batches that were in flight, with the same sequence numbers and the same
+//! commands, so that the service applies each exactly once. It then sends all other commands that are not
 //! durable, and only then fetches rows. Thus no command has to be predicted again, and the service knows the
 //! extents of all commits before the first query.
 
@@ -48,8 +48,7 @@ impl WriteBackClient {
         options: WriteBackOptions,
         (journal, found): (Arc<CommandJournal>, FoundCommandJournal),
     ) -> Result<WriteBackClient, ResumeError> {
-        let answered = found.seq - u64::from(found.busy.is_some());
-        let session = Arc::new(Session::resume(service, info, answered).await?);
+        let session = Arc::new(Session::resume(service, info, found.answered_seq()).await?);
         WriteBackClient::send_left(session, clock, options, (journal, found)).await
     }
 
@@ -61,7 +60,7 @@ impl WriteBackClient {
         (journal, found): (Arc<CommandJournal>, FoundCommandJournal),
     ) -> Result<WriteBackClient, ResumeError> {
         let FoundCommandJournal { entries, acked, busy, .. } = found;
-        let queue = Queue::new(acked, busy.map(|(_, last)| last));
+        let queue = Queue::new(acked);
         let mut last = applied_time(&session).await?;
         let mut names_changed = Vec::new();
         for entry in &entries {
@@ -76,7 +75,7 @@ impl WriteBackClient {
         }
         let log = CommandLog::new(journal, Arc::clone(&clock));
         session.promises(true);
-        let mount = WriteBackClient::with(session, queue, log, clock, options, last);
+        let mount = WriteBackClient::with(session, queue, log, clock, options, last, busy);
         let end = mount.queue.last();
         mount.queue.want(end);
         mount.queue.passed(end).await;

@@ -223,8 +223,8 @@ impl WriteBackClient {
         options: WriteBackOptions,
         left: (Arc<CommandJournal>, FoundCommandJournal),
     ) -> Result<WriteBackClient, ResumeError> {
-        if left.1.busy.is_some() {
-            session.repeat_journal(left.1.seq);
+        if !left.1.busy.is_empty() {
+            session.repeat_journal(left.1.answered_seq() + 1);
         }
         let client = WriteBackClient::send_left(Arc::clone(session.session()), clock, options, left).await?;
         Ok(client.sharing(session, consistency))

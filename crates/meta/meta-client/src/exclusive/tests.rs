@@ -28,6 +28,7 @@ mod chooser;
 mod far;
 mod maps;
 mod overtaken;
+mod pipelined;
 mod starved;
 mod takeover;
 

@@ -260,7 +260,11 @@ async fn deletions_fail_instead_of_waiting_once_the_reserve_is_used_up() {
         line.is_full.store(true, Ordering::Relaxed);
         let refused = Err(SessionError::Call(CallError::ReadOnly("full".into())));
         assert_eq!(session.call(unlink()).await, refused);
-        assert_eq!(session.call_journal(create("b"), true).await, refused, "a batch in front of a deletion");
+        assert_eq!(
+            session.call_journal(2, create("b"), true).await,
+            refused,
+            "a batch in front of a deletion"
+        );
 
         line.is_full.store(false, Ordering::Relaxed);
         if is_old {

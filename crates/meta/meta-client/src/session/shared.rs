@@ -144,7 +144,7 @@ impl SharedSession {
     ) -> Result<(Reply, Option<u8>), SessionError> {
         let withdrawal = Withdrawal::possible();
         self.requests.lock().running.insert(request, withdrawal.clone());
-        let called = self.session.call_and_keep(command, kept, false, withdrawal).await;
+        let called = self.session.call_and_keep(command, kept, withdrawal).await;
         self.requests.lock().running.remove(&request);
         called
     }

@@ -82,6 +82,7 @@ impl Session {
 }
 
 /// A command slot (`T`), keyed by session and slot number: the digest of the slot's last command, and its reply.
+/// With one more byte in its key, it is the kept reply to an earlier journal batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Slot {
     pub(crate) seq: u64,

@@ -12,8 +12,8 @@
 //! - Locks and unlocks that the mount had granted itself count like those that the service knew.
 //! - A file whose locks were lost is marked, unless the next session gets those locks back.
 //!
-//! The service may have applied the last journal batch although its reply never arrived. The sequence number
-//! in the fence record shows whether it did. From feature level 3 on, the record has that reply too.
+//! The service may have applied journal batches although their replies never arrived. The sequence number
+//! in the fence record shows which. From feature level 3 on, the record has the reply to the last one too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -104,14 +104,13 @@ impl Loss {
         let FenceRecord { journal_seq, mut replies, locks, .. } = record;
         let is_incomplete = arena.abandon()?;
         let batch = replies.iter().position(|(unique, _)| *unique == 0).map(|at| replies.remove(at).1);
-        let mut of_batch = replies_in(batch.filter(|_| journal_seq == journal.seq), &journal)?;
+        let mut of_batch = replies_in(batch, journal_seq, &journal)?;
         // A failed or empty attempt changed nothing, and must not hide a later attempt of the same request in
         // another slot.
         replies.retain(|(_, reply)| !matches!(reply, Reply::Failed(_) | Reply::Copied { bytes: 0, .. }));
         replies.splice(..0, inherited::inherited_replies(&arena)?);
-        // The service may have applied the last batch, and only its reply was lost.
-        let applied =
-            journal.busy.filter(|_| journal_seq >= journal.seq).map_or(journal.acked, |(_, last)| last);
+        // The service may have applied batches of which only the replies were lost.
+        let applied = journal.batch(journal_seq.min(journal.seq)).map_or(journal.acked, |(_, last)| last);
         let (mut files, mut accepted) = (BTreeSet::new(), Vec::new());
         let mut table = LockTable(locks.clone());
         for entry in journal.entries.iter().filter(|entry| !entry.is_withdrawn) {
@@ -233,12 +232,13 @@ fn changed_by(Journaled { expected, command, .. }: &Journaled, with_commits: boo
     }
 }
 
-/// Splits the reply to the journal batch in flight into those of the commands whose callers waited, by journal position.
+/// Splits the reply to the journal batch `seq` into those of the commands whose callers waited, by journal position.
 fn replies_in(
     batch: Option<Reply>,
+    seq: u64,
     journal: &FoundCommandJournal,
 ) -> Result<BTreeMap<u64, Reply>, LossError> {
-    let (Some(Reply::Journaled { replies, .. }), Some((first, last))) = (batch, journal.busy) else {
+    let (Some(Reply::Journaled { replies, .. }), Some((first, last))) = (batch, journal.batch(seq)) else {
         return Ok(BTreeMap::new());
     };
     let mut waiting = Vec::new();

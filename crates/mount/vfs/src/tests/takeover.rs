@@ -170,7 +170,7 @@ pub(super) async fn die_again_and_again(
             counts.deaths += 1;
             counts.records += recovery.records;
             counts.unacked += journal.entries.iter().filter(|entry| entry.jseq > journal.acked).count();
-            counts.in_flight += usize::from(journal.busy.is_some());
+            counts.in_flight += journal.busy.len();
         }
         let mut now = seen(&bench).await;
         // An operation without a reply must have taken effect either completely or not at all.

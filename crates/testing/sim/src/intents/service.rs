@@ -1,5 +1,7 @@
-//! A metadata service that answers after random delays, and stops answering at a chosen step.
+//! A metadata service that answers after random delays, and stops answering at a chosen step. Journal batches overtake each
+//! other, lose their replies, and arrive again much later.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::bail;
@@ -26,12 +28,16 @@ struct State {
     random: Random,
     /// The steps that are left until the cut, and who is told of it.
     cut: Option<(u64, oneshot::Sender<()>)>,
+    /// Copies of batches that are still on their way, perhaps from a dead engine.
+    stragglers: Vec<Envelope>,
+    events: BTreeMap<&'static str, u64>,
 }
 
 impl Service {
     /// A service at feature level 1, with one disk and one volume.
     pub(super) fn new(seed: u64) -> Service {
-        let state = State { rows: MemoryRows::default(), random: Random::new(seed), cut: None };
+        let (rows, stragglers, events) = Default::default();
+        let state = State { rows, random: Random::new(seed), cut: None, stragglers, events };
         let service = Service { clock: SimClock::new(Nanos(1 << 60)), state: Arc::new(Mutex::new(state)) };
         let (name, cred) = (b"intents".to_vec(), Cred { uid: 0, gid: 0 });
         for command in [
@@ -57,6 +63,16 @@ impl Service {
         self.apply(Envelope { slot: None, command });
     }
 
+    /// Counts an event that shows what a run has covered.
+    pub(super) fn saw(&self, event: &'static str) {
+        *self.state().events.entry(event).or_default() += 1;
+    }
+
+    /// The events since the last call.
+    pub(super) fn take_events(&self) -> BTreeMap<&'static str, u64> {
+        std::mem::take(&mut self.state().events)
+    }
+
     /// Runs fsck on the volume.
     pub(super) fn check(&self) -> anyhow::Result<()> {
         match namespace::check(&self.state().rows, VOLUME, &mut |_| {})?.first() {
@@ -71,6 +87,34 @@ impl Service {
         let (batch, mut replies) = namespace::apply(rows, &entry).expect("rows in memory can be read");
         rows.commit(&batch);
         replies.remove(0)
+    }
+
+    fn one_in(&self, times: u64) -> bool {
+        self.state().random.below(times) == 0
+    }
+
+    /// Carries a batch to the service, again and again until a reply returns.
+    async fn carry_batch(&self, batch: Envelope) -> Reply {
+        if self.one_in(10) {
+            self.state().stragglers.push(batch.clone());
+        }
+        loop {
+            self.step().await;
+            let straggler = if self.one_in(4) { self.state().stragglers.pop() } else { None };
+            if let Some(straggler) = straggler {
+                self.apply(straggler);
+            }
+            let reply = self.apply(batch.clone());
+            self.step().await;
+            if !self.one_in(10) {
+                match reply {
+                    Reply::SlotMisuse => self.saw("batches that came early"),
+                    Reply::ReplyGone => self.saw("replies that were gone"),
+                    _ => {}
+                }
+                return reply;
+            }
+        }
     }
 
     /// Lets other tasks run for a while. Never returns after the cut.
@@ -109,6 +153,9 @@ impl MetaService for Service {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
         let service = self.clone();
         Box::pin(async move {
+            if matches!(envelope.command, Command::Journal { .. }) {
+                return Ok(service.carry_batch(envelope).await);
+            }
             service.step().await;
             let reply = service.apply(envelope);
             service.step().await;

@@ -61,6 +61,12 @@ impl Workload {
                     tokio::spawn(async move { vfs.flush_accepted().await });
                     tokio::task::yield_now().await;
                 }
+                (Some(file), 12..22) => {
+                    let (vfs, handle) = (Arc::clone(&vfs), Handle::new(flags(), 0, 0));
+                    let sync = Op::Fsync { ino: file.ino, handle, data_only: false };
+                    tokio::spawn(async move { call(&vfs, sync).await });
+                    tokio::task::yield_now().await;
+                }
                 _ => self.change(&vfs, number).await?,
             }
         }

@@ -125,7 +125,7 @@ async fn many_lives(seed: u64, risk: &mut Risk) {
             risk.deaths += 1;
             let (_, found) = left.found();
             risk.unacked += found.entries.iter().filter(|entry| entry.jseq > found.acked).count() as u64;
-            risk.in_flight += u64::from(found.busy.is_some());
+            risk.in_flight += found.busy.len() as u64;
             mount = loop {
                 let patience = random.pick(&[u64::MAX, 0, 5, 40]);
                 match select(pin!(left.resume()), pin!(turns(patience))).await {
@@ -224,7 +224,7 @@ async fn a_batch_that_may_have_arrived_is_never_taken_back() {
     assert!(matches!(mount.call_of(2, create("a")).await, Ok(Reply::Attr(_))));
     busy_slot(&left).await;
     drop(mount);
-    assert!(left.found().1.busy.is_some(), "it is at the service, and its reply was lost");
+    assert!(!left.found().1.busy.is_empty(), "it is at the service, and its reply was lost");
     service.full.store(true, Ordering::Relaxed);
     service.brimful.store(true, Ordering::Relaxed);
     for _ in 0..2 {
@@ -287,7 +287,7 @@ async fn what_was_refused_after_all_is_not_run_by_the_next_engine() {
     drop(mount);
     let (_, found) = left.found();
     assert!(found.entries.iter().any(|entry| entry.is_withdrawn && entry.jseq > found.acked));
-    assert_eq!(found.busy, None);
+    assert!(found.busy.is_empty());
     service.full.store(false, Ordering::Relaxed);
     let mount = left.resume().await.expect("a mount");
     assert_eq!((mount.reply_to(6), mount.reply_to(8)), (Ok(None), Ok(None)));
