@@ -205,7 +205,7 @@ impl WriteBackClient {
     /// call it again later. `arena` is the one that contains this mount's journal.
     #[border::boxed]
     pub async fn allow_pipelining(&self, arena: &Arc<Arena>) {
-        if self.log.is_pipelined() || self.shared.is_some() {
+        if self.log.is_pipelined() {
             return;
         }
         let (query, parse) = namespace::lookup_pipelining(self.info().volume);

@@ -59,7 +59,7 @@ const RECOVERY: Duration = Duration::from_secs(3);
 const CALLS_PER_POINT: u64 = 10;
 
 /// The events that a run of many worlds must include, or it proves little.
-pub const EVENTS: [&str; 28] = [
+pub const EVENTS: [&str; 29] = [
     "leader changes",
     "pauses",
     "partitions",
@@ -81,6 +81,7 @@ pub const EVENTS: [&str; 28] = [
     "expired readers",
     "fenced writers",
     "replays",
+    "batches that came early",
     "journaled locks",
     "refused locks",
     "lost locks",

@@ -6,7 +6,7 @@
 //!
 //! - A batch that arrives before its predecessor is refused. It is sent again, with all behind it, once the predecessor is durable.
 //! - If a reply is lost, the repeat may arrive after a later batch. The service has kept the reply if it has results, and
-//!   otherwise says only that the batch was applied.
+//!   otherwise says only that the batch was applied. On a shared mount, no batch follows one with results.
 //! - A copy of a batch may arrive at any later time. So its commands and its number are final from the first attempt on, unless
 //!   that attempt was refused and no other batch follows it.
 
@@ -118,6 +118,8 @@ impl Sender {
         self.log.is_pipelined()
             && self.sent.len() < JOURNAL_BATCHES_MAX
             && !self.queue.fill_a_batch(self.sent.iter().map(|sent| &sent.batch))
+            && (self.session.keeps_earlier_results()
+                || self.sent.iter().all(|sent| sent.batch.wanting.is_empty()))
             && !self.queue.is_refused()
             && self.session.read_only().is_none()
     }

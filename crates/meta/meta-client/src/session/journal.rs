@@ -13,6 +13,12 @@ impl Session {
         if self.inner.is_shared { JOURNAL_SLOT } else { 0 }
     }
 
+    /// Whether the service keeps the results of a batch when a later one is applied. It does not for a shared session, whose
+    /// fence record has room for those of the last batch only.
+    pub(crate) fn keeps_earlier_results(&self) -> bool {
+        !self.inner.is_shared
+    }
+
     /// Keeps the journal's slot from other commands for the rest of the session, and returns its next sequence number.
     ///
     /// # Panics

@@ -196,7 +196,7 @@ impl Mount {
             WriteBackClient::new_shared(session, self.mode, clock, WriteBackOptions::default(), journal)
                 .await?;
         let kept = arena.as_fd().try_clone_to_owned()?;
-        let vfs = Vfs::start(self.parts(client, arena)).await.map_err(anyhow::Error::msg)?;
+        let vfs = Vfs::start(self.parts(client, arena).await).await.map_err(anyhow::Error::msg)?;
         Ok(Opened { vfs, info, arena: kept })
     }
 
@@ -209,7 +209,7 @@ impl Mount {
         let client =
             WriteBackClient::resume_shared(session, self.mode, clock, WriteBackOptions::default(), left)
                 .await?;
-        let vfs = Vfs::resume(self.parts(client, arena)).await.map_err(anyhow::Error::msg)?;
+        let vfs = Vfs::resume(self.parts(client, arena).await).await.map_err(anyhow::Error::msg)?;
         Ok(Opened { vfs, info, arena: kept })
     }
 
@@ -288,7 +288,9 @@ impl Mount {
         }
     }
 
-    fn parts(&self, client: WriteBackClient, arena: Arena) -> vfs::Parts {
+    async fn parts(&self, client: WriteBackClient, arena: Arena) -> vfs::Parts {
+        let arena = Arc::new(arena);
+        client.allow_pipelining(&arena).await;
         let agents = Agents { world: Arc::clone(&self.world), node: Arc::clone(&self.node) };
         let groups = vec![Group::numbered(GroupId(1), vec![Arc::new(agents) as Arc<_>])];
         let features = match self.mode {
@@ -300,7 +302,7 @@ impl Mount {
         vfs::Parts {
             extents: Arc::new(Extents::new(VOLUME, arena.owner().session, first, placement, None)),
             session: Arc::new(client),
-            arena: Arc::new(arena),
+            arena,
             clock: Arc::clone(&self.clock),
             reservations: Arc::default(),
             memory: Arc::default(),

@@ -154,10 +154,14 @@ impl Service {
         if matches!(envelope.command, Command::ForRequest { .. }) && envelope.command.intent_bytes() > 0 {
             *state.stats.entry("writes that were logged first").or_default() += 1;
         }
+        let is_batch = matches!(envelope.command, Command::Journal { .. });
         let time = Nanos(START.0 + self.began.elapsed().as_nanos() as i64);
         let entry = Entry { time, commands: vec![envelope] };
         let (batch, mut replies) = namespace::apply(&state.rows, &entry).expect("rows in memory can be read");
         state.rows.commit(&batch);
+        if is_batch && replies == [Reply::SlotMisuse] {
+            *state.stats.entry("batches that came early").or_default() += 1;
+        }
         replies.remove(0)
     }
 }
