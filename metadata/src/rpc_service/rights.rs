@@ -140,6 +140,7 @@ fn owner_of(command: &Command) -> Owner {
         | Command::Lock { .. }
         | Command::Unlock { .. }
         | Command::ResumeFrom { .. }
+        | Command::RestoreUnsent { .. }
         | Command::ForRequest { .. }
         | Command::ReserveInodes
         | Command::TwoWay(..)

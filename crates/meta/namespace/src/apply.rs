@@ -286,6 +286,9 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
             locks::unlock(tx, slot.session, *ino, *owner, *start, *last)
         }
         Command::ResumeFrom { fenced, locks } => crate::fenced::resume(tx, slot.session, *fenced, locks),
+        Command::RestoreUnsent { fenced, locks } => {
+            crate::fenced::restore_unsent(tx, slot.session, *fenced, locks)
+        }
         Command::UnpinAll { inos } => sessions::unpin_all(tx, inos, slot.session),
         Command::ReserveInodes => lease::reserve_inodes(tx),
         Command::SetSessionKind(kind) => gateway::set_kind(tx, slot.session, *kind),
@@ -342,6 +345,7 @@ fn is_allowed_when_read_only(tx: &Tx<'_, '_>, command: &Command) -> Result<bool,
         | Command::Lock { .. }
         | Command::Unlock { .. }
         | Command::ResumeFrom { .. }
+        | Command::RestoreUnsent { .. }
         | Command::SetSessionKind(_)
         | Command::ForRequest { .. } => true,
         _ => false,

@@ -243,6 +243,9 @@ pub enum Command {
     /// conflicting lock was granted in between, and deletes the fence record. Does nothing if there is no record.
     #[allow(missing_docs)]
     ResumeFrom { fenced: SessionId, locks: Vec<(Ino, LockOwner)> },
+    /// Precedes `ResumeFrom`, and does the same for `locks` that the mount had granted itself and not sent. Idempotent.
+    #[allow(missing_docs)]
+    RestoreUnsent { fenced: SessionId, locks: Vec<crate::LostLock> },
     /// Changes the state that mounts store for their volume's storage policy. Idempotent.
     Policy(VolumeId, SessionId, crate::PolicyChange),
     /// Records the highest lease that a shared session may hold, so that the next leader waits for it. From feature level 1 on.

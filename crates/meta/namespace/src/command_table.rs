@@ -119,6 +119,7 @@ impl Command {
                 Spec::of(Feature::FenceRecords, WITH_EXTENDED_INTENTS, Some(*volume))
             }
             Command::ResumeFrom { .. } => Spec::of(Feature::FenceRecords, WITH_EXTENDED_INTENTS, None),
+            Command::RestoreUnsent { .. } => Spec::of(Feature::LockLeases, WITH_EXTENDED_INTENTS, None),
             Command::RecordScope { volume, .. } => {
                 Spec::of(Feature::LeaseScopes, WITH_EXTENDED_INTENTS, Some(*volume))
             }

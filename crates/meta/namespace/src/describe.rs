@@ -20,7 +20,7 @@ use crate::row::cluster::{Clock, Counters, Disk, Group, Node, Restored, VolumeNa
 use crate::row::data::{Extent, Inline, Map};
 use crate::row::deletion::Deletion;
 use crate::row::inode::Inode;
-use crate::row::lock::{Held, Owned, Place, Waiting, Watch};
+use crate::row::lock::{Held, Owned, Place, Waiting, Watch, Watched};
 use crate::row::names::{Dentry, Target, Xattr};
 use crate::row::placement::{Closed, Level, OpenLayout, Record};
 use crate::row::project::{Project, Unvisited};
@@ -165,7 +165,8 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
             Some(LockKey::Queued { .. }) => body::<Waiting>(value),
             Some(LockKey::Owned { .. }) => body::<Owned>(value),
             Some(LockKey::Waits { .. }) => body::<Place>(value),
-            Some(LockKey::Watch { .. }) => body::<Watch>(value),
+            Some(LockKey::Watches) => body::<Vec<Watch>>(value),
+            Some(LockKey::Watched { .. }) => body::<Watched>(value),
             _ => with::<row::Empty>(value, |_| "it has its lock".to_string()),
         },
         kind::RECLAIM => match rest.byte() {

@@ -34,15 +34,25 @@ pub(crate) const FOR_REQUEST: u8 = 52;
 
 /// The tags of commands that may not be nested in another command. They either contain commands themselves, or may be
 /// unknown to a release that knows the enclosing command.
-pub(crate) const STANDS_ALONE: [u8; 8] =
-    [JOURNAL, FOR_REQUEST, RESUME_FROM, PUBLISH, SET_SESSION_KIND, PLACEMENT, SNAPSHOT, POLICY];
+pub(crate) const STANDS_ALONE: [u8; 9] = [
+    JOURNAL,
+    FOR_REQUEST,
+    RESUME_FROM,
+    RESTORE_UNSENT,
+    PUBLISH,
+    SET_SESSION_KIND,
+    PLACEMENT,
+    SNAPSHOT,
+    POLICY,
+];
 
 /// The tags of [`Command::Lock`] and [`Command::Unlock`]. They may be in a journal, but not in a `ForRequest`.
 const LOCK: u8 = 48;
 const UNLOCK: u8 = 49;
 
-/// The tag of [`Command::ResumeFrom`].
+/// The tags of [`Command::ResumeFrom`] and [`Command::RestoreUnsent`].
 const RESUME_FROM: u8 = 56;
+const RESTORE_UNSENT: u8 = 77;
 
 /// The tags of [`Command::Publish`] and [`Command::SetSessionKind`].
 const PUBLISH: u8 = 74;
@@ -330,6 +340,7 @@ wire_enum!(Command {
     74 => Publish(publish),
     75 => SetSessionKind(kind),
     76 => RecordScope { volume, session, highest, scope },
+    77 => RestoreUnsent { fenced, locks },
     60 => Rewrite { ino, from, extents, to },
 });
 

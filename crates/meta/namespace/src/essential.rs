@@ -42,6 +42,7 @@ impl Command {
             | Command::ReopenBeside { .. }
             | Command::FenceSession { .. }
             | Command::ResumeFrom { .. }
+            | Command::RestoreUnsent { .. }
             | Command::RecordLeases { .. }
             | Command::RecordScope { .. }
             | Command::SetSessionKind(_)

@@ -9,14 +9,15 @@
 use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
-use types::{Feature, Ino, Nanos, SessionId, VolumeId};
+use types::{Errno, Feature, Ino, Nanos, SessionId, VolumeId};
 
 use crate::command::Reply;
 use crate::gateway::SessionKind;
 use crate::keys::{self, KeyReader, kind};
-use crate::lock::{LockOwner, LockRange};
+use crate::lock::{LockKind, LockOwner, LockRange};
 use crate::locks::keys::{self as lock_keys, LockKey, class};
-use crate::locks::{courtesy, watch};
+use crate::locks::leased::LEASED_RANGES_MAX;
+use crate::locks::{courtesy, ranges, watch};
 use crate::overlay::Overlay;
 use crate::query::{Query, SessionInfo};
 use crate::row::lock::{Held, Owned};
@@ -28,6 +29,9 @@ use crate::{row, sessions};
 
 /// The command slot that a shared session reserves for its journal batches.
 pub const JOURNAL_SLOT: u8 = u8::MAX;
+
+/// The most owners in one [`Command::RestoreUnsent`](crate::Command::RestoreUnsent).
+pub const UNSENT_PER_COMMAND: usize = 16;
 
 /// How many fence records a volume keeps for each node. A mount needs only the record of its last session.
 const RECORDS_PER_NODE: usize = 4;
@@ -68,6 +72,15 @@ pub struct LostLock {
     pub pid: u32,
     /// The locked ranges.
     pub ranges: Vec<LockRange>,
+}
+
+impl LostLock {
+    /// Whether a mount can have granted itself these ranges.
+    fn is_valid_unsent(&self) -> bool {
+        self.ranges.len() <= LEASED_RANGES_MAX
+            && ranges::are_sound(&self.ranges)
+            && (self.owner.kind == LockKind::Record || self.ranges.iter().all(LockRange::is_whole))
+    }
 }
 
 wire_struct!(FenceRecord { journal_seq, replies, locks, time });
@@ -128,6 +141,31 @@ pub(crate) fn resume(
         let locks = record.locks.iter().filter(|lock| wanted.contains(&(lock.ino, lock.owner)));
         courtesy::restore(tx, fenced, session, locks)?;
         delete(tx.over, tx.id, &key)?;
+    }
+    Ok(Reply::Done)
+}
+
+/// See [`Command::RestoreUnsent`](crate::Command::RestoreUnsent). A session finds only the watches of its own node.
+pub(crate) fn restore_unsent(
+    tx: &mut Tx<'_, '_>,
+    session: SessionId,
+    fenced: SessionId,
+    locks: &[LostLock],
+) -> Outcome<Reply> {
+    if locks.len() > UNSENT_PER_COMMAND || !locks.iter().all(LostLock::is_valid_unsent) {
+        return Err(Errno::EINVAL.into());
+    }
+    let open: Session = tx.get(&keys::session(tx.id, session))?.ok_or(Fail::Fenced)?;
+    if tx.over.get(&key(tx.id, open.node, fenced))?.is_some()
+        && let Some(watch) = watch::of(&*tx.over, tx.id, fenced)?
+    {
+        let mut kept = Vec::new();
+        for lock in locks {
+            if watch.is_undisturbed(tx, lock)? {
+                kept.push(lock.clone());
+            }
+        }
+        courtesy::give_back(tx, session, kept)?;
     }
     Ok(Reply::Done)
 }

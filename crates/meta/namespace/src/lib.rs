@@ -178,8 +178,8 @@ pub use encoding::{
     encode_journaled, encode_lease_request, encode_lease_response, encode_query, encode_reply,
 };
 pub use fenced::{
-    FenceRecord, JOURNAL_SLOT, LostLock, fence_record, fenced_sessions, node_of_fence_query,
-    row_of_fence_record, rows_of_fence_records,
+    FenceRecord, JOURNAL_SLOT, LostLock, UNSENT_PER_COMMAND, fence_record, fenced_sessions,
+    node_of_fence_query, row_of_fence_record, rows_of_fence_records,
 };
 pub use files::maps;
 pub use fingerprints::{FINGERPRINTS_MAX, Fingerprint, fingerprinted, rows_of_fingerprints};
@@ -214,7 +214,6 @@ pub use locks::answer::{
 };
 pub use locks::leased::{LEASED_RANGES_MAX, LockTable, coalesce_locks, rows_of_file_locks};
 pub use locks::ranges::{clear as clear_lock_range, set as set_lock_range};
-pub use locks::watch::{is_undisturbed, row_of_lock_watch};
 pub use memory::MemoryRows;
 pub use merged::Merged;
 pub use old_clients::{UnsupportedOption, adapt_for_old_client};

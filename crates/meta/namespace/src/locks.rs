@@ -118,7 +118,7 @@ impl FileLocks {
     /// Grants a lock, which must not conflict with any other. Returns whether the owner already had locks on the file.
     fn grant(&mut self, tx: &mut Tx<'_, '_>, session: SessionId, lock: &Lock) -> Outcome<bool> {
         courtesy::revoke(tx, self.ino, lock)?;
-        watch::note_grant(tx, session, self.ino, lock)?;
+        watch::note_grant(tx, self.ino, lock)?;
         let party = (session, lock.owner.id);
         let (at, had_some) = match self.place_of(party) {
             Some(at) => (at, true),
@@ -323,11 +323,14 @@ pub(crate) fn unlock(
     Ok(Reply::Done)
 }
 
-/// Removes up to `max` locks and queued requests of a closed session. Returns how many it removed.
+/// Removes up to `max` locks and queued requests of a closed session, or ranges of its ended watch. Returns how many it removed.
 pub(crate) fn end_session(tx: &mut Tx<'_, '_>, session: SessionId, max: usize) -> Outcome<usize> {
     let mut used = 0;
     for class in OF_SESSION {
         used += remove_under(tx, &keys::of_session(tx.id, class, session), max - used)?;
+    }
+    if watch::of(&*tx.over, tx.id, session)?.is_none() {
+        used += remove_under(tx, &keys::of_session(tx.id, class::WATCHED, session), max - used)?;
     }
     Ok(used)
 }

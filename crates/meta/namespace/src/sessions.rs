@@ -203,6 +203,11 @@ pub(crate) fn is_mounted(rows: &dyn Rows, volume: VolumeId) -> Result<bool, Rows
 pub(crate) fn end(over: &mut Overlay<'_>, volume: VolumeId, session: SessionId) {
     over.delete(keys::session(volume, session));
     over.delete(crate::lease_scope::key(volume, session));
+    queue_for_reclaim(over, volume, session);
+}
+
+/// Has reclaim delete the rows that a closed session has left.
+pub(crate) fn queue_for_reclaim(over: &mut Overlay<'_>, volume: VolumeId, session: SessionId) {
     let rest = DeadSession { phase: SessionPhase::Slots, cursor: 0 };
     over.put(keys::reclaim(volume, keys::class::SESSION, session.0), row::value(&rest));
 }

@@ -79,6 +79,9 @@ impl Command {
             Command::ResumeFrom { locks, .. } => {
                 (locks.iter().map(|(ino, _)| lock_lease(*ino)).collect(), None, vec![])
             }
+            Command::RestoreUnsent { locks, .. } => {
+                (locks.iter().map(|lock| lock_lease(lock.ino)).collect(), None, vec![])
+            }
             // The sender holds the leases, or the file is blocked.
             Command::Journal { .. } | Command::Intent(..) | Command::Replay(..) => return Targets::default(),
             // No lease covers what these change. A session that has a lock on a file keeps all others from using its lock lease.

@@ -8,8 +8,6 @@
 //! Locking a range is idempotent. A request that the kernel resends after an engine failure is therefore simply run
 //! again, and needs no command slot while it waits.
 
-mod unsent;
-
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -19,7 +17,7 @@ use std::time::Duration;
 use meta_client::{LockRoute, SessionError};
 use namespace::{
     Answer, Command, Lock, LockKind, LockOwner, LockRange, LockedFile, LostLock, Query, Reply,
-    granted_requests, granted_to, locked_by, locked_files,
+    UNSENT_PER_COMMAND, granted_requests, granted_to, locked_by, locked_files,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OnceCell, OwnedMutexGuard, RwLock};
@@ -215,12 +213,20 @@ impl SharedMount {
     }
 
     /// Asks for these locks of the mount's fenced session; [`SharedMount::has_locks`] then shows which it got. No call may have been
-    /// served yet.
+    /// served yet. The fence record has the `recorded` ones as they are, and lacks the last changes of the `unsent` ones.
     pub(crate) async fn take_over_locks(
         &self,
         fenced: SessionId,
-        locks: Vec<(Ino, LockOwner)>,
+        recorded: &[LostLock],
+        unsent: &[LostLock],
     ) -> Result<(), Errno> {
+        for some in unsent.chunks(UNSENT_PER_COMMAND) {
+            if let Err(error) = self.call_lock(Command::RestoreUnsent { fenced, locks: some.to_vec() }).await
+            {
+                tracing::warn!(%error, "cannot restore the locks that a fenced session had not sent");
+            }
+        }
+        let locks = recorded.iter().map(|lock| (lock.ino, lock.owner)).collect();
         match self.call_lock(Command::ResumeFrom { fenced, locks }).await? {
             Reply::Done => self.find_locks().await,
             other => Err(errno::of_wrong_reply(&other)),

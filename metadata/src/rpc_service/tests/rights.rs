@@ -144,6 +144,7 @@ fn with_slot() -> Vec<Command> {
         Command::Unlock { ino, owner: OWNER, start: 0, last: 1 },
         Command::ForRequest { request: 1, command: LeafCommand(Box::new(Command::Unpin { ino })) },
         Command::ResumeFrom { fenced: SESSION, locks: vec![(ino, OWNER)] },
+        Command::RestoreUnsent { fenced: SESSION, locks: Vec::new() },
         Command::ReserveInodes,
         Command::SetSessionKind(namespace::SessionKind::Locks),
         Command::Publish(namespace::Publish {

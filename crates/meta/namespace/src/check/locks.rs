@@ -9,7 +9,7 @@ use super::{Check, Fault};
 use crate::keys::kind;
 use crate::locks::keys::{self, LockKey};
 use crate::locks::ranges;
-use crate::row::lock::{Held, Owned, Place, Waiting, Watch};
+use crate::row::lock::{Held, Owned, Place, Waiting, Watch, Watched};
 use crate::rows::RowsError;
 
 impl Check<'_> {
@@ -19,6 +19,7 @@ impl Check<'_> {
         self.each(kind::LOCK, |_, key, _: AnyBody| {
             found.extend(LockKey::of(key).map(|of| (key.to_vec(), of)))
         })?;
+        let mut watches: Vec<Watch> = Vec::new();
         for (key, of) in found {
             let (session, other) = match of {
                 LockKey::Held { ino, session, owner } => {
@@ -47,9 +48,17 @@ impl Check<'_> {
                     self.one::<Held>(&key)?;
                     continue;
                 }
-                LockKey::Watch { .. } => {
-                    self.one::<Watch>(&key)?;
+                LockKey::Watches => {
+                    watches = self.one(&key)?.unwrap_or_default();
                     continue;
+                }
+                // These rows follow the list of watches. Once their watch has ended, their session waits for reclaim again.
+                LockKey::Watched { session, .. } => {
+                    self.one::<Watched>(&key)?;
+                    if watches.iter().any(|watch| watch.fenced == session) {
+                        continue;
+                    }
+                    (session, None)
                 }
             };
             if !sessions.contains(&session) {

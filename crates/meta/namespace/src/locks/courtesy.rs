@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use types::{Errno, Ino, SessionId, VolumeId};
 
 use super::keys::{self, class};
-use super::{FileLocks, Holder, RANGES_MAX};
+use super::{FileLocks, Holder, RANGES_MAX, watch};
 use crate::fenced::LostLock;
 use crate::keys as row_keys;
 use crate::lock::Lock;
@@ -36,24 +36,18 @@ pub(crate) fn forget(
     locks: &[LostLock],
 ) -> Result<(), RowsError> {
     locks.iter().for_each(|lock| over.delete(keys::courtesy(volume, lock.ino, fenced, lock.owner)));
-    let watch = keys::of_session(volume, class::WATCH, fenced);
-    if over.get(&watch)?.is_some() {
-        over.delete(watch);
-    }
-    Ok(())
+    watch::end(over, volume, Some(fenced))
 }
 
 /// Deletes all courtesy locks and watches of a volume.
 pub(crate) fn revoke_all(over: &mut Overlay<'_>, volume: VolumeId) -> Result<(), RowsError> {
-    let mut found = Vec::new();
-    for prefix in [class::COURTESY, class::WATCH].map(|class| keys::of_class(volume, class)) {
-        over.scan(&prefix, &row_keys::after(&prefix), false, &mut |key, _| {
-            found.push(key.to_vec());
-            true
-        })?;
-    }
+    let (prefix, mut found) = (keys::of_class(volume, class::COURTESY), Vec::new());
+    over.scan(&prefix, &row_keys::after(&prefix), false, &mut |key, _| {
+        found.push(key.to_vec());
+        true
+    })?;
     found.into_iter().for_each(|key| over.delete(key));
-    Ok(())
+    watch::end(over, volume, None)
 }
 
 /// Revokes the courtesy locks that conflict with a newly granted lock. An affected owner loses all its courtesy locks
@@ -70,16 +64,27 @@ pub(super) fn revoke(tx: &mut Tx<'_, '_>, ino: Ino, lock: &Lock) -> Result<(), R
     Ok(())
 }
 
-/// Gives `session` the locks of a fenced session that were not revoked, on files that are still linked.
+/// Gives `session` the locks of a fenced session that were not revoked.
 pub(crate) fn restore<'a>(
     tx: &mut Tx<'_, '_>,
     fenced: SessionId,
     session: SessionId,
     locks: impl Iterator<Item = &'a LostLock>,
 ) -> Outcome<()> {
-    let mut files = BTreeMap::new();
+    let mut kept = Vec::new();
     for &LostLock { ino, owner, handle, .. } in locks {
-        let Some(held) = tx.get::<Held>(&keys::courtesy(tx.id, ino, fenced, owner))? else { continue };
+        if let Some(Held { pid, ranges }) = tx.get(&keys::courtesy(tx.id, ino, fenced, owner))? {
+            kept.push(LostLock { ino, owner, handle, pid, ranges });
+        }
+    }
+    give_back(tx, session, kept)
+}
+
+/// Gives `session` locks that nobody has taken since a fence, on files that are still linked. An owner gets all its ranges or none.
+pub(crate) fn give_back(tx: &mut Tx<'_, '_>, session: SessionId, locks: Vec<LostLock>) -> Outcome<()> {
+    let mut files = BTreeMap::new();
+    for LostLock { ino, owner, handle, pid, ranges } in locks {
+        let held = Held { pid, ranges };
         match tx.inode(ino).map(|inode| inode.nlink) {
             // Skip an unlinked file, because the new session does not pin it.
             Ok(0) | Err(Fail::Errno(Errno::ESTALE)) => continue,

@@ -22,8 +22,10 @@ pub(crate) mod class {
     pub(crate) const GRANTED: u8 = 5;
     /// By file: the ranges that an owner had locked when its session was fenced.
     pub(crate) const COURTESY: u8 = 6;
-    /// By session: the locks that others got on the files whose lock leases it had when it was fenced.
-    pub(crate) const WATCH: u8 = 7;
+    /// One row: the fenced sessions that may have had lock leases.
+    pub(crate) const WATCHES: u8 = 7;
+    /// By session: a range that others have locked on one of those files since its fence.
+    pub(crate) const WATCHED: u8 = 8;
 }
 
 /// The classes of lock rows that are keyed by session.
@@ -105,6 +107,25 @@ pub(crate) fn granted(volume: VolumeId, session: SessionId, request: u64) -> Vec
     key
 }
 
+pub(crate) fn watches(volume: VolumeId) -> Vec<u8> {
+    of_class(volume, class::WATCHES)
+}
+
+/// The prefix of one set of disjoint ranges in a watch.
+pub(crate) fn watched(
+    volume: VolumeId,
+    fenced: SessionId,
+    ino: Ino,
+    of: LockKind,
+    exclusive: bool,
+    level: u8,
+) -> Vec<u8> {
+    let mut key = of_session(volume, class::WATCHED, fenced);
+    key.extend_from_slice(&ino.0.to_be_bytes());
+    key.extend_from_slice(&[of as u8, u8::from(exclusive), level]);
+    key
+}
+
 /// The parsed key of a lock row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LockKey {
@@ -114,7 +135,8 @@ pub(crate) enum LockKey {
     Waits { session: SessionId, id: u64, request: u64 },
     Granted { session: SessionId, request: u64 },
     Courtesy { ino: Ino, session: SessionId, owner: LockOwner },
-    Watch { session: SessionId },
+    Watches,
+    Watched { session: SessionId, ino: Ino, kind: LockKind, exclusive: bool, level: u8, last: u64 },
 }
 
 impl LockKey {
@@ -127,6 +149,9 @@ impl LockKey {
 
     fn read(rest: &mut KeyReader<'_>) -> Option<LockKey> {
         let class = rest.byte()?;
+        if class == class::WATCHES {
+            return Some(LockKey::Watches);
+        }
         let first = rest.u64()?;
         let (ino, session) = (Ino(first), SessionId(first));
         Some(match class {
@@ -145,7 +170,11 @@ impl LockKey {
             }
             class::WAITS => LockKey::Waits { session, id: rest.u64()?, request: rest.u64()? },
             class::GRANTED => LockKey::Granted { session, request: rest.u64()? },
-            class::WATCH => LockKey::Watch { session },
+            class::WATCHED => {
+                let (ino, kind) = (Ino(rest.u64()?), kind_of(rest.byte()?)?);
+                let (exclusive, level) = (rest.byte()? != 0, rest.byte()?);
+                LockKey::Watched { session, ino, kind, exclusive, level, last: rest.u64()? }
+            }
             _ => return None,
         })
     }
@@ -160,7 +189,14 @@ impl fmt::Display for LockKey {
             LockKey::Courtesy { ino, session, owner: LockOwner { kind, id } } => {
                 write!(f, "courtesy lock ino {ino} {kind:?} session {session} owner {id:x}")
             }
-            LockKey::Watch { session } => write!(f, "lock watch of session {session}"),
+            LockKey::Watches => write!(f, "lock watches"),
+            LockKey::Watched { session, ino, kind, exclusive, level, last } => {
+                let mode = if *exclusive { "exclusive" } else { "shared" };
+                write!(
+                    f,
+                    "lock watch of session {session} ino {ino} {kind:?} {mode} level {level} to byte {last}"
+                )
+            }
             LockKey::Queued { ino, kind, number } => {
                 write!(f, "lock queue ino {ino} {kind:?} number {number}")
             }

@@ -13,7 +13,6 @@ use crate::command::{Command, Reply};
 use crate::fenced::LostLock;
 use crate::journal::Journaled;
 use crate::keys as row_keys;
-use crate::lease::lock_lease;
 use crate::lock::{LockKind, LockOwner, LockRange};
 use crate::query::Query;
 use crate::row;
@@ -42,7 +41,7 @@ pub fn rows_of_file_locks(volume: VolumeId, ino: Ino) -> [Query; 4] {
         (of_file(class::QUEUE), 1),
         (of_file(class::HELD), all),
         (of_file(class::COURTESY), 1),
-        (keys::of_class(volume, class::WATCH), all),
+        (keys::watches(volume), 1),
     ]
     .map(|(from, max)| Query::Rows { to: row_keys::after(&from), from, max })
 }
@@ -57,8 +56,9 @@ impl LockTable {
                     let Held { pid, ranges } = row::parse(key, value).ok()?;
                     table.0.push(LostLock { ino, owner, handle: 0, pid, ranges });
                 }
-                LockKey::Watch { .. }
-                    if !row::parse::<Watch>(key, value).ok()?.leases.contains(lock_lease(file)) => {}
+                LockKey::Watches
+                    if !row::parse::<Vec<Watch>>(key, value).ok()?.iter().any(|watch| watch.covers(file)) => {
+                }
                 _ => return None,
             }
         }

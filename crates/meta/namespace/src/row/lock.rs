@@ -45,22 +45,18 @@ pub(crate) struct Place {
 }
 wire_struct!(Place { ino, kind, number });
 
-/// The locks that were granted on some files since a session was fenced. Keyed by that session.
+/// The files on which a fenced session may have had locks that it has not sent. One row lists all watches of a volume.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Watch {
+    pub(crate) fenced: SessionId,
     /// The keys of the lock leases that the session may have had.
     pub(crate) leases: InoRanges,
-    /// No two are equal.
-    pub(crate) grants: Vec<WatchedGrant>,
 }
-wire_struct!(Watch { leases, grants });
+wire_struct!(Watch { fenced, leases });
 
-/// A lock that a session was granted at least once.
+/// Bytes of a watched file that were all locked at some time since the fence. The key ends with the last of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct WatchedGrant {
-    pub(crate) session: SessionId,
-    pub(crate) ino: Ino,
-    pub(crate) kind: LockKind,
-    pub(crate) range: LockRange,
+pub(crate) struct Watched {
+    pub(crate) start: u64,
 }
-wire_struct!(WatchedGrant { session, ino, kind, range });
+wire_struct!(Watched { start });

@@ -3,6 +3,7 @@
 mod courtesy;
 mod follow;
 mod leased;
+mod watch;
 
 use alloc::boxed::Box;
 use alloc::vec;

@@ -27,10 +27,8 @@ impl Resumable {
         // The owner of a lock may cache its file, and would continue from changes that no longer exist.
         let intact =
             loss.locks.iter().filter(|lock| loss.is_intact(lock.ino) && !unwritten.contains(&lock.ino));
-        let (unsent, recorded): (Vec<_>, Vec<_>) = intact.partition(|lock| loss.is_unsent(lock));
-        let wanted = recorded.iter().map(|lock| (lock.ino, lock.owner)).collect();
-        let relocked = mount.relock_unsent(loss.session(), unsent).await;
-        match mount.take_over_locks(loss.session(), wanted).await.and(relocked) {
+        let (unsent, recorded): (Vec<_>, Vec<_>) = intact.cloned().partition(|lock| loss.is_unsent(lock));
+        match mount.take_over_locks(loss.session(), &recorded, &unsent).await {
             Ok(()) => loss.restore_locks(&mount.vfs, |lock| mount.has_locks(lock.ino, lock.owner)),
             Err(error) => {
                 tracing::warn!(%error, "cannot restore the locks of a fenced session, so they are lost")

@@ -117,6 +117,16 @@ async fn a_lock_that_was_not_sent_is_restored_unless_another_mount_took_it() {
         let third = node.world.mount().await;
         assert!(!third.lease_locks(kept.0).await, "its locks would not show in the watch");
         assert_eq!((third.run(set(taken)).await, third.run(unlock(taken.0)).await), (DONE, DONE));
+        for at in 0..2_000 {
+            let (owner, range) = (
+                LockOwner { kind: LockKind::Record, id: 6 },
+                LockRange { start: 2 * at, last: 2 * at, exclusive: true },
+            );
+            let unrelated =
+                Op::SetLock { ino: kept.0, lock: Lock { owner, range, ..lock(kept) }, waits: false };
+            let undo = Op::Unlock { ino: kept.0, owner, start: 0, last: u64::MAX };
+            assert_eq!((node.other.run(unrelated).await, node.other.run(undo).await), (DONE, DONE));
+        }
         assert_eq!(node.resume().await, 0);
 
         let locked =
