@@ -260,6 +260,7 @@ fn about(query: &Query) -> About {
         | Query::Pinned { volume, .. }
         | Query::TestLock { volume, .. }
         | Query::Locks { volume, .. }
+        | Query::LockRows { volume, .. }
         | Query::Scattered { volume, .. } => About::Volume(*volume),
         // A mount that has its volume alone runs its commands over these.
         Query::Rows { from, to, .. } if is_of_disks(from, to) => About::Both,

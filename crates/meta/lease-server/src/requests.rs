@@ -7,7 +7,8 @@ use std::time::Duration;
 use leases::{Access, Renewal, Request, Verdict};
 use meta_client::CallError;
 use namespace::{
-    Answer, Downgrade, Lease, LeaseAction, LeaseRequest, LeaseResponse, Query, REPLAY_WANTED, WHOLE_VOLUME,
+    Answer, Downgrade, Lease, LeaseAction, LeaseRequest, LeaseResponse, LockTable, Query, REPLAY_WANTED,
+    WHOLE_VOLUME, is_lock_lease,
 };
 use tokio::time::{Instant, timeout_at};
 use types::{Feature, Ino, Nanos, SessionId};
@@ -195,7 +196,7 @@ impl Volume {
         let Sender { session, generation } = sender;
         let is_valid = lease >= Lease::Read
             && !inos.contains(&WHOLE_VOLUME)
-            && (!inos.iter().copied().any(namespace::is_lock_lease) || self.has_lock_leases().await?)
+            && self.may_lease_locks(session, &inos).await?
             && self.with(|table, _| table.is_current(session, generation));
         let granted = match is_valid && !inos.is_empty() {
             true => self.grant(sender, &inos, lease, wanted).await,
@@ -259,10 +260,19 @@ impl Volume {
         Ok((inos, serial.max(granted.unwrap_or(0))))
     }
 
-    /// Whether this partition accepts locks in a journal. It may learn of a new feature level after the mounts.
-    async fn has_lock_leases(&self) -> Result<bool, CallError> {
+    /// Whether a request names no lock lease, or only one that the session could use now. Any other would only have to be recalled.
+    async fn may_lease_locks(&self, session: SessionId, inos: &[Ino]) -> Result<bool, CallError> {
+        let ino = match *inos {
+            [key] if is_lock_lease(key) => namespace::leased_inode(key),
+            _ => return Ok(!inos.iter().copied().any(is_lock_lease)),
+        };
+        // This partition may learn of a new feature level after the mounts.
         let level = self.common.service.read(namespace::row_of_level()).await?;
-        Ok(namespace::shows_feature(&level, Feature::LockLeases))
+        if !namespace::shows_feature(&level, Feature::LockLeases) {
+            return Ok(false);
+        }
+        let rows = self.common.rows(Query::LockRows { volume: self.id, ino }).await?;
+        Ok(LockTable::of_rows(session, ino, &rows).is_some())
     }
 
     async fn is_alone(self: &Arc<Self>) -> Result<bool, CallError> {

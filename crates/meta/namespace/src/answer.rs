@@ -135,6 +135,7 @@ fn answer(rows: &dyn Rows, query: &Query) -> Outcome<Answer> {
         Query::TestLock { volume, ino, session, owner, range } => {
             locks::test(rows, *volume, *ino, (*session, *owner), *range)
         }
+        Query::LockRows { volume, ino } => Ok(crate::locks::leased::rows_of_file(rows, *volume, *ino)?),
         Query::Locks { volume, after, max } => locks::list(rows, *volume, *after, *max as usize),
         Query::DeadExtents { volume, max } => dead_extents(rows, *volume, *max as usize),
         Query::Scattered { volume, ino, start, look } => {

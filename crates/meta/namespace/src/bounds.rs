@@ -52,6 +52,7 @@ Query::ExtentRows { ids } => (ids.len(), 32_768),
             | Query::Sessions { .. }
             | Query::NextSession { .. }
             | Query::TestLock { .. }
+            | Query::LockRows { .. }
             | Query::Groups
             | Query::Disks
             // The service refuses these two queries from other processes anyway.

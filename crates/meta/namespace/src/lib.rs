@@ -212,7 +212,7 @@ pub use locks::answer::{
     HeldLock, LockedFile, granted_requests, granted_to, held_locks, is_granted_to, locked_by, locked_files,
     rows_of_locks,
 };
-pub use locks::leased::{LEASED_RANGES_MAX, LockTable, coalesce_locks, rows_of_file_locks};
+pub use locks::leased::{LEASED_RANGES_MAX, LockTable, coalesce_locks};
 pub use locks::ranges::{clear as clear_lock_range, set as set_lock_range};
 pub use memory::MemoryRows;
 pub use merged::Merged;

@@ -446,6 +446,10 @@ pub enum Query {
         /// The maximum number of items to return.
         max: u32,
     },
+    /// `Rows`: what decides whether a session may grant a file's locks itself, for [`LockTable::of_rows`](crate::LockTable::of_rows).
+    /// It needs feature level 3.
+    #[allow(missing_docs)]
+    LockRows { volume: VolumeId, ino: Ino },
     /// `Extents`: up to `max` dead extents, whose fragments can be deleted.
     DeadExtents {
         /// The volume.

@@ -156,6 +156,7 @@ impl Query {
             | Query::Pinned { volume, .. }
             | Query::TestLock { volume, .. }
             | Query::Locks { volume, .. }
+            | Query::LockRows { volume, .. }
             | Query::Volume { volume }
             | Query::Placement(PlacementQuery::Parts { volume, .. }) => Some(*volume),
             Query::Rows { from, .. } => of_key(from),

@@ -188,6 +188,7 @@ fn queries() -> Vec<(Query, Told)> {
             CONTENT,
         ),
         (Query::Locks { volume, after: ino, max }, CONTENT),
+        (Query::LockRows { volume, ino }, CONTENT),
         (Query::Scattered { volume, ino, start: 0, look: max }, CONTENT),
         (Query::Rows { from, to, max }, CONTENT),
         (Query::RowsAt { keys: vec![key] }, CONTENT),

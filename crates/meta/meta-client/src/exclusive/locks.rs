@@ -11,7 +11,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use namespace::{
     Answer, Command, Expected, Journaled, Lease, LockOwner, LockRange, LockTable, Query, Reply, lock_lease,
 };
@@ -221,32 +220,19 @@ impl WriteBackClient {
     /// Takes the lease, and reads the file's table if the mount may use one.
     async fn read_lock_table(&self, leases: &Leases, file: &File, ino: Ino) -> Result<(), SessionError> {
         let (info, key) = (self.info(), lock_lease(ino));
-        let queries = namespace::rows_of_file_locks(info.volume, ino);
-        // A lease that is of no use would only have to be recalled.
-        let rows = try_join_all(queries.clone().map(|query| self.lock_rows(query))).await?;
-        if LockTable::of_rows(info.session, ino, &rows.concat()).is_none() {
-            return Ok(());
-        }
         leases.acquire_for_cache(key, &[], Lease::Write).await?;
         let Some(term) = leases.write_term(key) else { return Ok(()) };
         let Ok(_alone) = timeout(GATE_WAIT, file.gate.write()).await else { return Ok(()) };
         if file.known.lock().journaled > Some(self.queue.acked()) {
             return Ok(());
         }
-        let mut rows = Vec::new();
-        for query in queries {
-            rows.extend(self.lock_rows(query).await?);
-        }
+        let rows = match self.session.read(Query::LockRows { volume: info.volume, ino }).await? {
+            Answer::Rows(rows) => rows,
+            other => return Err(wrong_answer(&other)),
+        };
         let mut known = file.known.lock();
         known.table = LockTable::of_rows(info.session, ino, &rows).map(|table| (term, table));
         known.journaled.get_or_insert(0);
         Ok(())
-    }
-
-    async fn lock_rows(&self, query: Query) -> Result<Vec<(Vec<u8>, Vec<u8>)>, SessionError> {
-        match self.session.read(query).await? {
-            Answer::Rows(rows) => Ok(rows),
-            other => Err(wrong_answer(&other)),
-        }
     }
 }

@@ -122,6 +122,7 @@ wire_enum!(Query {
     26 => Pinned { volume, session, after, max },
     27 => TestLock { volume, ino, session, owner, range },
     28 => Locks { volume, after, max },
+    29 => LockRows { volume, ino },
     30 => Groups,
     31 => Disks,
     32 => DeadExtents { volume, max },

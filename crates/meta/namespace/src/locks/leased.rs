@@ -14,9 +14,10 @@ use crate::fenced::LostLock;
 use crate::journal::Journaled;
 use crate::keys as row_keys;
 use crate::lock::{LockKind, LockOwner, LockRange};
-use crate::query::Query;
+use crate::query::Answer;
 use crate::row;
 use crate::row::lock::{Held, Watch};
+use crate::rows::{Rows, RowsError};
 
 /// The most ranges of a file that a mount keeps in its table.
 pub const LEASED_RANGES_MAX: usize = 256;
@@ -32,18 +33,22 @@ impl Command {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LockTable(pub Vec<LostLock>);
 
-/// The queries that show whether a session may use a file's lock lease; [`LockTable::of_rows`] reads all their rows.
+/// Answers [`Query::LockRows`](crate::Query::LockRows).
 ///
-/// Under the lease, a request can still become a lock, and a lock a courtesy lock. So they must be run in this order.
-pub fn rows_of_file_locks(volume: VolumeId, ino: Ino) -> [Query; 4] {
-    let (of_file, all) = (|class| keys::of_inode(volume, class, ino), LEASED_RANGES_MAX as u32 + 1);
-    [
-        (of_file(class::QUEUE), 1),
-        (of_file(class::HELD), all),
-        (of_file(class::COURTESY), 1),
-        (keys::watches(volume), 1),
-    ]
-    .map(|(from, max)| Query::Rows { to: row_keys::after(&from), from, max })
+/// Under the lease, a request can still become a lock, and a lock a courtesy lock. So the rows are read in this order.
+pub(crate) fn rows_of_file(rows: &dyn Rows, volume: VolumeId, ino: Ino) -> Result<Answer, RowsError> {
+    let mut found = Vec::new();
+    for class in [class::QUEUE, class::HELD, class::COURTESY] {
+        let prefix = keys::of_inode(volume, class, ino);
+        rows.scan(&prefix, &row_keys::after(&prefix), false, &mut |key, value| {
+            found.push((key.to_vec(), value.to_vec()));
+            // A single row of the other classes rules the lease out.
+            class == class::HELD && found.len() <= LEASED_RANGES_MAX
+        })?;
+    }
+    let watches = keys::watches(volume);
+    found.extend(rows.get(&watches)?.map(|value| (watches, value)));
+    Ok(Answer::Rows(found))
 }
 
 impl LockTable {

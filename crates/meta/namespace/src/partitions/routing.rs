@@ -57,6 +57,7 @@ impl Query {
             | Query::Pinned { volume, .. }
             | Query::TestLock { volume, .. }
             | Query::Locks { volume, .. }
+            | Query::LockRows { volume, .. }
             | Query::DeadExtents { volume, .. }
             | Query::Scattered { volume, .. }
             | Query::Placement(

@@ -89,6 +89,17 @@ async fn an_uncontended_lock_waits_for_no_round_trip() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lock_lease_costs_two_round_trips_and_its_refusal_one() {
+    let world = World::at_newest_level();
+    let (other, (mount, link)) = (world.mount().await, world.linked_mount(Consistency::Strict).await);
+    let ((free, _), (used, _)) = (other.create("free").await, other.create("used").await);
+    assert_eq!(other.try_lock(used, 1, 5).await, DONE);
+    link.take_counts();
+    assert_eq!((mount.lease_locks(used).await, link.take_counts()), (false, (6, 1)));
+    assert_eq!((mount.lease_locks(free).await, link.take_counts().1), (true, 2));
+}
+
+#[tokio::test(start_paused = true)]
 async fn every_request_of_another_mount_first_gets_the_unsent_locks() {
     for (is_test, other_mode) in [(false, Consistency::Cached), (true, Consistency::Uncached)] {
         let world = World::at_newest_level();

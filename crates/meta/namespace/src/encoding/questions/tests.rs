@@ -134,6 +134,7 @@ impl Parts {
             Query::Pinned { volume, session, after: ino, max },
             Query::TestLock { volume, ino, session, owner: self.lock_owner(), range: self.lock_range() },
             Query::Locks { volume, after: ino, max },
+            Query::LockRows { volume, ino },
             Query::Groups,
             Query::Disks,
             Query::DeadExtents { volume, max },

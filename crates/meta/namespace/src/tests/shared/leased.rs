@@ -7,7 +7,7 @@ use types::{Feature, Ino, Nanos};
 use super::{VOLUME, two};
 use crate::{
     Answer, Command, Expected, Journaled, Lock, LockKind, LockOwner, LockRange, LockTable, Query, Reply,
-    coalesce_locks, rows_of_file_locks,
+    coalesce_locks,
 };
 
 fn sorted(table: &LockTable) -> Vec<(LockOwner, Vec<LockRange>)> {
@@ -69,11 +69,9 @@ fn a_table_and_its_coalesced_journal_give_the_results_of_direct_commands() {
                 mount.run(&mut world, command);
             }
             let [expected, stored] = [&direct, &world].map(|world| {
-                let rows = |query: Query| match world.ask(query) {
-                    Answer::Rows(rows) => rows,
-                    other => panic!("{other:?}"),
+                let Answer::Rows(rows) = world.ask(Query::LockRows { volume: VOLUME, ino: Ino::ROOT }) else {
+                    panic!("no rows")
                 };
-                let rows: Vec<_> = rows_of_file_locks(VOLUME, Ino::ROOT).into_iter().flat_map(rows).collect();
                 LockTable::of_rows(mount.session.session, Ino::ROOT, &rows).expect("only its own locks")
             });
             assert_eq!(sorted(&stored), sorted(&expected));
