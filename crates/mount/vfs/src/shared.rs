@@ -40,6 +40,7 @@ pub(crate) use self::inherited::inherited_replies;
 pub(crate) use self::log_first::BeingLogged;
 pub(crate) use self::loss::LOCKS_LOST;
 pub use self::loss::{LockLoss, Loss, LossError};
+pub(crate) use self::tally::Tallies;
 pub use self::tally::WriteTally;
 pub(crate) use self::unreported::Unreported;
 use crate::errno;

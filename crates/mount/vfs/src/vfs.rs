@@ -28,7 +28,7 @@ use crate::read::MemoryCacheStats;
 use crate::read_ahead::{ReadAhead, ReadAheadStats};
 use crate::reservations::DiskReservations;
 use crate::room::DiskRoom;
-use crate::shared::{BeingLogged, Pieces, Unreported, WriteTally};
+use crate::shared::{BeingLogged, Pieces, Tallies, Unreported};
 use crate::space::Space;
 use crate::table::{NodeRef, Table};
 use crate::throttle::Throttle;
@@ -113,7 +113,7 @@ pub struct Vfs {
     pub(crate) room: DiskRoom,
     /// The file ranges to which a shared mount has made small writes, for compaction.
     pub(crate) pieces: Pieces,
-    pub(crate) tally: Mutex<WriteTally>,
+    pub(crate) tallies: Tallies,
     pub(crate) unreported: Unreported,
     /// The open handles of a block volume's file that have failed a request, because they had lost writes.
     pub(crate) failed_devices: Mutex<HashSet<Handle>>,
@@ -161,7 +161,7 @@ impl Vfs {
             names: NameLocks::new(),
             room,
             pieces: Pieces::default(),
-            tally: Mutex::default(),
+            tallies: Tallies::default(),
             unreported: Unreported::default(),
             failed_devices: Mutex::default(),
             serial: AtomicU32::new(serial),

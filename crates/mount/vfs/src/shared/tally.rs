@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use types::{Consistency, Ino};
+use parking_lot::Mutex;
+use types::Ino;
 
 use crate::node::Node;
 use crate::op::{Handle, WriteFlags};
@@ -13,6 +14,18 @@ const SMALL_MAX: usize = 64 << 10;
 
 /// The number of files in the sample.
 const FILES_MAX: usize = 16;
+
+/// The number of tallies of a mount, so that the writers of different files seldom share a lock.
+const SHARDS: usize = 64;
+
+/// The writes since the last [`Vfs::take_write_tally`], divided by inode number.
+pub(crate) struct Tallies([Mutex<WriteTally>; SHARDS]);
+
+impl Default for Tallies {
+    fn default() -> Tallies {
+        Tallies(std::array::from_fn(|_| Mutex::default()))
+    }
+}
 
 /// The writes of some period.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -47,17 +60,20 @@ impl WriteTally {
 impl Vfs {
     /// The writes since the last call. Only a mount in the mode `strict` counts them.
     pub fn take_write_tally(&self) -> WriteTally {
-        std::mem::take(&mut *self.tally.lock())
+        let mut sum = WriteTally::default();
+        self.tallies.0.iter().for_each(|shard| sum.add(&std::mem::take(&mut *shard.lock())));
+        sum
     }
 
     pub(crate) fn tally_write(&self, node: &Node, handle: Handle, len: usize, flags: WriteFlags) {
-        if self.leases().is_none_or(|leases| leases.consistency() != Consistency::Strict) {
+        if !self.is_strict() {
             return;
         }
         // No mode buffers inside a directory quota, and no program waits for the write-back of a mapping.
         let has_quota = node.state().attr().is_some_and(|attr| attr.project != Ino(0));
         let is_sync = handle.is_sync() || flags.sync;
-        self.tally.lock().note(node.ino, len <= SMALL_MAX && !is_sync && !has_quota && !flags.write_back);
+        let shard = &self.tallies.0[node.ino.0 as usize % SHARDS];
+        shard.lock().note(node.ino, len <= SMALL_MAX && !is_sync && !has_quota && !flags.write_back);
     }
 }
 
