@@ -41,7 +41,7 @@ use tokio::sync::{Notify, watch};
 use types::{Errno, Ino};
 
 use self::block::Device;
-use self::busy::BusyWindows;
+pub(crate) use self::busy::BusyWindows;
 pub(crate) use self::rewrite::COMMITS;
 pub(crate) use self::unchanged::{Replacement, range_of};
 use self::walk::Compactor;

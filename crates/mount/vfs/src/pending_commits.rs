@@ -148,7 +148,7 @@ impl Vfs {
         }
         let starts: Vec<u64> = pieces.iter().map(|piece| piece.start).collect();
         match self.is_shared() {
-            true => self.pieces.note(attr, &starts),
+            true => self.pieces.note(attr, &starts, self.volume.clock.elapsed()),
             false => self.compaction.written_in_pieces(attr.ino, attr.size, &starts),
         }
     }

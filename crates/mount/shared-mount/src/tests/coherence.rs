@@ -274,6 +274,8 @@ async fn run(count: usize, seed: u64) {
                 assert_eq!(mount.run(op).await, expected, "{what}");
             }
             _ => {
+                // No window counts as busy after this.
+                world.clock.advance(std::time::Duration::from_secs(2));
                 mount.shared.tidy().await;
                 // A file that was open is closed.
                 let open = file.filter(|ino| tree.0[ino].open.is_some());

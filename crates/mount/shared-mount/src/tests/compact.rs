@@ -1,6 +1,7 @@
 //! Compaction beside writers, and files with lost data.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use store::FragmentStore;
 use test_support::settings::vary;
@@ -9,6 +10,9 @@ use types::{EXTENT_MAX, Errno, Ino};
 use super::{Mount, World, pattern, random};
 
 const MIB: usize = EXTENT_MAX as usize;
+
+/// A window counts as busy for this long after a write.
+const QUIET: Duration = Duration::from_secs(2);
 
 /// Overwrites 700 bytes somewhere behind the first block.
 async fn scribble(mount: &Mount, ino: Ino, model: &mut [u8], random: &mut impl FnMut(u64) -> u64) {
@@ -27,6 +31,7 @@ async fn a_window_is_compacted_while_another_mount_writes_to_it() {
         scribble(&one, ino, &mut model, &mut random).await;
     }
     assert!(one.map_rows(ino).await > 150);
+    world.clock.advance(QUIET);
     // The other mount writes at each of the first steps of the compaction, and so between its first look and its commit.
     let is_done = Cell::new(false);
     let compacts = async {
@@ -60,6 +65,7 @@ async fn a_busy_window_is_compacted_when_the_writes_end() {
         mount.shared.tidy().await;
     }
     assert!(mount.map_rows(ino).await > 60, "it is not copied every second");
+    world.clock.advance(QUIET);
     mount.shared.tidy().await;
     assert_eq!(mount.map_rows(ino).await, 1);
     assert!(mount.read(ino, 0, MIB as u32).await == Ok(model));
@@ -78,6 +84,7 @@ async fn a_half_overwritten_window_is_compacted_only_if_its_writer_stops_there()
         for quarter in quarters {
             mount.write(ino, quarter * EXTENT_MAX / 4, &pattern(MIB / 4, 2)).await.expect("write");
         }
+        world.clock.advance(QUIET / 2);
         mount.shared.vfs.compact_shared().await.expect("compacted");
         rewritten.push(mount.shared.vfs.stats().compaction.windows);
     }

@@ -23,16 +23,20 @@ async fn appends_of_many_mounts_all_land_whole() {
         text.push(b'>');
         text
     };
+    // Compaction leaves a window alone until its writes have paused.
+    let (clock, pause) = (&world.clock, std::time::Duration::from_secs(2));
     let writers = mounts.iter().enumerate().map(|(at, mount)| async move {
         for number in 0..EACH {
             let record = record(at, number);
             assert_eq!(mount.append(ino, &record).await, Ok(record.len() as u32));
             if number % 20 == at {
+                clock.advance(pause);
                 mount.shared.tidy().await;
             }
         }
     });
     join_all(writers).await;
+    clock.advance(pause);
     for mount in &mounts {
         mount.shared.tidy().await;
     }

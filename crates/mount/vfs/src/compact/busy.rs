@@ -18,11 +18,11 @@ const WINDOWS_MAX: usize = 1024;
 
 /// The time of the last commit to each window, which is identified by its offset in MiB.
 #[derive(Default)]
-pub(super) struct BusyWindows(FxHashMap<(Ino, u64), Duration>);
+pub(crate) struct BusyWindows(FxHashMap<(Ino, u64), Duration>);
 
 impl BusyWindows {
     /// Records a commit of short writes that begin at these offsets.
-    pub(super) fn note(&mut self, ino: Ino, starts: impl IntoIterator<Item = u64>, now: Duration) {
+    pub(crate) fn note(&mut self, ino: Ino, starts: impl IntoIterator<Item = u64>, now: Duration) {
         if self.0.len() == WINDOWS_MAX {
             self.0.retain(|_, written| now < *written + QUIET);
         }
@@ -34,7 +34,7 @@ impl BusyWindows {
     }
 
     /// Whether the rewrite of a window should wait until its writes have ended.
-    pub(super) fn can_wait(&self, window: &FragmentedWindow, now: Duration) -> bool {
+    pub(crate) fn can_wait(&self, window: &FragmentedWindow, now: Duration) -> bool {
         let written = self.0.get(&(window.ino, window.start / EXTENT_MAX));
         written.is_some_and(|written| now < *written + QUIET) && 2 * window.waste < 3 * window.bytes
     }

@@ -1,18 +1,20 @@
 //! Compaction on a shared mount. It is needed because each small write-through creates an extent of its own.
 //!
 //! Once a second a mount checks the windows (1 MiB file ranges) to which it has made small writes, and
-//! rewrites those that have more or emptier extents than they need. The thresholds are higher while a window
-//! is still being written. A mount that writes also walks slowly over the whole volume, to find windows that
+//! rewrites those that have more or emptier extents than they need. A window that is still being written
+//! waits, as on an exclusive mount. A mount that writes also walks slowly over the whole volume, to find windows that
 //! it or other mounts have missed. It hurries only while it finds some, or after it had too many to note.
 
 mod rewrite;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use namespace::{Answer, Attr, FragmentedWindow, Query};
 use parking_lot::{Mutex, MutexGuard};
 use types::{BLOCK, EXTENT_MAX, Errno, Ino};
 
+use crate::compact::BusyWindows;
 use crate::errno;
 use crate::vfs::Vfs;
 
@@ -28,7 +30,7 @@ const LOOK: u32 = 1_024;
 /// A window with this many more map rows than one extent needs is compacted, whatever space that saves.
 const NEEDLESS_ROWS: u32 = 32;
 
-/// As [`NEEDLESS_ROWS`], for a window that is still being written.
+/// A window with this many does not wait for its writes to end.
 const NEEDLESS_ROWS_BUSY: u32 = 256;
 
 /// How many calls of [`Vfs::compact_shared`] pass between two steps of a walk that does not hurry.
@@ -43,13 +45,13 @@ pub(crate) struct Pieces(Mutex<Noted>);
 
 #[derive(Default)]
 struct Noted {
-    /// The windows with small writes during this round, and during the previous round.
+    /// The windows with small writes during this round.
     written: BTreeSet<Window>,
-    written_before: BTreeSet<Window>,
+    busy: BusyWindows,
     /// Windows to check in the next round, even if nobody writes to them.
     again: BTreeSet<Window>,
-    /// The remaining windows of this round, each with the number of rounds in a row, up to 2, in which it was just written.
-    due: VecDeque<(Window, u8)>,
+    /// The remaining windows of this round.
+    due: BTreeSet<Window>,
     /// Where the walk over the volume continues, if one is in progress.
     walk: Option<(Ino, u64)>,
     /// The calls since the last step.
@@ -68,11 +70,12 @@ impl Pieces {
     }
 
     /// Notes a write to a file that now has these attributes. `starts` are the offsets of its short pieces.
-    pub(crate) fn note(&self, attr: &Attr, starts: &[u64]) {
+    pub(crate) fn note(&self, attr: &Attr, starts: &[u64], now: Duration) {
         let mut noted = self.noted();
         noted.has_written = true;
         // Inline data has no extent.
         let starts = if attr.size > BLOCK { starts } else { &[] };
+        noted.busy.note(attr.ino, starts.iter().copied(), now);
         let room = WINDOWS_MAX.saturating_sub(noted.written.len());
         noted.has_missed |= starts.len() > room;
         noted.written.extend(starts.iter().take(room).map(|start| window_at(attr.ino, *start)));
@@ -82,15 +85,10 @@ impl Pieces {
 impl Noted {
     /// Begins the next round, unless the current round has windows left.
     fn begin_round(&mut self) {
-        if !self.due.is_empty() {
-            return;
+        if self.due.is_empty() {
+            self.due.append(&mut self.written);
+            self.due.append(&mut self.again);
         }
-        let (written, again) = (std::mem::take(&mut self.written), std::mem::take(&mut self.again));
-        let rounds = |window| {
-            u8::from(written.contains(window)) * (1 + u8::from(self.written_before.contains(window)))
-        };
-        self.due = written.union(&again).map(|window| (*window, rounds(window))).collect();
-        self.written_before = written;
     }
 
     /// Where the walk continues now. `None` if no walk is due, or too many windows already wait.
@@ -112,12 +110,9 @@ fn window_at(ino: Ino, offset: u64) -> Window {
     (ino, offset / EXTENT_MAX * EXTENT_MAX)
 }
 
-/// Whether to rewrite a window that was written in the last so many `rounds`.
-fn is_worth_it(window: &FragmentedWindow, rounds: u8) -> bool {
-    let rows = if rounds > 1 { NEEDLESS_ROWS_BUSY } else { NEEDLESS_ROWS };
-    // A writer that overwrites the window in order frees its half-dead extent by itself.
-    let part = if rounds > 0 { 1 } else { 2 };
-    window.needless_rows > rows || window.waste >= BLOCK && part * window.waste >= window.bytes
+/// Whether to rewrite a window once its writes have ended.
+fn is_worth_it(window: &FragmentedWindow) -> bool {
+    window.needless_rows > NEEDLESS_ROWS || window.waste >= BLOCK && 2 * window.waste >= window.bytes
 }
 
 impl Vfs {
@@ -132,21 +127,16 @@ impl Vfs {
         self.pieces.noted().begin_round();
         let mut rewrites = 0;
         while rewrites < REWRITES_MAX {
-            let Some((window, rounds)) = self.pieces.noted().due.pop_front() else { break };
+            let Some(window) = self.pieces.noted().due.pop_first() else { break };
             let (weighed, _) = self.scattered(window).await?;
-            let Some(weighed) = weighed.into_iter().find(|one| window_at(one.ino, one.start) == window)
-            else {
-                continue;
-            };
-            let is_rewritten = is_worth_it(&weighed, rounds);
-            if is_rewritten {
+            let weighed = weighed.into_iter().find(|one| window_at(one.ino, one.start) == window);
+            let Some(weighed) = weighed.filter(is_worth_it) else { continue };
+            let is_busy = self.pieces.noted().busy.can_wait(&weighed, self.volume.clock.elapsed());
+            if is_busy && weighed.needless_rows <= NEEDLESS_ROWS_BUSY && !self.are_disks_short() {
+                self.pieces.noted().again.insert(window);
+            } else {
                 rewrites += 1;
                 self.rewrite_window(window.0, window.1).await?;
-            }
-            // Check a busy window again: writes may have arrived during the rewrite, or its writer may have
-            // stopped.
-            if rounds > 1 || !is_rewritten && is_worth_it(&weighed, 0) {
-                self.pieces.noted().again.insert(window);
             }
         }
         Ok(())
@@ -155,7 +145,7 @@ impl Vfs {
     async fn walk(&self) -> Result<(), Errno> {
         let Some(from) = self.pieces.noted().walk_from() else { return Ok(()) };
         let (weighed, next) = self.scattered(from).await?;
-        let found = weighed.iter().filter(|one| is_worth_it(one, 0));
+        let found = weighed.iter().filter(|one| is_worth_it(one));
         let mut noted = self.pieces.noted();
         noted.has_found = found.clone().next().is_some();
         noted.again.extend(found.map(|one| window_at(one.ino, one.start)));

@@ -147,6 +147,7 @@ impl Vfs {
                 self.pieces.note(
                     &attr,
                     if u64::from(bytes) < EXTENT_MAX / 2 { std::slice::from_ref(&start) } else { &[] },
+                    self.volume.clock.elapsed(),
                 );
                 Ok(bytes)
             }
