@@ -2,7 +2,7 @@
 
 use namespace::{FileKind, Lease};
 use types::{Consistency, Errno, FILE_SIZE_MAX, Ino};
-use vfs::{Ctx, Op, OpenFlags, Outcome};
+use vfs::{Call, Ctx, Op, OpenFlags, Outcome};
 
 use crate::lifetimes::Shown;
 use crate::mount::{NO_TIME, SharedMount};
@@ -30,6 +30,9 @@ impl SharedMount {
     /// The kernel keeps an ACL without a lifetime, until it looks the name up again or the attributes are invalidated. An
     /// invalidation during the request keeps it from caching one that no lease covers.
     pub(crate) async fn getxattr(&self, ctx: Ctx, ino: Ino, name: Vec<u8>) -> Result<Outcome, Errno> {
+        if name == b"security.capability" && self.is_about_to_lose_capabilities(ctx, ino) {
+            return Err(Errno::ENODATA);
+        }
         let (leases, is_acl) = (self.leases(), name.starts_with(b"system.posix_acl_"));
         let stamp = leases.stamp();
         let outcome = self.run(Op::GetXattr { ino, name }, ctx).await;
@@ -40,6 +43,17 @@ impl SharedMount {
             self.invalidate_attributes(vec![ino]).await;
         }
         outcome
+    }
+
+    /// Whether the caller is changing the owner of a file that is being written here and is not cached, as tar(1) and cp(1) do.
+    ///
+    /// The kernel then asks for the file's capabilities only in order to remove them (`notify_change` in fs/attr.c). The command
+    /// that sets the owner does that anyway, so the answer is not worth a round trip.
+    fn is_about_to_lose_capabilities(&self, ctx: Ctx, ino: Ino) -> bool {
+        let threads = self.lifetimes.wakeups.threads.as_ref();
+        self.vfs.has_writers(ino)
+            && !self.leases().holds(ino, Lease::Read)
+            && threads.is_some_and(|threads| threads.call(ctx.pid) == Some(Call::SetOwner))
     }
 
     pub(crate) async fn setattr(&self, ctx: Ctx, id: NodeId, op: Op) -> Result<Outcome, Errno> {

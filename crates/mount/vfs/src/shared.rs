@@ -91,6 +91,11 @@ impl Vfs {
         self.volume.extents.metadata_features().has(Feature::LockLeases)
     }
 
+    /// Whether a file is known to be open for writing on this mount.
+    pub fn has_writers(&self, ino: Ino) -> bool {
+        self.table.find(ino).is_some_and(|node| node.state().writers > 0)
+    }
+
     /// The mount's client of the metadata service.
     pub fn client(&self) -> &WriteBackClient {
         &self.volume.session

@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use meta_client::{CallError, MetaFuture, MetaService, SharedSession};
-use namespace::{Answer, Envelope, LeaseAction, LeaseRequest, LeaseResponse, Query, Reply};
+use namespace::{
+    Answer, Envelope, LeaseAction, LeaseRequest, LeaseResponse, Query, Reply, SetAttr, SetTime, XattrMode,
+};
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
-use types::{Consistency, Errno, Ino};
-use vfs::{Ctx, Filesystem, Handle, Op, Outcome, RenameFlags};
+use types::{Consistency, Errno, Ino, Nanos};
+use vfs::{Call, Ctx, Filesystem, Handle, Op, OpenFlags, Outcome, RenameFlags, ThreadState, Threads};
 
-use super::{Mount, THREAD, World, create};
+use super::{Mount, READ_WRITE, THREAD, World, create};
 
 /// A mount's connection to the service.
 pub(super) struct Link {
@@ -69,11 +71,16 @@ impl World {
     }
 
     pub(super) async fn linked_mount(&self, consistency: Consistency) -> (Mount, Arc<Link>) {
+        let (mount, link) = self.unjoined_mount(consistency).await;
+        (self.joined(mount).await, link)
+    }
+
+    async fn unjoined_mount(&self, consistency: Consistency) -> (Mount, Arc<Link>) {
         let service: Arc<dyn MetaService> = self.leases.clone().expect("a lease server");
         let (commits, queries, gate, loses_reply) = Default::default();
         let link = Arc::new(Link { service, commits, queries, gate, loses_reply });
         let session = SharedSession::open(link.clone(), self.volume, 7, 1).await.expect("a session");
-        (self.joined(self.over(session, consistency, None).await).await, link)
+        (self.over(session, consistency, None).await, link)
     }
 }
 
@@ -155,6 +162,89 @@ async fn a_change_of_a_name_costs_one_commit_and_no_query_in_the_mode_strict() {
     assert_eq!(mount.root_attr().await, other.root_attr().await);
     assert_eq!(link.take_counts(), (0, 0));
     world.check();
+}
+
+/// Threads that sleep. [`THREAD`] does so in fchown(2).
+struct InChown;
+
+impl Threads for InChown {
+    fn state(&self, _: u32) -> Option<ThreadState> {
+        Some(ThreadState { is_runnable: false, cpu: std::time::Duration::ZERO })
+    }
+
+    fn call(&self, tid: u32) -> Option<Call> {
+        Some(if tid == THREAD { Call::SetOwner } else { Call::Other })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_tar_extracts_costs_one_commit_for_each_change_and_one_query() {
+    let world = World::at_newest_level();
+    let other = world.mount_as(Consistency::Uncached).await;
+    let (mount, link) = world.unjoined_mount(Consistency::Strict).await;
+    let shared = Arc::into_inner(mount.shared).expect("nothing runs yet").with_threads(Arc::new(InChown));
+    let mount = world.joined(Mount { shared: Arc::new(shared), ..mount }).await;
+    let (none, name) = (SetAttr::default(), || b"security.capability".to_vec());
+    let mut counts = Vec::new();
+    for number in 0..=20 {
+        let file = format!("{number}");
+        assert_eq!(mount.walk_to(&file).await, None);
+        let (ino, handle) = mount.create_in_thread(&file).await;
+        assert_eq!(mount.size_in_thread(THREAD, ino).await, 0);
+        assert_eq!(mount.write(ino, 0, &vec![1; 1 + 500 * number]).await, Ok(1 + 500 * number as u32));
+        let set = |set, kill_priv| Op::SetAttr { ino, set, kill_priv, by_path: false };
+        mount.run_in(THREAD, set(SetAttr { mtime: Some(SetTime::To(Nanos(5))), ..none }, false)).await;
+        let grant = Op::SetXattr { ino, name: name(), value: vec![1], mode: XattrMode::Set, in_group: None };
+        assert_eq!(other.run(grant).await, Ok(Outcome::Done));
+        let get = || Op::GetXattr { ino, name: name() };
+        if number == 0 {
+            assert_eq!(
+                mount.run_in(THREAD + 1, get()).await,
+                Outcome::Bytes(vec![1]),
+                "any other call sees it"
+            );
+        } else {
+            assert_eq!(
+                mount.shared.serve(get(), Ctx { pid: THREAD, ..mount.ctx(0) }).await,
+                Err(Errno::ENODATA)
+            );
+        }
+        mount.run_in(THREAD, set(SetAttr { uid: Some(5), gid: Some(5), ..none }, true)).await;
+        assert_eq!(other.run(get()).await, Err(Errno::ENODATA), "the change of the owner removes it");
+        mount.run_in(THREAD, set(SetAttr { mode: Some(0o600), ..none }, false)).await;
+        for op in [Op::Flush { ino, handle, owner: 1 }, Op::Release { ino, handle }] {
+            assert_eq!(mount.run(op).await, Ok(Outcome::Done));
+        }
+        counts.push(link.take_counts());
+    }
+    // The first file also fetches the directory. The query is for the old owners, whose quotas may apply.
+    assert_eq!(counts[1..], [(5, 1); 20]);
+    world.check();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sync_of_every_file_of_a_directory_costs_no_round_trip_for_each_file() {
+    let world = World::at_newest_level();
+    let other = world.mount_as(Consistency::Uncached).await;
+    for number in 0..400 {
+        other.create(&format!("{number}")).await;
+    }
+    let (mount, link) = world.linked_mount(Consistency::Strict).await;
+    link.take_counts();
+    // PostgreSQL does this before it recovers from a crash.
+    for (name, _) in mount.names(Ino::ROOT).await.expect("a listing") {
+        let ino = mount.walk_to(&name).await.expect("a listed file");
+        let flags = OpenFlags { exclusive: false, ..READ_WRITE };
+        let Ok(Outcome::Opened { handle, .. }) = mount.run(Op::Open { ino, flags }).await else {
+            panic!("open {name}")
+        };
+        let sync = Op::Fsync { ino, handle, data_only: false };
+        for op in [sync, Op::Flush { ino, handle, owner: 1 }, Op::Release { ino, handle }] {
+            assert_eq!(mount.run(op).await, Ok(Outcome::Done));
+        }
+    }
+    let (commits, queries) = link.take_counts();
+    assert!(commits == 0 && queries <= 20, "{commits} commits, {queries} queries");
 }
 
 #[tokio::test(start_paused = true)]

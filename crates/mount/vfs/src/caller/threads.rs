@@ -33,6 +33,8 @@ pub enum Call {
     Link,
     /// Another call that creates or removes a name.
     OnePath,
+    /// fchown(2) that names an owner or a group.
+    SetOwner,
     /// Any other call.
     Other,
     /// Not known yet, because the thread has not gone to sleep.
@@ -85,16 +87,16 @@ fn is_hidden(error: &io::Error) -> bool {
 /// Reads a line of proc_pid_syscall(5).
 fn parse_call(line: &str) -> Option<Call> {
     let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-    let creates = |at: usize| {
-        let flags = fields.get(at).and_then(|flags| u64::from_str_radix(flags.strip_prefix("0x")?, 16).ok());
-        flags.is_some_and(|flags| flags & libc::O_CREAT as u64 != 0)
-    };
+    let argument = |at: usize| u64::from_str_radix(fields.get(at)?.strip_prefix("0x")?, 16).ok();
+    let creates = |at| argument(at).is_some_and(|flags| flags & libc::O_CREAT as u64 != 0);
+    let names_id = |at| argument(at).is_some_and(|id| id as u32 != u32::MAX);
     if fields == ["running"] {
         return Some(Call::Running);
     }
     Some(match fields.first()?.parse().ok()? {
         libc::SYS_linkat => Call::Link,
         libc::SYS_bind => Call::Other,
+        libc::SYS_fchown if names_id(2) || names_id(3) => Call::SetOwner,
         libc::SYS_openat if creates(3) => Call::OnePath,
         // The flags of openat2(2) are in the caller's memory, so assume `O_CREAT`.
         libc::SYS_openat2 => Call::OnePath,
@@ -126,6 +128,13 @@ mod tests {
         assert_eq!(call(libc::SYS_linkat, 0), Some(Call::Link));
         assert_eq!([call(libc::SYS_bind, 0), call(libc::SYS_fstat, 0)], [Some(Call::Other); 2]);
         assert_eq!([parse_call("running\n"), parse_call("")], [Some(Call::Running), None]);
+    }
+
+    #[test]
+    fn an_fchown_sets_an_owner_unless_both_ids_are_minus_one() {
+        let call = |ids| parse_call(&format!("{} 0x5 {ids} 0x0\n", libc::SYS_fchown));
+        assert_eq!(["0x0 0xffffffff", "0xffffffff 0x3e8"].map(call), [Some(Call::SetOwner); 2]);
+        assert_eq!(call("0xffffffff 0xffffffffffffffff"), Some(Call::Other));
     }
 
     #[test]
