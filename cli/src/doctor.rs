@@ -227,7 +227,10 @@ async fn on_kubernetes(
         // An operator of release 0.3 does not group them.
         let causes = answer(server.fetch::<List<Finding>>("/api/v1/causes")).await;
         let causes = causes.map_or_else(|_| list.items.clone(), |causes| causes.items);
-        return [list.items, causes];
+        // Only the causes include the hints.
+        let hints = causes.iter().filter(|found| found.severity == Severity::Hint).cloned();
+        let findings = list.items.into_iter().chain(hints).collect();
+        return [findings, causes];
     }
     let namespace = tunnel.namespace();
     let kubernetes = match answer(tunnel.client()).await {

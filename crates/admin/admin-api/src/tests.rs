@@ -51,7 +51,8 @@ impl Backend for Table {
     }
 
     async fn findings(&self, _: &Overview, _: Listing) -> Vec<Finding> {
-        Vec::new()
+        let finding = |severity| json!({"check": "c", "severity": severity, "summary": "", "cause": "", "advice": "", "command": "", "claims": []});
+        serde_json::from_value(json!([finding("hint"), finding("warning")])).expect("two findings")
     }
 
     async fn volume_of(&self, _: &str, claim: &str) -> Result<String, HttpError> {
@@ -86,6 +87,16 @@ async fn ask(api: &Arc<Api>, access: Access, call: Call) -> Result<Value, HttpEr
 
 fn get(route: &str, query: &str) -> Call {
     Call { query: query.to_owned(), ..Call::get(&format!("{}{route}", routes::V1)) }
+}
+
+#[tokio::test]
+async fn only_the_route_that_release_0_3_does_not_know_has_hints() {
+    let api = Api::new(Arc::new(Table::default()));
+    for (route, expected) in [("findings", &["warning"][..]), ("causes", &["warning", "hint"][..])] {
+        let list = ask(&api, Access::Viewer, get(route, "")).await.expect("a list");
+        let items = list["items"].as_array().into_iter().flatten();
+        assert_eq!(Vec::from_iter(items.filter_map(|item| item["severity"].as_str())), expected);
+    }
 }
 
 #[tokio::test]

@@ -121,7 +121,9 @@ impl Api {
             "findings" | "causes" => {
                 let listing = if route == "causes" { Listing::ByCause } else { Listing::ByCheck };
                 let overview = self.overview(asked.fresh).await;
-                let findings = self.backend().findings(&overview, listing).await;
+                let mut findings = self.backend().findings(&overview, listing).await;
+                // Programs of release 0.3 read `findings`, and cannot parse a list with a hint.
+                findings.retain(|one| listing == Listing::ByCause || one.severity > Severity::Hint);
                 // Equal keys keep the order of the checks, in which causes come before their effects.
                 asked.page(&findings, |one| (Severity::Failure as u8 - one.severity as u8).to_string())
             }
