@@ -11,6 +11,8 @@ FLAGS = {
     "ReadWrite": os.O_RDWR | os.O_CREAT,
     "Append": os.O_WRONLY | os.O_APPEND,
 }
+LOCKS = {"flock": fcntl.flock, "fcntl": fcntl.lockf}
+LOCK_CALLS = {"lock": fcntl.LOCK_EX, "trylock": fcntl.LOCK_EX | fcntl.LOCK_NB, "unlock": fcntl.LOCK_UN}
 PIECE = 128 << 10
 
 files, mappings = {}, {}
@@ -40,7 +42,7 @@ def send(file, offset, length):
 
 
 def increment(file, mapping, kind):
-    lock = {"flock": fcntl.flock, "fcntl": fcntl.lockf}[kind]
+    lock = LOCKS[kind]
     lock(file, fcntl.LOCK_EX)
     value = int.from_bytes(mapping[:8], "little") + 1
     mapping[:8] = value.to_bytes(8, "little")
@@ -64,6 +66,8 @@ def call(payload, name, *arguments):
     file = files[handle]
     if name == "increment":
         return increment(file, mappings[handle], arguments[0])
+    if name in LOCK_CALLS:
+        return LOCKS[arguments[0]](file, LOCK_CALLS[name])
     numbers = [int(argument) for argument in arguments]
     if name == "close":
         if handle in mappings:

@@ -74,6 +74,12 @@ pub enum Call<'a> {
     Store(Handle, usize, &'a [u8]),
     /// Increments the first number of the mapping under a lock, `flock` or `fcntl`, and returns the new value.
     Increment(Handle, &'static str),
+    /// Locks the whole file exclusively with `flock` or `fcntl`, and waits for that.
+    Lock(Handle, &'static str),
+    /// The same without waiting.
+    TryLock(Handle, &'static str),
+    /// Releases such a lock.
+    Unlock(Handle, &'static str),
 }
 
 impl<'a> Call<'a> {
@@ -96,6 +102,9 @@ impl<'a> Call<'a> {
             Call::Load(file, offset, len) => ("load", range(file, offset, len), &[]),
             Call::Store(Handle(file), offset, bytes) => ("store", format!("{file}\t{offset}"), bytes),
             Call::Increment(Handle(file), lock) => ("increment", format!("{file}\t{lock}"), &[]),
+            Call::Lock(Handle(file), lock) => ("lock", format!("{file}\t{lock}"), &[]),
+            Call::TryLock(Handle(file), lock) => ("trylock", format!("{file}\t{lock}"), &[]),
+            Call::Unlock(Handle(file), lock) => ("unlock", format!("{file}\t{lock}"), &[]),
         }
     }
 }

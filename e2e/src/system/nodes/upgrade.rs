@@ -1,5 +1,7 @@
 //! A rolling upgrade of a cluster from an earlier release, under writers that verify, with a leader change in the middle.
 
+mod locks;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -8,6 +10,7 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 use tooling::{shell, tree};
 
+use self::locks::Lockers;
 use super::replicas::{REPLACED_WITHIN, is_whole};
 use super::{Run, Tally, goes_on, target};
 use crate::harness::cluster::{Lab, Shape};
@@ -46,20 +49,34 @@ fn binary_of(run: &Run, commit: &str, variable: &str) -> anyhow::Result<PathBuf>
 /// Runs each test on a cluster of its own.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let old = old_binary(run)?;
-    let start = |dir: &Path, clients: u8| {
-        let shape = Shape { metadata: 3, clients, shared: clients > 1, ..Shape::for_tests() };
+    let start = |dir: &Path, clients: u8, mode: Option<&str>| {
+        let consistency = mode.map(str::to_owned);
+        let shape = Shape { metadata: 3, clients, shared: clients > 1, consistency, ..Shape::for_tests() };
         let lab = Lab::start(&dir.join("lab"), &old, &shape)?;
         // Release 0.1 reports no level.
         let old_level = lab.status("metadata-1")?["metadata"]["supported_level"].as_u64().unwrap_or(0);
         anyhow::Ok(Upgrade { lab, old: old.clone(), old_level, new: tree::holdfast() })
     };
+    let mut has_modes = true;
     tally.test("nodes", "live shared mounts of an earlier release are upgraded and stay coherent", || {
-        let mut upgrade = start(&run.scratch("upgrade-shared")?, 2)?;
-        upgrade.shared_mounts(run)?;
+        let mut upgrade = start(&run.scratch("upgrade-shared")?, 2, None)?;
+        has_modes = upgrade.old_level > 0;
+        upgrade.shared_mounts(run, FirstClient::AfterLevel)?;
         upgrade.lab.down()
     });
+    if has_modes {
+        tally.test(
+            "nodes",
+            "cached mounts keep their locks while the feature level rises under a new client",
+            || {
+                let mut upgrade = start(&run.scratch("upgrade-cached")?, 2, Some("cached"))?;
+                upgrade.shared_mounts(run, FirstClient::BeforeLevel)?;
+                upgrade.lab.down()
+            },
+        );
+    }
     let dir = run.scratch("upgrade")?;
-    let mut upgrade = start(&dir, 1)?;
+    let mut upgrade = start(&dir, 1, None)?;
     let right = tally.test("nodes", "a rolling upgrade raises the feature level last", || {
         upgrade
             .under_load(run)
@@ -67,6 +84,13 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
             .with_context(|| format!("with seed {}; logs are in {}", run.seed, dir.display()))
     });
     if right { upgrade.lab.down() } else { Ok(()) }
+}
+
+/// When the first of two clients is upgraded: before or after the feature level rises.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FirstClient {
+    BeforeLevel,
+    AfterLevel,
 }
 
 struct Upgrade {
@@ -93,31 +117,51 @@ impl Upgrade {
         load.check().map(drop)
     }
 
-    /// Upgrades the servers and one client under load. The mounts must be coherent while their releases differ, and afterwards.
-    fn shared_mounts(&mut self, run: &Run) -> anyhow::Result<()> {
-        let (mounts, new) = (vec![self.lab.mount(1), self.lab.mount(2)], self.new.clone());
+    /// Upgrades the servers and one client under load, and then the other client, while programs on both nodes use locks. The mounts
+    /// must be coherent while their releases differ, and afterwards.
+    fn shared_mounts(&mut self, run: &Run, first: FirstClient) -> anyhow::Result<()> {
+        let mounts = vec![self.lab.mount(1), self.lab.mount(2)];
         let mut load = Load::new(&mounts[0], run.seed)?;
         if self.old_level == 0 {
             // Shared mounts of release 0.1 refuse shared mappings.
             load = load.without_mappings();
         }
-        load.run(&mounts[0], |running| {
-            for name in replicas().chain((1..=3).map(|number| format!("agent-{number}"))) {
-                self.restart(&name, &new, running)?;
-            }
-            until(REPLACED_WITHIN, "the new level", || {
-                Ok(self.status()["metadata"]["feature_level"].as_u64() > Some(self.old_level))
-            })?;
-            self.lab.command("client-1", &["client", "upgrade"])?;
-            goes_on(running)?;
-            running.begin();
-            Ok(())
+        let calls = coherence::Args::new(mounts.clone(), 1_000, run).only(&["calls"]);
+        Lockers::run(&mounts, |lockers| {
+            load.run(&mounts[0], |running| self.roll_shared(running, lockers, first))?;
+            load.check()?;
+            coherence::run(&calls).context("with one old client")?;
+            self.lab.command("client-2", &["client", "upgrade"]).map(drop)
         })?;
-        load.check()?;
-        let calls = coherence::Args::new(mounts, 1_000, run).only(&["calls"]);
-        coherence::run(&calls).context("with one old client")?;
-        self.lab.command("client-2", &["client", "upgrade"])?;
         coherence::run(&calls)
+    }
+
+    fn roll_shared(
+        &mut self,
+        running: &Running<'_>,
+        lockers: &Lockers,
+        first: FirstClient,
+    ) -> anyhow::Result<()> {
+        let new = self.new.clone();
+        for name in replicas().chain((1..=3).map(|number| format!("agent-{number}"))) {
+            // The last agent keeps the level from rising.
+            if name == "agent-3" && first == FirstClient::BeforeLevel {
+                self.lab.command("client-1", &["client", "upgrade"])?;
+                lockers.go_on().context("with a new client at the old level")?;
+            }
+            self.restart(&name, &new, running)?;
+        }
+        until(REPLACED_WITHIN, "the new level", || {
+            Ok(self.status()["metadata"]["feature_level"].as_u64() > Some(self.old_level))
+        })?;
+        lockers.go_on().context("at the new level")?;
+        if first == FirstClient::AfterLevel {
+            self.lab.command("client-1", &["client", "upgrade"])?;
+        }
+        goes_on(running)?;
+        lockers.go_on().context("with an old and a new client")?;
+        running.begin();
+        Ok(())
     }
 
     fn roll(&mut self, running: &Running<'_>) -> anyhow::Result<()> {
