@@ -12,6 +12,7 @@ use tooling::tree;
 use super::{PATIENCE, STAGE, get, is_at_its_limit, refused};
 use crate::harness::cluster::{Lab, Shape};
 use crate::harness::wait::{until, until_some};
+use crate::system::bucket::write_synced;
 use crate::system::shared::nodes::target;
 use crate::system::{Run, Tally};
 
@@ -149,8 +150,21 @@ fn quota_through_kills(lab: &mut Lab) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Writes a file that compaction leaves alone. Returns the number of a node that has much of it.
+fn store_on_some_node(lab: &Lab) -> anyhow::Result<u8> {
+    const BYTES: usize = 32 << 20;
+    write_synced(&lab.mount(1).join("large"), &random::content(1, BYTES))?;
+    until_some(PATIENCE, "was the location of the file reported", || {
+        let policy: Value = serde_json::from_str(&lab.ask_leader(&["policy", "get", "volume-1", "--json"])?)?;
+        let mut shares = entries(&policy["stored"]["location"]["nodes"]);
+        let share = shares.find(|share| share["bytes"].as_u64() >= Some(BYTES as u64 / 2));
+        Ok(share.and_then(|share| share["node"].as_str()?.strip_prefix("node-")?.parse().ok()))
+    })
+}
+
 fn silence(lab: &Lab) -> anyhow::Result<()> {
-    let (client, agent) = (target("client-1")?, target("agent-3")?);
+    let (client, lost) = (target("client-1")?, store_on_some_node(lab)?);
+    let agent = target(&format!("agent-{lost}"))?;
     lab.cut(&client)?;
     await_overview(lab, "was the claim unknown", |all| {
         all["claims"][0]["health"] == "unknown" && all["claims"][0]["mounts"][0]["figures"].is_null()
@@ -162,7 +176,9 @@ fn silence(lab: &Lab) -> anyhow::Result<()> {
     lab.cut(&agent)?;
     await_overview(lab, "was only the node of the lost disk free to go", |all| {
         all["claims"][0]["health"] == "degraded"
-            && entries(&all["nodes"]).map(|node| node["can_turn_off"] == true).eq([false, false, true])
+            && entries(&all["nodes"])
+                .map(|node| node["can_turn_off"] == true)
+                .eq([1, 2, 3].map(|n| n == lost))
     })?;
     lab.heal(&agent)
 }
