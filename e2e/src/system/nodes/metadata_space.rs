@@ -73,6 +73,17 @@ fn fill(lab: &Lab, name: &str, left: u64) -> anyhow::Result<()> {
     filesystem::fill(data, left)
 }
 
+/// Leaves a replica too little space even for deletions.
+fn fill_further(lab: &Lab, name: &str) -> anyhow::Result<()> {
+    let filler = File::options().create(true).append(true).open(lab.data(name)?.join(filesystem::FILLER))?;
+    rustix::fs::syncfs(&filler)?;
+    let stat = rustix::fs::fstatvfs(&filler)?;
+    if let more @ 1.. = (stat.f_bavail * stat.f_frsize).saturating_sub(LEFT / 4) {
+        rustix::fs::fallocate(&filler, FallocateFlags::empty(), filler.metadata()?.len(), more)?;
+    }
+    Ok(())
+}
+
 fn free(lab: &Lab, name: &str) -> anyhow::Result<()> {
     fs::remove_file(lab.data(name)?.join(filesystem::FILLER)).context("free the space")
 }
@@ -163,22 +174,16 @@ fn full_partition(lab: &mut Lab) -> anyhow::Result<()> {
     put(&mount.join("kept"))?;
     // Each round takes what the partitions have released of their reserves.
     until(GOES_ON_WITHIN, "no reserve", || {
-        for name in REPLICAS {
-            let filler =
-                File::options().create(true).append(true).open(lab.data(name)?.join(filesystem::FILLER))?;
-            let stat = rustix::fs::fstatvfs(&filler)?;
-            if let more @ 1.. = (stat.f_bavail * stat.f_frsize).saturating_sub(LEFT / 4) {
-                rustix::fs::fallocate(&filler, FallocateFlags::empty(), filler.metadata()?.len(), more)?;
-            }
-        }
+        REPLICAS.iter().try_for_each(|name| fill_further(lab, name))?;
         let reserves = ["meta/reserve", "meta/partitions/1/meta/reserve", "meta/partitions/2/meta/reserve"];
         let is_used_up = |data: &Path| {
             reserves.iter().all(|path| !fs::metadata(data.join(path)).is_ok_and(|file| file.blocks() > 0))
-                && rustix::fs::statvfs(data).is_ok_and(|stat| stat.f_bavail * stat.f_frsize <= LEFT / 4)
         };
         Ok(REPLICAS.iter().all(|name| lab.data(name).is_ok_and(is_used_up)))
     })?;
     REPLICAS.into_iter().try_for_each(|name| lab.stop(&target(name)?))?;
+    // The blocks of a reserve become free only after its name is gone.
+    REPLICAS.iter().try_for_each(|name| fill_further(lab, name))?;
     lab.resume(&target("all")?)?;
     until(GOES_ON_WITHIN, "a serving partition", || {
         Ok(leader_status(lab)["metadata"]["partitions"]["partitions"][1]["state"] == "serving")
