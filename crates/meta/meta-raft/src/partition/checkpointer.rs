@@ -59,6 +59,11 @@ impl Default for CheckpointPolicy {
     }
 }
 
+/// With so many unsynced bytes, a checkpoint is due after this shorter time. Searches of a large memtable miss the processor's
+/// caches and pass old versions of each hot row, which slows random writes by about a tenth.
+const BUSY_BYTES: u64 = 2 << 20;
+const BUSY_SPAN: Duration = Duration::from_secs(1);
+
 /// How often the task checks whether a checkpoint is due.
 const LOOK: Duration = Duration::from_millis(100);
 
@@ -110,9 +115,11 @@ impl<R: RowStore, M: StateMachine> Checkpointer<R, M> {
                     elapsed += now() - began;
                     let changed = self.progress.commands.load(Ordering::Relaxed) - commands;
                     let behind = *self.progress.applied.borrow() != self.synced();
+                    let unsynced = self.rows.unsynced_bytes();
                     (elapsed >= self.checkpoint_policy.span && behind)
+                        || (elapsed >= BUSY_SPAN && unsynced >= BUSY_BYTES)
                         || changed >= self.checkpoint_policy.commands
-                        || self.rows.unsynced_bytes() >= self.checkpoint_policy.bytes
+                        || unsynced >= self.checkpoint_policy.bytes
                         || self.log_is_filling()
                 }
             };
