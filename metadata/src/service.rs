@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use meta_client::{CallError, MetaFuture, MetaService};
-use meta_raft::{FrozenRows, RowStore, RowView, Stopped, Unanswered};
+use meta_raft::{FrozenRows, RowStore, Stopped, Unanswered};
 use namespace::{Answer, Command, Envelope, Partitions, PlacementChange, Query, Reply, VolumeInfo};
 use status::metadata_disk::MetadataDisk;
 use types::Nanos;
@@ -18,6 +18,7 @@ use crate::running::{Leading, Running};
 use crate::stats::ServiceStats;
 
 mod level;
+mod scans;
 
 /// The group number in log records. Each partition has a log of its own, so it is the same in all.
 pub(crate) const GROUP: u32 = 0;
@@ -280,7 +281,7 @@ impl MetaService for Service {
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
-        let answer = self.running.look(&self.leading, &query);
+        let answer = scans::run(&query, || self.running.look(&self.leading, &query));
         // After the rows were read: those of a leader that was cut off can be stale.
         match self.leading.is_certain() {
             true => Box::pin(ready(answer)),
@@ -302,20 +303,13 @@ impl Leading {
     ///
     /// Where there are others, this counts only if it is certain or confirmed afterwards that this replica leads.
     pub(crate) fn look(&self, query: &Query) -> Result<Answer, CallError> {
-        loop {
-            let view = self.partition.view();
-            let answer = namespace::query(&view, query);
-            if let Some(reason) = self.partition.stopped() {
-                return Err(stopped(&reason));
-            }
-            match answer {
-                Ok(answer) => return Ok(answer),
-                // Only a query that several syncs have overtaken meets this.
-                Err(_) if view.is_ended() => {}
-                Err(error) => {
-                    self.partition.fail(&format!("cannot read the metadata store for a query: {error}"));
-                }
-            }
+        let answer = namespace::query(&self.partition.view(), query);
+        if let Err(error) = &answer {
+            self.partition.fail(&format!("cannot read the metadata store for a query: {error}"));
+        }
+        match self.partition.stopped() {
+            Some(reason) => Err(stopped(&reason)),
+            None => answer.map_err(|error| CallError::Stopped(error.to_string())),
         }
     }
 

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{BufReader, Read};
 use std::sync::Arc;
 
-use meta_raft::{LsmRows, RowStore, RowView};
+use meta_raft::{LsmRows, RowStore};
 use namespace::{Batch, NAMESPACE_TABLE, Rows, Write};
 
 use super::{BUFFER, ChangedKeys, HEAD};
@@ -92,12 +92,7 @@ impl ChangedRows {
 
 /// `None` if the rows cannot be read.
 fn present(rows: &LsmRows, keys: &[Vec<u8>]) -> Option<Batch> {
-    loop {
-        let view = rows.view();
-        let read = |key: &Vec<u8>| Some((key.clone(), view.get(key).ok()?.map_or(Write::Delete, Write::Put)));
-        match keys.iter().map(read).collect() {
-            None if view.is_ended() => {}
-            batch => return batch,
-        }
-    }
+    let view = rows.view();
+    let read = |key: &Vec<u8>| Some((key.clone(), view.get(key).ok()?.map_or(Write::Delete, Write::Put)));
+    keys.iter().map(read).collect()
 }

@@ -49,7 +49,7 @@ pub use partition::{
     PartitionStats, Setup, Space, Unanswered, entries, open,
 };
 pub use record::{Ballot, Payload, Position, Record};
-pub use rows::{Applied, FormatError, Row, RowStore, RowView, Scratch, ScratchRoom, Stage, SyncError};
+pub use rows::{Applied, FormatError, Row, RowStore, Scratch, ScratchRoom, Stage, SyncError};
 pub use runtime::{Executor, Host, draw, sleep, sleep_aligned, spawn};
 pub use seed::{begin_log, make_only, seed_log, seeded};
 pub use sim_rows::{SimFrozen, SimRows, SimStaged, SimView};

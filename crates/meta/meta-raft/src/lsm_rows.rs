@@ -11,8 +11,8 @@
 //! - A sync makes only whole batches durable. The memtable is rotated under the same lock that a commit holds.
 //! - A read view sees only whole batches. All writes of a batch share one sequence number, which becomes readable
 //!   after the last insert (`generation.rs`, `view.rs`).
-//! - A view never returns rows of a later batch. Views pin memtables and old tables, so they expire after a few
-//!   syncs. An expired view returns errors, and its caller retries with a new view.
+//! - A view never returns rows of a later batch. It stays readable however long it is open, and does not keep
+//!   the memtables of later syncs for long.
 //! - After a failed sync, every later sync fails too, because the state on disk is unknown. Lack of space only
 //!   defers a sync (`generation/sync.rs`).
 //!

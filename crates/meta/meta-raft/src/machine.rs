@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use crate::log::LogShared;
 use crate::raft_types::{LogIdT, StoredMembershipT, Types, members_set_by, stored_membership};
 use crate::record::Position;
-use crate::rows::{Applied, RowStore, RowView};
+use crate::rows::{Applied, RowStore};
 use crate::runtime::Rt;
 use crate::snapshot::members_in;
 use crate::stop::Stop;
@@ -90,13 +90,7 @@ impl<R: RowStore, M: StateMachine> Machine<R, M> {
         let position = Position::from(entry.log_id);
         let members = members_set_by(entry).unwrap_or(before.members);
         let (batch, replies) = match &entry.payload {
-            EntryPayload::Normal(proposal) => loop {
-                let view = self.rows.view();
-                match self.machine.apply(&view, &proposal.0) {
-                    Err(_) if view.is_ended() => {}
-                    result => break result?,
-                }
-            },
+            EntryPayload::Normal(proposal) => self.machine.apply(&self.rows.view(), &proposal.0)?,
             EntryPayload::Blank | EntryPayload::Membership(_) => (Batch::new(), Vec::new()),
         };
         self.rows.commit(batch, Applied { position: Some(position), members })?;

@@ -153,13 +153,6 @@ pub enum SyncError {
     Off,
 }
 
-/// A consistent read view of the rows as of one batch.
-pub trait RowView: Rows + Send + Sync + 'static {
-    /// Whether the view has expired because it stayed open for too many syncs. If so, retry failed reads with a new
-    /// view.
-    fn is_ended(&self) -> bool;
-}
-
 /// A snapshot that is being received, to replace all rows of a store. Dropping it deletes what was received.
 pub trait Stage: Send + 'static {
     /// Adds rows, which must arrive in key order. Blocks on disk I/O.
@@ -203,7 +196,7 @@ pub struct ScratchRoom {
 /// ones. The Raft log can replay them, so the store needs no log of its own.
 pub trait RowStore: Send + Sync + 'static {
     /// A read view that keeps showing the rows as of one batch.
-    type View: RowView;
+    type View: Rows + Send + Sync + 'static;
 
     /// A single-pass iterator, in key order, over the rows as of one batch. It omits the replica's local rows (table
     /// 0).
@@ -220,13 +213,7 @@ pub trait RowStore: Send + Sync + 'static {
 
     /// The feature level of the rows after the last batch.
     fn feature_level(&self) -> Result<u32, RowsError> {
-        loop {
-            let view = self.view();
-            match namespace::feature_level(&view) {
-                Err(_) if view.is_ended() => {}
-                level => return level,
-            }
-        }
+        namespace::feature_level(&self.view())
     }
 
     /// Applies a batch atomically, and stores `applied` as the new log position in the same batch. Views opened later

@@ -8,7 +8,7 @@ use namespace::{Batch, Rows, RowsError, Write};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::record::Position;
-use crate::rows::{Applied, Row, RowStore, RowView, Scratch, ScratchRoom, Stage, SyncError};
+use crate::rows::{Applied, Row, RowStore, Scratch, ScratchRoom, Stage, SyncError};
 
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -138,12 +138,6 @@ impl Rows for SimView {
         each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), RowsError> {
         self.0.scan(from, to, backward, each)
-    }
-}
-
-impl RowView for SimView {
-    fn is_ended(&self) -> bool {
-        false
     }
 }
 

@@ -3,6 +3,7 @@ mod size;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use lsm_tree::AbstractTree;
 use namespace::{Batch, Rows, Write};
 
 use super::{LsmRows, RowsOpenError};
@@ -102,16 +103,13 @@ fn views_and_syncs_beside_batches_never_see_half_a_batch() {
             while !done.load(Ordering::Relaxed) {
                 let view = rows.view();
                 let mut found = Vec::new();
-                let scanned =
-                    view.scan(&[1], &[2], seen.load(Ordering::Relaxed) % 2 == 0, &mut |_, value| {
-                        found.push(u64::from_le_bytes(value[..8].try_into().unwrap()));
-                        true
-                    });
-                // An expired view may return an error, but never wrong data.
-                if scanned.is_ok() {
-                    assert!(found.iter().all(|n| *n == found[0]), "a torn view: {found:?}");
-                    seen.fetch_add(1, Ordering::Relaxed);
-                }
+                view.scan(&[1], &[2], seen.load(Ordering::Relaxed) % 2 == 0, &mut |_, value| {
+                    found.push(u64::from_le_bytes(value[..8].try_into().unwrap()));
+                    true
+                })
+                .unwrap();
+                assert!(found.iter().all(|n| *n == found[0]), "a torn view: {found:?}");
+                seen.fetch_add(1, Ordering::Relaxed);
             }
         }
     });
@@ -138,25 +136,27 @@ fn views_and_syncs_beside_batches_never_see_half_a_batch() {
 }
 
 #[test]
-fn a_view_stands_still_and_ends_after_some_syncs() {
+fn a_view_outlasts_any_number_of_syncs_without_keeping_their_memtables() {
     let (_folder, path) = new_rows();
     let rows = LsmRows::open(&path, LOG).unwrap();
-    let (first, applied) = batch(2);
-    rows.commit(first, applied).unwrap();
-    let view = rows.view();
-    for n in 3..=5 {
+    let write = |n| {
         let (batch, applied) = batch(n);
         rows.commit(batch, applied).unwrap();
+    };
+    write(1);
+    rows.sync().unwrap();
+    write(2);
+    let (view, key) = (rows.view(), [1, 0, 0, 0, 0]);
+    let value = view.get(&key).unwrap();
+    assert!(value.is_some());
+    for n in 3..=20 {
+        write(n);
         rows.sync().unwrap();
         assert_eq!(number(&view, n % 2 == 0), (2, 50));
+        assert_eq!((&view.get(&key).unwrap(), view.get(&key[..4]).unwrap()), (&value, None));
     }
-    // The tree now drops the version that the view has read.
-    let (next, applied) = batch(6);
-    rows.commit(next, applied).unwrap();
-    rows.sync().unwrap();
-    assert!(view.get(&[1, 0, 0, 0, 0]).is_err());
-    assert!(view.scan(&[1], &[2], false, &mut |_, _| true).is_err());
-    check(&rows, 6);
+    assert!(rows.now().tree.version_free_list_len() < 3);
+    check(&rows, 20);
 }
 
 #[test]

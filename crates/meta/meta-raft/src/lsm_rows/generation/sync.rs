@@ -75,7 +75,7 @@ impl Generation {
         }
         // Mark the sync as failed until it completes, so that a panic also poisons the store.
         syncs.has_failed = true;
-        self.views.end_old();
+        self.views.detach_old(&self.tree);
         let is_flushed = match self.write_tables(&mut syncs, make_room) {
             Err(error) => self.recover(&mut syncs, error).map(|()| false),
             written => written,

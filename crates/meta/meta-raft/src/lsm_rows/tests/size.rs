@@ -138,7 +138,7 @@ fn deleted_rows_never_return() {
                     drop((old_view.take(), rows));
                     rows = open();
                 }
-                1..5 => old_view = Some(rows.view()),
+                1..5 => old_view = Some((rows.view(), model.clone())),
                 _ => {}
             }
             let (view, mut found) = (rows.view(), BTreeMap::new());
@@ -146,6 +146,9 @@ fn deleted_rows_never_return() {
             view.scan(&key(0), &key(150), false, &mut add).unwrap();
             assert!(found == model, "with seed {seed}, after step {step}");
             assert!((0..150).map(key).all(|row| view.get(&row).unwrap().as_ref() == model.get(&row)));
+            if let Some((view, model)) = &old_view {
+                assert!((0..150).map(key).all(|row| view.get(&row).unwrap().as_ref() == model.get(&row)));
+            }
             let tree = &rows.now().tree;
             weak += tree.weak_tombstone_count();
             strong += tree.tombstone_count().saturating_sub(tree.weak_tombstone_count());
