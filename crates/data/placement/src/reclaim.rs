@@ -22,6 +22,12 @@ const BATCH: u32 = 512;
 /// A cursor is dropped after this many batches that were not full, because extents before it may have died meanwhile.
 const SHORT_BATCHES_MAX: u32 = 16;
 
+/// The pause before a volume's list is read from its start again, if that took so long. After a large deletion, it passes millions
+/// of tombstones until they are compacted away. A slow listing gets a tenth of the time.
+fn pause_after_listing(took: Duration) -> Duration {
+    (took * 10).saturating_sub(Duration::from_secs(1))
+}
+
 /// The pause after a step that has freed so many extents. Each step costs a flush on every disk and a metadata commit, however
 /// little it frees, so a trickle of dead extents is collected for a while.
 pub(crate) fn pause_after(freed: u64, pace: &Pace) -> Duration {
@@ -65,8 +71,15 @@ pub struct Reclaim {
 struct Backlog {
     /// The volumes that may have dead extents.
     watch: VolumeWatch,
-    /// The volumes with more than a batch of them.
+    lists: Lists,
+}
+
+#[derive(Default)]
+struct Lists {
+    /// The volumes with more than a batch of dead extents.
     cursors: BTreeMap<VolumeId, Cursor>,
+    /// The times before which lists are not read from their start.
+    paused_until: BTreeMap<VolumeId, Duration>,
 }
 
 /// The position in a long list of dead extents. Listing from its start would pass the tombstones of all earlier batches.
@@ -94,14 +107,17 @@ impl Reclaim {
     /// fails holds up only its own extents, and is reported if nothing else could be done.
     pub async fn step(&self) -> Result<u64, ReclaimError> {
         let (mut backlog, mut tally) = (self.backlog.lock().await, Tally::default());
-        let Backlog { watch, cursors } = &mut *backlog;
+        let Backlog { watch, lists } = &mut *backlog;
+        let now = self.driver.elapsed();
+        lists.paused_until.retain(|_, until| *until > now);
         for (volume, _) in watch.changed(self.service.as_ref()).await? {
-            let outcome = match self.next_batch(volume, cursors).await {
-                Ok(dead) if dead.is_empty() => {
+            let outcome = match self.next_batch(volume, lists).await {
+                Ok(None) => continue,
+                Ok(Some(dead)) if dead.is_empty() => {
                     watch.done(volume);
                     continue;
                 }
-                Ok(dead) => self.reclaim(dead, &mut tally).await,
+                Ok(Some(dead)) => self.reclaim(dead, &mut tally).await,
                 Err(error) => Err(error),
             };
             tally.failure = outcome.err().or(tally.failure);
@@ -181,12 +197,13 @@ impl Reclaim {
         Ok(is_done.then_some(missed))
     }
 
-    /// The next dead extents of a volume. Empty only if it has none at all.
+    /// The next dead extents of a volume. Empty only if it has none at all, and `None` while its list is paused.
     async fn next_batch(
         &self,
         volume: VolumeId,
-        cursors: &mut BTreeMap<VolumeId, Cursor>,
-    ) -> Result<Vec<ExtentRow>, ReclaimError> {
+        Lists { cursors, paused_until }: &mut Lists,
+    ) -> Result<Option<Vec<ExtentRow>>, ReclaimError> {
+        let is_paused = paused_until.contains_key(&volume);
         if let Some(Cursor { after, short_batches }) = cursors.remove(&volume) {
             let ids = dead_extents::listed(&self.rows(dead_extents::list(volume, Some(after), BATCH)).await?);
             if let Some(&after) = ids.last() {
@@ -195,14 +212,21 @@ impl Reclaim {
                 let short_batches = short_batches + u32::from(ids.len() < BATCH as usize);
                 if !dead.is_empty() {
                     cursors.extend(
-                        (short_batches < SHORT_BATCHES_MAX)
+                        (short_batches < SHORT_BATCHES_MAX || is_paused)
                             .then_some((volume, Cursor { after, short_batches })),
                     );
-                    return Ok(dead);
+                    return Ok(Some(dead));
                 }
             }
         }
-        let dead = match self.service.read(Query::DeadExtents { volume, max: BATCH }).await? {
+        if is_paused {
+            return Ok(None);
+        }
+        let began = self.driver.elapsed();
+        let answer = self.service.read(Query::DeadExtents { volume, max: BATCH }).await;
+        let now = self.driver.elapsed();
+        paused_until.insert(volume, now + pause_after_listing(now.saturating_sub(began)));
+        let dead = match answer? {
             Answer::Extents(rows) => rows,
             // The volume was deleted meanwhile.
             Answer::Failed(Errno::ENOENT | Errno::ESTALE) => Vec::new(),
@@ -210,7 +234,7 @@ impl Reclaim {
         };
         let last = dead.get(BATCH as usize - 1);
         cursors.extend(last.map(|last| (volume, Cursor { after: last.id, short_batches: 0 })));
-        Ok(dead)
+        Ok(Some(dead))
     }
 
     async fn rows(&self, query: Query) -> Result<Vec<(Vec<u8>, Vec<u8>)>, ReclaimError> {

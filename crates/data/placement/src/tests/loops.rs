@@ -1,13 +1,15 @@
 //! Sweep and reclaim: which fragments are deleted, and which stay.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use checksum::block_crcs;
 use clock::SimClock;
 use device::IoBuf;
-use meta_client::CallError;
 use meta_client::memory::Fault;
-use namespace::{Answer, Command, Query, Reply};
+use meta_client::{CallError, MetaFuture, MetaService};
+use namespace::{Answer, Command, Envelope, Query, Reply};
 use store::{FragmentStore, Put, PutAck};
 use types::{Epoch, Nanos};
 
@@ -249,4 +251,49 @@ async fn extents_that_die_behind_the_cursor_are_reclaimed_too() {
         assert_eq!(reclaim.step().await, Ok(freed));
     }
     assert_eq!(cluster.fragments(), 0);
+}
+
+/// A service on which each listing of dead extents from their start takes half a minute.
+struct Tombstones {
+    service: Arc<dyn MetaService>,
+    clock: Arc<SimClock>,
+    listings: AtomicU32,
+}
+
+impl MetaService for Tombstones {
+    fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
+        self.service.call(envelope)
+    }
+
+    fn read(&self, query: Query) -> MetaFuture<Answer> {
+        if matches!(query, Query::DeadExtents { .. }) {
+            self.clock.advance(Duration::from_secs(30));
+            self.listings.fetch_add(1, Ordering::Relaxed);
+        }
+        self.service.read(query)
+    }
+}
+
+#[tokio::test]
+async fn a_slow_listing_is_not_repeated_at_each_change_and_no_change_is_forgotten() {
+    let (cluster, clock) = (Cluster::new().await, Arc::new(SimClock::new(Nanos(0))));
+    let service = Arc::new(Tombstones {
+        service: cluster.service(),
+        clock: clock.clone(),
+        listings: AtomicU32::new(0),
+    });
+    let (driver, _) =
+        Driver::without_disks(cluster.service(), clock.clone(), AbsenceTimeouts::default(), 1).await.unwrap();
+    let reclaim = Reclaim::new(driver, service.clone(), Arc::default());
+    for limit in 1..=100 {
+        cluster.service.run(Command::SetLimit { volume: cluster.volume, limit: limit << 30 });
+        assert_eq!(reclaim.step().await, Ok(0));
+        clock.advance(Duration::from_secs(1));
+    }
+    assert_eq!(service.listings.load(Ordering::Relaxed), 1);
+    for _ in 0..2 {
+        clock.advance(Duration::from_secs(300));
+        assert_eq!(reclaim.step().await, Ok(0));
+        assert_eq!(service.listings.load(Ordering::Relaxed), 2);
+    }
 }
