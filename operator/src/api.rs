@@ -15,7 +15,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use crate::Operator;
+use crate::{Operator, field_managers};
 
 /// The field manager of server-side apply: it owns the fields that the operator sets.
 pub const MANAGER: &str = "holdfast-operator";
@@ -122,10 +122,8 @@ pub async fn patch_spec<K: Object>(
     name: &str,
     spec: serde_json::Value,
 ) -> Result<(), ApiError> {
-    let params = PatchParams { field_manager: Some("kubectl-holdfast".to_owned()), ..PatchParams::default() };
-    let patch = Patch::Merge(json!({"spec": spec}));
-    let patched = operator.api::<K>().patch(name, &params, &patch).await;
-    patched.map(drop).map_err(|why| ApiError::new::<K>("edit", name, why))
+    let edited = field_managers::edit(&operator.api::<K>(), name, json!({"spec": spec})).await;
+    edited.map(drop).map_err(|why| ApiError::new::<K>("edit", name, why))
 }
 
 /// Merges fields into the spec of this very resource. Fails if another one has its name by now.

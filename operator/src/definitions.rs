@@ -10,11 +10,11 @@ pub fn yaml() -> String {
     k8s_api::files().iter().map(|(_, text)| format!("---\n{text}")).collect()
 }
 
-/// Applies the CRDs of this release.
+/// Applies the CRDs of this release. Their fields stay with Helm, which applies them again when it reinstalls the chart.
 pub async fn apply() -> anyhow::Result<()> {
     let api = Api::all(crate::connect().await?);
     for definition in k8s_api::definitions() {
-        crate::api::apply(&api, &definition).await?;
+        crate::field_managers::apply(&api, &definition).await?;
         tracing::info!(name = definition.metadata.name, "applied the CRD");
     }
     Ok(())

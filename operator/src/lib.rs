@@ -29,6 +29,7 @@
 //! | `idle` | the control loop of Volumes and Snapshots, which leaves settled ones alone |
 //! | `connection` | the client for the API server, and its timeouts |
 //! | `api`, `events` | server-side apply, owner references, status conditions; Kubernetes Events |
+//! | `field_managers` | edits on behalf of users, which leave each field to Helm or a GitOps tool |
 //! | `readiness` | the readiness of Gateways, Sites, Replications and BackupPlans, for metrics and `doctor` |
 //! | `volume_info` | the metric that names the claim of each volume |
 //! | `http`, `settings` | /metrics, /healthz and /readyz; environment variables |
@@ -45,6 +46,7 @@ pub mod definitions;
 pub mod diagnosis;
 mod events;
 mod failover;
+mod field_managers;
 mod gateway;
 #[cfg(test)]
 mod golden;

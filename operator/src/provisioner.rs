@@ -18,7 +18,7 @@ use std::time::Duration;
 use anyhow::Context;
 use k8s_api::{AccessMode, Cluster, Condition, Quantity, Volume, VolumeSpec};
 use k8s_openapi::api::core::v1::PersistentVolume;
-use kube::api::{ListParams, Patch, PatchParams, PostParams};
+use kube::api::{ListParams, PostParams};
 use kube::core::NamespaceResourceScope;
 use kube::runtime::wait::await_condition;
 use kube::{Api, Client, Resource, ResourceExt};
@@ -246,10 +246,7 @@ impl Provisioner {
         let name = volume.name_any();
         if volume.spec.capacity.bytes().is_some_and(|now| now < bytes) {
             let patch = json!({"spec": {"capacity": quantity(bytes)}});
-            self.volumes()
-                .patch(&name, &PatchParams::default(), &Patch::Merge(patch))
-                .await
-                .map_err(api_failure)?;
+            crate::field_managers::edit(&self.volumes(), &name, patch).await.map_err(api_failure)?;
         }
         let has_grown = |volume: Option<&Volume>| {
             let has = volume.and_then(|volume| volume.status.as_ref()?.capacity_bytes);

@@ -29,7 +29,7 @@ use self::objects::{Objects, RESTORED_FROM};
 use crate::admin::objects::attributes;
 use crate::api::{ApiError, Object, get};
 use crate::static_pv::ClaimName;
-use crate::{claim, provisioner};
+use crate::{claim, field_managers, provisioner};
 
 /// The pause between two looks at a resource.
 const POLL: Duration = Duration::from_secs(1);
@@ -126,6 +126,8 @@ pub async fn start(
         if *needs_claim {
             create(&claims(client, &objects.name), &objects.claim, false).await?;
         }
+        // The application's next deployment may change the claim's labels and size.
+        field_managers::release(&claims(client, &objects.name), &objects.name.name, &[]).await;
         if let Some(failed) = failed {
             erase(&resources, failed).await?;
         }
@@ -256,7 +258,7 @@ fn claims(client: &Client, name: &ClaimName) -> Api<PersistentVolumeClaim> {
 }
 
 async fn create<K: Object>(api: &Api<K>, object: &K, dry_run: bool) -> Result<K, ApiError> {
-    let params = PostParams { dry_run, field_manager: Some("kubectl-holdfast".to_owned()) };
+    let params = PostParams { dry_run, field_manager: Some(field_managers::MANAGER.to_owned()) };
     api.create(&params, object).await.map_err(|why| ApiError::new::<K>("create", &object.name_any(), why))
 }
 

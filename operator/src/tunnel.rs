@@ -15,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use identity::PendingEnrollment;
 use k8s_openapi::api::authentication::v1::{SelfSubjectReview, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ServiceAccount};
-use kube::api::{ListParams, Patch, PatchParams, PostParams};
+use kube::api::{ListParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config, ResourceExt};
 use parking_lot::Mutex;
@@ -161,8 +161,8 @@ impl Tunnel {
     /// Asks Kubernetes to expand a claim, with the user's own rights.
     pub async fn expand(&self, namespace: &str, claim: &str, bytes: u64) -> anyhow::Result<()> {
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client().await?, namespace);
-        let patch = Patch::Merge(json!({"spec": {"resources": {"requests": {"storage": quantity(bytes)}}}}));
-        let patched = api.patch(claim, &PatchParams::default(), &patch).await;
+        let patch = json!({"spec": {"resources": {"requests": {"storage": quantity(bytes)}}}});
+        let patched = crate::field_managers::edit(&api, claim, patch).await;
         Ok(patched.map(drop).map_err(|why| ApiError::new::<PersistentVolumeClaim>("expand", claim, why))?)
     }
 

@@ -31,15 +31,13 @@ use super::{quantity, unlisted};
 use crate::Operator;
 use crate::api::{ApiError, quantities};
 use crate::cache::list;
+use crate::field_managers::{self, MANAGER};
 use crate::provisioner::references::handle_of;
 use crate::static_pv::{self, Binding, ClaimName};
 use crate::volume::NUMBER;
 
 /// The chart's ClusterRole that allows creating and expanding claims. The chart does not bind it.
 const ROLE: &str = "holdfast-edit-claims";
-
-/// The field manager of the edits, as for those of the command.
-const MANAGER: &str = "kubectl-holdfast";
 
 /// How long a volume that was just recovered or cloned may take to get a ready Volume resource.
 const READY_WITHIN: Duration = Duration::from_secs(20);
@@ -84,7 +82,7 @@ impl ClaimPlan {
                 let api = Api::<PersistentVolumeClaim>::namespaced(client.clone(), namespace);
                 let patch =
                     json!({"metadata": {"uid": uid}, "spec": {"resources": {"requests": {"storage": size}}}});
-                let patched = api.patch(name, &edit(), &Patch::Merge(patch)).await;
+                let patched = field_managers::edit(&api, name, patch).await;
                 patched.map(drop).map_err(|why| failed::<PersistentVolumeClaim>("expand", name, why))
             }
             ClaimPlan::Bind { claim, persistent_volume, volume: (namespace, volume) } => {
@@ -100,7 +98,7 @@ impl ClaimPlan {
                     Api::<Volume>::namespaced(client.clone(), namespace),
                     json!({"spec": {"accessModes": modes}}),
                 );
-                let patched = api.patch(volume, &edit(), &Patch::Merge(patch)).await;
+                let patched = field_managers::edit(&api, volume, patch).await;
                 patched.map_err(|why| failed::<Volume>("edit", volume, why))?;
                 create(client, claim, false).await
             }
@@ -118,15 +116,15 @@ impl ClaimPlan {
     }
 }
 
-fn edit() -> PatchParams {
-    PatchParams { field_manager: Some(MANAGER.to_owned()), ..PatchParams::default() }
-}
-
 async fn create(client: &Client, claim: &PersistentVolumeClaim, dry_run: bool) -> Result<(), HttpError> {
     let api =
         Api::<PersistentVolumeClaim>::namespaced(client.clone(), &claim.namespace().unwrap_or_default());
     let created = api.create(&PostParams { dry_run, field_manager: Some(MANAGER.to_owned()) }, claim).await;
-    created.map(drop).map_err(|why| failed::<PersistentVolumeClaim>("create", &claim.name_any(), why))
+    created.map_err(|why| failed::<PersistentVolumeClaim>("create", &claim.name_any(), why))?;
+    if !dry_run {
+        field_managers::release(&api, &claim.name_any(), &[]).await;
+    }
+    Ok(())
 }
 
 fn failed<K: Resource<DynamicType = ()>>(verb: &'static str, name: &str, why: kube::Error) -> HttpError {

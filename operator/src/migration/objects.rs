@@ -15,6 +15,7 @@ use super::record::{Application, MIGRATED_FROM, MIGRATION, Phase, Record, WAITIN
 use super::{NEW_DIR, OLD_DIR, SCRATCH_DIR};
 use crate::DRIVER;
 use crate::api::{quantities, string_map};
+use crate::field_managers::of_metadata;
 use crate::static_pv::ClaimName;
 
 /// The pod's container.
@@ -128,8 +129,16 @@ pub fn saved(claim: &PersistentVolumeClaim) -> PersistentVolumeClaim {
     let mut spec = claim.spec.clone().unwrap_or_default();
     // Without a class, it would get the default one.
     spec.storage_class_name.get_or_insert_default();
-    let metadata =
-        ObjectMeta { name, namespace, labels, annotations, owner_references, ..ObjectMeta::default() };
+    let managed_fields = Some(of_metadata(claim.managed_fields())).filter(|entries| !entries.is_empty());
+    let metadata = ObjectMeta {
+        name,
+        namespace,
+        labels,
+        annotations,
+        owner_references,
+        managed_fields,
+        ..ObjectMeta::default()
+    };
     PersistentVolumeClaim { metadata, spec: Some(spec), status: None }
 }
 

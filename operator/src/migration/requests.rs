@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Event, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
-use kube::api::{ListParams, LogParams, Patch, PatchParams, PostParams};
+use kube::api::{ListParams, LogParams, Patch, PostParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 use types::VolumeOptions;
@@ -16,10 +16,9 @@ use super::{Objects, Outcome, POD_POLL, POLL, Report};
 use crate::DRIVER;
 use crate::api::{ApiError, Object, delete_observed, get};
 use crate::cache::list;
+use crate::field_managers::{MANAGER, patch_params, release};
 use crate::static_pv::ClaimName;
 use crate::uninstall_check::claim_of;
-
-const MANAGER: &str = "kubectl-holdfast";
 
 pub struct Requests<'a> {
     client: &'a Client,
@@ -31,10 +30,6 @@ pub struct Requests<'a> {
     pods: Api<Pod>,
     /// The volume with the record, once it is known. Finding it by its label scans all volumes.
     old_volume: Option<String>,
-}
-
-fn patch_params() -> PatchParams {
-    PatchParams { field_manager: Some(MANAGER.to_owned()), ..PatchParams::default() }
 }
 
 async fn create<K: Object>(api: &Api<K>, object: &K, dry_run: bool) -> Result<(), ApiError> {
@@ -149,9 +144,12 @@ impl<'a> Requests<'a> {
                     annotations[OLD_CLAIM] = Value::Null;
                 }
                 let metadata = json!({"labels": {MIGRATION: null}, "annotations": annotations});
-                return Ok(self
-                    .edit(old()?, metadata, json!({"persistentVolumeReclaimPolicy": policy}))
-                    .await?);
+                self.edit(old()?, metadata, json!({"persistentVolumeReclaimPolicy": policy})).await?;
+                // While the policy is ours, a conflict keeps Helm from setting it back to `Delete`.
+                if Record::of(old()?)?.is_some_and(|record| record.old_policy == *policy) {
+                    release(&self.volumes, &old()?.name_any(), &[]).await;
+                }
+                return Ok(());
             }
             Step::CreateClaim(claim) => {
                 create(&self.claims, claim.as_ref(), false).await?;
@@ -181,6 +179,10 @@ impl<'a> Requests<'a> {
                 format!("gave PersistentVolume {} to claim {name}", volume.name_any())
             }
             Step::Wake(name) => {
+                // The annotation is removed last, so that a repeated command does this again.
+                if let Some(record) = Record::of(old()?)?.filter(|_| *name == self.name.name) {
+                    release(&self.claims, name, record.claim.managed_fields()).await;
+                }
                 return Ok(self
                     .edit_claim(name, json!({"metadata": {"annotations": {WAITING: null}}}))
                     .await?);
@@ -279,7 +281,7 @@ impl<'a> Requests<'a> {
     async fn save(&self, old: &PersistentVolume, record: &Record) -> Result<(), ApiError> {
         // Its owners may be gone by the time it is used, and Kubernetes would then delete the claim at once.
         let mut old_claim = record.claim.clone();
-        old_claim.metadata.owner_references = None;
+        (old_claim.metadata.owner_references, old_claim.metadata.managed_fields) = (None, None);
         let annotations =
             json!({MIGRATION: json!(record).to_string(), OLD_CLAIM: json!(old_claim).to_string()});
         let metadata = json!({"labels": {MIGRATION: label(self.name)}, "annotations": annotations});

@@ -34,6 +34,7 @@ pub enum Step {
     /// Reserves a volume for a claim.
     Reserve(Box<PersistentVolume>, Box<PersistentVolumeClaim>),
     /// Removes [`WAITING`] from the claim with this name. Kubernetes then binds it at once, and not at its next periodic sync.
+    /// The application's claim also returns to its field managers.
     Wake(String),
     /// Sets the reclaim policy of the new volume.
     SetPolicy(String),

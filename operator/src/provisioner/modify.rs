@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use k8s_api::{OptionFields, Volume};
 use kube::ResourceExt;
-use kube::api::{Patch, PatchParams};
 use serde_json::{Map, Value, json};
 use types::{OptionStorage, VolumeOptions};
 use volume_api::{Answer, ErrorCode, Refusal, Settings};
@@ -60,10 +59,7 @@ impl Provisioner {
     }
 
     async fn edit(&self, name: &str, spec: Value) -> Result<Volume, Refusal> {
-        self.volumes()
-            .patch(name, &PatchParams::default(), &Patch::Merge(json!({"spec": spec})))
-            .await
-            .map_err(api_failure)
+        crate::field_managers::edit(&self.volumes(), name, json!({"spec": spec})).await.map_err(api_failure)
     }
 }
 

@@ -7,8 +7,8 @@ use status::replication::{ReplicationChange as Change, ReplicationRequest, SiteS
 
 use super::group::target_role;
 use super::replicator;
-use crate::Operator;
-use crate::api::{ApiError, apply, delete, get, patch_spec};
+use crate::api::{ApiError, delete, get, patch_spec};
+use crate::{Operator, field_managers};
 
 /// Refuses a request that the controller would undo.
 pub async fn check(operator: &Operator, request: &ReplicationRequest) -> Result<(), HttpError> {
@@ -56,12 +56,15 @@ async fn put_site(
         ca_bundle: identity.ca_bundle,
         bandwidth_limit: bandwidth_limit.map(|bytes| Quantity::Text(bytes.to_string())),
     };
-    let applied = apply(&operator.api(), &Site::new(&name, spec)).await?;
-    // Applying does not remove a field that somebody else has set.
-    if bandwidth_limit.is_none() && applied.spec.bandwidth_limit.is_some() {
-        patch_spec::<Site>(operator, &name, json!({"bandwidthLimit": null})).await?;
+    let mut fields = json!(spec);
+    // Null removes an earlier limit.
+    fields["bandwidthLimit"] = json!(spec.bandwidth_limit);
+    match patch_spec::<Site>(operator, &name, fields).await {
+        Err(error) if error.is_missing() => {
+            field_managers::apply(&operator.api(), &Site::new(&name, spec)).await
+        }
+        patched => patched,
     }
-    Ok(())
 }
 
 async fn follow_change(

@@ -107,6 +107,9 @@ restore() {
     done
     [ "$(apps get pvc --selector app=shop --output name)" = persistentvolumeclaim/solo ]
     [ -z "$(apps get pvc --selector backup.holdfast.io/db --output name)" ]
+    # As Helm 4 upgrades the application.
+    apps apply --server-side --field-manager helm --dry-run=server --filename - <<< \
+        '{"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "solo", "labels": {"app": "next"}}}'
     await has_reason "hfb/$(pv_of solo)" Working
     storage_pods | cmp - storage-pods
 }

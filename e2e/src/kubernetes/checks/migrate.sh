@@ -219,6 +219,7 @@ go_back() {
     await is_running
     [[ $(of_claim .spec.volumeName) == "$old_volume" ]]
     describe "$(mounted)" | cmp - wanted
+    [[ $(apps get pvc data --show-managed-fields --output yaml) != *kubectl-create* ]]
     echo "the application runs on the old volume again"
 }
 
