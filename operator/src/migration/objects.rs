@@ -1,5 +1,6 @@
 //! The claims and the pod that a migration creates, and the fields that it reads.
 
+use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{
     ContainerStateTerminated, ObjectReference, PersistentVolume, PersistentVolumeClaim,
     PersistentVolumeClaimSpec, Pod, VolumeResourceRequirements,
@@ -8,7 +9,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
-use serde_json::json;
+use serde_json::{Value, json};
 use types::VolumeOptions;
 
 use super::record::{Application, MIGRATED_FROM, MIGRATION, Phase, Record, WAITING, label};
@@ -119,6 +120,14 @@ pub fn application(users: &[Pod]) -> Option<Application> {
     })
 }
 
+/// The image of the operator's Deployment, and its architectures.
+pub fn image_of(operator: Deployment) -> Option<(String, Vec<String>)> {
+    let container = operator.spec?.template.spec?.containers.into_iter().next()?;
+    let variable = container.env.into_iter().flatten().find(|one| one.name == "HOLDFAST_ARCHITECTURES");
+    let listed = variable.and_then(|variable| variable.value).unwrap_or_default();
+    Some((container.image?, listed.split_terminator(',').map(str::to_owned).collect()))
+}
+
 /// A bound claim as it can be created again.
 pub fn saved(claim: &PersistentVolumeClaim) -> PersistentVolumeClaim {
     let ObjectMeta { name, namespace, labels, mut annotations, mut owner_references, .. } =
@@ -212,6 +221,29 @@ impl Record {
         waiting(self.claim.clone())
     }
 
+    /// Not `nodeName`: only the scheduler provisions a claim that waits for its first consumer.
+    fn node_affinity(&self, is_pinned: bool) -> Value {
+        let (mut affinity, mut required) = (Value::Null, Value::Null);
+        if !self.architectures.is_empty() {
+            required["matchExpressions"] =
+                json!([{"key": "kubernetes.io/arch", "operator": "In", "values": self.architectures}]);
+        }
+        if let Some(node) = &self.application.node {
+            let fields = json!([{"key": "metadata.name", "operator": "In", "values": [node]}]);
+            if is_pinned {
+                required["matchFields"] = fields;
+            } else {
+                affinity["preferredDuringSchedulingIgnoredDuringExecution"] =
+                    json!([{"weight": 100, "preference": {"matchFields": fields}}]);
+            }
+        }
+        if !required.is_null() {
+            affinity["requiredDuringSchedulingIgnoredDuringExecution"] =
+                json!({"nodeSelectorTerms": [required]});
+        }
+        affinity
+    }
+
     /// The pod of the next pass. With `is_pinned`, it runs only on the application's node.
     pub fn pod(&self, name: &ClaimName, is_pinned: bool) -> Pod {
         let is_last = self.phase == Phase::Finishing;
@@ -229,15 +261,8 @@ impl Record {
             (SETTINGS, &format!("{} {}", self.image, command.join(" "))),
             ("linkerd.io/inject", "disabled"),
             ("cluster-autoscaler.kubernetes.io/safe-to-evict", "false"),
+            ("karpenter.sh/do-not-disrupt", "true"),
         ]));
-        // Not `nodeName`: only the scheduler provisions a claim that waits for its first consumer.
-        let affinity = self.application.node.as_ref().map(|node| {
-            let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
-            match is_pinned {
-                true => json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}),
-                false => json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": term}]}),
-            }
-        });
         let resources = (!self.has_default_resources).then(
             || json!({"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"cpu": "2", "memory": "1Gi"}}),
         );
@@ -266,7 +291,7 @@ impl Record {
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "nodeSelector": {"kubernetes.io/os": "linux"},
-            "affinity": {"nodeAffinity": affinity},
+            "affinity": {"nodeAffinity": self.node_affinity(is_pinned)},
             "tolerations": self.application.tolerations,
             "securityContext": {"runAsUser": 0, "runAsGroup": 0, "seLinuxOptions": self.application.se_linux_options},
             "containers": [container],

@@ -48,6 +48,9 @@ pub struct Record {
     /// The size of the new claim, as a quantity.
     pub size: String,
     pub image: String,
+    /// The architectures of the image, if they are known.
+    #[serde(default)]
+    pub architectures: Vec<String>,
     pub excluded: Vec<String>,
     pub skipped_xattrs: Vec<String>,
     pub compare_all: bool,

@@ -9,7 +9,9 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 use types::VolumeOptions;
 
-use super::objects::{CONTAINER, ending, ignored_group, is_bound, loses_encryption, phase, volume_of};
+use super::objects::{
+    CONTAINER, ending, ignored_group, image_of, is_bound, loses_encryption, phase, volume_of,
+};
 use super::record::{MIGRATION, OLD_CLAIM, RETAIN, Record, WAITING, label};
 use super::steps::Step;
 use super::{Objects, Outcome, POD_POLL, POLL, Report};
@@ -257,9 +259,7 @@ impl<'a> Requests<'a> {
             let operator =
                 get(&Api::<Deployment>::namespaced(self.client.clone(), namespace), "holdfast-operator")
                     .await?;
-            let image = operator
-                .and_then(|operator| operator.spec?.template.spec?.containers.into_iter().next()?.image);
-            record.image = image.with_context(|| {
+            (record.image, record.architectures) = operator.and_then(image_of).with_context(|| {
                 format!("Holdfast is not installed in namespace {namespace}; give its --namespace")
             })?;
         }

@@ -7,7 +7,7 @@ use kube::ResourceExt;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::objects::{holder, is_bound, loses_encryption, policy, volume_of};
+use super::objects::{holder, image_of, is_bound, loses_encryption, policy, volume_of};
 use super::record::{MIGRATION, Phase, RETAIN, Record, WAITING};
 use super::steps::{Run, Step};
 use super::{Choices, EXIT_FULL, Goal, Objects, Outcome};
@@ -327,6 +327,27 @@ fn a_directory_of_one_node_is_read_only_there_and_choices_are_remembered() {
     }
     let spec = json!(model.pod)["spec"].to_string();
     assert!(["--last", "--compare-all", "requiredDuringScheduling"].iter().all(|part| spec.contains(part)));
+}
+
+#[test]
+fn the_copy_runs_only_where_its_image_can_and_autoscalers_leave_it_alone() {
+    let container = json!({"name": "operator", "image": "hf", "env": [{"name": "HOLDFAST_ARCHITECTURES", "value": "amd64,arm64"}]});
+    let operator =
+        parse(json!({"spec": {"selector": {}, "template": {"spec": {"containers": [container]}}}}));
+    let mut model = Model::new();
+    model.start_application();
+    model.run(&choices(Goal::Copy));
+    let mut record = model.record().expect("a record");
+    (record.image, record.architectures) = image_of(operator).expect("an image");
+    for is_pinned in [false, true] {
+        let pod = json!(record.pod(&"shop/data".parse().expect("a name"), is_pinned));
+        let required =
+            &pod["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
+        let term = &required["nodeSelectorTerms"][0];
+        assert_eq!(term["matchExpressions"][0]["values"], json!(["amd64", "arm64"]));
+        assert_eq!(term["matchFields"].is_array(), is_pinned);
+        assert_eq!(pod["metadata"]["annotations"]["karpenter.sh/do-not-disrupt"], "true");
+    }
 }
 
 #[test]

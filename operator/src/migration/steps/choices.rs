@@ -57,6 +57,7 @@ impl Run<'_> {
             size: quantity(size),
             // The step looks up the default.
             image: self.choices.image.clone().unwrap_or_default(),
+            architectures: Vec::new(),
             excluded: self.choices.excluded.clone(),
             skipped_xattrs: self.choices.skipped_xattrs.clone(),
             application: application(&objects.users).unwrap_or_default(),
@@ -106,7 +107,9 @@ impl Run<'_> {
             record.size = quantity(size);
         }
         record.compare_all |= self.choices.compare_all;
-        record.image = image.clone().unwrap_or(record.image);
+        if let Some(image) = image.as_ref().filter(|image| **image != record.image) {
+            (record.image, record.architectures) = (image.clone(), Vec::new());
+        }
         for (known, more) in [(&mut record.excluded, excluded), (&mut record.skipped_xattrs, skipped_xattrs)]
         {
             known.extend_from_slice(more);
