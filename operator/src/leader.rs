@@ -83,12 +83,13 @@ impl Candidate {
         }
     }
 
-    /// Releases the Lease so that another operator can take over immediately.
-    pub async fn release(&self) {
+    /// Releases the Lease so that another operator can take over immediately. If this one leads, it first runs `last`, briefly.
+    pub async fn release(&self, last: impl Future<Output = ()>) {
         let Ok(Some(mut lease)) = with_timeout(self.api.get_opt(NAME)).await else { return };
         if let Some(spec) =
             lease.spec.as_mut().filter(|spec| spec.holder_identity.as_ref() == Some(&self.name))
         {
+            let _ = tokio::time::timeout(PERIOD, last).await;
             spec.holder_identity = Some(String::new());
             // If that fails, it expires.
             let _ = with_timeout(self.api.replace(NAME, &PostParams::default(), &lease)).await;

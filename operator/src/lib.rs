@@ -210,7 +210,8 @@ pub async fn run(settings: Settings, end: impl Future) -> anyhow::Result<()> {
         _ = end => {}
     }
     // The last chance to save a CA whose Secret was deleted a moment ago.
-    tokio::join!(candidate.release(), cluster::authority::check(&operator));
+    let resign = candidate.release(cluster::convergence::withdraw(&operator));
+    tokio::join!(resign, cluster::authority::check(&operator));
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 //! applies the desired objects ([`build`], [`rollout`], [`agent_update`]), observes the actual state ([`observe`]) and updates the status
 //! ([`status`]). [`maintenance`] makes drains wait for the data ([`drains`], [`guards`]) and passes requests on to the
 //! metadata leader ([`storage_nodes`], [`disk_drains`], [`scrub`], [`partitions`], [`stretch`]). [`ca_rotation`] replaces the CA.
-//! [`memory`] raises the pods' memory requests.
+//! [`memory`] raises the pods' memory requests. [`convergence`] tells deployment tools whether the spec is reached.
 
 pub mod adopt;
 mod advice;
@@ -12,6 +12,7 @@ mod backup_claim;
 mod bucket;
 mod build;
 pub mod ca_rotation;
+pub mod convergence;
 mod daemons;
 mod departure;
 mod directories;

@@ -131,6 +131,7 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
             "no drain is waiting".to_owned(),
         );
     }
+    super::convergence::set_conditions(&mut conditions, assessment.phase, observed);
     ClusterStatus {
         observed_generation: cluster.metadata.generation,
         phase: assessment.phase,

@@ -84,7 +84,7 @@ fn serving() -> Observed {
 
 fn says(observed: &Observed) -> (ClusterPhase, String, Option<String>) {
     let status = of(&cluster(), observed);
-    assert_eq!(status.conditions.len(), 1);
+    assert!(status.conditions[1..].iter().all(|one| ["Reconciling", "Stalled"].contains(&&*one.r#type)));
     assert_eq!(Some(&status.conditions[0].message), status.message.as_ref());
     (status.phase, status.message.expect("it always says something"), status.next_action)
 }
@@ -231,6 +231,32 @@ fn a_spec_that_cannot_be_had_is_told_and_what_serves_goes_on() {
             (status.message.as_deref(), status.next_action.as_deref()),
             (Some("no place"), Some("label"))
         );
+    }
+}
+
+#[test]
+fn deployment_tools_learn_whether_the_spec_is_reached() {
+    let blocked = Some(Blocked { reason: "NoNode", message: "no place".into(), next: "label".into() });
+    let without_a_disk = |mut observed: Observed| {
+        observed.report.as_mut().expect("a report").disks[2].state = Some(DiskState::Away);
+        observed.report.as_mut().expect("a report").state = UpState::ReadOnly;
+        observed
+    };
+    let updating = || Observed { rollouts: vec![set("hf-agent", 3, 2)], ..serving() };
+    let mut cluster = cluster();
+    for (observed, wanted) in [
+        (Observed::default(), "Ready=False Reconciling=True"),
+        (serving(), "Ready=True"),
+        (updating(), "Ready=True Reconciling=True"),
+        (without_a_disk(updating()), "Ready=True Reconciling=True"),
+        (Observed { blocked, ..updating() }, "Ready=True Stalled=True"),
+        (without_a_disk(serving()), "Ready=True"),
+    ] {
+        let status = of(&cluster, &observed);
+        let states: Vec<String> =
+            status.conditions.iter().map(|one| format!("{}={}", one.r#type, one.status)).collect();
+        assert_eq!(states.join(" "), wanted);
+        cluster.status = Some(status);
     }
 }
 

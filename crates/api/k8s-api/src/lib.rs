@@ -85,6 +85,11 @@ pub fn definitions() -> [CustomResourceDefinition; 7] {
         if definition.spec.names.kind == "Volume" {
             option_fields::add_to_schema(&mut document["spec"]["versions"][0]["schema"]["openAPIV3Schema"]);
         }
+        if definition.spec.names.kind == "Cluster" {
+            // Helm and Flux take a resource without a status for healthy.
+            document["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["status"]["default"] =
+                serde_json::json!({"observedGeneration": 0});
+        }
         join_lines(&mut document);
         serde_json::from_value(document).expect("it is still a definition")
     })
