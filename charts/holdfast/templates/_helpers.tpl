@@ -4,6 +4,13 @@ app.kubernetes.io/name: holdfast
 app.kubernetes.io/component: {{ .component }}
 {{- end }}
 
+{{/* The annotations that keep Helm, Argo CD and Flux from deleting an object when it leaves the chart, or with the release. */}}
+{{- define "holdfast.keep" -}}
+helm.sh/resource-policy: keep
+argocd.argoproj.io/sync-options: Prune=false,Delete=false
+kustomize.toolkit.fluxcd.io/prune: disabled
+{{- end }}
+
 {{/* A full image reference. Takes a dict with `root` and `image`. */}}
 {{- define "holdfast.image" -}}
 {{- $repository := .image.repository }}
@@ -187,7 +194,9 @@ already depends on topology. With `helm upgrade --reuse-values`, the values may 
 {{- $hasStrict := false }}
 {{- range (lookup "storage.k8s.io/v1" "StorageClass" "" "").items }}
 {{- if and (eq .provisioner "csi.holdfast.io") (eq (toString .volumeBindingMode) "WaitForFirstConsumer") }}
-{{- $hasStrict = or $hasStrict (eq (toString (.parameters).locality) "strict") }}
+{{- range $name, $value := .parameters }}
+{{- $hasStrict = or $hasStrict (and (eq ($name | trim | lower) "locality") (eq ($value | trim | lower) "strict")) }}
+{{- end }}
 {{- range .allowedTopologies }}
 {{- range .matchLabelExpressions }}
 {{- $hasOtherKey = or $hasOtherKey (ne .key "topology.holdfast.io/node") }}

@@ -50,6 +50,23 @@ metadata:
 spec:
   {{- include "holdfast.priorityQuota" . | nindent 2 }}
 {{- end }}
+{{- if (.root.Values.networkPolicy).create }}
+---
+# It lets the Job reach the API server before the release's policies exist.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $name }}
+  namespace: {{ $namespace }}
+  annotations:
+    {{- include "holdfast.hook" (dict "hook" .hook "weight" "-1") | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: holdfast-hook}
+  policyTypes: [Ingress, Egress]
+  egress:
+    - {}
+{{- end }}
 ---
 apiVersion: batch/v1
 kind: Job

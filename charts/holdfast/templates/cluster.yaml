@@ -8,7 +8,7 @@ metadata:
     app.kubernetes.io/name: holdfast
   annotations:
     # Keep the Cluster, and the pods that serve its data, when the release is uninstalled.
-    helm.sh/resource-policy: keep
+    {{- include "holdfast.keep" . | nindent 4 }}
 {{- /* An outdated CRD would reject the settings of the replicator. */}}
 {{- $unused := ternary "replicator" "" (empty (or (.Values.cluster.replicator).enabled .Values.cluster.backupTargets)) }}
 {{- with include "holdfast.given" (omit .Values.cluster "create" "name" $unused) | trim }}

@@ -27,9 +27,8 @@ spec:
     matchLabels:
       {{- include "holdfast.labels" $part | nindent 6 }}
   policyTypes: [Ingress, Egress]
-  {{- if has $part.component (list "smb" "smb-probe" "csi" "csi-controller") }}
-  ingress: []
-  {{- else }}
+  {{- /* Without rules, all is denied. The API server drops an empty list, which a diff would then show. */}}
+  {{- if not (has $part.component (list "smb" "smb-probe" "csi" "csi-controller")) }}
   ingress:
     {{- with $.Values.networkPolicy.metricsFrom }}
     - ports: [{port: 7490, protocol: TCP}]
@@ -64,9 +63,7 @@ spec:
   egress:
     # Allow all egress, because no pod selector can match the S3 server.
     - {}
-  {{- else if has $part.component (list "smb" "smb-probe" "csi") }}
-  egress: []
-  {{- else }}
+  {{- else if not (has $part.component (list "smb" "smb-probe" "csi")) }}
   egress:
     - ports: [{port: 7400, protocol: TCP}, {port: 7401, protocol: TCP}{{ if eq $part.component "pnfs" }}, {port: 2049, protocol: TCP}{{ end }}]
       to:
@@ -74,20 +71,4 @@ spec:
             matchLabels: {app.kubernetes.io/name: holdfast}
   {{- end }}
 {{- end }}
----
-# The policy for the pre-upgrade and pre-delete hook Jobs.
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  name: holdfast-hook
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "holdfast.labels" (dict "component" "hook") | nindent 4 }}
-spec:
-  podSelector:
-    matchLabels: {app.kubernetes.io/name: holdfast-hook}
-  policyTypes: [Ingress, Egress]
-  ingress: []
-  egress:
-    - {}
 {{- end }}

@@ -6,12 +6,17 @@ metadata:
   labels:
     {{- include "holdfast.labels" (dict "component" "operator") | nindent 4 }}
 spec:
+  # This field is replaced as a whole, so a diff would show each default that is left out.
   matchConstraints:
+    matchPolicy: Equivalent
+    namespaceSelector: {}
+    objectSelector: {}
     resourceRules:
       - apiGroups: [holdfast.io]
         apiVersions: ["*"]
         operations: [CREATE]
         resources: [clusters, volumes, snapshots, gateways, sites, replications, backupplans]
+        scope: "*"
   validations:
     - expression: object.metadata.namespace == {{ .Release.Namespace | squote }}
       message: Holdfast manages resources only in namespace {{ .Release.Namespace }}; add --namespace {{ .Release.Namespace }}

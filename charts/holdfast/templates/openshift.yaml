@@ -10,7 +10,7 @@ metadata:
     app.kubernetes.io/name: holdfast
   annotations:
     # The Cluster outlives the release, and its pods must still be replaced.
-    helm.sh/resource-policy: keep
+    {{- include "holdfast.keep" . | nindent 4 }}
 rules:
   - apiGroups: [security.openshift.io]
     resources: [securitycontextconstraints]
@@ -25,7 +25,7 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
   annotations:
-    helm.sh/resource-policy: keep
+    {{- include "holdfast.keep" . | nindent 4 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role

@@ -10,7 +10,7 @@ metadata:
     app.kubernetes.io/name: holdfast
   annotations:
     # The Cluster outlives the release, and its pods must still be replaced.
-    helm.sh/resource-policy: keep
+    {{- include "holdfast.keep" . | nindent 4 }}
 spec:
   {{- include "holdfast.priorityQuota" . | nindent 2 }}
 {{- end }}

@@ -8,7 +8,7 @@ metadata:
     {{- include "holdfast.labels" (dict "component" "csi") | nindent 4 }}
   annotations:
     # Claims outlive the release, and need their class to be expanded.
-    helm.sh/resource-policy: keep
+    {{- include "holdfast.keep" . | nindent 4 }}
     {{- if .Values.storageClass.isDefault }}
     storageclass.kubernetes.io/is-default-class: "true"
     {{- end }}
@@ -27,7 +27,7 @@ metadata:
     {{- include "holdfast.labels" (dict "component" "csi") | nindent 4 }}
   annotations:
     # Claims outlive the release, and need their class to be expanded.
-    helm.sh/resource-policy: keep
+    {{- include "holdfast.keep" . | nindent 4 }}
 provisioner: csi.holdfast.io
 parameters:
   consistency: cached
@@ -45,7 +45,7 @@ metadata:
     {{- include "holdfast.labels" (dict "component" "csi") | nindent 4 }}
   annotations:
     # Claims outlive the release, and need their class to be expanded.
-    helm.sh/resource-policy: keep
+    {{- include "holdfast.keep" . | nindent 4 }}
 provisioner: csi.holdfast.io
 parameters:
   locality: strict

@@ -90,6 +90,11 @@ pub fn definitions() -> [CustomResourceDefinition; 7] {
             document["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["status"]["default"] =
                 serde_json::json!({"observedGeneration": 0});
         }
+        // Deleting a definition deletes all its resources.
+        document["metadata"]["annotations"] = serde_json::json!({
+            "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+            "kustomize.toolkit.fluxcd.io/prune": "disabled",
+        });
         join_lines(&mut document);
         serde_json::from_value(document).expect("it is still a definition")
     })

@@ -142,6 +142,7 @@ pub fn run(cluster: &Cluster, _image: &str) -> anyhow::Result<Outcome> {
     }
     check_shared_class(cluster)?;
     check_scrapers(cluster)?;
+    check_gitops(cluster)?;
     let pods = reach_all(&template(cluster, FOR_ALL)?)?;
     println!("values: the same ones reach {pods} kinds of pods, and those that the operator makes");
     println!("values: {} refused by name, {} read as they are meant", REFUSED.len(), SAME.len());
@@ -155,6 +156,21 @@ fn check_scrapers(cluster: &Cluster) -> anyhow::Result<()> {
     let count = |text: &str| rendered.matches(text).count();
     let (rules, limited) = (count("{port: 7490, protocol: TCP}"), count("cidr: 192.0.2.0/24"));
     ensure!(rules > 0 && rules == limited, "{limited} of {rules} rules for the metrics name the scrapers");
+    Ok(())
+}
+
+/// Checks that each hook brings its own NetworkPolicy, and that Argo CD and Flux keep what Helm keeps.
+fn check_gitops(cluster: &Cluster) -> anyhow::Result<()> {
+    let rendered = template(cluster, "{networkPolicy: {create: true}, openShift: {enabled: true}}")?;
+    let count = |texts: &[&str]| {
+        rendered.split("\n---\n").filter(|document| texts.iter().all(|text| document.contains(text))).count()
+    };
+    for hook in ["helm.sh/hook: pre-upgrade", "helm.sh/hook: pre-delete"] {
+        ensure!(count(&["\nkind: NetworkPolicy\n", hook]) == 1, "no NetworkPolicy has `{hook}`");
+    }
+    let keep = ["resource-policy: keep", "sync-options: Prune=false", "fluxcd.io/prune: disabled"];
+    ensure!(count(&["\nkind: Cluster\n", keep[0]]) == 1, "Helm would delete the Cluster");
+    ensure!(count(&keep) == count(&keep[..1]), "a GitOps tool would prune an object that Helm keeps");
     Ok(())
 }
 
