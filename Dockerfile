@@ -1,8 +1,8 @@
 # Builds the image that `cargo xtask image` writes:
 #   docker build --tag holdfast.test/holdfast:0.4.0 .
 #   docker buildx build --platform linux/amd64,linux/arm64 --tag REGISTRY/holdfast:0.4.0 --push .
-# The build stage runs natively and cross-compiles, so no emulator is needed.
-FROM --platform=$BUILDPLATFORM docker.io/library/rust:1-bookworm AS build
+# It needs BuildKit or buildah. The build stage cross-compiles, so only the target `samba` needs an emulator for another architecture.
+FROM --platform=$BUILDPLATFORM docker.io/library/rust:1.95-bookworm AS build
 ARG BUILDARCH
 ARG TARGETARCH
 RUN apt-get update && apt-get install --yes --no-install-recommends busybox-static ibverbs-providers librdmacm1
@@ -12,6 +12,8 @@ RUN if [ "$TARGETARCH" != "$BUILDARCH" ]; then \
     fi
 WORKDIR /source
 COPY . .
+# This fails if Cargo.lock is outdated, so the build uses exactly its versions.
+RUN cargo fetch --locked
 RUN cargo xtask image --arch "$TARGETARCH" --files /image
 
 # The optional image of SMB gateways: docker build --target samba --tag holdfast.test/holdfast-samba:0.4.0 .

@@ -27,7 +27,7 @@ jobs:
       matrix:
         commit: [HEAD, 9211baad, 9d007024]
     runs-on: ubuntu-24.04
-    container: rust:1-bookworm
+    container: rust:1.95-bookworm
     steps:
       - uses: actions/checkout@v4
         with:
@@ -42,7 +42,7 @@ jobs:
 
   plan:
     runs-on: ubuntu-24.04
-    container: rust:1-bookworm
+    container: rust:1.95-bookworm
     outputs:
       shards: ${{ steps.plan.outputs.shards }}
       seed: ${{ steps.plan.outputs.seed }}
@@ -70,7 +70,7 @@ jobs:
     timeout-minutes: 90
     # The guest kernels and the release's images come from Debian. Tests need loop devices, and files outside the overlay.
     container:
-      image: rust:1-bookworm
+      image: rust:1.95-bookworm
       options: --privileged --init --cgroupns=host
       volumes: ["/dev:/dev", "/lib/modules:/lib/modules:ro", "/mnt/tests:/var/tmp"]
     env:

@@ -1,9 +1,11 @@
-# Makes a release from a tag such as v0.4.0. docs/releasing.md has the procedure and the settings.
+# Makes a release from a tag such as v0.4.0. Started by hand, it only writes the files.
+# docs/releasing.md has the procedure and the settings.
 name: release
 
 on:
   push:
     tags: ["v[0-9]+.*"]
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -16,6 +18,9 @@ jobs:
   test:
     uses: ./.github/workflows/full.yml
 
+  kind:
+    uses: ./.github/workflows/kind.yml
+
   build:
     strategy:
       matrix:
@@ -24,10 +29,11 @@ jobs:
           - {architecture: arm64, runner: ubuntu-24.04-arm}
     runs-on: ${{ matrix.runner }}
     # Binaries built on Debian 12 run with glibc 2.34.
-    container: rust:1-bookworm
+    container: rust:1.95-bookworm
     steps:
       - uses: actions/checkout@v4
       - name: Check that the tag is the workspace's version
+        if: github.event_name == 'push'
         run: grep --fixed-strings --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: cargo build --locked --release --package holdfast
       - run: target/release/holdfast --version
@@ -37,10 +43,10 @@ jobs:
           path: target/release/holdfast
 
   release:
-    needs: [test, build]
+    needs: [test, kind, build]
     runs-on: ubuntu-24.04
-    container: rust:1-bookworm
-    environment: release
+    container: rust:1.95-bookworm
+    environment: ${{ github.event_name == 'push' && 'release' || 'trial' }}
     permissions:
       contents: read
       packages: write
@@ -57,9 +63,12 @@ jobs:
           pattern: results-*
           path: target/shards
       - run: for results in target/shards/*/results; do cp -r "$results" target; done
-      - run: apt-get update && apt-get install --yes --no-install-recommends binutils-aarch64-linux-gnu busybox-static skopeo
+      - run: apt-get update && apt-get install --yes --no-install-recommends binutils-aarch64-linux-gnu busybox-static gettext-base skopeo
       - uses: azure/setup-helm@v4
       - uses: sigstore/cosign-installer@v4.0.0
+        with:
+          # The version of the tests, in crates/testing/tooling/src/conda.rs.
+          cosign-release: v3.0.4
       # It installs mdBook, which builds the manual.
       - uses: mamba-org/setup-micromamba@v2
         with:
@@ -76,10 +85,14 @@ jobs:
           COSIGN_PASSWORD: ${{ secrets.COSIGN_PASSWORD }}
         run: |
           chmod +x target/binaries/*/holdfast
-          cosign login "${REGISTRY%%/*}" --username "$REGISTRY_USER" --password-stdin <<< "$REGISTRY_PASSWORD"
+          publish=()
+          if [ "$GITHUB_EVENT_NAME" = push ]; then
+            cosign login "${REGISTRY%%/*}" --username "$REGISTRY_USER" --password-stdin <<< "$REGISTRY_PASSWORD"
+            publish=(--push --key env://COSIGN_KEY)
+          fi
           target/debug/xtask release --output target/files \
             --binary target/binaries/binary-amd64/holdfast --binary target/binaries/binary-arm64/holdfast \
-            --registry "${REGISTRY,,}" --push --key env://COSIGN_KEY \
+            --registry "${REGISTRY,,}" "${publish[@]}" \
             --url "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@v4
         with:
@@ -88,6 +101,7 @@ jobs:
 
   draft:
     needs: release
+    if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     permissions:
       contents: write
