@@ -263,6 +263,7 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::policies", Full, |_, tally| kubernetes::full(tally, 3, &["policies"])),
         exclusive("cluster::cache", Full, |_, tally| kubernetes::full(tally, 1, &["cache"])),
         exclusive("cluster::migrate", Full, |_, tally| kubernetes::full(tally, 3, &["migrate"])),
+        exclusive("cluster::gitops", Full, |_, tally| kubernetes::full(tally, 1, &["gitops"])),
         exclusive("cluster::locality", Full, |_, tally| kubernetes::full(tally, 3, &["preferred"])),
         exclusive("cluster::local-claims", Full, |_, tally| kubernetes::full(tally, 3, &["strict"])),
         exclusive("cluster::rename", Full, |_, tally| kubernetes::full(tally, 5, &["rename"])),

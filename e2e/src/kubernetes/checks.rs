@@ -20,6 +20,7 @@ mod drain;
 mod external_storage;
 mod failover;
 mod gateways;
+mod gitops;
 mod kills;
 mod leader;
 mod loads;
@@ -100,6 +101,7 @@ const LONG: &[(&str, Check)] = &[
     ("policies", policies::run),
     ("cache", cache::run),
     ("migrate", migrate::run),
+    ("gitops", gitops::run),
     ("preferred", locality::preferred),
     ("strict", locality::strict),
     ("rename", upkeep::rename),
