@@ -79,7 +79,10 @@ pub fn backup_attributes(class: &Parameters) -> Result<Parameters, Status> {
             }
             _ => {
                 let days = types::spelling::days(&text).filter(|days| *days > 0);
-                format!("{}d", days.ok_or_else(|| refused(&"use whole days or weeks, such as 30d"))?)
+                format!(
+                    "{}d",
+                    days.ok_or_else(|| refused(&"use whole days, weeks or months, such as 30d or 6mo"))?
+                )
             }
         };
         attributes.insert((*name).to_owned(), checked);

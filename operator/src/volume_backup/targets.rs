@@ -53,7 +53,7 @@ pub fn require(cluster: &Cluster, name: &str) -> Result<(), Obstacle> {
 /// The record of a target, with the paths in the replicator's pod.
 pub(super) fn spec(cluster: &Cluster, target: &BackupTarget) -> Result<TargetSpec, Obstacle> {
     let dir = PathBuf::from(volume_dir(&volume_name(target)));
-    let invalid = || Obstacle::new("Invalid", "lock must be a duration such as 14d");
+    let invalid = || Obstacle::new("Invalid", "lock must be a duration such as 14d or 6mo");
     let lock = target.lock.as_deref().map(|lock| types::spelling::seconds(lock).ok_or_else(invalid));
     let bandwidth = target.bandwidth.as_deref().map(str::parse::<types::ByteSize>).transpose();
     let bandwidth = bandwidth.map_err(|error| Obstacle::new("Invalid", format!("bandwidth: {error}")))?;

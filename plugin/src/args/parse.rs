@@ -12,14 +12,14 @@ pub(super) fn copies(text: &str) -> Result<u8, String> {
 pub(super) fn days_up_to(max: u16) -> impl Fn(&str) -> Result<u16, String> + Clone {
     move |text| {
         up_to(max, spelling::days(text))
-            .ok_or_else(|| format!("expected 1 to {max} whole days, for example 14, 14d or 2w"))
+            .ok_or_else(|| format!("expected 1 to {max} whole days, for example 14, 2w or 1mo"))
     }
 }
 
 /// Parses how long a backup is protected.
 pub(super) fn protected_days(text: &str) -> anyhow::Result<u16> {
     let days = spelling::days(text).and_then(|days| u16::try_from(days).ok()).filter(|days| *days <= 3_650);
-    days.ok_or_else(|| anyhow::anyhow!("expected 0 to 3650 whole days, for example 14, 14d or 2w"))
+    days.ok_or_else(|| anyhow::anyhow!("expected 0 to 3650 whole days, for example 14, 2w or 1mo"))
 }
 
 /// A parser for 1 to `max` minutes.

@@ -207,5 +207,5 @@ fn grace(text: &str) -> Result<u64, String> {
         |seconds: &u64| *seconds <= SECONDS_MAX && (*seconds == 0 || text.contains(char::is_alphabetic));
     spelling::seconds(text)
         .filter(is_valid)
-        .ok_or_else(|| "expected a duration of up to 10 years, such as 90s, 12h or 7d".to_string())
+        .ok_or_else(|| "expected a duration of up to 10 years, such as 90s, 12h, 7d or 1mo".to_string())
 }

@@ -55,7 +55,7 @@ pub struct BackupPlanSpec {
     /// Let the scheduled backups expire this long after the volumes of all its claims are deleted, for example `30d`. Default: they
     /// stay until you delete them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 16), regex(pattern = "^[1-9][0-9]*[dw]$"))]
+    #[schemars(length(max = 16), regex(pattern = "^[1-9][0-9]*(d|w|mo|y|h|h0m0s)$"))]
     pub keep_after_deletion: Option<String>,
     /// Set to true to stop scheduled backups and their expiry.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

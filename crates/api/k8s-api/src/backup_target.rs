@@ -24,9 +24,10 @@ pub struct BackupTarget {
     /// copy of `backupKey` outside the cluster: no backup can be read without it.
     #[schemars(length(max = 253), regex(pattern = crate::gateway::DNS_NAME))]
     pub secret_name: String,
-    /// Protect each backup with Object Lock for at least this long, for example `14d`. Default: no lock.
+    /// Protect each backup with Object Lock for at least this long, for example `14d`, or `6mo` for six months.
+    /// Default: no lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 16), regex(pattern = "^[0-9]+[mhdw]$"))]
+    #[schemars(length(max = 16), regex(pattern = "^[0-9]+[mhdw]$|^([0-9]+(s|m|min|h|d|w|mo|y))+$"))]
     pub lock: Option<String>,
     /// The most bytes per second that all its backups upload together, for example `50Mi`. Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]

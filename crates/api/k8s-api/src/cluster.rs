@@ -85,7 +85,9 @@ pub struct ClusterSpec {
     /// How long the feature level stays after an upgrade, so that it can be rolled back: for example `0s`, `30min`, `12h`
     /// or `2d`. Default: `1h`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = "^[0-9]{1,4}(s|min|h|d)$"))]
+    #[schemars(regex(
+        pattern = "^[0-9]{1,4}(s|min|h|d)$|^[0-9]{1,4}(h[0-9]{1,2}m|(h[0-9]{1,2})?m[0-9]{1,2}s)$"
+    ))]
     pub rollback_window: Option<String>,
 
     /// Settings of the metadata service.

@@ -126,16 +126,14 @@ pub(crate) fn times(spec: &PlanSpec) -> Result<(), Problem> {
 
 /// The canonical form of a schedule.
 pub(crate) fn schedule(text: &str) -> Result<String, Problem> {
-    let invalid = || {
-        let rules = "give each interval once, in whole minutes, and keep at most 1000 backups";
-        let message = format!(
-            "invalid schedule {text:?}; use INTERVAL:COUNT pairs such as 1h:24,1d:14, or none; {rules}"
-        );
-        Problem::new(Code::Invalid, message)
-    };
     // An empty text would mean `none`, and is more likely a variable that was not set.
-    let schedule = text.parse::<Schedule>().ok().filter(|_| !text.trim().is_empty());
-    Ok(schedule.ok_or_else(invalid)?.to_string())
+    valid(
+        !text.trim().is_empty(),
+        "the schedule is empty; use INTERVAL:COUNT pairs such as 1h:24,1d:14, or none",
+    )?;
+    let schedule =
+        text.parse::<Schedule>().map_err(|error| Problem::new(Code::Invalid, error.to_string()))?;
+    Ok(schedule.to_string())
 }
 
 pub(crate) fn restore(spec: &RestoreSpec) -> Result<(), Problem> {

@@ -40,7 +40,7 @@ impl FromStr for Period {
         let minutes = minutes(text).filter(is_clear).filter(|minutes| *minutes <= MINUTES_MAX);
         let invalid = || {
             RetentionError(format!(
-                "invalid duration {text:?}; use whole minutes up to 10 years, such as 30m, 24h or 7d"
+                "invalid duration {text:?}; use whole minutes up to 10 years, such as 30min, 24h, 7d or 6mo"
             ))
         };
         minutes.map(|minutes| Period(minutes as u32 * 60)).ok_or_else(invalid)
@@ -68,21 +68,28 @@ impl FromStr for Schedule {
         if text.trim().is_empty() || is_one_of(text, &["none"]) {
             return Ok(Schedule::default());
         }
-        let invalid = |why: &str| RetentionError(format!("invalid snapshot schedule {text:?}; {why}"));
+        let invalid = |why: &str| RetentionError(format!("invalid schedule {text:?}; {why}"));
+        if text.trim_start().starts_with('@') || text.contains('*') {
+            return Err(invalid(
+                "a cron line does not say how many to keep, so use INTERVAL:COUNT pairs such as 1d:7; \
+                 a backup plan also takes a cron line, in --at, the field at or the parameter backupAt",
+            ));
+        }
         let entry = |entry: &str| {
             let (interval, count) = entry.split_once(':')?;
             Some((interval.parse::<Period>().ok()?, count.trim().parse::<u32>().ok()?))
                 .filter(|(interval, count)| interval.0 > 0 && *count > 0)
         };
         let entries: Option<Vec<_>> = text.split(',').map(entry).collect();
-        let mut entries =
-            entries.ok_or_else(|| invalid("use INTERVAL:COUNT pairs such as 1h:24,1d:7, or none"))?;
+        let mut entries = entries.ok_or_else(|| {
+            invalid("use INTERVAL:COUNT pairs in whole minutes, such as 1h:24,1d:7,1mo:12, or none")
+        })?;
         entries.sort_unstable();
         if entries.windows(2).any(|pair| pair[0].0 == pair[1].0) {
             return Err(invalid("give each interval once"));
         }
         if entries.iter().map(|(_, count)| u64::from(*count)).sum::<u64>() > KEPT_MAX {
-            return Err(invalid(&format!("keep at most {KEPT_MAX} snapshots")));
+            return Err(invalid(&format!("keep at most {KEPT_MAX} in total")));
         }
         Ok(Schedule(entries))
     }
@@ -141,5 +148,17 @@ mod tests {
             ["none", "1Ki"].map(|text| text.parse().ok()),
             [Some(SnapshotLimit(None)), Some(SnapshotLimit(Some(1024)))]
         );
+    }
+
+    #[test]
+    fn a_schedule_takes_months_and_says_where_a_cron_line_belongs() {
+        let shown = |text: &str| match text.parse::<Schedule>() {
+            Ok(schedule) => schedule.to_string(),
+            Err(error) => error.to_string(),
+        };
+        assert_eq!(shown("1mo:12,168h0m0s:4,1h30m:2"), "90m:2,1w:4,30d:12");
+        for (text, advice) in [("1M:12", "1mo:12"), ("0 2 * * *", "--at"), ("@daily", "--at")] {
+            assert!(shown(text).contains(advice), "{text}");
+        }
     }
 }

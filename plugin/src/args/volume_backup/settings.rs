@@ -90,7 +90,7 @@ pub struct AddTargetArgs {
     #[arg(long, value_name = "FILE")]
     pub backup_key: PathBuf,
 
-    /// Protect each backup with Object Lock for at least this long, for example 14d; a bare number is days.
+    /// Protect each backup with Object Lock for at least this long, for example 14d or 6mo; a bare number is days.
     ///
     /// The bucket must have Object Lock enabled. Nobody can delete a locked backup, so expired and deleted backups take space for
     /// up to twice this time.
@@ -265,7 +265,7 @@ fn kept(text: &str) -> Result<Kept, &'static str> {
     let seconds = seconds.filter(|seconds| *seconds >= KEPT_AFTER_DELETION_MIN);
     seconds
         .map(|seconds| Kept(Some(seconds)))
-        .ok_or("expected at least a day, such as 30d or 26w, or forever")
+        .ok_or("expected at least a day, such as 30d or 6mo, or forever")
 }
 
 /// The seconds for which Object Lock protects a backup, or `None` for no lock.
@@ -276,11 +276,12 @@ fn lock(text: &str) -> Result<Lock, &'static str> {
     if spelling::is_one_of(text, &["none"]) {
         return Ok(Lock(None));
     }
-    let seconds = spelling::days(text).map(|days| days * DAY).or_else(|| spelling::seconds(text));
+    let seconds =
+        spelling::days(text).map(|days| days.saturating_mul(DAY)).or_else(|| spelling::seconds(text));
     let seconds = seconds.filter(|seconds| (1..=3_650 * DAY).contains(seconds));
     seconds
         .map(|seconds| Lock(Some(seconds)))
-        .ok_or("expected a duration of up to 10 years, such as 14d, or none")
+        .ok_or("expected a duration of up to 10 years, such as 14d or 6mo, or none")
 }
 
 fn boolean(text: &str) -> Result<bool, &'static str> {
