@@ -118,6 +118,7 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
         health::show(actual.id, is_new(&volume), &mut status, &operator.health);
     }
     set_status(&api, volume.as_ref(), &operator.known_status("Volume", &status).await).await?;
+    settings::announce_ambiguous(&volume, &status, &operator).await;
     if matches!(outcome, Outcome::Changing(_)) {
         // New progress in the status triggers the next reconcile at once.
         tokio::time::sleep(RETRY_INTERVAL).await;

@@ -1,6 +1,6 @@
 //! The Cluster's backup targets: their Secrets in the replicator's pod, and their records at the metadata leader.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use k8s_api::{BackupTarget, Cluster, Replicator};
@@ -179,6 +179,25 @@ async fn check(operator: &Operator, cluster: &Cluster, known: &TargetSpec) -> Re
     require_secrets(operator, cluster, target, known).await
 }
 
+/// Creates an event of the Cluster for each lock that is written like `6m`, unless it is among `known`. Returns all of them.
+pub(super) async fn announce_locks(
+    operator: &Operator,
+    cluster: &Cluster,
+    known: &BTreeSet<String>,
+) -> BTreeSet<String> {
+    let warning = |target: &BackupTarget| {
+        let warning = types::spelling::lock_warning(target.lock.as_deref()?)?;
+        Some(format!("the lock of backup target {}: {warning}", target.name))
+    };
+    let all: BTreeSet<String> = cluster.spec.backup_targets.iter().filter_map(warning).collect();
+    for message in all.difference(known) {
+        let namespace = Some(operator.settings.namespace.clone());
+        let object = ObjectReference { namespace, ..cluster.object_ref(&()) };
+        events::warn(&operator.client, object, events::AMBIGUOUS_DURATION, message.clone()).await;
+    }
+    all
+}
+
 /// Creates an event of the Cluster for each obstacle that is new. A target may have no plan that would show it.
 pub(super) async fn announce(
     operator: &Operator,
@@ -190,5 +209,22 @@ pub(super) async fn announce(
         let namespace = Some(operator.settings.namespace.clone());
         let object = ObjectReference { namespace, ..cluster.object_ref(&()) };
         events::warn(&operator.client, object, "BackupTargetUnusable", obstacle.message.clone()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[tokio::test]
+    async fn a_lock_in_minutes_gets_one_event() {
+        let (api, operator) = crate::mock_api::MockApi::start().await;
+        let mut cluster = k8s_api::Cluster::new("hf", Default::default());
+        for lock in ["6m", "6mo", "168h0m0s"] {
+            let target = k8s_api::BackupTarget { lock: Some(lock.into()), ..Default::default() };
+            assert!(super::spec(&cluster, &target).is_ok(), "{lock}");
+            cluster.spec.backup_targets.push(target);
+        }
+        let known = super::announce_locks(&operator, &cluster, &Default::default()).await;
+        super::announce_locks(&operator, &cluster, &known).await;
+        assert_eq!(api.changes().len(), 1);
     }
 }

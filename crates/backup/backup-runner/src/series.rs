@@ -33,7 +33,11 @@ impl Context {
     }
 
     pub(crate) async fn survey(&self, spec: &TargetSpec) -> Result<Finished, Problem> {
-        let Probed { existed, is_read_only, warnings, danger } = self.probe(spec).await?;
+        let Probed { existed, is_read_only, mut warnings, danger } = self.probe(spec).await?;
+        // Release 0.3 took `6m` for minutes without a remark.
+        if let Some(minutes) = spec.lock_seconds.map(|lock| lock / 60).filter(|minutes| *minutes < 60) {
+            warnings.push(format!("the lock lasts only {minutes} min; for months, set it to {minutes}mo"));
+        }
         let mut survey =
             Survey { is_writable: !is_read_only, was_empty: !existed, danger, warnings, ..Survey::default() };
         if is_read_only {

@@ -163,7 +163,7 @@ impl World {
         let last_complete = |backups: &Backups| {
             anyhow::Ok(backups.json::<PlanReport>("plan show main")?.last_complete.map(|backup| backup.taken))
         };
-        backups.run("plan set main --schedule 1m:3 --yes")?;
+        backups.run("plan set main --schedule 1min:3 --yes")?;
         POLL.until(DEADLINE, "took a scheduled backup", || Ok(last_complete(&backups)? >= Some(began)))?;
         self.lab.stop(&target(REPLICATOR)?)?;
         // The leader that raises the alert has never heard from the worker.

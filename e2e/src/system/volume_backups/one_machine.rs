@@ -108,7 +108,7 @@ impl World {
     fn expire(&self) -> anyhow::Result<()> {
         let (backups, vault) = (&self.machine.backups, Backups::at(&self.s3, BUCKET, "brief")?);
         backups.plan("brief", &vault, "default")?;
-        backups.run("plan set brief --schedule 1m:1 --yes")?;
+        backups.run("plan set brief --schedule 1min:1 --yes")?;
         let first = POLL.until_some(DEADLINE, "took a backup", || Ok(vault.ids()?.pop()))?;
         POLL.until(DEADLINE, "expired the first backup", || Ok(!vault.ids()?.contains(&first)))?;
         backups.run("plan delete brief --yes")?;
