@@ -11,10 +11,12 @@ use kube::ResourceExt;
 use kube::api::ObjectMeta;
 use serde_json::{Value, json};
 use types::VolumeOptions;
+use types::spelling::is_one_of;
 
 use super::record::{Application, MIGRATED_FROM, MIGRATION, Phase, Record, WAITING, label};
 use super::{NEW_DIR, OLD_DIR, SCRATCH_DIR};
 use crate::DRIVER;
+use crate::admin::objects::parameter;
 use crate::api::{quantities, string_map};
 use crate::field_managers::of_metadata;
 use crate::static_pv::ClaimName;
@@ -80,9 +82,14 @@ pub fn is_on_holdfast(volume: &PersistentVolume) -> bool {
 /// Whether the volume is a Holdfast volume that is mounted with a key, and its copy in this class would not be encrypted.
 pub fn loses_encryption(volume: &PersistentVolume, class: &StorageClass) -> bool {
     let csi = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
-    let cipher = class.parameters.as_ref().and_then(|all| all.get(VolumeOptions::ENCRYPTION));
+    let cipher = parameter(class, VolumeOptions::ENCRYPTION);
     csi.is_some_and(|csi| csi.driver == DRIVER && csi.node_stage_secret_ref.is_some())
-        && cipher.is_none_or(|cipher| cipher.trim().eq_ignore_ascii_case("none"))
+        && cipher.is_none_or(|cipher| is_one_of(cipher, &["none"]))
+}
+
+/// Whether the class ties its volumes to one node.
+pub fn is_strict(class: &StorageClass) -> bool {
+    parameter(class, VolumeOptions::LOCALITY).is_some_and(|locality| is_one_of(locality, &["strict"]))
 }
 
 /// Whether the volume is a different directory on each node.

@@ -7,10 +7,9 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{ListParams, LogParams, Patch, PostParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
-use types::VolumeOptions;
 
 use super::objects::{
-    CONTAINER, ending, ignored_group, image_of, is_bound, loses_encryption, phase, volume_of,
+    CONTAINER, ending, ignored_group, image_of, is_bound, is_strict, loses_encryption, phase, volume_of,
 };
 use super::record::{MIGRATION, OLD_CLAIM, RETAIN, Record, WAITING, label};
 use super::steps::Step;
@@ -240,8 +239,7 @@ impl<'a> Requests<'a> {
              the parameter encryption",
             self.name
         );
-        let locality = class.parameters.as_ref().and_then(|all| all.get(VolumeOptions::LOCALITY));
-        record.is_strict = locality.is_some_and(|locality| locality == "strict");
+        record.is_strict = is_strict(&class);
         ensure!(
             !record.is_strict || record.application.node.is_some(),
             "StorageClass {name} ties the volume to one node, and no pod shows which that should be; repeat the command \

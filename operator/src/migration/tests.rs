@@ -410,3 +410,12 @@ fn an_encrypted_claim_needs_a_class_that_encrypts() {
         assert_eq!(loses_encryption(&parse(json!({"spec": {"csi": csi}})), &class), loses, "{parameters}");
     }
 }
+
+#[test]
+fn the_parameters_of_a_class_ignore_case_as_in_the_driver() {
+    let parameters = json!({"Locality": " Strict", "Encryption": "AES-256-GCM"});
+    let class = parse(json!({"metadata": {}, "provisioner": crate::DRIVER, "parameters": parameters}));
+    let csi = json!({"driver": crate::DRIVER, "volumeHandle": "v", "nodeStageSecretRef": {"name": "keys"}});
+    assert!(super::objects::is_strict(&class));
+    assert!(!loses_encryption(&parse(json!({"spec": {"csi": csi}})), &class));
+}

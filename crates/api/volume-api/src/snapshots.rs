@@ -40,7 +40,11 @@ impl Settings {
         let [schedule, limit, retention] = self.values();
         schedule.map(str::parse::<Schedule>).transpose()?;
         limit.map(str::parse::<SnapshotLimit>).transpose()?;
-        retention.filter(|period| *period != "default").map(str::parse::<Period>).transpose().map(drop)
+        retention
+            .filter(|period| !types::spelling::is_one_of(period, &["default"]))
+            .map(str::parse::<Period>)
+            .transpose()
+            .map(drop)
     }
 }
 

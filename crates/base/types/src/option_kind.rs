@@ -104,7 +104,7 @@ impl OptionKind {
                     name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
                 (is_plain && (1..=NAME_MAX).contains(&name.len())).then(|| name.into())
             }
-            Self::Duration if text == "default" => Some(text.into()),
+            Self::Duration if is_one_of(text, &["default"]) => Some("default".into()),
             Self::Duration => Some(text.parse::<Period>().ok()?.to_string()),
             Self::Schedule => Some(text.parse::<Schedule>().ok()?.to_string()),
         }
@@ -142,6 +142,7 @@ mod tests {
             (Count, " 0100", "100"),
             (Name, " node-1.example ", "node-1.example"),
             (Duration, "24h", "1d"),
+            (Duration, "Default", "default"),
             (Schedule, "24h:7, 1h:24", "1h:24,1d:7"),
         ] {
             assert_eq!(kind.canonical(text).as_deref(), Some(canonical), "{text}");

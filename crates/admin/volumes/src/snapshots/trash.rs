@@ -113,7 +113,7 @@ pub(crate) fn changed(mut retention: Retention, settings: &Settings) -> Result<R
         retention.held_limit = limit.parse::<SnapshotLimit>()?.0;
     }
     match settings.trash_retention.as_deref() {
-        Some("default") => retention.trash_seconds = None,
+        Some(period) if types::spelling::is_one_of(period, &["default"]) => retention.trash_seconds = None,
         Some(period) => retention.trash_seconds = Some(period.parse::<Period>()?.0.into()),
         None => {}
     }
