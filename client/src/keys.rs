@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use anyhow::Context;
 use codec::{KeyError, MasterKeys, VolumeKey};
 use meta_client::{Session, SessionError};
 use namespace::{Answer, Lookup, PolicyChange, Reply};
@@ -69,13 +70,12 @@ impl Keys {
 /// # Errors
 /// It cannot be read, or is no key file.
 pub fn read_key_file(path: &Path) -> anyhow::Result<MasterKeys> {
-    use anyhow::Context;
     if path.is_dir() {
         return read_key_directory(path)
             .with_context(|| format!("cannot read the keys in {}", path.display()));
     }
-    let text = std::fs::read_to_string(path)
-        .with_context(|| format!("cannot read the key file {}", path.display()))?;
+    let text =
+        user_file::read(path).with_context(|| format!("cannot read the key file {}", path.display()))?;
     MasterKeys::parse(&text)
         .with_context(|| format!("the key file {} needs lines of the form VERSION:KEY", path.display()))
 }
@@ -86,7 +86,10 @@ fn read_key_directory(path: &Path) -> anyhow::Result<MasterKeys> {
         let version = entry?.file_name().to_string_lossy().into_owned();
         // Names that start with a dot are kubelet's own entries.
         if !version.starts_with('.') {
-            keys.push((std::fs::read_to_string(path.join(&version))?, version));
+            keys.push((
+                user_file::read_key(&path.join(&version)).with_context(|| format!("key {version}"))?,
+                version,
+            ));
         }
     }
     Ok(MasterKeys::new(keys.iter().map(|(key, version)| (version.as_str(), key.as_str())))?)

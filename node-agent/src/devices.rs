@@ -66,7 +66,7 @@ impl DeviceOptions {
 }
 
 fn read_sets(node: &str, file: &Path) -> anyhow::Result<Vec<DeviceSet>> {
-    let DeviceSets { sets, nodes } = serde_json::from_slice(&std::fs::read(file)?)?;
+    let DeviceSets { sets, nodes } = serde_json::from_str(&user_file::read(file)?)?;
     let set = |index: &usize| {
         let set = sets.get(*index).with_context(|| format!("there is no set {index}"))?;
         for path in &set.paths {

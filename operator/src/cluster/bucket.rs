@@ -69,7 +69,7 @@ fn is_ours(secret: &Secret) -> bool {
 }
 
 fn value<'a>(secret: &'a Secret, key: &str) -> &'a [u8] {
-    secret.data.as_ref().and_then(|data| data.get(key)).map_or(&[][..], |value| value.0.trim_ascii())
+    secret.data.as_ref().and_then(|data| data.get(key)).map_or(&[][..], |value| value.0.as_slice())
 }
 
 /// An entry that is needed to reach the bucket, and that the Secret lacks.
@@ -82,18 +82,22 @@ fn missing_credential(store: &ObjectStore, secret: &Secret) -> Option<&'static s
         .filter(|_| store.web_identity != Some(true))
         .chain(ca)
         .chain(login)
-        .find(|key| value(secret, key).is_empty())
+        .find(|key| value(secret, key).trim_ascii().is_empty())
 }
 
 fn problem(store: &ObjectStore, secret: Option<&Secret>) -> Option<String> {
     let Some(secret) = secret else { return Some("it does not exist".into()) };
     let recovery_key = value(secret, "recoveryKey");
-    if let Some(key) = missing_credential(store, secret).or(recovery_key.is_empty().then_some("recoveryKey"))
+    if let Some(key) =
+        missing_credential(store, secret).or(recovery_key.trim_ascii().is_empty().then_some("recoveryKey"))
     {
         return Some(format!("it lacks the key {key}"));
     }
-    let is_key = str::from_utf8(recovery_key).is_ok_and(|key| key.len() >= KEY_MIN);
-    (!is_key).then(|| format!("recoveryKey must be a text of at least {KEY_MIN} characters"))
+    match user_file::decode_key(recovery_key) {
+        Ok(key) if key.trim().len() >= KEY_MIN => None,
+        Ok(_) => Some(format!("recoveryKey must be a text of at least {KEY_MIN} characters")),
+        Err(error) => Some(format!("recoveryKey must be a text of at least {KEY_MIN} characters: {error}")),
+    }
 }
 
 /// Sets the conditions by the leader's report, or removes them if it has no bucket.
@@ -211,5 +215,14 @@ mod tests {
         }
         set_conditions(&mut conditions, None);
         assert_eq!(conditions, []);
+    }
+
+    #[test]
+    fn a_recovery_key_may_be_in_utf16() {
+        let key = [&b"\xfe\xff"[..], &b"\0k".repeat(32), b"\0\n"].concat();
+        let secret =
+            from_value(json!({"data": {"recoveryKey": k8s_openapi::ByteString(key)}})).expect("a Secret");
+        let store = ObjectStore { web_identity: Some(true), ..ObjectStore::default() };
+        assert_eq!(problem(&store, Some(&secret)), None);
     }
 }

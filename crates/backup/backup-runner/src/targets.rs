@@ -143,7 +143,7 @@ fn read_key(path: &Path) -> Result<RecoveryKey, Problem> {
     if !file.is_file() || file.len() > KEY_FILE_MAX {
         return Err(unusable(&"it is not a small regular file"));
     }
-    let text = fs::read_to_string(path).map_err(|error| unusable(&error))?;
+    let text = user_file::read_key(path).map_err(|error| unusable(&error))?;
     RecoveryKey::new(&text).ok_or_else(|| {
         unusable(&"it has fewer than 32 characters; create one with `holdfast backup create-key`")
     })

@@ -1,5 +1,6 @@
 //! Settings that follow their files.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +8,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const POLL: Duration = Duration::from_secs(2);
+
+/// One of the readers of the crate `user-file`.
+type Reader = fn(&Path) -> io::Result<String>;
 
 /// A file of keys or certificates cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -29,14 +33,15 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
     /// Loads the value, and follows the files until it is dropped.
     pub(crate) fn start<const N: usize>(
         paths: [PathBuf; N],
+        reader: Reader,
         parse: impl Fn(&[Vec<u8>; N]) -> Result<T, FileError> + Send + 'static,
     ) -> Result<Reloaded<T>, FileError> {
-        let contents = read(&paths)?;
+        let contents = read(&paths, reader)?;
         let (sender, receiver) = watch::channel(Arc::new(parse(&contents)?));
         tokio::spawn(async move {
             let mut seen = Some(contents);
             while tokio::time::timeout(POLL, sender.closed()).await.is_err() {
-                let contents = read(&paths);
+                let contents = read(&paths, reader);
                 if contents.as_ref().ok() == seen.as_ref() {
                     continue;
                 }
@@ -58,10 +63,10 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
     }
 }
 
-fn read<const N: usize>(paths: &[PathBuf; N]) -> Result<[Vec<u8>; N], FileError> {
+fn read<const N: usize>(paths: &[PathBuf; N], reader: Reader) -> Result<[Vec<u8>; N], FileError> {
     let mut contents = [const { Vec::new() }; N];
     for (path, content) in paths.iter().zip(&mut contents) {
-        *content = std::fs::read(path).map_err(|error| FileError::new(path, error))?;
+        *content = reader(path).map_err(|error| FileError::new(path, error))?.into_bytes();
     }
     Ok(contents)
 }

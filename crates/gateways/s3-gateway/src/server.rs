@@ -67,7 +67,7 @@ impl Server {
         {
             return Err(StartError::BucketName(volume.name().to_owned()));
         }
-        let keys = Reloaded::start([config.keys.clone()], move |[json]| {
+        let keys = Reloaded::start([config.keys.clone()], user_file::read, move |[json]| {
             AccessKeys::parse(json).map_err(|error| FileError::new(&config.keys, error))
         })?;
         let handler = Handler::new(gateway.clone(), keys, config.domain.as_deref());

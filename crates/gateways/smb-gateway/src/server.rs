@@ -50,7 +50,7 @@ impl Samba {
             share.dir = share.dir.join(".").canonicalize().map_err(failed("share", &share.dir))?;
             refuse_block_volume(&share.dir)?;
         }
-        let users = fs::read(&config.users).map_err(failed("read", &config.users))?;
+        let users = read_users(&config)?;
         let lock = prepare(&mut config.data)?;
         let free = TcpListener::bind(config.listen).and_then(|listener| listener.local_addr());
         config.listen = free.map_err(|cause| SmbError::Listen(config.listen, cause))?;
@@ -98,7 +98,7 @@ impl Samba {
     }
 
     fn reload(&mut self) -> Result<(), SmbError> {
-        let users = fs::read(&self.config.users).map_err(failed("read", &self.config.users))?;
+        let users = read_users(&self.config)?;
         if users != self.users {
             generate(&self.config, &users, self.has_modules)?;
             self.users = users;
@@ -123,6 +123,10 @@ impl Samba {
         }
         has_ended
     }
+}
+
+fn read_users(config: &Config) -> Result<Vec<u8>, SmbError> {
+    user_file::read(&config.users).map(String::into_bytes).map_err(failed("read", &config.users))
 }
 
 /// Creates and locks the data directory, and makes its path absolute.

@@ -200,7 +200,8 @@ pub(crate) fn roots(file: Option<&Path>) -> Result<String, ConfigError> {
         None => webpki_root_certs::TLS_SERVER_ROOT_CERTS.to_vec(),
         Some(path) => {
             let wrong = |why: String| ConfigError::Certificates { path: path.into(), why };
-            let parsed = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+            let pem = user_file::read_pem(path).map_err(|error| wrong(error.to_string()))?;
+            let parsed = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
             let parsed = parsed.map_err(|error| wrong(error.to_string()))?;
             match RootCertStore::empty().add_parsable_certificates(parsed.clone()) {
                 (1.., 0) => parsed,
@@ -248,7 +249,9 @@ mod tests {
             std::fs::write(&file, text).expect("write");
             assert!(roots(Some(file.path())).is_err(), "{text}");
         }
-        std::fs::write(&file, roots(None).expect("Mozilla's")).expect("write");
-        assert_eq!(roots(Some(file.path())), roots(None));
+        for (way, bytes) in test_support::saved::ways(&roots(None).expect("Mozilla's")) {
+            std::fs::write(&file, bytes).expect("write");
+            assert!(roots(Some(file.path())) == roots(None), "{way}");
+        }
     }
 }

@@ -2,7 +2,6 @@
 
 mod web_identity;
 
-use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -92,9 +91,9 @@ impl KeyFiles {
     fn read(&self) -> Result<Credentials, ConfigError> {
         let wrong = |why: String| ConfigError::Credentials { path: self.0.clone(), why };
         let values = match self.0.is_dir() {
-            true => NAMES.map(|name| fs::read_to_string(self.0.join(name)).ok()),
+            true => NAMES.map(|name| user_file::read(&self.0.join(name)).ok()),
             false => {
-                let text = fs::read_to_string(&self.0).map_err(|error| wrong(error.to_string()))?;
+                let text = user_file::read(&self.0).map_err(|error| wrong(error.to_string()))?;
                 NAMES.map(|name| value_in(&text, name))
             }
         };

@@ -39,7 +39,7 @@ impl Login {
     /// Reads `USER:PASSWORD`.
     pub(crate) fn read(path: &Path) -> Result<Login, ConfigError> {
         let wrong = |why: String| ConfigError::Credentials { path: path.into(), why };
-        let text = std::fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
+        let text = user_file::read(path).map_err(|error| wrong(error.to_string()))?;
         let login = text.trim().split_once(':').filter(|_| text.trim().lines().count() == 1);
         let (user, password) =
             login.ok_or_else(|| wrong("a proxy needs one line with USER:PASSWORD".into()))?;
@@ -150,6 +150,16 @@ mod tests {
                 error.to_string().contains("HTTPS_PROXY")
                     && !format!("{error} {error:?}").contains("hunter2")
             );
+        }
+    }
+
+    #[test]
+    fn a_login_may_be_saved_in_any_way() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        for (way, bytes) in test_support::saved::ways("me:se:cret\n") {
+            std::fs::write(&file, bytes).expect("write");
+            let super::Login(user, password) = super::Login::read(file.path()).expect(way);
+            assert_eq!((user.as_str(), password.as_str()), ("me", "se:cret"), "{way}");
         }
     }
 }

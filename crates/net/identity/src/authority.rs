@@ -93,12 +93,7 @@ impl Authority {
 
     /// Reads what [`save`](Self::save) has written.
     pub fn load(dir: &Path) -> Result<Authority, AuthorityError> {
-        let text = |name| {
-            let bytes = files::read(&dir.join(name))?;
-            String::from_utf8(bytes)
-                .map_err(|_| AuthorityError::NotOurs(format!("{name} is not a text file")))
-        };
-        Authority::parse(&text(CERTIFICATE)?, &text(KEY)?)
+        Authority::parse(&files::read(&dir.join(CERTIFICATE))?, &files::read(&dir.join(KEY))?)
     }
 
     /// Takes what [`certificate`](Self::certificate) and [`key`](Self::key) gave.

@@ -315,9 +315,9 @@ impl std::fmt::Debug for Credentials {
 impl Files {
     fn read(dir: &Path) -> Result<Files, FileError> {
         Ok(Files {
-            certificate: files::read(&dir.join(CERTIFICATE))?,
-            key: files::read(&dir.join(KEY))?,
-            authorities: files::read(&dir.join(AUTHORITIES))?,
+            certificate: files::read(&dir.join(CERTIFICATE))?.into_bytes(),
+            key: files::read(&dir.join(KEY))?.into_bytes(),
+            authorities: files::read(&dir.join(AUTHORITIES))?.into_bytes(),
         })
     }
 

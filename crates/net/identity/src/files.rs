@@ -1,12 +1,9 @@
 //! Files that hold keys and certificates: read with a bound, replaced as wholes.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-
-/// More than a hundred certificates.
-const BYTES_MAX: u64 = 256 << 10;
 
 /// Why a file could not be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -18,17 +15,9 @@ pub struct FileError {
     why: io::Error,
 }
 
-/// Reads a file of at most 256 KiB.
-pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FileError> {
-    let read = || {
-        let mut bytes = Vec::new();
-        File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
-        if bytes.len() as u64 > BYTES_MAX {
-            return Err(io::Error::other(format!("the file exceeds {BYTES_MAX} bytes")));
-        }
-        Ok(bytes)
-    };
-    read().map_err(|why| FileError { doing: "read", path: path.to_owned(), why })
+/// Reads a PEM file, which an administrator may have supplied.
+pub(crate) fn read(path: &Path) -> Result<String, FileError> {
+    user_file::read_pem(path).map_err(|why| FileError { doing: "read", path: path.to_owned(), why })
 }
 
 /// Atomically replaces `dir/name` by `text`, durably: a reader sees the old file or the new one.
@@ -48,4 +37,23 @@ pub fn replace(dir: &Path, name: &str, text: &str, mode: u32) -> Result<(), File
         File::open(dir)?.sync_all()
     };
     write().map_err(|why| FileError { doing: "write", path: path.clone(), why })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_ca_may_be_saved_in_any_way() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let ca = crate::Authority::new(uuid::Uuid::from_u128(7)).expect("a CA");
+        let ways = test_support::saved::ways;
+        for ((way, certificate), (_, key)) in ways(ca.certificate()).into_iter().zip(ways(&ca.key())) {
+            std::fs::write(dir.path().join("ca.crt"), certificate).expect("write");
+            std::fs::write(dir.path().join("ca.key"), key).expect("write");
+            assert_eq!(
+                crate::Authority::load(dir.path()).expect(way).certificate(),
+                ca.certificate(),
+                "{way}"
+            );
+        }
+    }
 }

@@ -50,7 +50,7 @@ impl PendingEnrollment {
 pub fn is_good(dir: &Path, authorities: &str, span: Duration) -> bool {
     let check = || {
         Credentials::load(dir).ok()?;
-        let leaf = certificates(CERTIFICATE, &files::read(&dir.join(CERTIFICATE)).ok()?).ok()?;
+        let leaf = certificates(CERTIFICATE, files::read(&dir.join(CERTIFICATE)).ok()?.as_bytes()).ok()?;
         let authorities = certificates(AUTHORITIES, authorities.as_bytes()).ok()?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok()?;
         let valid = |at| {

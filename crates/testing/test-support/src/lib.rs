@@ -4,7 +4,9 @@
 //! |---|---|
 //! | `skip` | what a test needs from the machine, and how it reports that it did not run |
 //! | `settings` | the seeds and counts of this run |
+//! | `saved` | a text file in each encoding that users supply |
 
+pub mod saved;
 pub mod settings;
 pub mod skip;
 

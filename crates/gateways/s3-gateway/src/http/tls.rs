@@ -20,9 +20,11 @@ pub struct TlsFiles {
 
 impl TlsFiles {
     pub(crate) fn load(self) -> Result<Reloaded<ServerConfig>, FileError> {
-        Reloaded::start([self.certificate.clone(), self.key.clone()], move |[chain, key]| {
-            self.parse(chain, key)
-        })
+        Reloaded::start(
+            [self.certificate.clone(), self.key.clone()],
+            user_file::read_pem,
+            move |[chain, key]| self.parse(chain, key),
+        )
     }
 
     fn parse(&self, chain: &[u8], key: &[u8]) -> Result<ServerConfig, FileError> {

@@ -107,7 +107,7 @@ impl WebIdentity {
 
     fn read_token(&self) -> Result<String, ConfigError> {
         let wrong = |why: String| ConfigError::Credentials { path: self.token.clone(), why };
-        let text = std::fs::read_to_string(&self.token).map_err(|error| wrong(error.to_string()))?;
+        let text = user_file::read(&self.token).map_err(|error| wrong(error.to_string()))?;
         let token = Some(text.trim()).filter(|token| is_header_value(token));
         token.map(str::to_owned).ok_or_else(|| wrong("the file must contain one token".into()))
     }

@@ -74,7 +74,7 @@ impl Membership {
 
     /// The trust bundle; empty if it cannot be read.
     pub(super) fn bundle(&self) -> String {
-        fs::read_to_string(self.dir.join("ca.crt")).unwrap_or_default()
+        user_file::read_pem(&self.dir.join("ca.crt")).unwrap_or_default()
     }
 
     /// Whether the certificate can be used now and after `span`.

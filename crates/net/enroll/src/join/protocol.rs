@@ -148,7 +148,7 @@ async fn answer(
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     stream.read_exact(&mut [0; ENROLLMENT_PREFACE.len()]).await?;
-    let file = std::fs::read_to_string(ca_file)?;
+    let file = user_file::read_pem(&ca_file)?;
     // Certificates only, whatever else an administrator has put into the file.
     let authorities = bundle::select(&file, &bundle::fingerprints(&file));
     stream.write_u16_le(u16::try_from(authorities.len()).map_err(io::Error::other)?).await?;
