@@ -53,8 +53,9 @@ impl Keys {
 
     /// Gets the volume's key, and keeps it for this engine and the next.
     pub(crate) async fn unlock(&self, session: &Session) -> Result<(), UnlockError> {
-        let Unwrapped { key, .. } =
-            unwrap(session, self.master.as_ref().ok_or(UnlockError::NoMasterKey)?, None).await?;
+        let master = self.master.as_ref().ok_or(UnlockError::NoMasterKey)?;
+        warn_of_invisible_characters(session, master);
+        let Unwrapped { key, .. } = unwrap(session, master, None).await?;
         Ok(self.memory.write_all_at(key.as_bytes(), 0)?)
     }
 
@@ -93,6 +94,12 @@ fn read_key_directory(path: &Path) -> anyhow::Result<MasterKeys> {
         }
     }
     Ok(MasterKeys::new(keys.iter().map(|(key, version)| (version.as_str(), key.as_str())))?)
+}
+
+fn warn_of_invisible_characters(session: &Session, master: &MasterKeys) {
+    for warning in master.warnings() {
+        tracing::warn!(volume = %session.info().volume, "{warning}");
+    }
 }
 
 /// The result of [`unwrap`].
@@ -165,7 +172,9 @@ impl Rotation {
         let is_new = self.master.as_ref() != Some(master);
         if is_new || !self.is_done {
             self.is_done = unwrap(session, master, self.master.as_ref()).await?.is_current;
-            self.master = Some(master.clone());
+            if self.master.replace(master.clone()).is_some() && is_new {
+                warn_of_invisible_characters(session, master);
+            }
             if is_new && !self.is_done {
                 tracing::warn!(volume = %session.info().volume, "the rotation of a volume's key waits, so keep the old master key; `holdfast policy show` says why");
             }

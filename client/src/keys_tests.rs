@@ -101,3 +101,22 @@ async fn a_rotation_without_room_is_reported_and_continues_after_a_deletion() {
     volume.change(PlacementChange::Keys { volume: VOLUME, change: KeyChange::Delete(vec![1]) });
     assert_eq!(volume.follow(&[(version, "a"), (version + 1, "a")]).await, version + 1);
 }
+
+#[test]
+fn master_keys_may_be_saved_in_any_way() {
+    let (dir, key) = (tempfile::tempdir().expect("a directory"), "k".repeat(32));
+    let volume_key = codec::VolumeKey::generate();
+    let wrapped = MasterKeys::new([("1", key.as_str())]).expect("a key").wrap(&volume_key);
+    // A mounted Secret, and a key file.
+    let file = dir.path().join("1");
+    for (text, path) in [(format!("{key}\n"), dir.path()), (format!("# keys\n1:{key}\n"), file.as_path())] {
+        for (way, bytes) in test_support::saved::ways(&text) {
+            std::fs::write(&file, bytes).expect("write");
+            assert_eq!(
+                super::read_key_file(path).expect(way).unwrap(&wrapped).as_ref(),
+                Ok(&volume_key),
+                "{way}"
+            );
+        }
+    }
+}

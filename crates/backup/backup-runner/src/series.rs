@@ -29,7 +29,12 @@ impl Context {
     pub(crate) async fn probe(&self, spec: &TargetSpec) -> Result<Probed, Problem> {
         let ((store, key), lock) =
             (self.stores.access(spec).await?, spec.lock_seconds.map(Duration::from_secs));
-        upkeep::probe(store, key, lock, spec.read_only, self.site.clock.now()).await.map_err(of_backup)
+        let warning = key.warning().map(|warning| format!("the backup key {warning}"));
+        let mut probed = upkeep::probe(store, key, lock, spec.read_only, self.site.clock.now())
+            .await
+            .map_err(of_backup)?;
+        probed.warnings.extend(warning);
+        Ok(probed)
     }
 
     pub(crate) async fn survey(&self, spec: &TargetSpec) -> Result<Finished, Problem> {

@@ -10,6 +10,7 @@
 //! | `thin` | the frames that survive repacking |
 //! | `compress` | LZ4 and Zstandard for one frame |
 //! | `volume_key` | a volume's key, and what is derived from it |
+//! | `key_text` | the forms in which a user's key may have been saved |
 //! | `master_keys` | the user's keys, which protect those of volumes |
 //! | `recovery_key` | the key of the metadata in the bucket |
 
@@ -17,6 +18,7 @@ mod compress;
 mod decode;
 mod encode;
 mod frames;
+mod key_text;
 mod master_keys;
 mod recovery_key;
 #[cfg(test)]

@@ -6,10 +6,8 @@ use std::fmt;
 use aws_lc_rs::aead::Aad;
 use zeroize::Zeroizing;
 
+use crate::key_text::{KEY_MIN, KeyText};
 use crate::volume_key::{VolumeKey, derive, nonce, random};
-
-/// A master key is not stretched, so it must be too long to guess.
-pub(crate) const KEY_MIN: usize = 32;
 
 /// The first byte of a wrapped key. The master key's version, a salt, and the sealed volume key follow.
 const FORMAT: u8 = 1;
@@ -42,7 +40,7 @@ pub enum KeyError {
 
 /// At least one master key. The highest version is the current one.
 #[derive(Clone, PartialEq, Eq)]
-pub struct MasterKeys(BTreeMap<u32, Zeroizing<String>>);
+pub struct MasterKeys(BTreeMap<u32, KeyText>);
 
 impl fmt::Debug for MasterKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -64,10 +62,7 @@ impl MasterKeys {
         let mut keys = BTreeMap::new();
         for (version, key) in entries {
             let version = version.trim().parse().map_err(|_| KeyError::Version)?;
-            if key.trim().len() < KEY_MIN {
-                return Err(KeyError::Short(version));
-            }
-            if keys.insert(version, Zeroizing::new(key.trim().to_owned())).is_some() {
+            if keys.insert(version, KeyText::new(key).ok_or(KeyError::Short(version))?).is_some() {
                 return Err(KeyError::Version);
             }
         }
@@ -90,7 +85,15 @@ impl MasterKeys {
 
     /// Whether the two have a key in common, under the same version.
     pub fn overlaps(&self, other: &MasterKeys) -> bool {
-        self.0.iter().any(|(version, key)| other.0.get(version) == Some(key))
+        self.0.iter().any(|(version, key)| other.0.get(version).map(KeyText::visible) == Some(key.visible()))
+    }
+
+    /// A sentence for each key that has invisible characters.
+    pub fn warnings(&self) -> Vec<String> {
+        self.0
+            .iter()
+            .filter_map(|(version, key)| Some(format!("master key {version} {}", key.warning()?)))
+            .collect()
     }
 
     /// Wraps a volume key with the current master key.
@@ -98,7 +101,7 @@ impl MasterKeys {
         let (version, salt) = (self.current(), random::<16>());
         let (header, mut sealed) =
             ([&[FORMAT][..], &version.to_le_bytes(), &salt].concat(), key.as_bytes().to_vec());
-        let cipher = derive(self.0[&version].as_bytes(), &salt, PURPOSE);
+        let cipher = derive(self.0[&version].given(), &salt, PURPOSE);
         let tag = cipher.seal_in_place_separate_tag(nonce(0), Aad::from(&header), &mut sealed);
         [&header, &sealed, tag.expect("a key is far below the limit of AES-GCM").as_ref()].concat()
     }
@@ -111,11 +114,12 @@ impl MasterKeys {
         let (version, (header, sealed)) =
             version_of(wrapped).zip(wrapped.split_at_checked(HEADER)).ok_or(KeyError::Format)?;
         let master = self.0.get(&version).ok_or(KeyError::Missing(version))?;
-        let mut sealed = Zeroizing::new(sealed.to_vec());
-        let cipher = derive(master.as_bytes(), &header[5..], PURPOSE);
-        let key = cipher
-            .open_in_place(nonce(0), Aad::from(header), &mut sealed)
-            .map_err(|_| KeyError::Wrong(version))?;
-        VolumeKey::from_bytes(key).ok_or(KeyError::Format)
+        for form in master.forms() {
+            let (cipher, mut sealed) = (derive(form, &header[5..], PURPOSE), Zeroizing::new(sealed.to_vec()));
+            if let Ok(key) = cipher.open_in_place(nonce(0), Aad::from(header), &mut sealed) {
+                return VolumeKey::from_bytes(key).ok_or(KeyError::Format);
+            }
+        }
+        Err(KeyError::Wrong(version))
     }
 }

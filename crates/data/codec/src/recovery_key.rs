@@ -4,20 +4,20 @@ use std::fmt;
 
 use aws_lc_rs::aead::Aad;
 use aws_lc_rs::hmac;
-use zeroize::Zeroizing;
 
-use crate::master_keys::KEY_MIN;
+use crate::key_text::KeyText;
 use crate::volume_key::{derive, nonce, random};
 
 /// The beginning of a sealed object. A salt and the compressed, encrypted content follow.
 const MAGIC: &[u8; 8] = b"HFSEAL01";
 const SALT: usize = 16;
+const TAG: usize = 16;
 
 const PURPOSE: &[u8] = b"holdfast recovery";
 
 /// Compresses, encrypts and authenticates objects.
 #[derive(Clone, PartialEq, Eq)]
-pub struct RecoveryKey(Zeroizing<String>);
+pub struct RecoveryKey(KeyText);
 
 impl fmt::Debug for RecoveryKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -28,14 +28,19 @@ impl fmt::Debug for RecoveryKey {
 impl RecoveryKey {
     /// The key with this text, without surrounding blanks; `None` if it has fewer than 32 characters.
     pub fn new(text: &str) -> Option<RecoveryKey> {
-        (text.trim().len() >= KEY_MIN).then(|| RecoveryKey(Zeroizing::new(text.trim().to_owned())))
+        KeyText::new(text).map(RecoveryKey)
+    }
+
+    /// If its text has invisible characters, what the user must know. It continues a sentence such as "the key in FILE".
+    pub fn warning(&self) -> Option<&'static str> {
+        self.0.warning()
     }
 
     /// Compresses and encrypts an object. Decryption requires the same `name`.
     pub fn seal(&self, name: &str, content: &[u8]) -> Vec<u8> {
         let (salt, mut body) =
             (random::<SALT>(), zstd::bulk::compress(content, 1).expect("the buffer is large enough"));
-        let sealed = derive(self.0.as_bytes(), &salt, PURPOSE).seal_in_place_append_tag(
+        let sealed = derive(self.0.given(), &salt, PURPOSE).seal_in_place_append_tag(
             nonce(0),
             Aad::from(name),
             &mut body,
@@ -46,16 +51,17 @@ impl RecoveryKey {
 
     /// A number that tells keys apart. It reveals no more about the key than a sealed object does.
     pub fn fingerprint(&self) -> u64 {
-        let key = derive(self.0.as_bytes(), &[0; SALT], b"holdfast recovery fingerprint");
-        let tag = key.seal_in_place_separate_tag(nonce(0), Aad::empty(), &mut []);
-        u64::from_le_bytes(
-            *tag.expect("there is no content").as_ref().first_chunk().expect("a tag has 16 bytes"),
-        )
+        fingerprint(self.0.given())
+    }
+
+    /// Whether this is the fingerprint of the same key, however that was saved.
+    pub fn has_fingerprint(&self, known: u64) -> bool {
+        self.0.forms().any(|form| fingerprint(form) == known)
     }
 
     /// The HMAC-SHA-256 of a text, which stands for it in the name of an object.
     pub fn tag(&self, text: &str) -> [u8; 32] {
-        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, self.0.as_bytes()), text.as_bytes());
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, self.0.visible()), text.as_bytes());
         tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 
@@ -65,20 +71,33 @@ impl RecoveryKey {
     }
 
     /// The content of an object; `None` if it is damaged, or has another key or name.
-    pub fn open(&self, name: &str, mut stored: Vec<u8>) -> Option<Vec<u8>> {
-        zstd::stream::decode_all(self.decrypt(name, &mut stored)?).ok()
+    pub fn open(&self, name: &str, stored: Vec<u8>) -> Option<Vec<u8>> {
+        zstd::stream::decode_all(self.decrypt(name, stored)?.as_slice()).ok()
     }
 
     /// As [`RecoveryKey::open`], but also `None` if the content has more than `max` bytes. It never allocates more.
-    pub fn open_within(&self, name: &str, mut stored: Vec<u8>, max: usize) -> Option<Vec<u8>> {
-        zstd::bulk::decompress(self.decrypt(name, &mut stored)?, max).ok()
+    pub fn open_within(&self, name: &str, stored: Vec<u8>, max: usize) -> Option<Vec<u8>> {
+        zstd::bulk::decompress(&self.decrypt(name, stored)?, max).ok()
     }
 
-    fn decrypt<'a>(&self, name: &str, stored: &'a mut [u8]) -> Option<&'a [u8]> {
-        let (head, body) = stored.split_at_mut_checked(MAGIC.len() + SALT)?;
-        let key = derive(self.0.as_bytes(), head.strip_prefix(MAGIC)?, PURPOSE);
-        Some(key.open_in_place(nonce(0), Aad::from(name), body).ok()?)
+    /// Does not work in place, because a failed attempt would destroy the input of the next.
+    fn decrypt(&self, name: &str, stored: Vec<u8>) -> Option<Vec<u8>> {
+        let (salt, rest) = stored.strip_prefix(MAGIC)?.split_at_checked(SALT)?;
+        let (body, tag) = rest.split_last_chunk::<TAG>()?;
+        let mut plain = vec![0; body.len()];
+        let is_open = self.0.forms().any(|form| {
+            derive(form, salt, PURPOSE)
+                .open_separate_gather(nonce(0), Aad::from(name), body, tag, &mut plain)
+                .is_ok()
+        });
+        is_open.then_some(plain)
     }
+}
+
+fn fingerprint(text: &[u8]) -> u64 {
+    let key = derive(text, &[0; SALT], b"holdfast recovery fingerprint");
+    let tag = key.seal_in_place_separate_tag(nonce(0), Aad::empty(), &mut []);
+    u64::from_le_bytes(*tag.expect("there is no content").as_ref().first_chunk().expect("a tag has 16 bytes"))
 }
 
 #[cfg(test)]

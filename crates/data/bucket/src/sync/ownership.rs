@@ -133,7 +133,10 @@ impl Shared {
             roots: &roots,
             is_contested: self.ownership.is_contested.load(Ordering::Relaxed),
         };
-        facts.check_identity(key.fingerprint(), may_change_key)?;
+        // The key's file may have been saved again, with or without a byte order mark.
+        let fingerprint =
+            record.key.filter(|known| key.has_fingerprint(*known)).unwrap_or_else(|| key.fingerprint());
+        facts.check_identity(fingerprint, may_change_key)?;
         let plan = facts.plan(is_ordered)?;
         let has_unseen_garbage = plan.must_probe && self.has_unseen_garbage(&facts).await?;
         if plan.must_probe && self.is_other_alive(&found, &record).await? {
