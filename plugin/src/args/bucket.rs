@@ -21,7 +21,7 @@ pub struct StoreArgs {
 
     /// File with AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=..., or a directory with files of these names.
     ///
-    /// AWS_SESSION_TOKEN is optional. The values can be replaced at any time.
+    /// AWS_SESSION_TOKEN is optional. FILE#PROFILE selects a profile of a file such as ~/.aws/credentials. The values can be replaced at any time.
     #[arg(long, value_name = "PATH", requires = "bucket", group = "s3_access")]
     pub s3_credentials: Option<PathBuf>,
 

@@ -39,6 +39,11 @@ impl Context {
 
     pub(crate) async fn survey(&self, spec: &TargetSpec) -> Result<Finished, Problem> {
         let Probed { existed, is_read_only, mut warnings, danger } = self.probe(spec).await?;
+        if let Some(path) = spec.store.credentials.clone() {
+            // The file may be on a mount that this very process serves.
+            let read = tokio::task::spawn_blocking(move || object_s3::credential_warnings(&path, None));
+            warnings.extend(read.await.unwrap_or_default());
+        }
         // Release 0.3 took `6m` for minutes without a remark.
         if let Some(minutes) = spec.lock_seconds.map(|lock| lock / 60).filter(|minutes| *minutes < 60) {
             warnings.push(format!("the lock lasts only {minutes} min; for months, set it to {minutes}mo"));

@@ -95,7 +95,7 @@ impl fmt::Display for Location {
 /// Where the credentials come from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CredentialSource {
-    /// Access keys in a file of `NAME=VALUE` lines, or in a directory with a file for each name.
+    /// Access keys in a file of `NAME=VALUE` lines, in `FILE#PROFILE`, or in a directory with a file for each name.
     Keys(PathBuf),
     /// The token that the environment names, with the variables of the AWS SDKs for a web identity or for EKS Pod Identity.
     WebIdentity {

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `config` | the settings |
 //! | `network`, `proxy` | connections, their trusted certificates and their proxy |
-//! | `credentials` | access keys from a file or from a web identity |
+//! | `credentials` | access keys from a file or one of its profiles, or from a web identity |
 //! | `download`, `upload`, `bandwidth` | GET; PUT and its verification; the limit on uploads |
 //! | `listing`, `version`, `locks` | listings of versions or objects; requests for one version; Object Lock |
 //! | `retry`, `progress` | which failures are repeated, and when; timeouts on a lack of progress |
@@ -49,6 +49,7 @@ use types::Nanos;
 use bandwidth::Bandwidth;
 pub use config::{Config, ConfigError, CredentialSource, Location};
 use credentials::Keys;
+pub use credentials::credential_warnings;
 use errors::{Action, Failure};
 use network::{Network, Server};
 pub use proxy::Proxy;
