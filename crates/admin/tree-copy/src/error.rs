@@ -27,6 +27,12 @@ pub enum CopyError {
     /// The source's root has an entry with the name of the ledger.
     #[error("the old volume contains /.holdfast-migration, a name that the copy needs; rename or exclude it")]
     ReservedName,
+    /// The source's root has a directory that the target would leave out of its listings.
+    #[error(
+        "the old volume contains the directory /.holdfast-s3, which Holdfast reserves for S3 uploads and does not list; rename or \
+         exclude it"
+    )]
+    HiddenName,
     /// The source has at most directories, and the target has files. The wrong directory is probably mounted.
     #[error(
         "the old volume appears empty, although files were copied from it before; check that its disk is mounted"
@@ -54,7 +60,10 @@ impl CopyError {
             CopyError::Entry { cause: EntryError::Target(cause), .. } => {
                 matches!(Errno::from_io_error(cause), Some(Errno::NOSPC | Errno::DQUOT))
             }
-            CopyError::Entry { .. } | CopyError::ReservedName | CopyError::EmptySource => false,
+            CopyError::Entry { .. }
+            | CopyError::ReservedName
+            | CopyError::HiddenName
+            | CopyError::EmptySource => false,
         }
     }
 }

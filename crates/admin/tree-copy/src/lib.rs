@@ -51,6 +51,9 @@ pub const QUIET_TIME: Duration = Duration::from_secs(60);
 /// A tree with more levels of directories than this does not count as empty.
 const SEARCH_DEPTH: usize = 32;
 
+/// The directory that the root of a Holdfast volume does not list.
+const UPLOADS_DIR: &CStr = c".holdfast-s3";
+
 /// The settings of a pass.
 #[derive(Clone, Copy)]
 pub struct Options<'a> {
@@ -130,6 +133,18 @@ pub fn copy(options: &Options<'_>, progress: &Progress) -> Result<(), CopyError>
     let target = File::open(options.target).map_err(EntryError::Target).map_err(CopyError::at_root)?;
     if Node::Named(&source, ledger::NAME).stat().is_ok() && !options.leaves_out(&source, ledger::NAME) {
         return Err(CopyError::ReservedName);
+    }
+    // Only the listing counts: a Holdfast source may have uploads of its own, which no pass sees.
+    let is_uploads = |root: &File| node::open_dir(root, UPLOADS_DIR).is_ok();
+    if is_uploads(&source)
+        && !options.leaves_out(&source, UPLOADS_DIR)
+        && node::has_name(&source, |name| name == UPLOADS_DIR) == Ok(true)
+    {
+        return Err(CopyError::HiddenName);
+    }
+    // Release 0.3 copied it, and pruning would not find it.
+    if is_uploads(&target) {
+        prune::remove(&target, UPLOADS_DIR).map_err(EntryError::target).map_err(CopyError::at_root)?;
     }
     Node::Open(&source).fresh_stat().map_err(EntryError::source).map_err(CopyError::at_root)?;
     // Directories prove nothing: kubelet creates those of a `subPath` on a mount point whose disk is missing.

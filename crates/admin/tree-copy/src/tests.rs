@@ -265,6 +265,19 @@ fn a_time_beyond_2262_becomes_the_latest_that_can_be_stored() {
 }
 
 #[test]
+fn a_directory_that_holdfast_would_hide_is_refused_in_the_first_pass() {
+    let trees = Trees::new();
+    trees.write("deep/.holdfast-s3/file", "listed");
+    trees.write(".holdfast-s3/file", "hidden");
+    assert!(matches!(run(&trees.options(false)), Err(CopyError::HiddenName)));
+    let excluded = [".holdfast-s3".to_owned()];
+    run(&Options { excluded: &excluded, ..trees.options(false) }).expect("a pass");
+    fs::rename(trees.source.join(".holdfast-s3"), trees.source.join("uploads")).expect("renamed");
+    trees.write(".holdfast-s3", "a file is listed");
+    trees.finish();
+}
+
+#[test]
 fn only_an_empty_lost_and_found_and_excluded_names_are_left_out() {
     let trees = Trees::new();
     fs::create_dir(trees.source.join("lost+found")).expect("a directory");
