@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::Client;
 
+pub(crate) use self::record::MIGRATION;
 use self::requests::Requests;
 use self::steps::{Run, Step};
 use crate::api::ApiError;

@@ -2,23 +2,30 @@
 //!
 //! The CSI driver copies the class's parameters into the attributes of the PersistentVolume (PV). While such a PV is bound, it has a
 //! BackupPlan of the same name. An existing plan is not edited, so an administrator can change its schedule or pause it.
+//!
+//! A PV gets no plan while a temporary claim has it, so its first backup is of the complete data, under the real claim's name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_api::{BackupPlan, BackupPlanSpec, PlannedClaim};
-use k8s_openapi::api::core::v1::PersistentVolume;
-use kube::ResourceExt;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::PostParams;
+use kube::{Api, ResourceExt};
+use uuid::Uuid;
 use volume_api::{BACKUP_AT, BACKUP_KEEP_AFTER_DELETION, BACKUP_SCHEDULE, BACKUP_TARGET, BACKUP_TIME_ZONE};
 
 use crate::Operator;
-use crate::api::{ApiError, delete_observed, string_map};
+use crate::api::{ApiError, delete_observed, get, string_map};
 use crate::gateway::samba::is_alias;
+use crate::migration::MIGRATION;
 use crate::provisioner::references::is_bound;
 
 /// The label of the BackupPlans that this module has created, and may delete.
 const FROM_CLASS: &str = "holdfast.io/from-storage-class";
+
+/// Volume populators and CDI fill a volume through a claim that has one of these prefixes and the UID of the real claim.
+const HELPER_PREFIXES: [&str; 3] = ["prime-", "tmp-pvc-", "tmp-source-pvc-"];
 
 /// The plan that a PV asks for, if any.
 pub fn wanted(pv: &PersistentVolume) -> Option<BackupPlanSpec> {
@@ -40,6 +47,21 @@ pub fn wanted(pv: &PersistentVolume) -> Option<BackupPlanSpec> {
     })
 }
 
+/// Whether a claim serves only a migration, an import or Velero's data mover.
+fn is_temporary(claim: &PersistentVolumeClaim) -> bool {
+    let (name, labels) = (claim.name_any(), claim.labels());
+    let has_owner = |kind: &str| claim.owner_references().iter().any(|owner| owner.kind == kind);
+    let is_of_cdi = labels.get("app").is_some_and(|app| app == "containerized-data-importer");
+    labels.contains_key(MIGRATION)
+        || HELPER_PREFIXES
+            .iter()
+            .filter_map(|prefix| name.strip_prefix(prefix))
+            .any(|uid| Uuid::try_parse(uid).is_ok())
+        || is_of_cdi && has_owner("Pod")
+        || has_owner("DataUpload")
+        || has_owner("DataDownload")
+}
+
 /// Creates the plans that are missing, and deletes those whose PV has lost its claim. `pvs` must be complete.
 pub async fn sync(operator: &Operator, pvs: &[Arc<PersistentVolume>], plans: &[Arc<BackupPlan>]) {
     let api = operator.api::<BackupPlan>();
@@ -53,6 +75,13 @@ pub async fn sync(operator: &Operator, pvs: &[Arc<PersistentVolume>], plans: &[A
         }
     }
     for (name, spec) in missing {
+        let PlannedClaim { namespace, claim } = &spec.volumes[0];
+        // In case of doubt, the claim is backed up.
+        let claim =
+            get(&Api::<PersistentVolumeClaim>::namespaced(operator.client.clone(), namespace), claim).await;
+        if claim.is_ok_and(|claim| claim.as_ref().is_some_and(is_temporary)) {
+            continue;
+        }
         let mut plan = BackupPlan::new(&name, spec);
         plan.metadata.labels = Some(string_map([(FROM_CLASS, "true")]));
         let created = match api.create(&PostParams::default(), &plan).await {

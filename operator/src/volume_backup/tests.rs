@@ -210,6 +210,31 @@ async fn a_class_gives_each_bound_volume_a_plan() {
     assert_eq!(Vec::from_iter(api.changes().into_iter().map(|one| one.what)), ["DELETE backupplans/pvc-1"]);
 }
 
+#[tokio::test]
+async fn a_volume_gets_no_plan_while_a_temporary_claim_has_it() {
+    let (api, operator) = MockApi::start().await;
+    let owner = |kind: &str| json!([{"apiVersion": "v1", "kind": kind, "name": "o", "uid": "o"}]);
+    let cdi = json!({"app": "containerized-data-importer"});
+    for (mut metadata, plans) in [
+        (json!({"name": "data-migrate-0a1b2c3d-new", "labels": {"holdfast.io/migration": "m"}}), 0),
+        (json!({"name": "prime-6b1f0c1e-3c0a-4f57-9d52-0e5b3a7c9d11"}), 0),
+        (json!({"name": "disk-scratch", "labels": cdi, "ownerReferences": owner("Pod")}), 0),
+        (json!({"name": "nightly-x7k2p", "ownerReferences": owner("DataDownload")}), 0),
+        (json!({"name": "disk-scratch", "labels": cdi, "ownerReferences": owner("DataVolume")}), 1),
+        (json!({"name": "data-db-0", "ownerReferences": owner("Pod")}), 1),
+        (json!({"name": "prime-numbers"}), 1),
+    ] {
+        let (name, mut volume) = (metadata["name"].as_str().expect("a name").to_owned(), pv("Bound"));
+        (metadata["namespace"], volume["spec"]["claimRef"]["name"]) = (json!("shop"), json!(name));
+        api.reply(
+            &format!("GET namespaces/shop/persistentvolumeclaims/{name}"),
+            json!({"metadata": metadata}),
+        );
+        class_plans::sync(&operator, &[cached(volume)], &[]).await;
+        assert_eq!(api.changes().len(), plans, "{metadata}");
+    }
+}
+
 #[test]
 fn the_status_warns_once_about_each_problem() {
     let (mut resource, mut actual) = (plan("db", "shop"), reported(PlanSpec::default()));
