@@ -5,7 +5,7 @@
 //! | `targets`, `plans` | the settings, and a new key |
 //! | `now` | a backup on request |
 //! | `source` | operations on backups, through a cluster's worker or directly on a bucket |
-//! | `choice`, `order` | which backup and which of its volumes a command means; the order of backups in time |
+//! | `choice` | which backup and which of its volumes a command means |
 //! | `catalog` | `list`, `show`, `verify`, `keep` and `delete` |
 //! | `files`, `mount` | `ls` and `extract`; `mount` |
 //! | `restore`, `kubernetes` | restores into volumes, and into claims |
@@ -18,7 +18,6 @@ mod files;
 mod kubernetes;
 mod mount;
 mod now;
-mod order;
 mod plans;
 mod restore;
 mod restore_all;

@@ -5,11 +5,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
 use backup_format::BackupId;
+use backup_format::order::{self, series};
 use status::problem::Problem;
 use status::text::listed;
 use status::volume_backup::{BackedUpVolume, BackupEntry, BackupList, BackupState, Search};
 
-use super::order::{self, series};
 use super::source::{Filter, Source};
 use super::{warn, warn_unflushed};
 use crate::args::BackupName;

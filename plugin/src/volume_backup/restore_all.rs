@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use backup_format::order;
 use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use status::text::listed;
@@ -25,7 +26,7 @@ use types::ByteSize;
 use self::destination::{Begun, Destination};
 use super::choice::{is_about_one_backup, search};
 use super::source::Source;
-use super::{order, warn};
+use super::warn;
 use crate::args::RestoreAllArgs;
 use crate::job::Watch;
 use crate::output::{print, print_line};

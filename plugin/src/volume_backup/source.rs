@@ -9,6 +9,7 @@ use std::time::Duration;
 use admin_api::exact;
 use admin_api::routes::V1;
 use anyhow::{Context, bail};
+use backup_format::order;
 use clap::error::ErrorKind;
 use codec::RecoveryKey;
 use daemon::admin_client::text_of;
@@ -21,7 +22,7 @@ use status::volume_backup::{
 };
 use uuid::Uuid;
 
-use super::{ask, order, progress_text, warn};
+use super::{ask, progress_text, warn};
 use crate::args::{ServerArg, SourceArgs};
 use crate::job::Watch;
 use crate::progress::StatusLine;

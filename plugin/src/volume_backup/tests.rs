@@ -2,13 +2,14 @@ use std::ffi::OsString;
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
+use backup_format::order;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use status::volume_backup::{BackupEntry, BackupList, PlanReport, Search, Verified};
 
 use super::choice::{Chosen, before_replacement, latest, latest_with, widened};
 use super::now::Patience;
-use super::{catalog, files, order, plans, source, summary, targets};
+use super::{catalog, files, plans, source, summary, targets};
 use crate::args::{Args, BackupName, Command, Lock, Moment, TargetWhat, VolumeBackupWhat};
 
 const HOSTILE: &str = "a\x1b[2J\nb";

@@ -15,6 +15,7 @@
 //! | `presence` | objects that are archived, or hidden by a deletion or an overwrite; their recovery |
 //! | `damage` | the reports in which anybody records damage |
 //! | `manifest`, `catalog` | the description of one backup; listing and finding backups |
+//! | `order` | the order of backups in time, and which of them another cluster wrote |
 //! | `labels` | which series may have a plan, a volume or a claim |
 //! | `marks` | which backups are kept, deleted, expired or being restored |
 //! | `chunk`, `pack_list` | references to chunks; the packs that a backup needs |
@@ -42,6 +43,7 @@ mod manifest;
 mod marker;
 mod marks;
 mod names;
+pub mod order;
 mod pack_list;
 mod patience;
 mod presence;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use backup_format::order::series;
 use operator::restore::{Batch, Choices, Origin, Stage, Started};
 use status::volume::VolumeReport;
 use status::volume_backup::{
@@ -17,7 +18,6 @@ use crate::server::Server;
 use crate::text::sentence;
 use crate::volume;
 use crate::volume_backup::choice::find;
-use crate::volume_backup::order::series;
 use crate::volume_backup::restore::{outcome, restore_in};
 use crate::volume_backup::source::{Filter, Source, ask_again};
 use crate::volume_backup::{ask, report};

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use backup_format::order::{self, Saved, series};
 use status::text::listed;
 use status::volume_backup::{BackedUpVolume, BackupEntry, BackupState};
 
 use super::{Item, State};
 use crate::text::{span, time};
 use crate::volume_backup::choice::title;
-use crate::volume_backup::order::{self, series};
 
 /// A backup that is this many seconds older than the newest may be that of a deleted claim.
 const OLD_SECONDS: u64 = 8 * 86_400;
@@ -22,14 +22,6 @@ pub(super) struct Scope<'a> {
     pub namespaces: &'a [String],
     pub at: Option<u64>,
     pub since: Option<u64>,
-}
-
-/// A volume in a backup, and the time of that backup.
-#[derive(Clone, Copy)]
-struct Saved<'a> {
-    time: u64,
-    backup: &'a BackupEntry,
-    volume: &'a BackedUpVolume,
 }
 
 /// The newest complete backup of each series, by target and series.
@@ -130,10 +122,8 @@ fn choose<'a>(
             .get(&(one.backup.target.as_str(), series(one.backup)))
             .is_some_and(|head| head.backup.id == one.backup.id)
     });
-    let replaced = in_time
-        .iter()
-        .rfind(|one| one.backup.state == BackupState::Complete && one.volume.name != volume.name);
-    match (rival(in_time, found), replaced) {
+    let replaced = order::replaced(in_time, found);
+    match (order::of_other_cluster(in_time, found), replaced) {
         _ if scope.since.is_some_and(|since| in_time.iter().all(|one| one.time < since)) => {
             item.end(State::Skipped, "its last backup is from before --since".to_owned());
         }
@@ -171,13 +161,4 @@ fn choose<'a>(
         }
     }
     item
-}
-
-/// A backup from another cluster. One cluster gives a name to one volume at a time, and writes one series of a plan at a time.
-fn rival<'a>(all: &[Saved<'a>], found: Saved<'a>) -> Option<&'a BackupEntry> {
-    let volumes = all.iter().map(|one| (one.time, one.volume.name.as_str(), one.backup));
-    let of_plan = all.iter().filter(|one| one.backup.plan == found.backup.plan);
-    order::rival(&found.volume.name, volumes).or_else(|| {
-        order::rival(series(found.backup), of_plan.map(|one| (one.time, series(one.backup), one.backup)))
-    })
 }

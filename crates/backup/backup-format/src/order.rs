@@ -4,16 +4,28 @@
 
 use std::collections::BTreeMap;
 
-use backup_format::Timeline;
-use status::volume_backup::{BackupEntry, BackupState};
+use status::volume_backup::{BackedUpVolume, BackupEntry, BackupState};
+
+use crate::Timeline;
+
+/// A volume in a backup.
+#[derive(Clone, Copy, Debug)]
+pub struct Saved<'a> {
+    /// The backup's time, from [`times`].
+    pub time: u64,
+    /// The backup.
+    pub backup: &'a BackupEntry,
+    /// The volume.
+    pub volume: &'a BackedUpVolume,
+}
 
 /// The ID of a backup's series.
-pub(super) fn series(backup: &BackupEntry) -> &str {
+pub fn series(backup: &BackupEntry) -> &str {
     backup.id.split('-').next().unwrap_or_default()
 }
 
 /// For each backup, the time that it counts as taken at.
-pub(super) fn times(backups: &[BackupEntry]) -> Vec<u64> {
+pub fn times(backups: &[BackupEntry]) -> Vec<u64> {
     let (mut timelines, mut times) = (BTreeMap::<_, Timeline>::new(), Vec::new());
     for backup in backups {
         let timeline = timelines.entry((backup.target.as_str(), series(backup))).or_default();
@@ -23,7 +35,7 @@ pub(super) fn times(backups: &[BackupEntry]) -> Vec<u64> {
 }
 
 /// The backups, oldest first.
-pub(super) fn sorted(backups: Vec<BackupEntry>) -> Vec<BackupEntry> {
+pub fn sorted(backups: Vec<BackupEntry>) -> Vec<BackupEntry> {
     let mut timed = Vec::from_iter(times(&backups).into_iter().zip(backups));
     // The sort is stable, so the backups of one second stay in the order of their series.
     timed.sort_by_key(|(time, _)| *time);
@@ -32,7 +44,7 @@ pub(super) fn sorted(backups: Vec<BackupEntry>) -> Vec<BackupEntry> {
 
 /// A backup of another writer that was at work at the same time as `own`. Each of `backups` comes with its time and its writer,
 /// oldest first. Writers that follow each other, as a plan's series do after a restore of the metadata, are no rivals.
-pub(super) fn rival<'a>(
+pub fn rival<'a>(
     own: &str,
     backups: impl IntoIterator<Item = (u64, &'a str, &'a BackupEntry)>,
 ) -> Option<&'a BackupEntry> {
@@ -45,4 +57,21 @@ pub(super) fn rival<'a>(
     }
     let (began, ended, _) = spans.remove(own)?;
     spans.into_values().find(|(first, last, _)| *first < ended && *last > began).map(|(_, _, backup)| backup)
+}
+
+/// Among `all` backups of one name, oldest first, one from another cluster than `found`. One cluster gives a name to one volume at a
+/// time, and writes one series of a plan at a time.
+pub fn of_other_cluster<'a>(all: &[Saved<'a>], found: Saved<'a>) -> Option<&'a BackupEntry> {
+    let volumes = all.iter().map(|one| (one.time, one.volume.name.as_str(), one.backup));
+    let of_plan = all.iter().filter(|one| one.backup.plan == found.backup.plan);
+    rival(&found.volume.name, volumes).or_else(|| {
+        rival(series(found.backup), of_plan.map(|one| (one.time, series(one.backup), one.backup)))
+    })
+}
+
+/// Among the same, the last complete backup of a volume that had the name before the one in `found`.
+pub fn replaced<'a>(all: &[Saved<'a>], found: Saved<'a>) -> Option<Saved<'a>> {
+    all.iter()
+        .rfind(|one| one.backup.state == BackupState::Complete && one.volume.name != found.volume.name)
+        .copied()
 }
