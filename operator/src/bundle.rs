@@ -49,7 +49,7 @@ enum Scope {
 }
 
 /// The allowed sources: the API group and the resource.
-const KINDS: [(&str, &str, Scope); 21] = [
+const KINDS: [(&str, &str, Scope); 22] = [
     ("apis/holdfast.io/v1alpha1", "clusters", Scope::Namespace),
     ("apis/holdfast.io/v1alpha1", "volumes", Scope::Namespace),
     ("apis/holdfast.io/v1alpha1", "snapshots", Scope::Namespace),
@@ -57,6 +57,7 @@ const KINDS: [(&str, &str, Scope); 21] = [
     ("apis/holdfast.io/v1alpha1", "sites", Scope::Namespace),
     ("apis/holdfast.io/v1alpha1", "replications", Scope::Namespace),
     ("apis/holdfast.io/v1alpha1", "backupplans", Scope::Namespace),
+    ("apis/holdfast.io/v1alpha1", "backupsources", Scope::All),
     ("api/v1", "nodes", Scope::All),
     ("api/v1", "pods", Scope::Labeled),
     ("api/v1", "services", Scope::Labeled),

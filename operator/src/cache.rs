@@ -23,7 +23,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::ListParams;
 use kube::runtime::WatchStreamExt as _;
-use kube::runtime::reflector::{self, Store, store::Writer};
+use kube::runtime::reflector::{self, ObjectRef, Store, store::Writer};
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client, ResourceExt};
 use parking_lot::{Mutex, MutexGuard};
@@ -109,6 +109,20 @@ impl<K: Trim> Cache<K> {
         let mut all = self.synced().as_ref()?.state();
         all.sort_unstable_by(|a, b| a.meta().name.cmp(&b.meta().name));
         Some(all)
+    }
+
+    /// The cached objects for which `is_wanted` holds, in any order. `None` unless the cache is in sync.
+    pub fn matching(&self, is_wanted: impl Fn(&K) -> bool) -> Option<Vec<Arc<K>>> {
+        let mut all = self.synced().as_ref()?.state();
+        all.retain(|one| is_wanted(one));
+        Some(all)
+    }
+
+    /// One cached object, if it exists. The outer `None` means that the cache is not in sync.
+    pub fn get(&self, namespace: Option<&str>, name: &str) -> Option<Option<Arc<K>>> {
+        let mut key = ObjectRef::new(name);
+        key.namespace = namespace.map(str::to_owned);
+        Some(self.synced().as_ref()?.get(&key))
     }
 
     /// All objects: from the cache if it is in sync, and otherwise from the API server.

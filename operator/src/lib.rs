@@ -12,6 +12,7 @@
 //! | `replication` | the controller of `Site` and `Replication`, and the replicator |
 //! | `volume_backup` | the controller of `BackupPlan` and of the backup targets |
 //! | `restore` | what `holdfast backup restore` and `restore-all` create: claims, and Volumes with `spec.restoreFrom` |
+//! | `populator` | the restore of claims whose `dataSourceRef` names a `BackupSource` |
 //! | `migration` | the steps of `holdfast migrate`, which moves a claim of another StorageClass |
 //! | `workload`, `claim` | the pods and Services of gateways and the replicator; the consent of the claims that they use |
 //! | `trash` | records of the claims whose volumes are in the trash |
@@ -60,6 +61,7 @@ pub mod migration;
 mod mock_api;
 #[cfg(test)]
 mod mock_service;
+mod populator;
 mod progress;
 pub mod provisioner;
 mod readiness;

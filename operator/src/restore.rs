@@ -7,7 +7,7 @@
 //! A saved claim comes from the bucket and is not trusted: [`objects`] takes only checked names and harmless labels from it.
 
 mod batch;
-mod objects;
+pub(crate) mod objects;
 #[cfg(test)]
 mod tests;
 
@@ -248,7 +248,7 @@ async fn stage(client: &Client, started: &Started, resource: Option<&Volume>) ->
 }
 
 /// Why a restore has ended without a volume.
-fn failure(volume: &Volume) -> Option<String> {
+pub(crate) fn failure(volume: &Volume) -> Option<String> {
     let refusal = provisioner::refused(volume).filter(|_| volume.number().is_none())?;
     (refusal.kind != ErrorCode::InUse).then_some(refusal.why)
 }
@@ -262,12 +262,18 @@ async fn create<K: Object>(api: &Api<K>, object: &K, dry_run: bool) -> Result<K,
     api.create(&params, object).await.map_err(|why| ApiError::new::<K>("create", &object.name_any(), why))
 }
 
-/// Erases a Volume unless it has changed since it was read, and waits until it is gone.
-async fn erase(api: &Api<Volume>, volume: &Volume) -> anyhow::Result<()> {
-    let (name, began) = (volume.name_any(), Instant::now());
+/// Sets `spec.erase` of a Volume, unless it has changed since it was read.
+pub(crate) async fn request_erasure(api: &Api<Volume>, volume: &Volume) -> Result<(), ApiError> {
+    let name = volume.name_any();
     let patch = json!({"metadata": {"resourceVersion": volume.resource_version()}, "spec": {"erase": true}});
     let patched = api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await;
-    patched.map_err(|why| ApiError::new::<Volume>("erase", &name, why))?;
+    patched.map(drop).map_err(|why| ApiError::new::<Volume>("erase", &name, why))
+}
+
+/// The same, and waits until it is gone.
+async fn erase(api: &Api<Volume>, volume: &Volume) -> anyhow::Result<()> {
+    let (name, began) = (volume.name_any(), Instant::now());
+    request_erasure(api, volume).await?;
     while get(api, &name).await?.is_some() {
         ensure!(
             began.elapsed() < PATIENCE,

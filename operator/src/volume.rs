@@ -5,7 +5,7 @@ mod deletion;
 pub mod health;
 pub mod options;
 mod partition;
-mod restore;
+pub mod restore;
 mod rollback;
 pub mod settings;
 pub mod small_writes;
@@ -26,7 +26,7 @@ use volume_api::{Answer, ErrorCode, Refusal, Request};
 use crate::api::{ApiError, get, reason, set, set_ready, set_status};
 use crate::metadata_client::{MetadataClient, MetadataError, VolumeService};
 use crate::redundancy::{self, Outcome};
-use crate::{Operator, handle, idle, trash};
+use crate::{Operator, handle, idle, populator, trash};
 
 /// The requeue delay for a volume that is not Ready.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -161,7 +161,13 @@ async fn provision(
                 return Err(invalid(crate::static_pv::STRICT_IS_NOT_SHARED.to_owned()));
             }
             match (&volume.spec.source, &volume.spec.restore_from) {
-                (None, None) => create(volume, bytes, options, service, operator).await?,
+                (None, None) => {
+                    let actual = create(volume, bytes, options, service, operator).await?;
+                    if populator::is_populated(volume) {
+                        restore::hand_over(volume, &actual, None, service, operator).await?;
+                    }
+                    actual
+                }
                 (None, Some(source)) => restore::run(volume, source, bytes, service, operator).await?,
                 (Some(source), _) => {
                     let (source, snapshot) = handle::parse(&service.cluster_id(), source)?;

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ::status::volume_backup::{PlanReport, VolumeBackupsReport};
-use k8s_api::{BackupPlan, Cluster};
+use k8s_api::{BackupPlan, BackupSource, Cluster};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::runtime::reflector::Store;
 use kube::{Api, Resource as _, ResourceExt};
@@ -30,7 +30,7 @@ use crate::api::{ApiError, set_status};
 use crate::cache::{Cache, watch};
 use crate::metadata_client::MetadataClient;
 use crate::workload::{Obstacle, SyncError};
-use crate::{Operator, events};
+use crate::{Operator, events, populator};
 
 /// How often the cached resources are checked for edits.
 const TICK: Duration = Duration::from_secs(1);
@@ -50,18 +50,27 @@ struct Controller {
     plans: plan::Plans,
 }
 
-/// Runs the controller. While the CRD is missing, it only retries its watch.
+/// Runs the controller, and the populator, which shares its cache of claims. While a CRD is missing, it only retries the watch.
 pub async fn reconcile_all(operator: Arc<Operator>) {
     let (plans, watch_plans) = watch::<BackupPlan>(&operator);
     let (plans, claims) = (Arc::new(plans), Cache::new(Api::all(operator.client.clone()), None));
     operator.metrics.backup_plans.follow(&plans);
+    let sources = Cache::<BackupSource>::new(Api::all(operator.client.clone()), None);
+    let has_targets = || {
+        let installation = operator.installation.borrow();
+        installation.as_ref().is_some_and(|installation| !installation.cluster.spec.backup_targets.is_empty())
+    };
     let watch_claims = async {
-        while plans.is_empty() {
+        while plans.is_empty()
+            && !has_targets()
+            && sources.matching(|_| true).is_none_or(|all| all.is_empty())
+        {
             tokio::time::sleep(TICK).await;
         }
         claims.keep().await;
     };
-    tokio::join!(watch_plans, watch_claims, run(&operator, &plans, &claims));
+    let populate = populator::run(&operator, &claims, &sources);
+    tokio::join!(watch_plans, watch_claims, sources.keep(), populate, run(&operator, &plans, &claims));
 }
 
 async fn run(operator: &Operator, plans: &Store<BackupPlan>, claims: &Cache<PersistentVolumeClaim>) {

@@ -134,6 +134,10 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, watch]
+  # A claim restores itself from the BackupSource that its dataSourceRef names.
+  - apiGroups: [holdfast.io]
+    resources: [backupsources]
+    verbs: [list, watch]
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list, watch]

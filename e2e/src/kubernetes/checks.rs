@@ -112,6 +112,7 @@ const LONG: &[(&str, Check)] = &[
     ("console", console::run),
     ("rebuild", rebuild::run),
     ("backups", backups::run),
+    ("backups-source", backups::source),
     ("disaster-before", disaster::before),
     ("disaster-after", disaster::after),
     ("monitoring", monitoring::run),

@@ -22,7 +22,7 @@ use crate::{DRIVER, Operator};
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 
 /// The prefix of the StorageClass parameters that the CSI sidecars read, such as the names of Secrets.
-pub(super) const SIDECAR_PREFIX: &str = "csi.storage.k8s.io/";
+pub(crate) const SIDECAR_PREFIX: &str = "csi.storage.k8s.io/";
 
 /// The StorageClasses whose provisioner is Holdfast.
 pub(crate) async fn own_classes(operator: &Operator) -> Result<Vec<StorageClass>, HttpError> {
@@ -106,7 +106,7 @@ pub(super) async fn bound_claim(
 }
 
 /// The size that a claim requests.
-pub(super) fn requested_bytes(claim: &PersistentVolumeClaim) -> Option<u64> {
+pub(crate) fn requested_bytes(claim: &PersistentVolumeClaim) -> Option<u64> {
     let requests = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
     Quantity::Text(requests.get("storage")?.0.clone()).bytes()
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use k8s_api::{Snapshot, Volume};
+use k8s_api::{BackupSource, Snapshot, Volume};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, ConfigMap, Container, Node, NodeStatus, PersistentVolume,
@@ -13,9 +13,9 @@ use k8s_openapi::api::storage::v1::CSINode;
 use kube::{Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
-use crate::DRIVER;
 use crate::cluster::CLUSTER_LABEL;
 use crate::volume_backup::claims::is_saved_annotation;
+use crate::{DRIVER, populator};
 
 /// The prefix of the annotations that are kept.
 const OWN_ANNOTATIONS: &str = "holdfast.io/";
@@ -39,14 +39,18 @@ pub trait Trim:
 
     /// Drops all unused fields.
     fn trim(&mut self) {
-        let metadata = self.meta_mut();
-        (metadata.managed_fields, metadata.finalizers, metadata.owner_references) = (None, None, None);
-        metadata.annotations = metadata.annotations.take().and_then(|mut all| {
-            all.retain(|key, _| Self::uses_annotation(key));
-            (!all.is_empty()).then_some(all)
-        });
+        trim_metadata(self);
         self.trim_body();
     }
+}
+
+fn trim_metadata<K: Trim>(object: &mut K) {
+    let metadata = object.meta_mut();
+    (metadata.managed_fields, metadata.finalizers, metadata.owner_references) = (None, None, None);
+    metadata.annotations = metadata.annotations.take().and_then(|mut all| {
+        all.retain(|key, _| K::uses_annotation(key));
+        (!all.is_empty()).then_some(all)
+    });
 }
 
 impl Trim for Node {
@@ -99,9 +103,14 @@ impl Trim for PersistentVolume {
     }
 }
 
-/// What a backup plan checks and saves of a claim.
+/// What a backup plan checks and saves of a claim, and all that the populator needs of those that wait for it.
 impl Trim for PersistentVolumeClaim {
-    fn trim_body(&mut self) {
+    fn trim(&mut self) {
+        if populator::is_waiting(self) {
+            self.metadata.managed_fields = None;
+            return;
+        }
+        trim_metadata(self);
         if let Some(spec) = &mut self.spec {
             (spec.resources, spec.selector, spec.data_source, spec.data_source_ref) =
                 (None, None, None, None);
@@ -148,6 +157,8 @@ impl Trim for PodDisruptionBudget {
         (self.metadata.labels, self.spec, self.status) = (None, None, None);
     }
 }
+
+impl Trim for BackupSource {}
 
 impl Trim for ConfigMap {}
 

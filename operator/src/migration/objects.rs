@@ -216,7 +216,12 @@ impl Record {
 
     /// The application's claim for the new volume.
     pub fn final_claim(&self, old_volume: &str, new_volume: &str) -> PersistentVolumeClaim {
-        let spec = PersistentVolumeClaimSpec { volume_name: Some(new_volume.to_owned()), ..self.new_spec() };
+        let mut spec =
+            PersistentVolumeClaimSpec { volume_name: Some(new_volume.to_owned()), ..self.new_spec() };
+        // The field is immutable, so the application's manifest could not add it again.
+        if crate::populator::source_name(&self.claim).is_some() {
+            spec.data_source_ref = self.claim.spec.as_ref().and_then(|old| old.data_source_ref.clone());
+        }
         let mut claim = PersistentVolumeClaim { spec: Some(spec), ..self.claim.clone() };
         claim.annotations_mut().retain(|key, _| !OF_OLD_STORAGE.iter().any(|prefix| key.starts_with(prefix)));
         claim.annotations_mut().insert(MIGRATED_FROM.to_owned(), old_volume.to_owned());

@@ -397,6 +397,19 @@ fn a_claim_on_holdfast_moves_only_to_another_class_that_is_named() {
 }
 
 #[test]
+fn the_new_claim_keeps_a_backup_source_and_no_other() {
+    let mut model = Model::new();
+    model.run(&choices(Goal::Copy));
+    let mut record = model.record().expect("a record");
+    for (group, kind, is_kept) in [("holdfast.io", "BackupSource", true), ("other.io", "Import", false)] {
+        let source = parse(json!({"apiGroup": group, "kind": kind, "name": "vault"}));
+        record.claim.spec.get_or_insert_default().data_source_ref = Some(source);
+        let spec = record.final_claim("old", "new").spec.expect("a spec");
+        assert_eq!(spec.data_source_ref.is_some(), is_kept);
+    }
+}
+
+#[test]
 fn an_encrypted_claim_needs_a_class_that_encrypts() {
     for (driver, secret, parameters, loses) in [
         (crate::DRIVER, json!({"name": "keys"}), json!({"consistency": "cached"}), true),

@@ -128,15 +128,7 @@ impl Objects {
         class: &str,
         parameters: &BTreeMap<String, String>,
     ) -> anyhow::Result<()> {
-        for option in VOLUME_OPTIONS.iter().filter(|option| option.fixed.is_none()) {
-            if let Some((_, value)) = parameters.iter().find(|(key, _)| is_one_of(key, &[option.name])) {
-                let value = option
-                    .parse(value)
-                    .map_err(|error| anyhow!("{error} (in VolumeAttributesClass {class})"))?;
-                self.volume.spec.fields.set(option.name, Some(&value));
-            }
-        }
-        Ok(())
+        apply_attributes(&mut self.volume.spec.fields, class, parameters)
     }
 
     /// Whether `other` restores the same content for the same claim.
@@ -148,13 +140,29 @@ impl Objects {
     }
 }
 
+/// Sets the options that the VolumeAttributesClass `class` has.
+pub fn apply_attributes(
+    fields: &mut OptionFields,
+    class: &str,
+    parameters: &BTreeMap<String, String>,
+) -> anyhow::Result<()> {
+    for option in VOLUME_OPTIONS.iter().filter(|option| option.fixed.is_none()) {
+        if let Some((_, value)) = parameters.iter().find(|(key, _)| is_one_of(key, &[option.name])) {
+            let value =
+                option.parse(value).map_err(|error| anyhow!("{error} (in VolumeAttributesClass {class})"))?;
+            fields.set(option.name, Some(&value));
+        }
+    }
+    Ok(())
+}
+
 /// The name of the restored volume that a claim names, if it does.
 pub fn volume_of(claim: &PersistentVolumeClaim) -> Option<&str> {
     let name = claim.spec.as_ref()?.volume_name.as_ref()?.strip_prefix(&pv_name(""))?;
     (name.starts_with(PREFIX) && is_object_name(name)).then_some(name)
 }
 
-fn is_block(source: &BackedUpVolume) -> bool {
+pub fn is_block(source: &BackedUpVolume) -> bool {
     source.options.get(VolumeOptions::BLOCK).is_some_and(|block| block == "true")
 }
 
@@ -225,7 +233,11 @@ fn place(spec: &mut VolumeSpec, source: &BackedUpVolume, choices: &Choices) -> a
 
 /// The options of the class. A class that the user has chosen also decides the options that it does not set, except for the
 /// encryption: only `--unencrypted` removes that.
-fn options(source: &BackedUpVolume, class: &StorageClass, choices: &Choices) -> anyhow::Result<OptionFields> {
+pub fn options(
+    source: &BackedUpVolume,
+    class: &StorageClass,
+    choices: &Choices,
+) -> anyhow::Result<OptionFields> {
     let (mut fields, class_name) = (OptionFields::default(), class.name_any());
     for option in VOLUME_OPTIONS.iter().filter(|option| option.is_class_parameter()) {
         let resets = choices.storage_class.is_some()

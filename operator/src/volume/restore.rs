@@ -25,7 +25,7 @@ use crate::metadata_client::{MetadataClient, MetadataError, VolumeService as _};
 use crate::provisioner::references::handle_of;
 use crate::static_pv::{self, Binding, ClaimName};
 use crate::volume_backup::service::BackupService;
-use crate::{DRIVER, Operator, events, handle};
+use crate::{DRIVER, Operator, events, handle, populator};
 
 /// The annotation without which csi-provisioner does not delete a released PersistentVolume.
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
@@ -79,11 +79,7 @@ pub async fn run(
         Ok(_) => return Err(MetadataError::unexpected()),
         Err(error) => return Err(later(error)),
     };
-    let volume_handle = Some(handle::format(&service.cluster_id(), actual.id, None));
-    let mut status = VolumeStatus { volume_handle, ..VolumeStatus::default() };
-    status.set_block(actual.is_block);
-    status.set_strict_node(actual.node.as_deref());
-    bind(volume, status, secret, operator).await?;
+    hand_over(volume, &actual, secret, service, operator).await?;
     if report.damaged > 0 {
         let message = format!(
             "{} files were not restored in full; see `kubectl holdfast backup restores`",
@@ -92,6 +88,21 @@ pub async fn run(
         events::warn(&operator.client, volume.object_ref(&()), "RestoredPartially", message).await;
     }
     Ok(actual)
+}
+
+/// Gives a new volume to the claim that waits for it. `secret` has the key of a restored volume.
+pub async fn hand_over(
+    volume: &Volume,
+    actual: &volume_api::Volume,
+    secret: Option<SecretReference>,
+    service: &MetadataClient,
+    operator: &Operator,
+) -> Result<(), MetadataError> {
+    let volume_handle = Some(handle::format(&service.cluster_id(), actual.id, None));
+    let mut status = VolumeStatus { volume_handle, ..VolumeStatus::default() };
+    status.set_block(actual.is_block);
+    status.set_strict_node(actual.node.as_deref());
+    bind(volume, status, secret, operator).await
 }
 
 /// Ends the restore of a Volume that is being erased. Returns whether it was done, so that the volume of this name is its result.
@@ -201,6 +212,7 @@ async fn bind(
     let claims = Api::<PersistentVolumeClaim>::namespaced(operator.client.clone(), &name.namespace);
     let waits = |claim: &PersistentVolumeClaim| {
         claim.spec.as_ref().is_some_and(|spec| spec.volume_name.as_ref() == Some(&pv_name))
+            || populator::waits_for(claim, volume)
     };
     let Some(claim) = get(&claims, &name.name).await.map_err(later)?.filter(waits) else { return Ok(()) };
     let class = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.clone()).unwrap_or_default();
@@ -210,6 +222,11 @@ async fn bind(
             "the data is restored, but Holdfast has no StorageClass {class:?} for claim {name}; create it"
         ))
     })?;
+    // An empty volume gets its key at its first mount, like any other of its class.
+    let secret = match volume.spec.restore_from {
+        Some(_) => secret,
+        None => populator::secret(class, &claim, &pv_name).map_err(later)?,
+    };
     let binding = Binding { claim: name, class: class.name_any() };
     let (mut pv, _) = static_pv::objects(
         &volume.name_any(),
@@ -244,7 +261,8 @@ pub async fn show_unbound(
     status: &mut VolumeStatus,
     operator: &Operator,
 ) -> Result<(), ApiError> {
-    let has_just_ended = is_new(volume) && status.restored_from.is_some();
+    let has_just_ended =
+        is_new(volume) && (status.restored_from.is_some() || populator::is_populated(volume));
     if !has_just_ended && !is_unbound(status) {
         return Ok(());
     }

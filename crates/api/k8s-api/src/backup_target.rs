@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 /// The pattern of a target's name.
 pub(crate) const TARGET_NAME: &str = "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$";
 
+/// The pattern of a namespace in a grant.
+const GRANTED_NAMESPACE: &str = "^([*]|[a-z0-9]([-a-z0-9]*[a-z0-9])?)$";
+
 /// A prefix of an S3 bucket for volume backups.
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -36,6 +39,11 @@ pub struct BackupTarget {
     /// Set to true to use the target only for restores. Nothing in the bucket is then written, deleted or locked.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub read_only: bool,
+    /// Lets the claims of a namespace restore the backups of another one through a `BackupSource`. Without a grant, a namespace gets
+    /// only the backups of its own name, and none at all from a `readOnly` target.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 256))]
+    pub restore_grants: Vec<RestoreGrant>,
     /// URL of the S3 server. Default: AWS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512), regex(pattern = r"^https?://[A-Za-z0-9._:\[\]-]+/?$"))]
@@ -65,4 +73,28 @@ pub struct BackupTarget {
     /// Set to true to log in to `proxy` with the `USER:PASSWORD` in the Secret's key `proxyCredentials`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub proxy_credentials: bool,
+}
+
+/// The permission to restore the backups of a namespace.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RestoreGrant {
+    /// The namespace that was backed up, or `*` for all. Default: the one with the same name as the namespace that restores.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 63), regex(pattern = GRANTED_NAMESPACE))]
+    pub from: Option<String>,
+    /// The namespace that may restore, or `*` for all.
+    #[schemars(length(max = 63), regex(pattern = GRANTED_NAMESPACE))]
+    pub to: String,
+}
+
+impl BackupTarget {
+    /// Whether the claims of the namespace `to` may restore the backups of the namespace `from`. A read-only target usually has the
+    /// backups of another cluster, where the same name may belong to another tenant.
+    pub fn may_restore(&self, from: &str, to: &str) -> bool {
+        let matches = |pattern: &str, namespace: &str| pattern == "*" || pattern == namespace;
+        let covers = |grant: &RestoreGrant| {
+            matches(&grant.to, to) && matches(grant.from.as_deref().unwrap_or(to), from)
+        };
+        from == to && !self.read_only || self.restore_grants.iter().any(covers)
+    }
 }

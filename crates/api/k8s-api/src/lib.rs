@@ -5,7 +5,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `cluster`, `volume`, `snapshot`, `gateway`, `site`, `replication`, `backup_plan` | the resources |
+//! | `cluster`, `volume`, `snapshot`, `gateway`, `site`, `replication`, `backup_plan`, `backup_source` | the resources |
 //! | `backup`, `backup_target`, `maintenance`, `object_store`, `rdma` | parts of a `Cluster`: metadata backups; the buckets of volume backups; drains, jobs and the scrub; the bucket; RDMA devices |
 //! | `stretch` | the zones of a `Cluster` in two data centers |
 //! | `device_set`, `network` | parts of a `Cluster`: the devices of some nodes; the storage network |
@@ -15,6 +15,7 @@
 
 mod backup;
 mod backup_plan;
+mod backup_source;
 mod backup_target;
 mod cluster;
 mod condition;
@@ -37,7 +38,8 @@ mod volume;
 
 pub use backup::Backup;
 pub use backup_plan::{BackupPlan, BackupPlanSpec, BackupPlanStatus, PlannedClaim};
-pub use backup_target::BackupTarget;
+pub use backup_source::{BackupSource, BackupSourceSpec};
+pub use backup_target::{BackupTarget, RestoreGrant};
 pub use cluster::{
     Client, Cluster, ClusterPhase, ClusterSpec, ClusterStatus, Directory, Metadata, ReadCache, ReplicaStatus,
     Storage,
@@ -70,7 +72,7 @@ use kube::CustomResourceExt;
 pub const GROUP: &str = "holdfast.io";
 
 /// All CRDs, as an API server accepts them.
-pub fn definitions() -> [CustomResourceDefinition; 7] {
+pub fn definitions() -> [CustomResourceDefinition; 8] {
     [
         Cluster::crd(),
         Volume::crd(),
@@ -79,6 +81,7 @@ pub fn definitions() -> [CustomResourceDefinition; 7] {
         Site::crd(),
         Replication::crd(),
         BackupPlan::crd(),
+        BackupSource::crd(),
     ]
     .map(|definition| {
         let mut document = serde_json::json!(definition);
@@ -101,7 +104,7 @@ pub fn definitions() -> [CustomResourceDefinition; 7] {
 }
 
 /// The files of `crds/`: their names and their YAML.
-pub fn files() -> [(String, String); 7] {
+pub fn files() -> [(String, String); 8] {
     definitions().map(|definition| {
         let text = serde_yaml::to_string(&definition).expect("a definition is a document");
         (format!("{}.yaml", definition.spec.names.plural), text)

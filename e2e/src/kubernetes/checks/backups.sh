@@ -36,7 +36,7 @@ add_target() {
     await prints '50* MiB/s' kubectl holdfast backup target show vault
 }
 
-plan() {
+backed_up_class() {
     kubectl apply --filename - <<EOF
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
@@ -53,7 +53,12 @@ parameters:
   csi.storage.k8s.io/node-stage-secret-namespace: holdfast-system
   csi.storage.k8s.io/node-publish-secret-name: e2e-keys
   csi.storage.k8s.io/node-publish-secret-namespace: holdfast-system
----
+EOF
+}
+
+plan() {
+    backed_up_class
+    kubectl apply --filename - <<EOF
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: solo, namespace: $NAMESPACE, labels: {app: shop}}

@@ -310,13 +310,14 @@ fn no_deployment_waits_for_a_pod_on_a_dead_node() {
 
 /// Only creation is refused, so that resources from before the policy can still be deleted.
 #[test]
-fn no_kind_of_resource_can_be_created_in_another_namespace() {
+fn only_a_backup_source_can_be_created_in_another_namespace() {
     let chart = Installation::read(KUBERNETES).chart;
     let policy = chart.iter().find(|object| object["kind"] == "ValidatingAdmissionPolicy").expect("a policy");
     let rule = &policy["spec"]["matchConstraints"]["resourceRules"][0];
     assert_eq!(rule["operations"], json!(["CREATE"]));
     for definition in k8s_api::definitions() {
         let plural = json!(definition.spec.names.plural);
-        assert!(rule["resources"].as_array().expect("a list").contains(&plural), "{plural}");
+        let is_refused = rule["resources"].as_array().expect("a list").contains(&plural);
+        assert_eq!(is_refused, plural != "backupsources", "{plural}");
     }
 }

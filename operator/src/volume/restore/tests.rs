@@ -132,3 +132,33 @@ async fn a_restored_volume_says_that_it_has_no_persistent_volume_until_it_gets_o
         assert!(api.reads().is_empty());
     }
 }
+
+#[tokio::test]
+async fn a_populated_volume_goes_only_to_the_very_claim_that_it_was_created_for() {
+    let (api, operator) = MockApi::start().await;
+    let parameters = json!({
+        "csi.storage.k8s.io/node-stage-secret-name": "keys", "csi.storage.k8s.io/node-stage-secret-namespace": "${pvc.namespace}",
+    });
+    let class = json!({"metadata": {"name": "fast"}, "provisioner": DRIVER, "parameters": parameters});
+    api.list("/apis/storage.k8s.io/v1/storageclasses", json!([class]));
+    let mut empty = volume();
+    (empty.spec.restore_from, empty.metadata.labels) =
+        (None, Some([("holdfast.io/claim-uid".into(), "u".into())].into()));
+    for (uid, expected) in
+        [("successor", None), ("u", Some(json!(["u", {"namespace": "shop", "name": "keys"}])))]
+    {
+        let source = json!({"apiGroup": "holdfast.io", "kind": "BackupSource", "name": "vault"});
+        let claim = json!({
+            "metadata": {"namespace": "shop", "name": "data", "uid": uid},
+            "spec": {"storageClassName": "fast", "dataSourceRef": source},
+        });
+        api.reply("GET namespaces/shop/persistentvolumeclaims/data", claim);
+        let status = VolumeStatus { volume_handle: Some("v1.c.7".into()), ..VolumeStatus::default() };
+        bind(&empty, status, None, &operator).await.expect("an answer");
+        let spec = api.changes().pop().map(|pv| pv.body["spec"].clone());
+        assert_eq!(
+            spec.map(|spec| json!([spec["claimRef"]["uid"], spec["csi"]["nodeStageSecretRef"]])),
+            expected
+        );
+    }
+}

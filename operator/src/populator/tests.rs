@@ -1,0 +1,321 @@
+use std::sync::Arc;
+use std::time::Instant;
+
+use k8s_api::{Cluster, Volume};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use status::problem::{Code, Problem};
+use status::volume_backup::{
+    BackupEntry, BackupList, Operation, Outcome, VolumeBackupAnswer, VolumeBackupRequest,
+};
+use volume_api::{ErrorCode, Refusal};
+
+use super::{Populator, Progress, Seen, is_unclaimed, is_waiting, secret};
+use crate::cache::Trim as _;
+use crate::metadata_client::MetadataError;
+use crate::mock_api::MockApi;
+use crate::volume_backup::service::mock::MockLeader;
+use crate::{DRIVER, Operator};
+
+fn parse<T: DeserializeOwned>(document: Value) -> T {
+    serde_json::from_value(document).expect("a valid document")
+}
+
+/// The claim `data`, with the UID `u`.
+fn claim(namespace: &str) -> Value {
+    let spec = json!({
+        "storageClassName": "fast", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1G"}},
+        "dataSourceRef": {"apiGroup": "holdfast.io", "kind": "BackupSource", "name": "vault"},
+    });
+    json!({"metadata": {"namespace": namespace, "name": "data", "uid": "u"}, "spec": spec})
+}
+
+/// A backup of the claim `shop/data`, in the volume that is named after its series.
+fn backup(id: &str, taken: u64, state: &str) -> BackupEntry {
+    let volume = json!({
+        "name": id.split('-').next(), "size_bytes": 1 << 30, "used_bytes": 5, "claim": {"namespace": "shop", "name": "data"},
+    });
+    parse(json!({
+        "id": id, "target": "vault", "plan": "db", "taken": taken, "state": state, "manual": false, "kept": false,
+        "volumes": [volume],
+    }))
+}
+
+fn list(backups: &[BackupEntry]) -> BackupList {
+    BackupList { backups: backups.to_vec(), ..BackupList::default() }
+}
+
+fn listing(list: BackupList) -> Result<VolumeBackupAnswer, MetadataError> {
+    Ok(VolumeBackupAnswer::Finished { outcome: Outcome::Backups(list) })
+}
+
+/// The objects as the caches have them. `source` and `target` are the fields other than the names.
+fn seen(claim: Value, mut source: Value, mut target: Value) -> Seen {
+    let mut claim: PersistentVolumeClaim = parse(claim);
+    claim.trim();
+    source["target"] = json!("vault");
+    (target["name"], target["bucket"], target["secretName"]) = (json!("vault"), json!("s3://b"), json!("s3"));
+    Seen {
+        claim: Arc::new(claim),
+        source: Some(Arc::new(parse(json!({"metadata": {}, "spec": source})))),
+        volume: None,
+        cluster: Cluster::new("hf", parse(json!({"backupTargets": [target]}))),
+    }
+}
+
+async fn start() -> (MockApi, Operator) {
+    let (api, operator) = MockApi::start().await;
+    let class = |name: &str, mode: &str, parameters: Value| json!({"metadata": {"name": name}, "provisioner": DRIVER, "volumeBindingMode": mode, "parameters": parameters});
+    let classes = [
+        class("fast", "Immediate", json!({"compression": "zstd", "backupTarget": "vault"})),
+        class("local", "WaitForFirstConsumer", json!({"locality": "strict"})),
+        class("typo", "Immediate", json!({"encrypton": "aes-256-gcm"})),
+    ];
+    api.list("/apis/storage.k8s.io/v1/storageclasses", json!(classes));
+    (api, operator)
+}
+
+/// The spec of the Volume that is created, or the reason why there is none. The leader ignores all filters.
+async fn begin(seen: &Seen, list: &BackupList) -> Result<Value, &'static str> {
+    let ((api, operator), leader) = (start().await, MockLeader::new(|_| listing(list.clone())));
+    let begun = Populator::new(&operator).begin(&leader, seen).await;
+    let mut created = api.changes();
+    assert_eq!(created.len(), usize::from(matches!(begun, Ok(Some(_)))));
+    begun.map_err(|obstacle| obstacle.reason)?.ok_or("Waiting")?;
+    Ok(created.remove(0).body["spec"].take())
+}
+
+/// The ID of the backup that `shop/data` gets, `empty`, or the reason why it waits.
+async fn outcome(source: Value, list: &BackupList) -> String {
+    match begin(&seen(claim("shop"), source, json!({})), list).await {
+        Ok(spec) => spec["restoreFrom"]["backup"].as_str().unwrap_or("empty").to_owned(),
+        Err(reason) => reason.to_owned(),
+    }
+}
+
+#[tokio::test]
+async fn a_claim_that_is_applied_again_gets_its_newest_complete_backup() {
+    let backups =
+        list(&[backup("a-1", 10, "complete"), backup("a-2", 20, "complete"), backup("a-3", 30, "partial")]);
+    let spec = begin(&seen(claim("shop"), json!({}), json!({})), &backups).await.expect("a Volume");
+    assert_eq!(spec["restoreFrom"], json!({"target": "vault", "backup": "a-2", "volume": "a"}));
+    assert_eq!([&spec["claim"], &spec["capacity"], &spec["compression"]], ["shop/data", "954Mi", "zstd"]);
+    for (source, expected) in [
+        (json!({"at": "1970-01-01T00:00:19Z"}), "a-1"),
+        (json!({"at": "2999-01-01T00:00:00Z"}), "Invalid"),
+        (json!({"claim": "other"}), "NoBackup"),
+    ] {
+        assert_eq!(outcome(source, &backups).await, expected);
+    }
+    let partial = list(&backups.backups[2..]);
+    assert_eq!(outcome(json!({"backup": "a-3"}), &partial).await, "Incomplete");
+    assert_eq!(outcome(json!({"backup": "a-3", "partial": true}), &partial).await, "a-3");
+}
+
+#[tokio::test]
+async fn a_namespace_gets_only_its_own_backups_unless_more_is_granted() {
+    let (backups, of_shop) = (list(&[backup("a-1", 10, "complete")]), json!({"namespace": "shop"}));
+    let grant = |grant: Value| json!({"restoreGrants": [grant]});
+    for (namespace, source, target, refusal) in [
+        ("drill", json!({"backup": "a-1"}), json!({}), Some("NoBackup")),
+        ("drill", json!({"backup": "a-1", "namespace": "shop"}), json!({}), Some("NotGranted")),
+        ("drill", json!({"namespace": "shop", "emptyIfMissing": true}), json!({}), Some("NotGranted")),
+        ("drill", of_shop.clone(), grant(json!({"from": "drill", "to": "shop"})), Some("NotGranted")),
+        ("drill", of_shop.clone(), grant(json!({"from": "shop", "to": "other"})), Some("NotGranted")),
+        ("drill", of_shop.clone(), grant(json!({"to": "*"})), Some("NotGranted")),
+        ("drill", of_shop.clone(), grant(json!({"from": "shop", "to": "drill"})), None),
+        ("drill", of_shop.clone(), grant(json!({"from": "*", "to": "drill"})), None),
+        ("shop", json!({}), json!({"readOnly": true}), Some("NotGranted")),
+        ("shop", json!({}), json!({"readOnly": true, "restoreGrants": [{"to": "*"}]}), None),
+    ] {
+        let begun = begin(&seen(claim(namespace), source.clone(), target.clone()), &backups).await;
+        assert_eq!(begun.err(), refusal, "{namespace} {source} {target}");
+    }
+}
+
+#[tokio::test]
+async fn a_volume_is_empty_only_on_request_and_only_if_there_certainly_is_no_backup() {
+    let on_request = || json!({"emptyIfMissing": true});
+    assert_eq!(outcome(json!({}), &list(&[])).await, "NoBackup");
+    assert_eq!(outcome(on_request(), &list(&[])).await, "empty");
+    for state in ["partial", "damaged", "deleted"] {
+        assert_eq!(outcome(on_request(), &list(&[backup("a-1", 10, state)])).await, "Incomplete");
+    }
+    let later = list(&[backup("a-1", 10, "complete")]);
+    assert_eq!(
+        outcome(json!({"emptyIfMissing": true, "at": "1970-01-01T00:00:09Z"}), &later).await,
+        "Incomplete"
+    );
+    for mut doubtful in [list(&[]), later] {
+        doubtful.problems.push(Problem::new(Code::Unavailable, "no answer"));
+        assert_eq!(outcome(on_request(), &doubtful).await, "Unreadable");
+    }
+    let (api, operator) = start().await;
+    let leader = MockLeader::new(|_| Err(Refusal::new(ErrorCode::NotFound, "no such target").into()));
+    let begun = Populator::new(&operator).begin(&leader, &seen(claim("shop"), on_request(), json!({}))).await;
+    assert!(begun.is_err() && api.changes().is_empty());
+}
+
+#[tokio::test]
+async fn a_doubtful_newest_backup_must_be_named() {
+    let mut backups =
+        [backup("a-1", 10, "complete"), backup("b-1", 20, "complete"), backup("a-2", 30, "complete")];
+    assert_eq!(outcome(json!({}), &list(&backups)).await, "Ambiguous");
+    assert_eq!(outcome(json!({}), &list(&backups[..2])).await, "b-1");
+    backups[1].volumes[0].used_bytes = 0;
+    assert_eq!(outcome(json!({}), &list(&backups[..2])).await, "Emptied");
+}
+
+#[tokio::test]
+async fn a_search_is_widened_only_if_it_finds_nothing_or_damage_and_reads_all_pages() {
+    for (quick, expected, requests) in [
+        (vec![backup("a-3", 30, "complete")], "a-3", 1),
+        (vec![backup("a-1", 10, "complete"), backup("a-3", 30, "damaged")], "a-2", 3),
+        (vec![], "a-2", 3),
+    ] {
+        let leader = MockLeader::new(|request| {
+            let VolumeBackupRequest::Run {
+                operation: Operation::List { search: Some(search), cursor, .. },
+                ..
+            } = request
+            else {
+                panic!("expected a search")
+            };
+            listing(match (search.depth, cursor) {
+                (Some(_), _) => list(&quick),
+                (None, None) => {
+                    assert_eq!(search.thorough, quick.is_empty());
+                    BackupList { next: Some("a-1".into()), ..list(&[backup("a-1", 10, "complete")]) }
+                }
+                (None, Some(_)) => list(&[backup("a-2", 20, "complete")]),
+            })
+        });
+        let (api, operator) = start().await;
+        let wanted = seen(claim("shop"), json!({"emptyIfMissing": true}), json!({}));
+        Populator::new(&operator).begin(&leader, &wanted).await.expect("a restore");
+        assert_eq!(api.changes()[0].body["spec"]["restoreFrom"]["backup"], expected);
+        assert_eq!(leader.requests().len(), requests);
+    }
+}
+
+#[tokio::test]
+async fn the_volume_follows_the_claim_and_its_class() {
+    let backups = list(&[backup("a-1", 10, "complete")]);
+    let with = |field: &str, value: Value| {
+        let mut claim = claim("shop");
+        claim["spec"][field] = value;
+        claim
+    };
+    for (field, value, reason) in [
+        ("volumeMode", json!("Block"), "Invalid"),
+        ("storageClassName", json!("typo"), "Invalid"),
+        ("volumeAttributesClassName", json!("missing"), "Invalid"),
+        ("storageClassName", json!("foreign"), "NoClass"),
+        ("storageClassName", json!("local"), "Waiting"),
+    ] {
+        assert_eq!(begin(&seen(with(field, value), json!({}), json!({})), &backups).await, Err(reason));
+    }
+    let mut local = with("storageClassName", json!("local"));
+    local["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": "node-7"});
+    let spec = begin(&seen(local, json!({}), json!({})), &backups).await.expect("a Volume");
+    assert_eq!([&spec["locality"], &spec["node"]], ["strict", "node-7"]);
+
+    let mut large = backups.clone();
+    large.backups[0].volumes[0].used_bytes = 1 << 30;
+    assert_eq!(outcome(json!({}), &large).await, "Invalid");
+    let mut encrypted = backups;
+    encrypted.backups[0].volumes[0].options.insert("encryption".into(), "aes-256-gcm".into());
+    let spec = begin(&seen(claim("shop"), json!({}), json!({})), &encrypted).await.expect("a Volume");
+    assert_eq!(spec["encryption"], "aes-256-gcm");
+}
+
+#[test]
+fn a_claim_cannot_choose_the_namespace_of_its_secret() {
+    let mut claim = claim("shop");
+    claim["metadata"]["annotations"] = json!({"team/key": "blue"});
+    let resolve = |namespace: &str, name: &str| {
+        let parameters = json!({
+            "csi.storage.k8s.io/node-stage-secret-namespace": namespace, "csi.storage.k8s.io/node-stage-secret-name": name,
+        });
+        let class = parse(json!({"metadata": {}, "provisioner": DRIVER, "parameters": parameters}));
+        secret(&class, &parse(claim.clone()), "pv").ok().map(|found| json!(found))
+    };
+    assert_eq!(
+        resolve("${pvc.namespace}", "${pv.name}-${pvc.name}-${pvc.annotations['team/key']}"),
+        Some(json!({"namespace": "shop", "name": "pv-data-blue"}))
+    );
+    assert_eq!(resolve("${pvc.name}", "keys"), None);
+    assert_eq!(resolve("shop", "${pvc.annotations['other']}"), None);
+}
+
+fn volume(status: Value) -> Volume {
+    let metadata = json!({"name": "pvc-u", "labels": {"holdfast.io/claim-uid": "u"}, "resourceVersion": "3"});
+    parse(json!({"metadata": metadata, "spec": {"capacity": "1Gi", "claim": "shop/data"}, "status": status}))
+}
+
+fn is_false(aspect: &str, reason: &str) -> Value {
+    json!([{"type": aspect, "status": "False", "reason": reason, "message": "why", "lastTransitionTime": ""}])
+}
+
+#[tokio::test]
+async fn a_refusal_is_told_once_and_an_edit_ends_the_pause() {
+    let ((api, operator), leader) =
+        (start().await, MockLeader::new(|_| listing(list(&[backup("a-1", 10, "complete")]))));
+    api.reply("PATCH volumes/pvc-u", json!(volume(json!({}))));
+    let (populator, mut progress) = (Populator::new(&operator), Progress::new());
+    let changes = || {
+        let name = |one: crate::mock_api::Change| one.body["reason"].as_str().map_or(one.what, str::to_owned);
+        Vec::from_iter(api.changes().into_iter().map(name))
+    };
+    let refused = seen(claim("drill"), json!({"namespace": "shop"}), json!({}));
+    populator.step(&leader, &refused, &mut progress).await;
+    assert_eq!(changes(), ["ProvisioningFailed"]);
+    progress.next_attempt = None;
+    populator.step(&leader, &refused, &mut progress).await;
+    assert!(changes().is_empty() && leader.requests().is_empty());
+
+    let target = json!({"restoreGrants": [{"from": "shop", "to": "drill"}]});
+    let mut granted = seen(claim("drill"), json!({"namespace": "shop"}), target);
+    populator.step(&leader, &granted, &mut progress).await;
+    assert_eq!(changes(), ["POST volumes", "Restoring"]);
+
+    granted.volume = Some(Arc::new(volume(json!({"conditions": is_false("Ready", "Invalid")}))));
+    populator.step(&leader, &granted, &mut progress).await;
+    assert_eq!(changes(), ["ProvisioningFailed"]);
+    progress.next_repetition = Some(Instant::now());
+    populator.step(&leader, &granted, &mut progress).await;
+    assert_eq!(changes(), ["PATCH volumes/pvc-u"]);
+}
+
+#[tokio::test]
+async fn only_a_volume_that_its_claim_never_got_is_erased() {
+    assert!(is_unclaimed(&volume(json!({}))) && !is_unclaimed(&volume(json!({"volumeID": 7}))));
+    assert!(is_unclaimed(&volume(json!({"volumeID": 7, "conditions": is_false("Bound", "NoClaim")}))));
+    assert!(!is_unclaimed(&Volume { metadata: Default::default(), ..volume(json!({})) }));
+
+    let (api, operator) = start().await;
+    api.reply("PATCH volumes/pvc-u", json!(volume(json!({}))));
+    let erases = async || {
+        Populator::new(&operator).erase_abandoned(&volume(json!({}))).await.expect("an answer");
+        !api.changes().is_empty()
+    };
+    assert!(erases().await);
+    let mut found = claim("shop");
+    api.reply("GET namespaces/shop/persistentvolumeclaims/data", found.clone());
+    assert!(!erases().await);
+    found["metadata"]["uid"] = json!("successor");
+    api.reply("GET namespaces/shop/persistentvolumeclaims/data", found);
+    assert!(erases().await);
+    api.reply("GET persistentvolumes/holdfast-pvc-u", json!({"metadata": {}}));
+    assert!(!erases().await);
+}
+
+#[test]
+fn claims_with_a_volume_or_another_source_are_left_alone() {
+    assert!(is_waiting(&parse(claim("shop"))));
+    let [mut bound, mut foreign] = [claim("shop"), claim("shop")];
+    (bound["spec"]["volumeName"], foreign["spec"]["dataSourceRef"]["apiGroup"]) =
+        (json!("pv"), json!("other.io"));
+    assert!(!is_waiting(&parse(bound)) && !is_waiting(&parse(foreign)));
+}
