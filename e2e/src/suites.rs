@@ -266,6 +266,7 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::gitops", Full, |_, tally| kubernetes::full(tally, 1, &["gitops"])),
         exclusive("cluster::locality", Full, |_, tally| kubernetes::full(tally, 3, &["preferred"])),
         exclusive("cluster::local-claims", Full, |_, tally| kubernetes::full(tally, 3, &["strict"])),
+        exclusive("cluster::capacity", Full, |_, tally| kubernetes::full(tally, 4, &["capacity"])),
         exclusive("cluster::rename", Full, |_, tally| kubernetes::full(tally, 5, &["rename"])),
         exclusive("cluster::stretch", Full, |_, tally| kubernetes::full(tally, 5, &["stretch"])),
         exclusive("cluster::partitions", Full, |_, tally| kubernetes::full(tally, 3, &["partitions"])),

@@ -30,6 +30,7 @@ fn report(disk: &Disk) -> DiskReport {
         data_bytes: status.bytes,
         free_bytes: status.free,
         withheld_bytes: status.withheld,
+        ceded_bytes: 0,
         fragments: status.fragments,
         checkpoints: status.checkpoints,
     }

@@ -49,7 +49,7 @@ enum Scope {
 }
 
 /// The allowed sources: the API group and the resource.
-const KINDS: [(&str, &str, Scope); 22] = [
+const KINDS: [(&str, &str, Scope); 23] = [
     ("apis/holdfast.io/v1alpha1", "clusters", Scope::Namespace),
     ("apis/holdfast.io/v1alpha1", "volumes", Scope::Namespace),
     ("apis/holdfast.io/v1alpha1", "snapshots", Scope::Namespace),
@@ -67,6 +67,7 @@ const KINDS: [(&str, &str, Scope); 22] = [
     ("apis/policy/v1", "poddisruptionbudgets", Scope::Labeled),
     ("apis/networking.k8s.io/v1", "networkpolicies", Scope::Namespace),
     ("apis/storage.k8s.io/v1", "csinodes", Scope::All),
+    ("apis/storage.k8s.io/v1", "csistoragecapacities", Scope::Namespace),
     ("apis/storage.k8s.io/v1", "csidrivers", Scope::Related),
     ("apis/storage.k8s.io/v1", "storageclasses", Scope::Related),
     ("api/v1", "persistentvolumes", Scope::Related),

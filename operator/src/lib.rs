@@ -18,6 +18,7 @@
 //! | `trash` | records of the claims whose volumes are in the trash |
 //! | `redundancy`, `progress` | changes of a volume's redundancy; the progress of jobs |
 //! | `provisioner`, `static_pv` | dynamic provisioning for the CSI driver, as Volume and Snapshot resources; static provisioning |
+//! | `capacity` | the CSIStorageCapacity objects that tell the scheduler which nodes take local claims |
 //! | `certificates` | the CA that signs the certificates of pods |
 //! | `metadata_client` | the RPC client for the metadata service |
 //! | `admin`, `tunnel` | the JSON API over TLS, with claims and pods; its client, which goes through a kubeconfig |
@@ -39,6 +40,7 @@ mod admin;
 mod api;
 pub mod bundle;
 mod cache;
+mod capacity;
 mod certificates;
 mod claim;
 mod cluster;
@@ -119,6 +121,7 @@ struct Operator {
     silences: cluster::metadata::Silences,
     unmanaged: cluster::adopt::Unmanaged,
     health: volume::health::Reported,
+    capacity: capacity::Observed,
     /// The Leases of all nodes.
     nodes: failover::NodeLeases,
     /// What the Cluster's controller tells the controllers of other workloads.
@@ -136,6 +139,7 @@ impl Operator {
             silences: cluster::metadata::Silences::default(),
             unmanaged: cluster::adopt::Unmanaged::default(),
             health: volume::health::Reported::default(),
+            capacity: capacity::Observed::default(),
             client,
             settings,
             metrics: Metrics::default(),
@@ -226,6 +230,7 @@ async fn lead(operator: &Arc<Operator>) {
         () = idle::run(&operator.caches.volumes, operator) => {}
         () = volume::claims::follow(operator) => {}
         () = volume::health::follow(operator) => {}
+        () = capacity::publish(operator) => {}
         () = volume::small_writes::follow(operator) => {}
         () = idle::run(&operator.caches.snapshots, operator) => {}
         () = gateway::reconcile_all(Arc::clone(operator)) => {}

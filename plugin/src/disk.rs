@@ -277,6 +277,7 @@ mod tests {
             data_bytes: 0,
             free_bytes: 0,
             withheld_bytes: 0,
+            ceded_bytes: 0,
             fragments: 0,
             checkpoints: 0,
             hung: false,

@@ -13,7 +13,8 @@ spec:
   requiresRepublish: true
   # The driver takes no `context` mount option. SELinux labels FUSE mounts fusefs_t, which containers may use.
   seLinuxMount: false
-  storageCapacity: false
+  # The operator publishes the capacity, not csi-provisioner. The field is mutable.
+  storageCapacity: true
   volumeLifecycleModes: [Persistent]
 ---
 # The node plugin needs no API permissions and no token.

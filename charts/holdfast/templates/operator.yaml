@@ -59,6 +59,10 @@ rules:
   - apiGroups: [networking.k8s.io]
     resources: [networkpolicies]
     verbs: [create, patch, delete]
+  # Tells the scheduler which nodes take local claims.
+  - apiGroups: [storage.k8s.io]
+    resources: [csistoragecapacities]
+    verbs: [list, watch, create, delete]
   # The records of the volumes in the trash.
   - apiGroups: [""]
     resources: [configmaps]
@@ -156,7 +160,7 @@ rules:
   # The console offers Holdfast's classes, and does not change an option that a claim's class sets.
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]
-    verbs: [list]
+    verbs: [list, watch]
   - apiGroups: [storage.k8s.io]
     resources: [volumeattributesclasses]
     verbs: [get]

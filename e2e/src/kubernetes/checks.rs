@@ -104,6 +104,7 @@ const LONG: &[(&str, Check)] = &[
     ("gitops", gitops::run),
     ("preferred", locality::preferred),
     ("strict", locality::strict),
+    ("capacity", locality::capacity),
     ("rename", upkeep::rename),
     ("stretch", upkeep::stretch),
     ("gateways", gateways::run),

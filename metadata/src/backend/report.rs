@@ -158,12 +158,13 @@ fn disk(slots: &[&Slot], row: &DiskRow, open: Option<&DiskReport>) -> DiskReport
             // With all that a growing file may still take.
             free_bytes: store.map(|store| store.grown_space()).unwrap_or_default().free,
             withheld_bytes: 0,
+            ceded_bytes: 0,
             fragments: 0,
             checkpoints: 0,
             hung,
         },
     };
-    DiskReport { state, hung, ..known }
+    DiskReport { state, hung, ceded_bytes: ceded, ..known }
 }
 
 /// How safe the files' data is, as the groups tell. Only a placement driver knows which slots are stuck.

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeSpec, Pod, PodSpec,
 };
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::api::storage::v1::CSINode;
+use k8s_openapi::api::storage::v1::{CSINode, CSIStorageCapacity, StorageClass};
 use kube::{Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
@@ -158,11 +158,19 @@ impl Trim for PodDisruptionBudget {
     }
 }
 
+impl Trim for StorageClass {
+    fn is_wanted(&self) -> bool {
+        self.provisioner == DRIVER
+    }
+}
+
 impl Trim for BackupSource {}
 
 impl Trim for ConfigMap {}
 
 impl Trim for CSINode {}
+
+impl Trim for CSIStorageCapacity {}
 
 impl Trim for Lease {}
 

@@ -244,6 +244,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     };
     if let Ok(report) = &report {
         service.set_free_bytes(report);
+        operator.capacity.set(cluster, report);
         rollback::pin(stored, report, operator).await;
         memory::follow(cluster, report, &nodes, operator).await;
     }

@@ -111,6 +111,8 @@ pub struct Data {
 #[derive(Clone, PartialEq, Default, Debug, Deserialize)]
 #[serde(default)]
 pub struct Disk {
+    /// The disk's ID.
+    pub uuid: Uuid,
     /// The disk's node.
     pub node: Option<String>,
     /// Its device class.
@@ -121,6 +123,8 @@ pub struct Disk {
     pub data_bytes: u64,
     /// The unused part of that capacity.
     pub free_bytes: u64,
+    /// The further capacity that a disk file leaves to other programs for now.
+    pub ceded_bytes: u64,
     /// The number of fragments on it.
     pub fragments: u64,
 }
@@ -245,7 +249,7 @@ mod tests {
         let placement = PlacementReport { jobs, draining_disks, drained_disks, ..PlacementReport::default() };
         assert_eq!(serde_json::from_value::<Placement>(json!(placement)).expect("placement"), expected);
         let disk = DiskReport {
-            uuid: Uuid::nil(),
+            uuid: Uuid::max(),
             node: Some("a".into()),
             path: "/dev/sdb".into(),
             device: None,
@@ -254,6 +258,7 @@ mod tests {
             data_bytes: 9,
             free_bytes: 4,
             withheld_bytes: 0,
+            ceded_bytes: 2,
             fragments: 3,
             checkpoints: 0,
             hung: false,
@@ -262,6 +267,8 @@ mod tests {
         assert_eq!(
             read,
             Disk {
+                uuid: disk.uuid,
+                ceded_bytes: 2,
                 node: disk.node,
                 class: disk.class,
                 state: Some(disk.state),

@@ -58,7 +58,7 @@ fn serving() -> Observed {
         state: Some(DiskState::Ok),
         data_bytes: 10 << 30,
         free_bytes: 9 << 30,
-        fragments: 0,
+        ..Disk::default()
     };
     let report = Report {
         version: "1.2.3".into(),

@@ -414,6 +414,9 @@ pub struct DiskReport {
     pub free_bytes: u64,
     /// Of these, bytes withheld from use because corruption was found there.
     pub withheld_bytes: u64,
+    /// Bytes beyond `data_bytes` that a growing disk file leaves to other programs for now. Only the metadata leader reports them.
+    #[serde(default)]
+    pub ceded_bytes: u64,
     /// Fragments on it.
     pub fragments: u64,
     /// Checkpoints of its index since the start.

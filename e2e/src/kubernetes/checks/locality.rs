@@ -1,4 +1,4 @@
-//! Claims whose data is on the node of their pod. The steps are in `preferred.sh` and `strict.sh`.
+//! Claims whose data is on the node of their pod. The steps are in `preferred.sh`, `strict.sh` and `capacity.sh`.
 
 use super::steps::Steps;
 use super::{Outcome, nodes, ours};
@@ -28,5 +28,17 @@ pub fn strict(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     lab.power_off("node3")?;
     println!("strict: {}", steps.run("only_these_fail node3")?);
     steps.run("replace_members node3")?;
+    Ok(Outcome::Passed)
+}
+
+/// Ten `holdfast-local` claims whose pods prefer a full node and one without disks all bind on the others.
+pub fn capacity(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
+    let (Some(lab), 4) = (cluster.lab(), nodes::names(cluster)?.len()) else {
+        return Ok(Outcome::Skipped("the cluster is not a lab of four nodes on this machine".to_owned()));
+    };
+    let steps = Steps::new(&lab, "capacity", MANUAL, image)?;
+    for step in ["install_with_small_disks", "fill_node", "bind_ten"] {
+        steps.run(step)?;
+    }
     Ok(Outcome::Passed)
 }

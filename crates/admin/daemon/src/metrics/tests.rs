@@ -136,6 +136,7 @@ fn full() -> Report {
         data_bytes: 1,
         free_bytes: 1,
         withheld_bytes: 0,
+        ceded_bytes: 0,
         fragments: 1,
         checkpoints: 1,
         hung: false,
