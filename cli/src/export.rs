@@ -9,20 +9,19 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 use daemon::runtime::on_this_thread;
 use export::{Export, Options, Summary, VIEWS};
-use metadata::{ReadError, Reader};
-use recovery::backup_file::STANDARD_STREAM;
+use metadata_backup::{ReadError, Reader, STANDARD_STREAM};
+use plugin::backup::{Directory, Source};
 use types::Nanos;
 
 use crate::args::ExportArgs;
-use crate::backup::Source;
 use crate::output::print_line;
 use crate::progress::Progress;
 use crate::text::count;
 
 /// Exports the metadata, and prints how to query it.
-pub fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
+pub fn run(args: &ExportArgs, directory: Option<&dyn Directory>) -> anyhow::Result<ExitCode> {
     let dir = args.dir.display();
-    let summary = write(args).with_context(|| format!("cannot export the metadata to {dir}"))?;
+    let summary = write(args, directory).with_context(|| format!("cannot export the metadata to {dir}"))?;
     print_line(format_args!(
         "{dir}: exported {}, {} and {}\nTo query them, run `duckdb -init {VIEWS}` in that directory.",
         count(summary.volumes, "volume"),
@@ -32,14 +31,14 @@ pub fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn write(args: &ExportArgs) -> anyhow::Result<Summary> {
+fn write(args: &ExportArgs, directory: Option<&dyn Directory>) -> anyhow::Result<Summary> {
     let mut export = Export::begin(&args.dir)?;
     let (mut volumes, mut claims) = (args.volume.clone(), BTreeMap::new());
     let as_of = match &args.backup {
         Some(file) => read_file(file, &mut export)?,
         None => {
             let runtime = on_this_thread()?;
-            let source = Source::current(&args.server, &runtime)?;
+            let source = Source::current(&args.server, directory, &runtime)?;
             if let Source::Served(server, _) = &source
                 && server.kubernetes().is_some()
             {

@@ -1,4 +1,4 @@
-//! `holdfast fsck`: chooses between the check of a stopped data directory and that of a running server, and prints the result.
+//! `holdfast fsck`: chooses between the check of a stopped data directory and that of a running server.
 
 use std::process::ExitCode;
 
@@ -7,11 +7,9 @@ use daemon::data_dir::{DataDir, Found, admin_socket, inspect};
 use daemon::runtime::on_this_thread;
 use daemon::tuning::Tuning;
 use metadata::owner::{self, Owner};
-use recovery::fsck::{for_people, offline, online};
+use recovery::fsck::offline;
 
 use crate::args::FsckArgs;
-use crate::output::print;
-use crate::server::{Server, print_json};
 use crate::terminal::Stdio;
 
 /// Checks a stopped data directory or a running cluster; the exit code is 0 if all is well and 1 if not.
@@ -26,12 +24,11 @@ pub fn run(args: &FsckArgs) -> anyhow::Result<ExitCode> {
             Found::Blank => false,
         })
     };
-    let findings = match args.server.data() {
+    match args.server.data() {
         Some(data) if !is_running(data)? => {
-            offline(&DataDir::open(data)?, crate::bucket::store(&args.store)?, &tuning, &Stdio)?
+            let store = plugin::bucket::store(&args.store)?;
+            plugin::check::report(&offline(&DataDir::open(data)?, store, &tuning, &Stdio)?, args.json)
         }
-        _ => online::findings(runtime.block_on(crate::check::all(&Server::of(&args.server)?, None))?),
-    };
-    if args.json { print_json(&findings) } else { print(for_people(&findings)) }?;
-    Ok(if findings.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        _ => plugin::check::fsck(args),
+    }
 }

@@ -1,9 +1,11 @@
 //! `holdfast operator`: the commands of the pods that talk to the Kubernetes API server.
 
+mod transport;
+
 use std::path::Path;
 use std::process::ExitCode;
 
-use ::operator::{Settings, Tunnel, definitions, provisioner, static_pv, uninstall_check};
+use ::operator::{Settings, definitions, provisioner, uninstall_check};
 use anyhow::Context;
 use daemon::data_dir::{Found, inspect};
 use daemon::runtime::on_workers;
@@ -21,27 +23,13 @@ pub fn run(what: &OperatorWhat) -> anyhow::Result<ExitCode> {
     match what {
         OperatorWhat::Run => on_workers()?.block_on(async {
             let mut signals = Signals::take()?;
-            ::operator::run(Settings::from_env()?, signals.next()).await
+            ::operator::run(Settings::from_env()?, &transport::Rpc, signals.next()).await
         })?,
         OperatorWhat::Claims { endpoint } => serve_claims(endpoint)?,
         OperatorWhat::Crds => print(definitions::yaml())?,
         OperatorWhat::ApplyCrds => on_workers()?.block_on(definitions::apply())?,
         OperatorWhat::MayUninstall => on_workers()?.block_on(uninstall_check::may_uninstall())?,
-        OperatorWhat::Pv { name, claim, storage_class, secret, kube } => {
-            let mut options = kube.options();
-            options.namespace = options.namespace.or(namespace().ok());
-            let tunnel = Tunnel::new(options).context("cannot read a kubeconfig")?;
-            let manifests = async {
-                let client = tunnel.client().await?;
-                // In one of Holdfast's pods, the current namespace says nothing about the user's.
-                let current_namespace = Some(client.default_namespace().to_owned())
-                    .filter(|current| namespace().ok().as_ref() != Some(current));
-                let (claim, storage_class, secret) = (claim.clone(), storage_class.clone(), secret.clone());
-                let options = static_pv::Options { claim, current_namespace, storage_class, secret };
-                static_pv::manifests(client, tunnel.namespace(), name, &options).await
-            };
-            print(on_workers()?.block_on(manifests)?)?;
-        }
+        OperatorWhat::Pv { .. } => return plugin::static_pv::run(what),
         OperatorWhat::Erase { cluster, dir, read_cache_dir } => {
             erase(*cluster, dir)?;
             read_cache_dir.as_deref().map_or(Ok(()), erase_read_cache)?;
@@ -61,7 +49,11 @@ fn namespace() -> anyhow::Result<String> {
 /// Runs a CSI controller that provisions volumes through the Kubernetes API server.
 fn serve_claims(endpoint: &Path) -> anyhow::Result<()> {
     let (run, runtime) = (std::env::temp_dir(), on_workers()?);
-    runtime.block_on(provisioner::serve(namespace()?, &run.join("client.sock")))?;
+    let (provisioner, socket) =
+        (runtime.block_on(provisioner::start(namespace()?))?, run.join("client.sock"));
+    let listener =
+        volume_api::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
+    volume_api::serve(listener, provisioner).context("cannot start the provisioner thread")?;
     csi_driver::run(csi_driver::Options { run, node: None, endpoint: Some(endpoint.to_owned()) })
 }
 

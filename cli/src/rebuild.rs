@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
+use plugin::bucket::{recovery_key, store};
 use recovery::rebuild::{Request, Source, Volume};
 use types::ByteSize;
 
 use crate::args::RebuildArgs;
-use crate::bucket::{recovery_key, store};
 use crate::output::print;
 use crate::server::print_json;
 use crate::table::Table;

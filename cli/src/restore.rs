@@ -4,10 +4,10 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use placement::KEPT_AFTER_RESTORE;
+use plugin::bucket::{recovery_key, store};
 use recovery::restore::{FromBucket, Outcome, Source, Target};
 
 use crate::args::RestoreArgs;
-use crate::bucket::{recovery_key, store};
 use crate::output::{print, print_line};
 use crate::terminal::Stdio;
 

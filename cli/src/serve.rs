@@ -71,7 +71,7 @@ pub fn agent(args: AgentArgs) -> anyhow::Result<ExitCode> {
         advertise,
         storage_network,
         metrics,
-        bucket: crate::bucket::options(&store, None, Some(&cache))?,
+        bucket: crate::bucket_access::options(&store, None, Some(&cache))?,
     };
     node_agent::server::run(&options).map(|()| ExitCode::SUCCESS)
 }
@@ -159,7 +159,7 @@ fn metadata_options(args: ServeMetadataArgs) -> anyhow::Result<metadata::server:
         allow_volatile,
         metrics,
         backups,
-        bucket: crate::bucket::options(&store, Some(&recovery), None)?,
+        bucket: crate::bucket_access::options(&store, Some(&recovery), None)?,
     })
 }
 

@@ -2,7 +2,7 @@
 
 use daemon::sizing::{DEFAULT_METADATA_THREADS_MAX, DEFAULT_THREADS_MAX, Requested};
 
-use crate::args::{Command, GatewayWhat, MetadataArgs, MetadataWhat, SizingArgs};
+use crate::args::{Command, GatewayWhat, MetadataArgs, MetadataWhat, Shared, SizingArgs};
 
 /// Sizes this process if the command is a server.
 pub fn configure(command: &Command) -> anyhow::Result<()> {
@@ -12,7 +12,7 @@ pub fn configure(command: &Command) -> anyhow::Result<()> {
         Command::Engine(args) => (args.sizing, DEFAULT_THREADS_MAX),
         Command::Agent(args) => (args.sizing, DEFAULT_THREADS_MAX),
         Command::Replicator(args) => (args.sizing, DEFAULT_THREADS_MAX),
-        Command::Metadata(MetadataArgs { what: MetadataWhat::Serve(args) }) => {
+        Command::Shared(Shared::Metadata(MetadataArgs { what: MetadataWhat::Serve(args) })) => {
             (args.sizing, DEFAULT_METADATA_THREADS_MAX)
         }
         Command::Gateway(args) => match &args.what {

@@ -1,24 +1,23 @@
 //! Backups: all rows of one moment in one file.
 
-mod columns;
-mod format;
 pub(crate) mod headroom;
 mod merge;
-mod read;
 #[cfg(test)]
 mod tests;
 mod write;
 
 use std::io;
 
+use metadata_backup::{columns, format};
 use namespace::{NAMESPACE_TABLE, Rows, RowsError};
 use types::{Feature, Nanos};
 
-pub use format::Head;
 pub use headroom::Headroom;
-pub use read::{ReadError, Reader, Row};
-pub use write::{BackupError, Totals};
+pub(crate) use metadata_backup::taken_at;
+pub use metadata_backup::{Head, ReadError, Reader, Row, Totals};
+pub use write::BackupError;
 
+use crate::Position;
 use crate::offline::Offline;
 use format::Encoding;
 use write::Writer;
@@ -67,7 +66,7 @@ impl Backup {
 
     /// Of a service that does not run, as its next start would find it; `None` if it never held anything.
     pub fn of_stopped(offline: Offline, cluster: [u8; 16], made: Nanos) -> Option<Backup> {
-        let position = offline.report().last?;
+        let position = in_head(offline.report().last?);
         // If the row is unreadable, writing the backup fails on it too.
         let level = namespace::feature_level(&offline).unwrap_or(namespace::FEATURE_LEVEL);
         let visit = move |each: Each<'_>| offline.scan(&FIRST, &END, false, each);
@@ -115,21 +114,7 @@ pub(crate) const FIRST: [u8; 1] = [NAMESPACE_TABLE];
 /// The first key behind them.
 pub(crate) const END: [u8; 1] = [NAMESPACE_TABLE + 1];
 
-/// The [`Head::taken`] of a backup with this time.
-pub(crate) fn taken_at(made: Nanos) -> u64 {
-    u64::try_from(made.0 / 1_000).unwrap_or(0)
-}
-
-impl Head {
-    /// When the backup was taken, in microseconds since 1970. This identifies it in requests about its protection.
-    pub fn taken(&self) -> u64 {
-        taken_at(self.made)
-    }
-
-    /// When the backup was taken, in the basic format of ISO 8601: `20261226T191743Z`.
-    pub fn time(&self) -> String {
-        let seconds = u64::try_from(self.made.secs()).unwrap_or(0);
-        let [year, month, day, hour, minute, second] = types::calendar(seconds);
-        format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")
-    }
+/// A position as the head of a backup has it.
+pub(crate) fn in_head(Position { term, index }: Position) -> metadata_backup::Position {
+    metadata_backup::Position { term, index }
 }

@@ -55,10 +55,11 @@ pub fn age(note: &LastBackup, now: Nanos) -> u64 {
 mod tests {
     use std::fs;
 
+    use metadata_backup::Position;
     use types::Nanos;
 
     use super::{LastBackup, age, read, write};
-    use crate::{Head, Position};
+    use crate::Head;
 
     fn head() -> Head {
         Head {

@@ -177,7 +177,8 @@ impl Restored {
         let (disk, shape, id) = folder.open_log(options.backend)?;
         let mut rows = NewRows(LsmRows::open(&folder.rows(), shape.uuid)?);
         folder.guard_level(&disk, &rows.0)?;
-        let position = backup.head().position;
+        let last = backup.head().position;
+        let position = crate::Position { term: last.term, index: last.index };
         while let Some(chunk) = backup.chunk()? {
             if let Some((key, _)) = chunk.iter().find(|(key, _)| key.first() != Some(&NAMESPACE_TABLE)) {
                 return Err(RestoreError::Table { table: key.first().copied().unwrap_or(0) });

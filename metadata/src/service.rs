@@ -239,7 +239,9 @@ impl Service {
         }
         match frozen {
             Ok(((applied, rows), level)) => match applied.position {
-                Some(position) => Ok((Head { cluster, position, made, level }, rows)),
+                Some(position) => {
+                    Ok((Head { cluster, position: crate::backup::in_head(position), made, level }, rows))
+                }
                 None => Err(CallError::Stopped("the metadata store records no log position".into())),
             },
             Err(error) => {

@@ -52,7 +52,7 @@ pub async fn check(dir: &DataDir, plans: &[DiskPlan], tuning: &Tuning) -> anyhow
         let disk = disk.with_context(|| format!("cannot open the disk {}", path.display()))?;
         let found = store::describe::superblocks(&disk).await.1;
         let found = found.with_context(|| format!("cannot open the disk {}", path.display()))?;
-        record.must_be(path, found.disk)?;
+        record.must_be(path, found.disk.0)?;
         check_not_overwritten(&disk, path).await?;
     }
     Ok(())
@@ -155,7 +155,7 @@ pub async fn open(
     for disk in agent.disks() {
         let here = |record: &&DiskRecord| same_place(dir, record, disk.path());
         let Some(record) = dir.identity().disks.iter().find(here) else { continue };
-        record.must_be(disk.path(), disk.store().disk())?;
+        record.must_be(disk.path(), disk.store().disk().0)?;
     }
     if let ([DiskPlan::MakeGrowing(..) | DiskPlan::File(_, None)], [disk]) = (plans, agent.disks())
         && dir.identity().disks.iter().all(|record| record.path.is_relative())

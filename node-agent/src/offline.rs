@@ -33,7 +33,7 @@ pub async fn open_disks(
             Err(error) => return Err(error).context("cannot open the disks"),
         }
         if let Some(disk) = agent.disks().last() {
-            record.must_be(disk.path(), disk.store().disk())?;
+            record.must_be(disk.path(), disk.store().disk().0)?;
         }
     }
     Ok(agent)

@@ -58,8 +58,8 @@ const NO_CLUSTER: &str = "there is no running Cluster yet; `kubectl holdfast doc
 
 /// Serves the API until the process exits.
 pub fn serve(operator: Arc<Operator>) -> anyhow::Result<()> {
-    let listener = rpc::listen(rpc::all_addresses(PORT)).and_then(TcpListener::from_std);
-    let listener = listener.with_context(|| format!("cannot listen on port {PORT}"))?;
+    let listener =
+        operator.transport.listen(PORT).with_context(|| format!("cannot listen on port {PORT}"))?;
     let (pods, facts) = (claims::Pods::default(), diagnosis::Recent::default());
     let api = Api::new(Arc::new(Kubernetes { operator: Arc::clone(&operator), pods, facts }));
     tokio::spawn(async move { tokio::join!(accept(listener, &api, &operator), api.keep_history()) });

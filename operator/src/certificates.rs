@@ -12,12 +12,12 @@ use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenRe
 use kube::api::PostParams;
 use kube::{Api, Client};
 use parking_lot::Mutex;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::api::reason;
 use crate::metadata_client::MetadataClient;
+use crate::transport::Transport;
 use crate::workload::Kind;
 
 /// The port on which pods enroll for certificates.
@@ -36,6 +36,7 @@ const NODE: &str = "operator";
 pub struct Issuer {
     client: Client,
     namespace: String,
+    transport: &'static dyn Transport,
     running: Mutex<Option<Running>>,
 }
 
@@ -50,8 +51,8 @@ struct Running {
 
 impl Issuer {
     /// Creates an idle issuer.
-    pub fn new(client: Client, namespace: String) -> Issuer {
-        Issuer { client, namespace, running: Mutex::default() }
+    pub fn new(client: Client, namespace: String, transport: &'static dyn Transport) -> Issuer {
+        Issuer { client, namespace, transport, running: Mutex::default() }
     }
 
     /// The operator's own certificate, once it has one.
@@ -90,9 +91,8 @@ impl Issuer {
         let credentials = Credentials::load(&own_directory())?;
         let cluster = authority.cluster();
         let (authority, current) = watch::channel(authority);
-        let listener = rpc::listen(rpc::all_addresses(PORT))
-            .and_then(TcpListener::from_std)
-            .with_context(|| format!("cannot listen on port {PORT}"))?;
+        let listener =
+            self.transport.listen(PORT).with_context(|| format!("cannot listen on port {PORT}"))?;
         let signer = Signer {
             client: self.client.clone(),
             accounts: format!("system:serviceaccount:{}:{resource}-", self.namespace),
@@ -112,7 +112,7 @@ impl Issuer {
             }
         });
         let tasks = [signing, renewing, tokio::spawn(enroll::monitor(Arc::clone(&credentials)))];
-        let metadata = Arc::new(MetadataClient::new(cluster, Arc::clone(&credentials)));
+        let metadata = Arc::new(MetadataClient::new(cluster, Arc::clone(&credentials), self.transport));
         *self.running.lock() =
             Some(Running { authority, metadata: Arc::clone(&metadata), credentials, tasks });
         Ok(metadata)

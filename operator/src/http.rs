@@ -11,7 +11,6 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use k8s_api::{BackupPlan, Gateway, Replication, Site};
-use tokio::net::TcpListener;
 
 use crate::Operator;
 use crate::readiness::ReadyMetric;
@@ -78,9 +77,8 @@ impl Metrics {
 
 /// Serves the endpoints until the process exits.
 pub async fn serve(operator: Arc<Operator>) -> anyhow::Result<()> {
-    let listener = rpc::listen(rpc::all_addresses(PORT))
-        .and_then(TcpListener::from_std)
-        .with_context(|| format!("cannot listen on port {PORT}"))?;
+    let listener =
+        operator.transport.listen(PORT).with_context(|| format!("cannot listen on port {PORT}"))?;
     tokio::spawn(async move {
         loop {
             let Ok((stream, _)) = listener.accept().await else {

@@ -20,7 +20,7 @@
 //! | `provisioner`, `static_pv` | dynamic provisioning for the CSI driver, as Volume and Snapshot resources; static provisioning |
 //! | `capacity` | the CSIStorageCapacity objects that tell the scheduler which nodes take local claims |
 //! | `certificates` | the CA that signs the certificates of pods |
-//! | `metadata_client` | the RPC client for the metadata service |
+//! | `metadata_client`, `transport` | the RPC client for the metadata service; its link and the listening ports, which the program supplies |
 //! | `admin`, `tunnel` | the JSON API over TLS, with claims and pods; its client, which goes through a kubeconfig |
 //! | `diagnosis`, `bundle` | what `holdfast doctor` and `holdfast support-bundle` read from the API server |
 //! | `definitions` | prints and applies the CRDs, and detects outdated ones |
@@ -74,6 +74,7 @@ mod settings;
 mod snapshot;
 mod standby;
 pub mod static_pv;
+pub mod transport;
 mod trash;
 mod tunnel;
 pub mod uninstall_check;
@@ -95,6 +96,7 @@ use crate::cluster::Installation;
 use crate::http::Metrics;
 use crate::leader::Candidate;
 use crate::metadata_client::MetadataClient;
+use crate::transport::Transport;
 
 pub use crate::admin::ClaimPlan;
 pub use crate::connection::connect;
@@ -108,6 +110,7 @@ const DRIVER: &str = "csi.holdfast.io";
 struct Operator {
     client: Client,
     settings: Settings,
+    transport: &'static dyn Transport,
     /// Signs certificates and provides the client for the metadata service.
     issuer: Issuer,
     metrics: Metrics,
@@ -129,9 +132,16 @@ struct Operator {
 }
 
 impl Operator {
+    /// An operator without ports, and without a metadata service.
+    #[cfg(test)]
     fn new(client: Client, settings: Settings) -> Operator {
+        Operator::with_transport(client, settings, &mock_api::Offline)
+    }
+
+    fn with_transport(client: Client, settings: Settings, transport: &'static dyn Transport) -> Operator {
         Operator {
-            issuer: Issuer::new(client.clone(), settings.namespace.clone()),
+            transport,
+            issuer: Issuer::new(client.clone(), settings.namespace.clone(), transport),
             caches: Caches::new(&client, &settings.namespace),
             references: provisioner::references::Shared::default(),
             previous_nodes: cluster::node_list::Previous::default(),
@@ -199,8 +209,12 @@ impl Operator {
 }
 
 /// Runs the operator until `end` completes.
-pub async fn run(settings: Settings, end: impl Future) -> anyhow::Result<()> {
-    let operator = Arc::new(Operator::new(connect().await?, settings));
+pub async fn run(
+    settings: Settings,
+    transport: &'static dyn Transport,
+    end: impl Future,
+) -> anyhow::Result<()> {
+    let operator = Arc::new(Operator::with_transport(connect().await?, settings, transport));
     http::serve(Arc::clone(&operator)).await?;
     admin::serve(Arc::clone(&operator))?;
     let Settings { namespace, pod, .. } = &operator.settings;

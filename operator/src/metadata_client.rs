@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin_api::{Call, HttpError, Reply, forward, routes};
-use identity::{Credentials, Role};
+use identity::Credentials;
 use parking_lot::Mutex;
-use rpc::{CallError, Limits, Link, Message, RefusedCode, RetryPolicy};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use tokio::sync::watch;
 use types::{DeviceClass, Feature};
@@ -18,6 +17,7 @@ use volume_api::{Answer, ErrorCode, Refusal, Request, Snapshot, Volume, VolumeHe
 
 use crate::api::MANAGER;
 use crate::cluster::{FreeSpace, Report};
+use crate::transport::{CallError, Link, Transport};
 
 /// The timeout of a forwarded call, which may wait for mounts to flush.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(40);
@@ -28,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// A client that finds the leader among the metadata replicas and calls it.
 pub struct MetadataClient {
     cluster: Uuid,
-    link: Arc<Link>,
+    link: Arc<dyn Link>,
     addresses: watch::Sender<Vec<SocketAddr>>,
     /// Empty until the first status report.
     free: Mutex<FreeSpace>,
@@ -159,9 +159,9 @@ impl VolumeService for MetadataClient {
 
 impl MetadataClient {
     /// Creates a client from credentials with the operator role. Calls fail until [`Self::set_addresses`] is called.
-    pub fn new(cluster: Uuid, credentials: Arc<Credentials>) -> MetadataClient {
+    pub fn new(cluster: Uuid, credentials: Arc<Credentials>, transport: &dyn Transport) -> MetadataClient {
         let (addresses, receiver) = watch::channel(Vec::new());
-        let link = Link::among(receiver, Role::Metadata, credentials, Limits::default());
+        let link = transport.link(receiver, credentials);
         MetadataClient {
             cluster,
             link,
@@ -259,13 +259,9 @@ impl MetadataClient {
         let call = AdminCall { by: MANAGER.to_owned(), request };
         let document = serde_json::to_vec(&call).expect("requests serialize to JSON");
         let reply = self.call(message_kinds::ADMIN, document).await.map_err(|error| match error {
-            CallError::Refused(refused)
-                if matches!(refused.code, RefusedCode::UnknownKind | RefusedCode::NotAllowed) =>
-            {
-                AdminError::Refused(
-                    "the metadata leader runs an older release; finish the upgrade".to_owned(),
-                )
-            }
+            CallError::Unsupported(_) => AdminError::Refused(
+                "the metadata leader runs an older release; finish the upgrade".to_owned(),
+            ),
             error => AdminError::Unavailable(error.to_string()),
         })?;
         admin_api::decode::answer(&reply).map_err(|error| AdminError::Unavailable(error.to_string()))
@@ -301,7 +297,7 @@ impl MetadataClient {
         if call.path == routes::STATUS || !self.forwarding.is_current() {
             let connected = self.link.connected();
             let status = self.call(message_kinds::REPORT, Vec::new()).await.map_err(|error| match error {
-                CallError::TimedOut => unavailable(&"timed out"),
+                CallError::TimedOut(_) => unavailable(&"timed out"),
                 error => unavailable(&error),
             })?;
             let report: status::Report =
@@ -318,9 +314,8 @@ impl MetadataClient {
         }
         let link = Arc::clone(&self.link);
         let exchange = move |head| {
-            let message = Message { kind: message_kinds::FORWARD, head, ..Message::default() };
-            let answer = link.call(message, RetryPolicy::Within(FORWARD_TIMEOUT));
-            async move { answer.await.map(|answer| answer.head).map_err(|error| unavailable(&error)) }
+            let answer = link.call(message_kinds::FORWARD, head, FORWARD_TIMEOUT);
+            async move { answer.await.map_err(|error| unavailable(&error)) }
         };
         forward::send(call, exchange).await
     }
@@ -331,8 +326,7 @@ impl MetadataClient {
     }
 
     async fn call(&self, kind: u16, head: Vec<u8>) -> Result<Vec<u8>, CallError> {
-        let call = Message { kind, head, ..Message::default() };
-        Ok(self.link.call(call, RetryPolicy::Within(TIMEOUT)).await?.head)
+        self.link.call(kind, head, TIMEOUT).await
     }
 }
 

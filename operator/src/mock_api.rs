@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,12 +11,28 @@ use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
+use identity::Credentials;
 use kube::{Client, Config};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 
+use crate::transport::{Link, Transport};
 use crate::{Operator, Settings};
+
+/// The transport of an operator that opens no port.
+pub struct Offline;
+
+impl Transport for Offline {
+    fn listen(&self, _: u16) -> std::io::Result<TcpListener> {
+        Err(std::io::ErrorKind::Unsupported.into())
+    }
+
+    fn link(&self, _: watch::Receiver<Vec<SocketAddr>>, _: Arc<Credentials>) -> Arc<dyn Link> {
+        unreachable!("the issuer listens first")
+    }
+}
 
 /// A request other than GET.
 #[derive(Clone, Debug)]

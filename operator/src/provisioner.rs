@@ -11,11 +11,9 @@ mod snapshots;
 
 use std::fmt::Debug;
 use std::os::fd::OwnedFd;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
 use k8s_api::{AccessMode, Cluster, Condition, Quantity, Volume, VolumeSpec};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::api::{ListParams, PostParams};
@@ -72,14 +70,12 @@ impl Reconciled for Volume {
     }
 }
 
-/// Serves requests on `socket` until the process exits.
-pub async fn serve(namespace: String, socket: &Path) -> anyhow::Result<()> {
+/// Starts a provisioner, which runs until the process exits.
+pub async fn start(namespace: String) -> anyhow::Result<Arc<dyn Handler>> {
     let provisioner = Arc::new(Provisioner::new(crate::connect().await?, namespace));
     let watching = Arc::clone(&provisioner);
     tokio::spawn(async move { watching.persistent_volumes.keep().await });
-    let listener =
-        volume_api::bind(socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
-    volume_api::serve(listener, provisioner).context("cannot start the provisioner thread")
+    Ok(provisioner)
 }
 
 impl Handler for Provisioner {

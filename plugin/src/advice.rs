@@ -39,7 +39,7 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::TcpListener;
 
-    use daemon::admin_client::OldServer;
+    use local_server::admin_client::OldServer;
     use operator::{KubeOptions, Tunnel};
     use serde_json::json;
 
@@ -92,7 +92,7 @@ mod tests {
         std::fs::write(&file, config.to_string()).expect("written");
         let options = KubeOptions { kubeconfig: Some(file.path().to_owned()), ..prod() };
         let server = Server::Kubernetes(Box::new(Tunnel::new(options).expect("a tunnel")));
-        let runtime = daemon::runtime::on_this_thread().expect("a runtime");
+        let runtime = local_server::runtime::on_this_thread().expect("a runtime");
         let error = runtime.block_on(server.jobs()).expect_err("a refusal").to_string();
         let expected =
             format!("`kubectl delete pvc db --kubeconfig {} --context prod`", file.path().display());

@@ -1,26 +1,23 @@
 //! `holdfast metadata backup`: writes a point-in-time copy of all metadata to one file.
 //!
-//! A running server streams it to the command; for a stopped one, the rows are read here. The backup is written
+//! A running server streams it to the command; for a stopped one, a [`Directory`] reads the rows. The backup is written
 //! under a temporary name, synced, verified against its checksums, and then renamed, so a file with the final name is
 //! complete.
 
 pub mod protection;
 
-use std::cell::Cell;
 use std::fs::{self, File, OpenOptions};
 use std::io::{IsTerminal, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use admin_api::routes;
 use anyhow::{Context, bail, ensure};
-use clock::{Clock, SystemClock};
-use daemon::admin_client::is_served;
-use daemon::data_dir::{DataDir, admin_socket, sync_dir};
-use daemon::routes;
-use daemon::runtime::on_this_thread;
-use metadata::{Backup, Head, Headroom, Offline, ReadError, Reader, Totals, last_backup};
-use recovery::backup_file::{STANDARD_STREAM, verify};
+use local_server::admin_client::is_served;
+use local_server::data_dir::{admin_socket, sync_dir};
+use local_server::runtime::on_this_thread;
+use metadata_backup::{Head, ReadError, Reader, STANDARD_STREAM, Totals};
 use status::Report;
 use status::api::BackupFile;
 use tokio::runtime::Runtime;
@@ -30,42 +27,65 @@ use uuid::Uuid;
 use crate::args::{BackupArgs, ServerArg};
 use crate::confirm::Question;
 use crate::output::{note, print, print_line};
-use crate::progress::StatusLine;
+use crate::progress::{Progress, StatusLine};
 use crate::server::{Server, print_json};
 use crate::table::Table;
-use crate::terminal::Stdio;
 use crate::text::time;
 
 /// More than the head of a backup.
 const HEAD_MAX: usize = 4096;
 
-/// Where a backup comes from.
-pub(crate) enum Source {
-    /// A route of a running server.
-    Served(Server, String),
-    Stopped {
-        dir: Box<DataDir>,
-        /// [`Offline::is_alone`], once the metadata has been read.
-        is_alone: Cell<bool>,
-    },
+/// Fails if a backup may not write this many more bytes.
+pub type RoomCheck = Box<dyn Fn(usize) -> std::io::Result<()>>;
+
+/// The data directory of `--data`. Only `holdfast` can read one.
+pub trait Directory {
+    /// Locks it. Its server must have stopped.
+    fn open(&self) -> anyhow::Result<()>;
+
+    /// Passes a backup of the opened directory to `take`, in parts.
+    fn read(&self, take: &mut dyn FnMut(&[u8]) -> std::io::Result<()>) -> anyhow::Result<()>;
+
+    /// Has the next start protect a backup that was read.
+    fn protect(&self, head: &Head, name: &str, days: u16) -> anyhow::Result<()>;
+
+    /// Records a new backup, so that the status shows its age.
+    fn record(&self, head: &Head, file: &Path) -> anyhow::Result<()>;
+
+    /// Guards the free space of the metadata against a backup into `dir`.
+    fn room_check(&self, dir: &Path) -> std::io::Result<RoomCheck>;
 }
 
-impl Source {
+/// Where a backup comes from.
+pub enum Source<'a> {
+    /// A route of a running server.
+    Served(Server, String),
+    /// A data directory that no process uses.
+    Stopped(&'a dyn Directory),
+}
+
+impl<'a> Source<'a> {
     /// The current metadata of a cluster, or of a running or stopped data directory.
-    pub(crate) fn current(server: &ServerArg, runtime: &Runtime) -> anyhow::Result<Source> {
-        if let Some(data) = server.data()
+    pub fn current(
+        server: &ServerArg,
+        directory: Option<&'a dyn Directory>,
+        runtime: &Runtime,
+    ) -> anyhow::Result<Source<'a>> {
+        if let Some((data, directory)) = server.data().zip(directory)
             && !runtime.block_on(is_served(&admin_socket(data)))
         {
-            return Ok(Source::Stopped {
-                dir: Box::new(DataDir::open_whole(data)?),
-                is_alone: Cell::new(false),
-            });
+            directory.open()?;
+            return Ok(Source::Stopped(directory));
         }
         Ok(Source::Served(Server::of(server)?, routes::BACKUP.to_owned()))
     }
 
-    fn of(args: &BackupArgs, runtime: &Runtime) -> anyhow::Result<Source> {
-        let Some(name) = &args.scheduled else { return Source::current(&args.server, runtime) };
+    fn of(
+        args: &BackupArgs,
+        directory: Option<&'a dyn Directory>,
+        runtime: &Runtime,
+    ) -> anyhow::Result<Source<'a>> {
+        let Some(name) = &args.scheduled else { return Source::current(&args.server, directory, runtime) };
         let server = Server::of(&args.server)?;
         let all: Vec<BackupFile> = runtime.block_on(server.fetch(routes::BACKUPS))?;
         let Some(found) = all.iter().find(|one| name == "latest" || one.name == *name) else {
@@ -75,7 +95,7 @@ impl Source {
     }
 
     /// Passes the backup to `take` in parts, and shows the progress. Returns its head.
-    pub(crate) fn read(
+    pub fn read(
         &self,
         runtime: &Runtime,
         mut take: impl FnMut(&[u8]) -> std::io::Result<()>,
@@ -89,24 +109,25 @@ impl Source {
         };
         match self {
             Source::Served(server, route) => runtime.block_on(server.read(route, &mut take))?,
-            Source::Stopped { dir, is_alone } => {
-                let offline = Offline::open(dir.path()).context("cannot read the metadata")?;
-                is_alone.set(offline.is_alone());
-                of_stopped(dir, offline)?
-                    .write(&mut |part| take(&part))
-                    .context("cannot write the backup")?;
-            }
+            Source::Stopped(directory) => directory.read(&mut take)?,
         }
         Ok(*Reader::open(begin.as_slice())?.head())
     }
 
     /// Records a new backup, so that the status shows its age.
-    fn record(&self, runtime: &Runtime, head: &Head, file: &Path, bytes: u64) -> anyhow::Result<()> {
-        match self {
-            Source::Stopped { dir, .. } => last_backup::write(dir.path(), head, file),
-            Source::Served(_, route) if route != routes::BACKUP => Ok(()),
-            Source::Served(Server::Local(data), _) => last_backup::write(data, head, file),
-            Source::Served(server, _) => {
+    fn record(
+        &self,
+        runtime: &Runtime,
+        directory: Option<&dyn Directory>,
+        head: &Head,
+        file: &Path,
+        bytes: u64,
+    ) -> anyhow::Result<()> {
+        match (self, directory) {
+            (Source::Stopped(directory), _) => directory.record(head, file),
+            (Source::Served(_, route), _) if route != routes::BACKUP => Ok(()),
+            (Source::Served(..), Some(directory)) => directory.record(head, file),
+            (Source::Served(server, _), None) => {
                 let (name, created) = (file.display().to_string(), head.made.secs() as u64);
                 let stored = BackupFile {
                     name,
@@ -125,23 +146,23 @@ impl Source {
 }
 
 /// Backs up the metadata of a cluster, or of a running or stopped data directory.
-pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
+pub fn run(args: &BackupArgs, directory: Option<&dyn Directory>) -> anyhow::Result<ExitCode> {
     let runtime = on_this_thread()?;
     if args.file == Path::new(STANDARD_STREAM) {
-        return to_standard_output(args, &runtime);
+        return to_standard_output(args, directory, &runtime);
     }
     if let Some(question) = question_if_mistaken(&args.file) {
         question.ask(false)?;
         note("writing a backup to the file `list`; to list backups, run `holdfast metadata list-backups`");
     }
-    let (target, source) = (Target::check(&args.file)?, Source::of(args, &runtime)?);
+    let (target, source) = (Target::check(&args.file)?, Source::of(args, directory, &runtime)?);
     if let Source::Served(server @ Server::Local(_), _) = &source {
         target.not_within(&runtime.block_on(server.report())?)?;
     }
-    let headroom = args.server.data().map(|data| target.headroom(data)).transpose()?;
+    let room_check = directory.map(|directory| target.room_check(directory)).transpose()?;
     target.write(|out| {
         let take = |part: &[u8]| {
-            headroom.iter().try_for_each(|headroom| headroom.check(part.len()))?;
+            room_check.iter().try_for_each(|check| check(part.len()))?;
             out.write_all(part)
         };
         source.read(&runtime, take).map(drop)
@@ -153,7 +174,7 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
     {
         source.unprotect(&runtime, &replaced);
     }
-    source.record(&runtime, &head, &target.file, totals.bytes)?;
+    source.record(&runtime, directory, &head, &target.file, totals.bytes)?;
     print_line(format_args!(
         "{}: backed up {} rows up to log entry {}, {}",
         args.file.display(),
@@ -173,17 +194,21 @@ fn question_if_mistaken(file: &Path) -> Option<Question> {
 }
 
 /// Streams a backup to a pipe. It cannot be read back, so the receiver has to verify it.
-fn to_standard_output(args: &BackupArgs, runtime: &Runtime) -> anyhow::Result<ExitCode> {
+fn to_standard_output(
+    args: &BackupArgs,
+    directory: Option<&dyn Directory>,
+    runtime: &Runtime,
+) -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout().lock();
     ensure!(!out.is_terminal(), "a backup is binary data; redirect standard output to a file");
-    let (source, mut bytes) = (Source::of(args, runtime)?, 0);
+    let (source, mut bytes) = (Source::of(args, directory, runtime)?, 0);
     let head = source.read(runtime, |part| {
         bytes += part.len() as u64;
         out.write_all(part)
     })?;
     out.flush().context("cannot write the backup")?;
     source.protect(runtime, &head, &args.file, args.protect_days);
-    source.record(runtime, &head, &args.file, bytes)?;
+    source.record(runtime, directory, &head, &args.file, bytes)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -204,7 +229,7 @@ pub fn list(server: &ServerArg, json: bool) -> anyhow::Result<ExitCode> {
 
 /// `holdfast metadata verify`: reads a whole backup and prints what it is.
 pub fn describe(file: &Path) -> anyhow::Result<ExitCode> {
-    let (head, totals) = verify(file, &Stdio)?;
+    let (head, totals) = verify(file)?;
     print_line(format_args!(
         "{}: intact backup of cluster {}, taken {}; {} rows up to log entry {}, {}",
         file.display(),
@@ -217,15 +242,10 @@ pub fn describe(file: &Path) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The backup of a data directory that no process uses.
-fn of_stopped(dir: &DataDir, offline: Offline) -> anyhow::Result<Backup> {
-    let backup = Backup::of_stopped(offline, *dir.identity().cluster.as_bytes(), SystemClock::new().now());
-    backup.with_context(|| {
-        format!(
-            "the metadata log in {} has lost all of its entries; restore it from a backup",
-            dir.meta().display()
-        )
-    })
+fn verify(file: &Path) -> anyhow::Result<(Head, Totals)> {
+    let mut progress = Progress::new("bytes verified");
+    metadata_backup::verify(file, &mut |done, all| progress.at(done, all))
+        .with_context(|| file.display().to_string())
 }
 
 /// Where a backup goes.
@@ -278,11 +298,9 @@ impl Target {
         }
     }
 
-    /// The space that the backup must leave to the metadata in `data`.
-    fn headroom(&self, data: &Path) -> anyhow::Result<Headroom> {
+    fn room_check(&self, directory: &dyn Directory) -> anyhow::Result<RoomCheck> {
         let dir = self.file.parent().context("the backup path has no parent directory")?;
-        Headroom::for_manual_backup(data, dir)
-            .with_context(|| format!("cannot get the free space of {}", dir.display()))
+        directory.room_check(dir).with_context(|| format!("cannot get the free space of {}", dir.display()))
     }
 
     /// Writes the backup under the temporary name and syncs it.
@@ -296,7 +314,7 @@ impl Target {
 
     /// Verifies the backup and durably renames it to its final name.
     fn finish(&self) -> anyhow::Result<(Head, Totals)> {
-        let found = verify(&self.partial, &Stdio)?;
+        let found = verify(&self.partial)?;
         fs::rename(&self.partial, &self.file)
             .with_context(|| format!("cannot rename the backup to {}", self.file.display()))?;
         sync_dir(self.file.parent().context("the backup path has no parent directory")?)?;

@@ -1,4 +1,4 @@
-//! `holdfast bucket`, and the options of a process that has a bucket.
+//! `holdfast bucket`, and the bucket that the flags name.
 
 mod orders;
 
@@ -6,20 +6,19 @@ use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
-use bucket::Finding;
 use codec::RecoveryKey;
-use daemon::runtime::on_this_thread;
+use local_server::runtime::on_this_thread;
 use object::{ObjectStore, StoreSpec};
 use object_s3::Proxy;
 use status::admin::BucketOrder;
 use status::bucket::{BucketReport, BucketState};
 use types::ByteSize;
 
-use crate::args::{BucketWhat, CacheArgs, RecoveryArgs, StoreArgs};
-use crate::output::{print, print_line};
+use crate::args::{BucketWhat, StoreArgs};
+use crate::needs_holdfast;
+use crate::output::print;
 use crate::server::{Server, print_json};
 use crate::text::{count, escaped, span};
 
@@ -27,7 +26,7 @@ use crate::text::{count, escaped, span};
 pub fn run(what: &BucketWhat) -> anyhow::Result<ExitCode> {
     let (order, args) = match what {
         BucketWhat::Show { server, json } => return show(&Server::of(server)?, *json),
-        BucketWhat::Check(args) => return check(args),
+        BucketWhat::Check(_) => return Err(needs_holdfast("bucket check")),
         BucketWhat::TakeOver(args) => (BucketOrder::TakeOver, args),
         BucketWhat::ChangeKey(args) => (BucketOrder::ChangeKey, args),
     };
@@ -38,29 +37,6 @@ pub fn run(what: &BucketWhat) -> anyhow::Result<ExitCode> {
 fn show(server: &Server, json: bool) -> anyhow::Result<ExitCode> {
     let report = on_this_thread()?.block_on(orders::report(server))?;
     if json { print_json(&report) } else { print(status_text(&report)) }?;
-    Ok(ExitCode::SUCCESS)
-}
-
-fn check(args: &StoreArgs) -> anyhow::Result<ExitCode> {
-    let store = store(args)?.context("give --bucket")?;
-    let checked = on_this_thread()?.block_on(bucket::check(store.as_ref()))?;
-    for finding in &checked.findings {
-        match finding {
-            Finding::Holds(text) => print_line(format_args!("ok       {text}")),
-            Finding::Unknown(text) => print_line(format_args!("unknown  {text}")),
-            Finding::Warning(text) => print_line(format_args!("warning  {text}")),
-            Finding::Danger(text) => print_line(format_args!("danger   {text}")),
-        }?;
-    }
-    anyhow::ensure!(
-        !checked.findings.iter().any(|finding| matches!(finding, Finding::Danger(_))),
-        "{} would lose data; correct it as the line with `danger` says",
-        store.location()
-    );
-    let owner = checked
-        .owner
-        .map_or("no cluster uses it yet".into(), |cluster| format!("it belongs to cluster {cluster}"));
-    print_line(format_args!("{} works; {owner}", store.location()))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -103,28 +79,6 @@ pub fn recovery_key(path: &Path) -> anyhow::Result<RecoveryKey> {
             path.display()
         )
     })
-}
-
-/// The options of a process that has the metadata, or disks, or both.
-pub fn options(
-    args: &StoreArgs,
-    recovery: Option<&RecoveryArgs>,
-    cache: Option<&CacheArgs>,
-) -> anyhow::Result<Option<bucket::Options>> {
-    let Some(store) = store(args)? else { return Ok(None) };
-    let keep_deleted_days = recovery.map_or(1, |recovery| recovery.keep_deleted_days);
-    let recovery = match recovery {
-        Some(RecoveryArgs { recovery_key: Some(path), rpo_seconds, .. }) => {
-            Some((recovery_key(path)?, Duration::from_secs((*rpo_seconds).into())))
-        }
-        _ => None,
-    };
-    Ok(Some(bucket::Options {
-        store,
-        cache: bucket::BucketCache::new(cache.map_or(0, |cache| cache.bucket_cache.0)),
-        keep_deleted_days,
-        recovery,
-    }))
 }
 
 /// The lines of `holdfast status`. Problems are part of the report's `why`.

@@ -1,18 +1,16 @@
-//! `holdfast cache`: fills and empties read caches.
-
-mod walk;
-mod warm;
+//! `holdfast cache drop`: empties read caches.
 
 use std::process::ExitCode;
 
 use anyhow::bail;
-use daemon::runtime::on_this_thread;
+use local_server::runtime::on_this_thread;
 use serde::Serialize;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::cache::{DropRequest, Dropped};
 use types::ByteSize;
 
 use crate::args::{CacheWhat, DropCacheArgs};
+use crate::needs_holdfast;
 use crate::output::{note, print_line};
 use crate::server::{Server, UNEXPECTED, print_json};
 use crate::text::escaped;
@@ -26,7 +24,7 @@ struct DropReport<'a> {
 /// Runs a subcommand of `cache`.
 pub fn run(what: &CacheWhat) -> anyhow::Result<ExitCode> {
     match what {
-        CacheWhat::Warm(args) => warm::run(args).map(|()| ExitCode::SUCCESS),
+        CacheWhat::Warm(_) => Err(needs_holdfast("cache warm")),
         CacheWhat::Drop(args) => drop_caches(args),
     }
 }

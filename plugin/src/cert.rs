@@ -9,11 +9,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use daemon::runtime::on_this_thread;
 use identity::{Authority, Name, Role};
+use local_server::runtime::on_this_thread;
 use uuid::Uuid;
 
 use crate::args::{CertWhat, RoleArg};
+use crate::needs_holdfast;
 use crate::output::print_line;
 use crate::server::Server;
 
@@ -29,10 +30,7 @@ pub fn run(what: &CertWhat) -> anyhow::Result<ExitCode> {
         CertWhat::Forget { server, node } => {
             on_this_thread()?.block_on(rotation::forget(&Server::of(server)?, node))?
         }
-        CertWhat::Rejoin { token, data } => {
-            let Name { role, node, .. } = crate::join::rejoin(data, token)?;
-            print_line(format_args!("the {role} of {node} has a new certificate; no restart is needed"))?;
-        }
+        CertWhat::Rejoin { .. } => return Err(needs_holdfast("cert rejoin")),
         CertWhat::CreateCa { dir, cluster } => {
             if dir.join("ca.key").exists() {
                 bail!(

@@ -1,16 +1,33 @@
 //! The online check: asks a running server which files and snapshots cannot be read in full.
 
+use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use doctor::fsck::{Findings, for_people, online};
+use local_server::runtime::on_this_thread;
 use status::admin::{AdminAnswer, AdminRequest, CheckPage, FaultyFile};
 use uuid::Uuid;
 
+use crate::args::FsckArgs;
+use crate::output::print;
 use crate::progress::StatusLine;
-use crate::server::Server;
+use crate::server::{Server, print_json};
 
 /// How long the server may take to name files that it knows already.
 const KNOWN_PATIENCE: Duration = Duration::from_secs(5);
+
+/// `holdfast fsck` of a running server.
+pub fn fsck(args: &FsckArgs) -> anyhow::Result<ExitCode> {
+    let checked = on_this_thread()?.block_on(all(&Server::of(&args.server)?, None))?;
+    report(&online::findings(checked), args.json)
+}
+
+/// Prints the result of `holdfast fsck`. The exit code is 0 if all is well, and 1 if not.
+pub fn report(findings: &Findings, json: bool) -> anyhow::Result<ExitCode> {
+    if json { print_json(findings) } else { print(for_people(findings)) }?;
+    Ok(if findings.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
 
 /// Checks everything, and returns the sum of all pages. With `without_disk`, it predicts the result of retiring that disk.
 pub async fn all(server: &Server, without_disk: Option<Uuid>) -> anyhow::Result<CheckPage> {

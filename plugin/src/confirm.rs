@@ -91,15 +91,15 @@ fn runs_in_background(terminal: &io::Stdin) -> bool {
     else {
         return false;
     };
-    is_background(&stat, file.st_rdev)
+    is_background(&stat, file.st_rdev.into())
 }
 
 /// `stat` is the text of `/proc/PID/stat`. Job control applies only if `device` is the controlling terminal.
-fn is_background(stat: &str, device: u64) -> bool {
+fn is_background(stat: &str, device: i128) -> bool {
     // The program's name is in parentheses, and may contain anything.
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let [_state, _parent, group, _session, terminal, foreground, ..] = fields[..] else { return false };
-    terminal.parse::<u64>() == Ok(device) && group != foreground
+    terminal.parse::<i128>() == Ok(device) && group != foreground
 }
 
 #[cfg(test)]

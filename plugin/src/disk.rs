@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::process::ExitCode;
 
+use admin_api::routes::FAIL_DISK;
 use anyhow::{Context, bail};
-use daemon::admin_client::OldServer;
-use daemon::routes::FAIL_DISK;
-use daemon::runtime::on_this_thread;
-use recovery::damage::{Damage, by_volume};
+use doctor::damage::{Damage, by_volume};
+use local_server::admin_client::OldServer;
+use local_server::runtime::on_this_thread;
 use status::admin::{AdminRequest, CheckPage, FileFault};
 use status::{DiskReport, DiskState, Report};
 use uuid::Uuid;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use ::doctor::kubernetes::Kubernetes;
 use ::doctor::{CHECKS, Facts, INCOMPLETE, examine};
+use admin_api::routes::SESSIONS;
 use clock::{Clock, SystemClock};
-use daemon::routes::SESSIONS;
-use daemon::runtime::on_this_thread;
+use local_server::runtime::on_this_thread;
 use status::SessionReport;
 use status::api::List;
 use status::finding::{Finding, Listing, Severity};

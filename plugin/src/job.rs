@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use daemon::runtime::on_this_thread;
+use local_server::runtime::on_this_thread;
 use status::admin::{AdminRequest, ExpectedJob, JobEvent, JobReport, JobState};
 use types::ByteSize;
 

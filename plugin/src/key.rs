@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::bail;
-use daemon::runtime::on_this_thread;
+use local_server::runtime::on_this_thread;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::keys::{KeyAction, KeyRequest, KeysReport};
 

@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
+use admin_api::routes;
 use anyhow::bail;
-use daemon::data_dir::{admin_socket, check_data_dir, lock_holder};
-use daemon::{admin_client, routes, starting};
+use local_server::admin_client;
+use local_server::data_dir::{admin_socket, check_data_dir, lock_holder};
 use status::Report;
 
 /// How long a server may take to answer.
@@ -32,7 +33,7 @@ pub async fn ask_text(data: &Path) -> anyhow::Result<Status> {
     check_data_dir(data)?;
     let socket = admin_socket(data);
     let asking = async {
-        if let Some(text) = starting::ask(data).await {
+        if let Some(text) = admin_client::ask_starting(data).await {
             return Ok(Status::Starting(text));
         }
         match admin_client::ask(&socket, routes::STATUS).await {
@@ -52,7 +53,8 @@ pub async fn ask_text(data: &Path) -> anyhow::Result<Status> {
 
 /// Explains why the admin socket of a data directory is not served.
 pub async fn not_serving(data: &Path) -> String {
-    let starting = starting::ask(data).await.and_then(|text| admin_client::read_report(&text).ok()?.why);
+    let starting =
+        admin_client::ask_starting(data).await.and_then(|text| admin_client::read_report(&text).ok()?.why);
     let dir = data.display();
     match (starting, lock_holder(data)) {
         (Some(step), _) => format!("the process on {dir} is still starting: {step}"),

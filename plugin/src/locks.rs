@@ -3,9 +3,9 @@
 
 use std::process::ExitCode;
 
+use admin_api::routes;
 use anyhow::Context;
-use daemon::routes;
-use daemon::runtime::on_this_thread;
+use local_server::runtime::on_this_thread;
 use status::LockReport;
 
 use crate::args::{LockArgs, LockWhat};

@@ -1,11 +1,9 @@
 //! `holdfast migrate`. The steps are in `operator::migration`, and the copy is in the crate `tree-copy`.
 
-pub mod copy;
-
 use std::process::ExitCode;
 
 use anyhow::Context;
-use daemon::runtime::on_workers;
+use local_server::runtime::on_workers;
 use operator::Tunnel;
 use operator::migration::{self, Choices, Goal, Outcome, Report};
 

@@ -7,7 +7,7 @@ mod stretch;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
-use daemon::runtime::on_this_thread;
+use local_server::runtime::on_this_thread;
 use status::admin::{AdminAnswer, AdminRequest, NodeIntent, NodeReport, NodeState, NodeUpdate};
 use types::Feature;
 

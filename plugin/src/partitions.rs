@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
-use daemon::runtime::on_this_thread;
+use local_server::runtime::on_this_thread;
 use status::ReplicaState;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::partitions::PartitionsReport;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::bail;
-use daemon::runtime::on_this_thread;
+use local_server::runtime::on_this_thread;
 use serde::Serialize;
 use status::admin::{AdminAnswer, AdminRequest, JobKind, JobReport, PathRule, Policy};
 use status::damage::StoredData;

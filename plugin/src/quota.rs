@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use admin_api::routes;
 use anyhow::{Context, bail, ensure};
-use daemon::data_dir::{admin_socket, check_data_dir};
-use daemon::runtime::on_this_thread;
-use daemon::{admin_client, routes};
+use local_server::admin_client;
+use local_server::data_dir::{admin_socket, check_data_dir};
+use local_server::runtime::on_this_thread;
 use status::api::Lookup;
 use status::quota::{OwnerKind, OwnerLimits, Page, QuotaRequest, What};
 use status::{QuotaReport, QuotaState};
@@ -31,7 +32,7 @@ const LOOK: Duration = Duration::from_millis(100);
 const ROOT: u64 = 1;
 
 /// The filesystem type of a FUSE mount in statfs(2).
-const FUSE_SUPER_MAGIC: rustix::fs::FsWord = 0x6573_5546;
+const FUSE_SUPER_MAGIC: u32 = 0x6573_5546;
 
 /// A server, and a directory in one of its volumes.
 struct Target {
@@ -292,7 +293,7 @@ fn find_mount(runtime: &Runtime, data: Option<&Path>, dir: Option<&Path>) -> any
 }
 
 fn is_on_fuse(dir: &Path) -> bool {
-    rustix::fs::statfs(dir).is_ok_and(|found| found.f_type == FUSE_SUPER_MAGIC)
+    rustix::fs::statfs(dir).is_ok_and(|found| i128::from(found.f_type) == i128::from(FUSE_SUPER_MAGIC))
 }
 
 /// The data directories of the admin sockets of this machine, as the kernel lists them.

@@ -1,12 +1,10 @@
-//! `holdfast metadata replicas`, `remove` and `recover`: the replicas of a cluster's metadata.
+//! `holdfast metadata replicas` and `remove`: the replicas of a cluster's metadata.
 
-use std::path::Path;
 use std::process::ExitCode;
 
+use admin_api::routes::LEAVE;
 use anyhow::Context;
-use daemon::data_dir::DataDir;
-use daemon::routes::LEAVE;
-use daemon::runtime::on_this_thread;
+use local_server::runtime::on_this_thread;
 
 use crate::args::ServerArg;
 use crate::confirm::Question;
@@ -40,24 +38,5 @@ pub fn remove(server: &ServerArg, replicas: &[String], yes: bool) -> anyhow::Res
         "{}: removed from the group; stop the removed replicas and delete their data directories",
         replicas.join(", ")
     ))?;
-    Ok(ExitCode::SUCCESS)
-}
-
-/// Makes the replica in a stopped data directory the only one.
-pub fn recover(data: &Path, yes: bool) -> anyhow::Result<ExitCode> {
-    let dir = DataDir::open_whole(data)?;
-    let effect = "Changes that reached only the other replicas are lost. This cannot be undone.";
-    Question::new(format!("Make {} the only metadata replica? {effect}", data.display())).ask(yes)?;
-    let last = metadata::recover(dir.path()).context("cannot recover the metadata from this replica")?;
-    print_line(format_args!(
-        "{} is now the only replica, with the log up to entry {}",
-        data.display(),
-        last.index
-    ))?;
-    print_line(crate::restore::NOT_CHECKED)?;
-    print_line(
-        "start it as before; then delete the data directories of the other replicas and start them, so \
-         that they rejoin",
-    )?;
     Ok(ExitCode::SUCCESS)
 }

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use daemon::runtime::on_this_thread;
+use local_server::runtime::on_this_thread;
 use namespace::replication::KEPT_PREFIX;
 use status::replication::{
     ReplicationChange as Change, ReplicationReport, ReplicationRequest, ReplicationRole, ReplicationSpec,

@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
+use admin_api::routes::{EVICT, SESSIONS, V1};
 use anyhow::Context;
-use daemon::admin_client::OldServer;
-use daemon::routes::{EVICT, SESSIONS, V1};
-use daemon::runtime::on_this_thread;
+use local_server::admin_client::OldServer;
+use local_server::runtime::on_this_thread;
 use status::admin::AdminAnswer;
 use status::api::Eviction;
 use status::text::{count, span};

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
-use daemon::runtime::on_this_thread;
+use local_server::runtime::on_this_thread;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::replication::{ReplicationRequest, SiteIdentity, SiteReport, SiteSpec, SitesReport};
 use types::ByteSize;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::SystemTime;
 
 use anyhow::{Context, bail, ensure};
-use daemon::runtime::on_this_thread;
+use local_server::runtime::on_this_thread;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::damage::SnapshotData;
 use status::snapshot::{ChangedFile, SnapshotReport, SnapshotRequest};

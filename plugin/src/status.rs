@@ -7,8 +7,9 @@ mod tables;
 
 use std::process::ExitCode;
 
-use daemon::runtime::on_this_thread;
-use daemon::{admin_client, routes};
+use admin_api::routes;
+use local_server::admin_client;
+use local_server::runtime::on_this_thread;
 
 pub use self::summary::follower_notice;
 use self::summary::summary;
@@ -40,7 +41,7 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
         print(summary(&rest, &causes.text()) + &tables(&report))?;
         if report.data.readability.is_some_and(|all| !all.volumes.is_empty()) {
             for file in runtime.block_on(crate::check::known_files(&server)) {
-                print_line(recovery::damage::line(&file, recovery::damage::by_volume))?;
+                print_line(doctor::damage::line(&file, doctor::damage::by_volume))?;
             }
         }
     }

@@ -10,11 +10,11 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
+use admin_api::routes;
 use anyhow::{Context, ensure};
 use clock::{Clock, SystemClock};
-use daemon::data_dir::{Found, inspect};
-use daemon::routes;
-use daemon::runtime::on_this_thread;
+use local_server::data_dir::{Found, inspect};
+use local_server::runtime::on_this_thread;
 use operator::bundle::{Content, LOG_BYTES_MAX, LOG_LINES_MAX};
 use serde_json::json;
 use types::ByteSize;

@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 use std::io::{IsTerminal, stdout};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::bail;
-use daemon::runtime::on_this_thread;
-use daemon::stats::INTERVAL;
+use local_server::runtime::on_this_thread;
 use status::members::Traffic;
 use status::overview::{Claim, Health, Overview};
 use types::ByteSize;
@@ -22,6 +22,9 @@ pub const TRAFFIC: [&str; 7] = ["READ/S", "WRITTEN/S", "OPS/S", "LATENCY", "HITS
 
 /// The columns about the cache and waits. Most clusters have nothing in some of them.
 pub const OPTIONAL: [&str; 4] = ["HITS", "THROTTLED", "QUEUED", "CACHED"];
+
+/// The time between two screens. Nodes do not report more often.
+const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Moves the cursor to the top and clears the screen. The terminal needs no cleanup afterwards.
 const CLEAR: &str = "\x1b[H\x1b[J";

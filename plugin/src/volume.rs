@@ -9,7 +9,7 @@ pub(crate) mod modify;
 use std::process::ExitCode;
 
 use anyhow::bail;
-use daemon::runtime::on_this_thread;
+use local_server::runtime::on_this_thread;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::volume::{VolumeChange, VolumeReport, VolumeRequest};
 use types::{ByteSize, Feature, NewSize};

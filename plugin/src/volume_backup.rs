@@ -7,54 +7,57 @@
 //! | `source` | operations on backups, through a cluster's worker or directly on a bucket |
 //! | `choice` | which backup and which of its volumes a command means |
 //! | `catalog` | `list`, `show`, `verify`, `keep` and `delete` |
-//! | `files`, `mount` | `ls` and `extract`; `mount` |
+//! | `ls` | `ls`; `extract` and `mount` are in `cli` |
 //! | `restore`, `kubernetes` | restores into volumes, and into claims |
 //! | `restore_all` | the restore of whole namespaces, or of everything |
 //! | `summary` | the lines in `holdfast status` and `holdfast volume show` |
 
 mod catalog;
-mod choice;
-mod files;
+pub mod choice;
 mod kubernetes;
-mod mount;
+mod ls;
 mod now;
 mod plans;
 mod restore;
 mod restore_all;
-mod source;
+pub mod source;
 pub(crate) mod summary;
-mod targets;
+pub mod targets;
 #[cfg(test)]
 mod tests;
 
 use std::process::ExitCode;
 
 use anyhow::bail;
-use daemon::admin_client::OldServer;
-use daemon::runtime::on_workers;
+use local_server::admin_client::OldServer;
+use local_server::runtime::on_workers;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::volume_backup::{Progress, VolumeBackupAnswer, VolumeBackupRequest, VolumeBackupsReport};
 use types::ByteSize;
 
-use self::source::Source;
+use self::source::{BucketAccess, Source};
 use crate::args::{VolumeBackupArgs, VolumeBackupWhat as What};
+use crate::needs_holdfast;
 use crate::output::{note, print};
 use crate::server::{Server, UNEXPECTED};
 use crate::text::escaped;
 
-/// Runs a subcommand of `backup`.
-pub fn run(args: &VolumeBackupArgs) -> anyhow::Result<ExitCode> {
+/// Runs a subcommand of `backup`. Without `access`, it cannot use `--bucket`.
+pub fn run(args: &VolumeBackupArgs, access: Option<&'static dyn BucketAccess>) -> anyhow::Result<ExitCode> {
     // Reading a bucket decrypts and decompresses on all threads.
-    let is_whole = on_workers()?.block_on(dispatch(args))?;
+    let is_whole = on_workers()?.block_on(dispatch(args, access))?;
     Ok(if is_whole { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Returns `false` if the command has printed a result that reports damage.
-async fn dispatch(args: &VolumeBackupArgs) -> anyhow::Result<bool> {
+async fn dispatch(
+    args: &VolumeBackupArgs,
+    access: Option<&'static dyn BucketAccess>,
+) -> anyhow::Result<bool> {
     let server = || Server::of(&args.server);
     let cluster =
         |target: &Option<String>| anyhow::Ok(Source::Cluster { server: server()?, target: target.clone() });
-    let source = |flags| Source::of(&args.server, flags);
+    let source = |flags| Source::of(&args.server, flags, access);
     match &args.what {
         What::Now { name, no_wait, json } => return now::run(&server()?, name, *no_wait, *json).await,
         What::List { name, all, source: flags, json } => {
@@ -63,17 +66,15 @@ async fn dispatch(args: &VolumeBackupArgs) -> anyhow::Result<bool> {
         What::Verify { backup, full, source: flags, json } => {
             return catalog::verify(&source(flags)?, backup.as_ref(), *full, *json).await;
         }
-        What::Extract { files, to, partial, json } => {
-            return files::extract(&source(&files.source)?, files, to, *partial, *json).await;
-        }
+        What::Extract { .. } => Err(needs_holdfast("backup extract")),
         What::Restore(args) => return restore::run(&server()?, &cluster(&args.target)?, args).await,
         What::RestoreAll(args) => return restore_all::run(&server()?, &cluster(&args.target)?, args).await,
         What::CreateKey { file } => targets::create_key(file),
         What::Target(what) => targets::run(&server()?, what).await,
         What::Plan(what) => plans::run(&server()?, what).await,
         What::Show { backup, source: flags, json } => catalog::show(&source(flags)?, backup, *json).await,
-        What::Ls { files, json } => files::list(&source(&files.source)?, files, *json).await,
-        What::Mount(args) => mount::run(&source(&args.source)?, args).await,
+        What::Ls { files, json } => ls::list(&source(&files.source)?, files, *json).await,
+        What::Mount(_) => Err(needs_holdfast("backup mount")),
         What::Restores { json } => restore::list(&server()?, *json).await,
         What::CancelRestore { name } => restore::cancel(&server()?, name).await,
         What::Keep { backup, undo, target } => catalog::keep(&cluster(target)?, backup, !undo).await,
@@ -84,7 +85,8 @@ async fn dispatch(args: &VolumeBackupArgs) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-async fn ask(server: &Server, request: VolumeBackupRequest) -> anyhow::Result<VolumeBackupAnswer> {
+/// Sends a request about volume backups.
+pub async fn ask(server: &Server, request: VolumeBackupRequest) -> anyhow::Result<VolumeBackupAnswer> {
     match server.ask(AdminRequest::VolumeBackup(request)).await {
         Ok(AdminAnswer::VolumeBackup(answer)) => Ok(answer),
         Ok(_) => bail!(UNEXPECTED),
@@ -101,7 +103,7 @@ fn lacks_backups(version: &str) -> bool {
 }
 
 /// All targets, plans and restores.
-async fn report(server: &Server) -> anyhow::Result<VolumeBackupsReport> {
+pub async fn report(server: &Server) -> anyhow::Result<VolumeBackupsReport> {
     match ask(server, VolumeBackupRequest::Status).await? {
         VolumeBackupAnswer::Status(report) => Ok(report),
         _ => bail!(UNEXPECTED),
@@ -116,7 +118,7 @@ fn progress_text(progress: &Progress) -> String {
 }
 
 /// Prints a note that may contain text from a bucket or a server.
-fn warn(text: impl ToString) {
+pub fn warn(text: impl ToString) {
     note(escaped(&text.to_string()));
 }
 

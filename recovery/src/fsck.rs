@@ -2,11 +2,10 @@
 //!
 //! It reads a stopped data directory as the next start would find it, with the log's tail applied in memory and the
 //! disks' journals replayed in memory, and changes nothing. In a cluster, a directory holds only the rows or only disks;
-//! [`online`] compares the two through the running leader, or through a running `holdfast up`.
+//! [`doctor::fsck::online`] compares the two through the running leader, or through a running `holdfast up`.
 
 mod bucket;
 mod on_disks;
-pub mod online;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,6 +13,8 @@ use std::sync::Arc;
 use anyhow::Context;
 use daemon::data_dir::{DataDir, DiskRecord, SetupState};
 use daemon::tuning::Tuning;
+use doctor::damage;
+use doctor::fsck::Findings;
 use extents::Group;
 use metadata::Offline;
 use metadata::owner::{self, Owner};
@@ -22,87 +23,12 @@ use node_agent::{NodeAgent, offline};
 use object::ObjectStore;
 use placement::check::offline::Faults;
 use placement::verify::Problem;
-use serde::Serialize;
 use store::DiskId;
-use types::{ByteSize, ExtentId, VolumeId};
+use types::{ExtentId, VolumeId};
 
 use self::on_disks::OnDisks;
-use crate::damage::{self, Damage};
+use crate::search::search_disks;
 use crate::{Terminal, runtime};
-
-/// What a check found.
-#[derive(Clone, PartialEq, Debug, Default, Serialize)]
-pub struct Findings {
-    /// One sentence per problem; empty if there are none.
-    pub problems: Vec<String>,
-    /// Present files with lost data. Each entry begins with the path, or in an online check with the volume.
-    pub damaged_files: Vec<String>,
-    /// All files and snapshots that cannot be read.
-    #[serde(flatten)]
-    pub damage: Damage,
-    /// The text about them, as far as it is not among the problems.
-    #[serde(skip)]
-    lines: Vec<String>,
-    /// Some data has a copy in the bucket.
-    #[serde(skip)]
-    uses_bucket: bool,
-    /// Volumes whose rows were checked.
-    pub volumes: u64,
-    /// Extents that files use, each of which was read.
-    pub extents: u64,
-    /// Fragments on the disks, each of which was read.
-    pub fragments: u64,
-    /// Bytes that were read from the disks.
-    pub bytes: u64,
-    /// Fragments that no file uses; they are freed when `up` runs.
-    pub garbage_fragments: u64,
-    /// Their bytes.
-    pub garbage_bytes: u64,
-    /// Extents that are only in the bucket, and were not read.
-    pub offloaded_extents: u64,
-    /// Whether every blob was looked for in the bucket.
-    pub is_bucket_checked: bool,
-    /// The blobs that are missing or damaged.
-    pub damaged_blobs: u64,
-    /// What this kind of check does not cover, and how to check it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub not_checked: Option<String>,
-}
-
-impl Findings {
-    fn note_damaged_blobs(&mut self, blobs: u64) {
-        self.damaged_blobs = blobs;
-        self.problems.extend((blobs > 0).then(|| {
-            format!(
-                "missing or damaged blobs in the bucket: {blobs}; data that the disks still have is uploaded again"
-            )
-        }));
-    }
-
-    fn list_damage(&mut self, faults: Faults, rows: &dyn Rows) -> anyhow::Result<()> {
-        let has_placeholders = faults.has_placeholders();
-        self.damage = faults.list(rows).context("cannot list the damaged files")?.into();
-        self.damaged_files = self.damage.lost_files().map(damage::by_path).collect();
-        self.lines = self.damage.lines(damage::by_path);
-        if has_placeholders && !self.damaged_files.is_empty() {
-            self.problems.push("some files lack data that their backup or their primary did not have".into());
-        }
-        Ok(())
-    }
-
-    /// What was not checked in the bucket.
-    fn bucket_gap(&self) -> Option<String> {
-        let what = match (self.is_bucket_checked, self.offloaded_extents) {
-            (_, 0) if !self.uses_bucket => return None,
-            (true, _) => return Some("checksums in the bucket, which every read verifies".to_owned()),
-            (false, 0) => "the copies in the bucket".to_owned(),
-            (false, extents) => {
-                format!("{} that only the bucket has", status::text::count(extents, "extent"))
-            }
-        };
-        Some(format!("{what}; `holdfast fsck` looks for them on a running leader, or with --bucket"))
-    }
-}
 
 /// How to check the files of a cluster.
 const CHECK_ONLINE: &str = "to check that every file has its copies, run `holdfast fsck` on the data directory \
@@ -118,39 +44,15 @@ pub fn offline(
     runtime()?.block_on(check(dir, store, tuning, terminal))
 }
 
-/// The findings as lines of text.
-pub fn for_people(findings: &Findings) -> String {
-    let mut text = String::new();
-    for line in findings.problems.iter().chain(&findings.lines) {
-        text.push_str(&format!("{line}\n"));
+fn list_damage(findings: &mut Findings, faults: Faults, rows: &dyn Rows) -> anyhow::Result<()> {
+    let has_placeholders = faults.has_placeholders();
+    findings.damage = faults.list(rows).context("cannot list the damaged files")?.into();
+    findings.damaged_files = findings.damage.lost_files().map(damage::by_path).collect();
+    findings.lines = findings.damage.lines(damage::by_path);
+    if has_placeholders && !findings.damaged_files.is_empty() {
+        findings.problems.push("some files lack data that their backup or their primary did not have".into());
     }
-    let Findings { volumes, extents, fragments, .. } = *findings;
-    match &findings.not_checked {
-        Some(rest) => {
-            let counts = [("volumes", volumes), ("extents", extents), ("fragments", fragments)];
-            for (what, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
-                text.push_str(&format!("{what} checked: {count}\n"));
-            }
-            text.push_str(&format!("not checked: {rest}\n"));
-        }
-        None => text.push_str(&format!(
-            "volumes {volumes}, extents {extents}, fragments {fragments}, {} read; unreferenced fragments to \
-             be freed: {} ({})\n",
-            ByteSize(findings.bytes),
-            findings.garbage_fragments,
-            ByteSize(findings.garbage_bytes)
-        )),
-    }
-    text.extend(findings.bucket_gap().map(|what| format!("not checked: {what}\n")));
-    text.push_str(&match findings.problems.len() {
-        0 if findings.not_checked.is_some() || findings.uses_bucket => {
-            "no problems in what was checked\n".to_string()
-        }
-        0 => "clean\n".to_string(),
-        1 => "1 problem\n".to_string(),
-        problems => format!("{problems} problems\n"),
-    });
-    text
+    Ok(())
 }
 
 async fn check(
@@ -350,8 +252,8 @@ async fn check_extents(
             findings.extents += 1;
         }
     }
-    damage::search_disks(&mut faults, agent, |extent: ExtentId| corrupt.contains(&extent));
-    findings.list_damage(faults, rows)?;
+    search_disks(&mut faults, agent, |extent: ExtentId| corrupt.contains(&extent));
+    list_damage(findings, faults, rows)?;
     let lacks =
         |(disk, count): (&DiskId, &u64)| format!("disk {disk} is missing its copies of {count} extents");
     findings.problems.extend(lacking.iter().map(lacks));

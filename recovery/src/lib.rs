@@ -5,7 +5,7 @@
 //! | module | has |
 //! |---|---|
 //! | `fsck`, `restore`, `rebuild` | the three operations, and their results |
-//! | `damage` | unreadable files and snapshots, in the same words for every command |
+//! | `search` | the search for extents that have moved |
 //! | `backup_file` | the verification of a metadata backup |
 //! | `points`, `unpack` | the choice of a recovery point; its metadata |
 //! | `advance` | skipping the IDs that were used since |
@@ -13,13 +13,13 @@
 //! | `terminal` | progress, notes and questions |
 
 mod advance;
-pub mod backup_file;
+mod backup_file;
 mod blobs;
-pub mod damage;
 pub mod fsck;
 mod points;
 pub mod rebuild;
 pub mod restore;
+mod search;
 mod takeover;
 mod terminal;
 mod unpack;

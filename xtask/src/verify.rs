@@ -13,6 +13,7 @@ mod messages;
 mod modules;
 mod no_std;
 mod places;
+mod portable;
 mod pure;
 mod semantics;
 mod words;
@@ -50,6 +51,7 @@ const CHECKS: &[Check] = &[
     ("layers", layers::check),
     ("folders", folders::check),
     ("pure", pure::check),
+    ("portable", portable::check),
     ("features", features::check),
     ("code-map", code_map::check),
     ("places", places::check),

@@ -88,7 +88,10 @@ mod tests {
     #[test]
     fn a_dry_run_needs_only_devices_and_a_pattern_must_be_safe() {
         let parses = |flags: &str| {
-            Args::from_words(format!("holdfast agent {flags}").split(' ').map(Into::into).collect()).is_ok()
+            plugin::args::from_words::<Args>(
+                format!("holdfast agent {flags}").split(' ').map(Into::into).collect(),
+            )
+            .is_ok()
         };
         assert!(parses("--list-devices --json --device /dev/disk/by-id/a* --disk-class /a=b=ssd"));
         for bad in [

@@ -5,8 +5,9 @@
 use std::path::Path;
 
 use clap::{Arg, Command};
+use plugin::args::help::{self, COMMAND_GROUPS, Example};
 
-use super::help::{self, COMMAND_GROUPS, Example};
+use super::Args;
 
 const PAGE: &str = "docs/reference/commands.md";
 
@@ -120,7 +121,7 @@ fn markup_is_escaped_and_flags_become_code() {
 }
 
 fn page() -> String {
-    let mut root = help::command();
+    let mut root = help::command::<Args>();
     root.build();
     let (examples, mut groups, mut sections) = (Example::all(&root), String::new(), String::new());
     for (heading, names) in COMMAND_GROUPS {

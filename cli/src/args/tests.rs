@@ -3,9 +3,10 @@
 use std::ffi::OsString;
 
 use clap::{Command, Parser};
+use plugin::args::help::{self, COMMAND_GROUPS, Example};
+use plugin::args::{SnapshotName, from_words};
 
-use super::help::{self, COMMAND_GROUPS, Example};
-use super::{Args, SnapshotName};
+use super::{Args, Shared};
 
 /// The commands that only the chart and the operator run. They need no examples, and neither do the subcommands of `dump`.
 const NOT_TYPED: [&str; 5] =
@@ -52,7 +53,7 @@ const CONFIRMED: [&str; 27] = [
 
 /// All visible commands with their full names.
 fn tree() -> Vec<(String, Command)> {
-    let mut root = help::command();
+    let mut root = help::command::<Args>();
     root.build();
     let (mut all, mut pending) = (Vec::new(), vec![(String::new(), root)]);
     while let Some((parent, command)) = pending.pop() {
@@ -66,7 +67,7 @@ fn tree() -> Vec<(String, Command)> {
 }
 
 fn parse<'a>(words: impl Iterator<Item = &'a str>) -> Result<Args, clap::Error> {
-    Args::from_words(words.map(OsString::from).collect())
+    from_words(words.map(OsString::from).collect())
 }
 
 fn parse_line(line: &str) -> Result<Args, clap::Error> {
@@ -79,7 +80,7 @@ fn help_of(command: &str) -> String {
 
 #[test]
 fn the_command_line_is_consistent() {
-    help::command().debug_assert();
+    help::command::<Args>().debug_assert();
 }
 
 #[test]
@@ -109,7 +110,7 @@ fn only_the_basic_flags_of_up_have_no_group() {
 
 #[test]
 fn every_example_parses() {
-    for Example { text, .. } in Example::all(&help::command()) {
+    for Example { text, .. } in Example::all(&help::command::<Args>()) {
         assert!(text.starts_with("# ") && text.lines().all(|line| line.len() <= 98), "{text}");
         assert!(!text.contains('{'), "a help template cannot contain braces: {text}");
         let unquoted = |word: &'static str| {
@@ -205,7 +206,7 @@ fn other_spellings_of_a_command_mean_the_same() {
         ("quota remove --volume", true),
         ("quota list", true),
     ] {
-        let super::Command::Quota(args) = parse_line(line).expect("a command").command else {
+        let super::Command::Shared(Shared::Quota(args)) = parse_line(line).expect("a command").command else {
             panic!("{line}")
         };
         assert_eq!(args.check_usage().is_ok(), is_valid, "{line}");

@@ -97,7 +97,7 @@ fn words() -> impl Iterator<Item = OsString> {
 /// Validates as much as possible before anything is created or mounted.
 fn check(args: &UpArgs) -> anyhow::Result<()> {
     args.key_file.as_deref().map(client::read_key_file).transpose()?;
-    crate::bucket::options(&args.store, Some(&args.recovery), None)?;
+    crate::bucket_access::options(&args.store, Some(&args.recovery), None)?;
     let (tuning, plan) = (Tuning::from_env()?, validate::plan(args)?);
     on_this_thread()?.block_on(async {
         match &plan.dir {

@@ -208,7 +208,7 @@ impl Start<'_> {
         // A read cache takes the place of the bucket's cache.
         let cache =
             if args.reads.bytes() > 0 { &CacheArgs { bucket_cache: ByteSize(0) } } else { &args.cache };
-        let bucket = crate::bucket::options(&args.store, Some(&args.recovery), Some(cache))?;
+        let bucket = crate::bucket_access::options(&args.store, Some(&args.recovery), Some(cache))?;
         let is_new = dir.identity().state == SetupState::Creating;
         if is_new {
             dir.clear_unfinished()?;

@@ -1,14 +1,14 @@
-//! `holdfast backup ls` and `extract`.
+//! `holdfast backup extract`.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use backup_format::{ExtractOptions, Extracted, Index, Repository, unfinished};
 use daemon::signals::Signals;
 use status::text::shell_word;
-use status::volume_backup::{BackupFile, FileKind, Operation, Outcome, VolumeBackupRequest};
+use status::volume_backup::VolumeBackupRequest;
 use tokio::sync::oneshot;
 use types::ByteSize;
 
@@ -16,56 +16,9 @@ use super::choice::{Chosen, choose_with};
 use super::source::{Bucket, Source, read_key, with_progress};
 use super::{targets, warn};
 use crate::args::{BackupFilesArgs, BackupName};
-use crate::output::{print, print_line};
-use crate::server::{Server, UNEXPECTED, print_json};
-use crate::table::Table;
-use crate::text::{count, escaped, time};
-
-pub(super) async fn list(source: &Source, args: &BackupFilesArgs, json: bool) -> anyhow::Result<()> {
-    let path =
-        args.path.to_str().context("cannot list a path that is not valid UTF-8; extract it instead")?;
-    let chosen = choose_with(source, &args.backup, args.volume.as_deref()).await?;
-    let volume = chosen.volume(args.volume.as_deref())?;
-    let (mut files, mut cursor) = (Vec::new(), None);
-    loop {
-        let operation = Operation::Files {
-            target: Some(chosen.backup.target.clone()),
-            backup: chosen.backup.id.clone(),
-            volume: Some(volume.name.clone()),
-            path: path.to_owned(),
-            cursor,
-        };
-        let Outcome::Files(page) = source.run("listing the files", operation).await? else {
-            bail!(UNEXPECTED)
-        };
-        files.extend(page.files);
-        cursor = page.next;
-        if cursor.is_none() {
-            return if json { print_json(&files) } else { print(table(&files)) };
-        }
-    }
-}
-
-pub(super) fn table(files: &[BackupFile]) -> Table {
-    let mut table = Table::new(&["MODE", "OWNER", "SIZE", "MODIFIED", "NAME"]);
-    for file in files {
-        let (size, suffix) = match (file.kind, &file.link) {
-            (FileKind::File, _) => (ByteSize(file.size_bytes).to_string(), String::new()),
-            (FileKind::Directory, _) => ("-".to_owned(), "/".to_owned()),
-            (_, link) => {
-                ("-".to_owned(), link.as_ref().map(|link| format!(" -> {link}")).unwrap_or_default())
-            }
-        };
-        table.row([
-            format!("{:04o}", file.mode & 0o7777),
-            format!("{}:{}", file.uid, file.gid),
-            size,
-            u64::try_from(file.modified).map_or("before 1970".to_owned(), time),
-            format!("{}{suffix}", file.name),
-        ]);
-    }
-    table
-}
+use crate::output::print_line;
+use crate::server::{Server, print_json};
+use crate::text::{count, escaped};
 
 /// Returns whether every file is complete.
 pub(super) async fn extract(
@@ -76,7 +29,7 @@ pub(super) async fn extract(
     json: bool,
 ) -> anyhow::Result<bool> {
     let place = match source {
-        Source::Bucket(bucket) => Some(bucket.location.clone()),
+        Source::Bucket(bucket, _) => Some(bucket.location.clone()),
         Source::Cluster { target, .. } => target.clone(),
     };
     let request = format!("{:?}", (place, &args.backup, &args.volume, &args.path));
@@ -175,7 +128,7 @@ pub(super) async fn open_repository(
     command: &str,
 ) -> anyhow::Result<Repository> {
     let Bucket { store, key, .. } = match source {
-        Source::Bucket(bucket) => bucket.clone(),
+        Source::Bucket(bucket, _) => bucket.clone(),
         Source::Cluster { server, .. } => open_target(server, target, command).await?,
     };
     Ok(Repository::open(store, key).await?)

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The files that may encode JSON themselves, and how often: requests, and text that then gets its exact forms.
-const ENCODERS: [(&str, usize); 3] = [("dump.rs", 1), ("server.rs", 1), ("up/admin.rs", 1)];
+const ENCODERS: [(&str, usize); 3] =
+    [("cli/src/dump.rs", 1), ("cli/src/up/admin.rs", 1), ("plugin/src/server.rs", 1)];
 
 /// The Rust files below `dir`, without their tests.
 fn sources(dir: &Path) -> Vec<(PathBuf, String)> {
@@ -25,8 +26,8 @@ fn sources(dir: &Path) -> Vec<(PathBuf, String)> {
 
 #[test]
 fn commands_print_json_only_with_its_exact_forms() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    for (path, text) in sources(&root) {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    for (path, text) in ["cli/src", "plugin/src"].into_iter().flat_map(|dir| sources(&root.join(dir))) {
         let encoders = ["to_string", "to_vec", "to_writer", "Serializer"];
         let found: usize =
             encoders.iter().map(|name| text.matches(&format!("serde_json::{name}")).count()).sum();

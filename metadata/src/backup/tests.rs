@@ -1,9 +1,8 @@
 use types::Nanos;
 
-use super::format::{END_BYTES, Encoding, HEAD_BYTES};
+use super::format::{END_BYTES, Encoding, HEAD_BYTES, Position};
 use super::write::Writer;
 use super::{Head, ReadError, Reader, Row, Totals};
-use crate::Position;
 
 fn head() -> Head {
     Head { cluster: [9; 16], position: Position { term: 3, index: 77 }, made: Nanos(1_234_567_890), level: 0 }

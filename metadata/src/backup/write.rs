@@ -5,8 +5,8 @@ use std::io;
 use namespace::RowsError;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::columns;
 use super::format::{CHUNK_MAX, Encoding, Head, ROW_HEAD_BYTES, chunk_head, end};
+use super::{Totals, columns};
 
 /// Bytes of rows with which a chunk is written. One more row always fits what a reader takes.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -26,15 +26,6 @@ pub enum BackupError {
     /// It cannot be written.
     #[error(transparent)]
     Write(#[from] io::Error),
-}
-
-/// What a backup holds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Totals {
-    /// Rows.
-    pub rows: u64,
-    /// Bytes of the whole backup.
-    pub bytes: u64,
 }
 
 /// A backup on its way to `out`, which is given a chunk at a time.

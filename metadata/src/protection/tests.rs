@@ -16,7 +16,7 @@ use types::Nanos;
 use super::record::{BEGUN_FOR, DAY, SCHEDULED_FOR};
 use super::upkeep::{REPORTS_WITHIN, limit};
 use super::{Installation, ProtectionError, Protector, deferred, holds_of};
-use crate::{Head, Position};
+use crate::Head;
 
 const TOTAL: u64 = 1_000 << 20;
 
@@ -227,7 +227,7 @@ async fn full_disks_pause_rewrites_and_end_no_protection() {
 async fn a_start_protects_the_backups_of_the_stopped_directory_once() {
     let (bench, data) = (Bench::new(), tempfile::tempdir().unwrap());
     let defer = |taken: i64, days| {
-        let position = Position { term: 1, index: 1 };
+        let position = metadata_backup::Position { term: 1, index: 1 };
         let head = Head { cluster: [1; 16], position, made: Nanos(taken * 1_000), level: 2 };
         deferred::add(data.path(), &head, "file", bench.clock.now(), days).unwrap();
     };

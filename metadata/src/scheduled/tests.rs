@@ -8,7 +8,7 @@ use types::Nanos;
 use super::BackupSchedule;
 use super::directory::Directory;
 use crate::backup::headroom::SCHEDULED_RESERVE;
-use crate::{Backup, FreeSpace, Head, Position};
+use crate::{Backup, FreeSpace, Head};
 
 const HOUR: i64 = 3_600_000_000_000;
 
@@ -27,7 +27,12 @@ fn directory(data: &Path, free: u64) -> Directory {
 }
 
 fn head(hour: i64, index: u64) -> Head {
-    Head { cluster: [1; 16], position: Position { term: 1, index }, made: Nanos(hour * HOUR), level: 0 }
+    Head {
+        cluster: [1; 16],
+        position: metadata_backup::Position { term: 1, index },
+        made: Nanos(hour * HOUR),
+        level: 0,
+    }
 }
 
 fn names(directory: &Directory) -> Vec<String> {

@@ -172,7 +172,7 @@ fn nfs(gateway: &Gateway, installation: &Installation, exports: &[Exported]) -> 
     let options = gateway.spec.nfs.clone().unwrap_or_default();
     let mut pod = member(gateway, installation, Kind::Gateway, "nfs", exports);
     // Only the Service and the NetworkPolicy follow `nfs.portmapper`, so changing it restarts nothing.
-    let value = Some(rpc::all_addresses(network::PORTMAPPER_PORTS.1).to_string());
+    let value = Some(format!("[::]:{}", network::PORTMAPPER_PORTS.1));
     let variable = EnvVar { name: PORTMAPPER_VARIABLE.into(), value, value_from: None };
     pod.containers[0].env.get_or_insert_default().push(variable);
     add_flags(&mut pod, options.pnfs.then(|| "--pnfs".to_owned()));

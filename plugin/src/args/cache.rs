@@ -92,21 +92,3 @@ pub struct DropCacheArgs {
     #[command(flatten)]
     pub server: ServerArg,
 }
-
-#[cfg(test)]
-mod tests {
-    use clap::Parser;
-
-    use crate::args::UpArgs;
-
-    #[test]
-    fn a_read_cache_needs_a_useful_size() {
-        let bytes = |flags: &str| {
-            let line = format!("up --data=/d --mount=/m {flags}");
-            UpArgs::try_parse_from(line.split_whitespace()).ok().map(|args| args.reads.bytes())
-        };
-        let valid = ["", "--read-cache=0", "--read-cache=1GiB --read-cache-dir=/c"];
-        assert_eq!(valid.map(bytes), [Some(0), Some(0), Some(1 << 30)]);
-        assert_eq!(["--read-cache=200", "--read-cache=much", "--read-cache-dir=/c"].map(bytes), [None; 3]);
-    }
-}

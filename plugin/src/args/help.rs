@@ -5,10 +5,8 @@
 use clap::builder::styling::Style;
 use clap::{Command, CommandFactory};
 
-use super::Args;
-
 /// The groups of `holdfast --help`. The interface test finds commands under headings that end with "commands".
-pub(super) const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
+pub const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
     (
         "Daily commands",
         &["status", "top", "console", "volume", "snapshot", "backup", "policy", "quota", "cache", "sync"],
@@ -95,7 +93,8 @@ Most commands need a running server. Name its data directory with --data DIR, or
 use the Kubernetes cluster of your kubeconfig. `holdfast COMMAND --help` shows flags and examples.";
 
 /// A comment and a command line.
-pub(super) struct Example {
+pub struct Example {
+    /// Its lines.
     pub text: &'static str,
     /// The full name of the command that it runs, without `holdfast` and without aliases, such as `policy get`.
     pub command: String,
@@ -117,7 +116,7 @@ impl Example {
 }
 
 /// The words of an example that reach the parser, beginning with `holdfast`.
-pub(super) fn words(example: &str) -> impl Iterator<Item = &str> {
+pub fn words(example: &str) -> impl Iterator<Item = &str> {
     let words = example.lines().filter(|line| !line.starts_with('#')).flat_map(str::split_whitespace);
     words
         .skip_while(|word| *word == "kubectl")
@@ -126,8 +125,8 @@ pub(super) fn words(example: &str) -> impl Iterator<Item = &str> {
 }
 
 /// The command line with its complete help.
-pub(super) fn command() -> Command {
-    let root = Args::command();
+pub fn command<A: CommandFactory>() -> Command {
+    let root = A::command();
     let (examples, template) = (Example::all(&root), overview(&root));
     root.help_template(template).mut_subcommands(|command| lay_out(command, "", &examples))
 }

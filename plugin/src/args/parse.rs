@@ -4,12 +4,13 @@ use std::net::{Ipv6Addr, SocketAddr};
 
 use types::spelling;
 
-pub(super) fn copies(text: &str) -> Result<u8, String> {
+/// Parses `replica:N`.
+pub fn copies(text: &str) -> Result<u8, String> {
     types::copies(text).ok_or("expected replica:1 to replica:8".to_string())
 }
 
 /// A parser for 1 to `max` days.
-pub(super) fn days_up_to(max: u16) -> impl Fn(&str) -> Result<u16, String> + Clone {
+pub fn days_up_to(max: u16) -> impl Fn(&str) -> Result<u16, String> + Clone {
     move |text| {
         up_to(max, spelling::days(text))
             .ok_or_else(|| format!("expected 1 to {max} whole days, for example 14, 2w or 1mo"))
@@ -34,13 +35,15 @@ fn up_to(max: u16, number: Option<u64>) -> Option<u16> {
     u16::try_from(number?).ok().filter(|number| (1..=max).contains(number))
 }
 
-pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
+/// Parses an IP address with a port.
+pub fn address(text: &str) -> Result<SocketAddr, String> {
     text.trim()
         .parse()
         .map_err(|_| "expected an IP address and port, for example 127.0.0.1:7490 or [::1]:7490".to_string())
 }
 
-pub(super) fn network(text: &str) -> anyhow::Result<ipnet::IpNet> {
+/// Parses a network in CIDR notation.
+pub fn network(text: &str) -> anyhow::Result<ipnet::IpNet> {
     let network = text.trim().parse::<ipnet::IpNet>().ok().filter(|network| network.prefix_len() > 0);
     let network = network.map(|network| network.trunc());
     network.ok_or_else(|| anyhow::anyhow!("expected a network, for example 192.168.50.0/24 or fd00:50::/64"))
@@ -66,7 +69,8 @@ impl Advertised {
     }
 }
 
-pub(super) fn advertised(text: &str) -> Result<Advertised, String> {
+/// Parses `--advertise`.
+pub fn advertised(text: &str) -> Result<Advertised, String> {
     let without_brackets = || {
         let (ip, port) = text.rsplit_once(':')?;
         let at = SocketAddr::from((ip.parse::<Ipv6Addr>().ok()?, port.parse().ok()?));
@@ -78,11 +82,12 @@ pub(super) fn advertised(text: &str) -> Result<Advertised, String> {
 }
 
 /// An advertised address whose port may differ from that of `--listen`, as a NodePort does.
-pub(super) fn forwarded(text: &str) -> Result<SocketAddr, String> {
+pub fn forwarded(text: &str) -> Result<SocketAddr, String> {
     advertised(text).map(|advertised| advertised.at)
 }
 
-pub(super) fn host_and_port(text: &str) -> Result<String, String> {
+/// Checks a name or an address with a port.
+pub fn host_and_port(text: &str) -> Result<String, String> {
     let text = text.trim();
     // The resolver also takes an IPv6 address without brackets, and a zone such as `%eth0`.
     let is_host = |host: &str| match host.contains([':', '[', ']']) {

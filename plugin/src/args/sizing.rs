@@ -1,6 +1,6 @@
 //! The flags that size a server.
 
-use daemon::sizing::{parse_memory, parse_threads};
+use local_server::sizing::{parse_memory, parse_threads};
 use types::ByteSize;
 
 /// The threads and the memory of a server.

@@ -88,7 +88,7 @@ pub enum TokenWhat {
 }
 
 /// Accepts any text, because clap would quote a rejected one in its error.
-pub(super) fn secret(text: &str) -> Result<Secret, std::convert::Infallible> {
+pub fn secret(text: &str) -> Result<Secret, std::convert::Infallible> {
     Ok(Secret(text.to_owned()))
 }
 

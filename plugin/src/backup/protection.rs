@@ -4,9 +4,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
-use clock::{Clock, SystemClock};
-use daemon::runtime::on_this_thread;
-use metadata::{Head, deferred};
+use local_server::runtime::on_this_thread;
+use metadata_backup::Head;
 use status::admin::{AdminAnswer, AdminRequest, FileFault};
 use status::backup::{BackupProtection, BackupRequest, ProtectedBackups};
 use status::text::count;
@@ -28,7 +27,7 @@ async fn ask(server: &Server, request: BackupRequest) -> anyhow::Result<Protecte
     }
 }
 
-impl Source {
+impl Source<'_> {
     /// Protects a backup that was stored in `file`. Returns a sentence about that, or warns that it is not protected.
     pub(super) fn protect(&self, runtime: &Runtime, head: &Head, file: &Path, days: u16) -> Option<String> {
         match self.keep(runtime, head, &file.display().to_string(), days) {
@@ -48,7 +47,7 @@ impl Source {
     }
 
     /// Ends the protection of a backup whose file is gone. If that fails, the protection expires.
-    pub(crate) fn unprotect(&self, runtime: &Runtime, head: &Head) {
+    pub fn unprotect(&self, runtime: &Runtime, head: &Head) {
         if let Err(error) = self.keep(runtime, head, "", 0) {
             tracing::debug!(error = format!("{error:#}"), "cannot release a backup");
         }
@@ -70,14 +69,7 @@ impl Source {
                     .map(|backup| format!(", with the ID {}", backup.id))
                     .unwrap_or_default())
             }
-            Source::Stopped { dir, is_alone } => {
-                ensure!(
-                    is_alone.get(),
-                    "a stopped replica cannot protect it for other replicas or partitions; take it on the running leader"
-                );
-                deferred::add(dir.path(), head, name, SystemClock::new().now(), days)?;
-                Ok(String::new())
-            }
+            Source::Stopped(directory) => directory.protect(head, name, days).map(|()| String::new()),
         }
     }
 }

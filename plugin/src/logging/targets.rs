@@ -5,6 +5,7 @@ const MOVED: &[(&str, &str)] = &[
     ("bucket::gateway", "bucket::mover"),
     ("bucket::keeper", "bucket::sync"),
     ("cli::restore", "recovery::restore"),
+    ("cli", "plugin"),
     ("metadata::served", "metadata::rpc_service"),
     ("nfs3", "nfs::v3"),
     ("nfs4", "nfs::v4"),

@@ -1,7 +1,7 @@
 //! `holdfast node remove`: gives up stopped nodes, with or without disks.
 
+use admin_api::routes::SESSIONS;
 use anyhow::{Context, bail, ensure};
-use daemon::routes::SESSIONS;
 use status::SessionReport;
 use status::admin::{AdminAnswer, AdminRequest, NodeIntent, NodeReport, NodeState, NodeUpdate};
 use status::cache::DropRequest;

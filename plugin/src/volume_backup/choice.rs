@@ -16,7 +16,8 @@ use crate::args::BackupName;
 use crate::text::time;
 
 /// A backup that a command has named.
-pub(super) struct Chosen {
+pub struct Chosen {
+    /// The backup.
     pub backup: BackupEntry,
     /// The NAME of `NAME@latest` or `NAME@TIME`.
     pub latest_of: Option<String>,
@@ -89,11 +90,7 @@ pub(super) async fn choose(source: &Source, name: &BackupName) -> anyhow::Result
 }
 
 /// The same for a command with the flag `--volume`. `latest` is the newest backup that has this volume.
-pub(super) async fn choose_with(
-    source: &Source,
-    name: &BackupName,
-    volume: Option<&str>,
-) -> anyhow::Result<Chosen> {
+pub async fn choose_with(source: &Source, name: &BackupName, volume: Option<&str>) -> anyhow::Result<Chosen> {
     let (latest_of, until) = match name {
         BackupName::Id(_) => (None, None),
         BackupName::Latest(of) => (of.clone(), None),
@@ -234,7 +231,7 @@ fn rival<'a>(backups: &'a [BackupEntry], found: &BackupEntry) -> Option<&'a Back
 
 impl Chosen {
     /// The volume that `--volume` or `VOLUME@latest` names, or else all volumes.
-    pub(super) fn volumes(&self, flag: Option<&str>) -> anyhow::Result<Vec<&BackedUpVolume>> {
+    pub fn volumes(&self, flag: Option<&str>) -> anyhow::Result<Vec<&BackedUpVolume>> {
         match flag.or(self.latest_of.as_deref().filter(|name| *name != self.backup.plan)) {
             None => Ok(self.backup.volumes.iter().collect()),
             Some(name) => Ok(vec![find(&self.backup, name).with_context(|| {
@@ -244,7 +241,7 @@ impl Chosen {
     }
 
     /// The same for a command that takes one volume. A volume with the name of its plan counts as named.
-    pub(super) fn volume(&self, flag: Option<&str>) -> anyhow::Result<&BackedUpVolume> {
+    pub fn volume(&self, flag: Option<&str>) -> anyhow::Result<&BackedUpVolume> {
         match self.volumes(flag)?[..] {
             [only] => Ok(only),
             _ => self.latest_of.as_deref().and_then(|name| find(&self.backup, name)).with_context(|| {

@@ -12,10 +12,12 @@ use anyhow::{Context, bail};
 use backup_format::order;
 use clap::error::ErrorKind;
 use codec::RecoveryKey;
-use daemon::admin_client::text_of;
+use futures_util::future::LocalBoxFuture;
 use hyper::Method;
-use object::BackupStore;
+use local_server::admin_client::text_of;
+use object::{BackupStore, StoreSpec};
 use status::admin::{AdminAnswer, AdminRequest};
+use status::problem::Problem;
 use status::text::shell_word;
 use status::volume_backup::{
     BackupList, Operation, Outcome, Progress, Search, VolumeBackupAnswer, VolumeBackupRequest,
@@ -25,6 +27,7 @@ use uuid::Uuid;
 use super::{ask, progress_text, warn};
 use crate::args::{ServerArg, SourceArgs};
 use crate::job::Watch;
+use crate::needs_holdfast;
 use crate::progress::StatusLine;
 use crate::server::{Server, UNEXPECTED};
 
@@ -32,19 +35,41 @@ use crate::server::{Server, UNEXPECTED};
 const REDRAW: Duration = Duration::from_millis(500);
 
 /// Where a command finds backups.
-pub(super) enum Source {
+pub enum Source {
     /// In one target of a cluster, or in all.
-    Cluster { server: Server, target: Option<String> },
+    Cluster {
+        /// Its server.
+        server: Server,
+        /// The target that the user has chosen.
+        target: Option<String>,
+    },
     /// In a bucket that the flags name.
-    Bucket(Bucket),
+    Bucket(Bucket, &'static dyn BucketAccess),
 }
 
 /// A prefix with backups that this process reads.
 #[derive(Clone)]
-pub(super) struct Bucket {
+pub struct Bucket {
+    /// Its `s3://` URL.
     pub location: String,
+    /// Its objects.
     pub store: Arc<dyn BackupStore>,
+    /// The backup key.
     pub key: RecoveryKey,
+}
+
+/// Reads backups in this process. Only `holdfast` can.
+pub trait BucketAccess {
+    /// Opens a store. It sends no request.
+    fn open(&self, spec: &StoreSpec) -> Result<Arc<dyn BackupStore>, Problem>;
+
+    /// Runs an operation that changes no backup.
+    fn inspect<'a>(
+        &self,
+        bucket: &'a Bucket,
+        operation: &'a Operation,
+        progress: &'a backup_format::Progress,
+    ) -> LocalBoxFuture<'a, Result<Outcome, Problem>>;
 }
 
 /// Selects backups. Each field that is set must match.
@@ -57,7 +82,11 @@ pub(super) struct Filter<'a> {
 
 impl Source {
     /// The source that the flags name. Exits with a usage error if they name both a bucket and a cluster.
-    pub(super) fn of(server: &ServerArg, flags: &SourceArgs) -> anyhow::Result<Source> {
+    pub fn of(
+        server: &ServerArg,
+        flags: &SourceArgs,
+        access: Option<&'static dyn BucketAccess>,
+    ) -> anyhow::Result<Source> {
         let (Some(settings), Some(key_file)) = (crate::bucket::store_spec(&flags.store)?, &flags.backup_key)
         else {
             return Ok(Source::Cluster { server: Server::of(server)?, target: flags.target.clone() });
@@ -66,23 +95,24 @@ impl Source {
             let why = "--bucket needs no cluster; omit --data, --kubeconfig, --context and --namespace\n";
             clap::Error::raw(ErrorKind::ArgumentConflict, why).exit();
         }
-        let (store, key) = (backup_runner::store(&settings)?, read_key(key_file)?);
-        Ok(Source::Bucket(Bucket { location: settings.bucket, store, key }))
+        let access = access.ok_or_else(|| needs_holdfast("backup --bucket"))?;
+        let (store, key) = (access.open(&settings)?, read_key(key_file)?);
+        Ok(Source::Bucket(Bucket { location: settings.bucket, store, key }, access))
     }
 
     /// The target that the user has chosen.
-    pub(super) fn target(&self) -> Option<String> {
+    pub fn target(&self) -> Option<String> {
         match self {
             Source::Cluster { target, .. } => target.clone(),
-            Source::Bucket(_) => None,
+            Source::Bucket(..) => None,
         }
     }
 
     /// A subcommand of `backup` to suggest, in backticks.
-    pub(super) fn command(&self, words: &str) -> String {
+    pub fn command(&self, words: &str) -> String {
         match self {
             Source::Cluster { server, .. } => server.command(&format!("backup {words}")),
-            Source::Bucket(bucket) => {
+            Source::Bucket(bucket, _) => {
                 format!("`holdfast backup {words} --bucket {} ...`", shell_word(&bucket.location))
             }
         }
@@ -92,10 +122,9 @@ impl Source {
     pub(super) async fn run(&self, activity: &str, operation: Operation) -> anyhow::Result<Outcome> {
         match self {
             Source::Cluster { server, .. } => on_worker(server, activity, operation).await,
-            Source::Bucket(Bucket { location, store, key }) => {
+            Source::Bucket(bucket, access) => {
                 let progress = backup_format::Progress::default();
-                let work =
-                    backup_runner::inspect(location, store.clone(), key.clone(), &operation, &progress);
+                let work = access.inspect(bucket, &operation, &progress);
                 Ok(with_progress(activity, &progress, work).await?)
             }
         }
@@ -128,7 +157,7 @@ impl Source {
 }
 
 /// Reads a backup key from its file.
-pub(super) fn read_key(path: &Path) -> anyhow::Result<RecoveryKey> {
+pub fn read_key(path: &Path) -> anyhow::Result<RecoveryKey> {
     let text = std::fs::read_to_string(path)
         .with_context(|| format!("cannot read the backup key in {}", path.display()))?;
     RecoveryKey::new(&text)
@@ -136,7 +165,7 @@ pub(super) fn read_key(path: &Path) -> anyhow::Result<RecoveryKey> {
 }
 
 /// Awaits work of this process, and shows its progress.
-pub(super) async fn with_progress<T>(
+pub async fn with_progress<T>(
     activity: &str,
     progress: &backup_format::Progress,
     work: impl Future<Output = T>,

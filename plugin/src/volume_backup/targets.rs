@@ -150,7 +150,8 @@ async fn put(server: &Server, spec: TargetSpec, replace: bool) -> anyhow::Result
     }
 }
 
-pub(super) async fn find(server: &Server, name: &str) -> anyhow::Result<TargetReport> {
+/// The target with this name.
+pub async fn find(server: &Server, name: &str) -> anyhow::Result<TargetReport> {
     report(server).await?.targets.into_iter().find(|target| target.spec.name == name).with_context(|| {
         format!("target {name} does not exist; {} shows the targets", server.command("backup target list"))
     })

@@ -9,8 +9,8 @@ use status::volume_backup::{BackupEntry, BackupList, PlanReport, Search, Verifie
 
 use super::choice::{Chosen, before_replacement, latest, latest_with, widened};
 use super::now::Patience;
-use super::{catalog, files, plans, source, summary, targets};
-use crate::args::{Args, BackupName, Command, Lock, Moment, TargetWhat, VolumeBackupWhat};
+use super::{catalog, ls, plans, source, summary, targets};
+use crate::args::{Args, BackupName, Command, Lock, Moment, TargetWhat, VolumeBackupWhat, from_words};
 
 const HOSTILE: &str = "a\x1b[2J\nb";
 
@@ -30,7 +30,7 @@ fn plan(state: &str, done_bytes: u64) -> PlanReport {
 }
 
 fn command(line: &str) -> Option<VolumeBackupWhat> {
-    match Args::from_words(format!("holdfast backup {line}").split(' ').map(OsString::from).collect())
+    match from_words::<Args>(format!("holdfast backup {line}").split(' ').map(OsString::from).collect())
         .ok()?
         .command
     {
@@ -200,7 +200,7 @@ fn names_from_a_backup_cannot_control_the_terminal() {
         parsed(json!({"damaged_backups": ["1"], "damaged_files": [{"volume": HOSTILE, "path": HOSTILE}]}));
     let forged = BackupEntry { taken: u64::MAX, uploaded: Some(0), ..backup("1", HOSTILE, "complete") };
     for text in [
-        files::table(&[parsed(file)]).to_string(),
+        ls::table(&[parsed(file)]).to_string(),
         catalog::table(&[forged]).to_string(),
         catalog::verified_text(&verified, true),
         summary::status_text(&parsed(json!({"plans": [plan("failing", 0)]}))),

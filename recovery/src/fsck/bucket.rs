@@ -13,7 +13,7 @@ use store::DiskId;
 use types::ObjectId;
 use uuid::Uuid;
 
-use super::{Findings, volumes};
+use super::{Findings, list_damage, volumes};
 use crate::{Terminal, blobs};
 
 /// The blobs that the bucket is known to lack.
@@ -72,5 +72,5 @@ pub(super) fn name_files(rows: &dyn Rows, missing: &Missing, findings: &mut Find
         })
         .context("cannot read the extents")?;
     }
-    findings.list_damage(faults, rows)
+    list_damage(findings, faults, rows)
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use bucket::{BlobCheck, Bucket, RecoveryPoint};
+use doctor::damage::{self, Damage};
 use namespace::{Answer, ExtentRow, Query, Rows, query};
 use placement::check::offline::Faults;
 use serde::Serialize;
@@ -12,8 +13,6 @@ use status::admin::{CheckPage, FileFault};
 use status::text::{count, escaped, listed, time};
 use types::VolumeId;
 use uuid::Uuid;
-
-use crate::damage::{self, Damage};
 
 /// The most damaged files of a volume, and the most unreadable files and blobs, that the text lists.
 const LISTED_MAX: usize = 20;
@@ -256,7 +255,7 @@ mod tests {
     use types::Codec;
 
     use super::{BTreeMap, BlobCheck, Damage, Faults, Outcome, Uuid, note_extent};
-    use crate::damage::tests::uploaded_extent;
+    use crate::search::tests::uploaded_extent;
 
     #[test]
     fn a_placeholder_is_lost_although_the_bucket_has_its_blob() {

@@ -3,6 +3,7 @@
 use anyhow::{Context, bail, ensure};
 use daemon::data_dir::DataDir;
 use daemon::tuning::Tuning;
+use doctor::damage::{self, Damage};
 use extents::Group;
 use metadata::{Offline, Restored};
 use namespace::{Answer, ExtentRow, Query, Rows, SlotState, query};
@@ -14,7 +15,7 @@ use store::DiskId;
 
 use crate::Terminal;
 use crate::advance::Seen;
-use crate::damage::{self, Damage};
+use crate::search::search_disks;
 
 /// The disks of a stopped data directory, opened without changing them.
 pub(super) struct Disks {
@@ -105,7 +106,7 @@ impl Disks {
             })
             .context("cannot read the extents")?;
         }
-        damage::search_disks(&mut faults, &self.agent, |_| false);
+        search_disks(&mut faults, &self.agent, |_| false);
         let (moved, has_placeholders) = (faults.take_moved(), faults.has_placeholders());
         let damage = faults.list(rows).context("cannot list the damaged files")?.into();
         Ok(Comparison { damage, moved, has_placeholders, ..comparison })
@@ -185,7 +186,7 @@ mod tests {
     use types::Codec;
 
     use super::{Comparison, ExtentRow, Faults};
-    use crate::damage::tests::uploaded_extent;
+    use crate::search::tests::uploaded_extent;
 
     #[test]
     fn a_placeholder_is_a_fault_although_its_fragments_are_there() {

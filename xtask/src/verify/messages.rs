@@ -142,7 +142,7 @@ mod tests {
         for (path, expected) in [
             ("cli/src/up/mod.rs", Some("cli")),
             ("crates/admin/admin-api/assets/pages/jobs.js", Some("admin-api")),
-            ("cli/src/doctor/tests/faults.rs", None),
+            ("plugin/src/doctor/tests/faults.rs", None),
             ("operator/src/cluster/status_tests.rs", None),
             ("crates/testing/sim/src/lib.rs", None),
             ("e2e/src/main.rs", None),

@@ -1,11 +1,11 @@
-//! What every Holdfast server needs: the metadata server, the node agent, and the engine that serves mounts.
+//! What every Holdfast server needs: the metadata server, the node agent, and the engine that serves mounts. The data
+//! directory, the runtimes and the client of the admin socket come from the crate `local-server`.
 //!
 //! | module | has |
 //! |---|---|
-//! | `startup`, `runtime`, `signals`, `stdout` | startup steps, tokio runtimes, SIGINT and SIGTERM, the `ready:` line |
+//! | `startup`, `signals`, `stdout` | startup steps, SIGINT and SIGTERM, the `ready:` line |
 //! | `sizing` | the number of threads and the memory budget |
 //! | `starting` | the status of a process that is not serving yet |
-//! | `data_dir` | the layout of a data directory, and its lock |
 //! | `filesystems` | directories that are in memory, and disk files that cannot grow |
 //! | `member`, `registration` | cluster membership: the certificate, the metadata connection, the node's incarnation |
 //! | `local_access` | how a gateway reaches a standalone `holdfast up` |
@@ -14,7 +14,7 @@
 //! | `stats` | what a process reports about itself to the metadata leader |
 //! | `activity` | the counters of the read cache, of limits and of fair queues, and their rates |
 //! | `cache` | empties the cache of this process on request |
-//! | `admin`, `admin_client` | administrative requests on the server; the client of the admin socket |
+//! | `admin` | administrative requests on the server |
 //! | `metrics`, `rejections` | `/metrics`, built from the status document; counters of rejected peers |
 //! | `tuning` | sizes and timeouts that tests override |
 
@@ -23,11 +23,9 @@
 
 pub mod activity;
 pub mod admin;
-pub mod admin_client;
 pub mod api;
 pub mod cache;
 pub mod certificate;
-pub mod data_dir;
 pub mod filesystems;
 #[cfg(test)]
 mod fixtures;
@@ -38,7 +36,6 @@ pub mod metrics;
 pub mod network;
 pub mod registration;
 pub mod rejections;
-pub mod runtime;
 pub mod signals;
 pub mod sizing;
 pub mod starting;
@@ -48,3 +45,4 @@ pub mod stdout;
 pub mod tuning;
 
 pub use admin_api::{routes, stream};
+pub use local_server::{admin_client, data_dir, runtime};

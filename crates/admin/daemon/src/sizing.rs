@@ -2,9 +2,10 @@
 
 use anyhow::{Context, ensure};
 use budget::{MemoryPlan, Sizing};
+use local_server::sizing::{parse_memory, parse_threads};
 use process::Limits;
 use status::Report;
-use status::sizing::{MEMORY, MEMORY_VARIABLE, SizingReport, THREADS, THREADS_VARIABLE};
+use status::sizing::{MEMORY, MEMORY_VARIABLE, SizingReport, THREADS_VARIABLE};
 use types::ByteSize;
 
 use crate::tuning::Tuning;
@@ -80,19 +81,6 @@ fn or_variable<T>(
     };
     let text = text.to_string_lossy();
     parse(&text).map(Some).with_context(|| format!("invalid {name} '{text}'"))
-}
-
-/// Parses the value of `--threads`.
-pub fn parse_threads(text: &str) -> anyhow::Result<u16> {
-    let threads = text.trim().parse().ok().filter(|threads| THREADS.contains(threads));
-    threads.with_context(|| format!("expected {} to {} threads", THREADS.start(), THREADS.end()))
-}
-
-/// Parses the value of `--memory`.
-pub fn parse_memory(text: &str) -> anyhow::Result<ByteSize> {
-    let size: ByteSize = text.parse()?;
-    ensure!(MEMORY.contains(&size.0), "expected a size from 64MiB to 1TiB, for example 2GiB");
-    Ok(size)
 }
 
 /// The sizing of this process, and its memory use.

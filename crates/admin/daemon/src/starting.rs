@@ -2,17 +2,16 @@
 //!
 //! This has its own socket, because other processes take an open admin socket to mean that the server is running.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Instant;
 
 use status::problem::{Code, Problem};
 use status::{Report, UpState};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
+use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::data_dir::{DataDir, socket_path};
+use crate::data_dir::{DataDir, start_socket};
 use crate::http::bind_admin;
 
 /// Sends a status document to each caller, until it is dropped.
@@ -25,7 +24,7 @@ pub struct Starting {
 impl Starting {
     /// Starts to report `step`. Requires a tokio runtime. Errors are only logged, because the process can do without this.
     pub fn announce(dir: &DataDir, step: &str) -> Starting {
-        let (socket, since) = (socket(dir.path()), Instant::now());
+        let (socket, since) = (start_socket(dir.path()), Instant::now());
         let (cluster, starts) = (dir.identity().cluster, dir.identity().starts);
         let (step, current) = watch::channel(step.to_string());
         let bound = bind_admin(&socket);
@@ -59,23 +58,12 @@ impl Drop for Starting {
     }
 }
 
-/// The status document of the process that is starting on a data directory, if there is one.
-pub async fn ask(data: &Path) -> Option<String> {
-    let mut document = String::new();
-    UnixStream::connect(socket(data)).await.ok()?.read_to_string(&mut document).await.ok()?;
-    (!document.is_empty()).then_some(document)
-}
-
-fn socket(data: &Path) -> PathBuf {
-    socket_path(data.join("start.sock"))
-}
-
 #[cfg(test)]
 mod tests {
     use status::UpState;
 
-    use super::{DataDir, Starting, ask};
-    use crate::admin_client::read_report;
+    use super::{DataDir, Starting};
+    use crate::admin_client::{ask_starting, read_report};
     use crate::data_dir::lock_holder;
 
     #[tokio::test]
@@ -84,10 +72,10 @@ mod tests {
         let dir = DataDir::create(tmp.path(), 1).expect("created");
         let starting = Starting::announce(&dir, "opening");
         starting.set("waiting for disks");
-        let report = read_report(&ask(tmp.path()).await.expect("an answer")).expect("a report");
+        let report = read_report(&ask_starting(tmp.path()).await.expect("an answer")).expect("a report");
         assert_eq!((report.state, report.why.as_deref()), (UpState::Starting, Some("waiting for disks")));
         drop(starting);
-        assert_eq!(ask(tmp.path()).await, None);
+        assert_eq!(ask_starting(tmp.path()).await, None);
         assert_eq!(lock_holder(tmp.path()), Some(std::process::id()));
         drop(dir);
         assert_eq!(lock_holder(tmp.path()), None);

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use admin_api::routes::{ADMIN, STATUS};
 use anyhow::{Context, bail};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
@@ -10,9 +11,10 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use status::Report;
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
+use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 
-use crate::routes::{ADMIN, STATUS};
+use crate::data_dir::start_socket;
 
 /// The error of a request that the server's release does not have.
 #[derive(Debug)]
@@ -49,6 +51,13 @@ fn user_name() -> String {
 /// The status of the server behind the admin socket at `path`.
 pub async fn status(path: &Path) -> anyhow::Result<Report> {
     read_report(&ask(path, STATUS).await?)
+}
+
+/// The status document of the process that is starting on a data directory, if there is one.
+pub async fn ask_starting(data: &Path) -> Option<String> {
+    let mut document = String::new();
+    UnixStream::connect(start_socket(data)).await.ok()?.read_to_string(&mut document).await.ok()?;
+    (!document.is_empty()).then_some(document)
 }
 
 /// Parses the response of [`STATUS`].

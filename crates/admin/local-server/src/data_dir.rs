@@ -13,7 +13,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
-use store::DiskId;
 use uuid::Uuid;
 
 /// The format of data directories that this release writes and the newest that it reads.
@@ -44,9 +43,10 @@ pub struct DiskRecord {
 
 impl DiskRecord {
     /// Checks that the disk found at `path` is this disk.
-    pub fn must_be(&self, path: &Path, found: DiskId) -> anyhow::Result<()> {
+    pub fn must_be(&self, path: &Path, found: [u8; 16]) -> anyhow::Result<()> {
+        let found = Uuid::from_bytes(found);
         ensure!(
-            found.0 == *self.uuid.as_bytes(),
+            found == self.uuid,
             "{} is disk {found}, but this data directory expects disk {}; put the correct disk at that path",
             path.display(),
             self.uuid
@@ -320,6 +320,11 @@ pub fn admin_socket(path: &Path) -> PathBuf {
 /// The socket on which the holder of a running `up` listens.
 pub fn holder_socket(path: &Path) -> PathBuf {
     path.join("holder.sock")
+}
+
+/// The socket on which a process reports its progress until it serves.
+pub fn start_socket(path: &Path) -> PathBuf {
+    socket_path(path.join("start.sock"))
 }
 
 /// The socket's absolute path, under which the kernel lists it and commands find it. Returns the path unchanged if the

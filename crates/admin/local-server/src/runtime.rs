@@ -8,7 +8,7 @@ pub fn on_this_thread() -> anyhow::Result<Runtime> {
     Builder::new_current_thread().enable_all().build().context("cannot start a runtime")
 }
 
-/// A multi-threaded runtime for servers, with the threads of the process's [sizing](crate::sizing).
+/// A multi-threaded runtime for servers, with the threads of the process's [sizing](budget::sizing).
 pub fn on_workers() -> anyhow::Result<Runtime> {
     let mut builder = Builder::new_multi_thread();
     builder

@@ -11,20 +11,27 @@
 //! | `packet`, `client`, `server` | the framing; the driver's end; the engine's end |
 //! | `snapshots`, `health`, `topology` | what the driver and the operator share: snapshot settings, a volume's health, a node's label |
 
+#[cfg(target_os = "linux")]
 mod client;
 mod health;
 mod options;
+#[cfg(target_os = "linux")]
 mod packet;
 mod request;
+#[cfg(target_os = "linux")]
 mod server;
 mod snapshots;
 mod topology;
 
+#[cfg(target_os = "linux")]
 pub use client::{AskError, Client};
 pub use health::VolumeHealth;
 pub use options::validate_changes;
-pub use request::{Answer, ErrorCode, PartitionChoice, Refusal, Request, Secret, Settings, Snapshot, Volume};
-pub use server::{Handler, bind, serve};
+pub use request::{
+    Answer, ErrorCode, Handler, PartitionChoice, Refusal, Request, Secret, Settings, Snapshot, Volume,
+};
+#[cfg(target_os = "linux")]
+pub use server::{bind, serve};
 pub use topology::{NODE_LABEL, NODE_LABEL_MAX, node_label};
 
 /// The attribute of a PersistentVolume (`volumeAttributes`) that is `true` if several nodes may have the volume mounted at

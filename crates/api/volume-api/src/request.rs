@@ -1,5 +1,6 @@
 //! The requests and responses of the control protocol, as JSON documents.
 
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -7,8 +8,15 @@ use types::VolumeOptions;
 
 use crate::VolumeHealth;
 
+/// Carries out requests.
+pub trait Handler: Send + Sync + 'static {
+    /// Carries out one request; may block.
+    fn handle(&self, request: Request, device: Option<OwnedFd>) -> Result<Answer, Refusal>;
+}
+
 /// A request with the ID for the logs. Release 0.1 sends no ID and ignores it.
 #[derive(Serialize, Deserialize)]
+#[cfg(target_os = "linux")]
 pub(crate) struct Traced<R> {
     #[serde(default)]
     pub request_id: Option<std::num::NonZeroU64>,

@@ -12,19 +12,13 @@ use request_id::{RequestId, SLOW, warn_limited};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with};
 
 use crate::packet::{receive, send};
-use crate::request::{Answer, ErrorCode, Refusal, Request, Traced};
+use crate::request::{Answer, ErrorCode, Handler, Refusal, Traced};
 
 /// Requests in flight, at most. More wait to be accepted (backpressure).
 const REQUESTS_MAX: usize = 64;
 
 /// The pause in accepting while that many are in flight, or when descriptors have run out.
 const PAUSE: Duration = Duration::from_millis(20);
-
-/// Carries out requests.
-pub trait Handler: Send + Sync + 'static {
-    /// Carries out one request; may block.
-    fn handle(&self, request: Request, device: Option<OwnedFd>) -> Result<Answer, Refusal>;
-}
 
 /// A socket at `path`, in the place of one that a dead engine left. Only its owner and root may use it.
 pub fn bind(path: &Path) -> io::Result<OwnedFd> {

@@ -35,6 +35,7 @@ mod chunk;
 mod damage;
 mod entry;
 mod error;
+#[cfg(target_os = "linux")]
 mod extract;
 mod index;
 mod key;
@@ -65,6 +66,7 @@ pub use chunk::{CHUNK_MAX, ChunkRef, Slice};
 pub use damage::{Damage, DamageReports};
 pub use entry::{Content, Entry};
 pub use error::Error;
+#[cfg(target_os = "linux")]
 pub use extract::{ExtractOptions, Extracted, Unfinished, extract, unfinished};
 pub use index::{Contents, Index, Loaded, Scan};
 pub use key::{Key, Keys};

@@ -45,7 +45,7 @@ impl Layout {
 }
 
 /// `plain` consists of whole rows.
-pub(super) fn compress(plain: &[u8]) -> io::Result<Vec<u8>> {
+pub fn compress(plain: &[u8]) -> io::Result<Vec<u8>> {
     let (mut layout, mut arranged) = (Layout::default(), Vec::with_capacity(plain.len()));
     while let Some(head) = plain.get(layout.len..layout.len + ROW_HEAD_BYTES) {
         arranged.extend_from_slice(head);
@@ -64,7 +64,7 @@ pub(super) fn compress(plain: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 /// The reverse of [`compress`]. `None` unless `stored` has exactly this many rows.
-pub(super) fn decompress(stored: &[u8], rows: usize) -> Option<Vec<u8>> {
+pub fn decompress(stored: &[u8], rows: usize) -> Option<Vec<u8>> {
     let arranged = zstd::bulk::decompress(stored, CHUNK_MAX).ok()?;
     let (heads, mut rest) = arranged.split_at_checked(rows.checked_mul(ROW_HEAD_BYTES)?)?;
     let (mut layout, mut plain) = (Layout::default(), vec![0; arranged.len()]);

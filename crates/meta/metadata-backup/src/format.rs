@@ -3,8 +3,6 @@
 use checksum::crc32c;
 use types::Nanos;
 
-use crate::Position;
-
 /// The version of a backup at feature level 0.
 const WITHOUT_LEVEL: u32 = 1;
 
@@ -19,22 +17,31 @@ pub(super) const CHUNK: &[u8; 4] = b"HFMC";
 pub(super) const END: &[u8; 4] = b"HFME";
 
 /// Bytes of the head.
-pub(super) const HEAD_BYTES: usize = 64;
+pub const HEAD_BYTES: usize = 64;
 
 /// Bytes of a chunk before its rows.
-pub(super) const CHUNK_HEAD_BYTES: usize = 24;
+pub const CHUNK_HEAD_BYTES: usize = 24;
 
 /// Bytes of the end.
-pub(super) const END_BYTES: usize = 40;
+pub const END_BYTES: usize = 40;
 
 /// Bytes of a row before its key.
-pub(super) const ROW_HEAD_BYTES: usize = 6;
+pub const ROW_HEAD_BYTES: usize = 6;
 
 /// Bytes of rows that a chunk has at most: more is damage, so that a reader's memory is bounded.
-pub(super) const CHUNK_MAX: usize = 1 << 20;
+pub const CHUNK_MAX: usize = 1 << 20;
 
 /// Bytes that the compressed rows of a chunk have at most. Zstandard adds a little to data that it cannot compress.
 pub(super) const COMPRESSED_MAX: usize = CHUNK_MAX + CHUNK_MAX / 128;
+
+/// The position of an entry in the Raft log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Position {
+    /// The term of the leader that created the entry.
+    pub term: u64,
+    /// The index of the entry.
+    pub index: u64,
+}
 
 /// What a backup is of.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,8 +58,10 @@ pub struct Head {
 
 /// How the chunks of a backup store their rows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Encoding {
+pub enum Encoding {
+    /// As they are.
     Plain,
+    /// See [`crate::columns`].
     Compressed,
 }
 
@@ -77,8 +86,26 @@ pub(super) fn row_lengths(head: &[u8]) -> (usize, usize) {
     (u16::from_le_bytes([head[0], head[1]]).into(), u32_at(head, 2) as usize)
 }
 
+/// The [`Head::taken`] of a backup with this time.
+pub fn taken_at(made: Nanos) -> u64 {
+    u64::try_from(made.0 / 1_000).unwrap_or(0)
+}
+
 impl Head {
-    pub(super) fn encode(&self, encoding: Encoding) -> [u8; HEAD_BYTES] {
+    /// When the backup was taken, in microseconds since 1970. This identifies it in requests about its protection.
+    pub fn taken(&self) -> u64 {
+        taken_at(self.made)
+    }
+
+    /// When the backup was taken, in the basic format of ISO 8601: `20261226T191743Z`.
+    pub fn time(&self) -> String {
+        let seconds = u64::try_from(self.made.secs()).unwrap_or(0);
+        let [year, month, day, hour, minute, second] = types::calendar(seconds);
+        format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")
+    }
+
+    /// The first bytes of the backup.
+    pub fn encode(&self, encoding: Encoding) -> [u8; HEAD_BYTES] {
         let mut bytes = [0; HEAD_BYTES];
         bytes[..8].copy_from_slice(MAGIC);
         let version = match encoding {
@@ -126,7 +153,7 @@ impl Head {
 }
 
 /// The head of a chunk with this many rows, which are stored as `body`.
-pub(super) fn chunk_head(number: u64, rows: u32, body: &[u8]) -> [u8; CHUNK_HEAD_BYTES] {
+pub fn chunk_head(number: u64, rows: u32, body: &[u8]) -> [u8; CHUNK_HEAD_BYTES] {
     let mut head = [0; CHUNK_HEAD_BYTES];
     head[..4].copy_from_slice(CHUNK);
     head[8..16].copy_from_slice(&number.to_le_bytes());
@@ -143,7 +170,7 @@ pub(super) fn chunk_crc(head: &[u8; CHUNK_HEAD_BYTES], body: &[u8]) -> u32 {
 }
 
 /// The end of a backup of so many chunks and rows, with the checksum of all bytes before it.
-pub(super) fn end(chunks: u64, rows: u64, sum: u128) -> [u8; END_BYTES] {
+pub fn end(chunks: u64, rows: u64, sum: u128) -> [u8; END_BYTES] {
     let mut end = [0; END_BYTES];
     end[..4].copy_from_slice(END);
     end[8..16].copy_from_slice(&chunks.to_le_bytes());

@@ -1,6 +1,8 @@
 //! A backup, read and compared with its checksums.
 
-use std::io::{self, Read};
+use std::fs::File;
+use std::io::{self, BufReader, Read};
+use std::path::Path;
 
 use checksum::crc32c;
 use namespace::FEATURE_LEVEL;
@@ -11,7 +13,6 @@ use super::format::{
     CHUNK, CHUNK_HEAD_BYTES, CHUNK_MAX, COMPRESSED_MAX, END, END_BYTES, Encoding, HEAD_BYTES, Head,
     HeadError, ROW_HEAD_BYTES, VERSION, chunk_crc, row_lengths, u32_at, u64_at,
 };
-use super::write::Totals;
 
 /// Why a backup cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -53,6 +54,26 @@ pub enum ReadError {
         /// What is wrong.
         what: &'static str,
     },
+}
+
+/// What a backup holds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Totals {
+    /// Rows.
+    pub rows: u64,
+    /// Bytes of the whole backup.
+    pub bytes: u64,
+}
+
+/// Reads a whole backup and verifies its checksums. `progress` gets the bytes that are done, and the size of the file.
+pub fn verify(path: &Path, progress: &mut dyn FnMut(u64, u64)) -> Result<(Head, Totals), ReadError> {
+    let file = File::open(path)?;
+    let all = file.metadata()?.len();
+    let mut reader = Reader::open(BufReader::with_capacity(1 << 20, file))?;
+    while reader.chunk()?.is_some() {
+        progress(reader.totals().bytes, all);
+    }
+    Ok((*reader.head(), reader.totals()))
 }
 
 /// A row: key and value.

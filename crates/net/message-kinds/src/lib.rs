@@ -2,6 +2,9 @@
 //!
 //! They have their own crate so that the operator can call the metadata service without depending on `remote`, and through it on Raft.
 
+/// The first bytes of a connection that asks for a certificate, and sends no calls. No TLS record begins with them.
+pub const ENROLLMENT_PREFACE: [u8; 8] = *b"HFJOIN1\n";
+
 /// To the metadata service: an encoded command or query.
 pub const METADATA: u16 = 1;
 /// The heartbeat of an agent, with its disks.

@@ -66,7 +66,7 @@ pub use message::{
 };
 pub use rdma::local_addresses;
 pub use rejected::Rejection;
-pub use server::{ENROLLMENT_PREFACE, serve, serve_with_enrollment};
+pub use server::{serve, serve_with_enrollment};
 pub use share::Share;
 pub use transports::{Fallback, LinkState, Reason, Traffic, Transport, Transports, transports};
 

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use identity::{Credentials, Name};
+use message_kinds::ENROLLMENT_PREFACE;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
@@ -36,9 +37,6 @@ const ROOM_POLL: Duration = Duration::from_millis(20);
 
 /// The pause after `accept` fails, for example because the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// The first bytes of a connection that asks for a certificate. No TLS record begins with them.
-pub const ENROLLMENT_PREFACE: [u8; 8] = *b"HFJOIN1\n";
 
 /// The channel that receives enrollment connections, with all their bytes still unread.
 type Enrollment = Option<mpsc::Sender<TcpStream>>;

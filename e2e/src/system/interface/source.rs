@@ -9,8 +9,18 @@ use super::facts::Facts;
 use super::output::read_metrics;
 
 /// The directories with the product's source.
-const PRODUCT: [&str; 9] =
-    ["cli", "client", "crates", "csi-driver", "metadata", "node-agent", "operator", "recovery", "replicator"];
+const PRODUCT: [&str; 10] = [
+    "cli",
+    "client",
+    "crates",
+    "csi-driver",
+    "metadata",
+    "node-agent",
+    "operator",
+    "plugin",
+    "recovery",
+    "replicator",
+];
 
 /// Crates in those directories that are not part of the product.
 const TOOLS: [&str; 2] = ["sim", "tooling"];
@@ -43,7 +53,8 @@ const SETTINGS: [&str; 3] = ["snapshotSchedule", "snapshotLimit", "trashRetentio
 /// Collects the operator's metrics and routes, the StorageClass parameters, and the environment variables.
 pub fn collect(source: &Path) -> anyhow::Result<Facts> {
     let mut facts = Facts::default();
-    for dir in PRODUCT {
+    // Older releases have fewer of them.
+    for dir in PRODUCT.into_iter().filter(|dir| source.join(dir).exists()) {
         read_code(dir, &code(&source.join(dir))?, &mut facts);
     }
     Ok(facts)

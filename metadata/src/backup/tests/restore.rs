@@ -25,7 +25,8 @@ async fn history() -> (tempfile::TempDir, Vec<u8>, crate::Position) {
         service.call(disk(n, n)).await.unwrap();
     }
     let backup = service.backup([7; 16], Nanos(5)).unwrap();
-    let position = backup.head().position;
+    let last = backup.head().position;
+    let position = crate::Position { term: last.term, index: last.index };
     let backup = bytes_of(backup, || {});
     for n in 0..30 {
         service.call(disk(n, 99)).await.unwrap();

@@ -61,6 +61,7 @@ const AREAS: &[(&str, Reach, &str)] = &[
     ("crates/net/", Gate, "nodes join rdma ipv6 placement::network sites::trust"),
     ("recovery/", Gate, "nodes::restore nodes::partitions bucket sites::restore join::recovery"),
     ("cli/", Everything, "volumes api doctor host join"),
+    ("plugin/", Everything, "volumes api doctor"),
     ("crates/testing/tooling/", Everything, ""),
     ("crates/testing/sim/", Listed, "sim sim-bugs"),
     ("crates/testing/", Listed, ""),

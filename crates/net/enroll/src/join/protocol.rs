@@ -9,8 +9,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use identity::{Credentials, Name, Role, bundle, client_without_certificate, name_of};
-use rpc::{BoxFuture, ENROLLMENT_PREFACE};
+use message_kinds::ENROLLMENT_PREFACE;
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 use status::CertificateReport;
@@ -111,10 +112,10 @@ pub enum Refusal {
 /// Decides on calls.
 pub trait Registrar: Send + Sync + 'static {
     /// Answers a call. `peer` is the name in the caller's verified certificate, if it presented one.
-    fn answer(self: Arc<Self>, peer: Option<Name>, call: Call) -> BoxFuture<Result<Grant, Refusal>>;
+    fn answer(self: Arc<Self>, peer: Option<Name>, call: Call) -> BoxFuture<'static, Result<Grant, Refusal>>;
 }
 
-/// Answers the connections that [`rpc::serve_with_enrollment`] passes on. `certs` is the directory of `who`.
+/// Answers the connections that `rpc::serve_with_enrollment` passes on. `certs` is the directory of `who`.
 #[border::boxed]
 pub async fn serve(
     mut streams: mpsc::Receiver<TcpStream>,

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::BoxFuture;
 use identity::{Authority, Credentials, Name, Role, bundle, is_good};
 use parking_lot::Mutex;
-use rpc::BoxFuture;
 use status::ca::{CaPhase, CaState};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -26,7 +26,7 @@ fn name(authority: &Authority, role: Role) -> Name {
 }
 
 impl Registrar for Leader {
-    fn answer(self: Arc<Self>, peer: Option<Name>, call: Call) -> BoxFuture<Result<Grant, Refusal>> {
+    fn answer(self: Arc<Self>, peer: Option<Name>, call: Call) -> BoxFuture<'static, Result<Grant, Refusal>> {
         self.calls.lock().push((peer, call.clone()));
         let key = match call {
             Call::Join(join) => join.public_key,

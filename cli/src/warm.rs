@@ -1,5 +1,7 @@
 //! `holdfast cache warm`: asks the mounts to cache files, with the caller's own permissions.
 
+mod walk;
+
 use std::collections::HashSet;
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
@@ -17,7 +19,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use types::{ByteSize, Nanos};
 
-use super::walk::{Visitor, Walk};
+use self::walk::{Visitor, Walk};
 use crate::args::WarmArgs;
 use crate::output::print_line;
 use crate::progress::StatusLine;
@@ -60,7 +62,7 @@ struct Warming {
 }
 
 /// Succeeds if all data of the paths is in the cache.
-pub(super) fn run(args: &WarmArgs) -> anyhow::Result<()> {
+pub fn run(args: &WarmArgs) -> anyhow::Result<()> {
     let (start, began) = (Instant::now(), SystemClock::new().now());
     let mounts = fuse_mount::rows().context("cannot read the mount table in /proc")?;
     let device = |row: &Row| rustix::fs::makedev(row.dev.0, row.dev.1);
