@@ -68,6 +68,9 @@ impl ApiError {
 pub fn reason(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) if !status.message.is_empty() => status.message.clone(),
+        // Only the causes say why a connection has failed.
+        kube::Error::Service(first) => std::iter::successors(first.source(), |&cause| cause.source())
+            .fold(error.to_string(), |text, cause| format!("{text}: {cause}")),
         other => other.to_string(),
     }
 }

@@ -1,12 +1,27 @@
-//! The connection to the API server, and its timeouts.
+//! The connection to the API server: its proxy, its credentials and its timeouts.
 //!
 //! A connection to an API server on a failed node stays open without ever delivering a reply, so every read has a timeout.
 
+mod proxy;
+
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow};
+use hyper::Uri;
+use hyper::rt::{Read, Write};
+use hyper_timeout::TimeoutConnector;
+use hyper_util::client::legacy;
+use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
+use hyper_util::client::legacy::connect::{Connection, HttpConnector};
+use hyper_util::client::proxy::matcher::Intercept;
+use hyper_util::rt::TokioExecutor;
+use kube::client::retry::RetryPolicy;
+use kube::client::{AuthError, Body, ConfigExt};
+use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::runtime::watcher;
 use kube::{Client, Config};
+use tokio_rustls::rustls::crypto::aws_lc_rs;
+use tower::{BoxError, Service, ServiceBuilder};
 
 /// A request fails when its connection has been silent for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -17,20 +32,120 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// resumes where it stopped, without listing again.
 const WATCH_SECONDS: u32 = 25;
 
-/// Creates a Kubernetes client from the in-cluster configuration or the kubeconfig.
+/// Creates a Kubernetes client from the kubeconfig or the in-cluster configuration.
 pub async fn connect() -> anyhow::Result<Client> {
+    let kubeconfig = Kubeconfig::read().ok().filter(|kubeconfig| kubeconfig.current_context.is_some());
     let config = Config::infer()
         .await
         .context("cannot find the Kubernetes API server; run this command in a pod or set KUBECONFIG")?;
-    client(config, SILENCE_MAX).context("cannot create a client for the Kubernetes API server")
+    let proxy = kubeconfig
+        .map(|kubeconfig| proxy::choose(&kubeconfig, None, &config.cluster_url, variable))
+        .transpose()?;
+    client(config, proxy.flatten(), SILENCE_MAX)
+        .context("cannot create a client for the Kubernetes API server")
 }
 
-pub(crate) fn client(mut config: Config, silence_max: Duration) -> kube::Result<Client> {
-    config.connect_timeout = Some(CONNECT_TIMEOUT);
-    (config.read_timeout, config.write_timeout) = (Some(silence_max), Some(silence_max));
+/// A client for a context of a kubeconfig. Without one, it has the pod's own credentials, and uses no proxy.
+pub(crate) async fn of_user(
+    kubeconfig: Option<&Kubeconfig>,
+    context: Option<&str>,
+    silence_max: Duration,
+) -> anyhow::Result<Client> {
+    let Some(kubeconfig) = kubeconfig else { return client(Config::incluster()?, None, silence_max) };
+    let choice = KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
+    let config = Config::from_custom_kubeconfig(kubeconfig.clone(), &choice).await?;
+    let proxy = proxy::choose(kubeconfig, context, &config.cluster_url, variable)?;
+    client(config, proxy, silence_max)
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok()
+}
+
+/// kube's own builder cannot log in to a SOCKS proxy, fails on some valid `NO_PROXY` lists, and runs a credential plugin three times.
+fn client(config: Config, proxy: Option<Intercept>, silence_max: Duration) -> anyhow::Result<Client> {
+    // It fails if there is a default already.
+    let _ = aws_lc_rs::default_provider().install_default();
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    let Some(proxy) = proxy else { return client_on(tcp, config, None, silence_max) };
+    let uri = proxy.uri().clone();
+    if matches!(uri.scheme_str(), Some("http" | "https")) {
+        let mut of_proxy = config.clone();
+        of_proxy.auth_info.exec = None;
+        let mut tunnel = Tunnel::new(uri.clone(), of_proxy.rustls_https_connector_with_connector(tcp)?);
+        if let Some(credentials) = proxy.basic_auth() {
+            tunnel = tunnel.with_auth(credentials.clone());
+        }
+        return client_on(tunnel, config, Some(uri), silence_max);
+    }
+    let mut socks = SocksV5::new(uri.clone(), tcp);
+    if let Some((user, password)) = proxy.raw_auth() {
+        socks = socks.with_auth(user.to_owned(), password.to_owned());
+    }
+    client_on(socks, config, Some(uri), silence_max)
+}
+
+/// `proxy` is the one that `connector` goes through.
+fn client_on<C>(
+    connector: C,
+    mut config: Config,
+    proxy: Option<Uri>,
+    silence_max: Duration,
+) -> anyhow::Result<Client>
+where
+    C: Service<Uri> + Clone + Send + Sync + 'static,
+    C::Response: Connection + Read + Write + Send + Unpin + 'static,
+    C::Future: Send + 'static,
+    C::Error: std::error::Error + Send + Sync + 'static,
+{
+    let authorization = config.auth_layer().map_err(|error| explain_plugin(error, &config))?;
+    if authorization.is_some() {
+        // The layer renews the token. TLS would run the plugin again, to ask for a certificate.
+        config.auth_info.exec = None;
+    }
+    let mut connector = TimeoutConnector::new(config.rustls_https_connector_with_connector(connector)?);
+    connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
+    connector.set_read_timeout(Some(silence_max));
+    connector.set_write_timeout(Some(silence_max));
     // Otherwise the time that a connection spent idle in the pool counts against its next request.
-    config.reset_reader_on_write = true;
-    Client::try_from(config)
+    connector.set_reset_reader_on_write(true);
+    let http: legacy::Client<_, Body> = legacy::Builder::new(TokioExecutor::new()).build(connector);
+    let name_proxy = move |error: legacy::Error| -> BoxError {
+        match proxy.as_ref().filter(|_| error.is_connect()) {
+            Some(proxy) => anyhow::Error::new(error).context(format!("through the proxy {proxy}")).into(),
+            None => error.into(),
+        }
+    };
+    let service = ServiceBuilder::new()
+        .layer(config.base_uri_layer())
+        .retry(RetryPolicy::server_retry())
+        .option_layer(authorization)
+        .layer(config.extra_headers_layer()?)
+        .map_err(name_proxy)
+        .service(http);
+    Ok(Client::new(service, config.default_namespace))
+}
+
+/// kube's messages lack the plugin's name and its hint, or show its environment, which may have secrets.
+fn explain_plugin(error: kube::Error, config: &Config) -> anyhow::Error {
+    let Some(plugin) = &config.auth_info.exec else { return error.into() };
+    let name = plugin.command.as_deref().unwrap_or_default();
+    match error {
+        kube::Error::Auth(AuthError::AuthExecStart(why)) => {
+            let hint = plugin.install_hint.as_deref().unwrap_or("install it, or correct the kubeconfig");
+            anyhow!("cannot run the credential plugin {name}: {why}; {}", hint.trim())
+        }
+        kube::Error::Auth(AuthError::AuthExecRun { out, .. }) => {
+            let text = format!(
+                "the credential plugin {name} failed ({}) {}",
+                out.status,
+                String::from_utf8_lossy(&out.stderr)
+            );
+            anyhow!(text.trim_end().to_owned())
+        }
+        error => anyhow::Error::new(error).context(format!("cannot use the credential plugin {name}")),
+    }
 }
 
 /// The configuration of every long-running watch.
@@ -53,7 +168,7 @@ mod tests {
     async fn a_request_to_a_silent_server_fails() {
         // The kernel accepts the connection, and nothing ever replies.
         let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let client = client(mock_api::config(&silent), Duration::from_millis(50)).expect("a client");
+        let client = client(mock_api::config(&silent), None, Duration::from_millis(50)).expect("a client");
         let api: Api<Node> = Api::all(client);
         let reply = tokio::time::timeout(Duration::from_secs(20), api.get("a")).await;
         reply.expect("the request must not hang").expect_err("there is no reply");

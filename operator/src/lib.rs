@@ -29,7 +29,7 @@
 //! | `uninstall_check` | blocks an uninstall while pods or gateways use volumes |
 //! | `cache` | watch caches of Nodes, PersistentVolumes and other numerous objects; paged lists |
 //! | `idle` | the control loop of Volumes and Snapshots, which leaves settled ones alone |
-//! | `connection` | the client for the API server, and its timeouts |
+//! | `connection` | the client for the API server: its proxy, its credential plugin and its timeouts |
 //! | `api`, `events` | server-side apply, owner references, status conditions; Kubernetes Events |
 //! | `field_managers` | edits on behalf of users, which leave each field to Helm or a GitOps tool |
 //! | `readiness` | the readiness of Gateways, Sites, Replications and BackupPlans, for metrics and `doctor` |

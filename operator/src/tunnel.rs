@@ -16,7 +16,7 @@ use identity::PendingEnrollment;
 use k8s_openapi::api::authentication::v1::{SelfSubjectReview, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ServiceAccount};
 use kube::api::{ListParams, PostParams};
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::config::Kubeconfig;
 use kube::{Api, Client, Config, ResourceExt};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -136,15 +136,8 @@ impl Tunnel {
 
     /// A client for the API server, with the user's own rights.
     pub async fn client(&self) -> anyhow::Result<Client> {
-        let create = || async {
-            let choice =
-                KubeConfigOptions { context: self.options.context.clone(), ..KubeConfigOptions::default() };
-            let config = match self.kubeconfig.clone() {
-                Some(kubeconfig) => Config::from_custom_kubeconfig(kubeconfig, &choice).await?,
-                None => Config::incluster()?,
-            };
-            anyhow::Ok(connection::client(config, SILENCE_MAX)?)
-        };
+        let create =
+            || connection::of_user(self.kubeconfig.as_ref(), self.options.context.as_deref(), SILENCE_MAX);
         self.client.get_or_try_init(create).await.cloned().context("cannot use the kubeconfig")
     }
 
