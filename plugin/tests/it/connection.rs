@@ -1,0 +1,163 @@
+//! The way to the API server. The mock proxies answer in its place, so no name is resolved and nothing leaves loopback.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::mpsc::{Receiver, channel};
+
+use serde_json::{Value, json};
+
+use crate::plugin;
+
+/// The message with which the mock API server refuses every request.
+const ANSWER: &str = "the mock has answered";
+
+/// A server that reports each connection: what `greet` has returned, and the head of the request.
+fn serve(greet: fn(&mut BufReader<TcpStream>) -> String) -> (String, Receiver<String>) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let (address, (sender, seen)) = (listener.local_addr().expect("an address"), channel());
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            let mut stream = BufReader::new(stream.expect("a connection"));
+            let text = greet(&mut stream) + &head(&mut stream);
+            let length = text.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+            take(&mut stream, length.unwrap_or(0));
+            let _ = sender.send(text);
+            let body = json!({"kind": "Status", "status": "Failure", "code": 400, "reason": "BadRequest", "message": ANSWER}).to_string();
+            let response = format!(
+                "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            );
+            send(&mut stream, response.as_bytes());
+        }
+    });
+    (address.to_string(), seen)
+}
+
+fn head(stream: &mut BufReader<TcpStream>) -> String {
+    stream
+        .lines()
+        .map(|line| line.expect("a line"))
+        .take_while(|line| !line.is_empty())
+        .map(|line| line + "\n")
+        .collect()
+}
+
+fn take(stream: &mut BufReader<TcpStream>, count: usize) -> Vec<u8> {
+    let mut bytes = vec![0; count];
+    stream.read_exact(&mut bytes).expect("more bytes");
+    bytes
+}
+
+fn send(stream: &mut BufReader<TcpStream>, bytes: &[u8]) {
+    stream.get_mut().write_all(bytes).expect("the plugin reads");
+}
+
+fn direct(_: &mut BufReader<TcpStream>) -> String {
+    String::new()
+}
+
+fn http_proxy(stream: &mut BufReader<TcpStream>) -> String {
+    let connect = head(stream);
+    send(stream, b"HTTP/1.1 200 OK\r\n\r\n");
+    connect
+}
+
+/// RFC 1928, with the password of RFC 1929. Returns `USER:PASSWORD@HOST`.
+fn socks_proxy(stream: &mut BufReader<TcpStream>) -> String {
+    let field = |stream: &mut BufReader<TcpStream>, skipped: usize| {
+        let length = take(stream, skipped + 1)[skipped];
+        String::from_utf8_lossy(&take(stream, length.into())).into_owned()
+    };
+    field(stream, 1);
+    send(stream, &[5, 2]);
+    let (user, password) = (field(stream, 1), field(stream, 0));
+    send(stream, &[1, 0]);
+    let host = field(stream, 4);
+    take(stream, 2);
+    send(stream, &[5, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
+    format!("{user}:{password}@{host}\n")
+}
+
+/// What a command prints with this cluster and this user in its kubeconfig.
+fn run(mut cluster: Value, user: Value, variables: &[(&str, &str)]) -> String {
+    let dir = tempfile::tempdir().expect("a directory");
+    // Otherwise the client loads the machine's root certificates.
+    cluster["certificate-authority"] = json!("/dev/null");
+    let kubeconfig = json!({
+        "current-context": "c",
+        "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}],
+        "clusters": [{"name": "c", "cluster": cluster}],
+        "users": [{"name": "u", "user": user}],
+    });
+    let file = dir.path().join("kubeconfig");
+    fs::write(&file, kubeconfig.to_string()).expect("written");
+    plugin(&format!("job list --kubeconfig={}", file.display()), variables).1
+}
+
+fn assert_has(text: &str, parts: &[&str]) {
+    assert!(parts.iter().all(|part| text.contains(part)), "{parts:?} in {text}");
+}
+
+#[test]
+fn requests_go_through_the_proxy_of_the_environment() {
+    let (address, seen) = serve(http_proxy);
+    let url = format!("http://me:p%40ss@{address}");
+    let variables = [("HTTP_PROXY", &*url), ("NO_PROXY", "other.test,127.0.0.1,")];
+    assert_has(&run(json!({"server": "http://api.test:6443"}), json!({"token": "t"}), &variables), &[ANSWER]);
+    assert_has(
+        &seen.try_recv().expect("a request"),
+        &["CONNECT api.test:6443 ", "Basic bWU6cEBzcw==", "Bearer t"],
+    );
+}
+
+#[test]
+fn requests_go_through_the_proxy_of_the_kubeconfig() {
+    let (address, seen) = serve(socks_proxy);
+    let cluster =
+        json!({"server": "http://api.test:6443", "proxy-url": format!("socks5://me:secret@{address}")});
+    assert_has(&run(cluster, json!({"token": "t"}), &[("NO_PROXY", "*")]), &[ANSWER]);
+    assert_has(&seen.try_recv().expect("a request"), &["me:secret@api.test", "Bearer t"]);
+}
+
+#[test]
+fn an_exempt_server_is_reached_directly() {
+    let ((server, _), (address, seen)) = (serve(direct), serve(http_proxy));
+    let variables = [("HTTP_PROXY", &*address), ("HTTPS_PROXY", &*address), ("NO_PROXY", "127.0.0.1")];
+    assert_has(
+        &run(json!({"server": format!("http://{server}")}), json!({"token": "t"}), &variables),
+        &[ANSWER],
+    );
+    assert!(seen.try_recv().is_err());
+}
+
+#[test]
+fn a_proxy_that_refuses_is_named_without_its_password() {
+    let (address, _) = serve(direct);
+    let url = format!("http://me:secret@{address}");
+    let text = run(json!({"server": "https://api.test"}), json!({"token": "t"}), &[("HTTPS_PROXY", &url)]);
+    assert_has(&text, &[&format!("through the proxy http://{address}"), "tunnel error"]);
+    assert!(!text.contains("secret"), "{text}");
+}
+
+#[test]
+fn a_credential_plugin_runs_once_and_its_failures_are_explained() {
+    let ((server, seen), dir) = (serve(direct), tempfile::tempdir().expect("a directory"));
+    let (runs, version) = (dir.path().join("runs"), "client.authentication.k8s.io/v1");
+    let with = |command: &str, script: &str| {
+        let env = json!([{"name": "RUNS", "value": runs}, {"name": "KEY", "value": "hidden"}]);
+        let exec = json!({"apiVersion": version, "command": command, "args": ["-c", script], "env": env,
+            "interactiveMode": "Never", "installHint": "ask the platform team"});
+        run(json!({"server": format!("http://{server}")}), json!({"exec": exec}), &[])
+    };
+    let status = json!({"token": "fresh", "expirationTimestamp": "2999-01-01T00:00:00Z"});
+    let credential = json!({"apiVersion": version, "kind": "ExecCredential", "status": status});
+    assert_has(&with("/bin/sh", &format!("echo once >> \"$RUNS\"; echo '{credential}'")), &[ANSWER]);
+    assert_has(&seen.try_recv().expect("a request"), &["Bearer fresh"]);
+    assert_eq!(fs::read_to_string(&runs).expect("it has run"), "once\n");
+
+    assert_has(&with("/no/such/login", ""), &["credential plugin /no/such/login", "ask the platform team"]);
+    let failed = with("/bin/sh", "echo log in first >&2; exit 3");
+    assert_has(&failed, &["credential plugin /bin/sh failed", "log in first"]);
+    assert!(!failed.contains("hidden"), "{failed}");
+}
