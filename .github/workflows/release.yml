@@ -35,15 +35,35 @@ jobs:
       - name: Check that the tag is the workspace's version
         if: github.event_name == 'push'
         run: grep --fixed-strings --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - run: cargo build --locked --release --package holdfast
+      - run: cargo build --locked --release --package holdfast --package plugin
       - run: target/release/holdfast --version
       - uses: actions/upload-artifact@v4
         with:
           name: binary-${{ matrix.architecture }}
-          path: target/release/holdfast
+          path: |
+            target/release/holdfast
+            target/release/kubectl-holdfast
+
+  macos:
+    strategy:
+      matrix:
+        target: [aarch64-apple-darwin, x86_64-apple-darwin]
+    runs-on: macos-15
+    env:
+      CARGO_PROFILE_RELEASE_STRIP: symbols
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install 1.95 --profile minimal --target ${{ matrix.target }}
+      - run: cargo +1.95 build --locked --release --package plugin --target ${{ matrix.target }}
+      - if: matrix.target == 'aarch64-apple-darwin'
+        run: target/${{ matrix.target }}/release/kubectl-holdfast --version
+      - uses: actions/upload-artifact@v4
+        with:
+          name: binary-${{ matrix.target }}
+          path: target/${{ matrix.target }}/release/kubectl-holdfast
 
   release:
-    needs: [test, kind, build]
+    needs: [test, kind, build, macos]
     runs-on: ubuntu-24.04
     container: rust:1.95-bookworm
     environment: ${{ github.event_name == 'push' && 'release' || 'trial' }}
@@ -84,7 +104,8 @@ jobs:
           COSIGN_KEY: ${{ secrets.COSIGN_KEY }}
           COSIGN_PASSWORD: ${{ secrets.COSIGN_PASSWORD }}
         run: |
-          chmod +x target/binaries/*/holdfast
+          chmod +x target/binaries/*/*
+          plugins=(target/binaries/*/kubectl-holdfast)
           publish=()
           if [ "$GITHUB_EVENT_NAME" = push ]; then
             cosign login "${REGISTRY%%/*}" --username "$REGISTRY_USER" --password-stdin <<< "$REGISTRY_PASSWORD"
@@ -92,6 +113,7 @@ jobs:
           fi
           target/debug/xtask release --output target/files \
             --binary target/binaries/binary-amd64/holdfast --binary target/binaries/binary-arm64/holdfast \
+            "${plugins[@]/#/--plugin=}" \
             --registry "${REGISTRY,,}" "${publish[@]}" \
             --url "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@v4

@@ -63,6 +63,8 @@ pub fn crates() -> anyhow::Result<Vec<Crate>> {
     for architecture in [Architecture::Amd64, Architecture::Arm64] {
         list.args(["--target", architecture.target()]);
     }
+    // For the kubectl plugin.
+    list.args(["--target=aarch64-apple-darwin", "--target=x86_64-apple-darwin"]);
     let list = shell::read(&mut list)?;
     let used: BTreeSet<Vec<&str>> = list.lines().map(|line| line.split(' ').take(2).collect()).collect();
     let metadata =

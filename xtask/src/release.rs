@@ -36,6 +36,9 @@ pub struct Args {
     /// Use this binary, built from this checkout. Repeat it for each architecture. [default: build amd64 and arm64]
     #[arg(long, value_name = "FILE")]
     binary: Vec<PathBuf>,
+    /// Use this kubectl plugin, built from this checkout. Repeat it for each platform. Without --binary, those for Linux are built.
+    #[arg(long, value_name = "FILE")]
+    plugin: Vec<PathBuf>,
     /// A new or empty directory for the files. [default: target/holdfast-VERSION, which is replaced]
     #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
@@ -76,7 +79,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     image::check_busybox()?;
     let source = Source::of(tree::root())?;
     if (args.push || args.key.is_some()) && !args.trial {
-        source.check(&args.binary)?;
+        source.check(&[&args.binary[..], &args.plugin].concat())?;
         Results::of(&source.revision()).check().context(
             "this commit has not passed the full tier without skips; run `cargo xtask test --full`, or pass --trial",
         )?;
@@ -103,7 +106,12 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     for binary in &binaries {
         dist::write(&output, &dist::name(binary.architecture.triplet()), &binary.file, &documents)?;
     }
-    plugin::write(&output, &binaries, &documents, &args.url, work)?;
+    let built = programs
+        .iter()
+        .filter(|_| args.binary.is_empty())
+        .map(|program| program.with_file_name(plugin::PROGRAM));
+    let plugins: Vec<PathBuf> = built.chain(args.plugin.iter().cloned()).collect();
+    plugin::write(&output, &plugins, &documents, &args.url, work)?;
     let chart = chart::package(&helm, &args.registry, &binaries, work, &output)?;
     println!("== images");
     let images = write_images(&args.registry, &binaries, &documents, &revision, work, &output)?;

@@ -40,7 +40,8 @@ pub fn prepare(programs: &[PathBuf], work: &Path) -> anyhow::Result<Vec<Binary>>
     Ok(binaries)
 }
 
-fn check(file: &Path) -> anyhow::Result<Architecture> {
+/// Checks the version of a program for Linux, and the glibc that it needs.
+pub fn check(file: &Path) -> anyhow::Result<Architecture> {
     let versions = shell::read(Command::new("readelf").args(["--wide", "--version-info"]).arg(file))?;
     let minor = glibc_minor(&versions);
     ensure!(

@@ -5,11 +5,19 @@ use anyhow::ensure;
 use crate::turn::{self, Need};
 use crate::{pin, shell, tree};
 
-/// Builds the release binary, unless [`tree::BINARY_VARIABLE`] names another binary to use.
+/// Builds the release binary and the kubectl plugin beside it, unless [`tree::BINARY_VARIABLE`] names another binary to use.
 pub fn release() -> anyhow::Result<()> {
     if std::env::var_os(tree::BINARY_VARIABLE).is_none() {
         println!("== building {}", tree::holdfast().display());
-        shell::run(shell::cargo().args(["build", "--release", "--quiet", "--package", "holdfast"]))?;
+        shell::run(shell::cargo().args([
+            "build",
+            "--release",
+            "--quiet",
+            "--package",
+            "holdfast",
+            "--package",
+            "plugin",
+        ]))?;
     }
     ensure!(tree::holdfast().is_file(), "{} does not exist", tree::holdfast().display());
     Ok(())

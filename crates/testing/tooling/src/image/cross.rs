@@ -23,11 +23,11 @@ pub fn check_toolchain(architecture: Architecture) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Cross-compiles the release binary and returns its path.
+/// Cross-compiles the release binary and returns its path. The kubectl plugin is beside it.
 pub fn build(architecture: Architecture) -> anyhow::Result<PathBuf> {
     let binary = tree::target().join(architecture.target()).join("release/holdfast");
     println!("== building {}", binary.display());
-    let build = ["build", "--release", "--quiet", "--package", "holdfast"];
+    let build = ["build", "--release", "--quiet", "--package", "holdfast", "--package", "plugin"];
     shell::run(for_target(shell::cargo().args(build), architecture))?;
     Ok(binary)
 }
