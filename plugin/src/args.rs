@@ -27,6 +27,7 @@ mod key;
 mod lock;
 mod metadata;
 mod migrate;
+mod months;
 mod offline;
 mod operator;
 pub mod options;
@@ -83,7 +84,7 @@ pub struct Args {
 }
 
 /// Parses the command line of `holdfast` or of the plugin, including the program's name. The help is returned as an error, as
-/// usual with clap.
+/// usual with clap. Warnings go to standard error.
 pub fn from_words<A: Parser>(mut words: Vec<OsString>) -> Result<A, clap::Error> {
     let mut command = help::command::<A>();
     respell::move_connection_flags(&mut words, &command);
@@ -94,6 +95,7 @@ pub fn from_words<A: Parser>(mut words: Vec<OsString>) -> Result<A, clap::Error>
         let respelled = respell::with_declared_booleans(&words);
         respelled.and_then(|words| help::command::<A>().try_get_matches_from(words).ok()).ok_or(error)
     })?;
+    months::warnings(&matches).into_iter().for_each(crate::output::note);
     A::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
 }
 
