@@ -1,7 +1,5 @@
 //! `--init` and `--join`: makes a data directory a member of a cluster before its server starts.
 
-use std::fs::File;
-use std::io::Read;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -22,18 +20,13 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// More than any token, in bytes.
-const TOKEN_FILE_MAX: u64 = 16 << 10;
-
 /// Reads a token from an argument, or from the file that it names.
 pub fn read_token(argument: &Secret) -> anyhow::Result<Token> {
     if argument.0.trim_start().starts_with(Token::PREFIX) {
         return Ok(Token::parse(&argument.0)?);
     }
-    let mut text = String::new();
-    let read = File::open(&argument.0).and_then(|file| file.take(TOKEN_FILE_MAX).read_to_string(&mut text));
     // The argument is not quoted, because it may be most of a token.
-    read.with_context(|| {
+    let text = user_file::read(Path::new(&argument.0)).with_context(|| {
         format!("the value is neither a token, which begins with `{}`, nor a readable file", Token::PREFIX)
     })?;
     Ok(Token::parse(&text)?)
@@ -211,4 +204,19 @@ fn node_name(args: &JoinArgs) -> anyhow::Result<String> {
     let node = host.trim().to_lowercase();
     identity::check_node(&node).map_err(|why| anyhow!("cannot use the host name: {why}; set --node"))?;
     Ok(node)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_token_may_be_saved_in_any_way() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let token =
+            super::Token::new(vec!["ab".into()], vec!["127.0.0.1:7400".into()]).expect("a token").text().0;
+        for (way, bytes) in test_support::saved::ways(&format!("{token}\n")) {
+            std::fs::write(&file, bytes).expect("write");
+            let read = super::read_token(&super::Secret(file.path().display().to_string()));
+            assert_eq!(read.expect(way).text().0, token, "{way}");
+        }
+    }
 }

@@ -2,7 +2,6 @@
 
 mod orders;
 
-use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -49,6 +48,12 @@ pub fn store_spec(args: &StoreArgs) -> anyhow::Result<Option<StoreSpec>> {
         "--bucket needs credentials; add --s3-credentials or --s3-web-identity"
     );
     args.s3_proxy.as_deref().map(str::parse::<Proxy>).transpose().context("invalid --s3-proxy")?;
+    let profile = std::env::var("AWS_PROFILE").ok();
+    for warning in
+        args.s3_credentials.iter().flat_map(|path| object_s3::credential_warnings(path, profile.as_deref()))
+    {
+        tracing::warn!("{warning}");
+    }
     Ok(Some(StoreSpec {
         bucket: location.to_string(),
         endpoint: args.s3_endpoint,
@@ -71,14 +76,18 @@ pub fn store(args: &StoreArgs) -> anyhow::Result<Option<Arc<dyn ObjectStore>>> {
 
 /// Reads a recovery key from its file.
 pub fn recovery_key(path: &Path) -> anyhow::Result<RecoveryKey> {
-    let text = fs::read_to_string(path)
+    let text = user_file::read_key(path)
         .with_context(|| format!("cannot read the recovery key in {}", path.display()))?;
-    RecoveryKey::new(&text).with_context(|| {
+    let key = RecoveryKey::new(&text).with_context(|| {
         format!(
             "the recovery key in {} has fewer than 32 characters; create one with `openssl rand -hex 32`",
             path.display()
         )
-    })
+    })?;
+    if let Some(warning) = key.warning() {
+        tracing::warn!("the recovery key in {} {warning}", path.display());
+    }
+    Ok(key)
 }
 
 /// The lines of `holdfast status`. Problems are part of the report's `why`.

@@ -1,7 +1,5 @@
 //! `holdfast site`: the other clusters with which this one replicates.
 
-use std::fs::File;
-use std::io::Read;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::ExitCode;
@@ -17,9 +15,6 @@ use crate::output::{print, print_line};
 use crate::server::{Server, UNEXPECTED, print_json};
 use crate::table::Table;
 use crate::text::{escaped, time};
-
-/// No export is larger.
-const EXPORT_BYTES_MAX: u64 = 64 << 10;
 
 /// Runs a subcommand of `site`.
 pub fn run(args: &SiteArgs) -> anyhow::Result<ExitCode> {
@@ -84,11 +79,11 @@ fn export(local: SiteIdentity, address: Option<String>) -> anyhow::Result<()> {
 }
 
 fn read_export(file: &Path) -> anyhow::Result<SiteIdentity> {
-    let source: Box<dyn Read> = match file == Path::new("-") {
-        true => Box::new(std::io::stdin()),
-        false => Box::new(File::open(file).with_context(|| format!("cannot open {}", file.display()))?),
+    let text = match file == Path::new("-") {
+        true => user_file::read_from(&mut std::io::stdin()),
+        false => user_file::read(file),
     };
-    serde_json::from_reader(source.take(EXPORT_BYTES_MAX))
+    serde_json::from_str(&text.with_context(|| format!("cannot read {}", file.display()))?)
         .with_context(|| format!("{} is not the output of `holdfast site export`", file.display()))
 }
 
@@ -108,4 +103,19 @@ fn listing(sites: &[SiteReport]) -> String {
         messages.extend(link.message.iter().map(|why| format!("{}: {}\n", spec.name, escaped(why))));
     }
     format!("{table}{messages}")
+}
+
+#[cfg(test)]
+mod tests {
+    use status::replication::SiteIdentity;
+
+    #[test]
+    fn an_export_may_be_saved_in_any_way() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let site = SiteIdentity { address: "east:7500".into(), ..SiteIdentity::default() };
+        for (way, bytes) in test_support::saved::ways(&serde_json::to_string_pretty(&site).expect("JSON")) {
+            std::fs::write(&file, bytes).expect("write");
+            assert_eq!(super::read_export(file.path()).expect(way), site, "{way}");
+        }
+    }
 }

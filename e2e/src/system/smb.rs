@@ -193,7 +193,8 @@ fn option(gateway: &Gateway, pod: &Path) -> anyhow::Result<()> {
 fn access(gateway: &Gateway, pod: &Path) -> anyhow::Result<()> {
     let user = |name, uid, share| json!({"name": name, "password": "pass wörd", "uid": uid, "gid": 1000, "shares": [share], "readOnly": true});
     let users = json!({"users": [gateway.alice, user("reader", 1001, "*"), user("stranger", 1002, "other")]});
-    fs::write(gateway.dir.join("users.json"), users.to_string())?;
+    // As an editor on Windows saves it.
+    fs::write(gateway.dir.join("users.json"), format!("\u{feff}{users}\r\n"))?;
     wait::until(DEADLINE, "was the new user known", || {
         Ok(gateway.client(HOST, "reader%pass wörd", "ls").is_ok())
     })?;

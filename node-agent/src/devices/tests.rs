@@ -221,7 +221,7 @@ fn a_class_comes_from_the_path_the_set_or_the_flag_for_all() {
     let (file, set) =
         (node.path("sets.json"), |names| json!({"paths": node.set(names).paths, "class": "ssd"}));
     let document = json!({"sets": [set(&["d"]), set(&["a", "b"])], "nodes": {"here": [1], "there": [0]}});
-    fs::write(&file, document.to_string()).expect("written");
+    fs::write(&file, format!("\u{feff}{document}\r\n")).expect("written");
     let classes = vec![(None, Hdd), (Some(node.path("a*")), Nvme)];
     let options =
         DeviceOptions { own_set: node.set(&["c"]), file: Some(("here".into(), file.clone())), classes };

@@ -158,10 +158,15 @@ impl Source {
 
 /// Reads a backup key from its file.
 pub fn read_key(path: &Path) -> anyhow::Result<RecoveryKey> {
-    let text = std::fs::read_to_string(path)
+    let text = user_file::read_key(path)
         .with_context(|| format!("cannot read the backup key in {}", path.display()))?;
-    RecoveryKey::new(&text)
-        .with_context(|| format!("{} is not a backup key: it has fewer than 32 characters", path.display()))
+    let key = RecoveryKey::new(&text).with_context(|| {
+        format!("{} is not a backup key: it has fewer than 32 characters", path.display())
+    })?;
+    if let Some(warning) = key.warning() {
+        warn(format_args!("the backup key in {} {warning}", path.display()));
+    }
+    Ok(key)
 }
 
 /// Awaits work of this process, and shows its progress.

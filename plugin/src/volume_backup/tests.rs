@@ -245,3 +245,19 @@ fn only_releases_before_0_3_lack_volume_backups() {
     let versions = ["0.1.0", "0.2.7", "0.3.0", "0.10.0", "1.1.0", env!("CARGO_PKG_VERSION")];
     assert_eq!(versions.map(super::lacks_backups), [true, true, false, false, false, false]);
 }
+
+#[test]
+fn the_visible_text_of_a_key_opens_what_its_file_has_sealed() {
+    let (file, text) = (tempfile::NamedTempFile::new().unwrap(), format!("{}\n", "k".repeat(32)));
+    let visible = codec::RecoveryKey::new(&text).unwrap();
+    for (way, bytes) in test_support::saved::ways(&text) {
+        std::fs::write(&file, bytes).unwrap();
+        for key in
+            [source::read_key(file.path()), crate::bucket::recovery_key(file.path())].map(Result::unwrap)
+        {
+            assert!(key.open("root", visible.seal("root", b"data")).is_some(), "{way}");
+            let opens = visible.open("root", key.seal("root", b"data")).is_some();
+            assert!(opens || (way == "UTF-16LE without a mark" && key.warning().is_some()), "{way}");
+        }
+    }
+}

@@ -288,11 +288,12 @@ def odd_requests_get_answers():
 
 def keys_are_reloaded():
     path = Path("keys.json")
-    keys = json.loads(path.read_text())["keys"]
+    keys = json.loads(path.read_bytes())["keys"]
     path.write_text("{")
     until(lambda: all("previous content stays in use" in log.read_text() for log in Path().glob("gateway-*.log")))
     Client("reader")("HEAD", "data").ok()
-    path.write_text(json.dumps({"keys": keys}).replace("reader", "successor"))
+    # As PowerShell saves it.
+    path.write_text(json.dumps({"keys": keys}).replace("reader", "successor"), encoding="utf-16")
     until(lambda: Client("successor")("HEAD", "data").status == 200)
     Client("reader")("GET", "data").fails("InvalidAccessKeyId")
 

@@ -11,7 +11,7 @@ use crate::{Config, ConfigError, CredentialSource, S3Store};
 const STS: [(&str, &str); 2] = [("AWS_WEB_IDENTITY_TOKEN_FILE", "FILE"), ("AWS_ROLE_ARN", "arn:role/a")];
 
 fn set_token(fake: &Fake, token: &str) {
-    std::fs::write(fake.dir.path().join("token"), token).expect("write");
+    std::fs::write(fake.dir.path().join("token"), format!("\u{feff}{token}\r\n")).expect("write");
 }
 
 /// `FILE` in a value stands for the token's file.
