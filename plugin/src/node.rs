@@ -56,6 +56,11 @@ pub fn run(args: &NodeArgs) -> anyhow::Result<ExitCode> {
                 if all.iter().all(|known| known.name != *node) {
                     check_client(&server, node).await?;
                 }
+                if zone != "none" && zone.eq_ignore_ascii_case("none") {
+                    note(format_args!(
+                        "{zone} is taken as the name of a zone; to remove the zone, write none"
+                    ));
+                }
                 let stored = if zone == "none" { String::new() } else { zone.clone() };
                 update(&server, vec![NodeUpdate { name: node.clone(), zone: Some(stored), intent: None }])
                     .await?;
