@@ -20,6 +20,7 @@
 
 mod admission;
 mod deadlines;
+mod evicted;
 mod losses;
 mod marks;
 mod scopes;
@@ -119,6 +120,8 @@ pub struct Table {
     /// The session that has marked each stalled file.
     stalled: BTreeMap<Ino, SessionId>,
     losses: Losses,
+    /// The lock leases of evicted sessions, each with the end of its term.
+    evicted: BTreeMap<Ino, Duration>,
     waiting: VecDeque<(Ticket, Request)>,
     /// Changes that were admitted and may not be applied yet.
     running: BTreeMap<Ticket, Request>,
@@ -318,6 +321,7 @@ impl Table {
         self.contention.prune(now);
         self.expire_late_readers(now);
         self.forget_old_losses(now);
+        self.evicted.retain(|_, until| now < *until);
         self.advance(now);
     }
 

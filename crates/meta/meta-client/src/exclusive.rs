@@ -366,6 +366,9 @@ impl WriteBackClient {
             // Leave the session open, so that a later engine can still send the queued commands.
             return synced;
         }
+        if synced.is_ok() {
+            self.return_lock_leases().await;
+        }
         let closed = self.session.close().await;
         synced?;
         closed

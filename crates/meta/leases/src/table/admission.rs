@@ -222,6 +222,7 @@ impl Table {
         let passes_blocked = request.passes_blocked || planted_bugs::is(Bug::IntentsNotBlocked);
         request.inodes.retain(|(ino, access)| {
             let is_blocked = !passes_blocked && self.blocked.contains_key(ino)
+                || self.is_kept_for_evicted(*ino, now)
                 || request.contents.contains(ino) && self.waits_for_mark(session, *ino, now);
             let is_free = self.make_way(session, *ino, *access, now) && !is_blocked;
             is_clear &= is_free;

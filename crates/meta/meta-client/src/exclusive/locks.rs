@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use namespace::{
-    Answer, Command, Expected, Journaled, Lease, LockOwner, LockRange, LockTable, Query, Reply, lock_lease,
+    Answer, Command, Downgrade, Expected, Journaled, Lease, LockOwner, LockRange, LockTable, Query, Reply,
+    is_lock_lease, lock_lease,
 };
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -164,6 +165,16 @@ impl WriteBackClient {
         if is_due && let Err(error) = self.read_lock_table(leases, &file, ino).await {
             tracing::debug!(%ino, %error, "cannot take the lease on the locks of a file");
         }
+    }
+
+    /// Returns the lock leases before the session is closed. Other mounts would otherwise wait for the end of their term.
+    pub(super) async fn return_lock_leases(&self) {
+        let Some(leases) = self.leases() else { return };
+        let (generation, serial) = leases.position();
+        let keys = leases.list().into_iter().map(|(key, ..)| key).filter(|key| is_lock_lease(*key));
+        let returned = Vec::from_iter(keys.map(|ino| Downgrade { ino, keeps: Lease::None, serial }));
+        // If the session is over, closing it reports that.
+        let _ = leases.release(generation, &returned).await;
     }
 
     async fn begin_lock_request(&self, ino: Ino) -> LockRequest {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use namespace::{Lease, Lock, LockKind, LockOwner, LockRange, lock_lease};
+use meta_client::MetaService;
+use namespace::{Command, Envelope, Lease, Lock, LockKind, LockOwner, LockRange, lock_lease};
 use tokio::time::{Instant, sleep, timeout};
 use types::{Consistency, Errno, Ino};
 use vfs::{Filesystem, Handle, Op, Outcome};
@@ -194,4 +195,31 @@ async fn each_lock_is_a_commit_below_level_3_and_in_the_other_modes() {
         assert!(!mount.lease_locks(ino).await);
         assert_eq!(link.take_counts(), (6, 0), "{mode}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nobody_gets_a_lock_that_an_evicted_mount_may_still_grant() {
+    let world = World::at_newest_level();
+    let (mount, other) = (world.mount().await, world.mount().await);
+    let ((ino, _), (unrelated, _)) = (other.create("file").await, other.create("unrelated").await);
+    assert!(mount.lease_locks(ino).await);
+    mount.fall_silent();
+    let command =
+        Command::CloseSession { volume: world.volume, session: mount.shared.session().info().session };
+    let (service, began) = (world.leases.clone().expect("a lease server"), Instant::now());
+    service.call(Envelope { slot: None, command }).await.expect("an eviction");
+    assert_eq!((other.try_lock(unrelated, 1, 5).await, began.elapsed()), (DONE, Duration::ZERO));
+    assert_eq!(other.try_lock(ino, 1, 5).await, DONE);
+    assert!((9..=12).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unmount_delays_no_lock() {
+    let world = World::at_newest_level();
+    let (mount, other) = (world.mount().await, world.mount().await);
+    let (ino, _) = other.create("file").await;
+    assert!(mount.lease_locks(ino).await);
+    assert_eq!(mount.shared.vfs.client().close().await, Ok(()));
+    let began = Instant::now();
+    assert_eq!((other.try_lock(ino, 1, 5).await, began.elapsed()), (DONE, Duration::ZERO));
 }
