@@ -29,7 +29,7 @@ impl Filesystem for SharedMount {
     }
 
     fn interrupt(&self, unique: u64, is_killed: bool) -> Option<Result<Outcome, Errno>> {
-        self.interrupt_lock(unique);
+        self.interrupt_lock(unique, is_killed);
         self.vfs.interrupt(unique, is_killed)
     }
 }

@@ -239,13 +239,15 @@ impl SharedMount {
     }
 
     /// Handles a signal to a request's caller. If the request waits for a lock, it soon ends with the lock or with
-    /// `EINTR`.
-    pub(crate) fn interrupt_lock(&self, request: u64) {
+    /// `EINTR`. So does one that must not block, but only if its caller is killed.
+    pub(crate) fn interrupt_lock(&self, request: u64, is_killed: bool) {
         if let Some(waiting) = self.locks.waiting().get(&request) {
             waiting.is_interrupted.store(true, Ordering::Relaxed);
             waiting.called.notify_one();
-            self.vfs.client().withdraw(request);
+        } else if !is_killed {
+            return;
         }
+        self.vfs.client().withdraw(request);
     }
 
     pub(crate) async fn lock(&self, ctx: Ctx, ino: Ino, lock: Lock, waits: bool) -> Result<Outcome, Errno> {
@@ -268,7 +270,7 @@ impl SharedMount {
             }
             is_retry = true;
         };
-        self.lock_at_service(entry, ino, lock).await?;
+        self.lock_at_service(ctx, entry, ino, lock).await?;
         if self.vfs.may_take_lock_leases() {
             self.vfs.client().consider_lock_lease(ino, request).await;
         }
@@ -282,7 +284,13 @@ impl SharedMount {
     }
 
     /// Has the service grant a lock. A request that waits for it has an `entry`.
-    async fn lock_at_service(&self, entry: Option<Entry<'_>>, ino: Ino, lock: Lock) -> Result<(), Errno> {
+    async fn lock_at_service(
+        &self,
+        ctx: Ctx,
+        entry: Option<Entry<'_>>,
+        ino: Ino,
+        lock: Lock,
+    ) -> Result<(), Errno> {
         // The file may have been created in the journal.
         self.vfs.client().sync().await.map_err(|error| match self.vfs.session_failed(&error) {
             Errno::ENOSPC => Errno::ENOLCK,
@@ -297,9 +305,9 @@ impl SharedMount {
             let reply = {
                 let _order = self.locks.order(ino, lock.owner).await;
                 let command = Command::Lock { ino, lock, request, waits };
-                match waits && !is_retry {
+                match entry.is_none() || waits && !is_retry {
                     // The service holds it back while it recalls the lock lease of another mount, which may be dead.
-                    true => self.reply_of(self.vfs.client().call_withdrawably(request, command).await),
+                    true => self.reply_of(self.vfs.client().call_withdrawably(ctx.unique, command).await),
                     false => self.call_lock(command).await,
                 }
             };

@@ -49,6 +49,8 @@ impl From<&Op> for OpClass {
             Op::Read { flags, .. } => OpClass::Read { fills_pages: flags.fills_pages },
             Op::Warm { .. } => OpClass::Read { fills_pages: false },
             Op::SetLock { waits: true, .. } => OpClass::Lock,
+            // It may wait for the lock lease of a dead node.
+            Op::SetLock { waits: false, .. } => OpClass::Change,
             Op::Open { ino, flags } if !flags.truncate => OpClass::Open(*ino),
             Op::OpenDir { ino } => OpClass::OpenDir(*ino),
             Op::Fsync { .. } | Op::FsyncDir { .. } | Op::SyncFs => OpClass::Sync,

@@ -223,3 +223,19 @@ async fn an_unmount_delays_no_lock() {
     let began = Instant::now();
     assert_eq!((other.try_lock(ino, 1, 5).await, began.elapsed()), (DONE, Duration::ZERO));
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_kill_ends_a_try_that_waits_for_a_dead_holder() {
+    let world = World::at_newest_level();
+    let (mount, other) = (world.mount().await, world.mount().await);
+    let (ino, _) = other.create("file").await;
+    assert!(mount.lease_locks(ino).await);
+    mount.fall_silent();
+    let ctx = other.ctx(0);
+    let mut trying = Box::pin(other.shared.serve(request(ino, record(1), byte(5), false), ctx));
+    for is_killed in [false, true] {
+        assert!(timeout(Duration::from_secs(2), &mut trying).await.is_err());
+        assert_eq!(Filesystem::interrupt(&*other.shared, ctx.unique, is_killed), None);
+    }
+    assert_eq!(timeout(Duration::from_secs(1), trying).await, Ok(Err(Errno::EINTR)));
+}

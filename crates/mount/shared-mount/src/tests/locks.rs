@@ -119,7 +119,7 @@ async fn an_interrupted_request_leaves_the_queue() {
         while other.shared.locks().1 == 0 {
             tokio::task::yield_now().await;
         }
-        other.shared.interrupt_lock(ctx.unique);
+        other.shared.interrupt_lock(ctx.unique, false);
     };
     let waits = other.shared.serve(set(ino, owner(LockKind::Flock, 2), handle, WHOLE, true), ctx);
     assert_eq!(tokio::join!(waits, interrupt).0, Err(Errno::EINTR));
