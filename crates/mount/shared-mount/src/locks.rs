@@ -271,7 +271,9 @@ impl SharedMount {
             is_retry = true;
         };
         self.lock_at_service(ctx, entry, ino, lock).await?;
-        if self.vfs.may_take_lock_leases() {
+        // Taking the lease would wait for those requests, which may wait for this caller.
+        let is_awaited = self.locks.waiting().values().any(|waiting| waiting.ino == ino);
+        if !is_awaited && self.vfs.may_take_lock_leases() {
             self.vfs.client().consider_lock_lease(ino, request).await;
         }
         // Record the owner again: a concurrent close may have removed the earlier record.

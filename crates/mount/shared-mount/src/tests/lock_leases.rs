@@ -239,3 +239,29 @@ async fn only_a_kill_ends_a_try_that_waits_for_a_dead_holder() {
     }
     assert_eq!(timeout(Duration::from_secs(1), trying).await, Ok(Err(Errno::EINTR)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_grant_does_not_wait_for_the_requests_that_wait_for_its_caller() {
+    let world = World::at_newest_level();
+    let mount = world.mount().await;
+    let (ino, _) = mount.create("file").await;
+    assert!(mount.lease_locks(ino).await);
+    assert_eq!(mount.try_lock(ino, 1, 5).await, DONE);
+    // Another attempt at the lease is due.
+    sleep(Duration::from_secs(3)).await;
+    // The time stands still while a request polls.
+    let turns = async |count| {
+        for _ in 0..count {
+            tokio::task::yield_now().await;
+        }
+    };
+    let holder = async {
+        turns(200).await;
+        tokio::select! {
+            _ = mount.lease_locks(ino) => {}
+            () = turns(20_000) => panic!("a lock that is free waits"),
+        }
+        mount.run(unlock(ino, record(1))).await
+    };
+    assert_eq!(tokio::join!(mount.run(request(ino, record(2), byte(5), true)), holder), (DONE, DONE));
+}
