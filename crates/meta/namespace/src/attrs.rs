@@ -3,7 +3,7 @@
 //! These commands check no permissions. The kernel has done so with the caller's groups and capabilities, which
 //! commands do not carry.
 
-use types::{Dseq, Errno, Grant, Ino, Nanos};
+use types::{Dseq, Errno, Feature, Grant, Ino, Nanos};
 
 use crate::acl;
 use crate::command::{Reply, SetAttr, SetTime};
@@ -37,7 +37,13 @@ pub(crate) fn set_attr(
             inode.applied = before.max(dseq);
             intent::retire(tx, ino, before, dseq)?;
         }
+        let inode = tx.inode(ino)?;
+        // Only its buffered writes made the file longer. Logged ones have reserved their blocks.
+        let drops_reserved = applied.is_some() && inode.size == size && inode.allocated > size;
         truncate::truncate(tx, ino, size)?;
+        if drops_reserved && tx.has(Feature::LoggedWrites)? {
+            truncate::free_from(tx, ino, size)?;
+        }
     }
     let now = tx.now;
     if *set != SetAttr::default() {

@@ -31,7 +31,12 @@ pub(crate) fn truncate(tx: &mut Tx<'_, '_>, ino: Ino, size: u64) -> Outcome<()> 
         // Growing needs no change of the map: holes and preallocated space beyond the old end both read as zeros.
         return Ok(());
     }
-    let is_inline = inode.has(inode::INLINE);
+    free_from(tx, ino, size)
+}
+
+/// Frees the data and the preallocated space of a file from the offset `size` on.
+pub(crate) fn free_from(tx: &mut Tx<'_, '_>, ino: Ino, size: u64) -> Outcome<()> {
+    let is_inline = tx.inode(ino)?.has(inode::INLINE);
     let mut edit = MapEdit::begin(tx, ino)?;
     if is_inline {
         let mut bytes = inline(tx, ino)?;

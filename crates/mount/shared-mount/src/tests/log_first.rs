@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clock::Clock;
 use meta_client::MetaService;
-use namespace::{Command, Envelope, Lease, Reply};
+use namespace::{Command, Envelope, Lease, Reply, SetAttr};
 use tokio::time::{sleep, timeout};
 use types::{Consistency, Errno, Ino};
 use vfs::{Ctx, Handle, Op, Outcome};
@@ -143,4 +143,22 @@ async fn nothing_is_logged_below_level_3_or_with_a_clock_that_differs_from_the_l
         assert_eq!(mount.shared.vfs.stats().intents, 0);
         assert!(!mount.shared.leases().holds(ino, Lease::Write));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_emptied_file_keeps_no_block_of_its_logged_writes() {
+    let world = World::at_newest_level();
+    let mount = world.mount().await;
+    let (ino, _) = mount.create("file").await;
+    world.begin_series(&mount, ino).await;
+    for _ in 0..2 {
+        let (set, before) =
+            (SetAttr { size: Some(0), ..SetAttr::default() }, mount.shared.vfs.stats().intents);
+        assert_eq!(mount.append(ino, &pattern(20_000, 2)).await, Ok(20_000));
+        assert_eq!(mount.shared.vfs.stats().intents, before + 1);
+        let emptied = mount.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false }).await;
+        let Ok(Outcome::Attr { attr, .. }) = emptied else { panic!("{emptied:?}") };
+        assert_eq!((attr.size, attr.allocated), (0, 0));
+    }
+    world.check();
 }
