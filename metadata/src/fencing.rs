@@ -96,13 +96,7 @@ impl Fencing {
             tracing::warn!(%volume, %session, node = format!("{node:016x}"), ?silent, "fenced an unresponsive node so that its pods can move");
             self.0.close(volume, session).await?;
         }
-        let records = self.0.service.read(namespace::rows_of_fence_records(volume, node)).await?;
-        let Answer::Rows(rows) = records else { return Ok(()) };
-        for session in namespace::fenced_sessions(&rows) {
-            let command = Command::CloseSession { volume, session };
-            self.0.service.call_promised(Envelope { slot: None, command }).await?;
-        }
-        Ok(())
+        Ok(self.0.forbid_resuming(volume, node, |_| true).await?)
     }
 
     /// Fences nodes that were silent for 10 minutes and keep removed files, and closes the sessions that gateways have abandoned
@@ -128,6 +122,24 @@ impl Inner {
     /// Closes a session whose mount may resume when its node returns.
     async fn suspend(&self, volume: VolumeId, session: SessionId) -> Result<(), CallError> {
         self.end(meta_client::fence_command(self.service.as_ref(), volume, session).await?).await
+    }
+
+    /// Deletes the fence records of a node's sessions that `is_meant` selects.
+    async fn forbid_resuming(
+        &self,
+        volume: VolumeId,
+        node: u64,
+        is_meant: impl Fn(&SessionId) -> bool,
+    ) -> Result<(), CallError> {
+        let records = self.service.read(namespace::rows_of_fence_records(volume, node)).await?;
+        let Answer::Rows(rows) = records else { return Ok(()) };
+        for session in namespace::fenced_sessions(&rows) {
+            if is_meant(&session) {
+                let command = Command::CloseSession { volume, session };
+                self.service.call_promised(Envelope { slot: None, command }).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn end(&self, command: Command) -> Result<(), CallError> {

@@ -3,16 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meta_client::{CallError, VolumeWatch};
-use namespace::OpenSession;
-use types::VolumeId;
+use namespace::{Answer, OpenSession};
+use types::{SessionId, VolumeId};
 
-use super::{Inner, LOST, gateways};
+use super::{Inner, LOST, SILENT, gateways};
 
 /// The volumes that have sessions.
 #[derive(Default)]
 pub(super) struct Mounted {
     watch: VolumeWatch,
     sessions: BTreeMap<VolumeId, Vec<OpenSession>>,
+    /// The fenced sessions whose files can have no lock lease, in those volumes.
+    watched: BTreeMap<VolumeId, Vec<SessionId>>,
 }
 
 impl Inner {
@@ -21,18 +23,21 @@ impl Inner {
     pub(super) async fn end_lost(&self, departed: &BTreeSet<u64>) -> Result<(), CallError> {
         let (mut mounted, mut outcome) = (self.mounted.lock().await, Ok(()));
         for (id, volume) in mounted.watch.changed(self.service.as_ref()).await? {
-            let open = match volume {
-                Some(volume) if !volume.is_deleted() => self.sessions(id).await,
-                _ => Ok(Vec::new()),
+            let found = match volume {
+                Some(volume) if !volume.is_deleted() => self.open_and_watched(id).await,
+                _ => Ok(Default::default()),
             };
-            match open {
-                Ok(open) if open.is_empty() => _ = mounted.sessions.remove(&id),
-                Ok(open) => _ = mounted.sessions.insert(id, open),
+            let (open, watched) = match found {
+                Ok(found) => found,
                 Err(error) => {
                     outcome = Err(error);
                     continue;
                 }
-            }
+            };
+            mounted.sessions.remove(&id);
+            mounted.watched.remove(&id);
+            mounted.sessions.extend((!open.is_empty()).then_some((id, open)));
+            mounted.watched.extend((!watched.is_empty()).then_some((id, watched)));
             mounted.watch.done(id);
         }
         for (volume, open) in &mounted.sessions {
@@ -47,6 +52,25 @@ impl Inner {
                 outcome = outcome.and(self.expire(*volume, open.info.session, departed).await);
             }
         }
+        // A node that will not return would keep its files from lock leases for good.
+        for (volume, watched) in &mounted.watched {
+            for node in departed.iter().filter(|node| (self.silence)(**node) >= SILENT) {
+                let is_watched = |session: &SessionId| watched.contains(session);
+                outcome = outcome.and(self.forbid_resuming(*volume, *node, is_watched).await);
+            }
+        }
         outcome
+    }
+
+    async fn open_and_watched(
+        &self,
+        volume: VolumeId,
+    ) -> Result<(Vec<OpenSession>, Vec<SessionId>), CallError> {
+        let (open, (query, parse)) = (self.sessions(volume).await?, namespace::lookup_watched(volume));
+        if !open.iter().any(|open| open.is_shared) {
+            return Ok((open, Vec::new()));
+        }
+        let Answer::Rows(rows) = self.service.read(query).await? else { return Ok((open, Vec::new())) };
+        Ok((open, parse(&rows).map_err(|error| CallError::Stopped(error.to_string()))?))
     }
 }

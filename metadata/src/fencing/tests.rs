@@ -259,6 +259,27 @@ async fn a_reader_expires_soon_after_its_nodes_removal_or_else_after_an_hour_and
 }
 
 #[tokio::test]
+async fn the_removal_of_a_fenced_node_lets_others_lease_the_locks_of_its_files() {
+    let ((fencing, silence), volume) = (resumable().await, VolumeId(1));
+    let raise = Command::Placement(PlacementChange::RaiseLevel { level: types::FEATURE_LEVEL });
+    assert_eq!(call(&*fencing, raise).await, Reply::Done);
+    let open = |node| SharedSession::open(fencing.clone(), volume, node, 1);
+    let (dead, _other) = (open(1).await.expect("a session"), open(2).await.expect("another one"));
+    let session = dead.session().info().session;
+    let record = Command::RecordLeases { volume, session, highest: Lease::Write };
+    for command in [record, Command::FenceSession { volume, session }] {
+        assert_eq!(call(&*fencing, command).await, Reply::Done);
+    }
+    silence[1].store(SILENT.as_secs(), Ordering::Relaxed);
+    for (departed, watched) in [(BTreeSet::new(), vec![session]), (BTreeSet::from([1]), vec![])] {
+        fencing.0.end_lost(&departed).await.expect("looked for");
+        let (query, parse) = namespace::lookup_watched(volume);
+        let Ok(Answer::Rows(rows)) = fencing.read(query).await else { panic!("no rows") };
+        assert_eq!(parse(&rows).expect("a row"), watched);
+    }
+}
+
+#[tokio::test]
 async fn a_session_that_could_lose_data_never_expires() {
     let volume = VolumeId(1);
     let survives = async |fencing: &Fencing, silence: &[AtomicU64; 3], silent: Duration| {

@@ -214,6 +214,7 @@ pub use locks::answer::{
 };
 pub use locks::leased::{LEASED_RANGES_MAX, LockTable, coalesce_locks};
 pub use locks::ranges::{clear as clear_lock_range, set as set_lock_range};
+pub use locks::watch::lookup_watched;
 pub use memory::MemoryRows;
 pub use merged::Merged;
 pub use old_clients::{UnsupportedOption, adapt_for_old_client};

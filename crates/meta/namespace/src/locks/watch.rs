@@ -7,16 +7,19 @@
 //! The bytes are stored as disjoint ranges, one row each, apart for shared and exclusive locks. A grant adds at most one row to a
 //! watch, and replaces those that it touches. Reclaim deletes the rows when the watch has ended.
 
+use alloc::vec;
 use alloc::vec::Vec;
 use types::{Feature, Ino, SessionId, VolumeId};
 
 use super::keys::{self, class};
+use crate::bucket::Lookup;
 use crate::fenced::LostLock;
 use crate::keys as row_keys;
 use crate::lease::{FIRST_LOCK_LEASE, Lease, lock_lease};
 use crate::lease_scope::{self, InoRanges, LeaseScope};
 use crate::lock::{Lock, LockRange};
 use crate::overlay::Overlay;
+use crate::query::Query;
 use crate::row::lock::{Watch, Watched};
 use crate::rows::{Rows, RowsError};
 use crate::tx::Tx;
@@ -31,6 +34,14 @@ const LEVELS: u8 = 4;
 /// The watches of a volume. They share one row, so a grant costs one point lookup while there are none.
 pub(crate) fn all(rows: &dyn Rows, volume: VolumeId) -> Result<Vec<Watch>, RowsError> {
     Ok(row::get(rows, &keys::watches(volume))?.unwrap_or_default())
+}
+
+/// Asks for the fenced sessions of a volume that have a watch.
+pub fn lookup_watched(volume: VolumeId) -> Lookup<Vec<SessionId>> {
+    (Query::RowsAt { keys: vec![keys::watches(volume)] }, |rows| {
+        let watches = rows.first().map(|(key, value)| row::parse::<Vec<Watch>>(key, value)).transpose()?;
+        Ok(watches.into_iter().flatten().map(|watch| watch.fenced).collect())
+    })
 }
 
 /// The watch of a fenced session.
