@@ -9,6 +9,7 @@ use std::future::{pending, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use futures_util::future::{MaybeDone, maybe_done};
 use futures_util::{FutureExt, Stream, StreamExt};
@@ -28,6 +29,10 @@ use crate::runtime::Rt;
 const ENTRIES_MAX: usize = 32;
 const BYTES_MAX: usize = 256 << 10;
 
+/// How long the news of a commit waits for the next entry to carry it. A request of its own would double the messages and
+/// wake-ups of a program that syncs in a loop. No caller waits for followers to apply an entry.
+const COMMIT_DELAY: Duration = Duration::from_millis(10);
+
 type Append = AppendEntriesRequest<Types>;
 type Answer = Result<AppendEntriesResponse<Types>, RPCError<Types>>;
 
@@ -45,11 +50,18 @@ pub(super) struct AppendStream<R, S> {
     /// `None` once no further request may be sent.
     input: Option<S>,
     sent: VecDeque<Sent>,
+    /// The index behind the entries of the last request, if it had any.
+    after_entries: Option<u64>,
 }
 
 impl<R: RowStore, S: Stream<Item = Append> + Send + Unpin> AppendStream<R, S> {
     pub(super) fn new(network: Network<R>, input: S) -> Self {
-        AppendStream { network: Arc::new(network), input: Some(input), sent: VecDeque::new() }
+        AppendStream {
+            network: Arc::new(network),
+            input: Some(input),
+            sent: VecDeque::new(),
+            after_entries: None,
+        }
     }
 
     /// The next result. There is none after a failure, or after the last request.
@@ -57,12 +69,15 @@ impl<R: RowStore, S: Stream<Item = Append> + Send + Unpin> AppendStream<R, S> {
         while self.input.is_some() || !self.sent.is_empty() {
             let (log, has_room) = (Arc::clone(&self.network.log), self.has_room());
             let unsent = self.sent.back().map(|sent| last_of(&sent.append).map_or(0, |last| last.index + 1));
+            let after_entries = self.after_entries;
             let input = self.input.as_mut().filter(|_| has_room);
             let request = async move {
                 let Some(input) = input else { return pending().await };
                 // Otherwise openraft would add a request without entries for each commit.
                 if let Some(index) = unsent {
                     log.has_entry(index).await;
+                } else if let Some(index) = after_entries {
+                    let _ = Rt::timeout(COMMIT_DELAY, log.has_entry(index)).await;
                 }
                 input.next().await
             };
@@ -101,6 +116,7 @@ impl<R: RowStore, S: Stream<Item = Append> + Send + Unpin> AppendStream<R, S> {
         let (network, request) = (Arc::clone(&self.network), append.clone());
         let answer: BoxFuture<'static, Answer> = Box::pin(async move { network.send_entries(request).await });
         let may_be_early = !self.sent.is_empty();
+        self.after_entries = append.entries.last().map(|entry| entry.log_id.index + 1);
         self.sent.push_back(Sent { append, may_be_early, answer: maybe_done(answer) });
     }
 

@@ -24,12 +24,15 @@ struct Far {
     /// The entries that were sent, and the conflicts that were answered.
     entries: Arc<AtomicU64>,
     conflicts: Arc<AtomicU64>,
+    /// The appends without entries, including heartbeats.
+    empty: Arc<AtomicU64>,
 }
 
 impl Peers for Far {
     fn call(&self, address: &str, request: Vec<u8>) -> PeerFuture {
         if let Ok((_, Request::Append { entries, .. })) = Request::from_bytes(&request) {
             self.entries.fetch_add(entries.len() as u64, Ordering::Relaxed);
+            self.empty.fetch_add(entries.is_empty().into(), Ordering::Relaxed);
         }
         let (far, address) = (self.clone(), address.to_owned());
         Box::pin(async move {
@@ -55,6 +58,11 @@ struct Cost {
 
 /// Proposes `commands` commands of `bytes` each to a new group, one every millisecond.
 async fn propose(commands: u64, bytes: usize, jitter: Duration) -> Cost {
+    propose_every(Duration::from_millis(1), commands, bytes, jitter).await.0
+}
+
+/// Also returns the number of appends without entries.
+async fn propose_every(interval: Duration, commands: u64, bytes: usize, jitter: Duration) -> (Cost, u64) {
     let (far, mut parts) = (Far::default(), Vec::new());
     let mut machines = [Machine::new(11, "a"), Machine::new(12, "b"), Machine::new(13, "c")];
     for machine in &mut machines {
@@ -71,6 +79,7 @@ async fn propose(commands: u64, bytes: usize, jitter: Duration) -> Cost {
     far.jitter_us.store(jitter.as_micros() as u64, Ordering::Relaxed);
     far.entries.store(0, Ordering::Relaxed);
     far.conflicts.store(0, Ordering::Relaxed);
+    far.empty.store(0, Ordering::Relaxed);
 
     let mut calls = Vec::new();
     for number in 1..=commands {
@@ -79,7 +88,7 @@ async fn propose(commands: u64, bytes: usize, jitter: Duration) -> Cost {
             assert_eq!(reply.await, Ok(Reply::Left(number as u32)), "each applies once, and in order");
             (now() - began).as_micros() / ROUND_TRIP.as_micros()
         }));
-        Rt::sleep(Duration::from_millis(1)).await;
+        Rt::sleep(interval).await;
     }
     let mut trips = Vec::new();
     for call in calls {
@@ -88,7 +97,7 @@ async fn propose(commands: u64, bytes: usize, jitter: Duration) -> Cost {
     until("applied by all", || all.iter().all(|one| count(&one.view(), 7) == Ok((commands, commands)))).await;
     let (entries_sent, conflicts) =
         (far.entries.load(Ordering::Relaxed), far.conflicts.load(Ordering::Relaxed));
-    Cost { trips, entries_sent, conflicts }
+    (Cost { trips, entries_sent, conflicts }, far.empty.load(Ordering::Relaxed))
 }
 
 #[test]
@@ -99,6 +108,16 @@ fn eight_small_commands_take_one_round_trip_each_even_if_their_appends_are_swapp
             assert_eq!(cost, Cost { trips: vec![1; 8], entries_sent: 2 * 8, conflicts: 0 }, "seed {seed}");
         });
     }
+}
+
+#[test]
+fn serial_commands_need_no_appends_for_their_commits() {
+    simulate(1, async {
+        let (cost, empty) =
+            propose_every(ROUND_TRIP + Duration::from_millis(3), 50, 12, Duration::ZERO).await;
+        assert_eq!(cost.trips, [1; 50]);
+        assert!(empty < 50, "{empty} appends without entries, of 100 commits that the followers learned");
+    });
 }
 
 #[test]
