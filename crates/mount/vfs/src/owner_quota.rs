@@ -34,6 +34,10 @@ impl Vfs {
         set: SetAttr,
         kill_priv: bool,
     ) -> Result<Outcome, Errno> {
+        // The service checks the quotas of a shared volume, so the old owners matter only for buffered writes.
+        if self.is_shared() && !self.is_dirty(ino) {
+            return self.setattr(ctx, ino, set, kill_priv).await;
+        }
         let node = self.node(ino);
         let attr = self.known_attr(&node).await?;
         let mut receivers = Owner::both(set.uid.unwrap_or(attr.uid), set.gid.unwrap_or(attr.gid)).to_vec();

@@ -217,8 +217,8 @@ async fn a_file_that_tar_extracts_costs_one_commit_for_each_change_and_one_query
         }
         counts.push(link.take_counts());
     }
-    // The first file also fetches the directory. The query is for the old owners, whose quotas may apply.
-    assert_eq!(counts[1..], [(5, 1); 20]);
+    // The first file also fetches the directory.
+    assert_eq!(counts[1..], [(5, 0); 20]);
     world.check();
 }
 
