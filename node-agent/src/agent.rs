@@ -283,6 +283,7 @@ impl Disk {
         };
         let no_thread = |source| OpenError::Thread { path: path.clone(), source };
         let watchdog = Watchdog::start(&device, path.clone()).map_err(no_thread)?;
+        crate::small_reads::reap_on_runtime(&device);
         if !options.read_only {
             // A hung disk fails in the next step too.
             watchdog.health.unless_hung(check_not_overwritten(&device, &path)).await.transpose()?;

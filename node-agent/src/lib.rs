@@ -10,7 +10,7 @@
 //! | `sysfs` | the class of a device, and what it is part of |
 //! | `storage_network` | the agent's second address |
 //! | `disks` | creates, formats, grows and opens the planned disks |
-//! | `agent`, `driving`, `hang`, `slow` | the open disks, their I/O threads, and detection of hung and slow I/O |
+//! | `agent`, `driving`, `small_reads`, `hang`, `slow` | the open disks, their I/O threads and tasks, and detection of hung and slow I/O |
 //! | `keep_free` | shrinks disk files whose filesystems run short |
 //! | `file_size` | warns when the default disk file should be enlarged |
 //! | `report` | the disks in the status document |
@@ -28,6 +28,7 @@ pub mod plan;
 mod report;
 pub mod server;
 mod slow;
+mod small_reads;
 mod storage_network;
 mod sysfs;
 #[cfg(test)]

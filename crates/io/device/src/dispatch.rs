@@ -70,13 +70,22 @@ impl Shared {
     /// dropped, which completes them with [`IoError::Gone`].
     fn start(&self, mut requests: Vec<Request>) {
         let Some(backends) = self.backends.get() else { return };
+        if let Some(ring) = self.read_ring.get().and_then(Weak::upgrade) {
+            let small = requests.extract_if(.., |request| request.is_small_read()).collect();
+            requests.extend(ring.submit(small));
+        }
         if let Some(ring) = backends.ring.as_ref().and_then(Weak::upgrade) {
             let long = requests.extract_if(.., |request| !request.is_short()).collect();
             requests.extend(ring.submit(long));
         }
-        if !requests.is_empty()
-            && let Some(threads) = backends.threads.upgrade()
-        {
+        if !requests.is_empty() {
+            self.start_on_threads(requests);
+        }
+    }
+
+    /// Submits admitted requests to the thread pool, or drops them if the disk is closed.
+    pub(crate) fn start_on_threads(&self, requests: impl IntoIterator<Item = Request>) {
+        if let Some(threads) = self.backends.get().and_then(|backends| backends.threads.upgrade()) {
             requests.into_iter().for_each(|request| threads.submit(request));
         }
     }

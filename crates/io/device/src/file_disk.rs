@@ -29,7 +29,7 @@ use crate::hang::Hangs;
 use crate::later::Later;
 use crate::oneshot::{Promise, promise, ready};
 use crate::request::{Request, Waiter};
-use crate::ring::Ring;
+use crate::ring::{Core, ReadRing, Ring};
 use crate::threads::Threads;
 use crate::{BlockDev, Durability, Geometry, IoBuf, IoClass, IoError, IoFuture, IoVec};
 use crate::{merge, room};
@@ -37,7 +37,7 @@ use parking_lot::Mutex;
 use std::fs::File;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use types::{BLOCK, ByteOffset, Errno};
 
@@ -94,6 +94,7 @@ pub(crate) struct Shared {
     flushes: Mutex<Flushes>,
     pub(crate) admission: Mutex<Admission<Request>>,
     pub(crate) backends: OnceLock<Backends>,
+    pub(crate) read_ring: OnceLock<Weak<Core>>,
 }
 
 /// Serializes flushes. The kernel reports a write-back error to only one caller, so one of two concurrent
@@ -108,8 +109,9 @@ impl Shared {
     pub(crate) fn of(file: File, bytes: u64) -> std::io::Result<Shared> {
         let is_file = file.metadata()?.is_file();
         let (poisoned, hangs, flushes) = (AtomicBool::new(false), Arc::default(), Mutex::default());
-        let (admission, backends) = (Mutex::new(Admission::new()), OnceLock::new());
-        Ok(Shared { file, bytes, is_file, poisoned, hangs, flushes, admission, backends })
+        let (admission, backends, read_ring) =
+            (Mutex::new(Admission::new()), OnceLock::new(), OnceLock::new());
+        Ok(Shared { file, bytes, is_file, poisoned, hangs, flushes, admission, backends, read_ring })
     }
 
     /// Returns an error if the disk is poisoned, in which case no operation may start.
@@ -230,6 +232,14 @@ impl FileDisk {
     /// Returns the backend in use, which is never [`Backend::Auto`].
     pub fn backend(&self) -> Backend {
         if self.ring.is_some() { Backend::IoUring } else { Backend::Threads }
+    }
+
+    /// Moves the small reads to a ring that the caller reaps. `None` without io_uring, and at a second call.
+    ///
+    /// # Errors
+    /// If the kernel refuses another ring.
+    pub fn read_ring(&self) -> std::io::Result<Option<ReadRing>> {
+        self.ring.as_ref().map_or(Ok(None), |_| ReadRing::start(&self.shared))
     }
 
     /// Returns whether I/O bypasses the page cache (O_DIRECT).
@@ -411,6 +421,10 @@ impl Drop for FileDisk {
     fn drop(&mut self) {
         // Move all queued requests to the thread pool, which finishes them before it exits.
         self.shared.take_waiting().into_iter().for_each(|request| self.threads.queue.submit(request));
+        // Its reads change nothing on the disk, so nobody waits for them here.
+        if let Some(ring) = self.shared.read_ring.get().and_then(Weak::upgrade) {
+            ring.close();
+        }
         if let Some(ring) = &mut self.ring {
             ring.close();
         }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `file_disk`, `open` | a disk, which fails permanently after a write error; opening, creating and growing devices and disk files |
 //! | `admission`, `dispatch`, `merge` | the queues by class and volume; dispatch to a backend; merging neighboring reads |
-//! | `ring`, `threads`, `call` | the io_uring backend; the thread backend; its system calls |
+//! | `ring`, `threads`, `call` | the io_uring backend, with a second ring for small reads; the thread backend; its system calls |
 //! | `request`, `later`, `oneshot` | an operation in flight; a short write that the caller performs inline; the channel for a result |
 //! | `hang` | detection of hung operations |
 //! | `buf` | buffers aligned for O_DIRECT, and their pool |
@@ -36,6 +36,7 @@ pub use open::{
     CreateError, OpenError, OpenOptions, create_disk_file, create_growing_disk_file, grow_disk_file,
     open_disk,
 };
+pub use ring::ReadRing;
 pub use room::KEPT_FREE;
 pub use sim::{Fault, Keep, OpKind, OpRecord, SimDisk, SimImage};
 pub use volatile::is_volatile;

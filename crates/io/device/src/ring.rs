@@ -1,6 +1,9 @@
 //! The io_uring backend, for reads and long writes. Callers submit under a short lock, and one thread reaps
 //! completions.
 
+mod reads;
+
+pub use self::reads::ReadRing;
 use crate::Durability;
 use crate::IoError;
 use crate::admission::IN_FLIGHT_MAX;
@@ -122,6 +125,30 @@ impl InFlight {
 }
 
 impl Core {
+    fn new(shared: Arc<Shared>) -> std::io::Result<Arc<Core>> {
+        // Size the completion queue for the maximum number of operations in flight, so that it cannot
+        // overflow.
+        let ring = IoUring::builder().setup_cqsize(IN_FLIGHT_MAX + 1).dontfork().build(ENTRIES)?;
+        Ok(Arc::new(Core { shared, ring, in_flight: Mutex::new(InFlight::default()) }))
+    }
+
+    /// Starts the completion thread. Nobody else may take completions from now on.
+    fn start_reaper(self: &Arc<Self>) -> std::io::Result<JoinHandle<()>> {
+        let core = Arc::clone(self);
+        std::thread::Builder::new().name("disk-ring".into()).spawn(move || core.reap())
+    }
+
+    /// Refuses further operations, and wakes the reaper, which ends when none is in flight.
+    pub(crate) fn close(&self) {
+        let mut in_flight = self.in_flight();
+        if !std::mem::replace(&mut in_flight.closed, true)
+            && !in_flight.broken
+            && let Err(error) = self.enter(&in_flight, &[opcode::Nop::new().build().user_data(CLOSE)])
+        {
+            self.give_up(in_flight, &error);
+        }
+    }
+
     fn in_flight(&self) -> MutexGuard<'_, InFlight> {
         self.in_flight.lock()
     }
@@ -214,7 +241,6 @@ impl Core {
 
     #[allow(unsafe_code)]
     fn reap(&self) {
-        let mut done = Vec::new();
         loop {
             // Nothing is submitted here: entries are pushed and submitted under the lock.
             // SAFETY: with no argument structure the call reads and writes the ring only.
@@ -225,20 +251,24 @@ impl Core {
                     _ => return self.give_up(self.in_flight(), &error),
                 }
             }
-            // SAFETY: the completion queue is used by this thread only.
-            done.extend(
-                unsafe { self.ring.completion_shared() }.map(|entry| (entry.user_data(), entry.result())),
-            );
-            for (slot, result) in done.drain(..) {
-                if slot != CLOSE {
-                    self.handle_completion(slot as usize, i64::from(result));
-                }
-            }
-            let in_flight = self.in_flight();
-            if in_flight.broken || (in_flight.closed && in_flight.count() == 0) {
+            if !self.take_completions() {
                 return;
             }
         }
+    }
+
+    /// Handles the completions that the kernel has posted. Returns whether more can follow.
+    #[allow(unsafe_code)]
+    fn take_completions(&self) -> bool {
+        // SAFETY: only the completion thread calls this, or the owner of a `ReadRing`, which starts that thread when it is
+        // dropped.
+        let queue = unsafe { self.ring.completion_shared() };
+        let done: Vec<_> = queue.map(|entry| (entry.user_data(), entry.result())).collect();
+        for (slot, result) in done.into_iter().filter(|(slot, _)| *slot != CLOSE) {
+            self.handle_completion(slot as usize, i64::from(result));
+        }
+        let in_flight = self.in_flight();
+        !in_flight.broken && (!in_flight.closed || in_flight.count() > 0)
     }
 
     fn handle_completion(&self, slot: usize, result: i64) {
@@ -249,6 +279,10 @@ impl Core {
             Step::Again => {
                 flying.point_at_rest();
                 return self.launch(self.in_flight(), [flying]);
+            }
+            // The reaper may be an event loop, which must not block.
+            Step::AgainByCall if flying.request.is_small_read() => {
+                return self.shared.start_on_threads([flying.request]);
             }
             Step::AgainByCall => {
                 // Block the completion thread on the system call. The call does not depend on this thread,
@@ -274,13 +308,8 @@ const fn libc_getevents() -> u32 {
 
 impl Ring {
     pub(crate) fn start(shared: Arc<Shared>) -> std::io::Result<Ring> {
-        // Size the completion queue for the maximum number of operations in flight, so that it cannot
-        // overflow.
-        let ring = IoUring::builder().setup_cqsize(IN_FLIGHT_MAX + 1).dontfork().build(ENTRIES)?;
-        let core = Arc::new(Core { shared, ring, in_flight: Mutex::new(InFlight::default()) });
-        let reaped = Arc::clone(&core);
-        let reaper = std::thread::Builder::new().name("disk-ring".into()).spawn(move || reaped.reap())?;
-        Ok(Ring { core, reaper: Some(reaper) })
+        let core = Core::new(shared)?;
+        Ok(Ring { reaper: Some(core.start_reaper()?), core })
     }
 
     /// Returns whether the caller is the completion thread. A waker may drop the disk there, and the thread
@@ -291,17 +320,8 @@ impl Ring {
 
     /// Lets the kernel finish what is in flight and waits for it, unless the disk hangs.
     pub(crate) fn close(&mut self) {
-        let mut in_flight = self.core.in_flight();
-        in_flight.closed = true;
-        if !in_flight.broken {
-            let entered = self.core.enter(&in_flight, &[opcode::Nop::new().build().user_data(CLOSE)]);
-            if let Err(error) = entered {
-                self.core.give_up(in_flight, &error);
-                in_flight = self.core.in_flight();
-            }
-        }
-        let ends = !in_flight.broken && !self.core.shared.hangs.is_hung();
-        drop(in_flight);
+        self.core.close();
+        let ends = !self.core.in_flight().broken && !self.core.shared.hangs.is_hung();
         let on_reaper = self.on_reaper();
         if let Some(reaper) = self.reaper.take().filter(|_| !on_reaper && ends) {
             // Ignore a panic of the completion thread: it aborts a release build, and a test has already

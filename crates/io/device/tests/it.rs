@@ -95,6 +95,46 @@ fn what_is_written_is_read_and_buffers_come_back() {
     });
 }
 
+#[tokio::test]
+async fn small_reads_wait_for_their_ring_until_it_is_dropped() {
+    let (_folder, path) = file(MIB);
+    let disk = open_disk(&path, options(Backend::Auto)).expect("open");
+    let Some(mut ring) = disk.read_ring().expect("a ring") else {
+        return test_support::skip::because("no io_uring");
+    };
+    assert!(disk.read_ring().expect("no error").is_none());
+    write(&disk, 0, vec![filled(64, 7)], Durability::Durable).await.expect("write");
+    let small = |block: u64| disk.read(ByteOffset(block * 4096), IoBuf::zeroed(4096), IoClass::Read);
+    let mut first = small(1);
+    assert_eq!(read(&disk, 0, 64).await.expect("a large read needs no reaping")[0], 7);
+    let mut poll = || first.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
+    assert!(poll().is_pending());
+    let bytes = loop {
+        assert!(ring.reap());
+        match poll() {
+            std::task::Poll::Ready(bytes) => break bytes,
+            std::task::Poll::Pending => std::thread::yield_now(),
+        }
+    };
+    let left = small(2);
+    drop(ring);
+    for bytes in [bytes, left.await, small(3).await] {
+        assert_eq!(bytes.expect("read")[4095], 7);
+    }
+}
+
+#[test]
+fn a_read_ring_ends_with_its_disk() {
+    let (_folder, path) = file(MIB);
+    let disk = open_disk(&path, options(Backend::Auto)).expect("open");
+    let Some(mut ring) = disk.read_ring().expect("a ring") else {
+        return test_support::skip::because("no io_uring");
+    };
+    drop(disk);
+    open_disk(&path, options(Backend::Auto)).expect("the ring does not keep the lock");
+    assert!(!ring.reap());
+}
+
 #[test]
 fn what_does_not_fit_is_refused_and_harms_nothing() {
     on_every_disk(async |disk| {
