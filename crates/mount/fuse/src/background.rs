@@ -85,7 +85,8 @@ impl BackgroundLimit {
         self.reads.fetch_sub(1, Ordering::SeqCst);
     }
 
-    fn reads(&self) -> usize {
+    /// The reads that wait.
+    pub(crate) fn reads(&self) -> usize {
         self.reads.load(Ordering::SeqCst)
     }
 

@@ -125,6 +125,9 @@ impl Server {
             running.note_wait(shared);
             Scope::enter()
         });
+        // A lone read sends its call from this thread. Those of many wait for the runtime, and share system calls.
+        let is_lone_read = running.kind == OpKind::Read && shared.background.reads() == 0;
+        let sending = is_lone_read.then(Scope::enter);
         let mut polled = poll();
         // Stop when there is no task left to help with. Another thread is then doing the work.
         while polled.is_pending() && scope.as_ref().is_some_and(Scope::help) {
@@ -146,6 +149,12 @@ impl Server {
                 };
                 if is_read {
                     spawn_when_woken(&self.runtime, rest);
+                    // On one machine, the call may wait for a flush.
+                    if let Some((scope, _place)) =
+                        sending.and_then(|scope| Some((scope, SyncPermit::take(self)?)))
+                    {
+                        while scope.help() {}
+                    }
                 } else {
                     self.runtime.spawn(rest);
                 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use identity::{Credentials, Role};
+use inline_poll::InlinePolled;
 use request_id::RequestId;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -59,7 +60,9 @@ impl Link {
 
     pub(crate) fn begin(peer: Peer) -> Arc<Link> {
         let lanes = Lanes::new(&peer);
-        let running = [&lanes.small, &lanes.large].map(|lane| tokio::spawn(lane.clone().run(peer.clone())));
+        let [small, large] = [&lanes.small, &lanes.large].map(|lane| lane.clone().run(peer.clone()));
+        // A thread that has nothing else to do sends its small call itself, instead of waking the runtime.
+        let running = [tokio::spawn(InlinePolled::new(small)), tokio::spawn(large)];
         let follows = peer.seek.clone().map(|seek| tokio::spawn(seek.follow()).abort_handle());
         let tasks = running.iter().map(|task| task.abort_handle()).chain(follows).collect();
         let (timers, _registration) =
