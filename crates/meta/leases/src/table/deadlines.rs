@@ -222,7 +222,8 @@ impl Table {
 
     /// Asks every writer to flush and keep only read leases. Returns the writers. Unlike a request, this never fences them.
     pub fn recall_writes(&mut self, now: Duration) -> Vec<SessionId> {
-        let writers = self.holders.iter().filter(|(_, holder)| !holder.written.is_empty());
+        let has_data = |holder: &Holder| holder.written.iter().any(|key| !namespace::is_lock_lease(*key));
+        let writers = self.holders.iter().filter(|(_, holder)| has_data(holder));
         let writers: Vec<SessionId> = writers.map(|(session, _)| *session).collect();
         writers
             .iter()

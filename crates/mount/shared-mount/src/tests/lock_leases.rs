@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use meta_client::MetaService;
-use namespace::{Command, Envelope, Lease, Lock, LockKind, LockOwner, LockRange, lock_lease};
+use namespace::{
+    Command, Envelope, Flushed, Lease, LeaseAction, LeaseRequest, LeaseResponse, Lock, LockKind, LockOwner,
+    LockRange, lock_lease,
+};
 use tokio::time::{Instant, sleep, timeout};
-use types::{Consistency, Errno, Ino};
+use types::{Consistency, Errno, Ino, SessionId};
 use vfs::{Filesystem, Handle, Op, Outcome};
 
 use super::{Mount, READ_WRITE, THREAD, World};
@@ -264,4 +267,18 @@ async fn a_grant_does_not_wait_for_the_requests_that_wait_for_its_caller() {
         mount.run(unlock(ino, record(1))).await
     };
     assert_eq!(tokio::join!(mount.run(request(ino, record(2), byte(5), true)), holder), (DONE, DONE));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_does_not_wait_for_a_mount_that_only_takes_locks() {
+    let world = World::at_newest_level();
+    let (mount, other) = (world.mount().await, world.mount().await);
+    let (ino, _) = other.create("file").await;
+    assert!(mount.lease_locks(ino).await);
+    mount.fall_silent();
+    let (volume, action) = (world.volume, LeaseAction::FlushMounts);
+    let flush = LeaseRequest { volume, session: SessionId(0), generation: 0, action };
+    let flushed =
+        timeout(Duration::from_secs(1), world.leases.as_ref().expect("a lease server").lease(flush));
+    assert_eq!(flushed.await, Ok(Ok(LeaseResponse::Flushed(Flushed::All))));
 }
