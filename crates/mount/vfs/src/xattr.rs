@@ -86,9 +86,7 @@ impl Vfs {
             return Ok(Outcome::Bytes(b"true".to_vec()));
         }
         check_name(&name)?;
-        if name == b"security.capability"
-            && self.table.find(ino).is_some_and(|node| node.state().kill_priv.is_some())
-        {
+        if self.is_removed_by_write(ino, &name) {
             return Err(Errno::ENODATA);
         }
         match self.volume.ask(Query::GetXattr { volume: self.volume.id(), ino, name }).await? {
@@ -103,9 +101,16 @@ impl Vfs {
                 if names.iter().any(|name| name.starts_with(TRUSTED)) && !ctx.is_admin() {
                     names.retain(|name| !name.starts_with(TRUSTED));
                 }
+                names.retain(|name| !self.is_removed_by_write(ino, name));
                 Ok(Outcome::Names(names))
             }
             other => Err(errno::of_wrong_answer(&other)),
         }
+    }
+
+    /// Whether the commit of a buffered write will remove this attribute.
+    fn is_removed_by_write(&self, ino: Ino, name: &[u8]) -> bool {
+        name == b"security.capability"
+            && self.table.find(ino).is_some_and(|node| node.state().kill_priv.is_some())
     }
 }

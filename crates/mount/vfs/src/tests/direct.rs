@@ -73,5 +73,6 @@ async fn a_write_by_root_removes_capabilities() {
         assert_eq!(bench.run(set).await, Ok(Outcome::Done));
         assert_eq!(write(&bench, file, 1).await, Ok(Outcome::Written(PAGE)));
         assert_eq!(bench.run(Op::GetXattr { ino: file.0, name: name() }).await, Err(Errno::ENODATA));
+        assert_eq!(bench.run(Op::ListXattr { ino: file.0 }).await, Ok(Outcome::Names(Vec::new())));
     }
 }
