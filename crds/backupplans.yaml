@@ -1,6 +1,9 @@
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
   name: backupplans.holdfast.io
 spec:
   group: holdfast.io
@@ -51,7 +54,7 @@ spec:
                 description: 'Let the scheduled backups expire this long after the volumes of all its claims are deleted, for example `30d`. Default: they stay until you delete them.'
                 maxLength: 16
                 nullable: true
-                pattern: ^[1-9][0-9]*[dw]$
+                pattern: ^[1-9][0-9]*(d|w|mo|y|h|h0m0s)$
                 type: string
               paused:
                 description: Set to true to stop scheduled backups and their expiry.

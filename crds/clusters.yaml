@@ -1,6 +1,9 @@
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
   name: clusters.holdfast.io
 spec:
   group: holdfast.io
@@ -74,10 +77,10 @@ spec:
                       pattern: ^https?://[A-Za-z0-9._:\[\]-]+/?$
                       type: string
                     lock:
-                      description: 'Protect each backup with Object Lock for at least this long, for example `14d`. Default: no lock.'
+                      description: 'Protect each backup with Object Lock for at least this long, for example `14d`, or `6mo` for six months. Default: no lock.'
                       maxLength: 16
                       nullable: true
-                      pattern: ^[0-9]+[mhdw]$
+                      pattern: ^[0-9]+[mhdw]$|^([0-9]+(s|m|min|h|d|w|mo|y))+$
                       type: string
                     name:
                       description: The name by which StorageClasses, BackupPlans and restores refer to it.
@@ -105,6 +108,27 @@ spec:
                       nullable: true
                       pattern: ^[A-Za-z0-9_-]+$
                       type: string
+                    restoreGrants:
+                      description: Lets the claims of a namespace restore the backups of another one through a `BackupSource`. Without a grant, a namespace gets only the backups of its own name, and none at all from a `readOnly` target.
+                      items:
+                        description: The permission to restore the backups of a namespace.
+                        properties:
+                          from:
+                            description: 'The namespace that was backed up, or `*` for all. Default: the one with the same name as the namespace that restores.'
+                            maxLength: 63
+                            nullable: true
+                            pattern: ^([*]|[a-z0-9]([-a-z0-9]*[a-z0-9])?)$
+                            type: string
+                          to:
+                            description: The namespace that may restore, or `*` for all.
+                            maxLength: 63
+                            pattern: ^([*]|[a-z0-9]([-a-z0-9]*[a-z0-9])?)$
+                            type: string
+                        required:
+                        - to
+                        type: object
+                      maxItems: 256
+                      type: array
                     secretName:
                       description: 'Secret in the Cluster''s namespace with the keys `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `backupKey`. Keep a copy of `backupKey` outside the cluster: no backup can be read without it.'
                       maxLength: 253
@@ -614,7 +638,7 @@ spec:
               rollbackWindow:
                 description: 'How long the feature level stays after an upgrade, so that it can be rolled back: for example `0s`, `30min`, `12h` or `2d`. Default: `1h`.'
                 nullable: true
-                pattern: ^[0-9]{1,4}(s|min|h|d)$
+                pattern: ^[0-9]{1,4}(s|min|h|d)$|^[0-9]{1,4}(h[0-9]{1,2}m|(h[0-9]{1,2})?m[0-9]{1,2}s)$
                 type: string
               scrub:
                 description: Settings of the scrub, which reads all data regularly to find and repair bad copies.
@@ -812,6 +836,8 @@ spec:
             - message: each of backupTargets needs a name of its own
               rule: '!has(self.backupTargets) || self.backupTargets.all(a, self.backupTargets.exists_one(b, b.name == a.name))'
           status:
+            default:
+              observedGeneration: 0
             description: The observed state of a cluster.
             nullable: true
             properties:
@@ -824,7 +850,7 @@ spec:
                 nullable: true
                 type: string
               conditions:
-                description: Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves all data, including in the `Degraded` and `Updating` phases. `DrainWaiting` is true while a drain has to wait. `RollbackPossible` is true from the start of an upgrade until its feature level is raised.
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves all data, including in the `Degraded` and `Updating` phases. `DrainWaiting` is true while a drain has to wait. `RollbackPossible` is true from the start of an upgrade until its feature level is raised. `Reconciling` exists while pods are being created or replaced, and `Stalled` while the spec needs your action.
                 items:
                   properties:
                     lastTransitionTime:

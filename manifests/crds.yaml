@@ -2,6 +2,9 @@
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
   name: backupplans.holdfast.io
 spec:
   group: holdfast.io
@@ -52,7 +55,7 @@ spec:
                 description: 'Let the scheduled backups expire this long after the volumes of all its claims are deleted, for example `30d`. Default: they stay until you delete them.'
                 maxLength: 16
                 nullable: true
-                pattern: ^[1-9][0-9]*[dw]$
+                pattern: ^[1-9][0-9]*(d|w|mo|y|h|h0m0s)$
                 type: string
               paused:
                 description: Set to true to stop scheduled backups and their expiry.
@@ -182,6 +185,93 @@ spec:
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
+  name: backupsources.holdfast.io
+spec:
+  group: holdfast.io
+  names:
+    kind: BackupSource
+    plural: backupsources
+    shortNames:
+    - hfbs
+    singular: backupsource
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .spec.target
+      name: Target
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: The volume backups from which new claims restore themselves. Create it in the namespace of the claims, and name it in their `dataSourceRef`. The events of each claim show its progress.
+        properties:
+          spec:
+            description: Which backup a claim starts with. An edit affects only the claims whose restore has not begun, or has failed.
+            properties:
+              at:
+                description: Use the newest complete backup from this time or earlier, for example `2026-12-24T18:00:00Z`.
+                maxLength: 40
+                nullable: true
+                pattern: ^[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]{5,}(Z|[-+][0-9]{2}:[0-9]{2})$
+                type: string
+              backup:
+                description: 'ID of the backup. Default: the claim''s newest complete backup.'
+                maxLength: 256
+                minLength: 1
+                nullable: true
+                type: string
+              claim:
+                description: 'Name of the claim that was backed up. Default: that of the new claim, so that one resource serves many claims.'
+                maxLength: 253
+                nullable: true
+                pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                type: string
+              emptyIfMissing:
+                description: 'Set to true to give an empty volume to a claim that has no backup at all, as on its first deployment. The claim still waits if the target cannot be read, or has only backups of it that cannot be used. Default: the claim waits for a backup.'
+                type: boolean
+              namespace:
+                description: 'Namespace of the claim that was backed up. Another one than that of this resource needs an entry in the target''s `restoreGrants`. Default: the namespace of this resource.'
+                maxLength: 63
+                nullable: true
+                pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                type: string
+              partial:
+                description: Set to true, with `backup`, to restore what remains of a damaged or partial backup.
+                type: boolean
+              target:
+                description: Name of one of the Cluster's `backupTargets`.
+                maxLength: 56
+                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                type: string
+            required:
+            - target
+            type: object
+            x-kubernetes-validations:
+            - message: set either backup or at
+              rule: '!has(self.backup) || !has(self.at)'
+            - message: 'emptyIfMissing cannot be combined with backup: a backup that is named must exist'
+              rule: '!has(self.emptyIfMissing) || !self.emptyIfMissing || !has(self.backup)'
+            - message: 'partial needs backup: name the backup whose remains you want'
+              rule: '!has(self.partial) || !self.partial || has(self.backup)'
+        required:
+        - spec
+        title: BackupSource
+        type: object
+    served: true
+    storage: true
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
   name: clusters.holdfast.io
 spec:
   group: holdfast.io
@@ -255,10 +345,10 @@ spec:
                       pattern: ^https?://[A-Za-z0-9._:\[\]-]+/?$
                       type: string
                     lock:
-                      description: 'Protect each backup with Object Lock for at least this long, for example `14d`. Default: no lock.'
+                      description: 'Protect each backup with Object Lock for at least this long, for example `14d`, or `6mo` for six months. Default: no lock.'
                       maxLength: 16
                       nullable: true
-                      pattern: ^[0-9]+[mhdw]$
+                      pattern: ^[0-9]+[mhdw]$|^([0-9]+(s|m|min|h|d|w|mo|y))+$
                       type: string
                     name:
                       description: The name by which StorageClasses, BackupPlans and restores refer to it.
@@ -286,6 +376,27 @@ spec:
                       nullable: true
                       pattern: ^[A-Za-z0-9_-]+$
                       type: string
+                    restoreGrants:
+                      description: Lets the claims of a namespace restore the backups of another one through a `BackupSource`. Without a grant, a namespace gets only the backups of its own name, and none at all from a `readOnly` target.
+                      items:
+                        description: The permission to restore the backups of a namespace.
+                        properties:
+                          from:
+                            description: 'The namespace that was backed up, or `*` for all. Default: the one with the same name as the namespace that restores.'
+                            maxLength: 63
+                            nullable: true
+                            pattern: ^([*]|[a-z0-9]([-a-z0-9]*[a-z0-9])?)$
+                            type: string
+                          to:
+                            description: The namespace that may restore, or `*` for all.
+                            maxLength: 63
+                            pattern: ^([*]|[a-z0-9]([-a-z0-9]*[a-z0-9])?)$
+                            type: string
+                        required:
+                        - to
+                        type: object
+                      maxItems: 256
+                      type: array
                     secretName:
                       description: 'Secret in the Cluster''s namespace with the keys `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `backupKey`. Keep a copy of `backupKey` outside the cluster: no backup can be read without it.'
                       maxLength: 253
@@ -795,7 +906,7 @@ spec:
               rollbackWindow:
                 description: 'How long the feature level stays after an upgrade, so that it can be rolled back: for example `0s`, `30min`, `12h` or `2d`. Default: `1h`.'
                 nullable: true
-                pattern: ^[0-9]{1,4}(s|min|h|d)$
+                pattern: ^[0-9]{1,4}(s|min|h|d)$|^[0-9]{1,4}(h[0-9]{1,2}m|(h[0-9]{1,2})?m[0-9]{1,2}s)$
                 type: string
               scrub:
                 description: Settings of the scrub, which reads all data regularly to find and repair bad copies.
@@ -993,6 +1104,8 @@ spec:
             - message: each of backupTargets needs a name of its own
               rule: '!has(self.backupTargets) || self.backupTargets.all(a, self.backupTargets.exists_one(b, b.name == a.name))'
           status:
+            default:
+              observedGeneration: 0
             description: The observed state of a cluster.
             nullable: true
             properties:
@@ -1005,7 +1118,7 @@ spec:
                 nullable: true
                 type: string
               conditions:
-                description: Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves all data, including in the `Degraded` and `Updating` phases. `DrainWaiting` is true while a drain has to wait. `RollbackPossible` is true from the start of an upgrade until its feature level is raised.
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves all data, including in the `Degraded` and `Updating` phases. `DrainWaiting` is true while a drain has to wait. `RollbackPossible` is true from the start of an upgrade until its feature level is raised. `Reconciling` exists while pods are being created or replaced, and `Stalled` while the spec needs your action.
                 items:
                   properties:
                     lastTransitionTime:
@@ -1216,6 +1329,9 @@ spec:
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
   name: gateways.holdfast.io
 spec:
   group: holdfast.io
@@ -1567,6 +1683,9 @@ spec:
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
   name: replications.holdfast.io
 spec:
   group: holdfast.io
@@ -1763,6 +1882,9 @@ spec:
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
   name: sites.holdfast.io
 spec:
   group: holdfast.io
@@ -1896,6 +2018,9 @@ spec:
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
   name: snapshots.holdfast.io
 spec:
   group: holdfast.io
@@ -2076,6 +2201,9 @@ spec:
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
   name: volumes.holdfast.io
 spec:
   group: holdfast.io

@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum f58ce2cc
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 74d04f39
 ---
 apiVersion: v1
 kind: Namespace
@@ -9,6 +9,10 @@ metadata:
     pod-security.kubernetes.io/enforce: privileged
     pod-security.kubernetes.io/audit: privileged
     pod-security.kubernetes.io/warn: privileged
+  annotations:
+    # Deleting the namespace would delete the Cluster.
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 ---
 # Admits pods with the system priority classes on GKE. It limits nothing.
 apiVersion: v1
@@ -21,6 +25,8 @@ metadata:
   annotations:
     # The Cluster outlives the release, and its pods must still be replaced.
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   scopeSelector:
     matchExpressions:
@@ -136,6 +142,8 @@ metadata:
   annotations:
     # Claims outlive the release, and need their class to be expanded.
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 provisioner: csi.holdfast.io
 allowVolumeExpansion: true
 reclaimPolicy: Delete
@@ -151,6 +159,8 @@ metadata:
   annotations:
     # Claims outlive the release, and need their class to be expanded.
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 provisioner: csi.holdfast.io
 parameters:
   consistency: cached
@@ -168,6 +178,8 @@ metadata:
   annotations:
     # Claims outlive the release, and need their class to be expanded.
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 provisioner: csi.holdfast.io
 parameters:
   locality: strict
@@ -191,6 +203,22 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [create, patch]
+---
+# Whoever may edit the claims of a namespace may restore that namespace's backups.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-edit-backup-sources
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: operator
+    rbac.authorization.k8s.io/aggregate-to-admin: "true"
+    rbac.authorization.k8s.io/aggregate-to-edit: "true"
+rules:
+  - apiGroups: [holdfast.io]
+    resources: [backupsources]
+    verbs: [get, list, watch, create, update, patch, delete]
+
 ---
 # The permissions that csi-provisioner 6.3, csi-resizer 2.2 and csi-snapshotter 8.7 need for a driver with topology and without attachments.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -235,6 +263,10 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, watch]
+  # A claim restores itself from the BackupSource that its dataSourceRef names.
+  - apiGroups: [holdfast.io]
+    resources: [backupsources]
+    verbs: [list, watch]
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list, watch]
@@ -253,7 +285,7 @@ rules:
   # The console offers Holdfast's classes, and does not change an option that a claim's class sets.
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]
-    verbs: [list]
+    verbs: [list, watch]
   - apiGroups: [storage.k8s.io]
     resources: [volumeattributesclasses]
     verbs: [get]
@@ -406,6 +438,8 @@ metadata:
   annotations:
     # The Cluster outlives the release, and its pods must still be replaced.
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 rules:
   - apiGroups: [security.openshift.io]
     resources: [securitycontextconstraints]
@@ -461,6 +495,10 @@ rules:
   - apiGroups: [networking.k8s.io]
     resources: [networkpolicies]
     verbs: [create, patch, delete]
+  # Tells the scheduler which nodes take local claims.
+  - apiGroups: [storage.k8s.io]
+    resources: [csistoragecapacities]
+    verbs: [list, watch, create, delete]
   # The records of the volumes in the trash.
   - apiGroups: [""]
     resources: [configmaps]
@@ -544,6 +582,8 @@ metadata:
     app.kubernetes.io/name: holdfast
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -913,7 +953,8 @@ spec:
   requiresRepublish: true
   # The driver takes no `context` mount option. SELinux labels FUSE mounts fusefs_t, which containers may use.
   seLinuxMount: false
-  storageCapacity: false
+  # The operator publishes the capacity, not csi-provisioner. The field is mutable.
+  storageCapacity: true
   volumeLifecycleModes: [Persistent]
 ---
 apiVersion: holdfast.io/v1alpha1
@@ -926,6 +967,8 @@ metadata:
   annotations:
     # Keep the Cluster, and the pods that serve its data, when the release is uninstalled.
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   client:
     priorityClassName: "system-node-critical"
@@ -950,12 +993,17 @@ metadata:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/component: operator
 spec:
+  # This field is replaced as a whole, so a diff would show each default that is left out.
   matchConstraints:
+    matchPolicy: Equivalent
+    namespaceSelector: {}
+    objectSelector: {}
     resourceRules:
       - apiGroups: [holdfast.io]
         apiVersions: ["*"]
         operations: [CREATE]
         resources: [clusters, volumes, snapshots, gateways, sites, replications, backupplans]
+        scope: "*"
   validations:
     - expression: object.metadata.namespace == 'holdfast-system'
       message: Holdfast manages resources only in namespace holdfast-system; add --namespace holdfast-system
@@ -1049,7 +1097,7 @@ metadata:
 rules:
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
-    resourceNames: [backupplans.holdfast.io, clusters.holdfast.io, gateways.holdfast.io, replications.holdfast.io, sites.holdfast.io, snapshots.holdfast.io, volumes.holdfast.io]
+    resourceNames: [backupplans.holdfast.io, backupsources.holdfast.io, clusters.holdfast.io, gateways.holdfast.io, replications.holdfast.io, sites.holdfast.io, snapshots.holdfast.io, volumes.holdfast.io]
     verbs: [create, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
