@@ -91,7 +91,8 @@ fn stays_readable(
     let served = up.start()?;
     let loose = served.mount().join(LOOSE);
     let engine = served.engine()?;
-    fs::write(&loose, "").context("write while there is space")?;
+    // Its name must survive a kill, even if no later sync succeeds.
+    fs::File::create(&loose).and_then(|file| file.sync_all()).context("create it while there is space")?;
     // A running engine would release its reserve meanwhile, and the filler would take that too.
     engine.freeze(WITHIN)?;
     let filled = filesystem::fill(disk, 0);
