@@ -164,6 +164,7 @@ impl Backend {
             scrub: self.scrub.control(),
             meter: self.meter.clone(),
             measurements: self.snapshots.measurements(),
+            trash_owners: self.snapshots.trash_owners(),
             readability: self.readability.monitor.clone(),
             protector: self.protector(),
             volume_backups: self.volume_backups(),

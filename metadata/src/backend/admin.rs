@@ -26,6 +26,7 @@ pub struct Admin {
     pub(super) scrub: ScrubControl,
     pub(super) meter: Arc<volumes::Meter>,
     pub(super) measurements: Arc<volumes::Measurements>,
+    pub(super) trash_owners: Arc<volumes::TrashOwners>,
     pub(super) protector: Option<Arc<crate::protection::Protector>>,
     pub(super) readability: Arc<placement::check::Monitor>,
     pub(super) volume_backups: Option<Arc<backup_plans::Registry>>,
@@ -108,6 +109,7 @@ impl Admin {
             disks,
             driver,
             measurements: Some(&self.measurements),
+            trash_owners: Some(&self.trash_owners),
         })
     }
 

@@ -19,7 +19,7 @@ use crate::sessions;
 use crate::size::{FixedSizes, allowed_capacity, capacity_for, in_blocks, size_of};
 use crate::snapshots::catalog::Entry;
 use crate::snapshots::clones::{self, NewClone};
-use crate::snapshots::early_purge::DiskSpace;
+use crate::snapshots::early_purge::{DiskSpace, TrashOwners};
 use crate::snapshots::held::{FigureReader, Figures, Measurements};
 use crate::snapshots::taking::has_level;
 use crate::snapshots::{text, trash};
@@ -58,6 +58,8 @@ pub struct VolumeAdmin<'a> {
     pub driver: Option<&'a placement::Driver>,
     /// What the snapshots of large volumes hold. Without it, a listing leaves that open.
     pub measurements: Option<&'a Measurements>,
+    /// Where the owners of the volumes in the trash are noted. Without it, they are ignored.
+    pub trash_owners: Option<&'a TrashOwners>,
 }
 
 impl VolumeAdmin<'_> {
@@ -68,6 +70,12 @@ impl VolumeAdmin<'_> {
             VolumeRequest::List => self.list(false).await,
             VolumeRequest::ListDeleted => self.list(true).await,
             VolumeRequest::Find { name } => self.list_named(&name).await,
+            VolumeRequest::TrashOwners { owners } => {
+                if let Some(known) = self.trash_owners {
+                    known.set(&owners);
+                }
+                Ok(AdminAnswer::Done)
+            }
             VolumeRequest::Change { bypass_kubernetes: false, .. } if self.installation.is_kubernetes => {
                 return AdminAnswer::refused(MANAGED);
             }

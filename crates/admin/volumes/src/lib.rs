@@ -39,7 +39,7 @@ pub use lifecycle::{Volumes, failed};
 pub use meter::Meter;
 pub use size::{FixedSizes, capacity_for, set_size, size_of};
 pub use snapshots::admin::SnapshotAdmin;
-pub use snapshots::early_purge::DiskSpace;
+pub use snapshots::early_purge::{DiskSpace, TrashOwners};
 pub use snapshots::held::Measurements;
 pub use snapshots::keeper::Keeper;
 

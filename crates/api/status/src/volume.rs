@@ -15,6 +15,12 @@ pub enum VolumeRequest {
         /// Its name, which is `NAME~ID` if it is deleted.
         name: String,
     },
+    /// Tells the leader which volumes in the trash have the same owner, so that an early purge begins with the owner that has
+    /// most. The leader keeps the last list in memory. Release 0.3 refuses this request.
+    TrashOwners {
+        /// The IDs of each owner's volumes.
+        owners: Vec<Vec<u32>>,
+    },
     /// Changes a volume.
     Change {
         /// The volume's name.

@@ -27,6 +27,14 @@ pub const DEFAULT_SCHEDULE: &str = "1d:14,1w:8";
 /// The least value of [`PlanSpec::keep_after_deletion_seconds`]. It also catches `6m` for six months.
 pub const KEPT_AFTER_DELETION_MIN: u64 = 86_400;
 
+/// The most plans, and the most volumes in all of them. With these limits, the status fits one message.
+pub const PLANS_MAX: usize = 2_304;
+/// See [`PLANS_MAX`].
+pub const PLANNED_VOLUMES_MAX: usize = 4_096;
+
+/// The most series of one target that are verified and kept locked, besides those that plans write.
+pub const SERIES_MAX: usize = 32_768;
+
 /// A request about volume backups. Each can be repeated.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "kebab-case")]

@@ -165,6 +165,9 @@ pub(crate) struct SeriesRecord {
     pub(crate) is_abandoned: bool,
     pub(crate) usage: Option<Usage>,
     pub(crate) ending: Option<Ending>,
+    /// The Kubernetes namespace of the first claim in its newest backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) namespace: Option<String>,
 }
 
 impl SeriesRecord {

@@ -15,10 +15,8 @@ use types::{OptionError, Schedule, VolumeOption};
 
 use crate::require;
 
-/// With these limits, the status fits one message.
+/// With this limit, the status fits one message.
 pub(crate) const TARGETS_MAX: usize = 32;
-pub(crate) const PLANS_MAX: usize = 2_048;
-pub(crate) const PLANNED_VOLUMES_MAX: usize = 4_096;
 
 const OWNER_MAX: usize = 320;
 

@@ -12,7 +12,7 @@ use backup_format::{ManifestName, SeriesId};
 use backup_plans::protocol::{Finished, Maintenance, PlanRef, Survey, Taken, Usage};
 use namespace::backup_plans::PlanId;
 use status::problem::Problem;
-use status::volume_backup::{LastBackup, SavedClaim, TargetSpec};
+use status::volume_backup::{LastBackup, SERIES_MAX, SavedClaim, TargetSpec};
 use tokio::sync::watch;
 use types::{Schedule, VolumeId};
 
@@ -21,9 +21,6 @@ use crate::problems::{of_backup, yielded};
 use crate::runner::Context;
 use crate::targets::Target;
 use crate::verification;
-
-/// The most series of one target that are maintained.
-const SERIES_MAX: usize = 32_768;
 
 impl Context {
     pub(crate) async fn probe(&self, spec: &TargetSpec) -> Result<Probed, Problem> {

@@ -51,6 +51,7 @@ impl Bench {
             is_stretched: false,
             driver: None,
             measurements: None,
+            trash_owners: None,
             disks,
         }
     }

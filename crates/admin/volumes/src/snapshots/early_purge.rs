@@ -13,6 +13,7 @@ use namespace::{
     Answer, PlacementAnswer, PlacementQuery, Query, SnapshotAnswer, SnapshotChange, SnapshotId, SnapshotInfo,
     SnapshotQuery,
 };
+use parking_lot::Mutex;
 use placement::{Area, UsableSpace};
 use status::volume::EarlyPurge;
 use store::Space;
@@ -43,6 +44,32 @@ const WINDOWS_AHEAD: u64 = 20;
 
 /// A volume with less than this part of the trash is purged last.
 const NEGLIGIBLE_DIVISOR: u64 = 100;
+
+/// Which volumes in the trash have the same owner. On Kubernetes, an owner is a namespace.
+#[derive(Default)]
+pub struct TrashOwners(Mutex<BTreeMap<VolumeId, usize>>);
+
+impl TrashOwners {
+    /// Replaces what is known with the IDs of each owner's volumes.
+    pub(crate) fn set(&self, owners: &[Vec<u32>]) {
+        let numbered = owners.iter().enumerate();
+        *self.0.lock() =
+            numbered.flat_map(|(owner, ids)| ids.iter().map(move |id| (VolumeId(*id), owner))).collect();
+    }
+
+    /// Keeps the volumes of the owner that has most. Those without an owner count as one owner's.
+    ///
+    /// Bytes are divided by their time in the trash, so that a week's retention does not give way to scratch volumes.
+    fn keep_largest(&self, gains: &mut Vec<(&Entry, u64)>) {
+        let (owners, mut shares) = (self.0.lock(), BTreeMap::<Option<usize>, f64>::new());
+        let owner = |entry: &Entry| owners.get(&entry.volume.id).copied();
+        for &(entry, gain) in gains.iter() {
+            *shares.entry(owner(entry)).or_default() += gain as f64 / entry.trash_seconds().max(1) as f64;
+        }
+        let largest = shares.into_iter().max_by(|a, b| a.1.total_cmp(&b.1)).map(|(owner, _)| owner);
+        gains.retain(|&(entry, _)| Some(owner(entry)) == largest);
+    }
+}
 
 /// The state of the disks, which decides when the trash gives way.
 pub struct DiskSpace {
@@ -114,6 +141,7 @@ impl Samples {
 /// Runs for ever. `on_purge` is called for each volume that is purged.
 pub(super) async fn make_room(
     service: &dyn MetaService,
+    owners: &TrashOwners,
     space: impl Fn() -> DiskSpace,
     has_trash: impl Fn() -> bool,
     on_purge: impl Fn(),
@@ -135,7 +163,7 @@ pub(super) async fn make_room(
         }
         let mut victim = None;
         for area in disks.short_areas() {
-            let Some(entry) = trash.next_to_purge(&disks, area) else { continue };
+            let Some(entry) = trash.next_to_purge(&disks, area, owners) else { continue };
             let own =
                 samples.entry(area.area.clone()).or_insert(earlier.remove(&area.area).unwrap_or_default());
             let ahead = own.written(area.available).saturating_mul(WINDOWS_AHEAD);
@@ -195,13 +223,14 @@ impl Trash {
         Some(())
     }
 
-    /// Of the volumes whose purge helps an area, the one that expires first.
-    fn next_to_purge(&self, disks: &DiskSpace, area: &UsableSpace) -> Option<&Entry> {
+    /// Of the volumes whose purge helps an area, the one that expires first among those of the largest owner.
+    fn next_to_purge(&self, disks: &DiskSpace, area: &UsableSpace, owners: &TrashOwners) -> Option<&Entry> {
         let freeing = self.frees_space.iter().filter(|(_, frees)| **frees);
         let entries = freeing.filter_map(|(id, _)| self.tended.entries.get(id));
         let gains = entries.map(|entry| (entry, disks.gain(area, entry)));
-        let candidates = Vec::from_iter(gains.filter(|(_, gain)| *gain > 0));
+        let mut candidates = Vec::from_iter(gains.filter(|(_, gain)| *gain > 0));
         let all: u64 = candidates.iter().map(|(_, gain)| gain).sum();
+        owners.keep_largest(&mut candidates);
         let first = candidates.into_iter().min_by_key(|(entry, gain)| {
             let expiry = entry.catalog.trashed.map(|trashed| (trashed.seconds_left, trashed.since));
             (*gain < all / NEGLIGIBLE_DIVISOR, expiry)

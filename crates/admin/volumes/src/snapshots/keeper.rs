@@ -20,7 +20,7 @@ use types::VolumeId;
 
 use super::catalog::Entry;
 use super::clones::{self, TEMPORARY, TEMPORARY_MAX};
-use super::early_purge::{self, DiskSpace};
+use super::early_purge::{self, DiskSpace, TrashOwners};
 use super::held::{Measurement, Measurements};
 use super::tended::Tended;
 use super::{Done, run, schedule, taking};
@@ -52,6 +52,7 @@ const SCHEDULES_MAX: usize = 64;
 pub struct Keeper {
     stats: Arc<SnapshotStats>,
     measurements: Arc<Measurements>,
+    trash_owners: Arc<TrashOwners>,
     task: OnceLock<JoinHandle<()>>,
 }
 
@@ -80,7 +81,8 @@ impl Keeper {
         budget: Arc<ScanBudget>,
         space: impl Fn() -> DiskSpace + Send + 'static,
     ) {
-        let (stats, measurements) = (Arc::clone(&self.stats), self.measurements());
+        let (stats, measurements, owners) =
+            (Arc::clone(&self.stats), self.measurements(), self.trash_owners());
         self.task.get_or_init(|| {
             tokio::spawn(async move {
                 let service = service.as_ref();
@@ -89,7 +91,7 @@ impl Keeper {
                 tokio::join!(
                     keep(service, &stats, &measurements),
                     measure(service, &budget, &measurements),
-                    early_purge::make_room(service, space, has_trash, purged)
+                    early_purge::make_room(service, &owners, space, has_trash, purged)
                 );
             })
         });
@@ -116,6 +118,11 @@ impl Keeper {
     /// What the snapshots of each volume held when it was last measured.
     pub fn measurements(&self) -> Arc<Measurements> {
         Arc::clone(&self.measurements)
+    }
+
+    /// The owners of the volumes in the trash, which decide the order of an early purge.
+    pub fn trash_owners(&self) -> Arc<TrashOwners> {
+        Arc::clone(&self.trash_owners)
     }
 
     /// Whether a volume had snapshots at the last look.

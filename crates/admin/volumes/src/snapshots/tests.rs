@@ -339,6 +339,24 @@ async fn the_volume_that_expires_first_gives_way_first() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_owner_with_most_trash_gives_way_first() {
+    for knows_owners in [false, true] {
+        let (world, mut all) = (World::new(), Vec::new());
+        for name in ["precious", "scratch-1", "scratch-2"] {
+            let volume = world.used_volume(name).await;
+            assert_eq!(world.ask(Request::Delete { volume }).await, Ok(Answer::Done));
+            all.push(volume);
+        }
+        let keeper = world.keeper(&Arc::new(AtomicU64::new((5 << 30) - MIB / 2)));
+        if knows_owners {
+            keeper.trash_owners().set(&[all[..1].to_vec(), all[1..].to_vec()]);
+        }
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!((world.is_trashed(all[0]).await, keeper.summary().purged_early), (knows_owners, 1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_volume_whose_purge_would_free_nothing_stays_in_the_trash() {
     let world = World::new();
     let (source, plain) = (world.used_volume("source").await, world.used_volume("plain").await);
@@ -396,6 +414,7 @@ async fn the_list_says_whether_a_volume_would_get_its_time_in_the_trash() {
             failure_domains: 1,
             driver: None,
             measurements: None,
+            trash_owners: None,
             disks,
         };
         let answer = admin.handle("test", VolumeRequest::List).await;

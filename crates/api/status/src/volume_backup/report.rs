@@ -1,5 +1,7 @@
 //! The state of targets, plans and restores. Its size does not depend on the number of backups.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::{DamagedFile, PlanSpec, Progress, RestoreSpec, TargetSpec};
@@ -80,6 +82,12 @@ pub struct TargetReport {
     /// The part of that which no kept backup needs, and which a lock or a restore still holds.
     #[serde(default)]
     pub expired_bytes: u64,
+    /// The series that are maintained in it. Release 0.3 does not report them.
+    #[serde(default)]
+    pub series: u64,
+    /// How many of them have the claims of each Kubernetes namespace, for the few namespaces with most.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub series_by_namespace: BTreeMap<String, u64>,
     /// Damage, deletions by others, harmful lifecycle rules, lapsing locks, and the lack of Object Lock. Their subject is the target.
     #[serde(default)]
     pub problems: Vec<Problem>,

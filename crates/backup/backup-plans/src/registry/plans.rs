@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 use namespace::backup_plans::{self, Action, PLANS_PER_VOLUME_MAX, PlanAnswer, PlanId, PlanQuery};
 use namespace::{Command, Envelope, Reply, SnapshotAnswer};
 use status::problem::{Code, Problem};
-use status::volume_backup::{PlanChange, PlanSpec, VolumeBackupAnswer as Answer};
+use status::volume_backup::{
+    PLANNED_VOLUMES_MAX, PLANS_MAX, PlanChange, PlanSpec, VolumeBackupAnswer as Answer,
+};
 use types::{Errno, VolumeId};
 
 use super::{Registry, not_found, step};
@@ -15,8 +17,7 @@ use crate::ending::Ending;
 use crate::protocol::{Subject, Taken};
 use crate::records::{PlanRecord, SeriesRecord, series_name, split_series_name};
 use crate::state::{State, shortened};
-use crate::validate::{self, PLANNED_VOLUMES_MAX, PLANS_MAX};
-use crate::{require, unavailable};
+use crate::{require, unavailable, validate};
 
 impl Registry {
     pub(super) async fn put_plan(&self, by: &str, spec: PlanSpec, replace: bool) -> Result<Answer, Problem> {
@@ -226,7 +227,9 @@ impl Registry {
         let is_new = self.get::<SeriesRecord>(&series).is_none();
         let has_news = plan.is_warning_new(taken) || taken.hidden_objects > 0;
         self.note_hidden(&series, taken.hidden_objects).await?;
+        let namespace = plan.spec.claims.values().next().map(|claim| claim.namespace.clone());
         let update = |series: &mut SeriesRecord| {
+            series.namespace = namespace;
             (series.locked_until, series.usage) = (locked_until, taken.usage.or(series.usage));
             if is_new {
                 series.maintained = now;

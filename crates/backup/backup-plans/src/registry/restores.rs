@@ -172,6 +172,7 @@ impl Registry {
             disks: DiskSpace::of(&self.driver),
             driver: Some(&self.driver),
             measurements: None,
+            trash_owners: None,
         };
         let mut refusal = unavailable("unexpected answer to the creation of the volume");
         for omission in OMISSIONS {

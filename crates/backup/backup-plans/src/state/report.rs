@@ -17,6 +17,9 @@ use crate::records::{Phase, PlanRecord, RestoreRecord, TargetRecord};
 /// How many restores that have ended are in the status.
 const ENDED_LISTED: usize = 32;
 
+/// For how many namespaces a target reports its series.
+const NAMESPACES_LISTED: usize = 16;
+
 /// The most seconds for which a change of a target excuses short locks.
 const FIRST_RENEWAL_MAX: u64 = 3_600;
 
@@ -147,6 +150,10 @@ impl State {
             locked_until,
             stored_bytes: usages().map(|usage| usage.stored_bytes).reduce(u64::saturating_add),
             expired_bytes: usages().map(|usage| usage.expired_bytes).sum(),
+            series: series().count() as u64,
+            series_by_namespace: most_frequent(
+                series().filter_map(|(_, series)| series.namespace.as_deref()),
+            ),
             problems,
             warnings: target.warnings.clone(),
         }
@@ -334,4 +341,15 @@ impl State {
     fn lack_of_worker(&self, now: Time) -> Option<String> {
         self.lacks_worker(now).then(|| self.no_worker_message().to_owned())
     }
+}
+
+/// Counts the namespaces, and keeps those that occur most often.
+fn most_frequent<'a>(namespaces: impl Iterator<Item = &'a str>) -> BTreeMap<String, u64> {
+    let mut counts = BTreeMap::<&str, u64>::new();
+    for namespace in namespaces {
+        *counts.entry(namespace).or_default() += 1;
+    }
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, count)| Reverse(*count));
+    counts.into_iter().take(NAMESPACES_LISTED).map(|(name, count)| (name.to_owned(), count)).collect()
 }

@@ -368,3 +368,17 @@ fn a_renewal_includes_a_first_backup_for_as_long_as_a_plan_may_be_taking_it() {
         assert_eq!((work.renews, work.is_begun), (true, expected));
     }
 }
+
+#[test]
+fn a_target_reports_the_namespaces_with_most_series() {
+    let mut state = cluster(&[("vault", 0), ("other", 0)]);
+    for number in 0..30 {
+        let namespace = (number > 0).then(|| format!("team-{}", number.min(20)));
+        let series = SeriesRecord { namespace, ..SeriesRecord::default() };
+        state.records.series.insert(series_name("vault", SeriesId(number)), series);
+    }
+    let report = |name: &str| state.target_report(&state.records.targets[name], at(0));
+    let (vault, other) = (report("vault"), report("other"));
+    assert_eq!((vault.series, vault.series_by_namespace.len(), other.series), (30, 16, 0));
+    assert_eq!(vault.series_by_namespace["team-20"], 10);
+}

@@ -122,6 +122,7 @@ impl Bench {
             disks: disks(),
             driver: None,
             measurements,
+            trash_owners: None,
         };
         let volumes = volumes.handle("test", VolumeRequest::List).await;
         let snapshots = SnapshotAdmin { service, installation, measurements };
