@@ -26,9 +26,10 @@ pub fn run(args: &TokenArgs) -> anyhow::Result<ExitCode> {
     match &args.what {
         TokenWhat::Create { roles, seconds, uses, json } => {
             let roles = roles.iter().map(|role| Role::from(*role).to_string()).collect();
-            let new = send(TokenRequest::Create { roles, seconds: *seconds, uses: *uses })?
-                .pop()
-                .context(UNEXPECTED)?;
+            let new =
+                send(TokenRequest::Create { roles, seconds: *seconds, uses: *uses, volumes: Vec::new() })?
+                    .pop()
+                    .context(UNEXPECTED)?;
             if *json {
                 print_json(&new)?;
             } else {

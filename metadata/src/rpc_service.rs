@@ -26,7 +26,7 @@ use namespace::{
     row_of_session, volume_of_extent_query,
 };
 use parking_lot::Mutex;
-use remote::Use;
+use remote::{Use, Verdict};
 use tokio::runtime::Handle;
 use types::{SessionId, VolumeId};
 
@@ -133,11 +133,11 @@ impl MetaRpcService {
         }
     }
 
-    /// Whether each node may use the volume in this way; `None`, for all nodes or for one, if that cannot be read now.
-    pub fn has_sessions(
+    /// Whether each node may use the volume in this way; `None` if that cannot be read now.
+    pub fn verdicts(
         &self,
         nodes: Vec<(VolumeId, u64, Use)>,
-    ) -> impl Future<Output = Option<Vec<Option<bool>>>> + Send + use<> {
+    ) -> impl Future<Output = Option<Vec<Verdict>>> + Send + use<> {
         let inner = Arc::clone(&self.0);
         async move {
             let permit = inner.reads.acquire(NO_VOLUME, 1).await?;
@@ -148,7 +148,12 @@ impl MetaRpcService {
                     Use::Replicate => runtime.block_on(inner.is_exported(volume, true)).ok(),
                     _ => runtime.block_on(inner.may_use(volume, node, usage == Use::Read)).ok(),
                 };
-                nodes.into_iter().map(has).collect()
+                let verdict = |has| match has {
+                    Some(true) => Verdict::Allowed,
+                    Some(false) => Verdict::NoSession,
+                    None => Verdict::Unknown,
+                };
+                nodes.into_iter().map(has).map(verdict).collect()
             });
             read.await.ok()
         }

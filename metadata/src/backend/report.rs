@@ -233,6 +233,7 @@ pub fn metadata(dir: &DataDir, service: &Service, replica: Option<&Replica>) -> 
         volumes: 0,
         volumes_deleted: 0,
         fenced_sessions: 0,
+        node_access: None,
         leases: status::LeaseReport::default(),
         snapshots: status::snapshot::SnapshotSummary::default(),
         data_size: None,

@@ -347,7 +347,8 @@ async fn a_backup_plan_lets_the_replicator_read_stored_data_but_not_the_present_
     {
         assert_eq!(service.run(PlanChange { plan: plan.clone(), action }.into()), Reply::Done);
         let uses = vec![(volume, 1, super::Use::Replicate), (volume, 1, super::Use::Write)];
-        assert_eq!(served.has_sessions(uses).await, Some(vec![Some(is_planned), Some(false)]));
+        let of_plan = if is_planned { super::Verdict::Allowed } else { super::Verdict::NoSession };
+        assert_eq!(served.verdicts(uses).await, Some(vec![of_plan, super::Verdict::NoSession]));
         assert_eq!(refused(namespace::row_of_key(volume)).await, !is_planned);
         assert!(refused(Query::GetAttr { volume, ino: Ino::ROOT }).await);
         let open = Command::OpenShared { volume, node: 1, incarnation: 1, session: SessionId(1), nonce: 1 };

@@ -233,8 +233,8 @@ impl Metadata for RpcHandlers {
         })
     }
 
-    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, remote::Use)>) -> BoxFuture<Option<Vec<Option<bool>>>> {
-        Box::pin(self.served.has_sessions(nodes))
+    fn verdicts(&self, nodes: Vec<(VolumeId, u64, remote::Use)>) -> BoxFuture<Option<Vec<remote::Verdict>>> {
+        Box::pin(self.served.verdicts(nodes))
     }
 
     fn rejected(&self, why: Rejection) {

@@ -44,6 +44,7 @@ pub fn blank_report() -> Report {
         volumes: 3,
         volumes_deleted: 2,
         fenced_sessions: 1,
+        node_access: None,
         snapshots: status::snapshot::SnapshotSummary { snapshots: 3, ..Default::default() },
         data_size: Some(status::volume::DataSize {
             logical_bytes: 4096,

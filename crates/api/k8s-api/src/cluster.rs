@@ -120,6 +120,10 @@ pub struct ClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<Client>,
 
+    /// Limits each node to the volumes of its pods.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_access: Option<crate::NodeAccess>,
+
     /// A separate network for file data. Default: the pod network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<crate::Network>,
@@ -329,6 +333,9 @@ pub struct ClusterStatus {
     /// Number of metadata partitions in use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata_partitions: Option<i64>,
+    /// The `spec.nodeAccess.mode` that is in effect: `Enforce` or `Audit`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_access: Option<String>,
     /// Working and desired storage nodes, for example `3/3`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<String>,

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `cluster`, `volume`, `snapshot`, `gateway`, `site`, `replication`, `backup_plan`, `backup_source` | the resources |
 //! | `backup`, `backup_target`, `maintenance`, `object_store`, `rdma` | parts of a `Cluster`: metadata backups; the buckets of volume backups; drains, jobs and the scrub; the bucket; RDMA devices |
+//! | `node_access` | the part of a `Cluster` that limits nodes to the volumes of their pods |
 //! | `stretch` | the zones of a `Cluster` in two data centers |
 //! | `device_set`, `network` | parts of a `Cluster`: the devices of some nodes; the storage network |
 //! | `condition`, `resources`, `toleration`, `exposure` | Kubernetes' own types: conditions, quantities, tolerations and Services |
@@ -24,6 +25,7 @@ mod exposure;
 mod gateway;
 mod maintenance;
 mod network;
+mod node_access;
 mod object_store;
 mod option_fields;
 mod rdma;
@@ -52,6 +54,7 @@ pub use gateway::{
 };
 pub use maintenance::{DiskDrainStatus, DrainStatus, JobStatus, Scrub};
 pub use network::Network;
+pub use node_access::NodeAccess;
 pub use object_store::ObjectStore;
 pub use option_fields::OptionFields;
 pub use rdma::Rdma;

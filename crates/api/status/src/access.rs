@@ -23,6 +23,8 @@ pub enum AccessRequest {
         /// Their names.
         nodes: Vec<String>,
     },
+    /// Sets the volumes that each node of Kubernetes may use. The answer is `Done`.
+    Grant(crate::node_access::Grants),
 }
 
 states! {

@@ -39,7 +39,7 @@
 //! | `replication` | requests about other sites and replications, and their state |
 //! | `keys` | requests about the earlier keys of encrypted volumes |
 //! | `conflict` | requests about the conflicts of two-way replication |
-//! | `access` | requests that revoke and admit nodes |
+//! | `access`, `node_access` | requests that revoke and admit nodes; the volumes that each node may use |
 //! | `text` | durations, counts and lists in sentences |
 //! | `token`, `ca` | requests about join tokens; the rotation of the CA and its phases |
 //! | `states` | the macro that defines states with their names in JSON |
@@ -72,6 +72,7 @@ pub mod members;
 pub mod metadata_disk;
 pub mod modify;
 pub mod network;
+pub mod node_access;
 pub mod options;
 pub mod overview;
 pub mod partitions;

@@ -475,6 +475,9 @@ pub struct MetadataReport {
     /// Sessions that were ended because their nodes were gone, or by `holdfast session evict`, since this process leads.
     #[serde(default)]
     pub fenced_sessions: u64,
+    /// The limits of nodes to their volumes, if there are any; only the leader knows them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_access: Option<Box<crate::node_access::NodeAccessReport>>,
     /// The leases of shared mounts; only the leader knows them.
     #[serde(default)]
     pub leases: crate::LeaseReport,

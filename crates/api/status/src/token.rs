@@ -14,6 +14,9 @@ pub enum TokenRequest {
         seconds: u64,
         /// How many processes may join; `None` for any number.
         uses: Option<u32>,
+        /// The names of the only volumes that its clients may mount; empty for all.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        volumes: Vec<String>,
     },
     /// Lists the tokens, without their secrets.
     List,
@@ -53,6 +56,9 @@ pub struct TokenReport {
     pub used: u32,
     /// How many may join; `None` for any number.
     pub uses: Option<u32>,
+    /// The only volumes that its clients may mount; empty for all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<String>,
     /// Who created it.
     pub by: String,
     /// The token itself. Only the answer to its creation contains it.

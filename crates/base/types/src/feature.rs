@@ -95,6 +95,8 @@ pub enum Feature {
     Repacking,
     /// A fence record has the replies to the last journal batch.
     FencedJournals,
+    /// A join token limits its nodes to some volumes.
+    LimitedTokens,
     /// Mounts in the mode `strict` put small writes into the intent log.
     LoggedWrites,
     /// A mount grants the locks of a file itself while no other mount uses them.
@@ -148,6 +150,7 @@ impl Feature {
             | Feature::ReclaimCursors
             | Feature::Repacking
             | Feature::FencedJournals
+            | Feature::LimitedTokens
             | Feature::LoggedWrites
             | Feature::LockLeases => 3,
         }

@@ -43,11 +43,14 @@ pub enum Use {
     Read,
     /// A replicator reads. That needs no session if the volume is replicated or in a backup plan.
     Replicate,
+    /// A replicator writes. That needs a session on the volume, but no grant.
+    Import,
 }
 
 impl Claim {
     fn usage(&self) -> Use {
         match (self.only_reads, self.peer.role) {
+            (false, Role::Replicator) => Use::Import,
             (false, _) => Use::Write,
             (true, Role::Replicator) => Use::Replicate,
             (true, _) => Use::Read,
@@ -55,9 +58,10 @@ impl Claim {
     }
 }
 
-/// The leader's answer to a [`Claim`].
+/// The leader's answer to an agent that asks about a caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Verdict {
+pub enum Verdict {
+    /// The call may be served.
     Allowed = 1,
     /// The node has no session. This is final, because a closed session never reopens.
     NoSession = 2,
@@ -65,6 +69,8 @@ pub(crate) enum Verdict {
     Removed = 3,
     /// The volume's partition has no leader. The agent asks again.
     Unknown = 4,
+    /// The node has a session, but no grant for the volume. It may get one again, so its mount must wait.
+    Suspended = 5,
 }
 
 /// Answers the question of `agent`, on the leader. `None` if the sessions cannot be read now.
@@ -80,15 +86,13 @@ pub(crate) async fn judge(
     let claims = call.claims.iter().map(|claim| claim.read(agent.cluster)).collect::<Result<Vec<_>, _>>()?;
     let sessions =
         claims.iter().filter_map(|claim| Some((claim.volume?, node_number(&claim.peer), claim.usage())));
-    let Some(are_open) = metadata.has_sessions(sessions.collect()).await else { return Ok(None) };
-    let mut are_open = are_open.into_iter();
+    let Some(verdicts) = metadata.verdicts(sessions.collect()).await else { return Ok(None) };
+    let mut verdicts = verdicts.into_iter();
     let verdict = |claim: &Claim| {
-        let is_open = claim.volume.map_or(Some(true), |_| are_open.next().flatten());
-        match (nodes.removed().refusal(&claim.peer), is_open) {
-            (Some(_), _) => Verdict::Removed,
-            (None, Some(true)) => Verdict::Allowed,
-            (None, Some(false)) => Verdict::NoSession,
-            (None, None) => Verdict::Unknown,
+        let of_volume = claim.volume.map_or(Some(Verdict::Allowed), |_| verdicts.next());
+        match nodes.removed().refusal(&claim.peer) {
+            Some(_) => Verdict::Removed,
+            None => of_volume.unwrap_or(Verdict::Unknown),
         }
     };
     Ok(Some(AccessDone::new(claims.iter().map(verdict))))

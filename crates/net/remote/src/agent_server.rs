@@ -2,6 +2,7 @@
 
 mod backlog;
 mod reads;
+mod rights;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,10 +14,11 @@ use prost::Message as _;
 use request_id::{RequestId, warn_limited};
 use rpc::{BoxFuture, Limits, Message, Refused, RefusedCode, Rejection, Serve};
 use store::{BucketMover, DiskId, FetchError, FragmentInfo, FragmentStore, PutAck, PutError};
-use types::{Epoch, Errno, GroupId, VolumeId};
+use types::{Epoch, Errno, GroupId};
 
 use self::backlog::Backlog;
 use self::reads::ReadRoom;
+use self::rights::Call;
 use crate::access::grants::Grants;
 use crate::access::{Claim, Verdict};
 use crate::agent_status::AgentStatus;
@@ -140,27 +142,28 @@ impl AgentServer {
         peer: &Arc<Name>,
         call: Message,
     ) -> Result<BoxFuture<Result<Done, Refused>>, Refused> {
-        let kind = call.kind;
-        if !may(peer.role, kind) {
+        let (kind, known) = (call.kind, Call::of(call.kind));
+        if !rights::may(peer.role, known) {
             let why = format!("{peer} is not authorized to send request kind {kind} to an agent");
             return Err(Refused { code: RefusedCode::NotAllowed, why });
         }
+        let known = known.ok_or_else(|| unknown(kind))?;
         let Some(me) = self.me.upgrade() else {
             return Ok(Box::pin(std::future::ready(Ok(Err(IoError::Gone.into())))));
         };
-        if kind == kind::READ {
+        if known == Call::Read {
             let peer = Arc::clone(peer);
             return Ok(Box::pin(async move { me.read(&peer, &call.head).await }));
         }
-        Ok(match claim(peer, kind, volume_of(&call)?) {
+        Ok(match known.claim(peer, known.volume(&call.head)?) {
             Some(claim) if !self.is_granted(&claim) => Box::pin(async move {
                 match me.ask_leader(claim, kind).await {
-                    Ok(()) => Ok(me.begin(call)?.await),
+                    Ok(()) => Ok(me.begin(known, call)?.await),
                     Err(failure) => Ok(Err(failure)),
                 }
             }),
             _ => {
-                let begun = self.begin(call)?;
+                let begun = self.begin(known, call)?;
                 Box::pin(async move { Ok(begun.await) })
             }
         })
@@ -172,10 +175,15 @@ impl AgentServer {
 
     /// Asks the leader about a claim. An error is the answer to the call of this `kind` that made it.
     async fn ask_leader(&self, claim: Claim, kind: u16) -> Result<(), Failure> {
+        let (peer, volume) = (Arc::clone(&claim.peer), claim.volume.map(|volume| volume.0));
+        let note_refusal = || {
+            (self.rejected)(Rejection::NoSession);
+            warn_limited!(%peer, volume, call = kind::name(kind), "refused a call for a volume that its node may not use");
+        };
         match self.grants.ask(claim).await {
             Some(Verdict::Allowed) => Ok(()),
             Some(Verdict::NoSession) => {
-                (self.rejected)(Rejection::NoSession);
+                note_refusal();
                 Err(match kind {
                     kind::PUT => PutError::Denied.into(),
                     _ => IoError::Failed { op: "read", at: 0, len: 0, errno: Errno::EACCES }.into(),
@@ -184,6 +192,10 @@ impl AgentServer {
             // Callers wait for a disk that is gone, or use another one.
             Some(Verdict::Removed) => {
                 (self.rejected)(Rejection::RemovedNode);
+                Err(IoError::Gone.into())
+            }
+            Some(Verdict::Suspended) => {
+                note_refusal();
                 Err(IoError::Gone.into())
             }
             Some(Verdict::Unknown) | None => Err(IoError::Gone.into()),
@@ -199,10 +211,10 @@ impl AgentServer {
     }
 
     /// Starts a call other than READ.
-    fn begin(&self, call: Message) -> Result<BoxFuture<Done>, Refused> {
+    fn begin(&self, known: Call, call: Message) -> Result<BoxFuture<Done>, Refused> {
         let Message { kind, head, bulk } = call;
-        Ok(match kind {
-            kind::PUT | kind::REPLACE => {
+        Ok(match known {
+            Call::Put | Call::Replace => {
                 let head: PutCall = decode(&head)?;
                 let disk = self.disk(&head.disk)?;
                 let (backlog, retries) = (&self.backlogs[&disk_id(&head.disk)?], head.retries_if_busy);
@@ -222,7 +234,7 @@ impl AgentServer {
                     let done = PutDone { already, free: Some(store.space().free), is_busy: false };
                     Ok((done.encode_to_vec(), IoVec::new()))
                 };
-                if kind == kind::PUT {
+                if known == Call::Put {
                     let put = disk.put(put, bulk);
                     Box::pin(async move { done(put.await? == PutAck::AlreadyHave) })
                 } else {
@@ -230,24 +242,24 @@ impl AgentServer {
                     Box::pin(async move { put.await.map_err(Failure::from).and_then(|()| done(false)) })
                 }
             }
-            kind::FETCH => {
+            Call::Fetch => {
                 let head: FetchCall = decode(&head)?;
                 let (fetch, from) = head.read()?;
                 let fetching = Arc::clone(self.disk(&head.disk)?).fetch(fetch, self.others.store(from));
                 Box::pin(fetched(fetching))
             }
-            kind::RECODE => {
+            Call::Recode => {
                 let head: RecodeCall = decode(&head)?;
                 let (recode, from) = head.read()?;
                 let from = from.into_iter().map(|(place, id)| (self.others.store(place), id)).collect();
                 Box::pin(fetched(Arc::clone(self.disk(&head.disk)?).recode(recode, from)))
             }
-            kind::FENCE => {
+            Call::Fence => {
                 let head: FenceCall = decode(&head)?;
                 let fence = self.disk(&head.disk)?.fence(GroupId(head.group), Epoch(head.epoch));
                 Box::pin(async move { Ok(fence.await.map(|()| nothing())?) })
             }
-            kind::CHECK => {
+            Call::Check => {
                 let head: ReadCall = decode(&head)?;
                 let check = self.disk(&head.disk)?.check(fragment_id(&head.id)?);
                 Box::pin(async move {
@@ -256,12 +268,12 @@ impl AgentServer {
                     Ok((done.encode_to_vec(), IoVec::new()))
                 })
             }
-            kind::HAVE => {
+            Call::Have => {
                 let head: IdsCall = decode(&head)?;
                 let have = self.disk(&head.disk)?.have(fragment_ids(&head.ids)?);
                 Box::pin(async move { Ok((HaveDone { have: have.await? }.encode_to_vec(), IoVec::new())) })
             }
-            kind::HEAT => {
+            Call::Heat => {
                 let head: IdsCall = decode(&head)?;
                 let asked = self.disk(&head.disk)?.temperatures(fragment_ids(&head.ids)?);
                 Box::pin(async move {
@@ -270,11 +282,11 @@ impl AgentServer {
                     Ok((HeatDone { temperatures }.encode_to_vec(), IoVec::new()))
                 })
             }
-            kind::BUCKET_READ | kind::UPLOAD | kind::BUCKET_REPORT => {
+            Call::BucketRead | Call::Upload | Call::BucketReport => {
                 let served = mover::serve(self.mover.get(), &self.others, kind, &head)?;
                 Box::pin(async move { Ok(served.await) })
             }
-            kind::LIST => {
+            Call::List => {
                 let head: ListCall = decode(&head)?;
                 if let Some(request) = &head.digests {
                     let asked = self.disk(&head.disk)?.digests(request.read(GroupId(head.group))?);
@@ -292,7 +304,7 @@ impl AgentServer {
                     Ok((ListDone { fragments, digests: None }.encode_to_vec(), IoVec::new()))
                 })
             }
-            kind::USAGE => {
+            Call::Usage => {
                 let head: UsageCall = decode(&head)?;
                 let usage = self.disk(&head.disk)?.usage();
                 Box::pin(async move {
@@ -300,7 +312,7 @@ impl AgentServer {
                     Ok((UsageDone { groups }.encode_to_vec(), IoVec::new()))
                 })
             }
-            kind::DELETE => {
+            Call::Delete => {
                 let head: IdsCall = decode(&head)?;
                 let (disk, ids) = (self.disk(&head.disk)?, fragment_ids(&head.ids)?);
                 let delete = match head.strays_of {
@@ -309,7 +321,7 @@ impl AgentServer {
                 };
                 Box::pin(async move { Ok(delete.await.map(|()| nothing())?) })
             }
-            kind::GROW => {
+            Call::Grow => {
                 let head: GrowCall = decode(&head)?;
                 let disk = Arc::clone(self.disk(&head.disk)?);
                 Box::pin(async move {
@@ -317,7 +329,8 @@ impl AgentServer {
                     Ok((GrowDone { has_grown, free: disk.space().free }.encode_to_vec(), IoVec::new()))
                 })
             }
-            other => return Err(unknown(other)),
+            // They are answered before this.
+            Call::Read | Call::Echo => return Err(unknown(kind)),
         })
     }
 }
@@ -352,37 +365,6 @@ async fn fetched(fetching: store::StoreFuture<Result<(), FetchError>>) -> Result
         Err(FetchError::Put(error)) => return Err(error.into()),
     };
     Ok((done.encode_to_vec(), IoVec::new()))
-}
-
-/// Which calls a role may make: clients may put and read; only the placement driver, in the process of the metadata service, may
-/// delete, fence and replace.
-fn may(role: Role, kind: u16) -> bool {
-    match role {
-        Role::Metadata | Role::Operator => true,
-        Role::Client | Role::Replicator => {
-            matches!(kind, kind::PUT | kind::READ | kind::GROW | kind::BUCKET_READ)
-        }
-        // To fetch copies.
-        Role::Agent => kind == kind::READ,
-    }
-}
-
-/// The volume whose data a call other than READ moves.
-fn volume_of(call: &Message) -> Result<Option<VolumeId>, Refused> {
-    Ok(match call.kind {
-        kind::PUT => Some(decode::<PutCall>(&call.head)?.put()?.id.extent.volume),
-        kind::BUCKET_READ => Some(mover::extent_of(&call.head)?.volume),
-        _ => None,
-    })
-}
-
-/// What the leader must confirm before a call is served; `None` for the metadata service's own calls.
-fn claim(peer: &Arc<Name>, kind: u16, volume: Option<VolumeId>) -> Option<Claim> {
-    (peer.role != Role::Metadata).then(|| Claim {
-        peer: Arc::clone(peer),
-        volume: volume.filter(|_| matches!(peer.role, Role::Client | Role::Replicator)),
-        only_reads: matches!(kind, kind::READ | kind::BUCKET_READ),
-    })
 }
 
 impl Serve for AgentServer {

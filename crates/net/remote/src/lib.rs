@@ -59,7 +59,7 @@ mod wire;
 
 use message_kinds as kind;
 
-pub use access::Use;
+pub use access::{Use, Verdict};
 pub use access::changes::AccessChanges;
 pub use agent_server::AgentServer;
 pub use agent_status::{AgentStatus, DiskCounters, StorageNetwork};

@@ -62,8 +62,8 @@ pub trait Metadata: Send + Sync + 'static {
     fn garbage(&self, extents: Vec<ExtentId>) -> BoxFuture<Vec<ExtentId>>;
 
     /// Whether each node, by its number, may use the volume in this way.
-    /// The answer is linearizable; `None` if there is none now, for all nodes or for one.
-    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, access::Use)>) -> BoxFuture<Option<Vec<Option<bool>>>>;
+    /// The answer is linearizable; `None` if there is none now.
+    fn verdicts(&self, nodes: Vec<(VolumeId, u64, access::Use)>) -> BoxFuture<Option<Vec<access::Verdict>>>;
 
     /// Counts a connection or call that was refused.
     fn rejected(&self, why: Rejection);

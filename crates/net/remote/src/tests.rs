@@ -127,11 +127,15 @@ impl Metadata for Counts {
         Box::pin(std::future::ready(extents))
     }
 
-    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, crate::Use)>) -> BoxFuture<Option<Vec<Option<bool>>>> {
+    /// The sessions on volume 99 are suspended.
+    fn verdicts(&self, nodes: Vec<(VolumeId, u64, crate::Use)>) -> BoxFuture<Option<Vec<crate::Verdict>>> {
         let closed = self.closed.lock();
-        Box::pin(std::future::ready(Some(
-            nodes.iter().map(|(volume, ..)| Some(!closed.contains(volume))).collect(),
-        )))
+        let verdict = |volume: &VolumeId| match volume.0 {
+            99 => crate::Verdict::Suspended,
+            _ if closed.contains(volume) => crate::Verdict::NoSession,
+            _ => crate::Verdict::Allowed,
+        };
+        Box::pin(std::future::ready(Some(nodes.iter().map(|(volume, ..)| verdict(volume)).collect())))
     }
 
     fn rejected(&self, why: Rejection) {

@@ -31,7 +31,7 @@ impl Issuer {
         let report = |(id, token): (String, TokenRecord)| {
             let state = token.state(&ca, now);
             let TokenRecord { roles, expires, uses, used, by, .. } = token;
-            TokenReport { id, roles, state, expires, used, uses, by, token: None }
+            TokenReport { id, roles, state, expires, used, uses, volumes: Vec::new(), by, token: None }
         };
         match request {
             TokenRequest::List => Ok(all.into_iter().map(report).collect()),
@@ -43,7 +43,7 @@ impl Issuer {
                 tracing::info!(id, by, "revoked a join token");
                 Ok(vec![report((id, token))])
             }
-            TokenRequest::Create { mut roles, seconds, uses } => {
+            TokenRequest::Create { mut roles, seconds, uses, .. } => {
                 roles.iter().try_for_each(|role| Role::parse(role).map(drop)).map_err(never)?;
                 roles.sort();
                 roles.dedup();

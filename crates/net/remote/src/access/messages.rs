@@ -66,7 +66,7 @@ impl AccessDone {
     /// wait.
     pub(crate) fn read(&self, count: usize) -> Option<Vec<Verdict>> {
         let read = |number: &u32| {
-            let known = [Verdict::Allowed, Verdict::NoSession, Verdict::Unknown]
+            let known = [Verdict::Allowed, Verdict::NoSession, Verdict::Unknown, Verdict::Suspended]
                 .into_iter()
                 .find(|one| *one as u32 == *number);
             known.unwrap_or(Verdict::Removed)

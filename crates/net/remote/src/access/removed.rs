@@ -172,7 +172,7 @@ fn edits(
 ) -> Result<Vec<(String, Option<Member>)>, String> {
     let is_refused = |node: &String| members.get(node).is_some_and(|member| *member != Member::Listed);
     Ok(match request {
-        AccessRequest::List => Vec::new(),
+        AccessRequest::List | AccessRequest::Grant(_) => Vec::new(),
         AccessRequest::Revoke { mut nodes } => {
             for node in &nodes {
                 identity::check_node(node).map_err(|error| error.to_string())?;

@@ -13,7 +13,7 @@ use rpc::{Refused, Share, with_answer_room};
 use store::{FragmentStore, StoreFuture, Verified};
 use types::VolumeId;
 
-use super::{AgentServer, Done, claim};
+use super::{AgentServer, Call, Done};
 use crate::failure::Failure;
 use crate::kind;
 use crate::messages::reads::{RangeDone, Read, ReadCall, ReadDone, answer_bytes};
@@ -84,7 +84,7 @@ impl AgentServer {
     }
 
     async fn may_read(&self, peer: &Arc<Name>, volume: VolumeId) -> Result<(), Failure> {
-        match claim(peer, kind::READ, Some(volume)) {
+        match Call::Read.claim(peer, Some(volume)) {
             Some(claim) if !self.is_granted(&claim) => self.ask_leader(claim, kind::READ).await,
             _ => Ok(()),
         }

@@ -101,6 +101,12 @@ async fn a_client_gets_only_fragments_of_volumes_that_its_node_has_open() {
     assert_eq!(put(&client, 3).await, Err(PutError::Denied));
     assert_eq!(refusals.take(), [(Rejection::NoSession, 2)]);
 
+    // It looks like an unavailable disk, so that the mount keeps its writes.
+    put(&operator, 99).await.expect("an operator needs no grant");
+    assert_eq!(read(&client, 99).await.err(), Some(ReadError::Io(IoError::Gone)));
+    assert_eq!(put(&client, 99).await, Err(IoError::Gone.into()));
+    assert_eq!(refusals.take(), [(Rejection::NoSession, 2)]);
+
     leader.send_replace(None);
     read(&client, 1).await.expect("a grant holds without a leader");
 }
