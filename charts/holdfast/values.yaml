@@ -11,6 +11,10 @@ imagePullPolicy: IfNotPresent
 # Kubelet's root directory (its `--root-dir`). Use `/var/lib/k0s/kubelet` for k0s and
 # `/var/snap/microk8s/common/var/lib/kubelet` for MicroK8s.
 kubeletDir: /var/lib/kubelet
+# Labels of the only nodes that may run the operator, the CSI controller, the metadata replicas, the replicator and the hook Jobs,
+# for example `{node-restriction.kubernetes.io/holdfast: trusted}`. Each must be under `node-restriction.kubernetes.io/`, where a
+# kubelet cannot set it. These pods tolerate taints with the same keys. If empty, any node may run them.
+trustedNodeSelector: {}
 
 # The Holdfast image, which all Holdfast components use.
 image:

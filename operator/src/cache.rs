@@ -19,7 +19,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt as _};
 use k8s_api::{Snapshot, Volume};
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod, ResourceQuota};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::ListParams;
 use kube::runtime::WatchStreamExt as _;
@@ -58,6 +58,8 @@ pub struct Caches {
     pub volumes: Cache<Volume>,
     /// The Snapshot resources; on the leader.
     pub snapshots: Cache<Snapshot>,
+    /// The ResourceQuotas that limit something of Holdfast; on the leader.
+    pub quotas: Cache<ResourceQuota>,
     /// Holdfast's own pods, apart from the guards; on the leader.
     pub pods: Cache<Pod>,
     /// The guard pods; on the leader.
@@ -75,6 +77,7 @@ impl Caches {
             persistent_volumes: Cache::new(Api::all(client.clone()), None),
             volumes: Cache::new(Api::namespaced(client.clone(), namespace), None),
             snapshots: Cache::new(Api::namespaced(client.clone(), namespace), None),
+            quotas: Cache::new(Api::all(client.clone()), None),
             pods: Cache::new(Api::namespaced(client.clone(), namespace), Some(OURS)),
             guards: Cache::new(Api::namespaced(client.clone(), namespace), Some(GUARDS)),
             budgets: Cache::new(Api::namespaced(client.clone(), namespace), Some(GUARDS)),

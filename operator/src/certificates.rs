@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 use crate::api::reason;
 use crate::metadata_client::MetadataClient;
 use crate::transport::Transport;
+use crate::trusted_nodes::TrustedNodes;
 use crate::workload::Kind;
 
 /// The port on which pods enroll for certificates.
@@ -36,6 +37,7 @@ const NODE: &str = "operator";
 pub struct Issuer {
     client: Client,
     namespace: String,
+    trusted_nodes: TrustedNodes,
     transport: &'static dyn Transport,
     running: Mutex<Option<Running>>,
 }
@@ -51,8 +53,13 @@ struct Running {
 
 impl Issuer {
     /// Creates an idle issuer.
-    pub fn new(client: Client, namespace: String, transport: &'static dyn Transport) -> Issuer {
-        Issuer { client, namespace, transport, running: Mutex::default() }
+    pub fn new(
+        client: Client,
+        namespace: String,
+        trusted_nodes: TrustedNodes,
+        transport: &'static dyn Transport,
+    ) -> Issuer {
+        Issuer { client, namespace, trusted_nodes, transport, running: Mutex::default() }
     }
 
     /// The operator's own certificate, once it has one.
@@ -96,6 +103,7 @@ impl Issuer {
         let signer = Signer {
             client: self.client.clone(),
             accounts: format!("system:serviceaccount:{}:{resource}-", self.namespace),
+            trusted_nodes: self.trusted_nodes.clone(),
             authority: current.clone(),
         };
         let signing = tokio::spawn(enroll::serve(listener, Arc::clone(&credentials), Arc::new(signer)));
@@ -169,6 +177,7 @@ struct Signer {
     client: Client,
     /// The common prefix of the cluster's ServiceAccount names. The suffix is the role.
     accounts: String,
+    trusted_nodes: TrustedNodes,
     authority: watch::Receiver<Arc<Authority>>,
 }
 
@@ -189,6 +198,7 @@ impl Sign for Signer {
                 }
             };
             let name = name_of(&status, &audience, &self.accounts, cluster)?;
+            self.trusted_nodes.check(&name, &self.client).await.map_err(|why| why.to_string())?;
             let signed = self.authority.borrow().certify(&name, &request.public_key, VALID);
             let certificate = signed.map_err(|why| why.to_string())?;
             tracing::info!(%name, "signed a certificate");

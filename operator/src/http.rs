@@ -25,6 +25,7 @@ pub struct Metrics {
     reconciled: AtomicU64,
     failed: AtomicU64,
     failovers: AtomicU64,
+    refusals: AtomicU64,
     /// The claims of the volumes.
     pub volume_info: VolumeInfo,
     /// The readiness of the gateways.
@@ -53,12 +54,18 @@ impl Metrics {
         self.failovers.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Counts a volume or a snapshot that a limit of its namespace has refused.
+    pub fn refused_namespace(&self) {
+        self.refusals.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// The operator's own metrics in OpenMetrics format, and the line that ends a scrape.
     pub fn text(&self) -> String {
         let readiness =
             self.gateways.text() + &self.sites.text() + &self.replications.text() + &self.backup_plans.text();
-        let [reconciled, failed, failovers] =
-            [&self.reconciled, &self.failed, &self.failovers].map(|count| count.load(Ordering::Relaxed));
+        let [reconciled, failed, failovers, refusals] =
+            [&self.reconciled, &self.failed, &self.failovers, &self.refusals]
+                .map(|count| count.load(Ordering::Relaxed));
         format!(
             "{readiness}\
              # HELP holdfast_operator_reconciles Reconciles since startup.\n\
@@ -70,6 +77,9 @@ impl Metrics {
              # HELP holdfast_operator_pod_failovers Pods deleted from lost nodes since startup.\n\
              # TYPE holdfast_operator_pod_failovers counter\n\
              holdfast_operator_pod_failovers_total {failovers}\n\
+             # HELP holdfast_operator_namespace_refusals Attempts to create a volume or a snapshot beyond a limit of its namespace.\n\
+             # TYPE holdfast_operator_namespace_refusals counter\n\
+             holdfast_operator_namespace_refusals_total {refusals}\n\
              # EOF\n"
         )
     }

@@ -15,11 +15,13 @@
 //! | `populator` | the restore of claims whose `dataSourceRef` names a `BackupSource` |
 //! | `migration` | the steps of `holdfast migrate`, which moves a claim of another StorageClass |
 //! | `workload`, `claim` | the pods and Services of gateways and the replicator; the consent of the claims that they use |
-//! | `trash` | records of the claims whose volumes are in the trash |
+//! | `trash` | records of the claims whose volumes are in the trash, and their namespaces for the leader |
+//! | `namespace_limits` | a namespace's share of the backup plans, and its quotas on inodes and snapshots |
 //! | `redundancy`, `progress` | changes of a volume's redundancy; the progress of jobs |
 //! | `provisioner`, `static_pv` | dynamic provisioning for the CSI driver, as Volume and Snapshot resources; static provisioning |
 //! | `capacity` | the CSIStorageCapacity objects that tell the scheduler which nodes take local claims |
 //! | `certificates` | the CA that signs the certificates of pods |
+//! | `trusted_nodes` | the nodes that may run the control plane |
 //! | `metadata_client`, `transport` | the RPC client for the metadata service; its link and the listening ports, which the program supplies |
 //! | `admin`, `tunnel` | the JSON API over TLS, with claims and pods; its client, which goes through a kubeconfig |
 //! | `diagnosis`, `bundle` | what `holdfast doctor` and `holdfast support-bundle` read from the API server |
@@ -63,6 +65,7 @@ pub mod migration;
 mod mock_api;
 #[cfg(test)]
 mod mock_service;
+mod namespace_limits;
 mod populator;
 mod progress;
 pub mod provisioner;
@@ -76,6 +79,7 @@ mod standby;
 pub mod static_pv;
 pub mod transport;
 mod trash;
+mod trusted_nodes;
 mod tunnel;
 pub mod uninstall_check;
 mod volume;
@@ -101,6 +105,7 @@ use crate::transport::Transport;
 pub use crate::admin::ClaimPlan;
 pub use crate::connection::connect;
 pub use crate::settings::Settings;
+pub use crate::trusted_nodes::TrustedNodes;
 pub use crate::tunnel::{DEFAULT_NAMESPACE, KubeOptions, Tunnel};
 
 /// The name of the CSI driver in PersistentVolumes.
@@ -125,6 +130,8 @@ struct Operator {
     unmanaged: cluster::adopt::Unmanaged,
     health: volume::health::Reported,
     capacity: capacity::Observed,
+    limits: namespace_limits::State,
+    trash: trash::Owners,
     /// The Leases of all nodes.
     nodes: failover::NodeLeases,
     /// What the Cluster's controller tells the controllers of other workloads.
@@ -141,7 +148,12 @@ impl Operator {
     fn with_transport(client: Client, settings: Settings, transport: &'static dyn Transport) -> Operator {
         Operator {
             transport,
-            issuer: Issuer::new(client.clone(), settings.namespace.clone(), transport),
+            issuer: Issuer::new(
+                client.clone(),
+                settings.namespace.clone(),
+                settings.trusted_nodes.clone(),
+                transport,
+            ),
             caches: Caches::new(&client, &settings.namespace),
             references: provisioner::references::Shared::default(),
             previous_nodes: cluster::node_list::Previous::default(),
@@ -150,6 +162,8 @@ impl Operator {
             unmanaged: cluster::adopt::Unmanaged::default(),
             health: volume::health::Reported::default(),
             capacity: capacity::Observed::default(),
+            limits: namespace_limits::State::default(),
+            trash: trash::Owners::default(),
             client,
             settings,
             metrics: Metrics::default(),
@@ -251,6 +265,8 @@ async fn lead(operator: &Arc<Operator>) {
         () = replication::reconcile_all(Arc::clone(operator)) => {}
         () = volume_backup::reconcile_all(Arc::clone(operator)) => {}
         () = trash::prune(Arc::clone(operator)) => {}
+        () = trash::report_owners(operator) => {}
+        () = namespace_limits::inodes::follow(operator) => {}
         () = failover::run(operator) => {}
     }
 }

@@ -2,6 +2,8 @@
 
 use anyhow::Context;
 
+use crate::trusted_nodes::TrustedNodes;
+
 /// The settings of one operator.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Settings {
@@ -23,6 +25,8 @@ pub struct Settings {
     pub openshift: bool,
     /// The CSI driver's DaemonSet. A mount survives only while the driver pod or the client pod is running.
     pub csi_daemonset: Option<String>,
+    /// The nodes that may run the metadata replicas and the replicator.
+    pub trusted_nodes: TrustedNodes,
     /// The name of its own pod.
     pub pod: String,
     /// Whether to move pods off failed nodes.
@@ -66,6 +70,8 @@ impl Settings {
             selinux_type: get("HOLDFAST_SELINUX_TYPE"),
             openshift: switch("HOLDFAST_OPENSHIFT")?,
             csi_daemonset: get("HOLDFAST_CSI_DAEMONSET"),
+            trusted_nodes: TrustedNodes::parse(&get("HOLDFAST_TRUSTED_NODES").unwrap_or_default())
+                .context("invalid HOLDFAST_TRUSTED_NODES")?,
             pod: get("POD_NAME").unwrap_or_else(|| uuid::Uuid::new_v4().to_string()),
             failover: switch("HOLDFAST_FAILOVER")?,
             drain_protection: switch("HOLDFAST_DRAIN_PROTECTION")?,

@@ -14,7 +14,8 @@ use volume_api::{ErrorCode, Refusal, Request};
 
 use crate::api::{ApiError, delete, get, holds, set_ready, set_status};
 use crate::metadata_client::{MetadataClient, MetadataError, VolumeService};
-use crate::{Operator, handle, idle};
+use crate::namespace_limits::usage::NAMESPACE;
+use crate::{Operator, handle, idle, namespace_limits};
 
 /// The requeue delay after a failure that may pass by itself.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -94,15 +95,23 @@ async fn reconcile(snapshot: Arc<Snapshot>, operator: Arc<Operator>) -> Result<A
     if snapshot.spec.erase && !get(&api, &name).await?.is_some_and(is_same) {
         return Ok(Action::await_change());
     }
-    let done = match &service {
-        None => Err(MetadataError::unavailable("the cluster has not been created yet, or its CA is missing")),
-        Some(service) => sync(&snapshot, service.as_ref()).await,
+    let (namespace, admitted) = match &service {
+        Some(service) => admit(&snapshot, service, &operator).await,
+        None => (None, Ok(())),
+    };
+    let done = match (&service, admitted) {
+        (None, _) => {
+            Err(MetadataError::unavailable("the cluster has not been created yet, or its CA is missing"))
+        }
+        (_, Err(error)) => Err(error),
+        (Some(service), Ok(())) => sync(&snapshot, service.as_ref()).await,
     };
     if snapshot.spec.erase && done.is_ok() {
         return delete(&api, &name).await.map(|()| Action::await_change());
     }
-    let labels: BTreeMap<String, String> =
+    let mut labels: BTreeMap<String, String> =
         done.iter().flatten().map(|member| (label(member.volume), member.number.to_string())).collect();
+    labels.extend(namespace.map(|namespace| (NAMESPACE.to_owned(), namespace)));
     if labels.iter().any(|(key, value)| snapshot.labels().get(key) != Some(value)) {
         // Set the labels first: the provisioner waits for the status and then looks snapshots up by label.
         let patch = Patch::Merge(json!({"metadata": {"labels": labels}}));
@@ -122,6 +131,21 @@ async fn reconcile(snapshot: Arc<Snapshot>, operator: Arc<Operator>) -> Result<A
         Err(error) if error.is_temporary() => Action::requeue(RETRY_INTERVAL),
         Err(_) => Action::requeue(REFUSED_INTERVAL),
     })
+}
+
+/// The namespace of snapshots that are yet to be taken, and whether its quota allows them.
+async fn admit(
+    snapshot: &Snapshot,
+    service: &MetadataClient,
+    operator: &Operator,
+) -> (Option<String>, Result<(), MetadataError>) {
+    match namespace_limits::namespace_of(snapshot, operator).await {
+        Ok(Some(namespace)) => {
+            let admitted = namespace_limits::admit_snapshot(snapshot, &namespace, service, operator).await;
+            (Some(namespace), admitted)
+        }
+        other => (None, other.map(drop)),
+    }
 }
 
 /// Takes or erases the snapshots as the spec asks, and returns those that exist.

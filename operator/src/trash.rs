@@ -1,17 +1,19 @@
 //! Records which claim each volume in the trash belonged to.
 //!
 //! The metadata service does not know claims, and the `Volume` resource goes with its volume. So the operator keeps a
-//! ConfigMap for each volume in the trash, from which users take the ID to recover it.
+//! ConfigMap for each volume in the trash, from which users take the ID to recover it. It also tells the leader
+//! which of them share a namespace, so that a namespace that fills the trash pushes out only its own volumes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use k8s_api::{AccessMode, Volume};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ListParams, ObjectMeta, PostParams};
 use kube::{Api, ResourceExt};
+use parking_lot::Mutex;
 use serde_json::json;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::kubernetes::DeletedClaim;
@@ -28,6 +30,70 @@ const LABEL: &str = "holdfast.io/deleted-volume";
 
 /// How often the records of purged volumes are removed.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How often the namespaces are checked for a change, and how often they are sent without one, for a new leader.
+const OWNERS_INTERVAL: Duration = Duration::from_secs(1);
+const OWNERS_REPEAT: Duration = Duration::from_secs(10);
+
+/// The namespace of each volume that has a record, by ID.
+#[derive(Default)]
+pub struct Owners(Mutex<BTreeMap<u32, String>>);
+
+impl Owners {
+    /// Notes the claim of a volume, as `namespace/name`.
+    pub fn insert(&self, id: u32, claim: &str) {
+        self.0.lock().extend(claim.split_once('/').map(|(namespace, _)| (id, namespace.to_owned())));
+    }
+
+    /// A copy of all entries.
+    pub fn all(&self) -> BTreeMap<u32, String> {
+        self.0.lock().clone()
+    }
+
+    /// The IDs of each namespace's volumes.
+    fn grouped(&self) -> Vec<Vec<u32>> {
+        let mut groups = BTreeMap::<String, Vec<u32>>::new();
+        for (id, namespace) in self.all() {
+            groups.entry(namespace).or_default().push(id);
+        }
+        groups.into_values().collect()
+    }
+
+    /// Reads the records. Those that are created meanwhile stay.
+    async fn refresh(&self, operator: &Operator) -> Result<(), ApiError> {
+        let before = self.all();
+        let records = claims(operator.client.clone(), &operator.settings.namespace).await?;
+        self.0.lock().retain(|id, _| !before.contains_key(id));
+        records.iter().for_each(|record| self.insert(record.volume_id, &record.claim));
+        Ok(())
+    }
+}
+
+/// Keeps the leader informed of the namespaces of the volumes in the trash. Never returns.
+pub async fn report_owners(operator: &Operator) {
+    let (mut refreshed, mut sent) = (None::<Instant>, None::<(Instant, Vec<Vec<u32>>)>);
+    loop {
+        tokio::time::sleep(OWNERS_INTERVAL).await;
+        if refreshed.is_none_or(|at| at.elapsed() >= PRUNE_INTERVAL) {
+            if let Err(error) = operator.trash.refresh(operator).await {
+                tracing::debug!(%error, "cannot read the records of the trash; will retry");
+            }
+            refreshed = Some(Instant::now());
+        }
+        let owners = operator.trash.grouped();
+        let is_known =
+            sent.as_ref().is_some_and(|(at, sent)| *sent == owners && at.elapsed() < OWNERS_REPEAT);
+        let Some(service) = operator.issuer.metadata_client().filter(|_| owners.len() > 1 && !is_known)
+        else {
+            continue;
+        };
+        let request = AdminRequest::Volume(VolumeRequest::TrashOwners { owners: owners.clone() });
+        if let Err(error) = service.admin(request).await {
+            tracing::debug!(%error, "cannot tell the leader the namespaces in the trash; will retry");
+        }
+        sent = Some((Instant::now(), owners));
+    }
+}
 
 fn records(operator: &Operator) -> Api<ConfigMap> {
     Api::namespaced(operator.client.clone(), &operator.settings.namespace)
@@ -68,7 +134,10 @@ pub async fn record(
     let metadata = ObjectMeta { name: Some(name.clone()), labels, ..ObjectMeta::default() };
     let record = ConfigMap { metadata, data: Some(data), ..ConfigMap::default() };
     match records(operator).create(&PostParams::default(), &record).await {
-        Ok(_) => Ok(()),
+        Ok(_) => {
+            operator.trash.insert(id, claim.as_deref().unwrap_or_default());
+            Ok(())
+        }
         Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
         Err(why) => match ApiError::new::<ConfigMap>("create", &name, why) {
             // A quota or a policy must not block the deletion.
@@ -169,6 +238,14 @@ mod tests {
             [&data["volumeID"], &data["claim"], &data["accessModes"]],
             ["17", "apps/data", "[\"ReadWriteOnce\"]"]
         );
+        let listed = |id: &str, claim: &str| serde_json::json!({"metadata": {}, "data": {"volumeID": id, "claim": claim}});
+        assert_eq!(operator.trash.grouped(), [vec![17]]);
+        api.list(
+            "configmaps",
+            serde_json::json!([listed("1", "a/x"), listed("2", "b/x"), listed("3", "a/y")]),
+        );
+        operator.trash.refresh(&operator).await.expect("the records");
+        assert_eq!(operator.trash.grouped(), [vec![1, 3], vec![2]]);
         api.fail("POST configmaps");
         record(&volume, 17, None, &operator).await.expect_err("to be repeated");
         volume.spec.read_only = true;

@@ -26,7 +26,7 @@ use volume_api::{Answer, ErrorCode, Refusal, Request};
 use crate::api::{ApiError, get, reason, set, set_ready, set_status};
 use crate::metadata_client::{MetadataClient, MetadataError, VolumeService};
 use crate::redundancy::{self, Outcome};
-use crate::{Operator, handle, idle, populator, trash};
+use crate::{Operator, handle, idle, namespace_limits, populator, trash};
 
 /// The requeue delay for a volume that is not Ready.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -159,6 +159,10 @@ async fn provision(
             if volume.spec.is_strict() && volume.spec.access_modes.iter().any(|mode| mode.is_of_many_nodes())
             {
                 return Err(invalid(crate::static_pv::STRICT_IS_NOT_SHARED.to_owned()));
+            }
+            // A restore passes here until it is done, and is checked only before it begins.
+            if volume.spec.restore_from.is_none() {
+                namespace_limits::admit_volume(volume, service, operator).await?;
             }
             match (&volume.spec.source, &volume.spec.restore_from) {
                 (None, None) => {
@@ -453,9 +457,9 @@ fn next_action(kind: ErrorCode) -> Option<&'static str> {
         ErrorCode::NotFound => Some(
             "delete this resource, and create it again without spec.volumeID or with another spec.source",
         ),
-        ErrorCode::Full => {
-            Some("add nodes or disks, or create a new Volume with a lower redundancy or capacity")
-        }
+        ErrorCode::Full => Some(
+            "unless the message names a limit of the namespace, add nodes or disks, or create a new Volume with a lower redundancy or capacity",
+        ),
         ErrorCode::Exists | ErrorCode::Later | ErrorCode::Failed => None,
     }
 }

@@ -116,7 +116,7 @@ impl Controller {
                 // Other statuses stay as they are, or each election would rewrite all of them twice.
                 for plan in plans.iter().filter(|plan| status::is_outdated(plan)) {
                     let obstacle = Obstacle::new("ClusterUnavailable", &error);
-                    noted(operator, publish(operator, plan, None, Some(obstacle)).await);
+                    noted(operator, publish(operator, plan, None, None, Some(obstacle)).await);
                 }
                 return Ok(());
             }
@@ -160,7 +160,8 @@ impl Controller {
             // The target's problem is the cause of whatever else goes wrong with an allowed plan.
             let of_target = self.target_obstacles.get(&plan.spec.target).filter(|_| is_allowed).cloned();
             let obstacle = of_target.or(obstacle).or_else(|| no_worker(operator, cluster, report));
-            noted(operator, publish(operator, plan, actual.as_ref(), obstacle).await);
+            let pv = inventory.pvs.get(&plan.name_any()).filter(|pv| class_plans::wanted(pv).is_some());
+            noted(operator, publish(operator, plan, pv.map(Arc::as_ref), actual.as_ref(), obstacle).await);
         }
     }
 }
@@ -173,10 +174,11 @@ fn no_worker(operator: &Operator, cluster: &Cluster, report: &VolumeBackupsRepor
     report.worker.is_none().then(|| Obstacle::new("NoWorker", message))
 }
 
-/// Updates the status of a plan, and creates events for what has changed.
+/// Updates the status of a plan, and creates events for what has changed. `class_pv` is the PersistentVolume that asks for the plan.
 async fn publish(
     operator: &Operator,
     plan: &BackupPlan,
+    class_pv: Option<&PersistentVolume>,
     actual: Option<&PlanReport>,
     obstacle: Option<Obstacle>,
 ) -> Result<(), ApiError> {
@@ -186,6 +188,9 @@ async fn publish(
     }
     set_status(&operator.api(), plan, &operator.known_status("BackupPlan", &status).await).await?;
     for (reason, message) in status::warnings(plan, &status) {
+        if let Some(pv) = class_pv {
+            class_plans::warn_claim(operator, pv, &reason, &message).await;
+        }
         events::warn(&operator.client, plan.object_ref(&()), &reason, message).await;
     }
     if let Some(id) = status::new_backup(plan, &status) {

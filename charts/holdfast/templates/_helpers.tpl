@@ -41,10 +41,19 @@ kustomize.toolkit.fluxcd.io/prune: disabled
 {{- join "," $names }}
 {{- end }}
 
+{{/* The labels of the trusted nodes as KEY=VALUE, separated by commas. */}}
+{{- define "holdfast.trustedNodes" -}}
+{{- $labels := list }}
+{{- range $key, $value := .Values.trustedNodeSelector }}
+{{- $labels = append $labels (printf "%s=%s" $key (toString $value)) }}
+{{- end }}
+{{- join "," $labels }}
+{{- end }}
+
 {{/*
 The scheduling settings, priority class and pull secrets of a pod. Takes a dict with `root` and `of` (the component's values).
 Set `apart` to a component name to spread that component's pods across nodes. Set `needsHost` to keep a pod off virtual
-nodes, which have no host directories.
+nodes, which have no host directories. Set `trusted` to keep it on the trusted nodes.
 */}}
 {{- define "holdfast.pod" -}}
 {{- with include "holdfast.pullSecrets" .root }}
@@ -56,11 +65,19 @@ imagePullSecrets:
 {{- with .of.priorityClassName }}
 priorityClassName: {{ . }}
 {{- end }}
-{{- with .of.nodeSelector }}
+{{- $selector := deepCopy (.of.nodeSelector | default dict) }}
+{{- $tolerations := .of.tolerations | default list }}
+{{- if .trusted }}
+{{- range $key, $value := .root.Values.trustedNodeSelector }}
+{{- $_ := set $selector $key (toString $value) }}
+{{- $tolerations = append $tolerations (dict "key" $key "operator" "Exists") }}
+{{- end }}
+{{- end }}
+{{- with $selector }}
 nodeSelector:
   {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- with .of.tolerations }}
+{{- with $tolerations }}
 tolerations:
   {{- toYaml . | nindent 2 }}
 {{- end }}

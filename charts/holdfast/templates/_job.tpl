@@ -87,7 +87,7 @@ spec:
       restartPolicy: Never
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: true
-      {{- include "holdfast.pod" (dict "root" .root "of" .root.Values.operator) | trim | nindent 6 }}
+      {{- include "holdfast.pod" (dict "root" .root "of" .root.Values.operator "trusted" true) | trim | nindent 6 }}
       {{- include "holdfast.restrictedPod" .root | nindent 6 }}
       containers:
         - name: {{ .name }}

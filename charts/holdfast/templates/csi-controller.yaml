@@ -131,7 +131,7 @@ spec:
     spec:
       serviceAccountName: holdfast-csi-controller
       automountServiceAccountToken: true
-      {{- include "holdfast.pod" (dict "root" . "of" .Values.csiController) | trim | nindent 6 }}
+      {{- include "holdfast.pod" (dict "root" . "of" .Values.csiController "trusted" true) | trim | nindent 6 }}
       {{- include "holdfast.restrictedPod" . | nindent 6 }}
       containers:
         - name: driver

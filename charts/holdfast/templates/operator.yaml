@@ -145,6 +145,10 @@ rules:
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list, watch]
+  # The limits of a namespace on inodes and snapshots.
+  - apiGroups: [""]
+    resources: [resourcequotas]
+    verbs: [list, watch]
   # `holdfast doctor` finds unregistered drivers, failed mounts and failed provisioning.
   - apiGroups: [storage.k8s.io]
     resources: [csinodes]
@@ -267,7 +271,7 @@ spec:
     spec:
       serviceAccountName: holdfast-operator
       automountServiceAccountToken: true
-      {{- include "holdfast.pod" (dict "root" . "of" .Values.operator "apart" "operator") | trim | nindent 6 }}
+      {{- include "holdfast.pod" (dict "root" . "of" .Values.operator "apart" "operator" "trusted" true) | trim | nindent 6 }}
       {{- include "holdfast.restrictedPod" . | nindent 6 }}
       containers:
         - name: operator
@@ -281,6 +285,9 @@ spec:
             - {name: HOLDFAST_DRAIN_PROTECTION, value: {{ $drainProtection | quote }}}
             {{- if (.Values.networkPolicy).metricsFrom }}
             - {name: HOLDFAST_RESTRICTED_METRICS, value: "true"}
+            {{- end }}
+            {{- with include "holdfast.trustedNodes" . }}
+            - {name: HOLDFAST_TRUSTED_NODES, value: {{ . | quote }}}
             {{- end }}
             # Settings for the pods that the operator creates.
             - {name: HOLDFAST_IMAGE, value: {{ include "holdfast.image" (dict "root" . "image" .Values.image) | quote }}}

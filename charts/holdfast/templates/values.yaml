@@ -28,3 +28,28 @@ before other templates can fail with a less helpful error.
 {{- fail "cluster.stretch needs two zones in cluster.stretch.zones, and a third one in cluster.stretch.witnessZone" }}
 {{- end }}
 {{- end }}
+{{- with .Values.trustedNodeSelector }}
+{{- $selector := . }}
+{{- range $key, $_ := $selector }}
+{{- if not (regexMatch "^([^/]+[.])?node-restriction[.]kubernetes[.]io/." $key) }}
+{{- fail (printf "trustedNodeSelector has the label %s, which Kubernetes does not reserve for isolating nodes, so a compromised kubelet may be able to give it to itself; use a label under node-restriction.kubernetes.io/" $key) }}
+{{- end }}
+{{- end }}
+{{- /* An upgrade stops both operator pods at once, so their successors need a node. Without a cluster, the list is empty. */}}
+{{- $nodes := list }}
+{{- if $.Release.IsUpgrade }}
+{{- $nodes = (lookup "v1" "Node" "" "").items }}
+{{- end }}
+{{- $hasTrusted := false }}
+{{- range $node := $nodes }}
+{{- $labels := $node.metadata.labels | default dict }}
+{{- $isTrusted := true }}
+{{- range $key, $value := $selector }}
+{{- $isTrusted = and $isTrusted (hasKey $labels $key) (eq (get $labels $key) (toString $value)) }}
+{{- end }}
+{{- $hasTrusted = or $hasTrusted $isTrusted }}
+{{- end }}
+{{- if and $nodes (not $hasTrusted) }}
+{{- fail (printf "no node matches trustedNodeSelector; first run `kubectl label node NODE %s` for each node that you trust" (include "holdfast.trustedNodes" $ | replace "," " ")) }}
+{{- end }}
+{{- end }}

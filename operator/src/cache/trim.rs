@@ -6,7 +6,7 @@ use k8s_api::{BackupSource, Snapshot, Volume};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, ConfigMap, Container, Node, NodeStatus, PersistentVolume,
-    PersistentVolumeClaim, PersistentVolumeSpec, Pod, PodSpec,
+    PersistentVolumeClaim, PersistentVolumeSpec, Pod, PodSpec, ResourceQuota,
 };
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::{CSINode, CSIStorageCapacity, StorageClass};
@@ -14,6 +14,7 @@ use kube::{Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
 use crate::cluster::CLUSTER_LABEL;
+use crate::namespace_limits::usage::{self, INODES, SNAPSHOT_BYTES};
 use crate::volume_backup::claims::is_saved_annotation;
 use crate::{DRIVER, populator};
 
@@ -155,6 +156,12 @@ impl Trim for Pod {
 impl Trim for PodDisruptionBudget {
     fn trim_body(&mut self) {
         (self.metadata.labels, self.spec, self.status) = (None, None, None);
+    }
+}
+
+impl Trim for ResourceQuota {
+    fn is_wanted(&self) -> bool {
+        [INODES, SNAPSHOT_BYTES].iter().any(|resource| usage::hard(self, resource).is_some())
     }
 }
 

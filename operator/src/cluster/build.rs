@@ -85,6 +85,8 @@ pub struct Plan<'a> {
     pub replicas: &'a [String],
     /// The number of metadata pods.
     pub pods: usize,
+    /// Whether the metadata pods select the trusted nodes.
+    pub is_confined: bool,
 }
 
 /// The number of per-replica Services for this many metadata pods.

@@ -16,12 +16,15 @@ use serde_json::{Value, json};
 use crate::Operator;
 use crate::api::ApiError;
 use crate::cluster::build::{self, Plan};
+use crate::cluster::departure::Departure;
 use crate::cluster::drains::Host;
 use crate::cluster::metadata_volumes::ReplicaVolumes;
+use crate::cluster::nodes::HOSTNAME;
 use crate::cluster::replicas::{self, Group, Member, MemberState, PodState, Replica, Step};
 use crate::cluster::report::Report;
-use crate::cluster::{ReconcileError, apply_owned, node_list, nodes, partitions};
+use crate::cluster::{ReconcileError, apply_owned, node_list, nodes, partitions, trust};
 use crate::metadata_client::MetadataClient;
+use crate::trusted_nodes::TrustedNodes;
 
 /// The pod label that identifies the StatefulSet revision.
 const REVISION: &str = "controller-revision-hash";
@@ -106,8 +109,10 @@ pub struct Topology<'a> {
 
 impl Topology<'_> {
     /// The desired number of replicas, given `pods` existing ones. Also decides whether the single replica relocates.
-    pub fn choose_count(&mut self, cluster: &Cluster, pods: usize) -> usize {
-        let room = nodes::room(self.candidates, &self.pvs.nodes());
+    pub fn choose_count(&mut self, cluster: &Cluster, pods: usize, trusted: &TrustedNodes) -> usize {
+        let mut taken = self.pvs.nodes();
+        taken.retain(|hostname| !trust::is_untrusted(self.nodes, hostname, trusted));
+        let room = nodes::room(self.candidates, &taken);
         // A relocation ends with one replica, even if more nodes have joined meanwhile. The group can then grow properly.
         let wanted = if self.pvs.has_temporary() {
             1
@@ -116,7 +121,10 @@ impl Topology<'_> {
         };
         let must_relocate = self.pvs.all.get(&0).is_some_and(|pv| {
             let host = self.hosts.iter().find(|host| host.hostname == pv.node);
-            let departure = host.map(|host| host.departure).unwrap_or_default();
+            let departure = match trust::is_untrusted(self.nodes, &pv.node, trusted) {
+                true => Departure::Removal,
+                false => host.map(|host| host.departure).unwrap_or_default(),
+            };
             replicas::must_relocate(
                 wanted,
                 pods,
@@ -176,7 +184,10 @@ impl Topology<'_> {
                     needs_binding: needs_binding(pod),
                     ..pod_state(pod, revision.as_deref(), self.nodes, now)
                 }),
-                is_misplaced: self.pvs.is_misplaced(plan.cluster, number),
+                is_misplaced: self.pvs.is_misplaced(plan.cluster, number)
+                    || pv.is_some_and(|pv| {
+                        trust::is_untrusted(self.nodes, &pv.node, &plan.settings.trusted_nodes)
+                    }),
                 lacks_spare_in_zone: plan.cluster.spec.stretch.is_some()
                     && nodes::choose(
                         &self.pvs.candidates_for(plan.cluster, number, self.candidates),
@@ -254,12 +265,17 @@ impl Topology<'_> {
                 // The pods' anti-affinity binds only the scheduler. Dropping it from the template would restart them.
                 let (name, replica) =
                     (format!("{}-{number}", build::name(plan.cluster, "metadata")), &group.replicas[*number]);
-                let host = self.hosts.iter().find(|host| Some(&host.hostname) == replica.node.as_ref());
+                // A worker could have given itself the hostname of a trusted node.
+                let named =
+                    self.nodes.iter().filter(|node| node.labels().get(HOSTNAME) == replica.node.as_ref());
+                let node = named
+                    .filter(|node| !plan.is_confined || plan.settings.trusted_nodes.includes(node))
+                    .max_by_key(|node| plan.settings.trusted_nodes.includes(node));
                 let binding = json!({
                     "apiVersion": "v1",
                     "kind": "Binding",
                     "metadata": {"name": name, "uid": replica.pod.as_ref().and_then(|pod| pod.uid.as_ref())},
-                    "target": {"apiVersion": "v1", "kind": "Node", "name": host.map(|host| &host.name)},
+                    "target": {"apiVersion": "v1", "kind": "Node", "name": node.map(ResourceExt::name_any)},
                 });
                 let bound = pods_of(operator)
                     .create_subresource::<_, Value>("binding", &name, &PostParams::default(), &binding)

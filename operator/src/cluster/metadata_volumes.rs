@@ -483,7 +483,7 @@ fn no_node() -> Blocked {
     Blocked {
         reason: "NoNode",
         message: "cannot place the metadata service: no Ready node matches spec.metadata.nodeSelector and \
-         spec.metadata.tolerations"
+         spec.metadata.tolerations, and the chart value trustedNodeSelector if that is set"
             .to_owned(),
         next: "label a node to match the selector, tolerate its taints, or wait for a matching node to \
          become Ready"

@@ -3,6 +3,7 @@
 //! ([`status`]). [`maintenance`] makes drains wait for the data ([`drains`], [`guards`]) and passes requests on to the
 //! metadata leader ([`storage_nodes`], [`disk_drains`], [`scrub`], [`partitions`], [`stretch`]). [`ca_rotation`] replaces the CA.
 //! [`memory`] raises the pods' memory requests. [`convergence`] tells deployment tools whether the spec is reached.
+//! [`trust`] keeps the metadata on trusted nodes.
 
 pub mod adopt;
 mod advice;
@@ -38,6 +39,7 @@ mod scrub;
 mod status;
 mod storage_nodes;
 mod stretch;
+mod trust;
 mod validate;
 
 use std::sync::Arc;
@@ -181,7 +183,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         return Err(ReconcileError::Blocked(blocked));
     }
     let mut topology = Topology { nodes: &nodes, hosts: &hosts, candidates: &candidates, pvs: &mut pvs };
-    let wanted = topology.choose_count(cluster, pods);
+    let wanted = topology.choose_count(cluster, pods, &settings.trusted_nodes);
     let pods = if pods > 0 { pods } else { wanted };
     pvs.assign(cluster, pods, &candidates, operator).await?;
     let mut addresses = Vec::new();
@@ -192,6 +194,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     // The first Service selects the operator, and the second selects all replicas.
     let replicas = addresses[2..].iter().map(|at| build::host_and_port(at, build::METADATA_PORT));
     let replicas: Vec<String> = replicas.collect();
+    let is_confined = trust::is_confined(cluster, &nodes, &pvs, operator).await?;
     let plan = Plan {
         cluster,
         settings,
@@ -201,6 +204,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         initialized: pvs.initialized,
         replicas: &replicas,
         pods,
+        is_confined,
     };
     apply_owned(operator, cluster, build::trust_bundle(&plan)).await?;
     let service = operator.issuer.start(authority, &cluster.name_any()).await?;
@@ -288,6 +292,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         rollouts,
         problems,
         maintenance,
+        untrusted: trust::problem(cluster, &nodes, &pvs, settings),
         has_volumes: !volumes.is_empty(),
         unmanaged,
         unknown_fields: operator.unknown_fields().await,

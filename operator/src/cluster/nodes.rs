@@ -62,7 +62,11 @@ fn state(node: Option<&Node>, now: Timestamp) -> NodeState {
 
 /// The nodes that can host a replica, best first: nodes with the preferred label, then nodes without taints.
 pub fn candidates<'a>(cluster: &Cluster, nodes: &'a [Node], settings: &Settings) -> Vec<&'a Node> {
-    let can = |node: &&Node| is_usable(node) && matches_spec(cluster, node, settings, |_| false);
+    let can = |node: &&Node| {
+        is_usable(node)
+            && settings.trusted_nodes.includes(node)
+            && matches_spec(cluster, node, settings, |_| false)
+    };
     let mut all: Vec<&Node> = nodes.iter().filter(can).collect();
     all.sort_by_key(|node| {
         let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref()).map_or(0, Vec::len);
@@ -73,14 +77,21 @@ pub fn candidates<'a>(cluster: &Cluster, nodes: &'a [Node], settings: &Settings)
 
 /// Whether a node without a replica could host one, now or once it is ready and uncordoned.
 pub fn has_other(cluster: &Cluster, nodes: &[Node], taken: &BTreeSet<&str>, settings: &Settings) -> bool {
+    let is_free =
+        |node: &Node| node.labels().get(HOSTNAME).is_some_and(|name| !taken.contains(name.as_str()));
+    eligible(cluster, nodes, settings)
+        .into_iter()
+        .any(|node| is_free(node) && settings.trusted_nodes.includes(node))
+}
+
+/// The nodes that the spec allows for a replica once they are ready and uncordoned, whether or not they are trusted.
+pub fn eligible<'a>(cluster: &Cluster, nodes: &'a [Node], settings: &Settings) -> Vec<&'a Node> {
     let is_transient = |key: &str| {
         key.starts_with("node.kubernetes.io/")
             || key.starts_with("holdfast.io/")
             || REMOVAL_TAINTS.contains(&key)
     };
-    let is_free =
-        |node: &&Node| node.labels().get(HOSTNAME).is_some_and(|name| !taken.contains(name.as_str()));
-    nodes.iter().filter(is_free).any(|node| matches_spec(cluster, node, settings, is_transient))
+    nodes.iter().filter(|node| matches_spec(cluster, node, settings, is_transient)).collect()
 }
 
 /// Whether the spec allows a replica on a node, apart from the taints whose keys `is_ignored` accepts.

@@ -113,7 +113,7 @@ pub struct Replica {
     pub is_released: bool,
     /// Its pod.
     pub pod: Option<PodState>,
-    /// In stretch mode, its zone has too many replicas, or should have none.
+    /// Its node is not trusted; or, in stretch mode, its zone has too many replicas or should have none.
     pub is_misplaced: bool,
     /// In stretch mode, no node is free in the zones to which it may move.
     pub lacks_spare_in_zone: bool,
@@ -236,13 +236,16 @@ impl Group {
             .or_else(|| self.evacuated())
             .or_else(|| self.renewed())
             .or_else(|| self.resized())
-            .or_else(|| self.rezoned())
+            .or_else(|| self.corrected())
     }
 
-    /// Moves a replica to the zone in which stretch mode needs it.
-    fn rezoned(&self) -> Option<Step> {
-        let is_steady =
-            self.replicas.len() == self.wanted && self.replicas.iter().all(Replica::is_dependable);
+    /// Moves a misplaced replica to a trusted node, or to the zone in which stretch mode needs it.
+    fn corrected(&self) -> Option<Step> {
+        // Moving a replica destroys it, so a single one must be relocated first.
+        let is_steady = self.has_spare
+            && self.wanted >= RELOCATING
+            && self.replicas.len() == self.wanted
+            && self.replicas.iter().all(Replica::is_dependable);
         let moved = self.replicas.iter().find(|replica| replica.is_misplaced && !replica.lacks_spare_in_zone);
         moved.filter(|_| is_steady).map(|replica| Step::Replace(replica.number))
     }
@@ -326,7 +329,11 @@ impl Group {
                     && self.has_quorum_without(replica)
             }
             // There is no data to lose yet.
-            false => replica.host != NodeState::Ready && self.has_spare && !replica.lacks_spare_in_zone,
+            false => {
+                (replica.host != NodeState::Ready || replica.is_misplaced)
+                    && self.has_spare
+                    && !replica.lacks_spare_in_zone
+            }
         };
         let lost = self.replicas.iter().filter(|replica| replica.node.is_some()).find(is_lost);
         lost.map(|replica| Step::Replace(replica.number))

@@ -72,6 +72,7 @@ impl Case {
             initialized: true,
             replicas: &vec![String::new(); 3],
             pods: 3,
+            is_confined: true,
         };
         let report: Report =
             serde_json::from_value(json!({"version": "1", "state": "ready", "data": self.data}))

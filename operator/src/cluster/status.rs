@@ -55,6 +55,8 @@ pub struct Observed {
     pub problems: Vec<PodProblem>,
     /// The state of node drains, disk drains and the scrub.
     pub maintenance: Maintenance,
+    /// Why the metadata is not on enough trusted nodes, or not only there.
+    pub untrusted: Option<Blocked>,
     /// Whether there is any Volume resource.
     pub has_volumes: bool,
     /// Volumes without a Volume resource; `None` if the metadata service did not list the volumes.
@@ -268,6 +270,11 @@ fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
             },
             text,
         );
+        // A replica on an untrusted node gets no new certificate, which its pod's state does not show.
+        if let Some(untrusted) = observed.untrusted.as_ref().filter(|_| observed.is_initialized) {
+            let message = format!("{message}; {}", untrusted.message);
+            return assessment(phase, "MetadataAway", message, next.or(Some(untrusted.next.clone())));
+        }
         return assessment(phase, "MetadataAway", message, next);
     };
     if let Some(volatile) = new_in_memory(cluster, observed, report) {
@@ -375,6 +382,9 @@ fn assess_serving(
         );
         let next = format!("add nodes, or set spec.redundancy to replica:{all} or lower");
         return assessment(phase, "TooFewNodes", message, Some(next));
+    }
+    if let Some(Blocked { reason, message, next }) = observed.untrusted.clone() {
+        return assessment(ClusterPhase::Degraded, reason, message, Some(next));
     }
     if let Some(too_few_nodes) = quorum::too_few_nodes(cluster, &observed.group) {
         return too_few_nodes;

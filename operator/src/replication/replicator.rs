@@ -77,6 +77,8 @@ fn pod(installation: &Installation, settings: &Replicator) -> PodSpec {
         installation.pod(Kind::Replicator.component(), &command, &settings.resources, &settings.tolerations);
     installation.enroll(&mut pod);
     pod.node_selector = Some(settings.node_selector.clone()).filter(|labels| !labels.is_empty());
+    installation.settings.trusted_nodes.confine(&mut pod);
+    installation.settings.trusted_nodes.tolerate(&mut pod);
     if let Some(secret) = &settings.key_secret {
         let dir = add_secret(&mut pod, "volume-keys", secret, &[]);
         add_flags(&mut pod, [format!("--key-file={dir}")]);
@@ -112,6 +114,17 @@ mod tests {
         let installation = Installation { cluster, is_updated: true, ..Installation::default() };
         super::sync(&operator, &installation).await.expect_err("no pod is ready");
         api.changes()
+    }
+
+    #[test]
+    fn the_replicator_runs_on_trusted_nodes() {
+        let (mut installation, key) = (Installation::default(), "node-restriction.kubernetes.io/storage");
+        installation.settings.trusted_nodes =
+            crate::TrustedNodes::parse(&format!("{key}=true")).expect("a label");
+        let settings = serde_json::from_value(json!({"nodeSelector": {"zone": "a"}})).expect("settings");
+        let pod = json!(super::pod(&installation, &settings));
+        assert_eq!(pod["nodeSelector"], json!({"zone": "a", key: "true"}));
+        assert_eq!(pod["tolerations"], json!([{"key": key, "operator": "Exists"}]));
     }
 
     #[tokio::test]

@@ -178,7 +178,7 @@ impl Changes {
 }
 
 /// The claims that are bound to each volume.
-pub(super) fn claims_by_handle(pvs: &[Arc<PersistentVolume>]) -> HashMap<&str, Vec<&ObjectReference>> {
+pub fn claims_by_handle(pvs: &[Arc<PersistentVolume>]) -> HashMap<&str, Vec<&ObjectReference>> {
     let mut claims: HashMap<&str, Vec<&ObjectReference>> = HashMap::new();
     for pv in pvs.iter().filter(|pv| is_bound(pv) && !is_alias(pv)) {
         if let Some((handle, claim)) =

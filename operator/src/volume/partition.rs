@@ -9,24 +9,21 @@ use volume_api::PartitionChoice;
 
 use crate::Operator;
 use crate::metadata_client::MetadataError;
+use crate::namespace_limits::usage::owner;
 
 /// The partition for a resource's volume, or `None` if it has no claim.
 pub async fn choose(volume: &Volume, operator: &Operator) -> Result<Option<PartitionChoice>, MetadataError> {
-    let Some(namespace) = namespace_of(volume) else { return Ok(None) };
+    let Some(namespace) = owner(volume) else { return Ok(None) };
     let all = operator.caches.volumes.all().await;
     let all = all
         .map_err(|error| MetadataError::unavailable(format!("the volume's partition is unknown: {error}")))?;
     Ok(Some(among(namespace, &all)))
 }
 
-fn namespace_of(volume: &Volume) -> Option<&str> {
-    Some(volume.spec.claim.as_deref()?.split_once('/')?.0)
-}
-
 /// Follows the oldest volume of the namespace, because a key leads elsewhere once partitions have been added. Volumes that
 /// use the bucket count last: release 0.2 put them in partition 0, wherever the others were.
 fn among(namespace: &str, all: &[Arc<Volume>]) -> PartitionChoice {
-    let neighbors = all.iter().filter(|one| !one.spec.erase && namespace_of(one) == Some(namespace));
+    let neighbors = all.iter().filter(|one| !one.spec.erase && owner(one) == Some(namespace));
     let ranked = neighbors.filter_map(|one| {
         let id = u32::try_from(one.status.as_ref()?.volume_id?).ok()?;
         let uses_bucket = one.spec.options().is_ok_and(|options| options.tier != Tier::Local);

@@ -25,7 +25,7 @@ use crate::metadata_client::{MetadataClient, MetadataError, VolumeService as _};
 use crate::provisioner::references::handle_of;
 use crate::static_pv::{self, Binding, ClaimName};
 use crate::volume_backup::service::BackupService;
-use crate::{DRIVER, Operator, events, handle, populator};
+use crate::{DRIVER, Operator, events, handle, namespace_limits, populator};
 
 /// The annotation without which csi-provisioner does not delete a released PersistentVolume.
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
@@ -52,6 +52,7 @@ pub async fn run(
             if volume.spec.options().is_ok_and(|options| options.is_encrypted()) {
                 key_secret(operator)?;
             }
+            namespace_limits::admit_volume(volume, service, operator).await?;
             let mut spec = request(volume, source, bytes, partition::choose(volume, operator).await?);
             let cluster = own_cluster(&service.cluster_id(), operator).await?;
             if let Some(class) = cluster.as_ref().and_then(|cluster| cluster.spec.device_class.clone()) {

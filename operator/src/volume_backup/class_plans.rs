@@ -15,11 +15,11 @@ use kube::{Api, ResourceExt};
 use uuid::Uuid;
 use volume_api::{BACKUP_AT, BACKUP_KEEP_AFTER_DELETION, BACKUP_SCHEDULE, BACKUP_TARGET, BACKUP_TIME_ZONE};
 
-use crate::Operator;
 use crate::api::{ApiError, delete_observed, get, string_map};
 use crate::gateway::samba::is_alias;
 use crate::migration::MIGRATION;
 use crate::provisioner::references::is_bound;
+use crate::{Operator, events};
 
 /// The label of the BackupPlans that this module has created, and may delete.
 const FROM_CLASS: &str = "holdfast.io/from-storage-class";
@@ -62,6 +62,24 @@ fn is_temporary(claim: &PersistentVolumeClaim) -> bool {
         || has_owner("DataDownload")
 }
 
+/// Tells the claim of a PV that its plan has a problem, because its owner cannot see the plan.
+pub async fn warn_claim(operator: &Operator, pv: &PersistentVolume, reason: &str, message: &str) {
+    let cause = match reason {
+        "ClusterUnavailable" | events::AMBIGUOUS_DURATION => return,
+        // Other messages may describe the bucket.
+        "Refused" | "NoTarget" | "NoKey" | "Overdue" => message,
+        _ => reason,
+    };
+    let Some(claim) = pv.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else { return };
+    let message = format!(
+        "the claim is not being backed up as its StorageClass promises ({cause}); ask an administrator to check BackupPlan {} \
+         in namespace {}",
+        pv.name_any(),
+        operator.settings.namespace
+    );
+    events::warn(&operator.client, events::of_claim(claim), "NotBackedUp", message).await;
+}
+
 /// Creates the plans that are missing, and deletes those whose PV has lost its claim. `pvs` must be complete.
 pub async fn sync(operator: &Operator, pvs: &[Arc<PersistentVolume>], plans: &[Arc<BackupPlan>]) {
     let api = operator.api::<BackupPlan>();
@@ -74,6 +92,7 @@ pub async fn sync(operator: &Operator, pvs: &[Arc<PersistentVolume>], plans: &[A
             super::noted(operator, delete_observed(&api, plan.as_ref()).await);
         }
     }
+    let told = std::mem::take(&mut *operator.limits.unplanned.lock());
     for (name, spec) in missing {
         let PlannedClaim { namespace, claim } = &spec.volumes[0];
         // In case of doubt, the claim is backed up.
@@ -89,6 +108,14 @@ pub async fn sync(operator: &Operator, pvs: &[Arc<PersistentVolume>], plans: &[A
             Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
             created => created.map(drop).map_err(|why| ApiError::new::<BackupPlan>("create", &name, why)),
         };
+        if let Err(error) = &created {
+            operator.limits.unplanned.lock().insert(name.clone());
+            if !told.contains(&name)
+                && let Some(pv) = pvs.iter().find(|pv| pv.name_any() == name)
+            {
+                warn_claim(operator, pv, "Refused", &error.to_string()).await;
+            }
+        }
         super::noted(operator, created);
     }
 }

@@ -211,6 +211,29 @@ async fn a_class_gives_each_bound_volume_a_plan() {
 }
 
 #[tokio::test]
+async fn a_claim_is_told_if_it_lacks_the_backups_of_its_class() {
+    let (api, operator) = MockApi::start().await;
+    let told = || {
+        let events = api.changes().into_iter().filter(|one| one.what == "POST namespaces/shop/events");
+        Vec::from_iter(events.map(|one| one.body["message"].to_string()))
+    };
+    let pvs = [cached::<PersistentVolume>(pv("Bound"))];
+    api.forbid("POST backupplans");
+    for events in [1, 0] {
+        class_plans::sync(&operator, &pvs, &[]).await;
+        assert_eq!(told().len(), events);
+    }
+    let resource = plan("pvc-1", "shop");
+    api.reply("PATCH backupplans/pvc-1/status", json!(resource));
+    for (reason, is_quoted) in [("Refused", true), ("Failing", false)] {
+        let obstacle = Some(Obstacle::new(reason, "details"));
+        super::publish(&operator, &resource, Some(pvs[0].as_ref()), None, obstacle).await.expect("a status");
+        let told = told();
+        assert_eq!((told.len(), told[0].contains("details")), (1, is_quoted), "{told:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_volume_gets_no_plan_while_a_temporary_claim_has_it() {
     let (api, operator) = MockApi::start().await;
     let owner = |kind: &str| json!([{"apiVersion": "v1", "kind": kind, "name": "o", "uid": "o"}]);

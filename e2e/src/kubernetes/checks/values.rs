@@ -14,6 +14,7 @@ const TEMPLATE_MAX: Duration = Duration::from_secs(30);
 /// Values as people type them, and what has to stand in Helm's complaint.
 const REFUSED: &[(&str, &[&str])] = &[
     ("kubeletdir: /x", &["kubeletdir"]),
+    ("trustedNodeSelector: {trusted: \"true\"}", &["trustedNodeSelector", "node-restriction.kubernetes.io/"]),
     ("networkPolicy: {metricsFrom: [{namespace: a}]}", &["/networkPolicy/metricsFrom", "'namespace'"]),
     (
         "networkPolicy: {metricsFrom: [{podSelector: {}}]}",

@@ -31,6 +31,7 @@ pub(super) fn with_plan<T>(spec: ClusterSpec, see: impl Fn(&Plan<'_>) -> T) -> T
         initialized: false,
         replicas: &["10.0.0.2:7400", "10.0.0.3:7400", "10.0.0.4:7400"].map(str::to_owned),
         pods: 1,
+        is_confined: true,
     })
 }
 

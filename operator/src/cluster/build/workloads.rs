@@ -87,7 +87,11 @@ fn template(plan: &Plan<'_>, component: Component) -> PodTemplateSpec {
         annotations: Some(string_map([("kubectl.kubernetes.io/default-container", component.as_str())])),
         ..ObjectMeta::default()
     };
-    let mut template = PodTemplateSpec { metadata: Some(metadata), spec: Some(pod(plan, component)) };
+    let mut spec = pod(plan, component);
+    if component == Component::Metadata && plan.is_confined {
+        plan.settings.trusted_nodes.confine(&mut spec);
+    }
+    let mut template = PodTemplateSpec { metadata: Some(metadata), spec: Some(spec) };
     super::rdma::add(&mut template, plan.cluster, component);
     super::network::add(&mut template, plan.cluster, component);
     super::device_sets::add(&mut template, plan.cluster, component);
