@@ -240,6 +240,13 @@ cluster:
       - operator: Exists
     # Priority class of the agent pods.
     priorityClassName: system-node-critical
+  # Limits each node to the volumes whose claims its pods use.
+  nodeAccess:
+    # `Enforce` refuses a node all other volumes, and `Audit` only reports what would be refused. If empty, `Enforce`, or `Audit`
+    # if the cluster had volumes when it was upgraded from release 0.3 or earlier.
+    mode: ""
+    # Names of the nodes that may open any volume, for example to mount volumes without a pod.
+    exemptNodes: []
   # Two data centers with a witness. The default redundancy is then `replica:4`, and there are five metadata replicas.
   stretch:
     # The two data centers, as values of the node label `topology.kubernetes.io/zone`. Each needs two nodes. If empty, stretch mode is off.

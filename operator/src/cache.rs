@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt as _};
-use k8s_api::{Snapshot, Volume};
+use k8s_api::{Cluster, Snapshot, Volume};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod, ResourceQuota};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -34,6 +34,7 @@ pub use self::trim::Trim;
 use crate::api::{ApiError, Object, with_timeout};
 use crate::cluster::GUARDS;
 use crate::diagnosis::OURS;
+use crate::node_access::Consumer;
 use crate::{Operator, connection};
 
 /// The namespace of the Leases that kubelets renew.
@@ -62,6 +63,10 @@ pub struct Caches {
     pub quotas: Cache<ResourceQuota>,
     /// Holdfast's own pods, apart from the guards; on the leader.
     pub pods: Cache<Pod>,
+    /// The pods of all namespaces that use claims, and those of gateways; on the leader.
+    pub consumers: Cache<Consumer>,
+    /// The Cluster resources; on the leader.
+    pub clusters: Cache<Cluster>,
     /// The guard pods; on the leader.
     pub guards: Cache<Pod>,
     /// The budgets of the guard pods; on the leader.
@@ -79,6 +84,8 @@ impl Caches {
             snapshots: Cache::new(Api::namespaced(client.clone(), namespace), None),
             quotas: Cache::new(Api::all(client.clone()), None),
             pods: Cache::new(Api::namespaced(client.clone(), namespace), Some(OURS)),
+            consumers: Cache::new(Api::all(client.clone()), None),
+            clusters: Cache::new(Api::namespaced(client.clone(), namespace), None),
             guards: Cache::new(Api::namespaced(client.clone(), namespace), Some(GUARDS)),
             budgets: Cache::new(Api::namespaced(client.clone(), namespace), Some(GUARDS)),
         }
@@ -92,6 +99,8 @@ pub struct Cache<K: Trim> {
     /// `None` unless the store is complete and its watch has not failed.
     synced: Mutex<Option<Store<K>>>,
     removals: AtomicU64,
+    /// Signals each event that has reached the store.
+    changed: tokio::sync::watch::Sender<()>,
     /// Announces each barrier once it has reached the store.
     barriers: broadcast::Sender<String>,
 }
@@ -100,7 +109,8 @@ impl<K: Trim> Cache<K> {
     /// An empty cache of the objects that match the selector `labels`.
     pub fn new(api: Api<K>, labels: Option<&'static str>) -> Cache<K> {
         let (barriers, _) = broadcast::channel(barrier::BACKLOG);
-        Cache { api, labels, synced: Mutex::default(), removals: AtomicU64::default(), barriers }
+        let (synced, removals, changed) = Default::default();
+        Cache { api, labels, synced, removals, changed, barriers }
     }
 
     fn synced(&self) -> MutexGuard<'_, Option<Store<K>>> {
@@ -159,6 +169,11 @@ impl<K: Trim> Cache<K> {
     /// A number that changes whenever an object may have been deleted.
     pub fn removals(&self) -> u64 {
         self.removals.load(Ordering::Relaxed)
+    }
+
+    /// Signals whenever the cached objects may have changed.
+    pub fn changes(&self) -> tokio::sync::watch::Receiver<()> {
+        self.changed.subscribe()
     }
 
     /// Keeps the cache in sync. Never returns.
@@ -237,6 +252,7 @@ impl<K: Trim> Follower<'_, K> {
                 // This fails if nobody waits, as for the barrier of another process.
                 let _ = self.cache.barriers.send(token.clone());
             }
+            self.cache.changed.send_replace(());
             return event;
         }
     }

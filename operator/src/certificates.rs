@@ -230,6 +230,12 @@ fn name_of(
     let identity = match account.strip_prefix(accounts) {
         Some("metadata") => Some((Role::Metadata, node)),
         Some("agent") => Some((Role::Agent, node)),
+        // Otherwise whoever names a node could get the volumes of a gateway.
+        Some("client") if node.ends_with(identity::GATEWAY_SUFFIX) => {
+            return Err(format!(
+                "node {node} cannot mount volumes, because such names are reserved for gateways"
+            ));
+        }
         Some("client") => Some((Role::Client, node)),
         _ => workload_of(account, accounts).and_then(|kind| kind.identity(&claim("pod-name")?, &node)),
     };
@@ -282,6 +288,12 @@ mod tests {
             ),
             ("storage:default", node.clone(), json!(["us"]), "not a ServiceAccount of this Holdfast cluster"),
             ("storage:hf-agent", node, json!(["others"]), "invalid ServiceAccount token"),
+            (
+                "storage:hf-client",
+                json!({"authentication.kubernetes.io/node-name": ["a-0.gateway"]}),
+                json!(["us"]),
+                "reserved for gateways",
+            ),
             ("storage:hf-agent", json!({}), json!(["us"]), "does not include the pod's node name"),
         ] {
             let refused = of(account, extra, audiences).expect_err(account);

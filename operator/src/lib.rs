@@ -20,6 +20,7 @@
 //! | `redundancy`, `progress` | changes of a volume's redundancy; the progress of jobs |
 //! | `provisioner`, `static_pv` | dynamic provisioning for the CSI driver, as Volume and Snapshot resources; static provisioning |
 //! | `capacity` | the CSIStorageCapacity objects that tell the scheduler which nodes take local claims |
+//! | `node_access` | the volumes that each node and gateway may use, by their pods |
 //! | `certificates` | the CA that signs the certificates of pods |
 //! | `trusted_nodes` | the nodes that may run the control plane |
 //! | `metadata_client`, `transport` | the RPC client for the metadata service; its link and the listening ports, which the program supplies |
@@ -66,6 +67,7 @@ mod mock_api;
 #[cfg(test)]
 mod mock_service;
 mod namespace_limits;
+mod node_access;
 mod populator;
 mod progress;
 pub mod provisioner;
@@ -267,6 +269,7 @@ async fn lead(operator: &Arc<Operator>) {
         () = trash::prune(Arc::clone(operator)) => {}
         () = trash::report_owners(operator) => {}
         () = namespace_limits::inodes::follow(operator) => {}
+        () = node_access::publish(operator) => {}
         () = failover::run(operator) => {}
     }
 }

@@ -161,6 +161,10 @@ rules:
   - apiGroups: [""]
     resources: [pods, persistentvolumeclaims]
     verbs: [list]
+  # A node may use the volumes of its pods.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [watch]
   # The console offers Holdfast's classes, and does not change an option that a claim's class sets.
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]

@@ -176,10 +176,10 @@ fn trimming_keeps_what_decisions_depend_on() {
                 "accessModes": ["ReadWriteMany"],
                 "capacity": {"storage": "1Gi"}, "claimRef": {"namespace": "n", "name": "c", "uid": "u"},
                 "csi": {"driver": DRIVER, "volumeHandle": "h"}, "hostPath": {"path": "/p"},
-                "nodeAffinity": {"required": {"nodeSelectorTerms": []}},
+                "mountOptions": ["ro"], "nodeAffinity": {"required": {"nodeSelectorTerms": []}},
             },
             "status": {"phase": "Bound"},
         }),
-        &[("/spec/csi", "volumeAttributes", json!({"k": "v"})), ("/spec", "mountOptions", json!(["ro"]))],
+        &[("/spec/csi", "volumeAttributes", json!({"k": "v"})), ("/spec", "volumeMode", json!("Block"))],
     );
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use k8s_api::{BackupSource, Snapshot, Volume};
+use k8s_api::{BackupSource, Cluster, Snapshot, Volume};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, ConfigMap, Container, Node, NodeStatus, PersistentVolume,
@@ -91,6 +91,7 @@ impl Trim for PersistentVolume {
                 },
             ),
             host_path: spec.host_path,
+            mount_options: spec.mount_options,
             node_affinity: spec.node_affinity,
             persistent_volume_reclaim_policy: spec.persistent_volume_reclaim_policy,
             storage_class_name: spec.storage_class_name,
@@ -172,6 +173,8 @@ impl Trim for StorageClass {
 }
 
 impl Trim for BackupSource {}
+
+impl Trim for Cluster {}
 
 impl Trim for ConfigMap {}
 

@@ -81,6 +81,9 @@ pub struct Metadata {
     /// The partitions, if there is more than one. `replicas` describes partition 0.
     #[serde(default)]
     pub partitions: Option<PartitionsReport>,
+    /// The limits of nodes to their volumes. Release 0.3 reports none.
+    #[serde(default)]
+    pub node_access: Option<status::node_access::NodeAccessReport>,
 }
 
 /// A subset of [`status::DataReport`].
@@ -137,6 +140,12 @@ impl Disk {
 }
 
 impl Report {
+    /// The mode of node access that is in effect, as the Cluster's spec spells it.
+    pub fn access_mode(&self) -> Option<String> {
+        let access = self.metadata.as_ref()?.node_access.as_ref().filter(|access| access.mode.is_some())?;
+        Some(if access.is_audit() { "Audit" } else { "Enforce" }.to_owned())
+    }
+
     /// Whether the state is `failed` only because of volumes with one copy, whose owners have accepted that they fail with a disk.
     pub fn lacks_only_single_copies(&self) -> bool {
         self.state == UpState::Failed && (self.data.copies_now, self.data.copies) == (0, 1)

@@ -153,7 +153,7 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
             .as_ref()
             .map(|report| i64::from(partitions::count(report)))
             .or(before.metadata_partitions),
-        node_access: before.node_access,
+        node_access: observed.report.as_ref().map_or(before.node_access, Report::access_mode),
         nodes: (all > 0).then(|| format!("{here}/{all}")),
         capacity: sum(|disk| disk.data_bytes),
         used: sum(
