@@ -281,6 +281,10 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::rebuild", Full, |_, tally| kubernetes::full(tally, 3, &["rebuild"])),
         exclusive("cluster::backups", Full, |_, tally| kubernetes::full(tally, 1, &["backups"])),
         exclusive("cluster::backup-source", Full, |_, tally| kubernetes::full(tally, 1, &["backups-source"])),
+        exclusive("cluster::tenants", Full, |_, tally| {
+            kubernetes::full(tally, 3, &["quotas", "trusted"])?;
+            kubernetes::full(tally, 1, &["backups-share"])
+        }),
         exclusive("cluster::disaster", Full, |_, tally| {
             kubernetes::full(tally, 1, &["disaster-before"])?;
             kubernetes::full(tally, 1, &["disaster-after"])

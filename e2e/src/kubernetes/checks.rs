@@ -52,6 +52,7 @@ mod shared;
 mod snapshots;
 mod steps;
 mod teardown;
+mod tenants;
 mod upgrade;
 mod upkeep;
 mod values;
@@ -114,6 +115,9 @@ const LONG: &[(&str, Check)] = &[
     ("rebuild", rebuild::run),
     ("backups", backups::run),
     ("backups-source", backups::source),
+    ("backups-share", backups::share),
+    ("trusted", tenants::trusted),
+    ("quotas", tenants::quotas),
     ("disaster-before", disaster::before),
     ("disaster-after", disaster::after),
     ("monitoring", monitoring::run),

@@ -1,4 +1,4 @@
-//! Volume backups of encrypted claims whose namespace is then deleted. The steps are in `backups.sh` and `backups-source.sh`.
+//! Volume backups of encrypted claims whose namespace is then deleted. The steps are in `backups.sh` and `backups-*.sh`.
 
 use std::fs;
 use std::time::Instant;
@@ -25,6 +25,11 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
 pub fn source(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     let steps = ["first_deployment", "deploy_again", "refuse_neighbor", "clean_up"];
     with_target(cluster, image, "backups-source", &steps)
+}
+
+/// One namespace takes backup plans until it is refused, and another's new claim is still backed up.
+pub fn share(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
+    with_target(cluster, image, "backups-share", &["take_all", "back_up_neighbor", "make_room", "clean_up"])
 }
 
 fn with_target(cluster: &Cluster, image: &str, test: &str, names: &[&str]) -> anyhow::Result<Outcome> {
