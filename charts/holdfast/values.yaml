@@ -66,6 +66,36 @@ operator:
   # Priority class of the operator pods.
   priorityClassName: system-cluster-critical
 
+# A key management service (KMS) for the volumes that have the option `kmsKey`. Only the operator calls it.
+kms:
+  # `vault` for Vault or OpenBao Transit, or `aws` for AWS KMS. If empty, there is no KMS.
+  provider: ""
+  # URL of the server, such as `https://vault.example.com:8200`. For AWS, the default is that of the region.
+  address: ""
+  # A Secret in Holdfast's namespace with `token` for Vault, or `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Without
+  # these, the operator uses its ServiceAccount. An entry `ca.crt` replaces the trusted CAs.
+  secretName: ""
+  # Annotations of the operator's ServiceAccount, for example `eks.amazonaws.com/role-arn`.
+  serviceAccountAnnotations: {}
+  # Settings of Vault and OpenBao.
+  vault:
+    # The role as which the operator logs in with its ServiceAccount. If empty, it uses the Secret's `token`.
+    role: ""
+    # The path of the Kubernetes or JWT auth method.
+    authPath: kubernetes
+    # The audience of the ServiceAccount's token.
+    audience: vault
+    # The path of the Transit engine.
+    transitPath: transit
+    # The namespace in Vault. If empty, the root namespace.
+    namespace: ""
+  # Settings of AWS KMS.
+  aws:
+    # The region of the keys.
+    region: ""
+    # URL of the STS server. If empty, that of the region.
+    stsEndpoint: ""
+
 # Failover of application pods when their node is lost.
 failover:
   # Delete pods that use Holdfast volumes on a lost node, so that their controllers recreate them elsewhere.

@@ -1,6 +1,7 @@
 //! The key of an encrypted volume: creating it, unwrapping it, and wrapping it with a new master key.
 //!
-//! The holder keeps the unwrapped key in memory, so a failover needs no master key.
+//! The holder keeps the unwrapped key in memory, so a failover needs no master key. If a KMS wraps the key, the operator
+//! does all of that, and sends only the volume's key.
 
 use std::fs::File;
 use std::io;
@@ -9,14 +10,17 @@ use std::path::Path;
 
 use anyhow::Context;
 use codec::{KeyError, MasterKeys, VolumeKey};
+use enroll::{FetchKeyError, KeyClient};
 use meta_client::{Session, SessionError};
 use namespace::{Answer, Lookup, PolicyChange, Reply};
-use types::Errno;
+use types::{Errno, KmsWrapped, VolumeOptions};
 
 /// How a mount of an encrypted volume gets its key.
 pub struct Keys {
     /// The master keys. A failover needs none.
     pub master: Option<MasterKeys>,
+    /// The operator, on Kubernetes.
+    pub operator: Option<KeyClient>,
     /// Memory that the holder keeps; empty until the volume is unlocked.
     pub memory: File,
 }
@@ -25,8 +29,14 @@ pub struct Keys {
 #[derive(Debug, thiserror::Error)]
 pub enum UnlockError {
     /// The user has given no master keys.
-    #[error("no key was given; name a Secret in the StorageClass, or pass --key-file")]
+    #[error("no key was given; name a Secret or a kmsKey in the StorageClass, or pass --key-file")]
     NoMasterKey,
+    /// Only the operator can unwrap or create the key.
+    #[error("its key belongs in a KMS, which only the operator on Kubernetes can use; see its option kmsKey")]
+    InKms,
+    /// The operator has not sent the key.
+    #[error(transparent)]
+    Operator(#[from] FetchKeyError),
     /// The master keys cannot unwrap the volume's key.
     #[error(
         "the Secret or key file does not fit: {0}; if it is right, look for an earlier key with `holdfast key list`"
@@ -45,18 +55,35 @@ pub enum UnlockError {
 
 impl Keys {
     /// The keys of a process that has no holder.
-    pub fn without_holder(master: MasterKeys) -> io::Result<Keys> {
-        process::forbid_core_dumps();
+    pub fn without_holder(master: Option<MasterKeys>, operator: Option<KeyClient>) -> io::Result<Keys> {
+        if master.is_some() {
+            process::forbid_core_dumps();
+        }
         let memory = rustix::fs::memfd_create("volume-key", rustix::fs::MemfdFlags::CLOEXEC)?;
-        Ok(Keys { master: Some(master), memory: memory.into() })
+        Ok(Keys { master, operator, memory: memory.into() })
     }
 
     /// Gets the volume's key, and keeps it for this engine and the next.
-    pub(crate) async fn unlock(&self, session: &Session) -> Result<(), UnlockError> {
-        let master = self.master.as_ref().ok_or(UnlockError::NoMasterKey)?;
-        warn_of_invisible_characters(session, master);
-        let Unwrapped { key, .. } = unwrap(session, master, None).await?;
+    pub(crate) async fn unlock(&self, session: &Session, options: &VolumeOptions) -> Result<(), UnlockError> {
+        let key = match &self.master {
+            Some(master) => {
+                warn_of_invisible_characters(session, master);
+                match unwrap(session, master, None).await {
+                    Err(UnlockError::InKms) => self.fetch(session).await?,
+                    unwrapped => unwrapped?.key,
+                }
+            }
+            None if options.kms_key().is_some() => self.fetch(session).await?,
+            None if KmsWrapped::is_format_of(&stored_key(session).await?) => self.fetch(session).await?,
+            None => return Err(UnlockError::NoMasterKey),
+        };
         Ok(self.memory.write_all_at(key.as_bytes(), 0)?)
+    }
+
+    async fn fetch(&self, session: &Session) -> Result<VolumeKey, UnlockError> {
+        let operator = self.operator.as_ref().ok_or(UnlockError::InKms)?;
+        process::forbid_core_dumps();
+        VolumeKey::from_bytes(&operator.fetch(session.info().volume.0).await?).ok_or(UnlockError::Service)
     }
 
     /// The key that [`Keys::unlock`] has kept.
@@ -121,9 +148,13 @@ async fn unwrap(
 ) -> Result<Unwrapped, UnlockError> {
     let volume = session.info().volume;
     loop {
-        let old = look_up(session, (namespace::row_of_key(volume), namespace::wrapped_key)).await?;
+        let old = stored_key(session).await?;
+        if KmsWrapped::is_format_of(&old) {
+            return Err(UnlockError::InKms);
+        }
+        let is_first = old.is_empty();
         let (key, mismatch) = match master.unwrap(&old) {
-            _ if old.is_empty() => (VolumeKey::generate(), None),
+            _ if is_first => (VolumeKey::generate(), None),
             Ok(key) if codec::version_of(&old) == Some(master.current()) => {
                 return Ok(Unwrapped { key, is_current: true });
             }
@@ -142,7 +173,9 @@ async fn unwrap(
                 return Ok(Unwrapped { key, is_current: true });
             }
             Reply::Failed(Errno::EAGAIN) => {}
-            Reply::Failed(Errno::EDQUOT) => {
+            Reply::Failed(Errno::EPERM) if is_first => return Err(UnlockError::InKms),
+            // With `EPERM`, the operator is about to move the key to the KMS.
+            Reply::Failed(Errno::EDQUOT | Errno::EPERM) => {
                 return match mismatch {
                     Some(error) => Err(error.into()),
                     None => Ok(Unwrapped { key, is_current: false }),
@@ -151,6 +184,10 @@ async fn unwrap(
             _ => return Err(UnlockError::Service),
         }
     }
+}
+
+async fn stored_key(session: &Session) -> Result<Vec<u8>, UnlockError> {
+    look_up(session, (namespace::row_of_key(session.info().volume), namespace::wrapped_key)).await
 }
 
 async fn look_up<T>(session: &Session, (query, parse): Lookup<T>) -> Result<T, UnlockError> {
@@ -171,7 +208,11 @@ impl Rotation {
     pub(crate) async fn follow(&mut self, session: &Session, master: &MasterKeys) -> Result<(), UnlockError> {
         let is_new = self.master.as_ref() != Some(master);
         if is_new || !self.is_done {
-            self.is_done = unwrap(session, master, self.master.as_ref()).await?.is_current;
+            self.is_done = match unwrap(session, master, self.master.as_ref()).await {
+                // Its PersistentVolume still names the Secret, and the operator rotates the key.
+                Err(UnlockError::InKms) => true,
+                unwrapped => unwrapped?.is_current,
+            };
             if self.master.replace(master.clone()).is_some() && is_new {
                 warn_of_invisible_characters(session, master);
             }

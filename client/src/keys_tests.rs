@@ -120,3 +120,25 @@ fn master_keys_may_be_saved_in_any_way() {
         }
     }
 }
+
+#[tokio::test]
+async fn master_keys_leave_a_volume_alone_that_moves_to_a_kms() {
+    let mut volume = Mounted::at(LEVEL).await;
+    let changes = vec![(VolumeOptions::KMS_KEY.into(), "k".into())];
+    volume.change(PlacementChange::SetOptions { volume: VOLUME, changes });
+    assert_eq!(volume.follow(&[(1, "a"), (2, "b")]).await, 1);
+    assert!(volume.opens_with(&[(1, "a"), (2, "b")]).await);
+
+    let wrapped =
+        types::KmsWrapped { volume: VOLUME, key: "k".into(), version: "1".into(), ciphertext: vec![1] };
+    let (old, new) = (volume.keys().await.0, wrapped.to_bytes().expect("short names"));
+    volume
+        .change(PlacementChange::Keys { volume: VOLUME, change: KeyChange::Store { old, new: new.clone() } });
+    volume.rotation.follow(&volume.session, &master(&[(3, "c")])).await.expect("nothing to do");
+    assert_eq!(volume.keys().await.0, new);
+    for master in [Some(master(&[(1, "a")])), None] {
+        let keys = super::Keys { master, operator: None, memory: tempfile::tempfile().expect("a file") };
+        let unlocked = keys.unlock(&volume.session, &VolumeOptions::default()).await;
+        assert!(matches!(unlocked, Err(super::UnlockError::InKms)) && keys.kept().is_none());
+    }
+}

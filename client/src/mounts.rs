@@ -85,6 +85,8 @@ pub struct Common {
     pub consistency: Option<Consistency>,
     /// The file with the master keys of encrypted volumes.
     pub key_file: Option<std::path::PathBuf>,
+    /// The source of the keys that a KMS wraps.
+    pub key_client: Option<enroll::KeyClient>,
     /// The copies of files of read-only volumes.
     pub file_cache: Arc<FileCache>,
     /// The read cache, if this node has one.
@@ -289,7 +291,11 @@ impl Mounts {
             .link
             .volume_key(number, is_needed)
             .context("cannot set up the memory for the volume's key")?;
-        Ok(memory.map(|memory| Keys { master, memory: memory.into() }))
+        Ok(memory.map(|memory| Keys {
+            master,
+            operator: self.common.key_client.clone(),
+            memory: memory.into(),
+        }))
     }
 
     /// Takes the master keys of a volume from a CSI driver: for its next attach or, if it is mounted, for a rotation.

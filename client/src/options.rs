@@ -69,7 +69,7 @@ impl SessionOptions {
             _ if !volume.options.is_encrypted() => Ok(()),
             // A mount that resumes has no master key.
             Some(keys) if keys.master.is_none() && keys.kept().is_some() => Ok(()),
-            Some(keys) => keys.unlock(session).await,
+            Some(keys) => keys.unlock(session, &volume.options).await,
             None => Err(UnlockError::NoMasterKey),
         };
         unlocked.map_err(|source| StartError::Locked { volume: self.volume.clone(), source })

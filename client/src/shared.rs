@@ -124,7 +124,7 @@ pub async fn open_for_gateway(mut options: SessionOptions) -> Result<RunningVolu
     if info.options.consistency != Some(Consistency::Uncached) {
         options.consistency = Some(Consistency::Cached);
     }
-    if options.keys.is_some() && !info.options.is_encrypted() {
+    if options.keys.as_ref().is_some_and(|keys| keys.master.is_some()) && !info.options.is_encrypted() {
         tracing::warn!(
             volume = options.volume,
             "a key was given, but this volume is not encrypted: its files are stored in plaintext"

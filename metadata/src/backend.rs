@@ -13,6 +13,7 @@ pub(crate) mod replicas;
 pub mod report;
 mod safety;
 mod volume_backups;
+mod wrapped_keys;
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};

@@ -186,6 +186,9 @@ impl Backend for Kubernetes {
             AdminRequest::Token(_) => {
                 Ok(AdminAnswer::refused("on Kubernetes, nodes join by themselves and need no token"))
             }
+            AdminRequest::WrappedKeys(_) => {
+                Ok(AdminAnswer::refused("only the operator handles wrapped keys"))
+            }
             _ => resources::carry_out(&self.operator, call).await,
         }
     }

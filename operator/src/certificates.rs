@@ -2,11 +2,11 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
-use enroll::{Request, Sign, VALID, audience};
+use enroll::{KeyAnswer, Request, Sign, VALID, audience};
 use identity::{Authority, Credentials, Name, Role};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
 use kube::api::PostParams;
@@ -20,6 +20,7 @@ use crate::metadata_client::MetadataClient;
 use crate::transport::Transport;
 use crate::trusted_nodes::TrustedNodes;
 use crate::workload::Kind;
+use crate::{Operator, volume_keys};
 
 /// The port on which pods enroll for certificates.
 pub const PORT: u16 = 7400;
@@ -40,6 +41,8 @@ pub struct Issuer {
     trusted_nodes: TrustedNodes,
     transport: &'static dyn Transport,
     running: Mutex<Option<Running>>,
+    /// It answers the requests for the keys of volumes, which arrive at the same port.
+    operator: OnceLock<Weak<Operator>>,
 }
 
 /// The state of an issuer that has loaded a CA. Dropping it stops signing and renewal.
@@ -59,7 +62,19 @@ impl Issuer {
         trusted_nodes: TrustedNodes,
         transport: &'static dyn Transport,
     ) -> Issuer {
-        Issuer { client, namespace, trusted_nodes, transport, running: Mutex::default() }
+        Issuer {
+            client,
+            namespace,
+            trusted_nodes,
+            transport,
+            running: Mutex::default(),
+            operator: OnceLock::new(),
+        }
+    }
+
+    /// Passes requests for the keys of volumes to `operator`. To be called before [`Issuer::start`].
+    pub fn serve_keys_of(&self, operator: &Arc<Operator>) {
+        self.operator.get_or_init(|| Arc::downgrade(operator));
     }
 
     /// The operator's own certificate, once it has one.
@@ -105,6 +120,7 @@ impl Issuer {
             accounts: format!("system:serviceaccount:{}:{resource}-", self.namespace),
             trusted_nodes: self.trusted_nodes.clone(),
             authority: current.clone(),
+            operator: self.operator.get().cloned().unwrap_or_default(),
         };
         let signing = tokio::spawn(enroll::serve(listener, Arc::clone(&credentials), Arc::new(signer)));
         credentials.note_renewal(None);
@@ -179,9 +195,17 @@ struct Signer {
     accounts: String,
     trusted_nodes: TrustedNodes,
     authority: watch::Receiver<Arc<Authority>>,
+    operator: Weak<Operator>,
 }
 
 impl Sign for Signer {
+    fn volume_key(&self, peer: Name, volume: u32) -> Pin<Box<dyn Future<Output = KeyAnswer> + Send + '_>> {
+        match self.operator.upgrade() {
+            Some(operator) => Box::pin(volume_keys::answer(operator, peer, volume)),
+            None => Box::pin(std::future::ready(KeyAnswer::Refused("it is stopping".into()))),
+        }
+    }
+
     fn sign(&self, request: Request) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send + '_>> {
         Box::pin(async move {
             let cluster = self.authority.borrow().cluster();

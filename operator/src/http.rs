@@ -25,6 +25,7 @@ pub struct Metrics {
     reconciled: AtomicU64,
     failed: AtomicU64,
     failovers: AtomicU64,
+    refused_keys: AtomicU64,
     refusals: AtomicU64,
     /// The claims of the volumes.
     pub volume_info: VolumeInfo,
@@ -59,6 +60,11 @@ impl Metrics {
         self.refusals.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Counts a request for a volume's key that got none.
+    pub fn refused_key(&self) {
+        self.refused_keys.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// The operator's own metrics in OpenMetrics format, and the line that ends a scrape.
     pub fn text(&self) -> String {
         let readiness =
@@ -66,6 +72,7 @@ impl Metrics {
         let [reconciled, failed, failovers, refusals] =
             [&self.reconciled, &self.failed, &self.failovers, &self.refusals]
                 .map(|count| count.load(Ordering::Relaxed));
+        let refused_keys = self.refused_keys.load(Ordering::Relaxed);
         format!(
             "{readiness}\
              # HELP holdfast_operator_reconciles Reconciles since startup.\n\
@@ -80,6 +87,9 @@ impl Metrics {
              # HELP holdfast_operator_namespace_refusals Attempts to create a volume or a snapshot beyond a limit of its namespace.\n\
              # TYPE holdfast_operator_namespace_refusals counter\n\
              holdfast_operator_namespace_refusals_total {refusals}\n\
+             # HELP holdfast_operator_key_refusals Requests for the key of a volume that got none since startup.\n\
+             # TYPE holdfast_operator_key_refusals counter\n\
+             holdfast_operator_key_refusals_total {refused_keys}\n\
              # EOF\n"
         )
     }
@@ -112,7 +122,10 @@ fn page(operator: &Operator, request: &Request<Incoming>) -> Response<Full<Bytes
         "/metrics" => (
             StatusCode::OK,
             "application/openmetrics-text; version=1.0.0; charset=utf-8",
-            operator.issuer.metrics() + &operator.metrics.volume_info.text() + &operator.metrics.text(),
+            operator.issuer.metrics()
+                + &operator.keys.health.text()
+                + &operator.metrics.volume_info.text()
+                + &operator.metrics.text(),
         ),
         "/healthz" | "/readyz" => (StatusCode::OK, "text/plain; charset=utf-8", "ok\n".to_owned()),
         _ => (
@@ -133,7 +146,7 @@ mod tests {
     #[test]
     fn the_page_about_metrics_has_what_a_scrape_has() {
         let page = include_str!("../../docs/reference/metrics.md");
-        let text = Metrics::default().text();
+        let text = Metrics::default().text() + &crate::volume_keys::Health::default().text();
         let samples = text.lines().filter(|line| !line.starts_with('#'));
         let samples: Vec<&str> = samples.filter_map(|line| line.split(' ').next()).collect();
         let gauges: Vec<&str> =

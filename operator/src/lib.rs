@@ -23,6 +23,7 @@
 //! | `node_access` | the volumes that each node and gateway may use, by their pods |
 //! | `certificates` | the CA that signs the certificates of pods |
 //! | `trusted_nodes` | the nodes that may run the control plane |
+//! | `volume_keys` | the keys of volumes in a KMS: who gets one, their moves and rotations |
 //! | `metadata_client`, `transport` | the RPC client for the metadata service; its link and the listening ports, which the program supplies |
 //! | `admin`, `tunnel` | the JSON API over TLS, with claims and pods; its client, which goes through a kubeconfig |
 //! | `diagnosis`, `bundle` | what `holdfast doctor` and `holdfast support-bundle` read from the API server |
@@ -87,6 +88,7 @@ pub mod uninstall_check;
 mod volume;
 mod volume_backup;
 mod volume_info;
+mod volume_keys;
 mod workload;
 
 use std::sync::Arc;
@@ -132,6 +134,7 @@ struct Operator {
     unmanaged: cluster::adopt::Unmanaged,
     health: volume::health::Reported,
     capacity: capacity::Observed,
+    keys: volume_keys::VolumeKeys,
     limits: namespace_limits::State,
     trash: trash::Owners,
     /// The Leases of all nodes.
@@ -164,6 +167,7 @@ impl Operator {
             unmanaged: cluster::adopt::Unmanaged::default(),
             health: volume::health::Reported::default(),
             capacity: capacity::Observed::default(),
+            keys: volume_keys::VolumeKeys::default(),
             limits: namespace_limits::State::default(),
             trash: trash::Owners::default(),
             client,
@@ -231,6 +235,7 @@ pub async fn run(
     end: impl Future,
 ) -> anyhow::Result<()> {
     let operator = Arc::new(Operator::with_transport(connect().await?, settings, transport));
+    operator.issuer.serve_keys_of(&operator);
     http::serve(Arc::clone(&operator)).await?;
     admin::serve(Arc::clone(&operator))?;
     let Settings { namespace, pod, .. } = &operator.settings;
@@ -260,6 +265,7 @@ async fn lead(operator: &Arc<Operator>) {
         () = idle::run(&operator.caches.volumes, operator) => {}
         () = volume::claims::follow(operator) => {}
         () = volume::health::follow(operator) => {}
+        () = volume_keys::keep(operator) => {}
         () = capacity::publish(operator) => {}
         () = volume::small_writes::follow(operator) => {}
         () = idle::run(&operator.caches.snapshots, operator) => {}

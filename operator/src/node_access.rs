@@ -58,7 +58,6 @@ pub enum AccessError {
 
 /// What the holder of a client certificate may do with a volume, whether or not the cluster enforces that. It reads the pods from
 /// the API server, so it works on a standby operator too.
-#[allow(dead_code)]
 pub async fn may_use(
     operator: &Operator,
     service: &impl VolumeService,

@@ -35,6 +35,8 @@ pub struct Settings {
     pub drain_protection: bool,
     /// Whether the chart's NetworkPolicies admit only some scrapers to the metrics.
     pub restricted_metrics: bool,
+    /// The KMS that wraps the keys of volumes.
+    pub kms: Option<kms::Settings>,
 }
 
 impl Settings {
@@ -76,6 +78,7 @@ impl Settings {
             failover: switch("HOLDFAST_FAILOVER")?,
             drain_protection: switch("HOLDFAST_DRAIN_PROTECTION")?,
             restricted_metrics: switch("HOLDFAST_RESTRICTED_METRICS")?,
+            kms: kms::Settings::from_variables(&get)?,
         })
     }
 }

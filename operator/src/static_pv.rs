@@ -151,10 +151,17 @@ pub(crate) fn volume_mode(is_block: bool) -> Option<String> {
 }
 
 /// Whether mounts of the volume need a Secret with its key.
-pub(crate) fn is_encrypted(volume: &Volume) -> bool {
-    let encryption =
-        volume.status.as_ref().and_then(|status| status.fields.get(types::VolumeOptions::ENCRYPTION));
+pub(crate) fn needs_secret(volume: &Volume) -> bool {
+    let Some(status) = &volume.status else { return false };
+    let encryption = status.fields.get(types::VolumeOptions::ENCRYPTION);
     encryption.is_some_and(|encryption| encryption != types::Encryption::None.as_str())
+        && !has_kms_key(&status.fields)
+}
+
+/// Whether these options name a key in the KMS.
+pub(crate) fn has_kms_key(fields: &k8s_api::OptionFields) -> bool {
+    let name = fields.get(types::VolumeOptions::KMS_KEY);
+    name.is_some_and(|name| !types::spelling::is_one_of(name, &["none"]))
 }
 
 /// A claim for the Volume `name`, and a PersistentVolume that is reserved for it.
@@ -175,7 +182,7 @@ pub(crate) fn objects(
         )
     })?;
     anyhow::ensure!(
-        secret.is_some() || !is_encrypted(volume),
+        secret.is_some() || !needs_secret(volume),
         "Volume {name} is encrypted; name the Secret with its key with --secret"
     );
     let pv_name = pv_name(name);

@@ -44,15 +44,31 @@ pub fn run(args: &KeyArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// A master key, such as `2` or `2 of volumes in the KMS`.
+pub(crate) fn master_key(version: Option<u32>, kms_key: Option<&str>) -> Option<String> {
+    match (version, kms_key) {
+        (Some(version), Some(name)) => Some(format!("{version} of {name} in the KMS")),
+        (None, Some(name)) => Some(format!("{name} in the KMS")),
+        (version, None) => version.map(|version| version.to_string()),
+    }
+}
+
 fn table(report: KeysReport) -> Table {
-    let version = |version: Option<u32>| version.map_or("none".into(), |version| version.to_string());
+    let version = |version: Option<u32>, kms_key: Option<String>| {
+        master_key(version, kms_key.as_deref()).unwrap_or_else(|| "none".into())
+    };
     let mut table = Table::new(&["KEY", "VERSION", "REPLACED", "BY"]);
     let restored = report.earlier.iter().find(|key| key.current);
     let current = restored.map_or("current".into(), |key| format!("current ({})", key.number));
     for key in report.earlier {
-        let by = key.replaced_by.unwrap_or_else(|| "key restore".into());
-        table.row([key.number.to_string(), version(key.key_version), time(key.replaced_at), by]);
+        let by = key.replaced_by.unwrap_or_else(|| "key restore or operator".into());
+        table.row([
+            key.number.to_string(),
+            version(key.key_version, key.wrapped_by),
+            time(key.replaced_at),
+            by,
+        ]);
     }
-    table.row([current, version(report.key_version), "-".into(), "-".into()]);
+    table.row([current, version(report.key_version, report.wrapped_by), "-".into(), "-".into()]);
     table
 }

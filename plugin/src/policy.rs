@@ -184,12 +184,14 @@ async fn get(server: &Server, volume: &str, json: bool) -> anyhow::Result<()> {
         tier,
         cold_redundancy,
         key_version,
+        wrapped_by,
         rotation_blocker,
         data_size,
         ..
     } = policy;
     let redundancy = cold_redundancy.map_or(redundancy.clone(), |cold| format!("{redundancy}, cold {cold}"));
-    let encryption = key_version.map_or(encryption.clone(), |version| format!("{encryption}, key {version}"));
+    let encryption = crate::key::master_key(key_version, wrapped_by.as_deref())
+        .map_or(encryption.clone(), |key| format!("{encryption}, key {key}"));
     let mut table = Table::new(&[
         "VOLUME",
         "REDUNDANCY",

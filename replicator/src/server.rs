@@ -74,7 +74,12 @@ async fn serve(options: &Options, backups: &mut Option<Backups>) -> anyhow::Resu
     register(&mut dir, service.as_ref()).await?;
     let placement = member.placement().await?;
     let uplink = placement.uplink();
-    let storage = LocalStorage { service, placement: placement.clone(), keys: options.keys.clone() };
+    let storage = LocalStorage {
+        service,
+        placement: placement.clone(),
+        keys: options.keys.clone(),
+        key_client: member.key_client(),
+    };
     let site = storage.into_site(member.node(), dir.identity().starts);
     let backups = backups.insert(Backups::new(site.clone(), Arc::clone(&port), options.keys.is_some()));
     let mut supervisor = Supervisor::new(site, placement, port, listener.into_std()?);

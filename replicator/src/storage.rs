@@ -5,11 +5,12 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use clock::SystemClock;
 use codec::{MasterKeys, VolumeKey};
+use enroll::KeyClient;
 use extents::{Extents, Placement};
 use meta_client::MetaService;
 use namespace::{Answer, Command, Envelope, PolicyChange, Reply, SessionInfo, VolumeInfo};
 use one_way::{BoxFuture, Site, Storage};
-use types::{Errno, SessionId, VolumeId};
+use types::{Errno, KmsWrapped, SessionId, VolumeId};
 
 /// Reads the master keys. It is called for each transfer, so a rotation needs no restart.
 pub type KeySource = Arc<dyn Fn() -> anyhow::Result<MasterKeys> + Send + Sync>;
@@ -22,6 +23,8 @@ pub struct LocalStorage {
     pub placement: Arc<dyn Placement>,
     /// The master keys of encrypted volumes.
     pub keys: Option<KeySource>,
+    /// The source of the keys that a KMS wraps.
+    pub key_client: Option<KeyClient>,
 }
 
 impl Storage for LocalStorage {
@@ -39,7 +42,7 @@ impl Storage for LocalStorage {
             extents.note_stored(volume.used);
             if volume.options.is_encrypted() {
                 let name = String::from_utf8_lossy(&volume.name);
-                let key = self.key(volume.id, session).await;
+                let key = self.key(volume, session).await;
                 if let Some(key) =
                     key.map_err(|error| format!("cannot unlock the encrypted volume {name}: {error:#}"))?
                 {
@@ -60,15 +63,19 @@ impl LocalStorage {
 
     /// A writer creates the key and wraps it with the current master key, because nobody mounts a secondary. A reader gets `None` for
     /// a volume that was never written.
-    async fn key(&self, volume: VolumeId, writer: Option<SessionId>) -> anyhow::Result<Option<VolumeKey>> {
-        let master = self.keys.as_ref().context(
-            "there is no master key; start the replicator (on one machine, `holdfast up`) with --key-file",
-        )?()?;
+    async fn key(&self, info: &VolumeInfo, writer: Option<SessionId>) -> anyhow::Result<Option<VolumeKey>> {
+        let volume = info.id;
         loop {
             let Answer::Rows(rows) = self.service.read(namespace::row_of_key(volume)).await? else {
                 bail!("cannot read its key");
             };
             let old = namespace::wrapped_key(&rows).ok().context("its key is malformed")?;
+            if KmsWrapped::is_format_of(&old) || info.options.kms_key().is_some() {
+                return self.key_from_kms(volume).await.map(Some);
+            }
+            let master = self.keys.as_ref().context(
+                "there is no master key; start the replicator (on one machine, `holdfast up`) with --key-file",
+            )?()?;
             let key = (!old.is_empty()).then(|| master.unwrap(&old)).transpose()?;
             let Some(session) = writer.filter(|_| codec::version_of(&old) != Some(master.current())) else {
                 return Ok(key);
@@ -94,5 +101,14 @@ impl LocalStorage {
                 other => bail!("cannot store its key: {other:?}"),
             }
         }
+    }
+
+    async fn key_from_kms(&self, volume: VolumeId) -> anyhow::Result<VolumeKey> {
+        let operator = self.key_client.as_ref().context(
+            "its key belongs in a KMS, which only the operator on Kubernetes can use; see its option kmsKey",
+        )?;
+        process::forbid_core_dumps();
+        VolumeKey::from_bytes(&operator.fetch(volume.0).await?)
+            .context("the operator has sent a malformed key")
     }
 }

@@ -1,6 +1,8 @@
 {{- /* With `helm upgrade --reuse-values`, the values of an older release may lack failover, drainProtection and seLinux. */}}
 {{- $failover := ne (toString (.Values.failover).enabled) "false" }}
 {{- $seLinuxType := dig "type" "spc_t" (.Values.seLinux | default dict) }}
+{{- $kms := .Values.kms | default dict }}
+{{- $logsIn := and (eq (toString $kms.provider) "vault") ($kms.vault).role }}
 {{- $drainProtection := ne (toString (.Values.drainProtection).enabled) "false" -}}
 apiVersion: v1
 kind: ServiceAccount
@@ -9,6 +11,10 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "holdfast.labels" (dict "component" "operator") | nindent 4 }}
+  {{- with $kms.serviceAccountAnnotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 automountServiceAccountToken: false
 ---
 # Permissions for the objects that make up a Cluster, in the release namespace.
@@ -293,6 +299,16 @@ spec:
             {{- with include "holdfast.trustedNodes" . }}
             - {name: HOLDFAST_TRUSTED_NODES, value: {{ . | quote }}}
             {{- end }}
+            {{- if $kms.provider }}
+            {{- range $name, $value := dict "PROVIDER" $kms.provider "ADDRESS" $kms.address
+              "SECRET" (and $kms.secretName "/etc/holdfast/kms") "VAULT_JWT" (and $logsIn "/var/run/holdfast/vault/token")
+              "VAULT_ROLE" ($kms.vault).role "VAULT_AUTH_PATH" ($kms.vault).authPath "VAULT_TRANSIT_PATH" ($kms.vault).transitPath
+              "VAULT_NAMESPACE" ($kms.vault).namespace "AWS_REGION" ($kms.aws).region "AWS_STS_ENDPOINT" ($kms.aws).stsEndpoint }}
+            {{- if $value }}
+            - {name: HOLDFAST_KMS_{{ $name }}, value: {{ $value | quote }}}
+            {{- end }}
+            {{- end }}
+            {{- end }}
             # Settings for the pods that the operator creates.
             - {name: HOLDFAST_IMAGE, value: {{ include "holdfast.image" (dict "root" . "image" .Values.image) | quote }}}
             - {name: HOLDFAST_SAMBA_IMAGE, value: {{ include "holdfast.sambaImage" . | quote }}}
@@ -318,5 +334,21 @@ spec:
           {{- include "holdfast.restricted" . | nindent 10 }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
+            {{- if $kms.secretName }}
+            - {name: kms, mountPath: /etc/holdfast/kms, readOnly: true}
+            {{- end }}
+            {{- if $logsIn }}
+            - {name: vault-login, mountPath: /var/run/holdfast/vault, readOnly: true}
+            {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}
+        {{- if $kms.secretName }}
+        # The operator has other work, so it starts without the Secret too.
+        - {name: kms, secret: {secretName: {{ $kms.secretName | quote }}, optional: true}}
+        {{- end }}
+        {{- if $logsIn }}
+        - name: vault-login
+          projected:
+            sources:
+              - serviceAccountToken: {path: token, audience: {{ $kms.vault.audience | default "vault" | quote }}, expirationSeconds: 3600}
+        {{- end }}

@@ -53,3 +53,14 @@ before other templates can fail with a less helpful error.
 {{- fail (printf "no node matches trustedNodeSelector; first run `kubectl label node NODE %s` for each node that you trust" (include "holdfast.trustedNodes" $ | replace "," " ")) }}
 {{- end }}
 {{- end }}
+{{- with .Values.kms }}
+{{- if and (not .provider) (or .address .secretName (.vault).role (.aws).region) }}
+{{- fail "the values under kms have no effect without kms.provider; set it to vault or aws" }}
+{{- end }}
+{{- if and (eq (toString .provider) "vault") (not (and .address (or .secretName (.vault).role))) }}
+{{- fail "Vault needs kms.address, and either kms.vault.role or a token in kms.secretName" }}
+{{- end }}
+{{- if and (eq (toString .provider) "aws") (not (.aws).region) }}
+{{- fail "AWS KMS needs kms.aws.region" }}
+{{- end }}
+{{- end }}

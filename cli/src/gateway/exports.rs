@@ -211,7 +211,7 @@ impl<'a> Opener<'a> {
 
     async fn open(&self, volume: &str) -> anyhow::Result<RunningVolume> {
         let options = SessionOptions {
-            keys: self.master_keys(volume)?.map(Keys::without_holder).transpose()?,
+            keys: Some(Keys::without_holder(self.master_keys(volume)?, self.member.key_client())?),
             volume: volume.to_owned(),
             arena_bytes: arena_bytes(self.memory.plan),
             memory: Arc::clone(&self.memory),

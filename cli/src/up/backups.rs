@@ -28,6 +28,7 @@ impl BackupWorker {
         let has_master_key = keys.is_some();
         let storage = LocalStorage {
             service: Arc::clone(&parts.service),
+            key_client: None,
             placement: Arc::clone(&parts.placement),
             keys,
         };

@@ -74,6 +74,8 @@ struct Start<'a> {
     left: PendingRecoveries,
     /// The connection to a cluster's metadata service.
     metadata: Option<Arc<rpc::Link>>,
+    /// The source of the keys that a KMS wraps.
+    key_client: Option<enroll::KeyClient>,
     began: Instant,
     starting: Starting,
 }
@@ -103,6 +105,7 @@ impl Parts {
             dir,
             left: PendingRecoveries::new(),
             metadata: None,
+            key_client: None,
             began,
             starting,
         };
@@ -324,6 +327,7 @@ impl Start<'_> {
             self.check_against_cluster(service.as_ref()).await?;
         }
         self.metadata = Some(Arc::clone(member.metadata()));
+        self.key_client = member.key_client();
         let parts = self.serve(service, placement, None, NodeAgent::default(), new_volumes).await?;
         Ok(Parts { credentials: Some(Arc::clone(member.credentials())), uplink, ..parts })
     }
@@ -401,6 +405,7 @@ impl Start<'_> {
             new_volumes,
             consistency: self.args.consistency,
             key_file: self.args.key_file.clone(),
+            key_client: self.key_client,
             file_cache: FileCache::new(
                 self.dir.path().to_path_buf(),
                 self.args.file_cache_bytes(),

@@ -82,6 +82,10 @@ impl Admin {
                 .keys(&call.by, request)
                 .await
                 .unwrap_or_else(|error| AdminAnswer::later(format!("{error:#}"))),
+            AdminRequest::WrappedKeys(request) => self
+                .wrapped_keys(request)
+                .await
+                .unwrap_or_else(|error| AdminAnswer::later(format!("{error:#}"))),
             AdminRequest::DamagedFiles => AdminAnswer::Checked(self.readability.damaged_files()),
             AdminRequest::Policy { volume } => self.policy(&volume).await,
             _ => self.driver.admin(call).await,
@@ -150,7 +154,8 @@ impl Admin {
             tier: options.tier.to_string(),
             cold_redundancy: options.cold_redundancy.map(|redundancy| redundancy.to_string()),
             options: Some(options.values()),
-            key_version: codec::version_of(&wrapped),
+            key_version: super::keys::version_of(&wrapped),
+            wrapped_by: super::keys::kms_key_of(&wrapped),
             rotation_blocker: super::keys::rotation_blocker(self.driver.level(), wrapped, earlier)
                 .map(Box::new),
             data_size: self.meter.of(volume.id),

@@ -5,9 +5,19 @@ use namespace::{Answer, Command, EarlierKey, Envelope, KeyChange, PlacementChang
 use status::admin::AdminAnswer;
 use status::keys::{EarlierKeyReport, KeyAction, KeyRequest, KeysReport};
 use status::problem::{Code, Problem};
-use types::{Errno, Feature};
+use types::{Errno, Feature, KmsWrapped};
 
 use super::admin::Admin;
+
+/// The version of the master key that a wrapped key names. Those of AWS KMS have no number.
+pub(super) fn version_of(wrapped: &[u8]) -> Option<u32> {
+    codec::version_of(wrapped).or_else(|| KmsWrapped::parse(wrapped)?.version.parse().ok())
+}
+
+/// The KMS key that a wrapped key names.
+pub(super) fn kms_key_of(wrapped: &[u8]) -> Option<String> {
+    KmsWrapped::parse(wrapped).map(|wrapped| wrapped.key)
+}
 
 /// Why mounts would not rotate the key of a volume now.
 pub(super) fn rotation_blocker(level: u32, current: Vec<u8>, earlier: Vec<EarlierKey>) -> Option<Problem> {
@@ -62,7 +72,11 @@ impl Admin {
         };
         let (current, earlier) = parse(&rows)?;
         let earlier = earlier.iter().map(|key| self.key_report(key, &current)).collect();
-        Ok(AdminAnswer::Keys(KeysReport { key_version: codec::version_of(&current), earlier }))
+        Ok(AdminAnswer::Keys(KeysReport {
+            key_version: version_of(&current),
+            wrapped_by: kms_key_of(&current),
+            earlier,
+        }))
     }
 
     fn key_report(&self, key: &EarlierKey, current: &[u8]) -> EarlierKeyReport {
@@ -72,7 +86,8 @@ impl Admin {
         };
         EarlierKeyReport {
             number: key.number,
-            key_version: codec::version_of(&key.wrapped),
+            key_version: version_of(&key.wrapped),
+            wrapped_by: kms_key_of(&key.wrapped),
             replaced_at: u64::try_from(key.replaced.0 / 1_000_000_000).unwrap_or(0),
             replaced_by: key.node.map(name_of),
             current: key.wrapped == current,

@@ -259,7 +259,7 @@ async fn plan_bind(operator: &Operator, new: &NewClaim, id: u32) -> Result<Claim
         ))
     };
     let secret =
-        static_pv::is_encrypted(&volume).then(|| secret_of(&class, &claim).ok_or_else(no_key)).transpose()?;
+        static_pv::needs_secret(&volume).then(|| secret_of(&class, &claim).ok_or_else(no_key)).transpose()?;
     let binding = Binding { claim, class: class.name_any() };
     let (persistent_volume, claim) =
         static_pv::objects(&name, &volume, secret, binding).map_err(HttpError::refused)?;

@@ -131,7 +131,8 @@ async fn reconcile(cluster: Arc<Cluster>, operator: Arc<Operator>) -> Result<Act
         }
         Err(error) => return Err(error),
     };
-    let status = status::of(&cluster, &observed);
+    let mut status = status::of(&cluster, &observed);
+    operator.keys.health.set_condition(operator.settings.kms.is_some(), &mut status.conditions);
     set_status(&api, cluster.as_ref(), &operator.known_status("Cluster", &status).await).await?;
     let shows_progress = !status.jobs.is_empty()
         || status.drains.iter().any(|drain| !drain.allowed)

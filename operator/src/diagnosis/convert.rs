@@ -24,6 +24,13 @@ pub fn cluster(cluster: &Cluster) -> facts::Cluster {
         reason: ready.map(|ready| ready.reason.clone()).unwrap_or_default(),
         message: status.message.unwrap_or_else(|| "no operator has reconciled it yet".into()),
         next_action: status.next_action,
+        kms_problem: status
+            .conditions
+            .iter()
+            .find(|condition| {
+                condition.r#type == crate::volume_keys::CONDITION && condition.status == "False"
+            })
+            .map(|condition| condition.message.clone()),
         voters: status.metadata_replicas.iter().filter(|replica| replica.state != "learns").count(),
     }
 }

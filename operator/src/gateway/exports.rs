@@ -1,9 +1,10 @@
 //! Decides which claims a Gateway may export. A refused claim does not affect the others.
 
-use k8s_api::{Export, Protocol};
+use k8s_api::{Export, Protocol, Volume};
 use kube::ResourceExt;
 
 use super::Context;
+use crate::api::get;
 use crate::claim::{self, Bound};
 use crate::metadata_client::VolumeService;
 use crate::workload::{Obstacle, SyncError, require_secret};
@@ -78,7 +79,15 @@ async fn resolve_one(
         return unusable("is read-only; set readOnly");
     }
     // The kubelet passes the keys to Samba's mounts.
-    let secret = bound.csi.node_stage_secret_ref.as_ref().filter(|_| !is_smb);
+    let mut secret = bound.csi.node_stage_secret_ref.as_ref().filter(|_| !is_smb);
+    // A PersistentVolume cannot drop its Secret when the key moves to the KMS.
+    if secret.is_some() {
+        let status = get::<Volume>(&operator.api(), &bound.volume).await?.and_then(|volume| volume.status);
+        let is_in_kms = |status: k8s_api::VolumeStatus| {
+            status.wrapped_by.is_some() && crate::static_pv::has_kms_key(&status.fields)
+        };
+        secret = secret.filter(|_| !status.is_some_and(is_in_kms));
+    }
     // The pod would have two volumes of the same name.
     if (is_smb || secret.is_some()) && resolved.iter().flatten().any(|other| other.bound.id == bound.id) {
         return unusable("has the same volume as an earlier export; remove one entry");

@@ -254,7 +254,15 @@ pub fn options(
         fields.set(VolumeOptions::CONSISTENCY, None);
     }
     let (encryption, none) = (VolumeOptions::ENCRYPTION, Encryption::None.as_str());
-    if fields.get(encryption).is_some_and(|cipher| cipher != none) {
+    let class_encrypts = fields.get(encryption).is_some_and(|cipher| cipher != none);
+    // A class that was chosen for its encryption decides about the KMS too. Otherwise the volume keeps its KMS key.
+    let class_decides = parameter(class, VolumeOptions::KMS_KEY).is_some()
+        || class_encrypts && choices.storage_class.is_some();
+    if !class_decides {
+        let kept = source.options.get(VolumeOptions::KMS_KEY).filter(|_| !choices.unencrypted);
+        fields.set(VolumeOptions::KMS_KEY, kept.map(String::as_str));
+    }
+    if class_encrypts {
         ensure!(
             !choices.unencrypted,
             "StorageClass {class_name} encrypts its claims; with --unencrypted, choose another with --storage-class"

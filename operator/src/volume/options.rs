@@ -47,6 +47,7 @@ pub async fn sync(volume: &Volume, name: &str, service: &MetadataClient, status:
         status.next_action = Some("create a Volume with another name, and copy the files".into());
     }
     status.key_version = policy.key_version.map(i64::from);
+    status.wrapped_by.clone_from(&policy.wrapped_by);
     match policy.rotation_blocker {
         Some(blocker) => set(&mut status.conditions, ROTATABLE, false, "Waiting".into(), blocker.message),
         None => status.conditions.retain(|condition| condition.r#type != ROTATABLE),
@@ -100,6 +101,7 @@ pub fn is_current(volume: &Volume, status: &VolumeStatus, policy: &Policy) -> bo
     changes(volume, policy).is_empty()
         && status.fields == shown(policy)
         && status.key_version == policy.key_version.map(i64::from)
+        && status.wrapped_by == policy.wrapped_by
         && status.conditions.iter().any(|condition| condition.r#type == ROTATABLE)
             == policy.rotation_blocker.is_some()
         && (stored.is_none() || stored == status.stored)

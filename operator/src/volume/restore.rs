@@ -49,7 +49,9 @@ pub async fn run(
     let report = match record(volume, service).await? {
         Some(report) => report,
         None => {
-            if volume.spec.options().is_ok_and(|options| options.is_encrypted()) {
+            if volume.spec.options().is_ok_and(|options| options.is_encrypted())
+                && !static_pv::has_kms_key(&volume.spec.fields)
+            {
                 key_secret(operator)?;
             }
             namespace_limits::admit_volume(volume, service, operator).await?;
@@ -76,6 +78,11 @@ pub async fn run(
     };
     let secret = match service.admin(AdminRequest::Policy { volume: name }).await {
         Ok(AdminAnswer::Policy(policy)) if policy.encryption == Encryption::None.as_str() => None,
+        Ok(AdminAnswer::Policy(policy))
+            if policy.options.as_ref().is_some_and(|all| all.contains_key(VolumeOptions::KMS_KEY)) =>
+        {
+            None
+        }
         Ok(AdminAnswer::Policy(_)) => Some(key_secret(operator)?),
         Ok(_) => return Err(MetadataError::unexpected()),
         Err(error) => return Err(later(error)),
@@ -192,7 +199,7 @@ fn key_secret(operator: &Operator) -> Result<SecretReference, MetadataError> {
     let installation = installation.as_ref().ok_or_else(|| later("waiting for the Cluster"))?;
     let name = installation.cluster.spec.replicator.as_ref().and_then(|settings| settings.key_secret.clone());
     let name = name.ok_or_else(|| {
-        later("the volume is encrypted; set the chart value cluster.replicator.keySecret to a Secret with this cluster's keys")
+        later("the volume is encrypted; set the chart value cluster.replicator.keySecret to a Secret with this cluster's keys, or use a StorageClass with a kmsKey")
     })?;
     Ok(SecretReference { name: Some(name), namespace: Some(operator.settings.namespace.clone()) })
 }

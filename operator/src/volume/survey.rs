@@ -145,6 +145,7 @@ mod tests {
             ("/policy", "tier", json!("mirror")),
             ("/policy", "cold_redundancy", json!("ec:4+2")),
             ("/policy", "key_version", json!(2)),
+            ("/policy", "wrapped_by", json!("volumes")),
             ("/policy", "rotation_blocker", json!({"code": "too-many-keys", "message": "no room"})),
             ("/policy/data_size", "stored_bytes", json!(0)),
         ] {

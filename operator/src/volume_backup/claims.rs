@@ -61,7 +61,7 @@ impl Inventory {
     ) -> Result<Inventory, SyncError> {
         let has_keys = cluster.spec.replicator.as_ref().is_some_and(|settings| settings.key_secret.is_some());
         let resources = if has_keys { Vec::new() } else { operator.caches.volumes.all().await? };
-        let encrypted = resources.iter().filter(|volume| static_pv::is_encrypted(volume));
+        let encrypted = resources.iter().filter(|volume| static_pv::needs_secret(volume));
         Ok(Inventory {
             cluster_id: service.cluster_id(),
             claims: claims

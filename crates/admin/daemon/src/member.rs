@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, anyhow, ensure};
 use clock::SystemClock;
-use enroll::Enrollment;
 use enroll::join::Membership;
+use enroll::{Enrollment, KeyClient};
 use identity::{Credentials, Name, Role};
 use meta_client::{MetaService, Remote};
 use remote::{Map, MetadataWire, PartitionLinks, changing_places, node_number, places};
@@ -52,8 +52,8 @@ pub struct Member {
     who: Arc<Credentials>,
     metadata: Arc<Link>,
     partitions: Arc<PartitionLinks>,
-    /// The operator has signed its certificate, for the name that Kubernetes has for this node.
-    is_enrolled: bool,
+    /// The address of the operator that has signed its certificate, for the name that Kubernetes has for this node.
+    operator: Option<String>,
     /// It has joined with a token.
     has_joined: bool,
 }
@@ -75,11 +75,14 @@ impl Member {
                 (who, changing_places(addresses))
             }
         };
-        let is_enrolled = matches!(options, ClusterOptions::Given { enroll: Some(_), .. });
+        let operator = match options {
+            ClusterOptions::Given { enroll: Some(enroll), .. } => Some(enroll.operator.clone()),
+            _ => None,
+        };
         let has_joined = matches!(options, ClusterOptions::Joined(_));
         let partitions = PartitionLinks::new(replicas.clone(), Arc::clone(&who));
         let metadata = Link::among(replicas, Role::Metadata, Arc::clone(&who), Limits::default());
-        Ok(Member { who, metadata, partitions, is_enrolled, has_joined })
+        Ok(Member { who, metadata, partitions, operator, has_joined })
     }
 
     /// The same for a gateway beside the standalone `holdfast up` that serves `data`.
@@ -89,7 +92,7 @@ impl Member {
         let who = access.credentials(Role::Client, node).context("cannot issue the gateway's certificate")?;
         let partitions = PartitionLinks::new(addresses.clone(), Arc::clone(&who));
         let metadata = Link::among(addresses, Role::Metadata, Arc::clone(&who), Limits::default());
-        Ok(Member { who, metadata, partitions, is_enrolled: false, has_joined: false })
+        Ok(Member { who, metadata, partitions, operator: None, has_joined: false })
     }
 
     /// The identity in its certificate.
@@ -107,6 +110,11 @@ impl Member {
         &self.who
     }
 
+    /// The source of the volume keys that a KMS wraps, on Kubernetes.
+    pub fn key_client(&self) -> Option<KeyClient> {
+        self.operator.clone().map(|operator| KeyClient { operator, who: Arc::clone(&self.who) })
+    }
+
     /// The connection to the metadata service.
     pub fn metadata(&self) -> &Arc<Link> {
         &self.metadata
@@ -116,7 +124,7 @@ impl Member {
     /// distinguish that from a wrong directory.
     pub fn is_renamed(&self, dir: &DataDir) -> bool {
         let identity = dir.identity();
-        self.is_enrolled && identity.cluster == self.name().cluster && identity.node != self.node()
+        self.operator.is_some() && identity.cluster == self.name().cluster && identity.node != self.node()
     }
 
     /// Refuses a data directory of another cluster or node.

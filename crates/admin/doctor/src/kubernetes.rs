@@ -73,6 +73,8 @@ pub struct Cluster {
     pub message: String,
     /// The operator's advice.
     pub next_action: Option<String>,
+    /// The message of its condition `KmsReady`, if that is false.
+    pub kms_problem: Option<String>,
     /// The number of metadata replicas that should vote.
     pub voters: usize,
 }

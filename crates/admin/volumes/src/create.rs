@@ -40,6 +40,7 @@ pub(crate) fn checked_options(mut options: VolumeOptions) -> Result<VolumeOption
         options.redundancy.get_or_insert(Redundancy::copies(1));
     }
     options.check_placement().map_err(|error| Refusal::new(ErrorCode::Invalid, error))?;
+    options.check_kms_key().map_err(|error| Refusal::new(ErrorCode::Invalid, error))?;
     Ok(options)
 }
 

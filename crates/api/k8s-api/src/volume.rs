@@ -254,6 +254,9 @@ pub struct VolumeStatus {
     /// backup needs them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_version: Option<i64>,
+    /// Name of the KMS key that is that master key. It follows `kmsKey`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wrapped_by: Option<String>,
     /// Consistency mode that the volume was created with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consistency: Option<String>,

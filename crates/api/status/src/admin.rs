@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::access::{AccessRequest, RefusedNode};
-use crate::problem::{Code, Problem};
+pub use crate::options::Policy;
+use crate::problem::Code;
 use crate::scrub::{ScrubRequest, ScrubStatus};
 use crate::snapshot::{ChangedFile, SnapshotReport, SnapshotRequest};
 use crate::volume::{VolumeReport, VolumeRequest};
@@ -173,6 +174,8 @@ pub enum AdminRequest {
     Conflict(crate::conflict::ConflictRequest),
     /// Lists, restores or deletes earlier keys of an encrypted volume: [`AdminAnswer::Keys`].
     Keys(crate::keys::KeyRequest),
+    /// The operator reads or stores keys that a KMS wraps: [`AdminAnswer::WrappedKeys`].
+    WrappedKeys(crate::keys::WrappedKeyRequest),
     /// Lists or changes the protected metadata backups: [`AdminAnswer::Backups`].
     Backups(crate::backup::BackupRequest),
     /// Shows or changes volume backups, their targets and their plans: [`AdminAnswer::VolumeBackup`].
@@ -244,6 +247,11 @@ pub enum AdminAnswer {
     Conflicts(crate::conflict::ConflictPage),
     /// The keys of a volume.
     Keys(crate::keys::KeysReport),
+    /// Wrapped keys, for the operator.
+    WrappedKeys {
+        /// In the order of their volumes' IDs.
+        keys: Vec<crate::keys::WrappedKey>,
+    },
     /// Protected metadata backups.
     Backups(crate::backup::ProtectedBackups),
     /// Volume backups, their targets or their plans.
@@ -549,37 +557,6 @@ pub struct PlacementReport {
     /// The state of stretch mode, if it is on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stretch: Option<Box<crate::stretch::StretchReport>>,
-}
-
-/// The storage policy of a volume, in the text forms of its options.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Policy {
-    /// The redundancy that new data gets.
-    pub redundancy: String,
-    /// The compression that new data gets.
-    pub compression: String,
-    /// The encryption of all data.
-    pub encryption: String,
-    /// Whether new data is deduplicated.
-    pub dedupe: bool,
-    /// Which data goes to the bucket.
-    #[serde(default)]
-    pub tier: String,
-    /// The redundancy of cold data on the disks.
-    pub cold_redundancy: Option<String>,
-    /// All options in the volume's row that are set, by name. `None` if the server does not know [`AdminRequest::ModifyVolume`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub options: Option<std::collections::BTreeMap<String, String>>,
-    /// The version of the master key that protects the volume, once it was mounted.
-    pub key_version: Option<u32>,
-    /// Why a rotation of that key would have to wait.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rotation_blocker: Option<Box<Problem>>,
-    /// The volume's data, once it was measured.
-    pub data_size: Option<crate::volume::DataSize>,
-    /// How its data is actually stored, once that was checked.
-    #[serde(default)]
-    pub stored: Option<crate::damage::StoredData>,
 }
 
 /// The policy of a directory or a file, in the text forms of its options. What is `None` is inherited.

@@ -1,4 +1,4 @@
-//! Requests about the earlier keys of an encrypted volume. No answer contains a key.
+//! Requests about the keys of encrypted volumes. Only the answers for the operator contain keys, and those are wrapped.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +28,9 @@ pub enum KeyAction {
 pub struct KeysReport {
     /// The version of the master key that the current key names. `None` if there is no key yet, or it is malformed.
     pub key_version: Option<u32>,
+    /// The KMS key that wraps the current key, if one does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wrapped_by: Option<String>,
     /// The keys that were replaced, oldest first.
     pub earlier: Vec<EarlierKeyReport>,
 }
@@ -39,10 +42,54 @@ pub struct EarlierKeyReport {
     pub number: u32,
     /// The version of the master key that it names. `None` if it is malformed.
     pub key_version: Option<u32>,
+    /// The KMS key that wraps it, if one does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wrapped_by: Option<String>,
     /// When it was first replaced, in seconds since 1970.
     pub replaced_at: u64,
     /// The node that replaced it, or `None` for an administrator.
     pub replaced_by: Option<String>,
     /// Whether it has become the current key again.
     pub current: bool,
+}
+
+/// A request of the operator, which keeps the keys of volumes in a KMS.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WrappedKeyRequest {
+    /// The volume's ID.
+    pub volume: u32,
+    /// What to do.
+    pub action: WrappedKeyAction,
+}
+
+/// What to do with wrapped keys.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum WrappedKeyAction {
+    /// Answers with the volume's key.
+    Get,
+    /// Answers with the keys of the next volumes after this one that a KMS wraps or is to wrap; with none at the end.
+    ListAfter,
+    /// Replaces the key if it still is `old`, and answers as `Get`.
+    Store {
+        /// The expected current key; empty for the first.
+        old: Vec<u8>,
+        /// The new wrapped key.
+        new: Vec<u8>,
+    },
+}
+
+/// The stored key of an encrypted volume.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct WrappedKey {
+    /// The volume's ID.
+    pub volume: u32,
+    /// Its name, unless it is deleted and only the trash or its snapshots keep its data.
+    pub name: Option<String>,
+    /// Its option `kmsKey`.
+    pub kms_key: Option<String>,
+    /// The wrapped key; empty if it has none yet.
+    pub wrapped: Vec<u8>,
+    /// Whether it is replicated, backed up or being restored. Always false in a list.
+    pub is_exported: bool,
 }

@@ -1,10 +1,10 @@
 //! The table of volume options as JSON, and the values that a volume has.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use types::{OptionKind, Period, VOLUME_OPTIONS, VolumeOption, VolumeOptions};
 
-use crate::admin::Policy;
 use crate::overview::Claim;
+use crate::problem::Problem;
 use crate::volume::VolumeReport;
 
 /// One option, with all that a form needs to offer it.
@@ -67,6 +67,40 @@ pub fn value(option: &VolumeOption, volume: &VolumeReport, policy: &Policy) -> S
         VolumeOptions::TRASH_RETENTION => Period(volume.trash_retention_seconds as u32).to_string(),
         _ => policy.value(option),
     }
+}
+
+/// The storage policy of a volume, in the text forms of its options.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Policy {
+    /// The redundancy that new data gets.
+    pub redundancy: String,
+    /// The compression that new data gets.
+    pub compression: String,
+    /// The encryption of all data.
+    pub encryption: String,
+    /// Whether new data is deduplicated.
+    pub dedupe: bool,
+    /// Which data goes to the bucket.
+    #[serde(default)]
+    pub tier: String,
+    /// The redundancy of cold data on the disks.
+    pub cold_redundancy: Option<String>,
+    /// All options in the volume's row that are set, by name. `None` if the server does not know [`AdminRequest::ModifyVolume`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub options: Option<std::collections::BTreeMap<String, String>>,
+    /// The version of the master key that protects the volume, once it was mounted.
+    pub key_version: Option<u32>,
+    /// The KMS key that is that master key. It follows the option `kmsKey`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wrapped_by: Option<String>,
+    /// Why a rotation of that key would have to wait.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation_blocker: Option<Box<Problem>>,
+    /// The volume's data, once it was measured.
+    pub data_size: Option<crate::volume::DataSize>,
+    /// How its data is actually stored, once that was checked.
+    #[serde(default)]
+    pub stored: Option<crate::damage::StoredData>,
 }
 
 impl Policy {

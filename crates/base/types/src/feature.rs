@@ -101,6 +101,8 @@ pub enum Feature {
     LoggedWrites,
     /// A mount grants the locks of a file itself while no other mount uses them.
     LockLeases,
+    /// A KMS wraps the keys of volumes, and only the operator stores such keys.
+    KmsKeys,
 }
 
 impl Feature {
@@ -151,6 +153,7 @@ impl Feature {
             | Feature::Repacking
             | Feature::FencedJournals
             | Feature::LimitedTokens
+            | Feature::KmsKeys
             | Feature::LoggedWrites
             | Feature::LockLeases => 3,
         }

@@ -13,6 +13,7 @@
 //! | `option_table`, `option_kind` | the table that describes each option, and the parsers of their values |
 //! | `placement` | device classes, locality and spread: the options that say where data lies |
 //! | `block` | block volumes: their file, its size and their space limit |
+//! | `kms` | the option `kmsKey`, and volume keys that a KMS wraps |
 //! | `limits` | a volume's limits on throughput and operations, and its use of the read cache |
 //! | `volume_changes` | the validated changes of a request to modify a volume |
 //! | `path_policy` | the options that a directory or a file can override |
@@ -36,6 +37,7 @@ mod consistency;
 mod errno;
 mod feature;
 mod ids;
+mod kms;
 pub mod limits;
 mod option_kind;
 mod option_table;
@@ -62,6 +64,7 @@ pub use feature::{FEATURE_LEVEL, Feature};
 pub use ids::{
     Dseq, Epoch, ExtentId, FragmentId, FragmentKind, Grant, GroupId, Ino, LayoutId, SessionId, VolumeId,
 };
+pub use kms::KmsWrapped;
 pub use option_kind::OptionKind;
 pub use option_table::{OptionStorage, VOLUME_OPTIONS, VolumeOption};
 pub use pages::{PAGES_MAX, PageSet};

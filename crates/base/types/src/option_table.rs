@@ -74,11 +74,25 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
         kind: OptionKind::Choice(&["none", "aes-256-gcm"]),
         default: "none",
         help: "Encryption of file data: `none` or `aes-256-gcm`.\n\n\
-               Mounts need the key, from `holdfast up --key-file` or from the Secret that the PersistentVolume names. A clone has \
-               the encryption of its source.",
+               Mounts need the key, from `holdfast up --key-file`, from the Secret that the PersistentVolume names, or from a KMS. \
+               A clone has the encryption of its source.",
         fixed: Some("copy the files to a new volume instead"),
         per_path: false,
         level: Feature::Policies.level(),
+        storage: OptionStorage::Volume,
+    },
+    VolumeOption {
+        name: VolumeOptions::KMS_KEY,
+        flag: "kms-key",
+        value_name: "KEY",
+        kind: OptionKind::Name,
+        default: "none",
+        help: "The key in the KMS that protects an encrypted volume, or `none` for a Secret or key file.\n\n\
+               It is the name of a Transit key in Vault, or of an alias in AWS KMS without `alias/`. It needs Kubernetes, because only the \
+               operator calls the KMS. A change rewrites no data.",
+        fixed: None,
+        per_path: false,
+        level: Feature::KmsKeys.level(),
         storage: OptionStorage::Volume,
     },
     VolumeOption {

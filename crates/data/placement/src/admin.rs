@@ -103,6 +103,7 @@ impl Driver {
             AdminRequest::Volume(_)
             | AdminRequest::Snapshot(_)
             | AdminRequest::Conflict(_) | AdminRequest::Keys(_)
+            | AdminRequest::WrappedKeys(_)
             | AdminRequest::Backups(_)
             | AdminRequest::VolumeBackup(_)
             | AdminRequest::DamagedFiles

@@ -205,10 +205,13 @@ pub(crate) async fn options_blocker(driver: &Driver, levels: Levels) -> Option<S
     if let Err(error) = driver.require_level_of(levels.cluster).await {
         return Some(error.to_string());
     }
-    debug_assert!(levels.clients <= 2, "the driver does not track the clients of level {}", levels.clients);
+    debug_assert!(levels.clients <= 3, "the driver does not track the clients of level {}", levels.clients);
     let mut nodes = driver.old_clients().await;
     if nodes.is_empty() && levels.clients >= 2 {
         nodes.clone_from(&driver.hints().clients_below_level_2);
+    }
+    if nodes.is_empty() && levels.clients >= Feature::Repacking.level() {
+        nodes = driver.clients_without_carriers();
     }
     let (named, others) = nodes.split_at(nodes.len().min(NAMED_MAX));
     let others = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };

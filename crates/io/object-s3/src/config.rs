@@ -168,7 +168,7 @@ impl Config {
         self.url_of("sts", given.or(self.endpoint.as_deref()))
     }
 
-    fn url_of(&self, service: &str, endpoint: Option<&str>) -> Result<String, ConfigError> {
+    pub(crate) fn url_of(&self, service: &str, endpoint: Option<&str>) -> Result<String, ConfigError> {
         let region = &self.region;
         let country = if region.starts_with("cn-") { ".cn" } else { "" };
         let at_aws = format!("https://{service}.{region}.amazonaws.com{country}");

@@ -54,14 +54,18 @@ impl Keys {
 
     /// Gives the SDK valid credentials for the next attempt.
     pub(crate) async fn prepare(&self) -> Result<(), Failure> {
-        let credentials = match &self.source {
-            Source::Files(files) => {
-                files.read().map_err(|error| Failure::new(Cause::Lasting, error.to_string()))?
-            }
-            Source::WebIdentity(identity) => identity.credentials().await?,
-        };
+        let credentials = self.current().await?;
         *self.prepared.0.lock() = Some(credentials);
         Ok(())
+    }
+
+    pub(crate) async fn current(&self) -> Result<Credentials, Failure> {
+        match &self.source {
+            Source::Files(files) => {
+                files.read().map_err(|error| Failure::new(Cause::Lasting, error.to_string()))
+            }
+            Source::WebIdentity(identity) => identity.credentials().await,
+        }
     }
 
     /// Notes that the store has refused the credentials of an attempt that began at `time`. Returns whether new ones can be had.

@@ -13,6 +13,7 @@
 //! | `listing`, `version`, `locks` | listings of versions or objects; requests for one version; Object Lock |
 //! | `retry`, `progress` | which failures are repeated, and when; timeouts on a lack of progress |
 //! | `errors` | what a failed request means, and what to do about it |
+//! | `service` | the same connections and credentials for another service, such as a KMS |
 //! | `behavior` | checksums, versioning and lifecycle rules, for `holdfast bucket check` |
 
 mod bandwidth;
@@ -27,6 +28,7 @@ mod network;
 mod progress;
 mod proxy;
 mod retry;
+mod service;
 #[cfg(test)]
 mod tests;
 mod upload;
@@ -54,10 +56,11 @@ use errors::{Action, Failure};
 use network::{Network, Server};
 pub use proxy::Proxy;
 use retry::Repeat;
+pub use service::{Service, ServiceConfig, ServiceError};
 use upload::Uploads;
 
 /// Looks up an environment variable. An empty one counts as missing.
-type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Opens the store with these settings; see [`S3Store::open`].
 pub fn open(spec: &StoreSpec) -> Result<Arc<dyn BackupStore>, ConfigError> {

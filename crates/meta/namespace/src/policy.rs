@@ -14,8 +14,8 @@ use crate::{Fingerprint, fingerprints, keys, path_policies, row, volume_key};
 /// A change by a mount: `Done`, or `Fenced` if its session is closed. From feature level 1 on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PolicyChange {
-    /// Replaces the wrapped key of an encrypted volume. `EAGAIN` if another mount has changed it first, and `EDQUOT`
-    /// if the volume has too many [earlier keys](crate::EarlierKey).
+    /// Replaces the wrapped key of an encrypted volume. `EAGAIN` if another mount has changed it first, `EDQUOT`
+    /// if the volume has too many [earlier keys](crate::EarlierKey), and `EPERM` if its key belongs in a KMS.
     SetKey {
         /// The expected current key; empty when the first key is set.
         old: Vec<u8>,

@@ -5,10 +5,13 @@
 //! The service cannot tell a rotation from a mount that stores garbage. So a second row keeps every key that was replaced,
 //! until an administrator deletes it. When that row is full, the key stays as it is: dropping the oldest would let a node
 //! push the good key out. Nodes cannot read the row, so a retired master key unlocks nothing for them.
+//!
+//! The operator hands out the key in a row that a KMS wraps to the nodes of that row's volume. So such a key gets into a row
+//! in two ways only: the operator stores one that names this volume, or a clone inherits that of its source.
 
 use alloc::vec;
 use alloc::vec::Vec;
-use types::{Errno, Feature, Nanos, VolumeId};
+use types::{Errno, Feature, KmsWrapped, Nanos, VolumeId, VolumeOptions};
 
 use crate::Lookup;
 use crate::command::Reply;
@@ -17,7 +20,7 @@ use crate::level::{has_feature, level_in};
 use crate::overlay::Overlay;
 use crate::query::Query;
 use crate::row::{self, volume::Volume};
-use crate::rows::RowsError;
+use crate::rows::{Rows, RowsError};
 use crate::tx::Outcome;
 use crate::wire::{wire_enum, wire_struct};
 
@@ -62,15 +65,24 @@ impl Earlier {
     }
 }
 
-/// An administrator's change of a volume's keys. `ENOENT` if the volume has never had an earlier key.
+/// A change of a volume's keys by an administrator or the operator. The first two are `ENOENT` if the volume has never had an
+/// earlier key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum KeyChange {
     /// Makes the earlier key with this number current, and keeps the one that it replaces. `ENOENT` if there is none.
     Restore(u32),
     /// Deletes the earlier keys with these numbers.
     Delete(Vec<u32>),
+    /// As [`PolicyChange::SetKey`](crate::PolicyChange::SetKey), without a session, and also for keys that a KMS wraps. `EINVAL` if
+    /// the new one names another volume. It keeps only the latest earlier key of a KMS key that is rotated.
+    Store {
+        /// The expected current key; empty when the first key is set.
+        old: Vec<u8>,
+        /// The new wrapped key.
+        new: Vec<u8>,
+    },
 }
-wire_enum!(KeyChange { 1 => Restore(number), 2 => Delete(numbers) });
+wire_enum!(KeyChange { 1 => Restore(number), 2 => Delete(numbers), 3 => Store { old, new } });
 
 pub(crate) fn earlier_key(volume: VolumeId) -> Vec<u8> {
     keys::with(volume, kind::KEY, &[&[EARLIER]])
@@ -134,8 +146,7 @@ pub fn reads_earlier_keys(query: &Query, volume: VolumeId) -> bool {
     }
 }
 
-/// Replaces the wrapped key `old` by `new`. `EAGAIN` if the stored key is neither of the two, and `EDQUOT` if
-/// there is no room to keep it.
+/// Replaces the wrapped key `old` by `new` for a mount. `EPERM` if a KMS wraps either, or is to wrap the volume's key.
 pub(crate) fn set(
     over: &mut Overlay<'_>,
     now: Nanos,
@@ -144,8 +155,31 @@ pub(crate) fn set(
     old: &[u8],
     new: &[u8],
 ) -> Outcome<Reply> {
+    let is_for_kms = encrypted_options(over, volume)?.kms_key().is_some()
+        || KmsWrapped::is_format_of(old)
+        || KmsWrapped::is_format_of(new);
+    if is_for_kms && has_feature(over, Feature::KmsKeys)? {
+        return Err(Errno::EPERM.into());
+    }
+    replace(over, now, volume, Some(node), old, new).map(|()| Reply::Done)
+}
+
+/// `EINVAL` unless the volume exists and is encrypted.
+fn encrypted_options(over: &Overlay<'_>, volume: VolumeId) -> Outcome<VolumeOptions> {
     let options = row::get::<Volume>(over, &keys::volume(volume))?.and_then(|volume| volume.options.0);
-    if !options.is_some_and(|options| options.is_encrypted()) || !(1..=WRAPPED_MAX).contains(&new.len()) {
+    Ok(options.filter(VolumeOptions::is_encrypted).ok_or(Errno::EINVAL)?)
+}
+
+/// `EAGAIN` if the stored key is neither `old` nor `new`, and `EDQUOT` if there is no room to keep it.
+fn replace(
+    over: &mut Overlay<'_>,
+    now: Nanos,
+    volume: VolumeId,
+    node: Option<u64>,
+    old: &[u8],
+    new: &[u8],
+) -> Outcome<()> {
+    if !(1..=WRAPPED_MAX).contains(&new.len()) {
         return Err(Errno::EINVAL.into());
     }
     let current: Vec<u8> = row::get(over, &key(volume))?.unwrap_or_default();
@@ -154,7 +188,13 @@ pub(crate) fn set(
     }
     if !current.is_empty() && current != new && has_feature(over, Feature::EarlierKeys)? {
         let mut earlier: Earlier = row::get(over, &earlier_key(volume))?.unwrap_or_default();
-        earlier.keep(current, now, Some(node))?;
+        // A KMS may rotate its keys on a schedule, which must not fill the row.
+        let kms_key = |wrapped: &[u8]| KmsWrapped::parse(wrapped).map(|wrapped| wrapped.key);
+        let rotated = kms_key(new);
+        if rotated.is_some() && rotated == kms_key(&current) {
+            earlier.keys.retain(|key| kms_key(&key.wrapped) != rotated);
+        }
+        earlier.keep(current, now, node)?;
         let value = row::value(&earlier);
         if value.len() > EARLIER_BYTES_MAX {
             return Err(Errno::EDQUOT.into());
@@ -162,7 +202,20 @@ pub(crate) fn set(
         over.put(earlier_key(volume), value);
     }
     over.put(key(volume), row::value(&new.to_vec()));
-    Ok(Reply::Done)
+    Ok(())
+}
+
+fn store(over: &mut Overlay<'_>, now: Nanos, volume: VolumeId, old: &[u8], new: &[u8]) -> Outcome<()> {
+    // Without the row, the volume's deletion may have passed it, and would leave a new one behind.
+    if over.get(&key(volume))?.is_none() {
+        crate::deletion::volume_in_use(over, volume)?;
+    }
+    encrypted_options(over, volume)?;
+    let names_volume = KmsWrapped::parse(new).is_some_and(|wrapped| wrapped.volume == volume);
+    if KmsWrapped::is_format_of(new) && !names_volume {
+        return Err(Errno::EINVAL.into());
+    }
+    replace(over, now, volume, None, old, new)
 }
 
 /// Applies a [`KeyChange`]. A restore works also when the row is full.
@@ -172,17 +225,24 @@ pub(crate) fn change(
     volume: VolumeId,
     change: &KeyChange,
 ) -> Outcome<()> {
-    let mut earlier: Earlier = row::get(over, &earlier_key(volume))?.ok_or(Errno::ENOENT)?;
-    match change {
+    let stored: Option<Earlier> = row::get(over, &earlier_key(volume))?;
+    let earlier = match change {
+        KeyChange::Store { old, new } => return store(over, now, volume, old, new),
         KeyChange::Restore(number) => {
+            let mut earlier = stored.ok_or(Errno::ENOENT)?;
             // Without this row, the volume's deletion has passed it, and would leave a new one behind.
             let current = row::get(over, &key(volume))?.ok_or(Errno::ENOENT)?;
             let found = earlier.keys.iter().find(|key| key.number == *number).ok_or(Errno::ENOENT)?;
             over.put(key(volume), row::value(&found.wrapped));
             earlier.keep(current, now, None)?;
+            earlier
         }
-        KeyChange::Delete(numbers) => earlier.keys.retain(|key| !numbers.contains(&key.number)),
-    }
+        KeyChange::Delete(numbers) => {
+            let mut earlier = stored.ok_or(Errno::ENOENT)?;
+            earlier.keys.retain(|key| !numbers.contains(&key.number));
+            earlier
+        }
+    };
     over.put(earlier_key(volume), row::value(&earlier));
     Ok(())
 }

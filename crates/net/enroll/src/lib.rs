@@ -7,6 +7,8 @@
 //! The protocol runs over TLS 1.3 with a server certificate only. The client sends a [`Request`] as JSON and closes its side of the
 //! stream; the operator does the same with an [`Answer`]. Each message is limited to 64 KiB.
 //!
+//! A process that has a certificate asks for the key of a volume in the same way, with a [`KeyClient`].
+//!
 //! Outside Kubernetes, processes [`join`] with a token, and the metadata leader signs.
 
 mod client;
@@ -15,10 +17,12 @@ mod monitor;
 mod server;
 #[cfg(test)]
 mod tests;
+mod volume_key;
 
 pub use client::Enrollment;
 pub use monitor::monitor;
 pub use server::{Sign, VALID, serve};
+pub use volume_key::{FetchKeyError, KeyAnswer, KeyClient};
 
 use std::io;
 use std::time::Duration;

@@ -6,14 +6,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use identity::Credentials;
+use identity::{Credentials, Name, name_of};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
-use crate::{Answer, EXCHANGE_MAX, Request, read};
+use crate::volume_key::KeyRequest;
+use crate::{Answer, EXCHANGE_MAX, KeyAnswer, Request, read};
 
 /// How long a certificate is valid.
 pub const VALID: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -25,6 +26,16 @@ const AT_ONCE: usize = 64;
 pub trait Sign: Send + Sync + 'static {
     /// The certificate, valid for [`VALID`], or the reason why there is none.
     fn sign(&self, request: Request) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send + '_>>;
+
+    /// The key of the volume with this ID, if the holder of the certificate `peer` may have it.
+    fn volume_key(&self, peer: Name, volume: u32) -> Pin<Box<dyn Future<Output = KeyAnswer> + Send + '_>>;
+}
+
+#[derive(serde::Deserialize)]
+#[serde(untagged)]
+enum AnyRequest {
+    Certificate(Request),
+    Key(KeyRequest),
 }
 
 /// Answers requests for certificates, for ever.
@@ -54,13 +65,21 @@ pub async fn serve(listener: TcpListener, who: Arc<Credentials>, signer: Arc<dyn
 }
 
 async fn answer(stream: TcpStream, who: &Credentials, signer: &dyn Sign) -> io::Result<()> {
-    let config = who.server_for_newcomers().map_err(io::Error::other)?;
+    let config = who.server_for_anyone().map_err(io::Error::other)?;
     let mut stream = TlsAcceptor::from(config).accept(stream).await?;
-    let request: Request = read(&mut stream).await?;
-    let answer = match signer.sign(request).await {
-        Ok(certificate) => Answer::Certificate(certificate),
-        Err(why) => Answer::Refused(why),
+    let peer = stream.get_ref().1.peer_certificates().and_then(|chain| name_of(chain.first()?).ok());
+    let request: AnyRequest = read(&mut stream).await?;
+    let answer = match (request, peer) {
+        (AnyRequest::Certificate(request), _) => {
+            serde_json::to_vec(&signer.sign(request).await.map_or_else(Answer::Refused, Answer::Certificate))?
+        }
+        (AnyRequest::Key(request), Some(peer)) => {
+            serde_json::to_vec(&signer.volume_key(peer, request.key_of_volume).await)?
+        }
+        (AnyRequest::Key(_), None) => {
+            serde_json::to_vec(&KeyAnswer::Refused("the request has no certificate".into()))?
+        }
     };
-    stream.write_all(&serde_json::to_vec(&answer)?).await?;
+    stream.write_all(&answer).await?;
     stream.shutdown().await
 }

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use uuid::Uuid;
 
-use crate::{Enrollment, Request, Sign, serve};
+use crate::{Enrollment, KeyAnswer, KeyClient, Request, Sign, serve};
 
 /// A machine that has other work is slow; nothing here takes a second.
 async fn soon(done: impl Future<Output = ()>) {
@@ -27,6 +27,14 @@ impl Sign for ByToken {
             let name = Name { cluster: self.0.cluster(), role: Role::Agent, node: request.token };
             self.0.certify(&name, &request.public_key, crate::server::VALID).map_err(|why| why.to_string())
         })
+    }
+
+    /// Each node has one volume, whose key is the node's name.
+    fn volume_key(&self, peer: Name, volume: u32) -> Pin<Box<dyn Future<Output = KeyAnswer> + Send + '_>> {
+        Box::pin(std::future::ready(match peer.node == format!("node-{volume}") {
+            true => KeyAnswer::Key(peer.node.into_bytes()),
+            false => KeyAnswer::Refused("it has no pod".into()),
+        }))
     }
 }
 
@@ -115,4 +123,23 @@ async fn the_warning_has_the_error_of_a_failed_renewal() {
         }
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_key_goes_to_the_name_in_the_certificate() {
+    let authority = Authority::new(Uuid::new_v4()).unwrap();
+    let certificate = authority.certificate().to_owned();
+    let (_keep, at) = operator(authority).await;
+    let (_dir, enrollment) = pod(&certificate, "node-7", &at);
+    soon(enrollment.ready()).await;
+    let client = KeyClient { operator: at.clone(), who: Credentials::load(&enrollment.certs).unwrap() };
+    assert_eq!(client.fetch(7).await.unwrap(), b"node-7");
+    assert!(client.fetch(8).await.unwrap_err().to_string().ends_with("it has no pod"));
+
+    let anonymous = identity::PendingEnrollment::new(certificate).unwrap().client().unwrap();
+    let (name, stream) = ("operator".try_into().unwrap(), TcpStream::connect(&at).await.unwrap());
+    let mut stream = tokio_rustls::TlsConnector::from(anonymous).connect(name, stream).await.unwrap();
+    stream.write_all(br#"{"key_of_volume": 7}"#).await.unwrap();
+    stream.shutdown().await.unwrap();
+    assert!(matches!(crate::read::<KeyAnswer>(&mut stream).await.unwrap(), KeyAnswer::Refused(_)));
 }

@@ -12,6 +12,7 @@ const COSIGN: &str = "3.0.4";
 const MDBOOK: &str = "0.5.2";
 const MDBOOK_MERMAID: &str = "0.17.0";
 const MINIO: &str = "2025.01.20.14.49.07";
+const VAULT: &str = "2.0.1";
 
 /// The version of [`prometheus`].
 pub const PROMETHEUS: &str = "2.34.0";
@@ -19,6 +20,11 @@ pub const PROMETHEUS: &str = "2.34.0";
 /// Returns the path of `minio`.
 pub fn minio() -> anyhow::Result<PathBuf> {
     program("minio", "minio-server", MINIO)
+}
+
+/// Returns the path of `vault`.
+pub fn vault() -> anyhow::Result<PathBuf> {
+    program("vault", "vault", VAULT)
 }
 
 /// Returns the path of `cosign`.

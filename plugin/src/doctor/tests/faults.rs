@@ -58,6 +58,15 @@ pub const ALL: &[Fault] = &[
             "stored": {"redundancies": ["replica:1"], "is_below_policy": true},
         }))
     }),
+    ("keys Warning []", "describe clusters.holdfast.io", |w| {
+        w.kubernetes.clusters.iter_mut().flatten().for_each(|one| one.kms_problem = Some("sealed".into()))
+    }),
+    ("keys Warning [web]", "key list apps/web", |w| {
+        w.overview.claims[1].policy = parsed(json!({
+            "redundancy": "replica:3", "compression": "", "encryption": "", "dedupe": false, "tier": "local",
+            "key_version": 1, "options": {"kmsKey": "volumes"},
+        }))
+    }),
     ("keys Warning [web]", "key list apps/web", |w| {
         w.overview.claims[1].policy = parsed(json!({
             "redundancy": "replica:3", "compression": "", "encryption": "", "dedupe": false, "tier": "local",

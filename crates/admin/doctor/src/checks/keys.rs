@@ -1,13 +1,16 @@
-//! Encrypted volumes whose keys cannot be rotated.
+//! Encrypted volumes whose keys cannot be rotated, and the KMS.
 
+use status::admin::Policy;
 use status::finding::Severity::Warning;
 use status::problem::Code;
 use status::text::shell_word;
+use types::VolumeOptions;
 
 use super::Draft;
 use crate::Facts;
 
 pub(super) fn keys(facts: &Facts<'_>, found: &mut Vec<Draft>) {
+    found.extend(kms(facts));
     for claim in &facts.overview.claims {
         let blocker = claim.policy.as_ref().and_then(|policy| policy.rotation_blocker.as_ref());
         // The wait for a feature level ends by itself.
@@ -21,4 +24,42 @@ pub(super) fn keys(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             claims: vec![claim.title()],
         }));
     }
+}
+
+fn kms_key(policy: &Policy) -> Option<&String> {
+    policy.options.as_ref()?.get(VolumeOptions::KMS_KEY)
+}
+
+/// The operator's problem with the KMS, or else the keys that are not where their option says.
+fn kms(facts: &Facts<'_>) -> Option<Draft> {
+    let claims =
+        |matches: fn(&Policy) -> bool| facts.claims(|claim| claim.policy.as_ref().is_some_and(matches));
+    if let Some(kubernetes) = facts.kubernetes
+        && let Some(cause) =
+            kubernetes.clusters.iter().flatten().find_map(|cluster| cluster.kms_problem.clone())
+    {
+        return Some(Draft {
+            code: Code::KmsFailing,
+            severity: Warning,
+            summary: "the operator cannot use the KMS for all volumes".into(),
+            cause,
+            advice: "running mounts are not affected, but new ones may wait; keep all old keys until this is solved".into(),
+            command: kubernetes.kubectl("describe clusters.holdfast.io"),
+            claims: claims(|policy| kms_key(policy).is_some() || policy.wrapped_by.is_some()),
+        });
+    }
+    let moving = claims(|policy| {
+        let has_key = policy.key_version.is_some() || policy.wrapped_by.is_some();
+        has_key && kms_key(policy) != policy.wrapped_by.as_ref()
+    });
+    let command = facts.holdfast(&format!("key list {}", shell_word(moving.first()?)));
+    Some(Draft {
+        code: Code::KmsFailing,
+        severity: Warning,
+        summary: "some keys have not followed the option kmsKey yet".into(),
+        cause: "the operator moves them within a minute, if it has a KMS".into(),
+        advice: "keep the old master key; if this lasts, check the chart value kms.provider".into(),
+        command,
+        claims: moving,
+    })
 }

@@ -140,6 +140,8 @@ codes! {
     BelowPolicy = "below-policy",
     /// The key of an encrypted volume cannot be rotated until some of its earlier keys are deleted.
     TooManyKeys = "too-many-keys",
+    /// The operator cannot use the KMS, so new mounts of its volumes wait, or it cannot move or rotate a volume's key.
+    KmsFailing = "kms-failing",
     /// Several copies of some data are on one node or in one zone.
     PoorSpread = "poor-spread",
     /// In stretch mode, a data center or the witness does not respond, or the link between the data centers is cut.

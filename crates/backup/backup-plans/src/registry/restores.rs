@@ -271,6 +271,10 @@ fn settings(
     let saved =
         if source.is_encrypted && !spec.allow_unencrypted { Encryption::Aes256Gcm } else { Encryption::None };
     options.insert(VolumeOptions::ENCRYPTION.to_owned(), saved.to_string());
+    // The operator names the KMS key that a claim is to have. Otherwise the backup's is a last resort, because the KMS may be gone.
+    if saved == Encryption::None || spec.owner.is_some() || has_master_key {
+        options.remove(VolumeOptions::KMS_KEY);
+    }
     options.extend(spec.options.clone());
     // The request names the mode only to have it checked. A StorageClass may serve both modes, whatever its consistency.
     if !is_block {
@@ -284,10 +288,11 @@ fn settings(
         Code::Refused,
         format!("{volume} was encrypted; add --unencrypted to restore it without encryption"),
     )?;
+    let has_kms_key = options.get(VolumeOptions::KMS_KEY).is_some_and(|key| key != "none");
     require(
-        has_master_key || !is_encrypted,
+        has_master_key || has_kms_key || !is_encrypted,
         Code::Refused,
-        "the new volume is to be encrypted, and the backup worker has no master key; start it with --key-file, or add --unencrypted",
+        "the new volume is to be encrypted, and the backup worker has no master key; start it with --key-file, or add --kms-key or --unencrypted",
     )?;
     Ok((bytes, options))
 }

@@ -78,6 +78,8 @@ impl Driver {
         new: &VolumeOptions,
     ) -> Result<(), Problem> {
         let old = &volume.options;
+        new.check_kms_key()
+            .map_err(|error| Problem::new(Code::Invalid, format!("cannot change volume {name}: {error}")))?;
         if new.tier != old.tier && new.tier != Tier::Local && !self.offload().is_configured {
             return Err(refused(format!("cannot change volume {name}: {}", Tier::NO_BUCKET)));
         }

@@ -141,7 +141,7 @@ impl WebIdentity {
                 expires_at: began + life,
             },
             (Err(failure), Some(issued)) => {
-                tracing::warn!(error = %failure.error, "cannot renew the credentials of the bucket; the old ones are still valid");
+                tracing::warn!(error = %failure.error, "cannot renew the credentials of a web identity; the old ones are still valid");
                 Issued { tried_at: Instant::now(), renew_at: Instant::now() + RENEWAL_PAUSE, ..issued }
             }
             (Err(mut failure), None) => {

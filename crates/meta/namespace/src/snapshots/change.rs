@@ -173,10 +173,11 @@ fn clone(
     }
     let encryption = snapshot.volume.options.0.as_ref().map(|options| options.encryption).unwrap_or_default();
     let accounting = snapshot.volume.accounting();
-    let options = Last(
-        Some(VolumeOptions { encryption, accounting, paths: Default::default(), ..options.clone() })
-            .filter(|options| !options.is_default()),
-    );
+    let mut options = VolumeOptions { encryption, accounting, paths: Default::default(), ..options.clone() };
+    // As the wrapped key, this comes from the source as it is now.
+    let present = row::get::<Volume>(over, &crate::keys::volume(source.volume))?;
+    options.inherit_kms_key(&present.and_then(|volume| volume.options.0).unwrap_or_default());
+    let options = Last(Some(options).filter(|options| !options.is_default()));
     let id = cluster::add_volume(
         over,
         &Volume { name: name.to_vec(), limit, options, ..snapshot.volume.clone() },

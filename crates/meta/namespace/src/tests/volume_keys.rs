@@ -2,12 +2,12 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
-use types::{Errno, Feature, SessionId, VolumeId, VolumeOptions};
+use types::{Errno, Feature, KmsWrapped, SessionId, VolumeId, VolumeOptions};
 
 use super::{LIMIT, ROOT, World};
 use crate::{
-    Answer, Command, KeyChange, PlacementChange, PolicyChange, Reply, Rows, SnapshotChange, SnapshotId,
-    lookup_keys,
+    Answer, Command, KeyChange, PlacementChange, PolicyChange, Query, Reply, Rows, SnapshotChange,
+    SnapshotId, lookup_keys,
 };
 
 const VOLUME: VolumeId = VolumeId(2);
@@ -116,4 +116,64 @@ fn the_row_as_it_was_written_and_not_below_its_level() {
         [&written[18..42], &written[58..]],
         ["010000000100000001000000", "010700000000000000030000006f6c64"]
     );
+}
+
+fn in_kms(volume: VolumeId, version: u32) -> Vec<u8> {
+    let version = alloc::format!("{version}");
+    KmsWrapped { volume, key: "k".into(), version, ciphertext: vec![7; 200] }.to_bytes().unwrap()
+}
+
+fn store(world: &mut World, volume: VolumeId, new: Vec<u8>) -> Reply {
+    let old = keys(world, volume).0;
+    change(world, volume, KeyChange::Store { old, new })
+}
+
+fn set_kms_key(world: &mut World, name: &str) {
+    let changes = vec![(VolumeOptions::KMS_KEY.into(), name.into())];
+    let change = PlacementChange::SetOptions { volume: VOLUME, changes };
+    assert_eq!(world.service(Command::Placement(change)), Reply::Done);
+}
+
+#[test]
+fn a_mount_neither_stores_nor_replaces_a_key_of_a_kms() {
+    let (mut world, refused) = (rotated(Feature::KmsKeys.level()), Reply::Failed(Errno::EPERM));
+    assert_eq!(overwrite(&mut world, in_kms(VOLUME, 1)), refused);
+    set_kms_key(&mut world, "k");
+    assert_eq!(overwrite(&mut world, b"mine".to_vec()), refused);
+    assert_eq!(store(&mut world, VOLUME, in_kms(VOLUME, 1)), Reply::Done);
+    set_kms_key(&mut world, "none");
+    assert_eq!(overwrite(&mut world, b"mine".to_vec()), refused);
+    let stale = PolicyChange::SetKey { old: b"good".to_vec(), new: b"mine".to_vec() };
+    assert_eq!(world.service(Command::Policy(VOLUME, SESSION, stale)), Reply::Failed(Errno::EAGAIN));
+    assert_eq!(store(&mut world, VOLUME, b"back".to_vec()), Reply::Done);
+    assert_eq!(overwrite(&mut world, b"mine".to_vec()), Reply::Done);
+    world.assert_sound();
+}
+
+#[test]
+fn only_a_clone_gets_the_key_of_another_volume() {
+    let mut world = rotated(Feature::KmsKeys.level());
+    let volumes = vec![(VOLUME, true)];
+    world.service(Command::Snapshot(SnapshotChange::Create { name: "s".into(), volumes }));
+    set_kms_key(&mut world, "k");
+    assert_eq!(store(&mut world, VOLUME, in_kms(VolumeId(9), 1)), Reply::Failed(Errno::EINVAL));
+    assert_eq!(store(&mut world, VOLUME, in_kms(VOLUME, 1)), Reply::Done);
+
+    let source = SnapshotId { volume: VOLUME, number: 1 };
+    let clone = SnapshotChange::Clone { source, name: "c".into(), limit: LIMIT, options: encrypted() };
+    let Reply::Volume(clone) = world.service(Command::Snapshot(clone)) else { panic!("no clone") };
+    let Answer::Volume(info) = world.ask(Query::Volume { volume: clone }) else { panic!("no volume") };
+    assert_eq!((info.options.kms_key(), keys(&world, clone).0), (Some("k"), in_kms(VOLUME, 1)));
+    assert_eq!(store(&mut world, clone, in_kms(VOLUME, 2)), Reply::Failed(Errno::EINVAL));
+    assert_eq!(store(&mut world, clone, in_kms(clone, 2)), Reply::Done);
+    world.assert_sound();
+}
+
+#[test]
+fn rotations_in_a_kms_keep_one_earlier_key() {
+    let mut world = rotated(Feature::KmsKeys.level());
+    for version in 1..=300 {
+        assert_eq!(store(&mut world, VOLUME, in_kms(VOLUME, version)), Reply::Done);
+    }
+    assert_eq!(keys(&world, VOLUME).1, [1, 2, 301]);
 }
