@@ -231,9 +231,10 @@ impl Mounts {
             Some(left) => Some(left.await.context("cannot recover the previous engine's buffered writes")??),
             None => None,
         };
-        let volume = match left {
+        let volume = match &left {
+            Some(left) => left.volume(),
             None if !link.is_driven() => open_volume(service.as_ref(), name, new_volumes, *is_alone).await?,
-            _ => find_volume(service.as_ref(), name).await?,
+            None => find_volume(service.as_ref(), name).await?,
         };
         if left.is_none() {
             let mut ours: Vec<_> = self.sessions.lock().values().copied().collect();

@@ -5,9 +5,9 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
 use arena::{Arena, Owner, Recovery};
-use meta_client::{ResumeError, SessionError, WriteBackClient, find_fence_record};
+use meta_client::{CallError, ResumeError, SessionError, WriteBackClient, find_fence_record};
 use namespace::{Answer, Query, SessionInfo};
-use types::{Errno, VolumeOptions};
+use types::{Errno, VolumeId, VolumeOptions};
 use vfs::{Loss, Vfs};
 
 use crate::error::StartError;
@@ -65,6 +65,13 @@ pub struct RecoveredArena {
     recovery: Recovery,
 }
 
+impl RecoveredArena {
+    /// The volume of its session.
+    pub(crate) fn volume(&self) -> VolumeId {
+        self.arena.owner().volume
+    }
+}
+
 /// Recovers accepted writes and commands from the arena of an engine that died. Blocks.
 pub fn recover(arena: OwnedFd) -> Result<RecoveredArena, StartError> {
     let (arena, recovery) = Arena::recover(arena)?;
@@ -89,8 +96,8 @@ pub async fn resume(mount: MountOptions, left: RecoveredArena) -> Result<Opened,
     let reopen = || shared::reopen(options, info, &loss);
     match Box::pin(retry(options.clock.as_ref(), &options.volume, may_pass_at_start, reopen)).await {
         Ok(volume) => Ok(Opened::new(mount, volume, Some(loss))),
-        // Another node has the volume, or it was replaced.
-        Err(refusal @ StartError::Session { .. }) => {
+        // Another node has the volume, it was replaced, or this node may no longer use it.
+        Err(refusal @ (StartError::Session { .. } | StartError::Call(CallError::Refused(_)))) => {
             tracing::error!(volume = options.volume, error = ?refusal, "cannot resume a fenced mount");
             Err(error)
         }
@@ -116,11 +123,12 @@ async fn resume_session(
     }
     let commands = journal.entries.len();
     let is_acked = journal.entries.last().is_none_or(|last| last.jseq <= journal.acked);
-    let volume_options = match options.service.read(Query::Volume { volume: info.volume }).await? {
-        Answer::Volume(stored) => stored.options,
-        // The volume is deleted, so the session is closed, which the next step reports.
-        Answer::Failed(Errno::ENOENT) => VolumeOptions::default(),
-        _ => return Err(StartError::Protocol),
+    let volume_options = match options.service.read(Query::Volume { volume: info.volume }).await {
+        Ok(Answer::Volume(stored)) => stored.options,
+        // The volume is deleted, or no longer this node's. So the session is closed, which the next step reports.
+        Ok(Answer::Failed(Errno::ENOENT)) | Err(CallError::Refused(_)) => VolumeOptions::default(),
+        Ok(_) => return Err(StartError::Protocol),
+        Err(error) => return Err(error.into()),
     };
     let resumed = match mount.kept.agreed.is_shared() {
         true => shared::resume(options, &volume_options, &arena, journal).await,
