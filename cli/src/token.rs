@@ -24,12 +24,17 @@ pub fn run(args: &TokenArgs) -> anyhow::Result<ExitCode> {
         _ => bail!(UNEXPECTED),
     };
     match &args.what {
-        TokenWhat::Create { roles, seconds, uses, json } => {
+        TokenWhat::Create { roles, seconds, uses, volumes, json } => {
             let roles = roles.iter().map(|role| Role::from(*role).to_string()).collect();
-            let new =
-                send(TokenRequest::Create { roles, seconds: *seconds, uses: *uses, volumes: Vec::new() })?
-                    .pop()
-                    .context(UNEXPECTED)?;
+            let request =
+                TokenRequest::Create { roles, seconds: *seconds, uses: *uses, volumes: volumes.clone() };
+            let new = send(request)?.pop().context(UNEXPECTED)?;
+            if new.volumes.is_empty() && !volumes.is_empty() {
+                send(TokenRequest::Revoke { id: new.id })?;
+                bail!(
+                    "the metadata leader runs an older release, whose tokens cannot name volumes; finish the upgrade"
+                );
+            }
             if *json {
                 print_json(&new)?;
             } else {
@@ -71,10 +76,11 @@ fn id_of(token: &Secret) -> anyhow::Result<String> {
 
 fn table(mut tokens: Vec<TokenReport>) -> Table {
     tokens.sort_by_key(|token| token.expires);
-    let mut table = Table::new(&["ID", "ROLES", "STATE", "USED", "EXPIRES", "BY"]);
-    for TokenReport { id, roles, state, expires, used, uses, by, .. } in tokens {
+    let mut table = Table::new(&["ID", "ROLES", "STATE", "USED", "EXPIRES", "BY", "VOLUMES"]);
+    for TokenReport { id, roles, state, expires, used, uses, volumes, by, .. } in tokens {
         let used = uses.map_or(used.to_string(), |uses| format!("{used} of {uses}"));
-        table.row([id, roles.join(","), state.to_string(), used, time(expires), by]);
+        let volumes = if volumes.is_empty() { "all".to_owned() } else { volumes.join(",") };
+        table.row([id, roles.join(","), state.to_string(), used, time(expires), by, volumes]);
     }
     table
 }

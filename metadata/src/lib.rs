@@ -17,6 +17,7 @@
 //! | `stretch` | two data centers with a witness: which replica should lead |
 //! | `partitions` | the partitions other than 0: their replicas, their leaders, and routing among them |
 //! | `rpc_service` | the server for other processes: authorization by role, deduplication of retried commands |
+//! | `node_access` | the volumes that each node may use: its grants, and their end |
 //! | `fencing` | fencing: releases the volumes, space and locks of a failed node |
 //! | `session_ends` | reports closed sessions, so that agents stop serving their nodes |
 //! | `reclaim` | garbage collection: deleted files and volumes, spent sessions |
@@ -42,6 +43,7 @@ mod folder;
 mod lag;
 pub mod last_backup;
 mod map;
+mod node_access;
 mod offline;
 pub mod owner;
 mod partitions;

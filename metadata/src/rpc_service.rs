@@ -1,9 +1,10 @@
-//! The service for other processes: requests and responses as bytes, authorized by the caller's role.
+//! The service for other processes: requests and responses as bytes, authorized by the caller's role and its node's grants.
 //!
 //! The connection authenticates the caller, and each request is handed over as it came. Requests may come more than
 //! once and late (docs/FORMATS/metadata-protocol.md).
 
 mod granted;
+mod grants;
 mod late;
 mod lease;
 mod order;
@@ -27,6 +28,7 @@ use namespace::{
 };
 use parking_lot::Mutex;
 use remote::{Use, Verdict};
+use status::node_access::Attempt;
 use tokio::runtime::Handle;
 use types::{SessionId, VolumeId};
 
@@ -35,6 +37,7 @@ use self::late::LastCommands;
 use self::order::BatchOrder;
 pub use self::rights::{Caller, Role};
 use self::rights::{Refused, Right};
+use crate::node_access::Gate;
 
 /// Reads at work at once, each on a thread of its own: they may wait for the disk. Volumes take turns.
 const READS_MAX: usize = 32;
@@ -54,6 +57,7 @@ struct Inner {
     service: Arc<dyn MetaService>,
     out_of_room: Box<dyn Fn() -> Option<String> + Send + Sync>,
     redirect: Redirect,
+    gate: Arc<Gate>,
     reads: FairSemaphore,
     /// The nodes of sessions. Numbers of sessions are never used again, so what is here stays true.
     owners: Mutex<HashMap<(VolumeId, SessionId), u64>>,
@@ -77,14 +81,16 @@ impl MetaRpcService {
         service: Arc<dyn MetaService>,
         out_of_room: impl Fn() -> Option<String> + Send + Sync + 'static,
     ) -> MetaRpcService {
-        MetaRpcService::of_partition(service, out_of_room, |_| None)
+        MetaRpcService::of_partition(service, out_of_room, |_| None, Arc::default())
     }
 
     /// The same for one of several partitions. `redirect` returns the response to a client's request that is not to be run here.
+    /// `gate` limits clients to their volumes.
     pub(crate) fn of_partition(
         service: Arc<dyn MetaService>,
         out_of_room: impl Fn() -> Option<String> + Send + Sync + 'static,
         redirect: impl Fn(&Request) -> Option<Response> + Send + Sync + 'static,
+        gate: Arc<Gate>,
     ) -> MetaRpcService {
         let (out_of_room, redirect) = (Box::new(out_of_room), Box::new(redirect));
         let reads = FairSemaphore::new(READS_MAX as u64, clock::stopwatch());
@@ -93,6 +99,7 @@ impl MetaRpcService {
             service,
             out_of_room,
             redirect,
+            gate,
             reads,
             owners,
             readers,
@@ -144,16 +151,10 @@ impl MetaRpcService {
             let runtime = Handle::current();
             let read = tokio::task::spawn_blocking(move || {
                 let _permit = permit;
-                let has = |(volume, node, usage)| match usage {
-                    Use::Replicate => runtime.block_on(inner.is_exported(volume, true)).ok(),
-                    _ => runtime.block_on(inner.may_use(volume, node, usage == Use::Read)).ok(),
+                let verdict = |(volume, node, usage)| {
+                    runtime.block_on(inner.verdict(volume, node, usage)).unwrap_or(Verdict::Unknown)
                 };
-                let verdict = |has| match has {
-                    Some(true) => Verdict::Allowed,
-                    Some(false) => Verdict::NoSession,
-                    None => Verdict::Unknown,
-                };
-                nodes.into_iter().map(has).map(verdict).collect()
+                nodes.into_iter().map(verdict).collect()
             });
             read.await.ok()
         }
@@ -222,13 +223,27 @@ impl Inner {
         }
         if let Right::OfVolume(volume) = right {
             match self.may_use(volume, caller.node, volume_of_extent_query(&query).is_some()).await {
-                Ok(true) => {}
-                Ok(false) => {
+                Ok(Verdict::Allowed) => {}
+                Ok(Verdict::NoSession | Verdict::Removed) => {
                     let why = format!("node {:016x} has no session on volume {volume}", caller.node);
                     return Err(Refused(Refusal::NotYours, why));
                 }
+                Ok(Verdict::Suspended | Verdict::Unknown) => return grants::wait(volume),
                 Err(error) => return answer_none(error),
             }
+            // A node that may only read finds nothing to compact.
+            if matches!(query, Query::Scattered { .. }) {
+                let table = self.gate.table();
+                if table.is_enforced(caller.node) && table.lacks(caller.node, volume, Attempt::Write) {
+                    return bounded(&Response::Answer(Answer::Scattered { windows: Vec::new(), next: None }));
+                }
+            }
+        }
+        if caller.role == Role::Client
+            && rights::is_lookup(&query)
+            && let Err(response) = self.check_lookup(caller.node, &query).await
+        {
+            return response;
         }
         self.service.read(query).await.map_or_else(answer_none, |answer| bounded(&Response::Answer(answer)))
     }
@@ -237,7 +252,7 @@ impl Inner {
         self: Arc<Inner>,
         caller: Caller,
         ticket: Option<Ticket>,
-        envelope: Envelope,
+        mut envelope: Envelope,
     ) -> Result<Vec<u8>, Refused> {
         let right = rights::of_command(&caller, &envelope)?;
         if let Right::OfReplicated(volume) = right
@@ -263,6 +278,11 @@ impl Inner {
                 }
                 Err(error) => return answer_none(error),
             }
+        }
+        if caller.role == Role::Client
+            && let Err(response) = self.check_command(caller.node, &mut envelope).await
+        {
+            return response;
         }
         let may_free = granted::may_free(&envelope.command);
         // What was sent is promised: after a refusal a copy of it could still be applied.
@@ -357,33 +377,45 @@ impl Inner {
         }
     }
 
-    /// Whether a node has a volume open. To read its extents, having a clone open is enough.
-    async fn may_use(&self, volume: VolumeId, node: u64, reads_extents: bool) -> Result<bool, CallError> {
-        Ok(self.has_session(volume, node).await?
-            || reads_extents && self.has_clone_session(volume, node).await?)
+    /// The answer to an agent that asks about a caller.
+    async fn verdict(&self, volume: VolumeId, node: u64, usage: Use) -> Result<Verdict, CallError> {
+        let is_allowed = match usage {
+            Use::Write => return self.may_use(volume, node, false).await,
+            Use::Read => return self.may_use(volume, node, true).await,
+            Use::Replicate => self.is_exported(volume, true).await?,
+            Use::Import => self.has_session(volume, node).await?,
+        };
+        Ok(if is_allowed { Verdict::Allowed } else { Verdict::NoSession })
     }
 
-    async fn has_clone_session(&self, volume: VolumeId, node: u64) -> Result<bool, CallError> {
-        if self.is_still_open(&self.clone_readers, volume, node).await? {
-            return Ok(true);
+    /// A clone of a volume that a node has open.
+    async fn clone_in_use(&self, volume: VolumeId, node: u64) -> Result<Option<VolumeId>, CallError> {
+        if let Some(found) = self.still_open(&self.clone_readers, volume, node).await? {
+            return Ok(Some(found.volume));
         }
         let answer =
             self.service.read(Query::Snapshots(SnapshotQuery::CloneSession { volume, node })).await?;
-        let Answer::Snapshots(SnapshotAnswer::CloneSession(Some(found))) = answer else { return Ok(false) };
+        let Answer::Snapshots(SnapshotAnswer::CloneSession(Some(found))) = answer else { return Ok(None) };
         remember(&self.clone_readers, (volume, node), found);
-        Ok(true)
+        Ok(Some(found.volume))
     }
 
-    /// Whether the session that was last found for a volume and a node is open.
-    async fn is_still_open(&self, found: &Readers, volume: VolumeId, node: u64) -> Result<bool, CallError> {
-        let last = found.lock().get(&(volume, node)).map(row_of_session);
-        let Some(last) = last else { return Ok(false) };
-        Ok(matches!(self.service.read(last).await?, Answer::Rows(rows) if !rows.is_empty()))
+    /// The session that was last found for a volume and a node, if it is open.
+    async fn still_open(
+        &self,
+        found: &Readers,
+        volume: VolumeId,
+        node: u64,
+    ) -> Result<Option<SessionInfo>, CallError> {
+        let last = found.lock().get(&(volume, node)).copied();
+        let Some(last) = last else { return Ok(None) };
+        let answer = self.service.read(row_of_session(&last)).await?;
+        Ok(matches!(answer, Answer::Rows(rows) if !rows.is_empty()).then_some(last))
     }
 
     /// Whether a node has a volume open. Each query asks this, so as a rule it reads one row, however many nodes share the volume.
     async fn has_session(&self, volume: VolumeId, node: u64) -> Result<bool, CallError> {
-        if self.is_still_open(&self.readers, volume, node).await? {
+        if self.still_open(&self.readers, volume, node).await?.is_some() {
             return Ok(true);
         }
         let Some(found) = self.sessions(volume).await?.into_iter().find(|info| info.node == node) else {

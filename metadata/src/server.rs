@@ -40,6 +40,7 @@ use daemon::tuning::Tuning;
 use identity::Role;
 use remote::{Redirect, node_number};
 use rpc::Limits;
+use status::access::AccessRequest;
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::partitions::PartitionReport;
 use status::problem::{CAUSE, Code, Problem};
@@ -359,6 +360,10 @@ impl StatusSource for MetadataPages {
             let metadata = MetadataReport {
                 replicas: replica_nodes::named(metadata.replicas, nodes),
                 fenced_sessions: led.fenced(),
+                node_access: led
+                    .grants
+                    .report(|| backend.service.volumes().unwrap_or_default())
+                    .map(Box::new),
                 level_blockers: level.blockers(),
                 rollback_seconds: level.window_left().map(|left| left.as_secs()),
                 ..metadata
@@ -441,6 +446,7 @@ impl StatusSource for MetadataPages {
                 return AdminAnswer::later(self.elsewhere());
             };
             match call.request {
+                AdminRequest::Access(AccessRequest::Grant(grants)) => self.grant(grants).await,
                 AdminRequest::Access(request) => {
                     to_its_end(async move { nodes.handle_access(&call.by, request).await }).await
                 }

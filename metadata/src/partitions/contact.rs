@@ -14,6 +14,7 @@ use super::coordinator::Coordinator;
 use super::exchange::{Briefing, Standing};
 use super::link::{Link, Phase};
 use super::{look_up, unexpected};
+use crate::node_access::Table;
 
 /// The pause between two exchanges.
 pub(super) const INTERVAL: Duration = Duration::from_millis(500);
@@ -37,6 +38,10 @@ pub(super) async fn keep(coordinator: &Coordinator, link: &Arc<Link>) {
     let mut level = 0;
     loop {
         let outcome = exchange(coordinator, link, is_ready).await;
+        if outcome.as_ref().is_ok_and(|lacks_grants| *lacks_grants) {
+            // A new leader serves no client until it has them.
+            continue;
+        }
         if outcome.is_ok() && (!is_ready || link.lacks_nodes.load(Ordering::Acquire)) {
             let prepared = tokio::time::timeout(PREPARE_TIMEOUT, prepare(coordinator, link)).await;
             let problem =
@@ -67,13 +72,20 @@ pub(super) async fn keep(coordinator: &Coordinator, link: &Arc<Link>) {
     }
 }
 
-async fn exchange(coordinator: &Coordinator, link: &Link, is_ready: bool) -> Result<(), String> {
+/// Returns whether the partition lacks grants that were not sent. The next exchange sends them.
+async fn exchange(coordinator: &Coordinator, link: &Link, is_ready: bool) -> Result<bool, String> {
     let (around, asked) = (&coordinator.around, Instant::now());
     let standings = around.nodes.standings();
     // Afterwards: nodes are silent for a deposed leader only because they talk to its successor.
     around.service.read(namespace::Query::Time).await.map_err(|error| error.to_string())?;
     let own = around.replica.siblings().get(link.number).and_then(|replica| replica.generation().ok());
+    let (number, grants) = around.gate.numbered();
+    let version = [coordinator.term, number + 1];
+    let differs = |standing: &Standing| standing.grants_version.is_some_and(|known| known != version);
+    let sends_grants = link.contact.borrow().standing.as_ref().is_none_or(|(_, last)| differs(last));
     let briefing = Briefing {
+        grants_version: Some(version),
+        grants: sends_grants.then(|| Table::clone(&grants)),
         generation: own.map_or(0, |generation| generation.0),
         is_ready,
         silences: standings.heard.iter().map(|(node, silence)| (*node, silence.as_millis() as u64)).collect(),
@@ -97,8 +109,10 @@ async fn exchange(coordinator: &Coordinator, link: &Link, is_ready: bool) -> Res
         changes.note(None);
     }
     around.service.count_intents(standing.intent_bytes);
+    standing.refusals.iter().for_each(|refusal| around.gate.note(*refusal));
+    let lacks_grants = !sends_grants && differs(&standing);
     link.contact.send_modify(|contact| contact.standing = Some((asked, standing)));
-    Ok(())
+    Ok(lacks_grants)
 }
 
 /// Raises a serving partition from level `known` to the cluster's. Returns the level that the partition has for certain.

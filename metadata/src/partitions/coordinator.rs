@@ -23,6 +23,7 @@ use super::contact::{self, INTERVAL};
 use super::link::{Link, Phase};
 use super::look_up;
 use super::router::{Access, Router, Routes};
+use crate::node_access::Gate;
 use crate::stretch::Layout;
 use crate::{Replica, Service};
 
@@ -40,6 +41,7 @@ pub(crate) struct Surroundings {
     pub(crate) replica: Arc<Replica>,
     pub(crate) service: Arc<Service>,
     pub(crate) nodes: Arc<Nodes>,
+    pub(crate) gate: Arc<Gate>,
 }
 
 /// The other partitions, for one leadership of partition 0.

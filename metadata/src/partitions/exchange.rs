@@ -6,6 +6,10 @@ use serde::{Deserialize, Serialize};
 use status::{LeaseReport, ReplicaReport};
 
 use crate::backend::HeldLeases;
+use crate::node_access::{Refusal, Table};
+
+/// The term of a main leader, and the number of its table of grants. Zeros stand for no table.
+pub(super) type GrantsVersion = [u64; 2];
 
 /// From the main leader.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -25,6 +29,10 @@ pub(super) struct Briefing {
     pub(super) departed: BTreeSet<u64>,
     /// The address of the replica that should lead the partition.
     pub(super) successor: Option<String>,
+    /// The version of the nodes' grants. A main leader of release 0.3 has none.
+    pub(super) grants_version: Option<GrantsVersion>,
+    /// The grants, unless the partition has reported that version.
+    pub(super) grants: Option<Table>,
 }
 
 /// From the partition's leader.
@@ -51,6 +59,10 @@ pub(super) struct Standing {
     pub(super) read_only: Option<String>,
     /// Why it refuses all changes, if it does.
     pub(super) out_of_room: Option<String>,
+    /// The version of the grants that it has. A leader of release 0.3 reports none.
+    pub(super) grants_version: Option<GrantsVersion>,
+    /// The latest requests that had no grant.
+    pub(super) refusals: Vec<Refusal>,
 }
 
 impl Standing {

@@ -15,9 +15,10 @@ use remote::{Channel, PartitionCall, node_number};
 use rpc::{BoxFuture, Refused, RefusedCode};
 use tokio::task::JoinHandle;
 
-use super::exchange::{Briefing, Standing};
+use super::exchange::{Briefing, GrantsVersion, Standing};
 use super::look_up;
 use crate::backend::{PartitionLeases, lease_report, replicas};
+use crate::node_access::{Gate, Table};
 use crate::session_ends::SessionEnds;
 use crate::{Caller, Fencing, MetaRpcService, Replica, Role, Service};
 
@@ -26,6 +27,9 @@ const BRIEFING_VALID: Duration = Duration::from_secs(2);
 
 /// The name of a silent node is kept for at least this long.
 const NAMES_KEPT: Duration = Duration::from_secs(3600);
+
+/// The most refusals in one answer to the main leader.
+const REFUSALS_MAX: usize = 256;
 
 /// One leadership of a partition.
 pub(super) struct PartitionLeader {
@@ -37,6 +41,7 @@ pub(super) struct PartitionLeader {
     /// For the main leader's background tasks, which must not close sessions.
     unfenced: MetaRpcService,
     known: Arc<Mutex<Known>>,
+    gate: Arc<Gate>,
     began: Instant,
     watching: JoinHandle<()>,
 }
@@ -48,6 +53,8 @@ struct Known {
     briefing: Option<(Instant, Briefing)>,
     /// The partition's row, once it may serve clients.
     row: Option<Partitions>,
+    /// The version of the grants in the gate, once it has any.
+    grants_version: Option<GrantsVersion>,
     ended: BTreeSet<Option<u32>>,
     serial: u64,
     /// The count of intent bytes at the last answer.
@@ -63,6 +70,16 @@ impl Known {
             self.names.retain(|node, _| briefing.silences.contains_key(node));
         }
         (self.main_term, self.briefing) = (Some(term), Some((received, briefing)));
+    }
+
+    /// Moves the grants of a briefing into the gate.
+    fn take_grants(&mut self, briefing: &mut Briefing, gate: &Gate) {
+        let grants =
+            briefing.grants.take().or_else(|| briefing.grants_version.is_none().then(Table::default));
+        if let Some(grants) = grants {
+            gate.set(grants);
+            self.grants_version = Some(briefing.grants_version.unwrap_or_default());
+        }
     }
 
     fn silence(&self, node: u64) -> Duration {
@@ -106,12 +123,14 @@ impl PartitionLeader {
         leases.name_nodes(move |node| named.lock().names.get(&node).cloned());
         let fencing = Fencing::new(leases.clone(), move |node| asked.lock().silence(node));
         let watched = Arc::clone(&fencing);
+        let gate = Arc::<Gate>::default();
         let serve = |front: Arc<dyn MetaService>| {
             let (store, known) = (Arc::clone(&service), Arc::clone(&known));
             MetaRpcService::of_partition(
                 front,
                 move || store.out_of_room(),
                 move |request| known.lock().redirect(request),
+                Arc::clone(&gate),
             )
         };
         let (fenced, unfenced) = (serve(fencing.clone()), serve(leases.clone()));
@@ -129,6 +148,7 @@ impl PartitionLeader {
             fenced,
             unfenced,
             known,
+            gate,
             began,
             watching,
         })
@@ -176,7 +196,7 @@ impl PartitionLeader {
 
     async fn exchange(&self, term: u64, body: &[u8]) -> Result<Vec<u8>, Refused> {
         let received = Instant::now();
-        let briefing: Briefing = serde_json::from_slice(body)
+        let mut briefing: Briefing = serde_json::from_slice(body)
             .map_err(|error| Refused { code: RefusedCode::Malformed, why: error.to_string() })?;
         // The read also confirms that this replica still leads.
         let row = look_up(namespace::lookup_partitions(), |query| self.service.read(query));
@@ -185,17 +205,18 @@ impl PartitionLeader {
             return Err(not_here());
         }
         let successor = briefing.successor.clone();
-        let (serial, ended, intent_bytes) = {
+        let (serial, ended, intent_bytes, grants_version) = {
             let mut known = self.known.lock();
             if known.main_term > Some(term) {
                 return Err(deposed_main_leader());
             }
-            known.row = known.row.or(briefing.is_ready.then_some(row));
+            known.take_grants(&mut briefing, &self.gate);
+            known.row = known.row.or((briefing.is_ready && known.grants_version.is_some()).then_some(row));
             known.brief(term, received, briefing);
             known.serial += 1;
             let logged = self.service.stats().intent_bytes;
             let reported = known.intent_bytes.replace(logged).unwrap_or(logged);
-            (known.serial, std::mem::take(&mut known.ended), logged - reported)
+            (known.serial, std::mem::take(&mut known.ended), logged - reported, known.grants_version)
         };
         if let Some(address) = successor {
             let replica = Arc::clone(&self.replica);
@@ -214,6 +235,8 @@ impl PartitionLeader {
             intent_bytes,
             read_only: self.service.read_only(),
             out_of_room: self.service.out_of_room(),
+            grants_version: Some(grants_version.unwrap_or_default()),
+            refusals: self.gate.refusals().into_iter().take(REFUSALS_MAX).collect(),
         };
         Ok(serde_json::to_vec(&standing).expect("a standing serializes to JSON"))
     }
@@ -252,6 +275,24 @@ mod tests {
             let briefing = Briefing { silences: [(7, 20)].into(), other_silence, ..Briefing::default() };
             known.brief(1, Instant::now(), briefing);
             assert!(known.names.len() == kept && known.names.contains_key(&7));
+        }
+    }
+
+    #[test]
+    fn a_partition_has_grants_only_once_they_were_sent_or_the_main_leader_knows_none() {
+        let (mut known, gate, mut table) =
+            (Known::default(), super::Gate::default(), super::Table::default());
+        table.limited.insert(7);
+        for (version, grants, expected, is_enforced) in [
+            (Some([3, 1]), None, None, false),
+            (Some([3, 1]), Some(table), Some([3, 1]), true),
+            (Some([4, 1]), None, Some([3, 1]), true),
+            (None, None, Some([0, 0]), false),
+        ] {
+            let sent = Briefing { grants_version: version, grants, ..Briefing::default() };
+            let mut received = serde_json::from_str(&serde_json::to_string(&sent).unwrap()).unwrap();
+            known.take_grants(&mut received, &gate);
+            assert_eq!((known.grants_version, gate.table().is_enforced(7)), (expected, is_enforced));
         }
     }
 

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use meta_client::protocol::{Refusal, Response};
 use namespace::{LeaseAction, LeaseRequest, LeaseResponse};
+use status::node_access::Attempt;
 
-use super::{Caller, Inner, Refused, Role, answer_none, bounded, rights};
+use super::{Caller, Inner, Refused, Role, answer_none, bounded, grants, rights};
 
 impl Inner {
     pub(super) async fn lease(
@@ -36,6 +37,9 @@ impl Inner {
             }
             Ok(None) => return bounded(&Response::Lease(LeaseResponse::Fenced)),
             Err(error) => return answer_none(error),
+        }
+        if caller.role == Role::Client && !self.gate.admits(caller.node, volume, Attempt::Use) {
+            return grants::wait(volume);
         }
         // A node may keep only so many polls waiting.
         let mut _permit = None;

@@ -1,6 +1,11 @@
 //! Authorization: which role may send which command and query. Fencing trusts the node's number, so it comes from the
 //! connection, never from a request.
+//!
+//! No match on the kind of a request has a wildcard, so a new one does not compile until it has a rule.
 
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+
+#[allow(clippy::wildcard_enum_match_arm)] // it refuses what it does not list
 mod replicator;
 
 use meta_client::protocol::Refusal;
@@ -286,6 +291,11 @@ fn about(query: &Query) -> About {
         Query::Groups | Query::Disks | Query::Time => About::Both,
         Query::Placement(_) | Query::Snapshots(_) => About::Driver,
     }
+}
+
+/// Whether a query finds or describes a volume, which a client may do before it has a session.
+pub(super) fn is_lookup(query: &Query) -> bool {
+    matches!(about(query), About::Mounting)
 }
 
 /// What `caller` needs for a query.

@@ -1,4 +1,5 @@
 mod granted;
+mod grants;
 mod line;
 mod rights;
 mod waiters;

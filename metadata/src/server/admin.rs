@@ -16,6 +16,7 @@ use status::admin::{AdminAnswer, AdminCall, AdminRequest, NodeIntent, NodeState}
 use status::api::{BackupFile, Lookup};
 use status::cache::DropRequest;
 use status::members::MemberStats;
+use status::node_access::{Attempt, Grants};
 use status::overview::{Overview, Platform};
 use status::quota::{Page, QuotaRequest};
 use status::replication::{ReplicationChange, ReplicationRequest};
@@ -67,6 +68,19 @@ impl MetadataPages {
         .await
     }
 
+    /// Sets the volumes that each node of Kubernetes may use.
+    pub(super) async fn grant(&self, grants: Grants) -> AdminAnswer {
+        let keeper = self.leading.read().await.as_ref().map(|led| Arc::clone(&led.grants));
+        let Some(keeper) = keeper else { return AdminAnswer::later(self.elsewhere()) };
+        to_its_end(async move {
+            match keeper.set(grants).await {
+                Ok(()) => AdminAnswer::Done,
+                Err(error) => AdminAnswer::later(format!("cannot store the grants: {error}")),
+            }
+        })
+        .await
+    }
+
     /// Has the clients, gateways and agents empty their caches.
     pub(super) async fn drop_caches(&self, request: &DropRequest) -> AdminAnswer {
         let Ok((service, nodes)) = self.led().await else { return AdminAnswer::later(self.elsewhere()) };
@@ -95,11 +109,20 @@ impl MetadataPages {
         let volume = unmounted::id_of(service.as_ref(), &request.volume).await?;
         let turn = self.short_session.lock().await;
         sessions::close_left(service.as_ref(), volume, OWN_NODE, &[]).await?;
-        let mounting = unmounted::mounting_nodes(service.as_ref(), volume).await?;
+        let mut mounting = unmounted::mounting_nodes(service.as_ref(), volume).await?;
         if mounting.is_empty() {
             return unmounted::quota(service, volume, &request.what, (OWN_NODE, 1)).await;
         }
         drop(turn);
+        if let Some(table) = self.leading.read().await.as_ref().map(|led| led.grants.gate().table()) {
+            mounting.retain(|node| !table.is_enforced(*node) || !table.lacks(*node, volume, Attempt::Write));
+        }
+        anyhow::ensure!(
+            request.what.is_read() || !mounting.is_empty(),
+            "volume {} is mounted only on nodes that may not change it; change the quota while a pod that writes \
+             uses it, or while none does",
+            request.volume
+        );
         let refused = if request.what.is_read() { None } else { relay(&nodes, &mounting, &request).await? };
         quotas::page(service.as_ref(), volume, &request.what, refused).await
     }

@@ -27,6 +27,7 @@ use status::CertificateReport;
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use tokio::sync::{Mutex, MutexGuard, watch};
 
+use crate::node_access::Keeper;
 use crate::server::leader::Common;
 use crate::{Replica, Service};
 
@@ -49,6 +50,7 @@ pub struct Issuer {
     replica: Arc<Replica>,
     service: Arc<Service>,
     nodes: Arc<Nodes>,
+    grants: Arc<Keeper>,
     /// Held throughout each request, so that two processes cannot take the last use of a token, or the same name.
     memory: Mutex<Memory>,
     progress: watch::Sender<Option<String>>,
@@ -65,11 +67,12 @@ struct Memory {
 
 impl Issuer {
     /// The issuer of a replica that has become the leader.
-    pub fn new(
+    pub(super) fn new(
         common: &Common,
         replica: Arc<Replica>,
         service: Arc<Service>,
         nodes: Arc<Nodes>,
+        grants: Arc<Keeper>,
     ) -> Arc<Issuer> {
         let (name, address, files) =
             (common.who.name().clone(), common.address.clone(), common.ca_files.clone());
@@ -82,6 +85,7 @@ impl Issuer {
             replica,
             service,
             nodes,
+            grants,
             memory,
             progress,
         })

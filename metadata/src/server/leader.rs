@@ -21,6 +21,7 @@ use tokio::task::JoinHandle;
 use volumes::InstallationInfo;
 
 use crate::backend::{Admin, Backend};
+use crate::node_access::Keeper;
 use crate::partitions::{Access, Coordinator, Surroundings};
 use crate::server::client_names::ClientNames;
 use crate::server::handlers::{LeaderServices, RpcHandlers, VolumeHandler};
@@ -47,6 +48,8 @@ pub struct Leading {
     fencing: Arc<Fencing>,
     /// Ends sessions on request, in any partition.
     pub evicting: Arc<Fencing>,
+    /// Limits nodes to their volumes.
+    pub(super) grants: Arc<Keeper>,
     /// Raises the feature level.
     pub level: LevelRaiser,
     /// Admits members and rotates the CA.
@@ -112,11 +115,14 @@ impl Leading {
         let driver = driver.context("cannot read the placement groups")?;
         let nodes = Nodes::start(driver.0.clone(), Arc::clone(who), Limits::default());
         let nodes = nodes.context("cannot generate a random number")?;
-        let issuer = Issuer::new(common, Arc::clone(&replica), Arc::clone(&service), Arc::clone(&nodes));
+        let is_empty = has_no_volumes(&replica, service.as_ref()).await.context("cannot read the volumes")?;
+        let grants = Keeper::load(Arc::clone(&nodes), who.name().clone(), is_empty);
+        let issuer = Issuer::new(common, replica.clone(), service.clone(), nodes.clone(), grants.clone());
         let partitions = routes.start(Surroundings {
             replica: replica.clone(),
             service: service.clone(),
             nodes: nodes.clone(),
+            gate: grants.gate(),
         });
         let level = LevelRaiser::start(replica, Arc::clone(&nodes), common.rollback_window).await;
         let store = Arc::clone(&service);
@@ -152,15 +158,22 @@ impl Leading {
         let (watched, clock) = (Arc::clone(&fencing), clock.clone());
         let (rows, driver, heard) = (Arc::clone(&store), backend.driver.clone(), Arc::clone(&nodes));
         let client_names = Arc::clone(&names);
+        let (service, routes) = (partitions.route(fencing.clone(), Access::Fenced), Arc::clone(&partitions));
+        let (keeper, granted, evicted) = (Arc::clone(&grants), service.clone(), Arc::clone(&evicting));
         let watching = tokio::spawn(async move {
             tokio::join!(
+                keeper.run(granted.as_ref(), &evicted),
                 watched.watch(clock.clone(), || heard.departed()),
                 names.keep(rows.as_ref(), &driver, &heard, clock.as_ref())
             );
         });
-        let (service, routes) = (partitions.route(fencing.clone(), Access::Fenced), Arc::clone(&partitions));
         let redirect = move |request: &Request| routes.elsewhere(request.volume()?).map(Response::Elsewhere);
-        let served = MetaRpcService::of_partition(service.clone(), move || store.out_of_room(), redirect);
+        let served = MetaRpcService::of_partition(
+            service.clone(),
+            move || store.out_of_room(),
+            redirect,
+            grants.gate(),
+        );
         let (driver, led) = (backend.driver.clone(), service.clone());
         volume_handler.serve(Some(LeaderServices { service: led, driver, fencing: evicting.clone() }));
         let (volume_handler, pages, refusals) =
@@ -193,6 +206,7 @@ impl Leading {
             partitions,
             fencing,
             evicting,
+            grants,
             level,
             issuer,
             rotating,
@@ -221,6 +235,13 @@ impl Leading {
         self.partitions.stop().await;
         self.backend.stop().await
     }
+}
+
+/// Whether the cluster has no volumes, not even in the trash. One with several partitions is not new.
+async fn has_no_volumes(replica: &Replica, service: &dyn MetaService) -> anyhow::Result<bool> {
+    let first = service.read(namespace::Query::VolumesAfter { after: types::VolumeId(0), max: 1 }).await?;
+    let is_single = replica.partitions().is_none_or(|row| row.count == 1);
+    Ok(is_single && first == namespace::Answer::Volumes(Vec::new()))
 }
 
 /// A directory that `up` has served becomes a cluster's. Only this process serves it, so whatever has its volumes open

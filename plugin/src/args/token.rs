@@ -57,6 +57,12 @@ pub enum TokenWhat {
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         uses: Option<u32>,
 
+        /// The only volumes that its clients may mount, separated by commas [default: all].
+        ///
+        /// It needs --role client, and the volumes must exist. The limit stays with each node's name.
+        #[arg(long = "volume", value_name = "VOLUME", value_delimiter = ',')]
+        volumes: Vec<String>,
+
         /// Print JSON instead of the bare token.
         #[arg(long)]
         json: bool,

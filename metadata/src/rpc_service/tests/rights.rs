@@ -14,11 +14,11 @@ use types::{Dseq, Epoch, ExtentId, Grant, GroupId, Ino, Nanos, SessionId, Volume
 use super::super::rights::{Refused, Right, of_command, of_query};
 use super::{CRED, Caller, Role};
 
-const VOLUME: VolumeId = VolumeId(1);
-const SESSION: SessionId = SessionId(2);
+pub(super) const VOLUME: VolumeId = VolumeId(1);
+pub(super) const SESSION: SessionId = SessionId(2);
 const OWNER: LockOwner = LockOwner { kind: LockKind::Record, id: 4 };
 /// The node of all callers; commands that name one name this.
-const NODE: u64 = 3;
+pub(super) const NODE: u64 = 3;
 
 /// What a client, an agent and an operator may do.
 type Told = [Result<Right, Refusal>; 3];
@@ -36,7 +36,7 @@ const NO_ROLE: Told = [NONE, NONE, NONE];
 const CONTENT: Told = [IF_ITS_VOLUME, NONE, YES];
 
 /// Commands that have no slot.
-fn without_slot() -> Vec<(Command, Told)> {
+pub(super) fn without_slot() -> Vec<(Command, Told)> {
     let (volume, session, disk, group) = (VOLUME, SESSION, [1; 16], GroupId(1));
     vec![
         (Command::RegisterNode { node: NODE, incarnation: 1 }, NODES),
@@ -96,7 +96,7 @@ fn without_slot() -> Vec<(Command, Told)> {
 }
 
 /// Commands of mounts.
-fn with_slot() -> Vec<Command> {
+pub(super) fn with_slot() -> Vec<Command> {
     let (ino, parent, name) = (Ino(9), Ino::ROOT, b"n".to_vec());
     let (mode, umask, cred) = (0o644, 0, CRED);
     let content = Content::Inline(vec![1]);
@@ -159,11 +159,11 @@ fn with_slot() -> Vec<Command> {
 }
 
 /// The command that only a replicator sends in a slot.
-fn merge() -> Command {
+pub(super) fn merge() -> Command {
     Command::TwoWay(VOLUME, namespace::two_way::TwoWayChange::ReserveInodes(1))
 }
 
-fn queries() -> Vec<(Query, Told)> {
+pub(super) fn queries() -> Vec<(Query, Told)> {
     let (volume, ino, name, max) = (VOLUME, Ino(9), b"n".to_vec(), 1);
     let ids = vec![ExtentId { volume, session: SESSION, counter: 1 }];
     let key = namespace::inode_key(volume, ino);

@@ -1,6 +1,6 @@
 //! Joins and check-ins, and the list of members that a rotation waits for.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use enroll::VALID;
 use enroll::join::{CheckIn, Grant, Join, Refusal};
@@ -11,12 +11,16 @@ use status::token::Secret;
 
 use super::records::{MEMBER, MemberRecord, TOKEN, TokenRecord, hash, member_key, name_is_taken};
 use super::{Issuer, Memory, later, never};
+use crate::node_access::LimitError;
 
 /// The most members. It bounds what a token without a limit of uses can store.
 const MEMBERS_MAX: usize = 10_000;
 
 /// A process that has missed two reports of its figures has stopped.
 const STOPPED_SECONDS: u64 = 2 * daemon::stats::INTERVAL.as_secs();
+
+/// How long the limit of a node takes to reach the other metadata partitions.
+const LIMIT_DELAY: Duration = Duration::from_secs(1);
 
 impl Issuer {
     /// Admits a process with a token, durably.
@@ -53,6 +57,16 @@ impl Issuer {
         }
         let name = Name { cluster, role, node: join.node };
         let grant = self.grant(&name, Some(&join.public_key), &ca, &authority)?;
+        // The limit belongs to the name, so it outlasts renewals and `cert forget`.
+        if role == Role::Client {
+            let volumes = token.volumes.values().map(|id| (*id, true)).collect();
+            self.grants.limit(&name.node, hash(&join.secret), volumes).await.map_err(
+                |error| match error {
+                    LimitError::NameIsLimited(_) => never(error),
+                    LimitError::Driver(_) => later(error),
+                },
+            )?;
+        }
         let member = MemberRecord {
             role: Some(role.to_string()),
             owner: Some(hash(&join.secret)),
@@ -62,6 +76,10 @@ impl Issuer {
         driver.put_record(&key, &member).await.map_err(later)?;
         memory.heard.insert(key, (Instant::now(), None));
         tracing::info!(%name, token = join.token, "a process has joined");
+        drop(memory);
+        if !token.volumes.is_empty() {
+            tokio::time::sleep(LIMIT_DELAY).await;
+        }
         Ok(grant)
     }
 

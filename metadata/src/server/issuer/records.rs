@@ -1,5 +1,7 @@
 //! The issuer's replicated records, and the rules by which a token admits a process.
 
+use std::collections::BTreeMap;
+
 use enroll::join::Join;
 use identity::Role;
 use identity::bundle::sha256;
@@ -36,6 +38,9 @@ pub struct TokenRecord {
     pub used: u32,
     /// A hash of the name and secret of the last process that it admitted.
     pub last: Option<String>,
+    /// The IDs of the only volumes that its clients may mount, by their names; empty for all.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: BTreeMap<String, u32>,
     pub by: String,
 }
 
