@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use status::admin::PlacementReport;
+use status::node_access::NodeAccessReport;
 use status::{MetadataReport, ReplicaState, Report};
 use types::ByteSize;
 
@@ -18,6 +19,9 @@ pub(super) fn summary(report: &Report, causes: &str) -> String {
     text.push_str(&notices(report));
     text.extend(report.data.readability.as_ref().map(readability_text));
     text.extend(report.metadata.as_ref().map(metadata_text));
+    text.extend(
+        report.metadata.as_ref().and_then(|metadata| metadata.node_access.as_deref()).map(access_text),
+    );
     text.extend(report.bucket.as_ref().map(crate::bucket::status_text));
     text.extend(report.volume_backups.as_ref().map(crate::volume_backup::summary::status_text));
     text.push_str(&process_text(report));
@@ -60,6 +64,25 @@ fn metadata_text(metadata: &MetadataReport) -> String {
         .into_iter()
         .flatten()
         .collect()
+}
+
+/// How nodes are limited to their volumes, and which have lately asked for others.
+fn access_text(access: &NodeAccessReport) -> String {
+    let mut text = match access.mode {
+        None => format!("node access: join tokens limit {}", count(access.limited.len() as u64, "node")),
+        Some(_) if access.is_audit() => "node access: only audited".to_owned(),
+        Some(_) => "node access: enforced".to_owned(),
+    };
+    if !access.exempt.is_empty() {
+        text.push_str(&format!(", except on {}", escaped(&status::text::listed(&access.exempt))));
+    }
+    text.push('\n');
+    let outcome = if access.is_audit() { "would refuse" } else { "refused" };
+    for refusal in &access.refusals {
+        let age = status::text::span(refusal.age_seconds);
+        text.push_str(&format!("{outcome} {age} ago: {}\n", escaped(&refusal.to_string())));
+    }
+    text
 }
 
 /// The threads, memory, certificate and holder of the process.

@@ -11,6 +11,7 @@ mod leases;
 mod metadata_disks;
 mod mounts;
 mod network;
+mod node_access;
 mod owner_quotas;
 mod placement;
 mod raft;
@@ -159,6 +160,7 @@ fn registry(report: &Report) -> Registry {
     raft::register(&mut gauges, report);
     placement::register(&mut gauges, report);
     health::register(&mut gauges, report);
+    node_access::register(&mut gauges, report);
     report.metadata.iter().for_each(|metadata| metadata_disks::register(&mut gauges, metadata));
     volumes::register_mounts(&mut gauges, &report.mounts);
     raft::register_backup_age(&mut gauges, report);

@@ -14,6 +14,7 @@
 //! | `replication` | other sites, recovery points, conflicts |
 //! | `gateways` | Gateway resources that are not ready |
 //! | `nodes` | silent nodes, the storage network, certificates, versions, clocks, kernels |
+//! | `node_access` | nodes that ask for volumes without a grant |
 //! | `filesystems` | directories in memory; disk files that cannot grow, or should be enlarged |
 //! | `claims` | mounts, full claims, pending claims |
 //! | `keys` | encrypted volumes whose keys cannot be rotated |
@@ -39,6 +40,7 @@ mod leases;
 mod memory;
 mod metadata;
 mod metadata_disks;
+mod node_access;
 mod nodes;
 mod outages;
 mod placement;
@@ -118,6 +120,7 @@ pub const CHECKS: &[Check] = &[
     everywhere("full-claims", claims::full),
     everywhere(read_cache::NAME, read_cache::caches),
     everywhere("certificates", nodes::certificates),
+    everywhere(node_access::NAME, node_access::node_access),
     everywhere("keys", keys::keys),
     everywhere("backup", metadata::backup),
     everywhere("volume-backups", volume_backups::volume_backups),

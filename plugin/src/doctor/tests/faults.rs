@@ -67,6 +67,18 @@ pub const ALL: &[Fault] = &[
             "key_version": 1, "options": {"kmsKey": "volumes"},
         }))
     }),
+    ("node-access Warning [db]", "session list", |w| {
+        let refusal =
+            |volume, age| json!({"node": "n0", "volume": volume, "attempt": "open", "age_seconds": age});
+        let refusals = [refusal("db", 299), refusal("web", 300)];
+        w.metadata().node_access = parsed(json!({"mode": "enforce", "refused": 2, "refusals": refusals}))
+    }),
+    ("node-access Warning []", "component=operator", |w| {
+        w.metadata().node_access = parsed(json!({"mode": "enforce", "grants_age_seconds": 120}))
+    }),
+    ("node-access Hint []", "nodeAccess.mode=Enforce", |w| {
+        w.metadata().node_access = parsed(json!({"mode": "audit"}))
+    }),
     ("keys Warning [web]", "key list apps/web", |w| {
         w.overview.claims[1].policy = parsed(json!({
             "redundancy": "replica:3", "compression": "", "encryption": "", "dedupe": false, "tier": "local",

@@ -194,6 +194,7 @@ fn full() -> Report {
     Report {
         metadata: blank_report().metadata.map(|rest| status::MetadataReport {
             replicas: vec![replica],
+            node_access: Some(Box::default()),
             disk: serde_json::from_str(r#"{"state": "slow", "latency_microseconds": 50000}"#)
                 .expect("a disk"),
             partitions,

@@ -213,6 +213,14 @@ codes! {
     /// TLS handshakes have failed in the last minute.
     HandshakeFailures = "handshake-failures",
 
+    // Node access
+    /// A node has asked for a volume that it has no grant for.
+    NoGrant = "no-grant",
+    /// The operator does not send grants, so new pods may not get their volumes.
+    GrantsStale = "grants-stale",
+    /// Node access is only audited. It is only a hint.
+    AccessNotEnforced = "access-not-enforced",
+
     // The bucket and other sites
     /// The subject volume needs a bucket, and none is configured.
     NoBucket = "no-bucket",
