@@ -262,6 +262,7 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::console", Full, |_, tally| kubernetes::full(tally, 1, &["console"])),
         exclusive("cluster::policies", Full, |_, tally| kubernetes::full(tally, 3, &["policies"])),
         exclusive("cluster::cache", Full, |_, tally| kubernetes::full(tally, 1, &["cache"])),
+        exclusive("cluster::kms", Full, |_, tally| kubernetes::full(tally, 1, &["kms"])),
         exclusive("cluster::migrate", Full, |_, tally| kubernetes::full(tally, 3, &["migrate"])),
         exclusive("cluster::gitops", Full, |_, tally| kubernetes::full(tally, 1, &["gitops"])),
         exclusive("cluster::locality", Full, |_, tally| kubernetes::full(tally, 3, &["preferred"])),

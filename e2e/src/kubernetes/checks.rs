@@ -22,6 +22,7 @@ mod failover;
 mod gateways;
 mod gitops;
 mod kills;
+mod kms;
 mod leader;
 mod loads;
 mod locality;
@@ -101,6 +102,7 @@ const LONG: &[(&str, Check)] = &[
     ("snapshots", snapshots::run),
     ("policies", policies::run),
     ("cache", cache::run),
+    ("kms", kms::run),
     ("migrate", migrate::run),
     ("gitops", gitops::run),
     ("preferred", locality::preferred),
