@@ -458,6 +458,17 @@ groups:
             {{- else }}A gateway cannot open {{ $labels.volume }}. The gateway's log says why.{{ end }}
           runbook_url: docs/operate/runbooks.md#holdfastgatewayunavailable
 
+      - alert: HoldfastKmsFailing
+        expr: min by (job) (holdfast_operator_kms_ready) == 0 or max by (job) (holdfast_operator_kms_stuck_volumes) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The operator cannot use the KMS for all volumes.
+          description: >-
+            New mounts of encrypted volumes may wait, or a key cannot be moved or rotated.
+            Run `holdfast doctor --data DIR --check keys`.
+          runbook_url: docs/operate/runbooks.md#holdfastkmsfailing
+
       - alert: HoldfastSiteNotReady
         expr: max by (job, site) (holdfast_operator_site_ready) == 0
         for: 15m

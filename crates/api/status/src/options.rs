@@ -85,7 +85,7 @@ pub struct Policy {
     pub tier: String,
     /// The redundancy of cold data on the disks.
     pub cold_redundancy: Option<String>,
-    /// All options in the volume's row that are set, by name. `None` if the server does not know [`AdminRequest::ModifyVolume`].
+    /// All options in the volume's row that are set, by name. `None` if the server does not know `ModifyVolume`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<std::collections::BTreeMap<String, String>>,
     /// The version of the master key that protects the volume, once it was mounted.

@@ -531,6 +531,19 @@ tests:
         exp_samples: [{labels: '{alertname="HoldfastGatewayUnavailable"}', value: 1}]
       - {expr: *firing, eval_time: 21m}
 
+  - name: the KMS is sealed
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_operator_kms_ready{job="holdfast", instance="m0"}', values: 0x9 1x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples: [{labels: '{alertname="HoldfastKmsFailing"}', value: 1}]
+      - {expr: *firing, eval_time: 11m}
+
   - name: a Site never becomes ready
     interval: 1m
     input_series:
