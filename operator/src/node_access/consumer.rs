@@ -3,10 +3,11 @@
 use std::borrow::Cow;
 
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::Volume;
+use k8s_openapi::api::core::v1::PersistentVolumeClaimVolumeSource;
 use kube::api::ObjectMeta;
 use kube::{Resource, ResourceExt};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use crate::cache::Trim;
 use crate::workload::Kind;
@@ -27,8 +28,17 @@ pub struct Consumer {
 pub(super) struct Spec {
     pub(super) node_name: Option<String>,
     service_account_name: String,
-    pub(super) volumes: Vec<Volume>,
+    volumes: Vec<Volume>,
     containers: Vec<Container>,
+}
+
+/// Kubernetes' own type has a field for every kind of volume, and takes kilobytes.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Volume {
+    name: String,
+    persistent_volume_claim: Option<PersistentVolumeClaimVolumeSource>,
+    ephemeral: Option<IgnoredAny>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -44,6 +54,15 @@ impl Consumer {
         matches!(kind, Kind::Gateway | Kind::DataServer).then_some(kind)
     }
 
+    /// The name of each of its claims, and whether it only reads that. Kubelet tells the driver of no other way to ask for that.
+    pub(super) fn claims(&self) -> impl Iterator<Item = (String, bool)> {
+        self.spec.volumes.iter().filter_map(|volume| match &volume.persistent_volume_claim {
+            Some(claim) => Some((claim.claim_name.clone(), claim.read_only == Some(true))),
+            // Kubernetes names the claim of a generic ephemeral volume after the pod and the volume.
+            None => volume.ephemeral.map(|_| (format!("{}-{}", self.name_any(), volume.name), false)),
+        })
+    }
+
     /// The command line of a gateway.
     pub(super) fn flags(&self) -> impl Iterator<Item = &str> {
         self.spec.containers.iter().flat_map(|container| &container.command).map(String::as_str)
@@ -56,9 +75,6 @@ impl Trim for Consumer {
         let volumes = &mut self.spec.volumes;
         volumes.retain(|volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some());
         volumes.shrink_to_fit();
-        for ephemeral in volumes.iter_mut().filter_map(|volume| volume.ephemeral.as_mut()) {
-            ephemeral.volume_claim_template = None;
-        }
         if self.gateway().is_none() {
             self.spec.containers = Vec::new();
         }

@@ -9,7 +9,6 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use status::node_access::{GrantedVolume, NodeGrants};
 
 use super::Consumer;
-use crate::uninstall_check::claim_of;
 use crate::{DRIVER, handle};
 
 /// The volume that a claim is bound to.
@@ -60,11 +59,7 @@ pub(super) fn grants<'a>(
                 grant(&gateway, GrantedVolume::Name(volume.to_owned()), is_read_only);
             }
         }
-        for volume in pod.spec.volumes.iter().filter(|_| !is_gateway(node)) {
-            let Some(claim) = claim_of(name, volume) else { continue };
-            // Kubelet ignores `csi.readOnly`, and `readOnly` of a container's mount does not reach the driver.
-            let source = volume.persistent_volume_claim.as_ref();
-            let only_reads = source.is_some_and(|source| source.read_only == Some(true));
+        for (claim, only_reads) in pod.claims().filter(|_| !is_gateway(node)) {
             for binding in bound.get(&(home, claim.as_str())).into_iter().flatten() {
                 grant(node, GrantedVolume::Id(binding.volume), only_reads || binding.is_read_only);
             }
