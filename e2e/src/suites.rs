@@ -111,6 +111,8 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("monitoring", Gate, system::monitoring::run),
         suite("promtool", Full, system::monitoring::with_promtool),
         suite("join::tokens", Gate, system::join::tokens::run),
+        suite("join::limited", Gate, system::join::grants::tokens),
+        suite("join::grants", Full, system::join::grants::run),
         suite("join::rotation", Full, system::join::rotation::run),
         suite("join::recovery", Full, system::join::recovery::run),
         suite("join::disasters", Full, system::join::disasters::run),
@@ -282,6 +284,9 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::rebuild", Full, |_, tally| kubernetes::full(tally, 3, &["rebuild"])),
         exclusive("cluster::backups", Full, |_, tally| kubernetes::full(tally, 1, &["backups"])),
         exclusive("cluster::backup-source", Full, |_, tally| kubernetes::full(tally, 1, &["backups-source"])),
+        exclusive("cluster::access", Full, |_, tally| {
+            kubernetes::full(tally, 3, &["access", "access-outage"])
+        }),
         exclusive("cluster::tenants", Full, |_, tally| {
             kubernetes::full(tally, 3, &["quotas", "trusted"])?;
             kubernetes::full(tally, 1, &["backups-share"])

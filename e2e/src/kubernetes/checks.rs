@@ -119,6 +119,8 @@ const LONG: &[(&str, Check)] = &[
     ("backups-source", backups::source),
     ("backups-share", backups::share),
     ("trusted", tenants::trusted),
+    ("access", tenants::access),
+    ("access-outage", tenants::access_outage),
     ("quotas", tenants::quotas),
     ("disaster-before", disaster::before),
     ("disaster-after", disaster::after),

@@ -2,8 +2,10 @@
 //!
 //! The stage `manual` follows the installation page. [`tokens`] tries what must be refused, [`rotation`] rotates the CA under load
 //! and through faults, [`recovery`] switches from copied files and restores backups, and [`disasters`] follows the last resorts.
+//! [`grants`] limits nodes to some volumes.
 
 pub mod disasters;
+pub mod grants;
 pub mod recovery;
 pub mod rotation;
 pub mod tokens;

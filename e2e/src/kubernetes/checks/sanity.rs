@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tooling::shell;
 
+use super::ours::{self, Part};
 use super::{Outcome, namespace_of};
+use crate::harness::wait;
 use crate::kubernetes::NAMESPACE;
 use crate::kubernetes::cluster::Cluster;
 use tooling::go_tools::Module;
@@ -46,6 +48,7 @@ fn test(cluster: &Cluster, image: &str, check: &str, access_type: &str) -> anyho
     let place = "--output=jsonpath={.items[0].metadata.uid} {.items[0].spec.nodeName}";
     let place = cluster.ask(&["get", "pods", "--namespace", NAMESPACE, selector, place])?;
     let (id, node) = place.split_once(' ').context("there is no pod that makes volumes")?;
+    let _exemption = Exemption::of(cluster, node)?;
     let pod = include_str!("sanity.yaml").replace("IMAGE", image).replace("NODE", node);
     cluster.feed(&["apply", "--namespace", &namespace, "--filename=-"], pod.as_bytes())?;
     cluster.wait(START_MAX, &["wait", "pod/sanity", "--namespace", &namespace, "--for=condition=Ready"])?;
@@ -87,6 +90,34 @@ fn test(cluster: &Cluster, image: &str, check: &str, access_type: &str) -> anyho
     ensure!(report.failed.is_empty(), "csi-sanity found:\n{}", report.failed.join("\n"));
     ensure!(report.passed > 0 && output.status.success(), "csi-sanity ended: {}", shell::printed(&output));
     Ok(Outcome::Passed)
+}
+
+/// Lets a node open volumes without a pod, as csi-sanity has it do, until this is dropped.
+struct Exemption<'a>(&'a Cluster);
+
+impl<'a> Exemption<'a> {
+    fn of(cluster: &'a Cluster, node: &str) -> anyhow::Result<Exemption<'a>> {
+        let exemption = Exemption(cluster);
+        exemption.set(json!([node]))?;
+        wait::until(START_MAX, "was the node exempt", || {
+            Ok(ours::status(cluster, Part::Metadata)?["metadata"]["node_access"]["exempt"] == json!([node]))
+        })?;
+        Ok(exemption)
+    }
+
+    fn set(&self, nodes: Value) -> anyhow::Result<()> {
+        let name = self.0.ask(&["get", "clusters.holdfast.io", "--namespace", NAMESPACE, "--output=name"])?;
+        let patch = format!("--patch={}", json!({"spec": {"nodeAccess": {"exemptNodes": nodes}}}));
+        self.0.ask(&["patch", name.trim(), "--namespace", NAMESPACE, "--type=merge", &patch]).map(drop)
+    }
+}
+
+impl Drop for Exemption<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = self.set(Value::Null) {
+            println!("cannot end the exemption of a node: {error:#}");
+        }
+    }
 }
 
 /// What ginkgo's report says of the tests.

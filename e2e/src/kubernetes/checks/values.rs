@@ -49,6 +49,7 @@ const REFUSED: &[(&str, &[&str])] = &[
     ("cluster: {rollbackWindow: 2}", &["/cluster/rollbackWindow"]),
     ("cluster: {storage: {directory: {keepFree: 20Gi}}}", &["/cluster/storage/directory/keepFree"]),
     ("cluster: {deviceClass: flash}", &["/cluster/deviceClass", "nvme"]),
+    ("cluster: {nodeAccess: {mode: enforced}}", &["/cluster/nodeAccess/mode", "Enforce"]),
     ("cluster: {ioFlusher: \"no\"}", &["/cluster/ioFlusher", "want boolean"]),
     ("cluster: {redundancy: 2}", &["/cluster/redundancy", "want string"]),
     ("cluster: {redundancy: \"replica:0\"}", &["/cluster/redundancy", "replica:0"]),
