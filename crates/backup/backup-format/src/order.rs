@@ -60,11 +60,30 @@ pub fn rival<'a>(
 }
 
 /// Among `all` backups of one name, oldest first, one from another cluster than `found`. One cluster gives a name to one volume at a
-/// time, and writes one series of a plan at a time.
+/// time, and writes one series of a plan at a time. A name may return to an earlier volume, so a writer is a run: consecutive backups
+/// of one volume in one series.
 pub fn of_other_cluster<'a>(all: &[Saved<'a>], found: Saved<'a>) -> Option<&'a BackupEntry> {
-    let volumes = all.iter().map(|one| (one.time, one.volume.name.as_str(), one.backup));
+    // For each series, the volume of its current run, and the ID of that run's first backup.
+    let mut current: BTreeMap<&str, (&str, &'a str)> = BTreeMap::new();
+    let (mut own, mut runs) = ("", Vec::new());
+    for &Saved { time, backup, volume } in all {
+        let begun = (volume.name.as_str(), backup.id.as_str());
+        let run = current.entry(series(backup)).or_insert(begun);
+        if run.0 != volume.name {
+            *run = begun;
+        }
+        if backup.id == found.backup.id {
+            own = run.1;
+        }
+        let (has_series, has_volume) =
+            (series(backup) == series(found.backup), volume.name == found.volume.name);
+        // Another plan of the same volume is no rival, and neither is another volume of the same series.
+        if has_series == has_volume {
+            runs.push((time, run.1, backup));
+        }
+    }
     let of_plan = all.iter().filter(|one| one.backup.plan == found.backup.plan);
-    rival(&found.volume.name, volumes).or_else(|| {
+    rival(own, runs).or_else(|| {
         rival(series(found.backup), of_plan.map(|one| (one.time, series(one.backup), one.backup)))
     })
 }
