@@ -7,13 +7,13 @@ use backup_format::{BackupId, SeriesId};
 use status::problem::{Code, Problem};
 use status::text::listed;
 use status::volume_backup::{
-    BackupEntry, BackupList, BackupState, Operation, Outcome, UnfinishedSeries, Verified,
+    BackupEntry, BackupList, BackupState, Operation, Outcome, PlanReport, UnfinishedSeries, Verified,
 };
 use types::ByteSize;
 
 use super::choice::{Chosen, backups_of, choose, title, titles};
 use super::source::{Filter, Source};
-use super::{print_fields, warn};
+use super::{print_fields, report, warn};
 use crate::args::BackupName;
 use crate::confirm::Question;
 use crate::output::{print, print_line};
@@ -129,16 +129,43 @@ pub(super) async fn verify(
             (Some(target), Some(id))
         }
     };
-    let Outcome::Verified(found) =
+    let Outcome::Verified(mut found) =
         source.run("verifying", Operation::Verify { target, backup, full }).await?
     else {
         bail!(UNEXPECTED)
     };
+    if let (None, Source::Cluster { server, .. }, true) = (name, source, found.problems.is_empty()) {
+        let before = report(server).await?.plans;
+        let listed = source.backups(Filter::default()).await?;
+        // A backup that its plan no longer names may have expired since.
+        let mut plans = report(server).await?.plans;
+        plans.retain(|plan| {
+            source.target().is_none_or(|target| target == plan.spec.target)
+                && before.iter().any(|earlier| earlier.last_complete == plan.last_complete)
+        });
+        found.problems = missing_of_plans(&plans, &listed);
+    }
     if json { print_json(&found) } else { print(verified_text(&found, full)) }?;
     found.problems.iter().for_each(warn);
     // A script must not take an empty or wrong prefix for good backups.
     ensure!(found.backups > 0 || !found.problems.is_empty(), "there is no backup to verify");
     Ok(found.damaged_backups.is_empty() && found.problems.is_empty())
+}
+
+/// The last complete backups of these plans that a full listing lacks. Nothing in the bucket names the newest backup of a series.
+pub(super) fn missing_of_plans(plans: &[PlanReport], listed: &BackupList) -> Vec<Problem> {
+    // An ambiguous ID is listed as the full name of its manifest.
+    let short = |id: &str| Vec::from_iter(id.split('-').take(2)).join("-");
+    let known = BTreeSet::from_iter(listed.backups.iter().map(|backup| short(&backup.id)));
+    let missing = |plan: &PlanReport| {
+        let id = &plan.last_complete.as_ref().filter(|last| !known.contains(&short(&last.id)))?.id;
+        let why = format!(
+            "backup {id}, the last complete one of plan {}, cannot be found in the bucket",
+            plan.spec.name
+        );
+        Some(Problem::new(Code::VolumeBackupAtRisk, why).about(id))
+    };
+    plans.iter().filter_map(missing).collect()
 }
 
 pub(super) fn verified_text(found: &Verified, full: bool) -> String {
@@ -153,6 +180,7 @@ pub(super) fn verified_text(found: &Verified, full: bool) -> String {
                 count(found.hidden_objects, "object")
             )
         }
+        0 if !found.problems.is_empty() => format!("{} found", count(found.problems.len() as u64, "problem")),
         0 => "no damage found".to_owned(),
         damaged => format!("{damaged} damaged; restore or extract what remains with --partial"),
     };

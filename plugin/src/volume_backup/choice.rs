@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
-use backup_format::BackupId;
 use backup_format::order::{self, series};
+use backup_format::{BackupId, SeriesId};
 use status::problem::Problem;
 use status::text::listed;
 use status::volume_backup::{BackedUpVolume, BackupEntry, BackupList, BackupState, Search};
@@ -79,9 +79,12 @@ pub(super) fn widened(wanted: &Search, found: &BackupList) -> Option<Search> {
     Some(Search { depth: Some(4 * depth), ..wanted.clone() })
 }
 
-/// Whether a problem of a listing concerns one backup, and not a whole target.
-pub(super) fn is_about_one_backup(problem: &Problem) -> bool {
-    problem.subject.as_ref().is_some_and(|id| id.parse::<BackupId>().is_ok())
+/// Whether a problem of a listing concerns one backup or series, and not a whole target.
+pub(super) fn is_within_a_series(problem: &Problem) -> bool {
+    problem
+        .subject
+        .as_ref()
+        .is_some_and(|id| id.parse::<BackupId>().is_ok() || id.parse::<SeriesId>().is_ok())
 }
 
 /// Finds a backup, and says which one `latest` is.
@@ -107,7 +110,7 @@ pub async fn choose_with(source: &Source, name: &BackupName, volume: Option<&str
     for problem in &found.problems {
         ensure!(!found.backups.is_empty(), problem.clone());
         // `latest` passes over a damaged backup, but not over a whole target that may have newer ones.
-        if !is_about_one_backup(problem) && !matches!(name, BackupName::Id(_)) {
+        if !is_within_a_series(problem) && !matches!(name, BackupName::Id(_)) {
             bail!("cannot tell which backup is the latest: {problem}; give an ID from {list}, or --target");
         }
         warn(problem);

@@ -24,7 +24,7 @@ use status::volume_backup::{BackedUpVolume, BackupEntry, BackupList, Search};
 use types::ByteSize;
 
 use self::destination::{Begun, Destination};
-use super::choice::{is_about_one_backup, search};
+use super::choice::{is_within_a_series, search};
 use super::source::Source;
 use super::warn;
 use crate::args::RestoreAllArgs;
@@ -147,7 +147,7 @@ pub(super) async fn run(server: &Server, source: &Source, args: &RestoreAllArgs)
 fn check_problems(found: &BackupList) -> anyhow::Result<bool> {
     let (known, mut is_all_read) = (BTreeSet::from_iter(found.backups.iter().map(order::series)), true);
     for problem in &found.problems {
-        if !is_about_one_backup(problem) {
+        if !is_within_a_series(problem) {
             bail!(
                 "cannot tell which backups there are: {problem}; solve that, or choose a target with --target"
             );

@@ -261,3 +261,13 @@ fn the_visible_text_of_a_key_opens_what_its_file_has_sealed() {
         }
     }
 }
+
+#[test]
+fn a_verification_misses_the_last_backup_of_a_plan() {
+    let mut plan = plan("idle", 0);
+    plan.last_complete.get_or_insert_default().id = "a-2".into();
+    for (id, missing) in [("a-1", 1), ("a-2", 0), ("a-2-100-ff", 0)] {
+        let listed = BackupList { backups: vec![backup(id, "db", "complete")], ..BackupList::default() };
+        assert_eq!(catalog::missing_of_plans(std::slice::from_ref(&plan), &listed).len(), missing);
+    }
+}

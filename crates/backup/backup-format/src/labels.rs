@@ -3,6 +3,8 @@
 //!
 //! A label is a keyed Bloom filter of all names in the backups of its series, and is stored in the name of an object. It only rules
 //! series out. A series without a valid label may have any name, so losing or forging labels costs requests and hides no backup.
+//!
+//! A label also outlasts lost manifests, and then shows that its series had backups.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +12,7 @@ use object::{Depth, ObjectError, Version};
 use types::Nanos;
 
 use crate::names::MANIFESTS;
-use crate::{Error, Listed, Manifest, Repository, SealedManifest, SeriesId};
+use crate::{Error, Listed, Manifest, ManifestName, NAMED_MAX, Repository, SealedManifest, SeriesId};
 
 /// The prefix of the labels of all series.
 pub const LABELS: &str = "labels/";
@@ -107,15 +109,47 @@ fn prefix(series: SeriesId) -> String {
 }
 
 impl Repository {
-    /// All series that have manifests, each with its label if it has one. It takes two requests for each 1,000 series.
+    /// All series that have manifests or a label, each with its label if it has one. It takes two requests for each 1,000 series.
     #[border::boxed]
     pub async fn labels(&self) -> Result<BTreeMap<SeriesId, Option<Label>>, Error> {
         let folders = self.store().list(MANIFESTS, Depth::Folder).await?.folders;
-        let mut labels = self.merged(&self.store().list(LABELS, Depth::All).await?.versions);
+        let labels = self.merged(&self.store().list(LABELS, Depth::All).await?.versions);
         let ids = folders
             .iter()
             .filter_map(|folder| folder.strip_prefix(MANIFESTS)?.strip_suffix('/')?.parse::<SeriesId>().ok());
-        Ok(ids.map(|series| (series, labels.remove(&series))).collect())
+        let mut all: BTreeMap<SeriesId, Option<Label>> = ids.map(|series| (series, None)).collect();
+        all.extend(labels.into_iter().map(|(series, label)| (series, Some(label))));
+        Ok(all)
+    }
+
+    /// Whether a series has a label, but neither a manifest nor the mark of its deletion. That is also true between the label and the
+    /// manifest of its first backup.
+    #[border::boxed]
+    pub async fn is_lost(&self, series: SeriesId) -> Result<bool, Error> {
+        // A deletion writes the mark, and then removes the manifests, the label and the mark, in this order.
+        if !self.manifests(Some(series)).await?.is_empty()
+            || self.marks(series).await?.deleted_through().is_some()
+        {
+            return Ok(false);
+        }
+        let versions = self.store().list(&prefix(series), Depth::All).await?.versions;
+        Ok(self.merged(&versions).contains_key(&series))
+    }
+
+    /// The first series that are lost. Those of the manifests in `present` are not examined.
+    #[border::boxed]
+    pub async fn lost(&self, present: &[ManifestName]) -> Result<Vec<SeriesId>, Error> {
+        let mut labels = self.merged(&self.store().list(LABELS, Depth::All).await?.versions);
+        for name in present {
+            labels.remove(&name.id.series);
+        }
+        let mut lost = Vec::new();
+        for series in labels.into_keys() {
+            if lost.len() < NAMED_MAX && self.is_lost(series).await? {
+                lost.push(series);
+            }
+        }
+        Ok(lost)
     }
 
     /// Adds the names of a backup to the label of its series. Call it before the manifest is uploaded, so that no label rules out a
@@ -132,14 +166,17 @@ impl Repository {
         self.replace_labels(&label, &versions).await
     }
 
-    /// Replaces a label that is lost or outdated, and removes that of a series without backups.
+    /// Replaces a label that is lost or outdated, and removes that of a deleted series without backups.
     ///
     /// Release 0.3 writes no labels. So a series that another cluster may still write gets no first label, which that cluster
     /// could outdate. `is_own` says that this cluster writes it.
     #[border::boxed]
     pub async fn repair_label(&self, series: SeriesId, is_own: bool, now: Nanos) -> Result<(), Error> {
         let listed = self.manifests(Some(series)).await?;
-        let Some(newest) = listed.last() else { return self.remove_labels(series).await };
+        let Some(newest) = listed.last() else {
+            let is_deleted = self.marks(series).await?.deleted_through().is_some();
+            return if is_deleted { self.remove_labels(series).await } else { Ok(()) };
+        };
         let versions = self.store().list(&prefix(series), Depth::All).await?.versions;
         let known = self.merged(&versions).remove(&series);
         let unknown = match known {

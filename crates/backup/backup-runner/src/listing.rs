@@ -134,7 +134,15 @@ pub(crate) async fn backups(
             }
         }
         Filter { plan: None, volume: None, backup: None, .. } => {
-            let unfinished = repository.unfinished(&all).await.map_err(of_format)?;
+            let mut unfinished = repository.unfinished(&all).await.map_err(of_format)?;
+            let present = Vec::from_iter(all.iter().map(|one| one.name));
+            for series in repository.lost(&present).await.map_err(of_format)? {
+                page.problems.push(lost(series));
+                // A deletion of the series finds its target there.
+                if !unfinished.contains(&series) {
+                    unfinished.push(series);
+                }
+            }
             let entry =
                 |series: SeriesId| UnfinishedSeries { id: series.to_string(), target: target.to_owned() };
             page.unfinished = unfinished.into_iter().map(entry).collect();
@@ -142,6 +150,15 @@ pub(crate) async fn backups(
         _ => {}
     }
     Ok(page)
+}
+
+/// See [`Repository::is_lost`].
+pub(crate) fn lost(series: SeriesId) -> Problem {
+    let why = format!(
+        "the backups of series {series} are missing from the bucket, but have not expired or been deleted; unless its first \
+         backup is still running, put its manifests back, or give it up with `holdfast backup delete --series {series}`"
+    );
+    Problem::new(Code::VolumeBackupAtRisk, why).about(series)
 }
 
 pub(crate) fn unreadable(id: BackupId, error: Error) -> Problem {

@@ -14,11 +14,14 @@ use status::problem::Problem;
 use status::volume_backup::{BackupEntry, BackupList, BackupState, Search};
 
 use crate::json_len;
-use crate::listing::{PAGE_BYTES, entry, unreadable};
+use crate::listing::{PAGE_BYTES, entry, lost, unreadable};
 
 /// How many series are searched at once, and how many manifests of each are read at once.
 const PARALLEL_SERIES: usize = 16;
 const PARALLEL_MANIFESTS: usize = 8;
+
+/// A page with this many problems names no further lost series.
+const LOST_MAX: usize = 100;
 
 /// The backups of one series that were read.
 type Found = BTreeMap<ManifestName, Result<BackupEntry, Problem>>;
@@ -42,20 +45,26 @@ pub(crate) async fn page(
         for (series, label) in batch {
             searches.push(searcher.series(*series, label.as_ref()));
         }
-        for (name, found) in try_join_all(searches).await?.into_iter().flatten() {
-            match found {
-                _ if Some(name) <= after => continue,
-                Ok(entry) => {
-                    bytes += json_len(&entry);
-                    page.backups.push(entry);
-                }
-                Err(problem) => {
-                    bytes += json_len(&problem);
-                    page.problems.push(problem);
-                }
+        for ((series, label), all) in batch.iter().zip(try_join_all(searches).await?) {
+            let may_be_lost = all.is_empty() && label.is_some() && searcher.admits(label.as_ref());
+            if may_be_lost && page.problems.len() < LOST_MAX && repository.is_lost(*series).await? {
+                page.problems.push(lost(*series));
             }
-            if bytes >= PAGE_BYTES {
-                return Ok(BackupList { next: Some(name.to_string()), ..page });
+            for (name, found) in all {
+                match found {
+                    _ if Some(name) <= after => continue,
+                    Ok(entry) => {
+                        bytes += json_len(&entry);
+                        page.backups.push(entry);
+                    }
+                    Err(problem) => {
+                        bytes += json_len(&problem);
+                        page.problems.push(problem);
+                    }
+                }
+                if bytes >= PAGE_BYTES {
+                    return Ok(BackupList { next: Some(name.to_string()), ..page });
+                }
             }
         }
     }

@@ -73,6 +73,11 @@ pub(crate) async fn verify(
         let missing = repository.find_missing(text).await.map_err(of_format)?;
         names.push(missing.ok_or_else(|| Problem::new(Code::NotFound, why))?);
     }
+    if backup.is_none() {
+        for series in repository.lost(&names).await.map_err(of_format)? {
+            note(verified, listing::lost(series).message);
+        }
+    }
     let (mut findings, mut rest) = (Vec::new(), names.as_slice());
     while let Some(first) = rest.first() {
         let series = first.id.series;

@@ -61,6 +61,11 @@ async fn upkeep_writes_updates_and_removes_a_label() {
         .filter(|name| name.starts_with("backups/"))
         .for_each(|name| series.store.lose(name));
     repository.repair_label(SERIES, true, MTIME).await.unwrap();
+    assert_eq!(repository.lost(&[]).await.unwrap(), [SERIES]);
+    let mut marks = repository.marks(SERIES).await.unwrap();
+    repository.mark_series(&mut marks, 0, MTIME).await.unwrap();
+    assert!(!repository.is_lost(SERIES).await.unwrap());
+    repository.repair_label(SERIES, true, MTIME).await.unwrap();
     assert!(objects(&series).is_empty());
 }
 

@@ -152,3 +152,33 @@ async fn pages_have_each_backup_once() {
     }
     assert_eq!(bucket.find(Search::default()).await.0, Vec::from_iter(1..=12));
 }
+
+#[tokio::test]
+async fn a_series_that_has_lost_all_manifests_is_a_problem_until_it_is_deleted() {
+    let bucket = Bucket::new().await;
+    bucket.add(manifest(1, 1)).await.objects().iter().for_each(|object| bucket.store.lose(object));
+    let problems = async |operation: Operation| {
+        let (store, key) = (bucket.store.shared(), bucket.repository.key().clone());
+        match crate::inspect("vault", store, key, &operation, &Progress::default()).await {
+            Ok(Outcome::Backups(page)) => page.problems.len(),
+            Ok(Outcome::Verified(verified)) => verified.problems.len(),
+            other => panic!("{other:?}"),
+        }
+    };
+    let list = |search| Operation::List {
+        target: None,
+        plan: None,
+        volume: None,
+        backup: None,
+        search,
+        cursor: None,
+    };
+    for expected in [1, 0] {
+        assert_eq!(problems(list(Some(latest("team-1/data")))).await, expected);
+        assert_eq!(problems(list(Some(Search { thorough: true, ..latest("team-2/data") }))).await, 0);
+        assert_eq!(problems(list(None)).await, expected);
+        assert_eq!(problems(Operation::Verify { target: None, backup: None, full: false }).await, expected);
+        let mut marks = bucket.repository.marks(SeriesId(1)).await.unwrap();
+        bucket.repository.mark_series(&mut marks, 0, NOW_NANOS).await.unwrap();
+    }
+}
