@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use k8s_api::{Cluster, DrainStatus, Volume};
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use status::DiskState;
@@ -15,6 +15,7 @@ use status::admin::NodeState;
 
 use crate::cluster::build::{Component, pod_options};
 use crate::cluster::departure::{self, Departure};
+use crate::cluster::local_volumes;
 use crate::cluster::nodes::HOSTNAME;
 use crate::cluster::replicas::Group;
 use crate::cluster::report::Report;
@@ -112,6 +113,8 @@ pub struct Data<'a> {
     pub report: Option<&'a Report>,
     /// All Volume resources. Volumes in the trash have none.
     pub volumes: &'a [Arc<Volume>],
+    /// Holdfast's PersistentVolumes, if they are known.
+    pub pvs: Option<&'a [Arc<PersistentVolume>]>,
 }
 
 /// What to do about the nodes.
@@ -231,17 +234,8 @@ fn about_removal(host: &Host, data: Data<'_>, group: &Group) -> Option<String> {
     if !host.is_terminating || data.volumes.is_empty() {
         return None;
     }
-    let is_here = |volume: &&Arc<Volume>| {
-        volume.status.as_ref().and_then(|status| status.strict_node()) == Some(&host.name)
-    };
-    let title = |volume: &Arc<Volume>| volume.spec.claim.clone().unwrap_or_else(|| volume.name_any());
-    let mut local: Vec<String> = data.volumes.iter().filter(is_here).map(title).collect();
-    if !local.is_empty() {
-        local.sort();
-        let local = status::text::listed(local);
-        return Some(format!(
-            "its removal would destroy the only copy of {local}; delete these claims once their data is elsewhere"
-        ));
+    if let Some(why) = local_volumes::obstacle(&host.name, data.volumes, data.pvs) {
+        return Some(why);
     }
     let has_only_copy = matches!(data.listing, Listing::Nodes(nodes) if nodes.iter().any(|node| node.name == host.name && node.has_only_copy));
     let has_only_replica = group.replicas.len() == 1 && !group.on_node(&host.hostname).is_empty();

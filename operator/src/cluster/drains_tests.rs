@@ -22,6 +22,7 @@ struct World {
     report: Option<Report>,
     group: Group,
     volumes: Vec<std::sync::Arc<k8s_api::Volume>>,
+    pvs: Vec<std::sync::Arc<k8s_openapi::api::core::v1::PersistentVolume>>,
 }
 
 impl World {
@@ -38,7 +39,7 @@ impl World {
             Listing::Nodes(hosts.iter().map(|host| report(&host.name, NodeState::Active)).collect());
         let group =
             Group { has_spare: nodes > replicas, has_other_node: nodes > replicas, ..healthy(replicas) };
-        World { hosts, listing, report: None, group, volumes: Vec::new() }
+        World { hosts, listing, report: None, group, volumes: Vec::new(), pvs: Vec::new() }
     }
 
     fn node(&mut self, number: usize) -> &mut NodeReport {
@@ -70,10 +71,19 @@ impl World {
     }
 
     fn add_claim(&mut self, claim: &str, locality: &str, node: &str) {
-        let (spec, status) =
-            (json!({"capacity": "1Gi", "claim": claim}), json!({"locality": locality, "node": node}));
-        let volume = serde_json::from_value(json!({"metadata": {}, "spec": spec, "status": status}));
+        let (spec, status) = (
+            json!({"capacity": "1Gi", "claim": claim}),
+            json!({"locality": locality, "node": node, "volumeHandle": claim}),
+        );
+        let volume =
+            serde_json::from_value(json!({"metadata": {"name": "v"}, "spec": spec, "status": status}));
         self.volumes.push(std::sync::Arc::new(volume.expect("a volume")));
+        let (namespace, name) = claim.split_once('/').expect("a claim");
+        let spec = json!({"csi": {"driver": crate::DRIVER, "volumeHandle": claim}, "claimRef": {"namespace": namespace, "name": name}});
+        let pv = serde_json::from_value(
+            json!({"metadata": {"name": "pv"}, "spec": spec, "status": {"phase": "Bound"}}),
+        );
+        self.pvs.push(std::sync::Arc::new(pv.expect("a PersistentVolume")));
     }
 
     /// Observes, decides and updates the guards, as a reconcile does.
@@ -83,7 +93,12 @@ impl World {
             replica.departure = host.map(|host| host.departure).unwrap_or_default();
             replica.is_released = host.is_some_and(Host::is_released);
         }
-        let data = Data { listing: &self.listing, report: self.report.as_ref(), volumes: &self.volumes };
+        let data = Data {
+            listing: &self.listing,
+            report: self.report.as_ref(),
+            volumes: &self.volumes,
+            pvs: Some(&self.pvs),
+        };
         let decision = decide(&self.hosts, data, &mut self.group, Timestamp::UNIX_EPOCH);
         for host in &mut self.hosts {
             let guard = decision.guards.iter().find(|(node, _)| *node == host.name);
@@ -348,5 +363,26 @@ fn the_only_node_with_data_or_metadata_is_not_released_for_its_removal() {
         assert_eq!(world.unguarded(), [number], "there is nothing to lose");
         world.add_claim("apps/web", "none", "");
         assert_eq!(world.unguarded(), NONE);
+    }
+}
+
+#[test]
+fn a_drain_names_a_claim_only_while_it_is_bound_to_the_local_volume() {
+    let mut world = World::new(4, 3);
+    world.add_claim("apps/db", "strict", "node-3");
+    world.cordon(3, NodeState::Drained);
+    world.expire(3);
+    world.reconcile();
+    assert!(world.message(3).contains("apps/db; move each claim with `kubectl holdfast migrate"));
+    std::sync::Arc::make_mut(&mut world.pvs[0]).status.get_or_insert_default().phase =
+        Some("Released".into());
+    for expected in ["of PersistentVolume pv (Volume v);", "of Volume v;"] {
+        assert_eq!(world.unguarded(), NONE);
+        let message = world.message(3);
+        assert!(
+            message.contains(expected) && message.contains("spec.erase") && !message.contains("apps/db"),
+            "{message}"
+        );
+        world.pvs.clear();
     }
 }

@@ -66,8 +66,9 @@ pub async fn run(
     };
     // Before the first start of the metadata service there is nothing to lose.
     let (decision, budget) = if operator.settings.drain_protection && group.is_initialized {
-        let decision =
-            drains::decide(hosts, Data { listing: &listing, report, volumes }, group, Timestamp::now());
+        let pvs = operator.caches.persistent_volumes.cached();
+        let data = Data { listing: &listing, report, volumes, pvs: pvs.as_deref() };
+        let decision = drains::decide(hosts, data, group, Timestamp::now());
         let budget = build::guarded_metadata_budget(cluster, &decision.evictable);
         (decision, budget)
     } else {

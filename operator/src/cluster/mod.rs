@@ -21,6 +21,7 @@ mod disk_drains;
 mod drains;
 mod erase;
 mod guards;
+mod local_volumes;
 mod maintenance;
 mod memory;
 pub mod metadata;
