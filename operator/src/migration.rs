@@ -84,6 +84,8 @@ pub struct Choices {
     pub skipped_xattrs: Vec<String>,
     /// Whether to compare the content of files that seem unchanged.
     pub compare_all: bool,
+    /// Whether the new class may lack the backups that the old one has.
+    pub end_backups: bool,
 }
 
 /// How a command has ended.

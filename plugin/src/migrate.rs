@@ -26,6 +26,7 @@ pub fn run(args: &MigrateArgs) -> anyhow::Result<ExitCode> {
         excluded: args.selection.exclude.clone(),
         skipped_xattrs: args.selection.skip_xattr.clone(),
         compare_all: args.selection.compare_all,
+        end_backups: args.end_backups,
     };
     let (claim, tunnel) =
         (&args.claim, Tunnel::new(args.kube.options()).context("a kubeconfig is required")?);

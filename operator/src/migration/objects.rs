@@ -12,6 +12,7 @@ use kube::api::ObjectMeta;
 use serde_json::{Value, json};
 use types::VolumeOptions;
 use types::spelling::is_one_of;
+use volume_api::BACKUP_TARGET;
 
 use super::record::{Application, MIGRATED_FROM, MIGRATION, Phase, Record, WAITING, label};
 use super::{NEW_DIR, OLD_DIR, SCRATCH_DIR};
@@ -82,9 +83,19 @@ pub fn is_on_holdfast(volume: &PersistentVolume) -> bool {
 /// Whether the volume is a Holdfast volume that is mounted with a key, and its copy in this class would not be encrypted.
 pub fn loses_encryption(volume: &PersistentVolume, class: &StorageClass) -> bool {
     let csi = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
-    let cipher = parameter(class, VolumeOptions::ENCRYPTION);
-    csi.is_some_and(|csi| csi.driver == DRIVER && csi.node_stage_secret_ref.is_some())
-        && cipher.is_none_or(|cipher| is_one_of(cipher, &["none"]))
+    csi.is_some_and(|csi| csi.driver == DRIVER && csi.node_stage_secret_ref.is_some()) && !encrypts(class)
+}
+
+pub fn encrypts(class: &StorageClass) -> bool {
+    parameter(class, VolumeOptions::ENCRYPTION).is_some_and(|cipher| !is_one_of(cipher, &["none"]))
+}
+
+/// Whether the volume is backed up because of its class, and its copy in this class would not be.
+pub fn loses_backups(volume: &PersistentVolume, class: &StorageClass) -> bool {
+    let attributes = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref()?.volume_attributes.as_ref());
+    is_on_holdfast(volume)
+        && attributes.is_some_and(|all| all.contains_key(BACKUP_TARGET))
+        && parameter(class, BACKUP_TARGET).is_none()
 }
 
 /// Whether the class ties its volumes to one node.
@@ -178,6 +189,7 @@ impl Record {
         PersistentVolumeClaimSpec {
             access_modes: self.claim.spec.as_ref().and_then(|spec| spec.access_modes.clone()),
             storage_class_name: Some(self.storage_class.clone()),
+            volume_attributes_class_name: self.attributes_class.clone(),
             resources: Some(VolumeResourceRequirements { requests, limits: None }),
             ..PersistentVolumeClaimSpec::default()
         }

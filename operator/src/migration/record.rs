@@ -54,6 +54,11 @@ pub struct Record {
     pub excluded: Vec<String>,
     pub skipped_xattrs: Vec<String>,
     pub compare_all: bool,
+    #[serde(default)]
+    pub end_backups: bool,
+    /// The VolumeAttributesClass of the new claim. That of another driver would not apply.
+    #[serde(default)]
+    pub attributes_class: Option<String>,
     pub application: Application,
     /// Whether the class ties the new volume to the node of the first pod that uses it.
     pub is_strict: bool,

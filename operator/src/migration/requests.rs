@@ -9,7 +9,8 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
 use super::objects::{
-    CONTAINER, ending, ignored_group, image_of, is_bound, is_strict, loses_encryption, phase, volume_of,
+    CONTAINER, encrypts, ending, ignored_group, image_of, is_bound, is_on_holdfast, is_strict, loses_backups,
+    loses_encryption, phase, volume_of,
 };
 use super::record::{MIGRATION, OLD_CLAIM, RETAIN, Record, WAITING, label};
 use super::steps::Step;
@@ -233,10 +234,22 @@ impl<'a> Requests<'a> {
     async fn prepare(&self, record: &mut Record, old: &PersistentVolume) -> anyhow::Result<()> {
         let name = &record.storage_class;
         let class = self.class(name).await?;
+        // With a key from the KMS, the PersistentVolume names no Secret.
+        let old_class = old.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
+        let old_class = match old_class.filter(|name| is_on_holdfast(old) && !name.is_empty()) {
+            Some(name) => get(&Api::<StorageClass>::all(self.client.clone()), name).await?,
+            None => None,
+        };
         ensure!(
-            !loses_encryption(old, &class),
+            !loses_encryption(old, &class) && (encrypts(&class) || !old_class.as_ref().is_some_and(encrypts)),
             "claim {} has an encryption key, and StorageClass {name} would store its files unencrypted; choose a class with \
              the parameter encryption",
+            self.name
+        );
+        ensure!(
+            record.end_backups || !loses_backups(old, &class),
+            "claim {} is backed up by its StorageClass, and StorageClass {name} takes no backups; choose a class with the \
+             parameter backupTarget, or add --end-backups",
             self.name
         );
         record.is_strict = is_strict(&class);

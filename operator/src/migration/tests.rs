@@ -432,3 +432,65 @@ fn the_parameters_of_a_class_ignore_case_as_in_the_driver() {
     assert!(super::objects::is_strict(&class));
     assert!(!loses_encryption(&parse(json!({"spec": {"csi": csi}})), &class));
 }
+
+/// A model whose claim is in the class `old` of this driver, and has a VolumeAttributesClass.
+fn with_driver(driver: &str) -> Model {
+    let mut model = Model::new();
+    model.spec("old").csi.as_mut().expect("a CSI volume").driver = driver.into();
+    model.spec("old").storage_class_name = Some("old".into());
+    let spec = model.claims.get_mut("data").and_then(|claim| claim.spec.as_mut()).expect("a claim");
+    (spec.storage_class_name, spec.volume_attributes_class_name) = (Some("old".into()), Some("gold".into()));
+    model
+}
+
+#[test]
+fn a_claim_keeps_a_volume_attributes_class_of_holdfast_and_a_size_alone_is_refused() {
+    let sized = Choices { size: Some(500 << 20), ..choices(Goal::Finish) };
+    assert!(with_driver(crate::DRIVER).refusal(&sized).contains("--size alone"));
+    for (driver, expected) in [(crate::DRIVER, json!("gold")), ("ebs", Value::Null)] {
+        let (mut model, moved) =
+            (with_driver(driver), Choices { storage_class: Some("new".into()), ..sized.clone() });
+        for _ in 0..2 {
+            model.run(&moved);
+            assert_eq!(json!(model.claims["data"])["spec"]["volumeAttributesClassName"], expected);
+        }
+    }
+}
+
+#[tokio::test]
+async fn backups_end_only_with_consent_and_encryption_by_the_kms_never() {
+    let (backed, kms) =
+        (json!({"backupTarget": "vault"}), json!({"encryption": "aes-256-gcm", "kmsKey": "k"}));
+    for (old, new, end_backups, refusal) in [
+        (backed.clone(), json!({}), false, Some("--end-backups")),
+        (backed.clone(), json!({}), true, None),
+        (backed, json!({"BackupTarget": "other"}), false, None),
+        (kms.clone(), json!({}), true, Some("unencrypted")),
+        (kms.clone(), kms, false, None),
+    ] {
+        let ((api, operator), mut model) =
+            (crate::mock_api::MockApi::start().await, with_driver(crate::DRIVER));
+        model.spec("old").csi.as_mut().expect("a CSI volume").volume_attributes = parse(old.clone());
+        for (name, parameters) in [("old", old), ("new", new)] {
+            let class =
+                json!({"metadata": {"name": name}, "provisioner": crate::DRIVER, "parameters": parameters});
+            api.reply(&format!("GET /apis/storage.k8s.io/v1/storageclasses/{name}"), class);
+        }
+        let (name, objects) = ("shop/data".parse().expect("a name"), model.read());
+        let choices = Choices {
+            storage_class: Some("new".into()),
+            image: Some("hf".into()),
+            end_backups,
+            ..Choices::default()
+        };
+        let mut step = Run::new(&name, &choices).next(&objects).expect("a step");
+        let requests = super::Requests::new(&operator.client, "storage", &name);
+        let taken = requests.take(&mut step, &objects, &mut |_: super::Report<'_>| {}).await;
+        match refusal {
+            Some(text) => {
+                assert!(taken.expect_err("a refusal").to_string().contains(text) && api.changes().is_empty())
+            }
+            None => taken.expect("a beginning"),
+        }
+    }
+}

@@ -18,7 +18,7 @@ pub struct MigrateArgs {
     pub finish: bool,
 
     /// Delete the copy, and leave the claim on its old volume.
-    #[arg(long, conflicts_with_all = ["finish", "storage_class", "size", "image", "compare_all", "exclude", "skip_xattr"])]
+    #[arg(long, conflicts_with_all = ["finish", "storage_class", "size", "image", "compare_all", "exclude", "skip_xattr", "end_backups"])]
     pub abandon: bool,
 
     /// StorageClass of the new volume; required for a claim that is already on Holdfast [default: holdfast].
@@ -28,6 +28,10 @@ pub struct MigrateArgs {
     /// Size of the new volume, which a later command can raise [default: that of the old volume].
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub size: Option<u64>,
+
+    /// Accept a StorageClass without backups for a claim whose class has them.
+    #[arg(long)]
+    pub end_backups: bool,
 
     /// Image of the pod that copies [default: the operator's].
     #[arg(long, value_name = "IMAGE")]

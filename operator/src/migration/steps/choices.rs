@@ -6,7 +6,7 @@ use kube::ResourceExt;
 use super::{Run, Step, is_deleted};
 use crate::admin::quantity;
 use crate::migration::objects::{
-    application, capacity, is_bound, is_on_holdfast, policy, requested_bytes, saved,
+    application, bytes, capacity, is_bound, is_on_holdfast, policy, requested_bytes, saved,
 };
 use crate::migration::record::{MIGRATED_FROM, Phase, Record};
 use crate::migration::{Choices, Goal, Objects, Outcome};
@@ -27,6 +27,11 @@ impl Run<'_> {
             ensure!(
                 self.choices.goal != Goal::Abandon,
                 "claim {name} is on Holdfast, and no migration is in progress"
+            );
+            ensure!(
+                self.choices.size.is_none_or(|size| bytes(&quantity(size)) == requested_bytes(claim)),
+                "claim {name} is on Holdfast, and --size alone does not move it; to expand it, raise its request; to shrink \
+                 it, also name another class with --storage-class"
             );
             return Ok(Step::End(Outcome::Finished {
                 old_volume: claim.annotations().get(MIGRATED_FROM).cloned(),
@@ -62,6 +67,10 @@ impl Run<'_> {
             skipped_xattrs: self.choices.skipped_xattrs.clone(),
             application: application(&objects.users).unwrap_or_default(),
             compare_all: self.choices.compare_all,
+            end_backups: self.choices.end_backups,
+            attributes_class: (claim.spec.as_ref())
+                .and_then(|spec| spec.volume_attributes_class_name.clone())
+                .filter(|class| is_on_holdfast(old) && !class.is_empty()),
             // The step finds these out too.
             is_strict: false,
             has_default_resources: false,
