@@ -2,12 +2,15 @@
 //!
 //! A connection to an API server on a failed node stays open without ever delivering a reply, so every read has a timeout.
 
+mod files;
 mod proxy;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use hyper::Uri;
+use hyper::header::AUTHORIZATION;
 use hyper::rt::{Read, Write};
 use hyper_timeout::TimeoutConnector;
 use hyper_util::client::legacy;
@@ -23,6 +26,9 @@ use kube::{Client, Config};
 use tokio_rustls::rustls::crypto::aws_lc_rs;
 use tower::{BoxError, Service, ServiceBuilder};
 
+use self::files::TokenFile;
+pub(crate) use self::files::kubeconfig as named_kubeconfig;
+
 /// A request fails when its connection has been silent for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
@@ -34,15 +40,17 @@ const WATCH_SECONDS: u32 = 25;
 
 /// Creates a Kubernetes client from the kubeconfig or the in-cluster configuration.
 pub async fn connect() -> anyhow::Result<Client> {
-    let kubeconfig = Kubeconfig::read().ok().filter(|kubeconfig| kubeconfig.current_context.is_some());
-    let config = Config::infer()
-        .await
-        .context("cannot find the Kubernetes API server; run this command in a pod or set KUBECONFIG")?;
-    let proxy = kubeconfig
-        .map(|kubeconfig| proxy::choose(&kubeconfig, None, &config.cluster_url, variable))
-        .transpose()?;
-    client(config, proxy.flatten(), SILENCE_MAX)
-        .context("cannot create a client for the Kubernetes API server")
+    let kubeconfig = named_kubeconfig(None).and_then(|named| named.map_or_else(Kubeconfig::read, Ok));
+    let created = match kubeconfig.ok().filter(|kubeconfig| kubeconfig.current_context.is_some()) {
+        Some(kubeconfig) => of_user(Some(&kubeconfig), None, SILENCE_MAX).await,
+        None => {
+            let config = Config::infer().await.context(
+                "cannot find the Kubernetes API server; run this command in a pod or set KUBECONFIG",
+            )?;
+            client(config, None, SILENCE_MAX)
+        }
+    };
+    created.context("cannot create a client for the Kubernetes API server")
 }
 
 /// A client for a context of a kubeconfig. Without one, it has the pod's own credentials, and uses no proxy.
@@ -53,7 +61,13 @@ pub(crate) async fn of_user(
 ) -> anyhow::Result<Client> {
     let Some(kubeconfig) = kubeconfig else { return client(Config::incluster()?, None, silence_max) };
     let choice = KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
-    let config = Config::from_custom_kubeconfig(kubeconfig.clone(), &choice).await?;
+    // Without a proxy-url, kube parses HTTPS_PROXY, and may fail even if that does not apply. Its result is not used.
+    let mut masked = kubeconfig.clone();
+    for cluster in masked.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
+        cluster.proxy_url = Some("http://unused.invalid".to_owned());
+    }
+    let mut config = Config::from_custom_kubeconfig(masked, &choice).await?;
+    config.proxy_url = None;
     let proxy = proxy::choose(kubeconfig, context, &config.cluster_url, variable)?;
     client(config, proxy, silence_max)
 }
@@ -99,6 +113,13 @@ where
     C::Future: Send + 'static,
     C::Error: std::error::Error + Send + Sync + 'static,
 {
+    let token_file = TokenFile::take(&mut config.auth_info)?.map(Arc::new);
+    let add_token = move |mut request: hyper::Request<Body>| {
+        if let Some(file) = &token_file {
+            request.headers_mut().insert(AUTHORIZATION, file.header());
+        }
+        request
+    };
     let authorization = config.auth_layer().map_err(|error| explain_plugin(error, &config))?;
     if authorization.is_some() {
         // The layer renews the token. TLS would run the plugin again, to ask for a certificate.
@@ -122,6 +143,7 @@ where
         .retry(RetryPolicy::server_retry())
         .option_layer(authorization)
         .layer(config.extra_headers_layer()?)
+        .map_request(add_token)
         .map_err(name_proxy)
         .service(http);
     Ok(Client::new(service, config.default_namespace))

@@ -86,10 +86,7 @@ pub struct Tunnel {
 impl Tunnel {
     /// Reads the kubeconfig, but uses no network. A pod's own credentials are used only if no kubeconfig is named.
     pub fn new(options: KubeOptions) -> anyhow::Result<Tunnel> {
-        let named = match &options.kubeconfig {
-            Some(path) => Some(Kubeconfig::read_from(path)?),
-            None => Kubeconfig::from_env()?,
-        };
+        let named = connection::named_kubeconfig(options.kubeconfig.as_deref())?;
         let kubeconfig = match named.map_or_else(Kubeconfig::read, Ok) {
             Err(_) if options.context.is_none() && Config::incluster().is_ok() => None,
             read => Some(read?),

@@ -37,8 +37,9 @@ fn proxy_url<'a>(kubeconfig: &'a Kubeconfig, context: Option<&str>) -> Option<&'
 
 /// The error does not quote the URL, which may contain a password.
 fn parse(url: &str, server: &Uri) -> anyhow::Result<Intercept> {
+    let url = escape_credentials(url);
     let parse = |url: String| Matcher::builder().all(url).build().intercept(server);
-    let proxy = parse(url.to_owned()).and_then(|proxy| match proxy.uri().scheme_str()? {
+    let proxy = parse(url.clone()).and_then(|proxy| match proxy.uri().scheme_str()? {
         "socks5" | "socks5h" if proxy.uri().port().is_none() => {
             parse(format!("{}:1080", url.trim_end_matches('/')))
         }
@@ -47,6 +48,17 @@ fn parse(url: &str, server: &Uri) -> anyhow::Result<Intercept> {
     });
     let Some(proxy) = proxy else { bail!("expected a URL that begins with http://, https:// or socks5://") };
     Ok(proxy)
+}
+
+/// The credentials end at the last `@`. hyper would end them at the first, and refuses some other characters.
+fn escape_credentials(url: &str) -> String {
+    let Some((start, host)) = url.rsplit_once('@') else { return url.to_owned() };
+    let (scheme, credentials) = start.split_at(start.find("://").map_or(0, |at| at + 3));
+    let escape = |byte: u8| match byte.is_ascii_alphanumeric() || b"%:".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    format!("{scheme}{}@{host}", credentials.bytes().map(escape).collect::<String>())
 }
 
 /// Whether the server is reached directly. Entries of `NO_PROXY` that cannot be parsed match nothing.

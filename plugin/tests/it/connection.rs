@@ -161,3 +161,39 @@ fn a_credential_plugin_runs_once_and_its_failures_are_explained() {
     assert_has(&failed, &["credential plugin /bin/sh failed", "log in first"]);
     assert!(!failed.contains("hidden"), "{failed}");
 }
+
+#[test]
+fn a_proxy_password_ends_at_the_last_at_sign_and_matters_only_if_the_proxy_is_used() {
+    let ((server, _), (address, seen)) = (serve(direct), serve(socks_proxy));
+    for password in ["p@ss!", "p^w|d e"] {
+        let url = format!("socks5://me:{password}@{address}");
+        let variables = [("HTTP_PROXY", &*url), ("HTTPS_PROXY", &*url)];
+        assert_has(&run(json!({"server": "http://api.test"}), json!({"token": "t"}), &variables), &[ANSWER]);
+        assert_has(&seen.try_recv().expect("a request"), &[&format!("me:{password}@api.test")]);
+    }
+    let variables = [("HTTPS_PROXY", "http://a b"), ("NO_PROXY", "*")];
+    assert_has(
+        &run(json!({"server": format!("http://{server}")}), json!({"token": "t"}), &variables),
+        &[ANSWER],
+    );
+}
+
+#[test]
+fn a_token_file_may_end_its_line_and_kubeconfig_may_list_an_absent_file() {
+    let ((server, seen), dir) = (serve(direct), tempfile::tempdir().expect("a directory"));
+    let kubeconfig = json!({
+        "current-context": "c",
+        "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}],
+        "clusters": [{"name": "c", "cluster": {"server": format!("http://{server}"), "certificate-authority": "/dev/null"}}],
+        "users": [{"name": "u", "user": {"tokenFile": "token"}}],
+    });
+    fs::write(dir.path().join("real"), kubeconfig.to_string()).expect("written");
+    let (absent, real) = (dir.path().join("absent"), dir.path().join("real"));
+    let list = format!("{}:{}", absent.display(), real.display());
+    for content in ["secret", "secret\n", "\u{feff}secret\r\n"] {
+        fs::write(dir.path().join("token"), content).expect("written");
+        assert_has(&plugin("job list", &[("KUBECONFIG", &list)]).1, &[ANSWER]);
+        assert_has(&seen.try_recv().expect("a request"), &["Bearer secret\n"]);
+    }
+    assert_has(&plugin("migrate shop/data", &[("KUBECONFIG", &absent.display().to_string())]).1, &["absent"]);
+}
