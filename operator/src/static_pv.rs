@@ -11,10 +11,12 @@ use k8s_openapi::api::core::v1::{
     PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec, PersistentVolumeSpec,
     SecretReference, VolumeNodeAffinity, VolumeResourceRequirements,
 };
+use k8s_openapi::api::storage::v1::StorageClass;
 use kube::Api;
 use kube::api::ObjectMeta;
 use serde_json::json;
 
+use crate::admin::objects::parameter;
 use crate::api::quantities;
 use crate::provisioner::references::{claim_of, handle_of};
 
@@ -74,6 +76,8 @@ pub struct Options {
     pub storage_class: Option<String>,
     /// The Secret in Holdfast's namespace that has the master keys of an encrypted volume.
     pub secret: Option<String>,
+    /// Whether to leave out the claim, because the user has a manifest of it.
+    pub no_claim: bool,
 }
 
 /// The claim and the class that the manifests name.
@@ -92,14 +96,45 @@ pub async fn manifests(
     let api: Api<Volume> = Api::namespaced(client.clone(), namespace);
     let volume = api.get_opt(name).await.context("cannot get the Volume")?;
     let volume = volume.with_context(|| format!("Volume {name} does not exist in namespace {namespace}"))?;
-    let existing = match Api::<PersistentVolume>::all(client).get_opt(&pv_name(name)).await {
+    let existing = match Api::<PersistentVolume>::all(client.clone()).get_opt(&pv_name(name)).await {
         // Somebody else may apply the output.
         Err(kube::Error::Api(status)) if status.code == 403 => None,
         found => found.context("cannot get the PersistentVolume")?,
     };
     let secret = (options.secret.clone())
         .map(|secret| SecretReference { name: Some(secret), namespace: Some(namespace.into()) });
-    of(name, &volume, secret, binding(name, &volume, existing.as_ref(), options)?)
+    let binding = binding(name, &volume, existing.as_ref(), options)?;
+    let class = binding.class.clone();
+    let (mut persistent, claim) = objects(name, &volume, secret, binding)?;
+    let mut warning = String::new();
+    if let Some(existing) = &existing {
+        // The attributes of a PersistentVolume cannot change.
+        let kept = existing.spec.as_ref().and_then(|spec| spec.csi.as_ref()?.volume_attributes.as_ref());
+        set_backups(&mut persistent, |name| kept?.get(name).map(String::as_str));
+    } else if !class.is_empty() {
+        match Api::<StorageClass>::all(client).get_opt(&class).await {
+            Err(kube::Error::Api(status)) if status.code == 403 => {
+                warning = format!(
+                    "# You may not read StorageClass {class}, so its backups, if any, do not apply.\n"
+                );
+            }
+            found => {
+                let found = found.context("cannot get the StorageClass")?;
+                set_backups(&mut persistent, |name| parameter(found.as_ref()?, name));
+            }
+        }
+    }
+    Ok(warning + &yaml(&persistent, Some(&claim).filter(|_| !options.no_claim))?)
+}
+
+/// Copies the parameters of a class that ask for backups, as the CSI driver does. `value` looks one up.
+pub(crate) fn set_backups<'a>(pv: &mut PersistentVolume, value: impl Fn(&str) -> Option<&'a str>) {
+    let Some(csi) = pv.spec.as_mut().and_then(|spec| spec.csi.as_mut()) else { return };
+    for name in volume_api::BACKUP_PARAMETERS {
+        if let Some(value) = value(name) {
+            csi.volume_attributes.get_or_insert_default().insert(name.to_owned(), value.to_owned());
+        }
+    }
 }
 
 /// The name of the PersistentVolume for the Volume with this name.
@@ -135,14 +170,10 @@ fn binding(
     Ok(Binding { claim, class: options.storage_class.clone().or(kept).unwrap_or(DEFAULT_CLASS.into()) })
 }
 
-fn of(
-    name: &str,
-    volume: &Volume,
-    secret: Option<SecretReference>,
-    binding: Binding,
-) -> anyhow::Result<String> {
-    let (persistent, claim) = objects(name, volume, secret, binding)?;
-    Ok(format!("{}---\n{}", serde_yaml::to_string(&persistent)?, serde_yaml::to_string(&claim)?))
+fn yaml(persistent: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> anyhow::Result<String> {
+    let mut documents = vec![serde_yaml::to_string(persistent)?];
+    documents.extend(claim.map(serde_yaml::to_string).transpose()?);
+    Ok(documents.join("---\n"))
 }
 
 /// The `volumeMode` of a PersistentVolume or a claim. Kubernetes' default is a filesystem.
@@ -264,7 +295,26 @@ mod tests {
     use serde_json::{Value, json};
 
     fn of(name: &str, volume: &Volume, secret: Option<SecretReference>) -> anyhow::Result<String> {
-        super::of(name, volume, secret, Binding { claim: "shop/data".parse()?, class: "holdfast".into() })
+        let binding = Binding { claim: "shop/data".parse()?, class: "holdfast".into() };
+        let (persistent, claim) = super::objects(name, volume, secret, binding)?;
+        super::yaml(&persistent, Some(&claim))
+    }
+
+    #[tokio::test]
+    async fn a_new_persistent_volume_has_the_backups_of_its_class_and_can_be_printed_alone() {
+        let (api, operator) = MockApi::start().await;
+        api.reply("GET volumes/data", read("static-pv")["volumes"][0].take());
+        let class =
+            json!({"metadata": {}, "provisioner": crate::DRIVER, "parameters": {"backupTarget": "vault"}});
+        api.reply("GET /apis/storage.k8s.io/v1/storageclasses/holdfast", class);
+        let options = Options { claim: "shop/data".parse().ok(), no_claim: true, ..Options::default() };
+        let printed =
+            async || manifests(operator.client.clone(), "storage", "data", &options).await.expect("YAML");
+        let mut pv: Value = serde_yaml::from_str(&printed().await).expect("one object");
+        assert_eq!(pv["spec"]["csi"]["volumeAttributes"]["backupTarget"], "vault");
+        pv["spec"]["csi"]["volumeAttributes"] = json!({});
+        api.reply("GET persistentvolumes/holdfast-data", pv);
+        assert!(!printed().await.contains("backupTarget"));
     }
 
     #[tokio::test]

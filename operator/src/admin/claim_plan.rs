@@ -26,7 +26,9 @@ use status::kubernetes::{ClaimRequest, NewClaim};
 use status::problem::Code;
 use types::ByteSize;
 
-use super::objects::{SIDECAR_PREFIX, bound_claim, claim_name, find_claim, own_classes, requested_bytes};
+use super::objects::{
+    SIDECAR_PREFIX, bound_claim, claim_name, find_claim, own_classes, parameter, requested_bytes,
+};
 use super::{quantity, unlisted};
 use crate::Operator;
 use crate::api::{ApiError, quantities};
@@ -261,8 +263,9 @@ async fn plan_bind(operator: &Operator, new: &NewClaim, id: u32) -> Result<Claim
     let secret =
         static_pv::needs_secret(&volume).then(|| secret_of(&class, &claim).ok_or_else(no_key)).transpose()?;
     let binding = Binding { claim, class: class.name_any() };
-    let (persistent_volume, claim) =
+    let (mut persistent_volume, claim) =
         static_pv::objects(&name, &volume, secret, binding).map_err(HttpError::refused)?;
+    static_pv::set_backups(&mut persistent_volume, |name| parameter(&class, name));
     for other in operator.caches.persistent_volumes.current().await.map_err(HttpError::unavailable)? {
         let has_name = other.name_any() == persistent_volume.name_any();
         let has_data = handle_of(&other) == handle_of(&persistent_volume);

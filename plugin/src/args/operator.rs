@@ -56,6 +56,9 @@ pub enum OperatorWhat {
         /// Secret in Holdfast's namespace that holds the keys of an encrypted volume.
         #[arg(long, value_name = "NAME")]
         secret: Option<String>,
+        /// Print only the PersistentVolume, for a claim that comes from your own manifests.
+        #[arg(long)]
+        no_claim: bool,
         /// The installation.
         #[command(flatten)]
         kube: super::KubeArgs,
