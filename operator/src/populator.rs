@@ -5,6 +5,7 @@
 //! after the claim's UID and is the only state, so the choice survives a restart.
 
 mod choice;
+mod marks;
 mod objects;
 mod progress;
 #[cfg(test)]
@@ -24,11 +25,13 @@ use status::text::time;
 use tokio::sync::Semaphore;
 
 use self::choice::Wanted;
+pub use self::marks::mark_handed_over;
 pub use self::objects::secret;
 use self::progress::Progress;
 use crate::admin::objects::{attributes, own_classes};
 use crate::api::{ApiError, get};
 use crate::cache::Cache;
+use crate::provisioner::references::claim_of;
 use crate::static_pv::{ClaimName, pv_name};
 use crate::volume::restore::is_unbound;
 use crate::volume_backup::service::BackupService;
@@ -133,8 +136,16 @@ pub async fn run(operator: &Operator, claims: &Cache<PersistentVolumeClaim>, sou
 /// Whether a Volume is the populator's, and no pod can have used it.
 fn is_unclaimed(volume: &Volume) -> bool {
     is_populated(volume)
+        && marks::is_unused(volume)
         && !volume.spec.erase
         && (volume.number().is_none() || volume.status.as_ref().is_some_and(is_unbound))
+}
+
+/// Whether an administrator has prepared this PersistentVolume for the claim, as with a volume from the trash.
+fn is_reserved_for(pv: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+    let holder = pv.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+    holder.is_some_and(|holder| holder.uid.is_none())
+        && claim_of(pv) == Some(format!("{}/{}", claim.namespace().unwrap_or_default(), claim.name_any()))
 }
 
 fn claim_name(volume: &Volume) -> Option<ClaimName> {
@@ -173,6 +184,9 @@ impl<'a> Populator<'a> {
 
     async fn step(&self, service: &impl BackupService, seen: &Seen, progress: &mut Progress) {
         let (is_edited, now) = (progress.notice_edits(seen), Instant::now());
+        if let Some(volume) = seen.volume.as_deref() {
+            self.noted(marks::mark_awaited(&self.operator.api(), volume).await);
+        }
         let event = match seen.volume.as_deref() {
             None if progress.next_attempt.is_some_and(|due| now < due) => None,
             None => {
@@ -216,6 +230,15 @@ impl<'a> Populator<'a> {
         Seen { claim, source, cluster, .. }: &Seen,
     ) -> Result<Option<(&'static str, String)>, Obstacle> {
         let wanted = allowed(claim, source.as_deref(), cluster)?;
+        let pvs = self.operator.caches.persistent_volumes.matching(|pv| is_reserved_for(pv, claim));
+        if let Some(pv) = pvs.unwrap_or_default().first() {
+            let message = format!(
+                "PersistentVolume {} is reserved for the claim, so no backup is restored; if they are not bound soon, give \
+                 them the same size, modes and classes, or delete that PersistentVolume",
+                pv.name_any()
+            );
+            return Err(Obstacle::new("Reserved", message));
+        }
         let spec = claim.spec.clone().unwrap_or_default();
         let name = spec.storage_class_name.unwrap_or_default();
         let classes = own_classes(self.operator).await.map_err(|error| unavailable(error.why))?;
@@ -238,6 +261,7 @@ impl<'a> Populator<'a> {
         };
         let list = {
             let _turn = self.searches.acquire().await;
+            self.require_target(service, cluster, &wanted.spec.target).await?;
             wanted.list(service).await?
         };
         let chosen = wanted.choose(&list)?;
@@ -250,7 +274,7 @@ impl<'a> Populator<'a> {
         )
         .map_err(|error| Obstacle::new("Invalid", error))?;
         match self.operator.api::<Volume>().create(&PostParams::default(), &volume).await {
-            Ok(_) => {}
+            Ok(created) => self.noted(marks::mark_awaited(&self.operator.api(), &created).await),
             // The cache does not show it yet.
             Err(kube::Error::Api(status)) if status.code == 409 => return Ok(None),
             Err(why) => return Err(unavailable(ApiError::new::<Volume>("create", &volume.name_any(), why))),
@@ -266,6 +290,24 @@ impl<'a> Populator<'a> {
                 format!("claim {title} has no backup; creating an empty volume, as emptyIfMissing asks"),
             ),
         }))
+    }
+
+    /// Fails unless the leader would search the bucket that the Cluster names now. One commit may change it and add the claim.
+    async fn require_target(
+        &self,
+        service: &impl BackupService,
+        cached: &Cluster,
+        name: &str,
+    ) -> Result<(), Obstacle> {
+        let current = get(&self.operator.api::<Cluster>(), &cached.name_any()).await.map_err(unavailable)?;
+        let report = service.report_backups().await.map_err(unavailable)?;
+        let known = report.targets.iter().find(|known| known.spec.name == name).map(|known| &known.spec);
+        let compared =
+            targets::require_in_effect(self.operator, current.as_ref().unwrap_or(cached), name, known);
+        compared.map(drop).map_err(|Obstacle { reason, message }| Obstacle {
+            reason,
+            message: format!("cannot list the backups in target {name}: {message}"),
+        })
     }
 
     /// Erases a Volume whose claim has gone before it got the data. The caches may lag, so this reads everything again.
@@ -287,7 +329,7 @@ impl<'a> Populator<'a> {
     fn noted(&self, result: Result<(), ApiError>) {
         if let Err(error) = result {
             self.operator.metrics.failed();
-            tracing::warn!(%error, "cannot erase the Volume of an unfinished restore; will retry");
+            tracing::warn!(%error, "cannot update the Volume of an unfinished restore; will retry");
         }
     }
 }

@@ -10,6 +10,7 @@ use status::volume_backup::{
     BackedUpVolume, BackupEntry, BackupList, BackupState, Operation, Outcome, Search, VolumeBackupAnswer,
     VolumeBackupRequest,
 };
+use types::ByteSize;
 use uuid::Uuid;
 
 use crate::metadata_client::MetadataError;
@@ -179,10 +180,16 @@ impl<'a> Wanted<'a> {
             let BackupEntry { id, state, taken, .. } = usable.last().unwrap_or(&all[all.len() - 1]).backup;
             let when =
                 self.until.map(|until| format!(" from {} or earlier", time(until))).unwrap_or_default();
-            let why = format!(
-                "claim {title} has no complete backup{when}, but {id} of {} is {state}",
-                time(*taken)
-            );
+            let why = match all.iter().find(|one| one.backup.state == BackupState::Complete) {
+                Some(Saved { backup: first, .. }) if usable.is_empty() => format!(
+                    "claim {title} has no backup{when}; its first complete one is {} of {}",
+                    first.id,
+                    time(first.taken)
+                ),
+                _ => {
+                    format!("claim {title} has no complete backup{when}; {id} of {} is {state}", time(*taken))
+                }
+            };
             return undecided("Incomplete", why);
         };
         let id = &found.backup.id;
@@ -205,6 +212,14 @@ impl<'a> Wanted<'a> {
         let passed = usable.last().map(|one| one.backup).filter(|newest| newest.id != *id);
         let notes = [
             passed.map(|newest| format!("; the newer backup {} is {}", newest.id, newest.state)),
+            earlier.map(|earlier| {
+                format!(
+                    "; it has {}, but the claim had another volume before, whose last backup {} has {}",
+                    ByteSize(found.volume.used_bytes),
+                    earlier.backup.id,
+                    ByteSize(earlier.volume.used_bytes)
+                )
+            }),
             found.backup.unflushed.then(|| "; it has only synced writes".to_owned()),
         ];
         Ok(Chosen { saved: found, note: notes.into_iter().flatten().collect() })

@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -7,15 +8,17 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use status::problem::{Code, Problem};
 use status::volume_backup::{
-    BackupEntry, BackupList, Operation, Outcome, VolumeBackupAnswer, VolumeBackupRequest,
+    BackupEntry, BackupList, Operation, Outcome, VolumeBackupAnswer, VolumeBackupRequest, VolumeBackupsReport,
 };
 use volume_api::{ErrorCode, Refusal};
 
-use super::{Populator, Progress, Seen, is_unclaimed, is_waiting, secret};
+use super::choice::Wanted;
+use super::{Populator, Progress, Seen, is_reserved_for, is_unclaimed, is_waiting, mark_handed_over, secret};
 use crate::cache::Trim as _;
 use crate::metadata_client::MetadataError;
 use crate::mock_api::MockApi;
 use crate::volume_backup::service::mock::MockLeader;
+use crate::volume_backup::targets;
 use crate::{DRIVER, Operator};
 
 fn parse<T: DeserializeOwned>(document: Value) -> T {
@@ -64,6 +67,20 @@ fn seen(claim: Value, mut source: Value, mut target: Value) -> Seen {
     }
 }
 
+/// A leader that has the target of `cluster`, and gives other requests than the one for its status to `answer`.
+fn leader_of<F: Fn(VolumeBackupRequest) -> Result<VolumeBackupAnswer, MetadataError>>(
+    cluster: &Cluster,
+    answer: F,
+) -> MockLeader<impl Fn(VolumeBackupRequest) -> Result<VolumeBackupAnswer, MetadataError> + use<F>> {
+    let mut target = json!(targets::spec(cluster, &cluster.spec.backup_targets[0]).ok());
+    (target["state"], target["damaged_backups"]) = (json!("ready"), json!(0));
+    let report: VolumeBackupsReport = parse(json!({"targets": [target]}));
+    MockLeader::new(move |request| match request {
+        VolumeBackupRequest::Status => Ok(VolumeBackupAnswer::Status(report.clone())),
+        other => answer(other),
+    })
+}
+
 async fn start() -> (MockApi, Operator) {
     let (api, operator) = MockApi::start().await;
     let class = |name: &str, mode: &str, parameters: Value| json!({"metadata": {"name": name}, "provisioner": DRIVER, "volumeBindingMode": mode, "parameters": parameters});
@@ -78,7 +95,7 @@ async fn start() -> (MockApi, Operator) {
 
 /// The spec of the Volume that is created, or the reason why there is none. The leader ignores all filters.
 async fn begin(seen: &Seen, list: &BackupList) -> Result<Value, &'static str> {
-    let ((api, operator), leader) = (start().await, MockLeader::new(|_| listing(list.clone())));
+    let ((api, operator), leader) = (start().await, leader_of(&seen.cluster, |_| listing(list.clone())));
     let begun = Populator::new(&operator).begin(&leader, seen).await;
     let mut created = api.changes();
     assert_eq!(created.len(), usize::from(matches!(begun, Ok(Some(_)))));
@@ -152,8 +169,10 @@ async fn a_volume_is_empty_only_on_request_and_only_if_there_certainly_is_no_bac
         assert_eq!(outcome(on_request(), &doubtful).await, "Unreadable");
     }
     let (api, operator) = start().await;
-    let leader = MockLeader::new(|_| Err(Refusal::new(ErrorCode::NotFound, "no such target").into()));
-    let begun = Populator::new(&operator).begin(&leader, &seen(claim("shop"), on_request(), json!({}))).await;
+    let wanted = seen(claim("shop"), on_request(), json!({}));
+    let leader =
+        leader_of(&wanted.cluster, |_| Err(Refusal::new(ErrorCode::NotFound, "no such target").into()));
+    let begun = Populator::new(&operator).begin(&leader, &wanted).await;
     assert!(begun.is_err() && api.changes().is_empty());
 }
 
@@ -174,7 +193,8 @@ async fn a_search_is_widened_only_if_it_finds_nothing_or_damage_and_reads_all_pa
         (vec![backup("a-1", 10, "complete"), backup("a-3", 30, "damaged")], "a-2", 3),
         (vec![], "a-2", 3),
     ] {
-        let leader = MockLeader::new(|request| {
+        let wanted = seen(claim("shop"), json!({"emptyIfMissing": true}), json!({}));
+        let leader = leader_of(&wanted.cluster, |request| {
             let VolumeBackupRequest::Run {
                 operation: Operation::List { search: Some(search), cursor, .. },
                 ..
@@ -192,10 +212,9 @@ async fn a_search_is_widened_only_if_it_finds_nothing_or_damage_and_reads_all_pa
             })
         });
         let (api, operator) = start().await;
-        let wanted = seen(claim("shop"), json!({"emptyIfMissing": true}), json!({}));
         Populator::new(&operator).begin(&leader, &wanted).await.expect("a restore");
         assert_eq!(api.changes()[0].body["spec"]["restoreFrom"]["backup"], expected);
-        assert_eq!(leader.requests().len(), requests);
+        assert_eq!(leader.requests().len(), 1 + requests);
     }
 }
 
@@ -250,7 +269,10 @@ fn a_claim_cannot_choose_the_namespace_of_its_secret() {
 }
 
 fn volume(status: Value) -> Volume {
-    let metadata = json!({"name": "pvc-u", "labels": {"holdfast.io/claim-uid": "u"}, "resourceVersion": "3"});
+    let metadata = json!({
+        "name": "pvc-u", "uid": "v", "resourceVersion": "3",
+        "labels": {"holdfast.io/claim-uid": "u"}, "annotations": {"holdfast.io/awaited-as": "v"},
+    });
     parse(json!({"metadata": metadata, "spec": {"capacity": "1Gi", "claim": "shop/data"}, "status": status}))
 }
 
@@ -260,8 +282,8 @@ fn is_false(aspect: &str, reason: &str) -> Value {
 
 #[tokio::test]
 async fn a_refusal_is_told_once_and_an_edit_ends_the_pause() {
-    let ((api, operator), leader) =
-        (start().await, MockLeader::new(|_| listing(list(&[backup("a-1", 10, "complete")]))));
+    let ((api, operator), cluster) = (start().await, seen(claim("shop"), json!({}), json!({})).cluster);
+    let leader = leader_of(&cluster, |_| listing(list(&[backup("a-1", 10, "complete")])));
     api.reply("PATCH volumes/pvc-u", json!(volume(json!({}))));
     let (populator, mut progress) = (Populator::new(&operator), Progress::new());
     let changes = || {
@@ -318,4 +340,83 @@ fn claims_with_a_volume_or_another_source_are_left_alone() {
     (bound["spec"]["volumeName"], foreign["spec"]["dataSourceRef"]["apiGroup"]) =
         (json!("pv"), json!("other.io"));
     assert!(!is_waiting(&parse(bound)) && !is_waiting(&parse(foreign)));
+}
+
+#[tokio::test]
+async fn a_volume_that_was_handed_over_or_whose_resource_was_applied_again_is_never_erased() {
+    let (api, operator) = start().await;
+    for status in [Value::Null, json!({"volumeID": 7, "conditions": is_false("Bound", "NoClaim")})] {
+        let (mut copy, mut given) = (volume(status.clone()), volume(status));
+        assert!(is_unclaimed(&copy));
+        copy.metadata.uid = Some("copy".into());
+        mark_handed_over(&operator.api(), &given).await.expect("a patch");
+        let added: BTreeMap<String, String> = parse(api.changes()[0].body["metadata"]["annotations"].clone());
+        given.metadata.annotations.get_or_insert_default().extend(added);
+        assert!(!is_unclaimed(&copy) && !is_unclaimed(&given));
+    }
+
+    let mut created = volume(Value::Null);
+    created.metadata.annotations = None;
+    api.reply("POST volumes", json!(created));
+    let wanted = seen(claim("shop"), json!({"emptyIfMissing": true}), json!({}));
+    let leader = leader_of(&wanted.cluster, |_| listing(list(&[])));
+    Populator::new(&operator).begin(&leader, &wanted).await.expect("a Volume");
+    created.metadata.annotations = parse(api.changes()[1].body["metadata"]["annotations"].clone());
+    assert!(is_unclaimed(&created));
+}
+
+#[tokio::test]
+async fn a_claim_waits_until_the_leader_has_the_target_of_the_cluster() {
+    let wanted = seen(claim("shop"), json!({"emptyIfMissing": true}), json!({}));
+    let mut other = wanted.cluster.clone();
+    other.spec.backup_targets[0].bucket = "s3://b/other".into();
+    // First the leader lags behind the Cluster, and then the cache does too.
+    for (known, current) in [(&other, &wanted.cluster), (&wanted.cluster, &other)] {
+        let ((api, operator), leader) = (start().await, leader_of(known, |_| listing(list(&[]))));
+        api.reply("GET clusters/hf", json!(current));
+        let begun = Populator::new(&operator).begin(&leader, &wanted).await;
+        assert_eq!(begun.err().map(|obstacle| obstacle.reason), Some("Refused"));
+        assert!(api.changes().is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_claim_that_went_back_to_its_old_volume_has_one_writer() {
+    for ids in [["a-1", "b-1", "c-1"], ["a-1", "a-2", "a-3"]] {
+        let mut backups = [(0, 10), (1, 20), (2, 30)].map(|(at, taken)| backup(ids[at], taken, "complete"));
+        for (backup, name) in backups.iter_mut().zip(["old", "new", "old"]) {
+            backup.volumes[0].name = name.into();
+        }
+        assert_eq!(outcome(json!({}), &list(&backups)).await, ids[2]);
+    }
+}
+
+#[test]
+fn events_name_a_first_backup_that_is_too_late_and_the_backup_of_a_replaced_volume() {
+    let backups = list(&[backup("a-1", 10, "complete"), backup("b-1", 20, "complete")]);
+    let told = |source: Value| {
+        let spec = parse(source);
+        match Wanted::new(&spec, "shop", "data").and_then(|wanted| wanted.choose(&backups)) {
+            Ok(chosen) => chosen.expect("a backup").note,
+            Err(obstacle) => obstacle.message,
+        }
+    };
+    let early = told(json!({"target": "vault", "at": "1970-01-01T00:00:09Z"}));
+    assert!(early.contains("or earlier; its first complete one is a-1"), "{early}");
+    assert!(told(json!({"target": "vault"})).contains("another volume before, whose last backup a-1"));
+    assert_eq!(told(json!({"target": "vault", "at": "1970-01-01T00:00:10Z"})), "");
+}
+
+#[test]
+fn only_a_persistent_volume_that_waits_for_the_claim_takes_the_place_of_its_restore() {
+    for (holder, expected) in [
+        (json!({"namespace": "shop", "name": "data"}), true),
+        (json!({"namespace": "shop", "name": "data", "uid": "earlier"}), false),
+        (json!({"namespace": "drill", "name": "data"}), false),
+    ] {
+        assert_eq!(
+            is_reserved_for(&parse(json!({"spec": {"claimRef": holder}})), &parse(claim("shop"))),
+            expected
+        );
+    }
 }

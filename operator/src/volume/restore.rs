@@ -16,7 +16,7 @@ use status::volume_backup::{
     RestoreReport, RestoreSpec, RestoreState, VolumeBackupAnswer, VolumeBackupRequest,
 };
 use types::{Encryption, OptionStorage, Redundancy, VolumeOption, VolumeOptions};
-use volume_api::{BACKUP_PARAMETERS, ErrorCode, PartitionChoice, Refusal};
+use volume_api::{ErrorCode, PartitionChoice, Refusal};
 
 use super::{default_copies, find, is_new, own_cluster, partition};
 use crate::admin::objects::{own_classes, parameter};
@@ -244,6 +244,9 @@ async fn bind(
     )
     .map_err(later)?;
     make_dynamic(&mut pv, &claim, class);
+    if populator::is_populated(volume) {
+        populator::mark_handed_over(&operator.api(), volume).await.map_err(later)?;
+    }
     let api = Api::<PersistentVolume>::all(operator.client.clone());
     match api.create(&PostParams::default(), &pv).await {
         Ok(_) => Ok(()),
@@ -302,9 +305,5 @@ fn make_dynamic(pv: &mut PersistentVolume, claim: &PersistentVolumeClaim, class:
     spec.mount_options.clone_from(&class.mount_options);
     spec.volume_attributes_class_name =
         claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.clone());
-    for name in BACKUP_PARAMETERS {
-        if let Some((csi, value)) = spec.csi.as_mut().zip(parameter(class, name)) {
-            csi.volume_attributes.get_or_insert_default().insert(name.to_owned(), value.to_owned());
-        }
-    }
+    static_pv::set_backups(pv, |name| parameter(class, name));
 }

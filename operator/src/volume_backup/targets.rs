@@ -51,7 +51,7 @@ pub fn require(cluster: &Cluster, name: &str) -> Result<(), Obstacle> {
 }
 
 /// The record of a target, with the paths in the replicator's pod.
-pub(super) fn spec(cluster: &Cluster, target: &BackupTarget) -> Result<TargetSpec, Obstacle> {
+pub fn spec(cluster: &Cluster, target: &BackupTarget) -> Result<TargetSpec, Obstacle> {
     let dir = PathBuf::from(volume_dir(&volume_name(target)));
     let invalid = || Obstacle::new("Invalid", "lock must be a duration such as 14d or 6mo");
     let lock = target.lock.as_deref().map(|lock| types::spelling::seconds(lock).ok_or_else(invalid));
@@ -163,20 +163,31 @@ pub async fn correct_report(operator: &Operator, cluster: &Cluster, report: &mut
 
 /// Fails unless the leader's record `known` agrees with the Cluster, and its Secrets exist.
 async fn check(operator: &Operator, cluster: &Cluster, known: &TargetSpec) -> Result<(), SyncError> {
-    let Some(target) = cluster.spec.backup_targets.iter().find(|target| target.name == known.name) else {
+    let target =
+        require_in_effect(operator, cluster, &known.name, Some(known)).map_err(SyncError::Blocked)?;
+    require_secrets(operator, cluster, target, known).await
+}
+
+/// The Cluster's target `name`, if the leader's record `known` agrees with it.
+pub fn require_in_effect<'a>(
+    operator: &Operator,
+    cluster: &'a Cluster,
+    name: &str,
+    known: Option<&TargetSpec>,
+) -> Result<&'a BackupTarget, Obstacle> {
+    let Some(target) = cluster.spec.backup_targets.iter().find(|target| target.name == name) else {
         let message = "it is not in the chart value cluster.backupTargets; add it, or end the plans and restores that use it";
-        return Err(SyncError::blocked("NoTarget", message));
+        return Err(Obstacle::new("NoTarget", message));
     };
-    let wanted = spec(cluster, target).map_err(SyncError::Blocked)?;
-    if wanted != *known {
+    if known != Some(&spec(cluster, target)?) {
         let namespace = &operator.settings.namespace;
         let message = format!(
             "its settings in the chart are not in effect; if that lasts, its BackupPlans or \
              `kubectl -n {namespace} get events --field-selector reason=BackupTargetUnusable` say why"
         );
-        return Err(SyncError::blocked("Refused", message));
+        return Err(Obstacle::new("Refused", message));
     }
-    require_secrets(operator, cluster, target, known).await
+    Ok(target)
 }
 
 /// Creates an event of the Cluster for each lock that is written like `6m`, unless it is among `known`. Returns all of them.

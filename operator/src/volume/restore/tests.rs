@@ -155,7 +155,12 @@ async fn a_populated_volume_goes_only_to_the_very_claim_that_it_was_created_for(
         api.reply("GET namespaces/shop/persistentvolumeclaims/data", claim);
         let status = VolumeStatus { volume_handle: Some("v1.c.7".into()), ..VolumeStatus::default() };
         bind(&empty, status, None, &operator).await.expect("an answer");
-        let spec = api.changes().pop().map(|pv| pv.body["spec"].clone());
+        let mut changes = api.changes();
+        let spec = changes.pop().map(|pv| pv.body["spec"].clone());
+        let is_marked = changes
+            .iter()
+            .any(|patch| patch.body["metadata"]["annotations"]["holdfast.io/handed-over"] == "true");
+        assert_eq!(is_marked, spec.is_some());
         assert_eq!(
             spec.map(|spec| json!([spec["claimRef"]["uid"], spec["csi"]["nodeStageSecretRef"]])),
             expected
