@@ -419,6 +419,24 @@ spec:
                 - attachment
                 - cidr
                 type: object
+              nodeAccess:
+                description: Limits each node to the volumes of its pods.
+                nullable: true
+                properties:
+                  exemptNodes:
+                    description: 'Names of the nodes that may open any volume, for example to mount volumes without a pod. Default: none.'
+                    items:
+                      maxLength: 253
+                      minLength: 1
+                      type: string
+                    maxItems: 64
+                    type: array
+                  mode:
+                    description: '`Enforce` refuses a node all other volumes, and `Audit` only reports what would be refused. Default: `Enforce`, or `Audit` if the cluster had volumes when it was upgraded from release 0.3 or earlier.'
+                    nullable: true
+                    pattern: ^(Enforce|Audit)$
+                    type: string
+                type: object
               objectStore:
                 description: 'The S3 bucket for cold data and recovery points. Default: none.'
                 nullable: true
@@ -1005,6 +1023,10 @@ spec:
                 type: array
               nextAction:
                 description: What to do about the state. Absent if no action is needed.
+                nullable: true
+                type: string
+              nodeAccess:
+                description: 'The `spec.nodeAccess.mode` that is in effect: `Enforce` or `Audit`.'
                 nullable: true
                 type: string
               nodes:

@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 74d04f39
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum d80c68ff
 ---
 apiVersion: v1
 kind: Namespace
@@ -270,6 +270,10 @@ rules:
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list, watch]
+  # The limits of a namespace on inodes and snapshots.
+  - apiGroups: [""]
+    resources: [resourcequotas]
+    verbs: [list, watch]
   # `holdfast doctor` finds unregistered drivers, failed mounts and failed provisioning.
   - apiGroups: [storage.k8s.io]
     resources: [csinodes]
@@ -282,6 +286,10 @@ rules:
   - apiGroups: [""]
     resources: [pods, persistentvolumeclaims]
     verbs: [list]
+  # A node may use the volumes of its pods.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [watch]
   # The console offers Holdfast's classes, and does not change an option that a claim's class sets.
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]

@@ -111,7 +111,7 @@ spec:
                 pattern: (?i)^ *(any|nvme|ssd|hdd) *$
                 type: string
               encryption:
-                description: 'Encryption of file data: `none` or `aes-256-gcm`. Mounts need the key, from `holdfast up --key-file` or from the Secret that the PersistentVolume names. A clone has the encryption of its source. Immutable. Default: `none`.'
+                description: 'Encryption of file data: `none` or `aes-256-gcm`. Mounts need the key, from `holdfast up --key-file`, from the Secret that the PersistentVolume names, or from a KMS. A clone has the encryption of its source. Immutable. Default: `none`.'
                 maxLength: 32
                 nullable: true
                 pattern: (?i)^ *(none|aes-256-gcm) *$
@@ -119,6 +119,11 @@ spec:
               erase:
                 description: Set to true to move the volume to the trash and then delete this resource. After `trashRetention`, the data is gone for good. Deleting only the resource keeps the volume. The operator removes the field while a PersistentVolume uses the volume.
                 type: boolean
+              kmsKey:
+                description: 'The key in the KMS that protects an encrypted volume, or `none` for a Secret or key file. It is the name of a Transit key in Vault, or of an alias in AWS KMS without `alias/`. It needs Kubernetes, because only the operator calls the KMS. A change rewrites no data. Default: `none`.'
+                maxLength: 256
+                nullable: true
+                type: string
               locality:
                 description: 'Whether the data stays on the node that mounts the volume: `none`, `preferred` or `strict`. `preferred` keeps one copy there, and follows a pod that moves. `strict` keeps a `replica:1` volume on one node for good, and can be chosen only when the volume is created. Default: `none`.'
                 maxLength: 32
@@ -346,6 +351,10 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              kmsKey:
+                description: The value of `kmsKey` that is in effect.
+                nullable: true
+                type: string
               locality:
                 description: The value of `locality` that is in effect.
                 nullable: true
@@ -478,6 +487,10 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              wrappedBy:
+                description: Name of the KMS key that is that master key. It follows `kmsKey`.
+                nullable: true
+                type: string
             type: object
         required:
         - spec
