@@ -30,6 +30,9 @@ const COPIES_DEFAULT_MAX: u8 = 3;
 const MANAGED: &str = "Kubernetes manages these volumes; create, expand or delete the PersistentVolumeClaim or the Volume \
                        resource instead, or add --bypass-kubernetes for a volume that has neither";
 
+const NO_KMS: &str =
+    "a KMS needs Kubernetes, because only the operator calls it; use a key file, and the kmsKey none";
+
 /// The kind of installation that the volumes belong to.
 pub struct InstallationInfo {
     /// On one machine, the volumes that do not follow the size of the disks. `None` in a cluster.
@@ -122,6 +125,8 @@ impl VolumeAdmin<'_> {
         check_name(name)?;
         match change {
             VolumeChange::Create { bytes, copies, consistency, options, partition } => {
+                let names_kms_key = options.get(VolumeOptions::KMS_KEY).is_some_and(|key| key != "none");
+                ensure!(self.installation.is_kubernetes || !names_kms_key, "{NO_KMS}");
                 let consistency = consistency.map(|mode| mode.parse()).transpose()?;
                 let wanted = VolumeOptions { consistency, ..VolumeOptions::with_copies(copies) };
                 self.create(

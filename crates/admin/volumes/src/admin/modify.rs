@@ -7,10 +7,10 @@ use status::admin::AdminAnswer;
 use status::modify::ModifyVolume;
 use status::problem::Code;
 use status::volume::VolumeReport;
-use types::{ByteSize, NewSize, OptionStorage, VolumeChanges};
+use types::{ByteSize, NewSize, OptionStorage, VolumeChanges, VolumeOptions};
 use volume_api::Settings;
 
-use super::{MANAGED, VolumeAdmin, check_name, errors};
+use super::{MANAGED, NO_KMS, VolumeAdmin, check_name, errors};
 use crate::block;
 use crate::size::set_size;
 use crate::snapshots::catalog::Entry;
@@ -37,6 +37,10 @@ impl VolumeAdmin<'_> {
             Ok(changes) => changes,
             Err(error) => return AdminAnswer::coded(Code::Invalid, error.to_string()),
         };
+        let names_kms_key = changes.get(VolumeOptions::KMS_KEY).is_some_and(|key| key != "none");
+        if names_kms_key && !self.installation.is_kubernetes {
+            return AdminAnswer::coded(Code::Invalid, NO_KMS);
+        }
         if changes.size.is_none() && changes.stored_in(OptionStorage::Retention).is_empty() {
             return set_options.await;
         }

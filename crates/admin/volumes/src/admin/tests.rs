@@ -334,3 +334,14 @@ async fn a_clone_says_whether_its_snapshot_lacks_unsynced_writes() {
     let noted = bench.list().await.into_iter().filter(|volume| volume.source_unflushed);
     assert_eq!(noted.map(|volume| volume.name).collect::<Vec<_>>(), ["partial"]);
 }
+
+#[tokio::test]
+async fn a_kms_key_needs_kubernetes() {
+    let mut bench = Bench::new(None);
+    for (is_kubernetes, key, is_accepted) in [(false, "k", false), (false, "none", true), (true, "k", true)] {
+        bench.installation.is_kubernetes = is_kubernetes;
+        let request = status::modify::ModifyVolume::new("v", [("kmsKey".to_owned(), key.to_owned())].into());
+        let answer = bench.admin().modify("test", &request, async { AdminAnswer::Done }).await;
+        assert_eq!(answer == AdminAnswer::Done, is_accepted, "{answer:?}");
+    }
+}
