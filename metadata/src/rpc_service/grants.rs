@@ -8,11 +8,12 @@
 use meta_client::CallError;
 use meta_client::protocol::{Refusal, Response};
 use namespace::{
-    Answer, Command, Envelope, PolicyChange, Query, Reply, SlotRef, SnapshotAnswer, SnapshotQuery,
+    Answer, Command, Envelope, LeaseRequest, LeaseResponse, PolicyChange, Query, Reply, SlotRef,
+    SnapshotAnswer, SnapshotQuery,
 };
 use remote::Verdict;
 use status::node_access::Attempt;
-use types::{Dseq, Errno, Ino, VolumeId};
+use types::{Dseq, Errno, Ino, SessionId, VolumeId};
 
 use super::{Inner, Refused, answer_none};
 
@@ -166,6 +167,11 @@ impl Inner {
         if !table.lacks(node, volume, Attempt::Write) {
             return Ok(());
         }
+        if let Some(slot) = slot
+            && self.is_closed(volume, slot.session).await.map_err(answer_none)?
+        {
+            return Err(Ok(Response::Reply { reply: Reply::Fenced, read_only: None }.to_bytes()));
+        }
         let held = || if slot.is_some() { wait(volume) } else { fail(Errno::EACCES) };
         if table.lacks(node, volume, Attempt::Use) {
             return if self.gate.admits(node, volume, Attempt::Use) { Ok(()) } else { Err(held()) };
@@ -189,6 +195,24 @@ impl Inner {
             }
         }
         if !writes || self.gate.admits(node, volume, Attempt::Write) { Ok(()) } else { Err(held()) }
+    }
+
+    /// Checks a lease request for a client's own session.
+    pub(super) async fn check_lease(&self, node: u64, request: &LeaseRequest) -> Result<(), Instead> {
+        let LeaseRequest { volume, session, .. } = *request;
+        if !self.gate.table().lacks(node, volume, Attempt::Use) {
+            return Ok(());
+        }
+        if self.is_closed(volume, session).await.map_err(answer_none)? {
+            return Err(Ok(Response::Lease(LeaseResponse::Fenced).to_bytes()));
+        }
+        if self.gate.admits(node, volume, Attempt::Use) { Ok(()) } else { Err(wait(volume)) }
+    }
+
+    /// Whether a session has ended. Its owner is still cached then, and its mount must fail instead of waiting for a grant.
+    async fn is_closed(&self, volume: VolumeId, session: SessionId) -> Result<bool, CallError> {
+        let answer = self.service.read(namespace::row_of_session_id(volume, session)).await?;
+        Ok(matches!(answer, Answer::Rows(rows) if rows.is_empty()))
     }
 
     /// Whether a commit is that of the intents that an exclusive session has found, or repeats one. No other session can change

@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use meta_client::protocol::{Refusal, Response};
 use namespace::{LeaseAction, LeaseRequest, LeaseResponse};
-use status::node_access::Attempt;
 
-use super::{Caller, Inner, Refused, Role, answer_none, bounded, grants, rights};
+use super::{Caller, Inner, Refused, Role, answer_none, bounded, rights};
 
 impl Inner {
     pub(super) async fn lease(
@@ -38,8 +37,10 @@ impl Inner {
             Ok(None) => return bounded(&Response::Lease(LeaseResponse::Fenced)),
             Err(error) => return answer_none(error),
         }
-        if caller.role == Role::Client && !self.gate.admits(caller.node, volume, Attempt::Use) {
-            return grants::wait(volume);
+        if caller.role == Role::Client
+            && let Err(response) = self.check_lease(caller.node, &request).await
+        {
+            return response;
         }
         // A node may keep only so many polls waiting.
         let mut _permit = None;

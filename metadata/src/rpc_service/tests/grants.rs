@@ -7,7 +7,8 @@ use meta_client::memory::MemoryService;
 use meta_client::protocol::{Request, Response};
 use namespace::{
     Answer, Command, Commit, Content, Envelope, Expected, Intent, Journaled, LeafCommand, LeaseAction,
-    LeaseRequest, LoggedWrite, PlacementChange, PolicyChange, Query, Reply, Segment, SessionInfo, SlotRef,
+    LeaseRequest, LeaseResponse, LoggedWrite, PlacementChange, PolicyChange, Query, Reply, Segment,
+    SessionInfo, SlotRef,
 };
 use remote::{Use, Verdict};
 use status::node_access::{AccessMode, Attempt};
@@ -161,6 +162,8 @@ async fn a_session_that_has_lost_its_grant_waits_and_loses_nothing() {
     world.grant(AccessMode::Enforce, None);
     let close = Command::CloseSession { volume: VOLUME, session: SESSION };
     assert_eq!(free(&world.served, client(NODE), close).await, reply(Reply::Done));
+    assert_eq!(world.in_slot(1, file("g")).await, reply(Reply::Fenced));
+    assert_eq!(world.ask(poll()).await, Response::Lease(LeaseResponse::Fenced));
 }
 
 #[tokio::test(start_paused = true)]
