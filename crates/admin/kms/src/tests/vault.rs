@@ -162,7 +162,10 @@ async fn a_service_account_logs_in_again_when_its_token_has_expired() {
         "role_type": "jwt", "user_claim": "sub", "bound_audiences": ["vault"], "token_policies": ["holdfast"], "token_ttl": 4,
     });
     vault.admin("auth/jwt/role/operator", role).await;
-    let parts = [json!({"alg": "ES256"}), json!({"sub": "operator", "aud": "vault", "exp": u32::MAX})];
+    let parts = [
+        json!({"alg": "ES256"}),
+        json!({"sub": "operator", "aud": "vault", "iat": 1, "nbf": 1, "exp": u32::MAX}),
+    ];
     let input = parts.map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
     let request = json!({"input": crate::client::encode(input.as_bytes()), "marshaling_algorithm": "jws"});
     let signed = vault.admin("transit/sign/issuer", request).await;
