@@ -62,7 +62,8 @@ stay_read_only() {
     in_pod reader 'grep secret /data/file'
     await has_no_refusal
     # The node's own mount is not read-only, so only the metadata service stops root there.
-    staged=$(on_node node2 awk '$1 ~ /^holdfast:/ && $2 ~ /globalmount$/ {print $2}' /proc/mounts)
+    staged=$(pv_field data .spec.csi.volumeHandle | sha256sum)
+    staged=/var/lib/kubelet/plugins/kubernetes.io/csi/csi.holdfast.io/${staged%% *}/globalmount
     start root nsenter --target "$(< /srv/node2/pid)" --mount --pid -- sh -c "mkdir $staged/late && sync $staged"
     await status_says 'which it may only read'
     # Such a mount waits, and loses nothing if a pod that writes arrives.
