@@ -138,7 +138,8 @@ impl Shares {
             )));
         }
         if let Some(report) = self.targets.iter().find(|one| one.spec.name == target) {
-            let own = report.series_by_namespace.get(namespace).map_or(0, |count| *count as usize);
+            let own = report.series_by_namespace.iter().find(|one| one.namespace == namespace);
+            let own = own.map_or(0, |own| own.series as usize);
             if own >= SERIES_MIN.max(FACTOR * SERIES_MAX.saturating_sub(report.series as usize)) {
                 return Err(full(format!(
                     "this claim could not be backed up: target {target} has the backups of {own} present and deleted claims of \

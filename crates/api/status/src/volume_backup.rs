@@ -16,8 +16,8 @@ pub use self::operation::{
     Operation, Outcome, Probed, Progress, Search, UnfinishedSeries, Verified,
 };
 pub use self::report::{
-    Coverage, LastBackup, PlanReport, PlanState, RestoreReport, RestoreState, TargetReport, TargetState,
-    VolumeBackupsReport,
+    Coverage, LastBackup, NamespaceSeries, PlanReport, PlanState, RestoreReport, RestoreState, TargetReport,
+    TargetState, VolumeBackupsReport,
 };
 pub use self::settings::{PlanSpec, RestoreSpec, SavedClaim, TargetSpec};
 

@@ -1,7 +1,5 @@
 //! The state of targets, plans and restores. Its size does not depend on the number of backups.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use super::{DamagedFile, PlanSpec, Progress, RestoreSpec, TargetSpec};
@@ -60,6 +58,15 @@ pub struct VolumeBackupsReport {
     pub restores: Vec<RestoreReport>,
 }
 
+/// The series of one Kubernetes namespace in a target.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NamespaceSeries {
+    /// The namespace of their claims.
+    pub namespace: String,
+    /// Their number.
+    pub series: u64,
+}
+
 /// A target.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct TargetReport {
@@ -85,9 +92,9 @@ pub struct TargetReport {
     /// The series that are maintained in it. Release 0.3 does not report them.
     #[serde(default)]
     pub series: u64,
-    /// How many of them have the claims of each Kubernetes namespace, for the few namespaces with most.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub series_by_namespace: BTreeMap<String, u64>,
+    /// The few namespaces with the most series, in descending order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub series_by_namespace: Vec<NamespaceSeries>,
     /// Damage, deletions by others, harmful lifecycle rules, lapsing locks, and the lack of Object Lock. Their subject is the target.
     #[serde(default)]
     pub problems: Vec<Problem>,

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use status::problem::{Code, Problem};
 use status::text::{count, listed, span};
 use status::volume_backup::{
-    Coverage, DamagedFile, PlanReport, PlanSpec, PlanState, Progress, RestoreReport, RestoreState,
-    TargetReport, TargetState, VolumeBackupsReport,
+    Coverage, DamagedFile, NamespaceSeries, PlanReport, PlanSpec, PlanState, Progress, RestoreReport,
+    RestoreState, TargetReport, TargetState, VolumeBackupsReport,
 };
 
 use super::{Cause, Retry, Running, State, Time};
@@ -344,12 +344,13 @@ impl State {
 }
 
 /// Counts the namespaces, and keeps those that occur most often.
-fn most_frequent<'a>(namespaces: impl Iterator<Item = &'a str>) -> BTreeMap<String, u64> {
+fn most_frequent<'a>(namespaces: impl Iterator<Item = &'a str>) -> Vec<NamespaceSeries> {
     let mut counts = BTreeMap::<&str, u64>::new();
     for namespace in namespaces {
         *counts.entry(namespace).or_default() += 1;
     }
     let mut counts = Vec::from_iter(counts);
     counts.sort_by_key(|(_, count)| Reverse(*count));
-    counts.into_iter().take(NAMESPACES_LISTED).map(|(name, count)| (name.to_owned(), count)).collect()
+    let listed = counts.into_iter().take(NAMESPACES_LISTED);
+    listed.map(|(name, series)| NamespaceSeries { namespace: name.to_owned(), series }).collect()
 }

@@ -380,5 +380,6 @@ fn a_target_reports_the_namespaces_with_most_series() {
     let report = |name: &str| state.target_report(&state.records.targets[name], at(0));
     let (vault, other) = (report("vault"), report("other"));
     assert_eq!((vault.series, vault.series_by_namespace.len(), other.series), (30, 16, 0));
-    assert_eq!(vault.series_by_namespace["team-20"], 10);
+    let most = &vault.series_by_namespace[0];
+    assert_eq!((most.namespace.as_str(), most.series), ("team-20", 10));
 }
