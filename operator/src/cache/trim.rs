@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 
 use crate::cluster::CLUSTER_LABEL;
 use crate::namespace_limits::usage::{self, INODES, SNAPSHOT_BYTES};
-use crate::volume_backup::claims::is_saved_annotation;
+use crate::volume_backup::claims::is_backed_up_annotation;
 use crate::{DRIVER, populator};
 
 /// The prefix of the annotations that are kept.
@@ -123,7 +123,7 @@ impl Trim for PersistentVolumeClaim {
     }
 
     fn uses_annotation(key: &str) -> bool {
-        is_saved_annotation(key)
+        is_backed_up_annotation(key)
     }
 }
 

@@ -18,7 +18,7 @@ pub const MIGRATION: &str = "holdfast.io/migration";
 pub const OLD_CLAIM: &str = "holdfast.io/old-claim";
 
 /// The annotation of the new claim that names the old PersistentVolume.
-pub const MIGRATED_FROM: &str = "holdfast.io/migrated-from";
+pub const MIGRATED_FROM: &str = backup_format::order::MIGRATED_FROM;
 
 /// The annotation of a claim whose volume is not yet reserved for it.
 pub const WAITING: &str = "holdfast.io/waits-for-migration";

@@ -382,12 +382,15 @@ async fn a_claim_waits_until_the_leader_has_the_target_of_the_cluster() {
 
 #[tokio::test]
 async fn a_claim_that_went_back_to_its_old_volume_has_one_writer() {
-    for ids in [["a-1", "b-1", "c-1"], ["a-1", "a-2", "a-3"]] {
-        let mut backups = [(0, 10), (1, 20), (2, 30)].map(|(at, taken)| backup(ids[at], taken, "complete"));
-        for (backup, name) in backups.iter_mut().zip(["old", "new", "old"]) {
-            backup.volumes[0].name = name.into();
+    for (old, expected) in [("a", "a-2"), ("holdfast-a", "a-2"), ("other", "Ambiguous")] {
+        let mut backups = [("a-1", 10), ("b-1", 20), ("c-1", 30), ("a-2", 40)]
+            // A StorageClass gives each volume a plan of its own.
+            .map(|(id, taken)| BackupEntry { plan: id[..1].into(), ..backup(id, taken, "complete") });
+        for (at, old) in [(1, old), (2, "b")] {
+            let saved = backups[at].volumes[0].claim.as_mut().expect("a claim");
+            saved.annotations.insert("holdfast.io/migrated-from".into(), old.into());
         }
-        assert_eq!(outcome(json!({}), &list(&backups)).await, ids[2]);
+        assert_eq!(outcome(json!({}), &list(&backups)).await, expected);
     }
 }
 

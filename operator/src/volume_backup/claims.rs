@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
+use backup_format::order::MIGRATED_FROM;
 use k8s_api::{BackupPlan, Cluster, PlannedClaim};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt;
@@ -34,6 +35,11 @@ pub fn is_saved_label(key: &str) -> bool {
 /// bind the claim elsewhere or overwrite its data.
 pub fn is_saved_annotation(key: &str) -> bool {
     matches!(key, "meta.helm.sh/release-name" | "meta.helm.sh/release-namespace")
+}
+
+/// Whether a backup has an annotation. It has one more than a restored claim, to tell a migration from a second cluster.
+pub fn is_backed_up_annotation(key: &str) -> bool {
+    is_saved_annotation(key) || key == MIGRATED_FROM
 }
 
 /// The claims and volumes of one round.
@@ -138,6 +144,6 @@ fn saved(claim: &PersistentVolumeClaim, mut room: usize) -> SavedClaim {
         attributes_class: spec.volume_attributes_class_name.filter(|name| !name.is_empty()),
         access_modes: spec.access_modes.unwrap_or_default(),
         labels: keep(claim.labels(), is_saved_label),
-        annotations: keep(claim.annotations(), is_saved_annotation),
+        annotations: keep(claim.annotations(), is_backed_up_annotation),
     }
 }

@@ -2,11 +2,14 @@
 //!
 //! All functions expect the backups of each series in the order of their numbers, as listings have them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use status::volume_backup::{BackedUpVolume, BackupEntry, BackupState};
 
 use crate::Timeline;
+
+/// The annotation of a migrated claim that names its old PersistentVolume. That has its volume's name, perhaps after `holdfast-`.
+pub const MIGRATED_FROM: &str = "holdfast.io/migrated-from";
 
 /// A volume in a backup.
 #[derive(Clone, Copy, Debug)]
@@ -60,30 +63,22 @@ pub fn rival<'a>(
 }
 
 /// Among `all` backups of one name, oldest first, one from another cluster than `found`. One cluster gives a name to one volume at a
-/// time, and writes one series of a plan at a time. A name may return to an earlier volume, so a writer is a run: consecutive backups
-/// of one volume in one series.
+/// time, and writes one series of a plan at a time. A claim that has gone back after a migration has stayed in its cluster.
 pub fn of_other_cluster<'a>(all: &[Saved<'a>], found: Saved<'a>) -> Option<&'a BackupEntry> {
-    // For each series, the volume of its current run, and the ID of that run's first backup.
-    let mut current: BTreeMap<&str, (&str, &'a str)> = BTreeMap::new();
-    let (mut own, mut runs) = ("", Vec::new());
-    for &Saved { time, backup, volume } in all {
-        let begun = (volume.name.as_str(), backup.id.as_str());
-        let run = current.entry(series(backup)).or_insert(begun);
-        if run.0 != volume.name {
-            *run = begun;
-        }
-        if backup.id == found.backup.id {
-            own = run.1;
-        }
-        let (has_series, has_volume) =
-            (series(backup) == series(found.backup), volume.name == found.volume.name);
-        // Another plan of the same volume is no rival, and neither is another volume of the same series.
-        if has_series == has_volume {
-            runs.push((time, run.1, backup));
+    let mut copies: BTreeSet<&str> = BTreeSet::new();
+    for &Saved { volume, .. } in all.iter().filter(|one| one.volume.name != found.volume.name) {
+        let Some(old) = volume.claim.as_ref().and_then(|claim| claim.annotations.get(MIGRATED_FROM)) else {
+            continue;
+        };
+        let names = [old.as_str(), old.strip_prefix("holdfast-").unwrap_or(old)];
+        if names.into_iter().any(|name| name == found.volume.name || copies.contains(name)) {
+            copies.insert(&volume.name);
         }
     }
+    let volumes = all.iter().filter(|one| !copies.contains(one.volume.name.as_str()));
+    let volumes = volumes.map(|one| (one.time, one.volume.name.as_str(), one.backup));
     let of_plan = all.iter().filter(|one| one.backup.plan == found.backup.plan);
-    rival(own, runs).or_else(|| {
+    rival(&found.volume.name, volumes).or_else(|| {
         rival(series(found.backup), of_plan.map(|one| (one.time, series(one.backup), one.backup)))
     })
 }
