@@ -1,5 +1,4 @@
-//! The io_uring backend, for reads and long writes. Callers submit under a short lock, and one thread reaps
-//! completions.
+//! The io_uring backend, for reads and long writes. Callers submit, and one thread reaps completions.
 
 mod reads;
 
@@ -19,7 +18,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 /// The `user_data` of the no-op that wakes the completion thread for shutdown.
 const CLOSE: u64 = u64::MAX;
-/// The capacity of the submission queue. The queue is empty whenever the lock is not held.
+/// The capacity of the submission queue. The queue is empty whenever its lock is not held.
 const ENTRIES: u32 = 64;
 
 pub(crate) struct Ring {
@@ -30,9 +29,14 @@ pub(crate) struct Ring {
 pub(crate) struct Core {
     shared: Arc<Shared>,
     ring: IoUring,
-    /// The operations in flight. This lock also serializes access to the submission queue.
+    /// Never held during a system call, so that completions do not wait for a submission.
     in_flight: Mutex<InFlight>,
+    /// Taken before `in_flight`.
+    submission_queue: Mutex<SubmissionQueue>,
 }
+
+/// The right to use the ring's submission queue.
+struct SubmissionQueue;
 
 /// The operations that the kernel may be working on. Each stays here, keeping its buffers alive, until its
 /// completion is reaped.
@@ -40,6 +44,10 @@ pub(crate) struct Core {
 struct InFlight {
     slots: Vec<Option<Submitted>>,
     free: Vec<usize>,
+    /// The entries that have not been handed to the kernel yet.
+    queued: Vec<squeue::Entry>,
+    /// Whether a thread is submitting, and will then look at `queued` again.
+    is_collected: bool,
     closed: bool,
     /// Set after `io_uring_enter` failed permanently. Operations in flight will never be reaped.
     broken: bool,
@@ -129,7 +137,8 @@ impl Core {
         // Size the completion queue for the maximum number of operations in flight, so that it cannot
         // overflow.
         let ring = IoUring::builder().setup_cqsize(IN_FLIGHT_MAX + 1).dontfork().build(ENTRIES)?;
-        Ok(Arc::new(Core { shared, ring, in_flight: Mutex::new(InFlight::default()) }))
+        let (in_flight, submission_queue) = (Mutex::default(), Mutex::new(SubmissionQueue));
+        Ok(Arc::new(Core { shared, ring, in_flight, submission_queue }))
     }
 
     /// Starts the completion thread. Nobody else may take completions from now on.
@@ -141,11 +150,9 @@ impl Core {
     /// Refuses further operations, and wakes the reaper, which ends when none is in flight.
     pub(crate) fn close(&self) {
         let mut in_flight = self.in_flight();
-        if !std::mem::replace(&mut in_flight.closed, true)
-            && !in_flight.broken
-            && let Err(error) = self.enter(&in_flight, &[opcode::Nop::new().build().user_data(CLOSE)])
-        {
-            self.give_up(in_flight, &error);
+        if !std::mem::replace(&mut in_flight.closed, true) && !in_flight.broken {
+            in_flight.queued.push(opcode::Nop::new().build().user_data(CLOSE));
+            self.enter_queued(in_flight);
         }
     }
 
@@ -157,11 +164,35 @@ impl Core {
         types::Fd(self.shared.file.as_raw_fd())
     }
 
+    /// Hands the queued entries to the kernel, or leaves them to a thread that is submitting. That saves a wait and often a
+    /// system call. A thread submits for others only once, so that they cannot keep it from its own work.
+    fn enter_queued(&self, in_flight: MutexGuard<'_, InFlight>) {
+        if in_flight.is_collected {
+            return;
+        }
+        drop(in_flight);
+        let mut queue = self.submission_queue.lock();
+        for returns in [true, false] {
+            let mut in_flight = self.in_flight();
+            let entries = std::mem::take(&mut in_flight.queued);
+            in_flight.is_collected = returns && !entries.is_empty();
+            drop(in_flight);
+            if entries.is_empty() {
+                return;
+            }
+            let entered = entries.chunks(ENTRIES as usize).try_for_each(|some| self.enter(&mut queue, some));
+            if let Err(error) = entered {
+                let in_flight = self.in_flight();
+                drop(queue);
+                return self.give_up(in_flight, &error);
+            }
+        }
+    }
+
     /// Hands up to [`ENTRIES`] entries to the kernel.
     #[allow(unsafe_code)]
-    fn enter(&self, _in_flight: &InFlight, entries: &[squeue::Entry]) -> std::io::Result<()> {
-        // SAFETY: the submission queue is used here only, and `_in_flight` is behind the lock that every caller holds, so
-        // there is one user at a time.
+    fn enter(&self, _alone: &mut SubmissionQueue, entries: &[squeue::Entry]) -> std::io::Result<()> {
+        // SAFETY: the submission queue is used here only, and `_alone` is behind a lock, so there is one user at a time.
         let mut queue = unsafe { self.ring.submission_shared() };
         // SAFETY: the memory that the entries point to stays in `in_flight` until their completions are
         // reaped, or is leaked. The file lives as long as `shared`, which the completion thread keeps until
@@ -217,10 +248,8 @@ impl Core {
             in_flight.slots[slot].as_ref().map(|flying| flying.entry(self.fd(), slot))
         };
         let entries: Vec<squeue::Entry> = all.into_iter().filter_map(entry).collect();
-        if let Err(error) = entries.chunks(ENTRIES as usize).try_for_each(|some| self.enter(&in_flight, some))
-        {
-            self.give_up(in_flight, &error);
-        }
+        in_flight.queued.extend(entries);
+        self.enter_queued(in_flight);
     }
 
     /// Fails the disk and all operations in flight after io_uring itself has failed. Their buffers are
@@ -230,6 +259,7 @@ impl Core {
         in_flight.broken = true;
         let stuck: Vec<Submitted> = in_flight.slots.drain(..).flatten().collect();
         in_flight.free.clear();
+        in_flight.queued.clear();
         drop(in_flight);
         self.shared.poison();
         for mut flying in stuck {
@@ -242,7 +272,7 @@ impl Core {
     #[allow(unsafe_code)]
     fn reap(&self) {
         loop {
-            // Nothing is submitted here: entries are pushed and submitted under the lock.
+            // Nothing is submitted here: entries are pushed and submitted under the queue's lock.
             // SAFETY: with no argument structure the call reads and writes the ring only.
             let waited = unsafe { self.ring.submitter().enter::<()>(0, 1, libc_getevents(), None) };
             if let Err(error) = waited {

@@ -459,3 +459,26 @@ fn a_disk_file_can_be_overwritten_when_its_filesystem_is_full() {
     // A full btrfs takes more than a second for each MiB. With copy-on-write, the first MiB would already fail.
     write_all(2, test_support::settings::by_tier(2, 32)).expect("the second time");
 }
+
+#[test]
+fn reads_that_threads_submit_at_the_same_moment_all_complete() {
+    let (_folder, path) = file(MIB);
+    let disk = open_disk(&path, options(Backend::Auto)).expect("open");
+    let runtime = || tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+    let blocks = (0..4).map(|block| filled(1, block)).collect();
+    runtime().block_on(write(&disk, 0, blocks, Durability::Durable)).expect("write");
+    // No later read submits one that was left in the queue.
+    let start = std::sync::Barrier::new(4);
+    let read_in_rounds = |block: u8| {
+        let runtime = runtime();
+        for _ in 0..200 {
+            start.wait();
+            assert_eq!(runtime.block_on(read(&disk, block.into(), 1)).expect("read")[0], block);
+        }
+    };
+    std::thread::scope(|scope| {
+        for block in 0..4 {
+            scope.spawn(move || read_in_rounds(block));
+        }
+    });
+}
