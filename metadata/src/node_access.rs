@@ -10,6 +10,6 @@ mod gate;
 mod keeper;
 mod ledger;
 
-pub(crate) use gate::{Gate, Refusal, Table};
+pub(crate) use gate::{Gate, Table, Ungranted};
 pub(crate) use keeper::{Keeper, LimitError};
 use ledger::Volumes;

@@ -78,7 +78,7 @@ impl Table {
 
 /// The requests of a node for a volume that had no grant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Refusal {
+pub(crate) struct Ungranted {
     pub(crate) node: u64,
     pub(crate) volume: u32,
     /// What the node tried last.
@@ -130,7 +130,7 @@ impl Gate {
         if !table.lacks(node, volume, attempt) {
             return true;
         }
-        self.note(Refusal { node, volume: volume.0, attempt, age_seconds: 0 });
+        self.note(Ungranted { node, volume: volume.0, attempt, age_seconds: 0 });
         !table.is_enforced(node)
     }
 
@@ -147,7 +147,7 @@ impl Gate {
     }
 
     /// Notes a refusal, which may be that of another partition.
-    pub(crate) fn note(&self, Refusal { node, volume, attempt, age_seconds }: Refusal) {
+    pub(crate) fn note(&self, Ungranted { node, volume, attempt, age_seconds }: Ungranted) {
         let now = Instant::now();
         let last = now.checked_sub(Duration::from_secs(age_seconds)).unwrap_or(now);
         let mut all = self.noted.lock();
@@ -161,14 +161,14 @@ impl Gate {
     }
 
     /// The recent refusals for which no grant has arrived, newest first.
-    pub(crate) fn refusals(&self) -> Vec<Refusal> {
+    pub(crate) fn refusals(&self) -> Vec<Ungranted> {
         let (table, mut all) = (self.table(), self.noted.lock());
         all.retain(|(node, id), noted| {
             noted.last.elapsed() < REFUSAL_KEPT && table.lacks(*node, VolumeId(*id), noted.attempt)
         });
         let settled = all.iter().filter(|(_, noted)| noted.first.elapsed() >= GRANT_DELAY);
-        let mut refusals: Vec<Refusal> = settled
-            .map(|(&(node, volume), Noted { attempt, last, .. })| Refusal {
+        let mut refusals: Vec<Ungranted> = settled
+            .map(|(&(node, volume), Noted { attempt, last, .. })| Ungranted {
                 node,
                 volume,
                 attempt: *attempt,

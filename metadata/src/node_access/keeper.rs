@@ -11,12 +11,12 @@ use namespace::{Answer, Flushed, LeaseAction, LeaseRequest, LeaseResponse, Query
 use parking_lot::Mutex;
 use placement::DriverError;
 use remote::{Nodes, node_number};
-use status::node_access::{AccessRefusal, GrantedVolume, Grants, NodeAccessReport, NodeGrants};
+use status::node_access::{GrantedVolume, Grants, NodeAccessReport, NodeGrants, UngrantedRequest};
 use tokio::time::timeout;
 use types::{SessionId, VolumeId};
 
 use super::ledger::{Due, GRACE, GRACE_MAX, Ledger, NODE, NodeRecord, SETTINGS, Settings};
-use super::{Gate, Refusal, Volumes};
+use super::{Gate, Ungranted, Volumes};
 use crate::{Fencing, SILENT};
 
 const TICK: Duration = Duration::from_secs(1);
@@ -276,7 +276,7 @@ impl Keeper {
     /// Logs the refusals that are not in `logged`, and returns all.
     fn log_refusals(&self, logged: &BTreeSet<(u64, u32)>) -> BTreeSet<(u64, u32)> {
         let (all, table) = (self.gate.refusals(), self.gate.table());
-        for &Refusal { node, volume, attempt, .. } in &all {
+        for &Ungranted { node, volume, attempt, .. } in &all {
             if !logged.contains(&(node, volume)) {
                 let outcome = if table.is_enforced(node) { "refused" } else { "would refuse" };
                 let node = self.name_of(node);
@@ -294,10 +294,10 @@ impl Keeper {
         };
         let all = self.gate.refusals();
         let volumes = if all.is_empty() { Vec::new() } else { volumes() };
-        let describe = |&Refusal { node, volume, attempt, age_seconds }: &Refusal| {
+        let describe = |&Ungranted { node, volume, attempt, age_seconds }: &Ungranted| {
             let found = volumes.iter().find(|one| one.id.0 == volume && !one.is_deleted());
             let volume = found.map_or(volume.to_string(), |one| String::from_utf8_lossy(&one.name).into());
-            AccessRefusal { node: self.name_of(node), volume, attempt, age_seconds }
+            UngrantedRequest { node: self.name_of(node), volume, attempt, age_seconds }
         };
         let age = self.confirmed.lock().unwrap_or(self.began).elapsed();
         (settings.mode.is_some() || !limited.is_empty()).then(|| NodeAccessReport {

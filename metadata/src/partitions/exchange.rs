@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use status::{LeaseReport, ReplicaReport};
 
 use crate::backend::HeldLeases;
-use crate::node_access::{Refusal, Table};
+use crate::node_access::{Table, Ungranted};
 
 /// The term of a main leader, and the number of its table of grants. Zeros stand for no table.
 pub(super) type GrantsVersion = [u64; 2];
@@ -62,7 +62,7 @@ pub(super) struct Standing {
     /// The version of the grants that it has. A leader of release 0.3 reports none.
     pub(super) grants_version: Option<GrantsVersion>,
     /// The latest requests that had no grant.
-    pub(super) refusals: Vec<Refusal>,
+    pub(super) refusals: Vec<Ungranted>,
 }
 
 impl Standing {

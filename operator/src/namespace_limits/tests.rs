@@ -180,7 +180,7 @@ async fn the_series_of_deleted_claims_count_against_their_namespace() {
         let mut target = json!(TargetSpec { name: "vault".into(), ..TargetSpec::default() });
         (target["state"], target["damaged_backups"]) = (json!("ready"), json!(0));
         target["series"] = json!(series);
-        target["series_by_namespace"] = 
+        target["series_by_namespace"] =
             json!([{"namespace": "greedy", "series": series - 10}, {"namespace": "modest", "series": 10}]);
         leader.backups.targets.push(from_value(target).expect("a target"));
         assert_eq!(refusal("a", "greedy/data", &leader, &operator).await.is_some(), is_refused, "{series}");

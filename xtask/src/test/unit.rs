@@ -5,9 +5,9 @@ use std::process::Command;
 
 use anyhow::ensure;
 use test_support::{settings, skip};
-use tooling::shell;
 use tooling::suite::Tier;
 use tooling::tally::Tally;
+use tooling::{conda, shell};
 
 use super::{Run, Selected, isolated};
 use crate::dev_build::TestProgram;
@@ -26,6 +26,12 @@ pub fn seeded(program: &TestProgram, seed: u64, tier: Tier) -> Command {
     command.env(settings::FACTOR_VARIABLE, factor);
     if tier >= Tier::Full {
         command.env(settings::FULL_VARIABLE, "1");
+    }
+    // Without it, the tests that need it say that they are skipped.
+    if program.of_crate == "kms"
+        && let Ok(vault) = conda::vault()
+    {
+        command.env("HOLDFAST_VAULT", vault);
     }
     // A skipped test passes, and only its output tells it apart.
     command.arg("--show-output");

@@ -72,12 +72,12 @@ pub struct NodeAccessReport {
     /// The pairs of a node and a volume that were recently refused, or would have been, and still have no grant.
     pub refused: u64,
     /// The most recent of those.
-    pub refusals: Vec<AccessRefusal>,
+    pub refusals: Vec<UngrantedRequest>,
 }
 
 /// The requests of one node for one volume that were refused, or would have been.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct AccessRefusal {
+pub struct UngrantedRequest {
     /// The name of the node or gateway.
     pub node: String,
     /// The name of the volume, or its ID if that is unknown.
@@ -95,9 +95,9 @@ impl NodeAccessReport {
     }
 }
 
-impl std::fmt::Display for AccessRefusal {
+impl std::fmt::Display for UngrantedRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let AccessRefusal { node, volume, .. } = self;
+        let UngrantedRequest { node, volume, .. } = self;
         match self.attempt {
             Attempt::Open | Attempt::Unknown => write!(f, "{node} asked for volume {volume}"),
             Attempt::Use => write!(f, "{node} has volume {volume} open"),

@@ -59,8 +59,8 @@ mod wire;
 
 use message_kinds as kind;
 
-pub use access::{Use, Verdict};
 pub use access::changes::AccessChanges;
+pub use access::{Use, Verdict};
 pub use agent_server::AgentServer;
 pub use agent_status::{AgentStatus, DiskCounters, StorageNetwork};
 pub use announce::announce;

@@ -1,7 +1,7 @@
 //! Nodes that ask for volumes without a grant, and clusters that only audit that.
 
 use status::finding::Severity::{Hint, Warning};
-use status::node_access::{AccessMode, AccessRefusal, Attempt, NodeAccessReport};
+use status::node_access::{AccessMode, Attempt, NodeAccessReport, UngrantedRequest};
 use status::problem::Code;
 use status::text::span;
 
@@ -51,7 +51,7 @@ pub(super) fn node_access(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     }
 }
 
-fn refused(facts: &Facts<'_>, access: &NodeAccessReport, refusal: &AccessRefusal) -> Draft {
+fn refused(facts: &Facts<'_>, access: &NodeAccessReport, refusal: &UngrantedRequest) -> Draft {
     let outcome = match (access.is_audit(), refusal.attempt) {
         (true, _) => "that would be refused",
         (false, Attempt::Use | Attempt::Write) => "its mount waits",

@@ -36,13 +36,12 @@ impl Drop for Vault {
 impl Vault {
     /// An unsealed server with the Transit key `volumes` and the policy `holdfast`. `None` if the test is skipped.
     async fn start() -> Option<Vault> {
-        // Only one test at a time may install it.
-        static INSTALLING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
-        let program = {
-            let _turn = INSTALLING.lock();
-            tooling::conda::vault()
+        let Some(program) = std::env::var_os("HOLDFAST_VAULT") else {
+            test_support::skip::because(
+                "needs Vault in HOLDFAST_VAULT, or `cargo xtask test` and micromamba",
+            );
+            return None;
         };
-        let program = program.inspect_err(|error| test_support::skip::because(&format!("{error:#}"))).ok()?;
         let dir = tempfile::tempdir().expect("a directory");
         let at =
             std::net::TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a port");
