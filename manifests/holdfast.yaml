@@ -1,4 +1,4 @@
-# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 269bca4b
+# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 80a7a082
 ---
 apiVersion: v1
 kind: Namespace
@@ -447,7 +447,7 @@ rules:
   # `patch`: `kubectl holdfast scrub` edits spec.scrub.
   - apiGroups: [holdfast.io]
     resources: [clusters]
-    verbs: [list, watch, patch]
+    verbs: [get, list, watch, patch]
   - apiGroups: [holdfast.io]
     resources: [volumes, snapshots, sites]
     verbs: [get, list, watch, create, patch, delete]

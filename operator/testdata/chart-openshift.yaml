@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum d80c68ff
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 82b92f02
 ---
 apiVersion: v1
 kind: Namespace
@@ -467,7 +467,7 @@ rules:
   # `patch`: `kubectl holdfast scrub` edits spec.scrub.
   - apiGroups: [holdfast.io]
     resources: [clusters]
-    verbs: [list, watch, patch]
+    verbs: [get, list, watch, patch]
   - apiGroups: [holdfast.io]
     resources: [volumes, snapshots, sites]
     verbs: [get, list, watch, create, patch, delete]

@@ -29,7 +29,7 @@ rules:
   # `patch`: `kubectl holdfast scrub` edits spec.scrub.
   - apiGroups: [holdfast.io]
     resources: [clusters]
-    verbs: [list, watch, patch]
+    verbs: [get, list, watch, patch]
   - apiGroups: [holdfast.io]
     resources: [volumes, snapshots, sites]
     verbs: [get, list, watch, create, patch, delete]
