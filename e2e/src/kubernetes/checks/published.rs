@@ -16,7 +16,7 @@ use tooling::{conda, setup, shell, tree};
 
 use super::steps::Steps;
 use super::work::{self, Work};
-use super::{Outcome, nodes, ours};
+use super::{Outcome, nodes, ours, tenants};
 use crate::harness::child::OwnedChild;
 use crate::harness::wait;
 use crate::kubernetes::cluster::Cluster;
@@ -54,7 +54,7 @@ pub fn install(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-/// Installs the previous release from its checkout, and upgrades it to this one under load.
+/// Installs the previous release from its checkout, upgrades it to this one under load, and enforces node access.
 pub fn upgrade(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     const TEST: &str = "release-upgrade";
     let Some(lab) = empty_lab(cluster)? else { return Ok(needs_empty_lab()) };
@@ -66,6 +66,7 @@ pub fn upgrade(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
         return Ok(Outcome::Skipped(need));
     }
     let steps = Steps::new(&lab, TEST, MANUAL, image)?;
+    steps.add_page(tenants::NODE_ACCESS)?;
     Publisher::start(&lab, TEST)?.release()?;
     crate::kubernetes::load(lab.dir(), Some(&fs::canonicalize(old)?), tag)?;
     let chart = lab.dir().join(TEST).join("previous.tar");
@@ -77,6 +78,10 @@ pub fn upgrade(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     let upgrade = || steps.run("upgrade_chart").map(drop);
     let pause = work.pause(|| ours::replace_all(cluster, &format!("/team/holdfast:{VERSION}"), upgrade))?;
     println!("{TEST}: the longest pause of a writer was {pause:.1} s");
+    release::wait_ready(cluster)?;
+    let pause = work.pause(|| steps.run("audit; enforce").map(drop))?;
+    println!("{TEST}: while enforcement was turned on, it was {pause:.1} s");
+    ensure!(pause <= work::PAUSE_MAX, "enforcement made a writer wait for {pause:.1} s");
     work.finish()?;
     release::wait_ready(cluster)?;
     steps.run("helm test holdfast --namespace holdfast-system; all_have_pulled")?;

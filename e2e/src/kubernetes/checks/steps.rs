@@ -23,14 +23,6 @@ impl<'a> Steps<'a> {
     pub fn new(lab: &'a Lab, test: &'a str, manual: &str, image: &str) -> anyhow::Result<Steps<'a>> {
         let (dir, namespace) = (lab.dir().join(test), namespace_of(test));
         lab.run(&format!("rm -rf /srv/{test}; mkdir -p /srv/{test}/{{manual,bin}}"))?;
-        let read =
-            |path: &str| fs::read_to_string(tree::root().join(path)).with_context(|| format!("read {path}"));
-        let text = read(manual)?.replace(" apps", &format!(" {namespace}"));
-        for section in text.lines().filter_map(|line| line.strip_prefix("## ")) {
-            for (index, block) in page::commands(&text, section).iter().flatten().enumerate() {
-                fs::write(dir.join(format!("manual/{section}.{}", index + 1)), block)?;
-            }
-        }
         let mut script = format!("NAMESPACE={namespace} IMAGE={image}\n");
         let group = test.split_once('-').map(|(group, _)| group);
         for name in std::iter::once("steps").chain(group).chain([test]) {
@@ -40,7 +32,21 @@ impl<'a> Steps<'a> {
         shell::read(Command::new("cp").arg("-r").arg(tree::root().join("charts")).arg(&dir))?;
         fs::copy(tree::holdfast(), dir.join("bin/holdfast"))?;
         fs::hard_link(dir.join("bin/holdfast"), dir.join("bin/kubectl-holdfast"))?;
-        Ok(Steps { lab, test })
+        let steps = Steps { lab, test };
+        steps.add_page(manual)?;
+        Ok(steps)
+    }
+
+    /// Adds the commands of a page of the manual.
+    pub fn add_page(&self, manual: &str) -> anyhow::Result<()> {
+        let dir = self.lab.dir().join(self.test);
+        let text = read(manual)?.replace(" apps", &format!(" {}", namespace_of(self.test)));
+        for section in text.lines().filter_map(|line| line.strip_prefix("## ")) {
+            for (index, block) in page::commands(&text, section).iter().flatten().enumerate() {
+                fs::write(dir.join(format!("manual/{section}.{}", index + 1)), block)?;
+            }
+        }
+        Ok(())
     }
 
     /// Runs a command without single quotes, and returns its output. The lab's `log/TEST.log` gets a trace.
@@ -49,6 +55,10 @@ impl<'a> Steps<'a> {
         let shell = format!("BASH_XTRACEFD=9 timeout 900 bash -euxo pipefail -c '. ./steps.sh; {step}'");
         Ok(self.lab.run(&format!("cd /srv/{test}; {shell} 9>> /srv/log/{test}.log"))?.trim().to_owned())
     }
+}
+
+fn read(path: &str) -> anyhow::Result<String> {
+    fs::read_to_string(tree::root().join(path)).with_context(|| format!("read {path}"))
 }
 
 impl Drop for Steps<'_> {
