@@ -13,7 +13,7 @@ use super::{Inner, LOST, SILENT, gateways};
 pub(super) struct Mounted {
     watch: VolumeWatch,
     sessions: BTreeMap<VolumeId, Vec<OpenSession>>,
-    /// The fenced sessions whose files can have no lock lease, in those volumes.
+    /// The fenced sessions that have a watch, in those volumes.
     watched: BTreeMap<VolumeId, Vec<SessionId>>,
 }
 
@@ -52,7 +52,7 @@ impl Inner {
                 outcome = outcome.and(self.expire(*volume, open.info.session, departed).await);
             }
         }
-        // A node that will not return would keep its files from lock leases for good.
+        // The watch of a node that will not return would grow for good.
         for (volume, watched) in &mounted.watched {
             for node in departed.iter().filter(|node| (self.silence)(**node) >= SILENT) {
                 let is_watched = |session: &SessionId| watched.contains(session);

@@ -259,7 +259,7 @@ async fn a_reader_expires_soon_after_its_nodes_removal_or_else_after_an_hour_and
 }
 
 #[tokio::test]
-async fn the_removal_of_a_fenced_node_lets_others_lease_the_locks_of_its_files() {
+async fn the_removal_of_a_fenced_node_ends_its_watch() {
     let ((fencing, silence), volume) = (resumable().await, VolumeId(1));
     let raise = Command::Placement(PlacementChange::RaiseLevel { level: types::FEATURE_LEVEL });
     assert_eq!(call(&*fencing, raise).await, Reply::Done);

@@ -25,6 +25,7 @@ mod deadlock;
 pub(crate) mod keys;
 pub(crate) mod leased;
 pub(crate) mod ranges;
+mod remembered;
 pub(crate) mod watch;
 
 use alloc::collections::BTreeMap;

@@ -111,6 +111,11 @@ pub(crate) fn watches(volume: VolumeId) -> Vec<u8> {
     of_class(volume, class::WATCHES)
 }
 
+/// The prefix of the ranges that a watch has recorded for one file.
+pub(crate) fn watched_of_inode(volume: VolumeId, fenced: SessionId, ino: Ino) -> Vec<u8> {
+    with(volume, kind::LOCK, &[&[class::WATCHED], &fenced.0.to_be_bytes(), &ino.0.to_be_bytes()])
+}
+
 /// The prefix of one set of disjoint ranges in a watch.
 pub(crate) fn watched(
     volume: VolumeId,
@@ -120,8 +125,7 @@ pub(crate) fn watched(
     exclusive: bool,
     level: u8,
 ) -> Vec<u8> {
-    let mut key = of_session(volume, class::WATCHED, fenced);
-    key.extend_from_slice(&ino.0.to_be_bytes());
+    let mut key = watched_of_inode(volume, fenced, ino);
     key.extend_from_slice(&[of as u8, u8::from(exclusive), level]);
     key
 }

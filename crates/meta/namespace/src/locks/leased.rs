@@ -8,7 +8,8 @@ use alloc::vec::Vec;
 use types::{Ino, SessionId, VolumeId};
 
 use super::keys::{self, LockKey, class};
-use super::ranges;
+use super::remembered::Remembered;
+use super::{ranges, watch};
 use crate::command::{Command, Reply};
 use crate::fenced::LostLock;
 use crate::journal::Journaled;
@@ -16,7 +17,7 @@ use crate::keys as row_keys;
 use crate::lock::{LockKind, LockOwner, LockRange};
 use crate::query::Answer;
 use crate::row;
-use crate::row::lock::{Held, Watch};
+use crate::row::lock::{Held, Watch, Watched};
 use crate::rows::{Rows, RowsError};
 
 /// The most ranges of a file that a mount keeps in its table.
@@ -31,7 +32,11 @@ impl Command {
 
 /// The locks of one session.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct LockTable(pub Vec<LostLock>);
+pub struct LockTable {
+    /// The locks of each owner and file.
+    pub held: Vec<LostLock>,
+    remembered: Remembered,
+}
 
 /// Answers [`Query::LockRows`](crate::Query::LockRows).
 ///
@@ -42,32 +47,58 @@ pub(crate) fn rows_of_file(rows: &dyn Rows, volume: VolumeId, ino: Ino) -> Resul
         let prefix = keys::of_inode(volume, class, ino);
         rows.scan(&prefix, &row_keys::after(&prefix), false, &mut |key, value| {
             found.push((key.to_vec(), value.to_vec()));
-            // A single row of the other classes rules the lease out.
-            class == class::HELD && found.len() <= LEASED_RANGES_MAX
+            // A single waiting request rules the lease out.
+            class != class::QUEUE && found.len() <= LEASED_RANGES_MAX
         })?;
     }
     let watches = keys::watches(volume);
     found.extend(rows.get(&watches)?.map(|value| (watches, value)));
+    // A recorded range that is left out only sends its locks to the service.
+    let most = found.len() + LEASED_RANGES_MAX;
+    for watch in watch::all(rows, volume)?.into_iter().filter(|watch| watch.covers(ino)) {
+        let prefix = keys::watched_of_inode(volume, watch.fenced, ino);
+        rows.scan(&prefix, &row_keys::after(&prefix), false, &mut |key, value| {
+            found.push((key.to_vec(), value.to_vec()));
+            found.len() < most
+        })?;
+    }
     Ok(Answer::Rows(found))
 }
 
 impl LockTable {
+    /// A table with these locks.
+    pub fn of(held: Vec<LostLock>) -> LockTable {
+        LockTable { held, remembered: Remembered::default() }
+    }
+
     /// A session's locks on a file, without their handles. `None` if the service must grant the locks of this file.
     pub fn of_rows(own: SessionId, file: Ino, rows: &[(Vec<u8>, Vec<u8>)]) -> Option<LockTable> {
-        let mut table = LockTable::default();
+        let (mut held, mut remembered) = (Vec::new(), Remembered::default());
         for (key, value) in rows {
             match LockKey::of(key)? {
                 LockKey::Held { ino, session, owner } if session == own => {
                     let Held { pid, ranges } = row::parse(key, value).ok()?;
-                    table.0.push(LostLock { ino, owner, handle: 0, pid, ranges });
+                    held.push(LostLock { ino, owner, handle: 0, pid, ranges });
                 }
-                LockKey::Watches
-                    if !row::parse::<Vec<Watch>>(key, value).ok()?.iter().any(|watch| watch.covers(file)) => {
+                LockKey::Courtesy { owner, .. } => {
+                    let Held { ranges, .. } = row::parse(key, value).ok()?;
+                    remembered.courtesy.extend(ranges.into_iter().map(|range| (owner.kind, range)));
+                }
+                LockKey::Watches => {
+                    let watches: Vec<Watch> = row::parse(key, value).ok()?;
+                    let of_file = watches.iter().filter(|watch| watch.covers(file));
+                    remembered.watches.extend(of_file.map(|watch| (watch.fenced, Vec::new())));
+                }
+                LockKey::Watched { session, kind, exclusive, last, .. } => {
+                    let Watched { start } = row::parse(key, value).ok()?;
+                    remembered.watches.get_mut(&session)?.push((kind, LockRange { start, last, exclusive }));
                 }
                 _ => return None,
             }
         }
-        (rows.len().max(table.ranges()) <= LEASED_RANGES_MAX).then_some(table)
+        // Each row of locks has a range, so this also refuses an answer that lacks some.
+        let table = LockTable { held, remembered };
+        (table.ranges() + table.remembered.courtesy.len() <= LEASED_RANGES_MAX).then_some(table)
     }
 
     /// The reply of the service to a lock or an unlock. `None` if the command must be sent to it instead.
@@ -82,7 +113,9 @@ impl LockTable {
                 // A conversion of an flock(2) that fails releases the old lock.
                 let converts = lock.owner.kind == LockKind::Flock && self.find(ino, lock.owner).is_some();
                 match self.conflict(ino, lock.owner, lock.range) {
-                    None => Some(Reply::Done),
+                    None => {
+                        self.remembered.is_unaffected_by(lock.owner.kind, lock.range).then_some(Reply::Done)
+                    }
                     Some(_) => (!waits && !converts).then_some(Reply::Blocked),
                 }
             }
@@ -95,19 +128,19 @@ impl LockTable {
         match *command {
             Command::Lock { ino, lock, .. } => {
                 let (owner, handle, pid) = (lock.owner, lock.handle, lock.pid);
-                let mut held = self.find(ino, owner).map_or_else(Vec::new, |at| self.0.remove(at).ranges);
+                let mut held = self.find(ino, owner).map_or_else(Vec::new, |at| self.held.remove(at).ranges);
                 if owner.kind == LockKind::Flock {
                     held.clear();
                 }
                 ranges::set(&mut held, lock.range);
-                self.0.push(LostLock { ino, owner, handle, pid, ranges: held });
+                self.held.push(LostLock { ino, owner, handle, pid, ranges: held });
                 true
             }
             Command::Unlock { ino, owner, start, last } => {
                 let Some(at) = self.find(ino, owner) else { return false };
-                let was_locked = ranges::clear(&mut self.0[at].ranges, start, last);
-                if self.0[at].ranges.is_empty() {
-                    self.0.remove(at);
+                let was_locked = ranges::clear(&mut self.held[at].ranges, start, last);
+                if self.held[at].ranges.is_empty() {
+                    self.held.remove(at);
                 }
                 was_locked
             }
@@ -120,15 +153,15 @@ impl LockTable {
         let is_rival =
             |held: &&LostLock| (held.ino, held.owner.kind) == (ino, owner.kind) && held.owner != owner;
         let first = |held: &LostLock| Some((*held.ranges.iter().find(|own| own.excludes(&range))?, held.pid));
-        self.0.iter().filter(is_rival).filter_map(first).min_by_key(|(range, _)| range.start)
+        self.held.iter().filter(is_rival).filter_map(first).min_by_key(|(range, _)| range.start)
     }
 
     fn find(&self, ino: Ino, owner: LockOwner) -> Option<usize> {
-        self.0.iter().position(|held| (held.ino, held.owner) == (ino, owner))
+        self.held.iter().position(|held| (held.ino, held.owner) == (ino, owner))
     }
 
     fn ranges(&self) -> usize {
-        self.0.iter().map(|held| held.ranges.len()).sum()
+        self.held.iter().map(|held| held.ranges.len()).sum()
     }
 }
 

@@ -1,8 +1,8 @@
 //! Watches: what [courtesy locks](super::courtesy) are to the locks that a fenced mount had granted itself and had not sent yet.
 //!
 //! The service does not know those locks, only the files that they may be on. So it records which bytes others lock there from the
-//! fence on, and compares them with the mount's locks when it resumes. No mount uses the lock lease of a watched file, so the record
-//! is complete. Without a watch nothing is proved, and the locks stay lost.
+//! fence on, and compares them with the mount's locks when it resumes. Mounts grant themselves only [what is recorded
+//! already](super::remembered), so the record is complete. Without a watch nothing is proved, and the locks stay lost.
 //!
 //! The bytes are stored as disjoint ranges, one row each, apart for shared and exclusive locks. A grant adds at most one row to a
 //! watch, and replaces those that it touches. Reclaim deletes the rows when the watch has ended.

@@ -173,6 +173,27 @@ async fn a_dead_holder_delays_locks_for_12_s_and_a_signal_ends_the_wait() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn after_a_fence_only_new_ranges_and_those_of_the_dead_node_cost_a_commit() {
+    let world = World::at_newest_level();
+    let (dead, (mount, link)) = (world.mount().await, world.linked_mount(Consistency::Strict).await);
+    let (ino, _) = mount.create("file").await;
+    let shared = LockRange { exclusive: false, ..byte(5) };
+    assert_eq!(dead.run(request(ino, record(1), shared, false)).await, DONE);
+    assert!(dead.lease_locks(ino).await);
+    dead.fall_silent();
+    assert_eq!(mount.run(request(ino, record(2), shared, false)).await, DONE);
+    // This also reclaims the rows of the closed session.
+    world.check();
+    assert!(mount.lease_locks(ino).await);
+    let is_local = async |range| {
+        let _held = link.hold_commands(false).await;
+        timeout(Duration::from_millis(1), mount.run(request(ino, record(2), range, false))).await == Ok(DONE)
+    };
+    assert!(is_local(byte(99)).await && is_local(shared).await);
+    assert!(!is_local(byte(5)).await, "the dead node loses its lock by this one");
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_idle_lock_lease_is_returned_and_its_locks_stay() {
     let world = World::at_newest_level();
     let (mount, other) = (world.mount().await, world.mount().await);

@@ -112,7 +112,7 @@ impl Loss {
         // The service may have applied batches of which only the replies were lost.
         let applied = journal.batch(journal_seq.min(journal.seq)).map_or(journal.acked, |(_, last)| last);
         let (mut files, mut accepted) = (BTreeSet::new(), Vec::new());
-        let mut table = LockTable(locks.clone());
+        let mut table = LockTable::of(locks.clone());
         for entry in journal.entries.iter().filter(|entry| !entry.is_withdrawn) {
             if entry.jseq > applied {
                 let journaled = namespace::decode_journaled(&entry.command)?;
@@ -142,7 +142,7 @@ impl Loss {
         let recorded: BTreeMap<_, _> =
             locks.iter().map(|lock| ((lock.ino, lock.owner), &lock.ranges)).collect();
         let unsent =
-            table.0.iter().filter(|lock| recorded.get(&(lock.ino, lock.owner)) != Some(&&lock.ranges));
+            table.held.iter().filter(|lock| recorded.get(&(lock.ino, lock.owner)) != Some(&&lock.ranges));
         let unsent = unsent.map(|lock| (lock.ino, lock.owner)).collect();
         Ok(Loss {
             arena,
@@ -152,7 +152,7 @@ impl Loss {
             unreported,
             replies,
             accepted,
-            locks: table.0,
+            locks: table.held,
             unsent,
         })
     }

@@ -11,7 +11,7 @@ use crate::{
 };
 
 fn sorted(table: &LockTable) -> Vec<(LockOwner, Vec<LockRange>)> {
-    let mut locks: Vec<_> = table.0.iter().map(|held| (held.owner, held.ranges.clone())).collect();
+    let mut locks: Vec<_> = table.held.iter().map(|held| (held.owner, held.ranges.clone())).collect();
     locks.sort_by_key(|(owner, _)| *owner);
     locks
 }

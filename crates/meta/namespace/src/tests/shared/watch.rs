@@ -9,8 +9,8 @@ use super::{Mount, VOLUME, World, two};
 use crate::locks::keys::{class, is_of_class};
 use crate::locks::watch::MERGED_MAX;
 use crate::{
-    Answer, Command, Lease, Lock, LockKind, LockOwner, LockRange, LostLock, PlacementChange, Query, Reply,
-    UNSENT_PER_COMMAND,
+    Answer, Command, Lease, Lock, LockKind, LockOwner, LockRange, LockTable, LostLock, PlacementChange,
+    Query, Reply, UNSENT_PER_COMMAND,
 };
 
 const FILE: Ino = Ino::ROOT;
@@ -116,6 +116,25 @@ fn among_thousands_of_locks_only_a_conflicting_one_costs_an_unsent_lock() {
         scene.reclaim();
         assert_eq!(scene.rows(), 0);
     }
+}
+
+#[test]
+fn a_mount_grants_itself_exactly_the_locks_that_a_watch_has_recorded() {
+    let mut scene = Scene::new();
+    scene.take(LockRange { start: 10, last: 19, exclusive: true });
+    scene.take(LockRange { start: 30, last: 39, exclusive: false });
+    let Answer::Rows(rows) = scene.world.ask(Query::LockRows { volume: VOLUME, ino: FILE }) else {
+        panic!("no rows")
+    };
+    let table = LockTable::of_rows(scene.other.session.session, FILE, &rows).expect("a table");
+    let grants = |owner, range| {
+        let lock = Lock { owner, handle: 2, pid: 3, range };
+        table.predict(&Command::Lock { ino: FILE, lock, request: 0, waits: false }).is_some()
+    };
+    let bytes = |exclusive| Vec::from_iter((0..50).filter(|at| grants(owner(1), byte(*at, exclusive))));
+    assert_eq!(bytes(true), Vec::from_iter(10..20));
+    assert_eq!(bytes(false), Vec::from_iter((10..20).chain(30..40)));
+    assert!(!grants(owner(1), LockRange { start: 19, last: 20, exclusive: false }));
 }
 
 #[test]

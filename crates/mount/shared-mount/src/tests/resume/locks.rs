@@ -115,7 +115,7 @@ async fn a_lock_that_was_not_sent_is_restored_unless_another_mount_took_it() {
         node.end_session(false).await;
         drop(held);
         let third = node.world.mount().await;
-        assert!(!third.lease_locks(kept.0).await, "its locks would not show in the watch");
+        assert!(third.lease_locks(kept.0).await);
         assert_eq!((third.run(set(taken)).await, third.run(unlock(taken.0)).await), (DONE, DONE));
         for at in 0..2_000 {
             let (owner, range) = (
