@@ -73,11 +73,8 @@ impl Server {
                 return Box::pin(async move { server.change(volume, envelope, send).await });
             }
             (Command::ReserveInodes, Some(slot)) => Some(Effect::Reserves(slot.volume, slot.session)),
-            (&Command::CloseSession { volume, session }, _) => {
-                Some(Effect::ClosesSession { volume, session, is_fence: false })
-            }
-            (&Command::FenceSession { volume, session }, _) => {
-                Some(Effect::ClosesSession { volume, session, is_fence: true })
+            (Command::CloseSession { volume, session } | Command::FenceSession { volume, session }, _) => {
+                Some(Effect::ClosesSession(*volume, *session))
             }
             (
                 Command::OpenNumbered { volume, .. }
@@ -133,12 +130,8 @@ impl Server {
                 }
             }
             Effect::ChangesBlocked(volume) => self.volume(volume).await?.find_blocked().await?,
-            Effect::ClosesSession { volume, session, is_fence } => {
+            Effect::ClosesSession(volume, session) => {
                 if let Some(volume) = self.loaded(volume) {
-                    // A fence comes only after the term.
-                    if !is_fence {
-                        volume.with(|table, _| table.keep_lock_leases(session));
-                    }
                     volume.remove(session).await?;
                 }
             }
@@ -192,11 +185,7 @@ fn stores_extents(item: &Journaled) -> bool {
 enum Effect {
     /// The command reserves inode numbers for files that a session will create.
     Reserves(VolumeId, SessionId),
-    ClosesSession {
-        volume: VolumeId,
-        session: SessionId,
-        is_fence: bool,
-    },
+    ClosesSession(VolumeId, SessionId),
     /// The command may close sessions from a node's earlier start, in any volume.
     ClosesAnySession,
     ClosesVolume(VolumeId),

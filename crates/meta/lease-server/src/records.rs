@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leases::ScopeChange;
+use leases::{ScopeChange, Table};
 use meta_client::CallError;
-use namespace::{Command, Envelope, Lease, Reply};
+use namespace::{Command, Envelope, Lease, LeaseScope, Reply};
 use parking_lot::Mutex;
 use types::{Feature, Ino, SessionId};
 
@@ -89,6 +89,15 @@ impl Volume {
                     let _ = volume.write_scope(session, ScopeChange::Refresh).await;
                 }
             });
+        }
+    }
+
+    /// Deletes the scopes of closed sessions whose lock leases have ended. If that fails, the next leader does it.
+    pub(crate) fn delete_evicted_scopes(self: &Arc<Self>) {
+        for session in self.with(Table::take_ended_evictions) {
+            let (volume, scope) = (Arc::clone(self), LeaseScope::default());
+            let command = Command::RecordScope { volume: self.id, session, highest: Lease::None, scope };
+            tokio::spawn(async move { volume.write(command).await });
         }
     }
 

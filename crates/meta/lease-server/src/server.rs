@@ -132,6 +132,7 @@ async fn tick(server: Weak<Server>) {
         for volume in server.all() {
             volume.with(Table::tick);
             volume.watch_late();
+            volume.delete_evicted_scopes();
             volume.refresh_scopes(ticks.is_multiple_of(TICKS_PER_RECHECK));
         }
         if ticks.is_multiple_of(TICKS_PER_RECHECK) {
@@ -165,7 +166,8 @@ impl Server {
         let create = || {
             let recorded =
                 open.iter().map(|open| (open.info.session, open.leases, scopes.remove(&open.info.session)));
-            let table = Table::new(recorded, Duration::ZERO);
+            let mut table = Table::new(recorded, Duration::ZERO);
+            scopes.iter().for_each(|(evicted, scope)| table.inherit_evicted(*evicted, scope));
             let volume = Volume::new(id, table, Arc::clone(&self.common));
             open.iter().for_each(|open| volume.late().note_node(open.info.session, open.info.node));
             volume.set_blocked(blocked);

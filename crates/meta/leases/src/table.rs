@@ -36,6 +36,7 @@ use types::{Ino, SessionId};
 pub use self::admission::{Access, Request, Ticket, Verdict};
 use self::deadlines::{Demand, Recall};
 pub use self::deadlines::{Late, Lateness, Renewal};
+use self::evicted::Evicted;
 use self::losses::Losses;
 use self::marks::Marked;
 pub use self::scopes::ScopeChange;
@@ -120,8 +121,8 @@ pub struct Table {
     /// The session that has marked each stalled file.
     stalled: BTreeMap<Ino, SessionId>,
     losses: Losses,
-    /// The lock leases of evicted sessions, each with the end of its term.
-    evicted: BTreeMap<Ino, Duration>,
+    /// The closed sessions whose scopes had lock leases.
+    evicted: BTreeMap<SessionId, Evicted>,
     waiting: VecDeque<(Ticket, Request)>,
     /// Changes that were admitted and may not be applied yet.
     running: BTreeMap<Ticket, Request>,
@@ -248,8 +249,9 @@ impl Table {
         true
     }
 
-    /// Forgets a session that is closed.
+    /// Forgets a session that is closed. Its lock leases last until its term ends.
     pub fn remove(&mut self, session: SessionId, now: Duration) {
+        self.keep_lock_leases(session);
         self.lower_all(session, Lease::None, |_| true);
         self.end_marks_before(session, None);
         self.holders.remove(&session);
@@ -321,7 +323,6 @@ impl Table {
         self.contention.prune(now);
         self.expire_late_readers(now);
         self.forget_old_losses(now);
-        self.evicted.retain(|_, until| now < *until);
         self.advance(now);
     }
 

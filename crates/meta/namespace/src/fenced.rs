@@ -14,6 +14,7 @@ use types::{Errno, Feature, Ino, Nanos, SessionId, VolumeId};
 use crate::command::Reply;
 use crate::gateway::SessionKind;
 use crate::keys::{self, KeyReader, kind};
+use crate::lease_scope::{self, LeaseScope};
 use crate::lock::{LockKind, LockOwner, LockRange};
 use crate::locks::keys::{self as lock_keys, LockKey, class};
 use crate::locks::leased::LEASED_RANGES_MAX;
@@ -101,7 +102,7 @@ pub(crate) fn fence(tx: &mut Tx<'_, '_>, session: SessionId) -> Outcome<Reply> {
         }
         delete_aged(tx, open.node)?;
         courtesy::keep(tx, session, &locks);
-        watch::begin(tx, session, open.leases)?;
+        watch::begin(tx, session)?;
         let mut record = FenceRecord { locks, time: tx.now, ..FenceRecord::default() };
         let (slots, keeps_batch) = (keys::slots(tx.id, session), tx.has(Feature::FencedJournals)?);
         row::scan(&*tx.over, &slots, &keys::after(&slots), false, &mut |key, slot: Slot| {
@@ -118,13 +119,19 @@ pub(crate) fn fence(tx: &mut Tx<'_, '_>, session: SessionId) -> Outcome<Reply> {
     sessions::close(tx, session)
 }
 
-/// Closes a session for good: if it was fenced before, its record is deleted.
+/// Closes a session for good: if it was fenced before, its record is deleted. If it may be granting locks itself, its scope stays
+/// until a leader has waited for its term.
 pub(crate) fn close(tx: &mut Tx<'_, '_>, session: SessionId) -> Outcome<Reply> {
     let all = keys_under(&*tx.over, &keys::prefix(tx.id, kind::FENCED))?;
     if let Some(key) = all.iter().find(|key| keys::last_u64(key) == session.0) {
         delete(tx.over, tx.id, key)?;
     }
-    sessions::close(tx, session)
+    let leases = lease_scope::lock_leases(tx, session)?;
+    let reply = sessions::close(tx, session)?;
+    if let Some(leases) = leases {
+        tx.put(lease_scope::key(tx.id, session), &LeaseScope::of_evicted(leases));
+    }
+    Ok(reply)
 }
 
 /// See [`Command::ResumeFrom`](crate::Command::ResumeFrom). A session finds only the records of its own node.

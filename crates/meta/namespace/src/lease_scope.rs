@@ -10,11 +10,12 @@ use types::{Errno, Feature, Ino, SessionId, VolumeId};
 
 use crate::command::Reply;
 use crate::keys::{self, kind};
-use crate::lease::{self, Lease, WHOLE_VOLUME};
+use crate::lease::{self, FIRST_LOCK_LEASE, Lease, WHOLE_VOLUME};
 use crate::level::has_feature;
 use crate::query::Query;
 use crate::row;
-use crate::rows::RowsError;
+use crate::row::session::Session;
+use crate::rows::{Rows, RowsError};
 use crate::tx::{Outcome, Tx};
 use crate::wire::{DecodeError, Reader, Wire, wire_struct};
 
@@ -120,6 +121,16 @@ impl LeaseScope {
         LeaseScope { read: InoRanges::all(), write: InoRanges::all(), term_left_ms: None }
     }
 
+    /// The keys of the lock leases that the session may have.
+    pub fn lock_leases(&self) -> InoRanges {
+        self.write.intersection(&InoRanges::covering([FIRST_LOCK_LEASE..=Ino(u64::MAX)]))
+    }
+
+    /// The scope that an evicted session with these lock leases leaves.
+    pub(crate) fn of_evicted(leases: InoRanges) -> LeaseScope {
+        LeaseScope { read: leases.clone(), write: leases, term_left_ms: None }
+    }
+
     /// The highest lease that the session may have on an inode.
     pub fn lease(&self, ino: Ino) -> Lease {
         match (self.write.contains(ino), self.read.contains(ino)) {
@@ -148,7 +159,18 @@ pub fn lease_scopes(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<(SessionId, Lease
     rows.iter().map(|(key, value)| Ok((SessionId(keys::last_u64(key)), row::parse(key, value)?))).collect()
 }
 
-/// Records the highest lease of a shared session together with its scope. The row is deleted when the session ends.
+/// The lock leases that an open session may have, if there are any.
+pub(crate) fn lock_leases(tx: &mut Tx<'_, '_>, session: SessionId) -> Result<Option<InoRanges>, RowsError> {
+    let open: Option<Session> = tx.get(&keys::session(tx.id, session))?;
+    if open.is_none_or(|open| open.leases < Lease::Write) || !tx.has(Feature::LockLeases)? {
+        return Ok(None);
+    }
+    let scope: Option<LeaseScope> = tx.get(&key(tx.id, session))?;
+    Ok(Some(scope.unwrap_or_else(LeaseScope::unbounded).lock_leases()).filter(|leases| !leases.is_empty()))
+}
+
+/// Records the highest lease of a shared session together with its scope. The row is deleted when the session ends, unless an
+/// eviction keeps its lock leases. Recording no lease then deletes it.
 pub(crate) fn record(
     tx: &mut Tx<'_, '_>,
     session: SessionId,
@@ -157,6 +179,13 @@ pub(crate) fn record(
 ) -> Outcome<Reply> {
     if !has_feature(tx.over, Feature::LeaseScopes)? {
         return Err(Errno::EINVAL.into());
+    }
+    if highest == Lease::None
+        && tx.has(Feature::LockLeases)?
+        && tx.over.get(&keys::session(tx.id, session))?.is_none()
+    {
+        tx.over.delete(key(tx.id, session));
+        return Ok(Reply::Done);
     }
     let reply = lease::record(tx, session, highest)?;
     tx.put(key(tx.id, session), scope);

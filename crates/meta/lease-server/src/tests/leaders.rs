@@ -1,7 +1,11 @@
 //! What a new leader knows of the leases that its predecessor granted, and what it costs to record that.
 
-use namespace::{Answer, Command, Expected, Lease, NewKind, Reply};
-use tokio::time::sleep;
+use meta_client::MetaService;
+use namespace::{
+    Answer, Command, Envelope, Expected, Lease, Lock, LockKind, LockOwner, LockRange, NewKind, Reply,
+    lock_lease,
+};
+use tokio::time::{Instant, sleep};
 use types::Ino;
 
 use super::{FILE, Health, NEIGHBOR, OTHER, ROOT, SICK, World, seconds};
@@ -127,4 +131,35 @@ async fn a_walk_over_many_files_costs_few_commits_and_its_scope_shrinks_afterwar
     world.replicas.order(Command::CloseSession { volume: world.volume, session: walker.info.session });
     assert_eq!(scope(), None);
     assert_eq!(namespace::check(&*world.replicas.rows.lock(), world.volume, &mut |_| {}), Ok(vec![]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_waits_for_the_lock_leases_of_an_evicted_mount() {
+    for is_evicted_first in [true, false] {
+        let world = World::at_level(types::FEATURE_LEVEL);
+        let [holder, waiter] = world.mounts().await;
+        holder.lease(lock_lease(FILE), Lease::Write).await;
+        holder.set(Health::Away);
+        let lock = async |ino| {
+            let (owner, began) = (LockOwner { kind: LockKind::Flock, id: 1 }, Instant::now());
+            let lock = Lock { owner, handle: 1, pid: 1, range: LockRange::whole(true) };
+            waiter.call(Command::Lock { ino, lock, request: 0, waits: false }).await;
+            began.elapsed()
+        };
+        if !is_evicted_first {
+            world.change_leader().await;
+            lock(OTHER).await;
+        }
+        let command = Command::CloseSession { volume: world.volume, session: holder.info.session };
+        assert_eq!(world.leader().call(Envelope { slot: None, command }).await, Ok(Reply::Done));
+        if is_evicted_first {
+            world.change_leader().await;
+        }
+        assert!(lock(OTHER).await.is_zero() && holder.relies_on_leases());
+        let waited = lock(FILE).await;
+        assert!(waited <= seconds(11.0) && !holder.relies_on_leases(), "{waited:?}");
+        sleep(seconds(1.0)).await;
+        let scopes = world.replicas.ask(&namespace::rows_of_lease_scopes(world.volume));
+        assert_eq!(scopes, Answer::Rows(Vec::new()));
+    }
 }

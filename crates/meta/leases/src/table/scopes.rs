@@ -73,6 +73,11 @@ impl Scoping {
         self.scope.as_ref().map_or(Lease::Write, |scope| scope.lease(ino))
     }
 
+    /// The lock leases that the stored scope allows, if there are any.
+    pub(super) fn lock_leases(&self) -> Option<InoRanges> {
+        self.scope.as_ref().map(LeaseScope::lock_leases).filter(|leases| !leases.is_empty())
+    }
+
     /// Notes that a journal has created an inode. It uses its reserved numbers in order.
     pub(super) fn note_used(&mut self, ino: Ino) {
         if let Some(reserved) = self.reserved.take_if(|reserved| *reserved.start() <= ino) {

@@ -32,8 +32,10 @@ impl Check<'_> {
             }
             sessions.insert(id);
         })?;
-        self.each(kind::LEASE_SCOPE, |check, key, _: crate::LeaseScope| {
-            if !sessions.contains(&SessionId(keys::last_u64(key))) {
+        self.each(kind::LEASE_SCOPE, |check, key, scope: crate::LeaseScope| {
+            let is_of_evicted =
+                !scope.write.is_empty() && scope == crate::LeaseScope::of_evicted(scope.lock_leases());
+            if !is_of_evicted && !sessions.contains(&SessionId(keys::last_u64(key))) {
                 check.problem(key, Fault::NoSession);
             }
         })?;

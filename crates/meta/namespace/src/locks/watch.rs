@@ -9,21 +9,20 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
-use types::{Feature, Ino, SessionId, VolumeId};
+use types::{Ino, SessionId, VolumeId};
 
 use super::keys::{self, class};
 use crate::bucket::Lookup;
 use crate::fenced::LostLock;
 use crate::keys as row_keys;
-use crate::lease::{FIRST_LOCK_LEASE, Lease, lock_lease};
-use crate::lease_scope::{self, InoRanges, LeaseScope};
+use crate::lease::lock_lease;
 use crate::lock::{Lock, LockRange};
 use crate::overlay::Overlay;
 use crate::query::Query;
 use crate::row::lock::{Watch, Watched};
 use crate::rows::{Rows, RowsError};
 use crate::tx::Tx;
-use crate::{row, sessions};
+use crate::{lease_scope, row, sessions};
 
 /// The most rows that one grant replaces. A range that touches more is stored on the next level, which is a set of its own.
 pub(crate) const MERGED_MAX: usize = 256;
@@ -49,15 +48,9 @@ pub(crate) fn of(rows: &dyn Rows, volume: VolumeId, fenced: SessionId) -> Result
     Ok(all(rows, volume)?.into_iter().find(|watch| watch.fenced == fenced))
 }
 
-/// Begins the watch of a session that is being fenced, if it may have lock leases. `highest` is from its row.
-pub(crate) fn begin(tx: &mut Tx<'_, '_>, fenced: SessionId, highest: Lease) -> Result<(), RowsError> {
-    if highest < Lease::Write || !tx.has(Feature::LockLeases)? {
-        return Ok(());
-    }
-    let scope: Option<LeaseScope> = tx.get(&lease_scope::key(tx.id, fenced))?;
-    let of_locks = InoRanges::covering([FIRST_LOCK_LEASE..=Ino(u64::MAX)]);
-    let leases = scope.unwrap_or_else(LeaseScope::unbounded).write.intersection(&of_locks);
-    if !leases.is_empty() {
+/// Begins the watch of a session that is being fenced, if it may have lock leases.
+pub(crate) fn begin(tx: &mut Tx<'_, '_>, fenced: SessionId) -> Result<(), RowsError> {
+    if let Some(leases) = lease_scope::lock_leases(tx, fenced)? {
         let mut watches = all(&*tx.over, tx.id)?;
         watches.push(Watch { fenced, leases });
         tx.put(keys::watches(tx.id), &watches);
