@@ -84,7 +84,7 @@ impl Volume {
                 if !recalled.is_empty() {
                     returned_at = now;
                 }
-                recalled.retain(|session| !table.has_flushed(*session));
+                recalled.retain(|session| !table.has_flushed(*session, now));
                 let writers: BTreeSet<_> =
                     table.stalled_since(returned_at).into_iter().chain(recalled.clone()).collect();
                 (writers, table.late(now))

@@ -31,8 +31,8 @@ struct Sender {
 enum Wanted {
     /// Its inodes or the whole volume, unless the first inode is contended.
     AnyThatCover,
-    /// The same, but never the whole volume.
-    Exactly,
+    /// The same, but never the whole volume. The session will buffer no data under it.
+    Unbuffered,
     /// Its first inode, even if that is contended.
     ForPages,
 }
@@ -49,7 +49,7 @@ impl Server {
                 volume.acquire(sender, inos, lease, wanted).await
             }
             LeaseAction::AcquireOnly { ino } => {
-                volume.acquire(sender, vec![ino], Lease::Write, Wanted::Exactly).await
+                volume.acquire(sender, vec![ino], Lease::Write, Wanted::Unbuffered).await
             }
             LeaseAction::Release(returned) => {
                 let was_late = volume.with(|table, now| table.release(session, generation, &returned, now));
@@ -249,9 +249,9 @@ impl Volume {
         let mut granted = None;
         if is_wanted {
             let inodes = vec![(first, Access::Lease { lease, generation })];
-            if let (Verdict::Granted(serial), _) =
-                self.admit(Request { session: Some(session), inodes, ..Request::default() }).await?
-            {
+            let is_unbuffered = wanted == Wanted::Unbuffered;
+            let request = Request { session: Some(session), inodes, is_unbuffered, ..Request::default() };
+            if let (Verdict::Granted(serial), _) = self.admit(request).await? {
                 granted = Some(serial);
             }
         }

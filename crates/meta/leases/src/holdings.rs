@@ -14,7 +14,10 @@ use crate::MOUNT_TERM;
 
 /// Identifies a lease request in flight.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Acquisition(u64);
+pub struct Acquisition {
+    stamp: u64,
+    is_unbuffered: bool,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 struct Holding {
@@ -22,6 +25,8 @@ struct Holding {
     /// The stamps since which the lease has been held at least for reading, and for writing.
     read_since: u64,
     write_since: u64,
+    /// Whether the service relies on the mount to buffer no data under its write lease.
+    is_unbuffered: bool,
     /// When it was granted, lowered or last used for a change.
     used: Duration,
 }
@@ -150,10 +155,15 @@ impl Holdings {
         self.returning.contains_key(&ino) || self.returning.contains_key(&WHOLE_VOLUME)
     }
 
-    /// Notes that a request for leases is about to be sent.
-    pub fn begin_acquire(&mut self) -> Acquisition {
+    /// Whether the mount has promised to buffer no data under its write lease on an inode.
+    pub fn is_unbuffered(&self, ino: Ino) -> bool {
+        self.held.get(&ino).is_some_and(|holding| holding.lease == Lease::Write && holding.is_unbuffered)
+    }
+
+    /// Notes that a request for leases is about to be sent, with or without the promise to buffer no data.
+    pub fn begin_acquire(&mut self, is_unbuffered: bool) -> Acquisition {
         self.stamp += 1;
-        let acquisition = Acquisition(self.stamp);
+        let acquisition = Acquisition { stamp: self.stamp, is_unbuffered };
         self.acquiring.insert(acquisition, self.returning.keys().copied().collect());
         acquisition
     }
@@ -175,7 +185,11 @@ impl Holdings {
                 || returned.contains(&WHOLE_VOLUME)
                 || *ino == WHOLE_VOLUME && !returned.is_empty();
             if self.is_joined && (!is_overtaken || planted_bugs::is(Bug::GrantAfterRecall)) {
-                self.raise(*ino, lease, now);
+                let may_buffer = self.lease(*ino) == Lease::Write && !self.is_unbuffered(*ino);
+                let holding = self.raise(*ino, lease, now);
+                if lease == Lease::Write {
+                    holding.is_unbuffered = acquisition.is_unbuffered && !may_buffer;
+                }
             }
         }
     }

@@ -96,6 +96,8 @@ struct Holder {
     held: BTreeSet<Ino>,
     /// The inodes on which the session holds write leases.
     written: BTreeSet<Ino>,
+    /// Those of them under which it has promised to buffer no data.
+    unbuffered: BTreeSet<Ino>,
     /// Recalls that it has not acknowledged.
     recalls: BTreeMap<Ino, Recall>,
     marks: BTreeMap<Ino, Marked>,
@@ -352,6 +354,7 @@ impl Table {
             holder.written.insert(ino);
         } else {
             holder.written.remove(&ino);
+            holder.unbuffered.remove(&ino);
         }
         if lease < before {
             holder.scoping.is_tight = false;

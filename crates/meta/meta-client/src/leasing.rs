@@ -195,6 +195,12 @@ impl Leases {
             && !holdings.remaining(self.now()).is_zero()
     }
 
+    /// As [`Leases::holds`], for a lease that covers the kernel's pages. One that was taken only to log writes allows no dirty ones.
+    pub fn holds_for_pages(&self, ino: Ino, lease: Lease) -> bool {
+        let is_for_logging = || self.state().holdings.is_unbuffered(ino);
+        self.holds(ino, lease) && (lease < Lease::Write || !is_for_logging())
+    }
+
     /// Identifies the current write lease on a file: the number changes whenever the lease is lost and
     /// regained. `None` if writes to the file may not be buffered.
     pub fn write_term(&self, ino: Ino) -> Option<u64> {
@@ -413,10 +419,6 @@ impl Leases {
         lease: Lease,
         for_pages: bool,
     ) -> Result<(Vec<Ino>, Nanos), SessionError> {
-        let (generation, acquiring) = {
-            let holdings = &mut self.state().holdings;
-            (holdings.generation(), Acquiring(self, holdings.begin_acquire()))
-        };
         let action = match inos[..] {
             [ino] if namespace::is_lock_lease(ino) => LeaseAction::AcquireOnly { ino },
             // A mount that buffers nothing has no use for the whole volume, whose lease would make all its files wait if it fails.
@@ -424,6 +426,13 @@ impl Leases {
                 LeaseAction::AcquireOnly { ino }
             }
             _ => LeaseAction::Acquire { inos, lease, for_pages },
+        };
+        let (generation, acquiring) = {
+            let holdings = &mut self.state().holdings;
+            (
+                holdings.generation(),
+                Acquiring(self, holdings.begin_acquire(matches!(action, LeaseAction::AcquireOnly { .. }))),
+            )
         };
         let LeaseResponse::Granted { inos, serial, time } = self.ask(generation, action).await? else {
             return Ok((Vec::new(), Nanos(i64::MIN)));

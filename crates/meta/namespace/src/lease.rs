@@ -164,7 +164,8 @@ pub enum LeaseAction {
         /// Its last inode.
         last: Ino,
     },
-    /// As `Acquire` for one write lease, but the response never has [`WHOLE_VOLUME`]. It needs feature level 3.
+    /// As `Acquire` for one write lease, but the response never has [`WHOLE_VOLUME`]. The mount buffers no data under it, and
+    /// sends `Acquire` before the kernel may have dirty pages. It needs feature level 3.
     AcquireOnly {
         /// The inode, or a [`lock_lease`].
         ino: Ino,

@@ -260,8 +260,8 @@ impl SharedMount {
             let is_first = state.open(id, handle, self.references.take_certain_size(ino))?;
             let file = state.files.get_mut(&id).expect("it was just opened");
             let lease = self.lease_for(file);
-            let is_covered =
-                lease == Lease::None || leases.holds(ino, lease) && leases.is_current(ino, shown.stamp);
+            let is_covered = lease == Lease::None
+                || leases.holds_for_pages(ino, lease) && leases.is_current(ino, shown.stamp);
             let is_unchanged = file.version == version;
             if is_first || lease == Lease::None {
                 file.version = version;
@@ -301,7 +301,7 @@ impl SharedMount {
                     Wait::Invalidation(receiver)
                 } else if file.leased.is_some() {
                     return Ok(());
-                } else if lease == Lease::None || self.leases().holds(id.ino(), lease) {
+                } else if lease == Lease::None || self.leases().holds_for_pages(id.ino(), lease) {
                     file.leased_at = Some(Instant::now());
                     return state.set_lease(id, Some(lease));
                 } else if acquiring.is_some() {

@@ -54,6 +54,8 @@ pub struct Request {
     pub passes_blocked: bool,
     /// Those of its inodes whose content it reads or changes. It waits while they are stalled.
     pub contents: Vec<Ino>,
+    /// Whether it asks for a write lease under which the session will buffer no data.
+    pub is_unbuffered: bool,
 }
 
 /// How a request's wait ended.
@@ -175,7 +177,7 @@ impl Table {
                 && !self.covering(*ino).any(conflicts)
         };
         let free: Vec<Ino> = inos.iter().copied().filter(is_free).collect();
-        let serial = self.grant(session, &free, lease, now);
+        let serial = self.grant(session, &free, lease, false, now);
         (free, serial)
     }
 
@@ -230,7 +232,9 @@ impl Table {
             !is_free || *access != Access::Read
         });
         is_clear.then(|| match wanted {
-            Some((session, (ino, lease, _))) => Verdict::Granted(self.grant(session, &[ino], lease, now)),
+            Some((session, (ino, lease, _))) => {
+                Verdict::Granted(self.grant(session, &[ino], lease, request.is_unbuffered, now))
+            }
             None => Verdict::Admitted,
         })
     }
@@ -276,11 +280,23 @@ impl Table {
         is_free
     }
 
-    fn grant(&mut self, session: SessionId, inos: &[Ino], lease: Lease, now: Duration) -> u64 {
+    fn grant(
+        &mut self,
+        session: SessionId,
+        inos: &[Ino],
+        lease: Lease,
+        is_unbuffered: bool,
+        now: Duration,
+    ) -> u64 {
         let Some(holder) = self.holders.get_mut(&session) else { return 0 };
         holder.serial += 1;
         if lease == Lease::Write {
             holder.wrote = now;
+            // A promise does not cover what the session may have buffered under a lease that it still holds.
+            match is_unbuffered {
+                true => holder.unbuffered.extend(inos.iter().filter(|ino| !holder.written.contains(*ino))),
+                false => inos.iter().for_each(|ino| _ = holder.unbuffered.remove(ino)),
+            }
         }
         let serial = holder.serial;
         inos.iter().for_each(|ino| self.set(session, *ino, lease.max(self.lease(session, *ino)), serial));

@@ -231,10 +231,12 @@ impl Table {
         writers
     }
 
-    /// Whether a writer has carried out [`Table::recall_writes`], or is gone.
-    pub fn has_flushed(&self, session: SessionId) -> bool {
-        let is_flushing =
-            |holder: &Holder| !holder.written.is_empty() && holder.recalls.contains_key(&WHOLE_VOLUME);
+    /// Whether a writer has carried out [`Table::recall_writes`], or is gone, or is silent and has buffered nothing.
+    pub fn has_flushed(&self, session: SessionId, now: Duration) -> bool {
+        let is_flushing = |holder: &Holder| {
+            let is_excused = holder.is_silent(now) && holder.unbuffered.len() == holder.written.len();
+            !holder.written.is_empty() && holder.recalls.contains_key(&WHOLE_VOLUME) && !is_excused
+        };
         !self.holders.get(&session).is_some_and(is_flushing)
     }
 

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use meta_client::MetaService;
+use namespace::{Flushed, LeaseAction, LeaseRequest, LeaseResponse};
 use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use types::{Errno, Ino};
+use types::{Errno, Ino, SessionId};
 use vfs::{Handle, Notice, Op, OpenFlags, Outcome, ReadFlags};
 
 use super::{Mount, READ_WRITE, World, pattern};
@@ -102,4 +104,22 @@ async fn a_recall_does_not_wait_for_a_fill_that_waits_for_the_disks() {
     let (filled, waited) = timeout(Duration::from_secs(60), both).await.expect("no deadlock");
     assert!(waited < Duration::from_secs(5), "the writer waited for {waited:?}");
     assert!(filled == Ok(Outcome::Bytes(new[..PAGE as usize].to_vec())), "the page is stale");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_lacks_nothing_of_a_dead_strict_writer_unless_it_could_store_to_pages() {
+    for (is_mapped, expected) in [(false, Flushed::All), (true, Flushed::Unresponsive)] {
+        let world = World::at_newest_level();
+        let writer = Caching::new(&world).await;
+        let (ino, handle) = writer.mount.create("file").await;
+        world.begin_series(&writer.mount, ino).await;
+        if is_mapped {
+            writer.fill(ino, handle, 0).await.expect("a page");
+        }
+        writer.mount.fall_silent();
+        let (volume, action) = (world.volume, LeaseAction::FlushMounts);
+        let flush = LeaseRequest { volume, session: SessionId(0), generation: 0, action };
+        let flushed = world.leases.as_ref().expect("a lease server").lease(flush).await;
+        assert_eq!(flushed, Ok(LeaseResponse::Flushed(expected)));
+    }
 }

@@ -80,7 +80,7 @@ impl State {
         {
             return self.run(of, call);
         }
-        call.acquisition = Some(holdings.begin_acquire());
+        call.acquisition = Some(holdings.begin_acquire(false));
         mount.call = Some(call);
         let ask = Ask::Acquire { generation, lease, is_alone: op == Op::WriteAlone, call: mount.begun };
         self.send(of, ask);
