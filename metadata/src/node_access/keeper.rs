@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use budget::NO_VOLUME;
 use futures_util::future::join_all;
 use identity::{Name, Role};
 use meta_client::{CallError, MetaService};
@@ -192,6 +193,36 @@ impl Keeper {
             self.publish_to_agents();
         }
         Ok(())
+    }
+
+    /// Limits a node to no more than the volumes in its certificate, durably. A restore may have lost its limit, or brought back
+    /// a wider one.
+    pub(crate) async fn narrow(
+        &self,
+        node: &str,
+        owner: String,
+        mut volumes: BTreeSet<u32>,
+    ) -> Result<(), DriverError> {
+        let _writing = self.writing.lock().await;
+        let before = self.ledger.lock().record(node);
+        volumes.retain(|id| before.owner.is_none() || before.granted.contains_key(id));
+        let granted = volumes.into_iter().map(|id| (id, true)).collect();
+        let record = NodeRecord { owner: before.owner.clone().or(Some(owner)), ..before.with(granted) };
+        if record != before {
+            self.store(node, &record).await?;
+            self.publish_to_agents();
+        }
+        Ok(())
+    }
+
+    /// The volumes for a client's next certificate; empty if no token has limited it.
+    pub(crate) fn limit_of(&self, node: &str) -> BTreeSet<u32> {
+        let NodeRecord { granted, owner, .. } = self.ledger.lock().record(node);
+        match owner {
+            None => BTreeSet::new(),
+            Some(_) if granted.is_empty() => BTreeSet::from([NO_VOLUME.0]),
+            Some(_) => granted.into_keys().collect(),
+        }
     }
 
     /// Ends withdrawn grants and logs refusals, until it is dropped. `service` and `fencing` reach all partitions.

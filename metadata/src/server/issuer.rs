@@ -14,7 +14,7 @@ mod records;
 mod rotation;
 mod tokens;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -107,11 +107,16 @@ impl Issuer {
         self.progress.borrow().as_ref().map(|progress| format!("the CA is being rotated, {progress}"))
     }
 
-    /// Answers a process that joins or checks in.
-    pub async fn answer(&self, peer: Option<Name>, call: Call) -> Result<Grant, Refusal> {
+    /// Answers a process that joins or checks in. `volumes` are those in the certificate of `peer`.
+    pub async fn answer(
+        &self,
+        peer: Option<Name>,
+        volumes: BTreeSet<u32>,
+        call: Call,
+    ) -> Result<Grant, Refusal> {
         match call {
             Call::Join(join) => self.join(join).await,
-            Call::CheckIn(check_in) => self.check_in(peer, check_in).await,
+            Call::CheckIn(check_in) => self.check_in(peer, volumes, check_in).await,
         }
     }
 

@@ -1,5 +1,6 @@
 //! A replica's part in joining by token: it passes requests for certificates to the leader's issuer, and checks in itself.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::ensure;
@@ -79,10 +80,15 @@ impl MetadataPages {
 }
 
 impl Registrar for MetadataPages {
-    fn answer(self: Arc<Self>, peer: Option<Name>, call: Call) -> BoxFuture<Result<Grant, Refusal>> {
+    fn answer(
+        self: Arc<Self>,
+        peer: Option<Name>,
+        volumes: BTreeSet<u32>,
+        call: Call,
+    ) -> BoxFuture<Result<Grant, Refusal>> {
         Box::pin(async move {
             match self.issuer_and_leader().await {
-                (Some(issuer), _) => issuer.answer(peer, call).await,
+                (Some(issuer), _) => issuer.answer(peer, volumes, call).await,
                 (None, Some(leader)) => Err(Refusal::Elsewhere(leader)),
                 (None, None) => Err(Refusal::Later(NO_LEADER.to_owned())),
             }

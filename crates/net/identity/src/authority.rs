@@ -1,5 +1,6 @@
 //! The certificate authority (CA) of a cluster.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -13,7 +14,7 @@ use uuid::Uuid;
 
 use crate::files::{self, FileError};
 use crate::name::{Name, NameError, authority_of, authority_uri};
-use crate::{bundle, peer};
+use crate::{bundle, peer, volumes};
 
 /// The files of [`Authority::save`].
 const CERTIFICATE: &str = "ca.crt";
@@ -179,22 +180,34 @@ impl Authority {
     ) -> Result<Issued, AuthorityError> {
         // As for a newcomer. rcgen's default is P-384, which makes each handshake several times as expensive.
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
-        let certificate = self.sign(name, from, valid, &key)?;
+        let certificate = self.sign(name, &BTreeSet::new(), from, valid, &key)?;
         Ok(Issued { certificate, key: key.serialize_pem(), authority: self.certificate.clone() })
     }
 
     /// The certificate (PEM) of a process that has made its key itself, as [`PendingEnrollment`](crate::Newcomer) does, valid from now on.
     pub fn certify(&self, name: &Name, public_key: &[u8], valid: Duration) -> Result<String, AuthorityError> {
+        self.certify_limited(name, &BTreeSet::new(), public_key, valid)
+    }
+
+    /// As [`certify`](Self::certify), for a client that may open only these volumes, if there are any.
+    pub fn certify_limited(
+        &self,
+        name: &Name,
+        volumes: &BTreeSet<u32>,
+        public_key: &[u8],
+        valid: Duration,
+    ) -> Result<String, AuthorityError> {
         // SEC 1, 2.3.3: an uncompressed point of P-256.
         if public_key.len() != 65 || public_key[0] != 4 {
             return Err(AuthorityError::PublicKey);
         }
-        self.sign(name, SystemTime::now(), valid, &PublicKey(public_key))
+        self.sign(name, volumes, SystemTime::now(), valid, &PublicKey(public_key))
     }
 
     fn sign(
         &self,
         name: &Name,
+        limit: &BTreeSet<u32>,
         from: SystemTime,
         valid: Duration,
         key: &impl PublicKeyData,
@@ -210,6 +223,9 @@ impl Authority {
         let mut params = CertificateParams::default();
         params.distinguished_name = common_name(&format!("{} of {}", name.role, name.cluster));
         params.subject_alt_names = vec![SanType::URI(name.to_string().try_into()?)];
+        for volume in limit {
+            params.subject_alt_names.push(SanType::DnsName(volumes::dns_name(*volume).try_into()?));
+        }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];

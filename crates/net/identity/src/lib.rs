@@ -8,7 +8,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `name` | the name of a process |
+//! | `name`, `volumes` | the name of a process; the volumes that a client is limited to |
 //! | `authority`, `pending` | the CA; the key of a process that enrolls or renews |
 //! | `bundle` | trust bundles and the fingerprints of CAs |
 //! | `credentials`, `files` | a process's TLS credentials and their rotation; the files that hold them |
@@ -28,6 +28,7 @@ mod name;
 mod peer;
 mod pending;
 mod validity;
+mod volumes;
 
 pub use authority::{Authority, AuthorityError, Issued};
 pub use credentials::{Credentials, CredentialsError};
@@ -38,6 +39,7 @@ pub use health::{Health, Warning, WarningKind};
 pub use name::{GATEWAY_SUFFIX, Name, NameError, Role, check_node};
 pub use peer::{PeerError, name_of};
 pub use pending::{PendingEnrollment, client_without_certificate, is_good};
+pub use volumes::volumes_of;
 
 #[cfg(test)]
 mod tests;

@@ -274,6 +274,22 @@ fn a_newcomer_gets_a_certificate_for_a_key_that_stays_with_it() {
 }
 
 #[test]
+fn a_certificate_names_the_volumes_of_a_limited_client() {
+    use rustls::pki_types::pem::PemObject as _;
+
+    let authority = Authority::new(Uuid::new_v4()).unwrap();
+    let who = name(authority.cluster(), Role::Client);
+    let pending = PendingEnrollment::new(authority.certificate().to_owned()).unwrap();
+    for volumes in [vec![], vec![0, 7, u32::MAX]] {
+        let volumes: std::collections::BTreeSet<u32> = volumes.into_iter().collect();
+        let text = authority.certify_limited(&who, &volumes, pending.public_key(), DAY).unwrap();
+        let certificate = rustls::pki_types::CertificateDer::from_pem_slice(text.as_bytes()).unwrap();
+        assert_eq!(crate::name_of(&certificate).unwrap(), who);
+        assert_eq!(crate::volumes_of(&certificate), volumes);
+    }
+}
+
+#[test]
 fn a_newcomer_speaks_with_the_operator_of_its_cluster_alone() {
     let authority = Authority::new(Uuid::new_v4()).unwrap();
     let pending = PendingEnrollment::new(authority.certificate().to_owned()).unwrap();

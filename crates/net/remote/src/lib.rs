@@ -11,6 +11,7 @@
 //! | `nodes`, `announce` | membership: which nodes are alive, by their heartbeats, with their feature levels and restarts; the heartbeat of an agent |
 //! | `redirect`, `metadata_server` | the RPC server of the metadata service: redirects to the leader; calls from clients, agents and operators, authorized by role |
 //! | `old_clients` | the responses to releases before 0.3, and the mounts that they are refused |
+//! | `limited` | the volumes that a client's certificate lets it open |
 //! | `access` | authorization that follows the node: an agent's check that a client has the volume open; removed nodes |
 //! | `map`, `free_space` | the cluster map on a client, by long polling: placement groups and disks; what a client knows of free space and of other writers |
 //! | `map_log`, `map_delta` | the leader's versions of the map; the deltas between them |
@@ -34,6 +35,7 @@ mod announce;
 mod discard;
 mod failure;
 mod free_space;
+mod limited;
 mod map;
 mod map_delta;
 mod map_log;

@@ -1,5 +1,6 @@
 //! The RPC entry of a metadata replica: the leader serves clients, agents and operators; followers redirect them to the leader.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
@@ -12,7 +13,7 @@ use tokio::sync::watch;
 use crate::agent_server::unknown;
 use crate::metadata_server::MetadataServer;
 use crate::partition_calls::PartitionCall;
-use crate::{kind, old_clients};
+use crate::{kind, limited, old_clients};
 
 /// The replica behind the entry.
 pub trait Replica: Send + Sync + 'static {
@@ -103,10 +104,10 @@ impl Redirect {
 }
 
 impl Serve for Redirect {
-    fn begins(&self, peer: &Arc<Name>) -> Option<Arc<dyn Serve>> {
+    fn begins(&self, peer: &Arc<Name>, volumes: BTreeSet<u32>) -> Option<Arc<dyn Serve>> {
         let redirect = self.me.upgrade()?;
         let server = if peer.role == Role::Metadata { None } else { self.server() };
-        Some(Arc::new(Connection { redirect, server, began: Instant::now() }))
+        Some(Arc::new(Connection { redirect, server, began: Instant::now(), volumes }))
     }
 
     fn call(&self, _: &Arc<Name>, _: Message) -> BoxFuture<Result<Message, Refused>> {
@@ -126,9 +127,21 @@ struct Connection {
     redirect: Arc<Redirect>,
     server: Option<Arc<MetadataServer>>,
     began: Instant,
+    /// The volumes that the peer's certificate limits it to.
+    volumes: BTreeSet<u32>,
 }
 
 impl Connection {
+    fn refuse_opening(
+        &self,
+        peer: &Name,
+        kind: u16,
+        request: &[u8],
+    ) -> Option<BoxFuture<Result<Message, Refused>>> {
+        let head = limited::refusal(peer, &self.volumes, request)?;
+        Some(Box::pin(std::future::ready(Ok(Message { kind, head, bulk: IoVec::new() }))))
+    }
+
     fn partition(
         &self,
         peer: &Arc<Name>,
@@ -138,6 +151,9 @@ impl Connection {
         if !call.is_allowed(peer.role) {
             let why = format!("{peer} is not authorized to send this call to a metadata partition");
             return Err(Refused { code: RefusedCode::NotAllowed, why });
+        }
+        if let Some(refusal) = self.refuse_opening(peer, kind::PARTITION, &call.body) {
+            return Ok(refusal);
         }
         let answer = self.redirect.replica.partition(peer, self.began, call);
         Ok(Box::pin(
@@ -168,6 +184,11 @@ impl Serve for Connection {
                 }
                 other => Box::pin(std::future::ready(Err(unknown(other)))),
             };
+        }
+        if call.kind == kind::METADATA
+            && let Some(refusal) = self.refuse_opening(peer, call.kind, &call.head)
+        {
+            return refusal;
         }
         let now = self.redirect.server();
         match self.server.as_ref().filter(|server| now.as_ref().is_some_and(|now| Arc::ptr_eq(now, server))) {

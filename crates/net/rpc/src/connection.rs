@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use identity::{Credentials, Name};
+use identity::{Credentials, Name, volumes_of};
 use request_id::RequestId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -75,7 +75,9 @@ pub(crate) struct Session {
 
 /// Serves a peer until its TCP connection breaks, which also ends its RDMA connection.
 pub(crate) async fn run(stream: TlsStream<Socket>, peer: Arc<Name>, shared: Arc<Shared>) -> Broken {
-    let what = shared.what.begins(&peer).unwrap_or_else(|| Arc::clone(&shared.what));
+    let volumes = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).map(volumes_of);
+    let what =
+        shared.what.begins(&peer, volumes.unwrap_or_default()).unwrap_or_else(|| Arc::clone(&shared.what));
     let session = Session { shared, what, peer };
     let local = stream.get_ref().0.get_ref().local_addr().ok().map(|at| at.ip().to_canonical());
     let (control, upgrades) = server::start(session.clone(), local);

@@ -1,5 +1,6 @@
 //! Messages, errors, the retry policy of a call, and the interface that a server implements.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -70,8 +71,9 @@ pub trait Serve: Send + Sync + 'static {
         self.call(peer, call)
     }
 
-    /// Returns a service dedicated to a new connection of `peer`, or `None` to use this service.
-    fn begins(&self, _peer: &Arc<Name>) -> Option<Arc<dyn Serve>> {
+    /// Returns a service dedicated to a new connection of `peer`, or `None` to use this service. `volumes` are those that its
+    /// certificate limits it to.
+    fn begins(&self, _peer: &Arc<Name>, _volumes: BTreeSet<u32>) -> Option<Arc<dyn Serve>> {
         None
     }
 

@@ -81,6 +81,7 @@ fn limited_token(dir: &Path) -> anyhow::Result<()> {
     let token = |flags: &str| format!("holdfast token create {flags} --data /var/lib/metadata");
     site.refuses(1, &token("--volume mine"), "single role client")?;
     site.refuses(1, &token("--role client --volume absent"), "volume absent does not exist")?;
+    site.admin("metadata backup /run/test/backup")?;
     site.token("--role client --volume mine")?;
     ensure!(site.admin("token list")?.contains("mine"), "the list does not show the token's volume");
 
@@ -100,7 +101,22 @@ fn limited_token(dir: &Path) -> anyhow::Result<()> {
     site.on(NODE).run("grep kept /mnt/mine/file")?;
     site.on(NODE).stop(job)?;
     site.refuses(NODE, &up("other", ""), REFUSED)?;
-    reported(&site, "other", "open")
+    reported(&site, "other", "open")?;
+
+    // The backup is older than the node, so only its certificate still has the limit.
+    site.stop(1, "metadata")?;
+    site.on(1).run("mkdir ca; cp /var/lib/metadata/membership/ca.* ca; rm -r /var/lib/metadata")?;
+    site.admin("metadata restore /run/test/backup")?;
+    site.start(1, "metadata", &format!("{INIT} --ca ca"))?;
+    let limited = |status: &Value| status["metadata"]["node_access"]["limited"] == json!(["node-2"]);
+    site.until("status", "had no limit", |status| status["metadata"].is_object() && !limited(status))?;
+    // With copied files, a client does not check in.
+    site.on(NODE)
+        .run("mkdir /var/lib/copied; cd /var/lib/client/membership; cp ca.crt tls.* /var/lib/copied")?;
+    let copied = "--certs /var/lib/copied --metadata 10.0.0.1:7400";
+    site.refuses(NODE, &up("other", copied).replace("/var/lib/client", "/var/lib/second"), REFUSED)?;
+    let _job = mount(&site, "mine", "")?;
+    site.until("status", "had the limit again", limited).map(drop)
 }
 
 /// Waits until the status shows that the client has tried this.

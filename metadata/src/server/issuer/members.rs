@@ -1,5 +1,6 @@
 //! Joins and check-ins, and the list of members that a rotation waits for.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use enroll::VALID;
@@ -56,10 +57,11 @@ impl Issuer {
             }
         }
         let name = Name { cluster, role, node: join.node };
-        let grant = self.grant(&name, Some(&join.public_key), &ca, &authority)?;
+        let volumes: BTreeSet<u32> = token.volumes.values().copied().collect();
+        let grant = self.grant(&name, &volumes, Some(&join.public_key), &ca, &authority)?;
         // The limit belongs to the name, so it outlasts renewals and `cert forget`.
         if role == Role::Client {
-            let volumes = token.volumes.values().map(|id| (*id, true)).collect();
+            let volumes = volumes.into_iter().map(|id| (id, true)).collect();
             self.grants.limit(&name.node, hash(&join.secret), volumes).await.map_err(
                 |error| match error {
                     LimitError::NameIsLimited(_) => never(error),
@@ -84,7 +86,12 @@ impl Issuer {
     }
 
     /// Notes what a member uses, and renews its certificate if that is due.
-    pub(super) async fn check_in(&self, peer: Option<Name>, call: CheckIn) -> Result<Grant, Refusal> {
+    pub(super) async fn check_in(
+        &self,
+        peer: Option<Name>,
+        certified: BTreeSet<u32>,
+        call: CheckIn,
+    ) -> Result<Grant, Refusal> {
         let mut memory = self.turn().await?;
         let (ca, authority) = self.current(&mut memory).await?;
         let name: Name = call.certificate.identity.parse().map_err(never)?;
@@ -107,24 +114,33 @@ impl Issuer {
                 return Err(never(name_is_taken(&name.node, name.role.as_str())));
             }
             // The first replica, or a member that was forgotten or that a restore has lost.
+            if !certified.is_empty() {
+                self.grants.narrow(&name.node, hash(&call.secret), certified).await.map_err(later)?;
+            }
             self.driver().put_record(&key, &member).await.map_err(later)?;
         }
         let is_due = call.renew || !ca.is_met_by(&call.certificate);
         memory.heard.insert(key, (Instant::now(), Some(call.certificate)));
-        self.grant(&name, is_due.then_some(&call.public_key[..]), &ca, &authority)
+        let volumes =
+            if name.role == Role::Client { self.grants.limit_of(&name.node) } else { BTreeSet::new() };
+        self.grant(&name, &volumes, is_due.then_some(&call.public_key[..]), &ca, &authority)
     }
 
-    /// The answer to a member, with a certificate if there is a `key`.
+    /// The answer to a member, with a certificate for these `volumes` if there is a `key`.
     fn grant(
         &self,
         name: &Name,
+        volumes: &BTreeSet<u32>,
         key: Option<&[u8]>,
         ca: &CaState,
         authority: &Authority,
     ) -> Result<Grant, Refusal> {
         Ok(Grant {
             name: name.to_string(),
-            certificate: key.map(|key| authority.certify(name, key, VALID)).transpose().map_err(never)?,
+            certificate: key
+                .map(|key| authority.certify_limited(name, volumes, key, VALID))
+                .transpose()
+                .map_err(never)?,
             authorities: authority.certificate().to_owned(),
             keys: (key.is_some() && name.role == Role::Metadata).then(|| Secret(authority.key())),
             addresses: self.addresses(),

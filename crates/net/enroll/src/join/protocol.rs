@@ -3,14 +3,14 @@
 //! The server first sends its trust bundle in the clear. The caller keeps only the CAs whose fingerprints it knows, and
 //! verifies the server with them before it sends anything secret.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use identity::{Credentials, Name, Role, bundle, client_without_certificate, name_of};
+use identity::{Credentials, Name, Role, bundle, client_without_certificate, name_of, volumes_of};
 use message_kinds::ENROLLMENT_PREFACE;
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
@@ -111,8 +111,14 @@ pub enum Refusal {
 
 /// Decides on calls.
 pub trait Registrar: Send + Sync + 'static {
-    /// Answers a call. `peer` is the name in the caller's verified certificate, if it presented one.
-    fn answer(self: Arc<Self>, peer: Option<Name>, call: Call) -> BoxFuture<'static, Result<Grant, Refusal>>;
+    /// Answers a call. `peer` is the name in the caller's verified certificate, if it presented one, and `volumes` are those
+    /// that it limits the caller to.
+    fn answer(
+        self: Arc<Self>,
+        peer: Option<Name>,
+        volumes: BTreeSet<u32>,
+        call: Call,
+    ) -> BoxFuture<'static, Result<Grant, Refusal>>;
 }
 
 /// Answers the connections that `rpc::serve_with_enrollment` passes on. `certs` is the directory of `who`.
@@ -156,10 +162,12 @@ async fn answer(
     stream.write_all(authorities.as_bytes()).await?;
     let config = who.server_for_anyone().map_err(io::Error::other)?;
     let mut stream = TlsAcceptor::from(config).accept(stream).await?;
-    let peer = stream.get_ref().1.peer_certificates().and_then(|chain| name_of(chain.first()?).ok());
+    let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+    let peer = certificate.and_then(|certificate| name_of(certificate).ok());
+    let volumes = certificate.map(volumes_of).unwrap_or_default();
     let call = read(&mut stream).await?;
     // In a task of its own, so that a timeout does not interrupt it between two writes.
-    let answer = tokio::spawn(registrar.answer(peer, call)).await?;
+    let answer = tokio::spawn(registrar.answer(peer, volumes, call)).await?;
     stream.write_all(&serde_json::to_vec(&answer)?).await?;
     stream.shutdown().await
 }

@@ -1,5 +1,6 @@
 //! Members and a leader that grants every call, on this machine's loopback.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -26,7 +27,12 @@ fn name(authority: &Authority, role: Role) -> Name {
 }
 
 impl Registrar for Leader {
-    fn answer(self: Arc<Self>, peer: Option<Name>, call: Call) -> BoxFuture<'static, Result<Grant, Refusal>> {
+    fn answer(
+        self: Arc<Self>,
+        peer: Option<Name>,
+        _: BTreeSet<u32>,
+        call: Call,
+    ) -> BoxFuture<'static, Result<Grant, Refusal>> {
         self.calls.lock().push((peer, call.clone()));
         let key = match call {
             Call::Join(join) => join.public_key,

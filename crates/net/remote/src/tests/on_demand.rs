@@ -31,7 +31,7 @@ struct Gated {
 }
 
 impl Serve for Gated {
-    fn begins(&self, _: &Arc<Name>) -> Option<Arc<dyn Serve>> {
+    fn begins(&self, _: &Arc<Name>, _: std::collections::BTreeSet<u32>) -> Option<Arc<dyn Serve>> {
         self.connections.fetch_add(1, Ordering::Relaxed);
         None
     }
