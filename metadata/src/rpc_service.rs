@@ -8,6 +8,7 @@ mod grants;
 mod late;
 mod lease;
 mod order;
+mod replays;
 mod rights;
 
 use std::collections::HashMap;
@@ -37,7 +38,7 @@ use self::late::LastCommands;
 use self::order::BatchOrder;
 pub use self::rights::{Caller, Role};
 use self::rights::{Refused, Right};
-use crate::node_access::Gate;
+use crate::node_access::{Gate, Table};
 
 /// Reads at work at once, each on a thread of its own: they may wait for the disk. Volumes take turns.
 const READS_MAX: usize = 32;
@@ -151,8 +152,9 @@ impl MetaRpcService {
             let runtime = Handle::current();
             let read = tokio::task::spawn_blocking(move || {
                 let _permit = permit;
+                let table = inner.gate.table();
                 let verdict = |(volume, node, usage)| {
-                    runtime.block_on(inner.verdict(volume, node, usage)).unwrap_or(Verdict::Unknown)
+                    runtime.block_on(inner.verdict(&table, volume, node, usage)).unwrap_or(Verdict::Unknown)
                 };
                 nodes.into_iter().map(verdict).collect()
             });
@@ -221,8 +223,9 @@ impl Inner {
         {
             return refusal;
         }
+        let table = self.gate.table();
         if let Right::OfVolume(volume) = right {
-            match self.may_use(volume, caller.node, volume_of_extent_query(&query).is_some()).await {
+            match self.may_use(&table, volume, caller.node, volume_of_extent_query(&query).is_some()).await {
                 Ok(Verdict::Allowed) => {}
                 Ok(Verdict::NoSession | Verdict::Removed) => {
                     let why = format!("node {:016x} has no session on volume {volume}", caller.node);
@@ -232,16 +235,16 @@ impl Inner {
                 Err(error) => return answer_none(error),
             }
             // A node that may only read finds nothing to compact.
-            if matches!(query, Query::Scattered { .. }) {
-                let table = self.gate.table();
-                if table.is_enforced(caller.node) && table.lacks(caller.node, volume, Attempt::Write) {
-                    return bounded(&Response::Answer(Answer::Scattered { windows: Vec::new(), next: None }));
-                }
+            if matches!(query, Query::Scattered { .. })
+                && table.is_enforced(caller.node)
+                && table.lacks(caller.node, volume, Attempt::Write)
+            {
+                return bounded(&Response::Answer(Answer::Scattered { windows: Vec::new(), next: None }));
             }
         }
         if caller.role == Role::Client
             && rights::is_lookup(&query)
-            && let Err(response) = self.check_lookup(caller.node, &query).await
+            && let Err(response) = self.check_lookup(&table, caller.node, &query).await
         {
             return response;
         }
@@ -378,10 +381,16 @@ impl Inner {
     }
 
     /// The answer to an agent that asks about a caller.
-    async fn verdict(&self, volume: VolumeId, node: u64, usage: Use) -> Result<Verdict, CallError> {
+    async fn verdict(
+        &self,
+        table: &Table,
+        volume: VolumeId,
+        node: u64,
+        usage: Use,
+    ) -> Result<Verdict, CallError> {
         let is_allowed = match usage {
-            Use::Write => return self.may_use(volume, node, false).await,
-            Use::Read => return self.may_use(volume, node, true).await,
+            Use::Write => return self.may_use(table, volume, node, false).await,
+            Use::Read => return self.may_use(table, volume, node, true).await,
             Use::Replicate => self.is_exported(volume, true).await?,
             Use::Import => self.has_session(volume, node).await?,
         };

@@ -124,9 +124,8 @@ impl Gate {
         });
     }
 
-    /// Whether a request is served. One without a grant is noted in either mode.
-    pub(crate) fn admits(&self, node: u64, volume: VolumeId, attempt: Attempt) -> bool {
-        let table = self.table();
+    /// Whether a request is served by the `table` that it began with. One without a grant is noted in either mode.
+    pub(crate) fn admits(&self, table: &Table, node: u64, volume: VolumeId, attempt: Attempt) -> bool {
         if !table.lacks(node, volume, attempt) {
             return true;
         }
@@ -135,15 +134,16 @@ impl Gate {
     }
 
     /// Whether a node may open a volume. Kubelet may be faster than the operator, so this waits a little for the grant.
-    pub(crate) async fn admits_opening(&self, node: u64, volume: VolumeId) -> bool {
+    pub(crate) async fn admits_opening(&self, table: &Table, node: u64, volume: VolumeId) -> bool {
         let passes = |table: &Table| !table.is_enforced(node) || !table.lacks(node, volume, Attempt::Open);
-        if !passes(&self.table()) {
-            let mut tables = self.table.subscribe();
-            let granted = async { drop(tables.wait_for(|(_, table)| passes(table)).await) };
-            // The check below has the outcome.
-            let _ = tokio::time::timeout(GRANT_DELAY, granted).await;
+        if passes(table) {
+            return self.admits(table, node, volume, Attempt::Open);
         }
-        self.admits(node, volume, Attempt::Open)
+        let mut tables = self.table.subscribe();
+        let granted = async { drop(tables.wait_for(|(_, table)| passes(table)).await) };
+        // The check below has the outcome.
+        let _ = tokio::time::timeout(GRANT_DELAY, granted).await;
+        self.admits(&self.table(), node, volume, Attempt::Open)
     }
 
     /// Notes a refusal, which may be that of another partition.

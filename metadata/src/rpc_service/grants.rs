@@ -8,21 +8,22 @@
 use meta_client::CallError;
 use meta_client::protocol::{Refusal, Response};
 use namespace::{
-    Answer, Command, Envelope, LeaseRequest, LeaseResponse, PolicyChange, Query, Reply, SlotRef,
+    Answer, Command, Commit, Envelope, LeaseRequest, LeaseResponse, PolicyChange, Query, Replay, Reply,
     SnapshotAnswer, SnapshotQuery,
 };
 use remote::Verdict;
 use status::node_access::Attempt;
-use types::{Dseq, Errno, Ino, SessionId, VolumeId};
+use types::{Errno, Ino, SessionId, VolumeId};
 
 use super::{Inner, Refused, answer_none};
+use crate::node_access::Table;
 
 /// The response to a request that is not run.
 type Instead = Result<Vec<u8>, Refused>;
 
 /// What a command needs of its node's grant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Need {
+enum Need<'a> {
     /// It concerns no volume, or only keeps or ends a session. It has no slot, so waiting would hold up the node's other volumes.
     Nothing,
     /// It opens a session.
@@ -31,15 +32,17 @@ enum Need {
     Read,
     /// It changes the volume.
     Write,
-    /// It commits a file's writes up to this one. A mount that only reads must do that for the intents that it finds.
-    Commit(Ino, Dseq),
+    /// It commits a file's writes. An exclusive mount that only reads must do that for the intents that it finds.
+    Commit(&'a Commit),
+    /// The same on a shared mount. It may fail.
+    Replay(&'a Replay),
     /// It moves a file's data in the background, and may fail.
     Compaction(Ino),
     /// It changes the volume in the background, has no slot, and the mount goes on after this error.
     Optional(Errno),
 }
 
-fn need_of(command: &Command) -> Need {
+fn need_of(command: &Command) -> Need<'_> {
     match command {
         Command::RegisterNode { .. }
         | Command::Reopen { .. }
@@ -58,10 +61,9 @@ fn need_of(command: &Command) -> Need {
         Command::Policy(_, _, PolicyChange::Index(_) | PolicyChange::ReviewPaths) => {
             Need::Optional(Errno::EROFS)
         }
-        // The commands in the first two are checked by themselves. The state machine confines `Replay` to abandoned intents.
+        // The commands in the first two are checked by themselves.
         Command::Journal { .. }
         | Command::ForRequest { .. }
-        | Command::Replay(_)
         | Command::Touch { .. }
         | Command::Unpin { .. }
         | Command::UnpinAll { .. }
@@ -72,7 +74,8 @@ fn need_of(command: &Command) -> Need {
         | Command::RestoreUnsent { .. }
         | Command::ReserveInodes
         | Command::SetSessionKind(_) => Need::Read,
-        Command::Commit(commit) => Need::Commit(commit.ino, commit.applied),
+        Command::Commit(commit) => Need::Commit(commit),
+        Command::Replay(replay) => Need::Replay(replay),
         Command::Rewrite { ino, .. } => Need::Compaction(*ino),
         Command::Create { .. }
         | Command::CreateNameless { .. }
@@ -143,11 +146,11 @@ fn fail(errno: Errno) -> Instead {
 
 impl Inner {
     /// Refuses a node that may not open a volume.
-    async fn check_opening(&self, node: u64, volume: VolumeId) -> Result<(), Instead> {
-        if self.gate.admits_opening(node, volume).await {
+    async fn check_opening(&self, table: &Table, node: u64, volume: VolumeId) -> Result<(), Instead> {
+        if self.gate.admits_opening(table, node, volume).await {
             return Ok(());
         }
-        let why = match self.gate.table().limited.contains(&node) {
+        let why = match table.limited.contains(&node) {
             true => format!("the token with which this node has joined does not allow volume {volume}"),
             false => format!(
                 "this node may not open volume {volume}, because the operator has reported no pod here that uses its \
@@ -157,12 +160,13 @@ impl Inner {
         Err(Err(Refused(Refusal::NotYours, why)))
     }
 
-    /// Checks a command of a client, whose session it is if it names one. It may replace a compaction with one that fails.
+    /// Checks a command of a client, whose session it is if it names one. It may replace a compaction or a replay with one that
+    /// fails.
     pub(super) async fn check_command(&self, node: u64, envelope: &mut Envelope) -> Result<(), Instead> {
         let (need, table, slot) = (need_of(&envelope.command), self.gate.table(), envelope.slot);
         let Some(volume) = envelope.volume().filter(|_| need != Need::Nothing) else { return Ok(()) };
         if need == Need::Open {
-            return self.check_opening(node, volume).await;
+            return self.check_opening(&table, node, volume).await;
         }
         if !table.lacks(node, volume, Attempt::Write) {
             return Ok(());
@@ -174,7 +178,7 @@ impl Inner {
         }
         let held = || if slot.is_some() { wait(volume) } else { fail(Errno::EACCES) };
         if table.lacks(node, volume, Attempt::Use) {
-            return if self.gate.admits(node, volume, Attempt::Use) { Ok(()) } else { Err(held()) };
+            return if self.gate.admits(&table, node, volume, Attempt::Use) { Ok(()) } else { Err(held()) };
         }
         let (mut all, mut writes) = (Vec::new(), false);
         leaves(&mut envelope.command, &mut all);
@@ -182,10 +186,20 @@ impl Inner {
             match need_of(command) {
                 Need::Nothing | Need::Open | Need::Read => {}
                 Need::Write => writes = true,
-                Need::Commit(ino, applied) => {
-                    writes = writes || !self.is_replay(slot, ino, applied).await.map_err(answer_none)?;
+                Need::Commit(commit) => {
+                    writes = match slot.filter(|_| !writes) {
+                        Some(slot) => !self.commits_intents(slot, commit).await.map_err(answer_none)?,
+                        None => true,
+                    };
                 }
-                Need::Compaction(_) | Need::Optional(_) if !table.is_enforced(node) => {}
+                Need::Replay(_) | Need::Compaction(_) | Need::Optional(_) if !table.is_enforced(node) => {}
+                // It then fails like one that another mount has preceded.
+                Need::Replay(replay) => {
+                    if !self.replays_intents(volume, replay).await.map_err(answer_none)? {
+                        let stale = Replay { applied: replay.commit.applied, ..replay.clone() };
+                        *command = Command::Replay(stale);
+                    }
+                }
                 // It must use up its slot, so it is logged.
                 Need::Compaction(ino) => {
                     *command =
@@ -194,19 +208,19 @@ impl Inner {
                 Need::Optional(errno) => return Err(fail(errno)),
             }
         }
-        if !writes || self.gate.admits(node, volume, Attempt::Write) { Ok(()) } else { Err(held()) }
+        if !writes || self.gate.admits(&table, node, volume, Attempt::Write) { Ok(()) } else { Err(held()) }
     }
 
     /// Checks a lease request for a client's own session.
     pub(super) async fn check_lease(&self, node: u64, request: &LeaseRequest) -> Result<(), Instead> {
-        let LeaseRequest { volume, session, .. } = *request;
-        if !self.gate.table().lacks(node, volume, Attempt::Use) {
+        let (table, volume, session) = (self.gate.table(), request.volume, request.session);
+        if !table.lacks(node, volume, Attempt::Use) {
             return Ok(());
         }
         if self.is_closed(volume, session).await.map_err(answer_none)? {
             return Err(Ok(Response::Lease(LeaseResponse::Fenced).to_bytes()));
         }
-        if self.gate.admits(node, volume, Attempt::Use) { Ok(()) } else { Err(wait(volume)) }
+        if self.gate.admits(&table, node, volume, Attempt::Use) { Ok(()) } else { Err(wait(volume)) }
     }
 
     /// Whether a session has ended. Its owner is still cached then, and its mount must fail instead of waiting for a grant.
@@ -215,31 +229,8 @@ impl Inner {
         Ok(matches!(answer, Answer::Rows(rows) if rows.is_empty()))
     }
 
-    /// Whether a commit is that of the intents that an exclusive session has found, or repeats one. No other session can change
-    /// the file meanwhile.
-    async fn is_replay(&self, slot: Option<SlotRef>, ino: Ino, applied: Dseq) -> Result<bool, CallError> {
-        let Some(SlotRef { volume, session, .. }) = slot else { return Ok(false) };
-        let Answer::Rows(rows) = self.service.read(namespace::row_of_session_id(volume, session)).await?
-        else {
-            return Ok(false);
-        };
-        let open = namespace::open_sessions(volume, &rows).unwrap_or_default();
-        if open.iter().any(|open| open.is_shared) {
-            return Ok(false);
-        }
-        let logged = namespace::rows_of_logged_files(volume, Ino(ino.0.saturating_sub(1)));
-        if let Answer::Rows(rows) = self.service.read(logged).await?
-            && namespace::logged_files(&rows).contains(&ino)
-        {
-            return Ok(true);
-        }
-        let attr = self.service.read(Query::GetAttr { volume, ino }).await?;
-        Ok(!matches!(attr, Answer::Attr(attr) if attr.applied < applied))
-    }
-
     /// Checks a client's query that needs no session. A new engine sends some of them to find out whether its sessions are open.
-    pub(super) async fn check_lookup(&self, node: u64, query: &Query) -> Result<(), Instead> {
-        let table = self.gate.table();
+    pub(super) async fn check_lookup(&self, table: &Table, node: u64, query: &Query) -> Result<(), Instead> {
         let volume = match query.volume() {
             Some(volume) => volume,
             None if table.mode.is_none() && table.limited.is_empty() => return Ok(()),
@@ -252,18 +243,19 @@ impl Inner {
         let is_known = !matches!(query, Query::NextSession { .. })
             && (!table.lacks(node, volume, Attempt::Use)
                 || self.has_session(volume, node).await.map_err(answer_none)?);
-        if is_known { Ok(()) } else { self.check_opening(node, volume).await }
+        if is_known { Ok(()) } else { self.check_opening(table, node, volume).await }
     }
 
     /// Whether a client may use a volume's content: its node has a session and a grant. To read the volume's extents, having both
     /// for a clone is enough.
     pub(super) async fn may_use(
         &self,
+        table: &Table,
         volume: VolumeId,
         node: u64,
         reads_extents: bool,
     ) -> Result<Verdict, CallError> {
-        let (table, has_session) = (self.gate.table(), self.has_session(volume, node).await?);
+        let has_session = self.has_session(volume, node).await?;
         let is_granted = |volume| !table.lacks(node, volume, Attempt::Use);
         if has_session && is_granted(volume) {
             return Ok(Verdict::Allowed);
@@ -272,7 +264,7 @@ impl Inner {
         let Some(used) = clone.or(has_session.then_some(volume)) else { return Ok(Verdict::NoSession) };
         let is_allowed = is_granted(used)
             || clone.is_some() && self.has_clone_among(volume, table.volumes_of(node)).await
-            || self.gate.admits(node, used, Attempt::Use);
+            || self.gate.admits(table, node, used, Attempt::Use);
         Ok(if is_allowed { Verdict::Allowed } else { Verdict::Suspended })
     }
 

@@ -7,7 +7,7 @@ use meta_client::memory::MemoryService;
 use meta_client::protocol::{Request, Response};
 use namespace::{
     Answer, Command, Commit, Content, Envelope, Expected, Intent, Journaled, LeafCommand, LeaseAction,
-    LeaseRequest, LeaseResponse, LoggedWrite, PlacementChange, PolicyChange, Query, Reply, Segment,
+    LeaseRequest, LeaseResponse, LoggedWrite, PlacementChange, PolicyChange, Query, Replay, Reply, Segment,
     SessionInfo, SlotRef,
 };
 use remote::{Use, Verdict};
@@ -224,10 +224,45 @@ async fn a_node_that_may_read_commits_only_intents_and_compacts_nothing() {
             kill_priv: false,
         }))
     };
+    let Command::Journal { commands } = commit(1) else { panic!("no journal") };
+    let Command::Commit(honest) = commands[0].command.clone() else { panic!("no commit") };
+    let far = vec![Segment { start: 4096, len: 1, extent, offset: 0 }];
+    for forged in [
+        Commit { applied: Dseq(2), ..honest.clone() },
+        Commit { size: 2, content: Content::Inline(vec![7, 7]), ..honest.clone() },
+        Commit { content: Content::Segments { extents: vec![], segments: far }, ..honest.clone() },
+    ] {
+        let forged = slotted(world.session, 1, journal(Command::Commit(forged)));
+        assert!(waits(&world.ask(forged).await));
+    }
+    // The state machine would apply this one.
+    let commit_more = Commit { size: 2, content: Content::Inline(vec![7, 7]), ..honest };
+    let replay = Replay { applied: attr.applied, change: attr.change, commit: commit_more };
+    assert_eq!(world.in_slot(5, Command::Replay(replay)).await, reply(Reply::Failed(Errno::ESTALE)));
+
     let replayed = world.ask(slotted(world.session, 1, commit(1))).await;
     assert!(matches!(replayed, Response::Reply { .. }), "{replayed:?}");
     assert_eq!(world.ask(slotted(world.session, 1, commit(1))).await, replayed, "a lost reply");
     assert!(waits(&world.ask(slotted(world.session, 2, commit(2))).await));
+
+    // The same for the replay of a shared mount, here with a write that clears the set-ID bits.
+    world.grant(AccessMode::Enforce, Some(true));
+    let write = LoggedWrite { dseq: Dseq(2), offset: 1, time: Nanos(1), kill_priv: true, data: vec![8] };
+    world.in_slot(6, Command::Intent(Intent { ino, grant, writes: vec![write], cipher: None })).await;
+    world.grant(AccessMode::Enforce, Some(false));
+    let now = world.ask(Request::Read(Query::GetAttr { volume: VOLUME, ino })).await;
+    let Response::Answer(Answer::Attr(attr)) = now else { panic!("no attributes") };
+    for (slot, kill_priv) in [(7, false), (8, true)] {
+        let (applied, content) = (Dseq(2), Content::Inline(vec![7, 8]));
+        let commit = Commit { ino, grant, applied, content, size: 2, mtime: None, kill_priv };
+        let replay = Replay { applied: attr.applied, change: attr.change, commit };
+        let response = world.in_slot(slot, Command::Replay(replay)).await;
+        assert_eq!(
+            matches!(response, Response::Reply { reply: Reply::Attr(_), .. }),
+            kill_priv,
+            "{response:?}"
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]
