@@ -18,7 +18,7 @@
 //! | `heartbeat`, `stats` | a mount's periodic work, and its counters |
 //! | `keys` | the key of an encrypted volume |
 //! | `snapshots` | the flush that the metadata service requests before a snapshot |
-//! | `mounts`, `mounted` | all mounts of an engine; one of them with its volume |
+//! | `mounts`, `mounted` | all mounts of an engine, and its start; one of them with its volume |
 //! | `holder_link` | the connection to the holder, which keeps the mounts' descriptors |
 //! | `volume_server` | the server of the volume API: attach, flush and detach for a CSI driver |
 //! | `quotas`, `report` | quota requests; a mount in the status document |

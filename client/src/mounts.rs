@@ -1,6 +1,8 @@
 //! The mounts of an engine. They share the disks and the metadata service, but are added, removed, resumed and fail
 //! independently.
 
+mod startup;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt;
@@ -14,17 +16,17 @@ use clock::Clock;
 use codec::MasterKeys;
 use daemon::tuning::Tuning;
 use extents::{ExtentCache, Placement};
-use meta_client::{MetaService, OpenSessionError, ResumeError, SessionError};
+use meta_client::{MetaService, OpenSessionError};
 use namespace::{Answer, Query, SessionInfo};
 use parking_lot::Mutex;
 use placement::Driver;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinHandle;
 use types::{Consistency, Feature, SessionId, VolumeId, VolumeOptions};
 use uuid::Uuid;
 use volumes::sessions::close_left;
 use volumes::{Volumes, find_volume, open_volume};
 
+pub use self::startup::{PendingRecoveries, find_left, is_closed, is_over};
 use crate::holder_link::{Link, Name};
 use crate::mounted::Mounted;
 use crate::{
@@ -109,6 +111,8 @@ pub struct Common {
 pub struct Mounts {
     common: Common,
     served: Mutex<BTreeMap<u32, Arc<Mounted>>>,
+    /// The previous engine's mounts that are not served yet, with their volumes.
+    resuming: watch::Sender<BTreeMap<u32, (VolumeId, String)>>,
     /// The sessions of the served mounts, and of mounts that are about to be served.
     sessions: Mutex<BTreeMap<u32, (VolumeId, SessionId)>>,
     /// The master keys that a CSI driver has last sent for each volume, until it is detached.
@@ -121,116 +125,15 @@ pub struct Mounts {
     gone: watch::Sender<()>,
 }
 
-/// The tasks that recover the previous engine's arenas, by mount number.
-pub type PendingRecoveries = BTreeMap<u32, JoinHandle<Result<crate::RecoveredArena, StartError>>>;
-
-/// Starts recovering the arenas of a dead engine. The result is empty if no engine has served before.
-pub fn find_left(link: &Link) -> PendingRecoveries {
-    let arena = |(number, _)| Some((number, link.item(number, Name::of_arena())?));
-    let find = |(number, arena)| (number, tokio::task::spawn_blocking(move || crate::recover(arena)));
-    link.mounts().into_iter().filter_map(arena).map(find).collect()
-}
-
 impl Mounts {
-    /// Serves every volume for which the holder has a mount, and creates missing volumes that the command line names. A
-    /// mount is released if its volume was closed and unmounted before the previous engine died.
-    ///
-    /// # Errors
-    /// [`StartError::Closed`] if all volumes were closed. A mount that cannot be resumed is abandoned only if there are
-    /// other mounts, or a CSI driver can recreate it.
-    #[border::boxed]
-    pub async fn start(common: Common, mut found: PendingRecoveries) -> anyhow::Result<Arc<Mounts>> {
-        let (tell_ended, hear_ended) = mpsc::unbounded_channel();
-        let mounts = Mounts {
-            common,
-            served: Mutex::default(),
-            sessions: Mutex::default(),
-            offered: Mutex::default(),
-            ended: Mutex::default(),
-            tell_ended,
-            hear_ended: tokio::sync::Mutex::new(hear_ended),
-            gone: watch::Sender::new(()),
-        };
-        let mounts = Arc::new(mounts);
-        let mut kept = mounts.common.link.mounts();
-        // Resume existing sessions first, so that none is mistaken for a leftover.
-        kept.sort_by_key(|(number, _)| (!found.contains_key(number), *number));
-        let (mut opened, mut closed, mut failed) = (Vec::new(), Vec::new(), Vec::new());
-        for (number, name) in kept {
-            if mounts.common.link.is_driven() && !found.contains_key(&number) {
-                // The CSI driver never got a confirmation, and has removed the mount.
-                mounts.common.link.let_go(number);
-                continue;
-            }
-            let left = found.remove(&number);
-            let is_new = left.is_none();
-            match mounts.open(number, &name, left).await {
-                // Nothing uses the mounts yet, so the user gets the error instead of a dead mount.
-                Err(error) if is_new && matches!(error.downcast_ref(), Some(StartError::Locked { .. })) => {
-                    return Err(error);
-                }
-                Ok((volume, one)) => opened.push((number, name, volume, one)),
-                // The volume was already unmounted.
-                Err(error) if is_closed(&error) && !mounts.common.link.is_mounted(number) => {
-                    closed.push((number, name, error));
-                }
-                Err(error) => failed.push((number, name, error)),
-            }
-        }
-        // If `up` is about to end, keep the mounts registered, so that a successor sees the same state if this engine
-        // dies too.
-        if opened.is_empty() && !mounts.common.link.is_driven() {
-            // Prefer an error that the next engine can retry to one whose session has ended.
-            failed.sort_by_key(|(_, _, error)| !is_over(error));
-            let (first, other) = (failed.pop(), closed.pop());
-            if let Some((_, name, error)) = first {
-                return Err(error.context(format!("cannot open volume {name}")));
-            }
-            if let Some((_, _, error)) = other {
-                return Err(error);
-            }
-        }
-        for (number, ..) in closed {
-            mounts.common.link.let_go(number);
-        }
-        for (number, name, error) in failed {
-            if !is_mount_specific(&error) {
-                return Err(error.context(format!("cannot open volume {name}")));
-            }
-            let error = format!("{error:#}");
-            tracing::error!(
-                volume = name,
-                error,
-                "cannot resume this mount, so it will return errors; other mounts are not affected"
-            );
-            mounts.common.link.let_go(number);
-        }
-        // Serve only once every new mount has an arena. A crash before that leaves nothing to resume, so no write may
-        // be accepted.
-        for (number, name, volume, one) in opened {
-            mounts
-                .serve(number, &name, volume, one)
-                .await
-                .with_context(|| format!("cannot serve volume {name}"))?;
-        }
-        if let Some(path) = mounts.common.key_file.clone() {
-            tokio::spawn(follow_key_file(Arc::downgrade(&mounts), path));
-        }
-        Ok(mounts)
-    }
-
     /// Opens the volume of a held mount, or resumes it after an engine failure.
     async fn open(
         &self,
         number: u32,
         name: &str,
-        left: Option<JoinHandle<Result<crate::RecoveredArena, StartError>>>,
+        left: Option<crate::RecoveredArena>,
     ) -> anyhow::Result<(VolumeId, Opened)> {
         let Common { link, service, new_volumes, is_alone, node, .. } = &self.common;
-        let left = match left {
-            Some(left) => Some(left.await.context("cannot recover the previous engine's buffered writes")??),
-            None => None,
-        };
         let volume = match &left {
             Some(left) => left.volume(),
             None if !link.is_driven() => open_volume(service.as_ref(), name, new_volumes, *is_alone).await?,
@@ -477,7 +380,9 @@ impl Mounts {
         let number = number.expect("self owns a sender");
         let mut ended = self.ended.lock();
         ended.insert(number);
-        let is_last = self.served.lock().keys().all(|number| ended.contains(number));
+        // In this order, because a mount is served before it stops resuming.
+        let none_resumes = self.resuming.borrow().keys().all(|number| ended.contains(number));
+        let is_last = none_resumes && self.served.lock().keys().all(|number| ended.contains(number));
         (number, is_last)
     }
 
@@ -560,36 +465,4 @@ async fn follow_key_file(mounts: Weak<Mounts>, path: std::path::PathBuf) {
             one.rewrap(&master).await;
         }
     }
-}
-
-/// Whether everything is stored, and the session is over: closed by an engine before it died, or by the metadata service.
-pub fn is_closed(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(StartError::Closed(_)))
-}
-
-/// Whether the session has ended, so that no engine can resume it, regardless of unflushed data.
-pub fn is_over(error: &anyhow::Error) -> bool {
-    match error.downcast_ref() {
-        Some(StartError::Resume { source: ResumeError::Session(SessionError::Fenced), .. }) => true,
-        _ => is_closed(error),
-    }
-}
-
-/// Whether the error is specific to this mount and would recur on a retry.
-fn is_mount_specific(error: &anyhow::Error) -> bool {
-    matches!(
-        error.downcast_ref(),
-        Some(
-            StartError::Closed(_)
-                | StartError::Recover(_)
-                | StartError::Loss(_)
-                | StartError::Resume { .. }
-                | StartError::OpenFiles(_)
-                | StartError::Locked { .. }
-                | StartError::Adopt(_)
-                | StartError::Replay { .. }
-                | StartError::CommitIntents { .. }
-                | StartError::NoVolume(_)
-        )
-    )
 }

@@ -74,6 +74,13 @@ impl<E: Engine> VolumeHandler<E> {
                 "the engine is shutting down; try again when the next engine has started",
             )
         })?;
+        if let Request::Attach { volume, .. }
+        | Request::AttachShared { volume, .. }
+        | Request::Flush { volume }
+        | Request::Detach { volume } = &request
+        {
+            resumed(&guard, VolumeId(*volume)).await?;
+        }
         let is_shared = matches!(request, Request::AttachShared { .. });
         match request {
             Request::Attach { volume, dir, dev, mount }
@@ -128,6 +135,17 @@ impl<E: Engine> VolumeHandler<E> {
             }
         }
     }
+}
+
+/// Waits for a mount of the previous engine. Until it is served, its session and its buffered writes must stay.
+async fn resumed(mounts: &Mounts, volume: VolumeId) -> Result<(), Refusal> {
+    tokio::time::timeout(READ_WITHIN, mounts.resumed(Some(volume))).await.map_err(|_| {
+        let why = format!(
+            "the mount of volume {volume} is waiting for the metadata service, and may have writes that exist only \
+             in this node's memory; run `kubectl holdfast doctor`, and do not restart this node"
+        );
+        Refusal::new(ErrorCode::Later, why)
+    })
 }
 
 async fn read_in_time<T>(read: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {

@@ -184,6 +184,7 @@ async fn hand_over(pages: &LivePages) -> anyhow::Result<()> {
 
 async fn until_unmounted(pages: &LivePages, signals: &mut Signals) -> anyhow::Result<()> {
     let parts = running(pages).await?;
+    last_flush::wait_for_resumes(&parts.mounts).await;
     let (mut all, deadline) = (Ok(()), tokio::time::Instant::now() + unmount::PATIENCE);
     for one in parts.mounts.all() {
         all = all.and(unmount::unmount(&one.mount, signals, deadline).await);

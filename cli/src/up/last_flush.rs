@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use client::Mounted;
+use client::mounts::Mounts;
 use futures_util::future::join_all;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
@@ -26,13 +27,29 @@ pub async fn stop(mounts: &[Arc<Mounted>]) -> anyhow::Result<anyhow::Result<()>>
         let waiting = mounts.iter().filter(|one| one.mount.has_buffered_writes() && !one.mount.is_over());
         waiting.map(|one| one.name.as_str()).collect()
     };
-    // Not a second SIGTERM, which scripts and service managers send without meaning to lose data.
-    let quit = async { signal(SignalKind::quit()).ok()?.recv().await };
     tokio::select! {
         stopped = join_all(stops) => Ok(stopped.into_iter().collect()),
-        Some(()) = quit => bail!("stopped by SIGQUIT; the writes that were not stored are lost"),
+        Some(()) = quit() => bail!("stopped by SIGQUIT; the writes that were not stored are lost"),
         () = watch(unstored) => bail!("all writes are durable, but the sessions could not be closed; the next start closes them"),
     }
+}
+
+/// Waits for the mounts that are still resuming, because they may have buffered writes too.
+pub async fn wait_for_resumes(mounts: &Mounts) {
+    let names = mounts.resuming();
+    if names.is_empty() {
+        return;
+    }
+    tokio::select! {
+        () = mounts.resumed(None) => {}
+        Some(()) = quit() => {}
+        () = watch(|| names.iter().map(String::as_str).collect()) => {}
+    }
+}
+
+/// Not a second SIGTERM, which scripts and service managers send without meaning to lose data.
+async fn quit() -> Option<()> {
+    signal(SignalKind::quit()).ok()?.recv().await
 }
 
 /// Logs the volumes that have unstored writes. Resolves when there have been none for [`CLOSE_WITHIN`].

@@ -74,6 +74,13 @@ pub async fn report(parts: &Parts, since: Instant) -> Report {
         );
         Problem::new(Code::MountLost, message).about(&one.name)
     });
+    let resuming = parts.mounts.resuming().into_iter().map(|name| {
+        let message = format!(
+            "the mount of volume {name} is waiting for the metadata service since this engine started; \
+             `holdfast doctor` shows why"
+        );
+        Problem::new(Code::MountStalled, message).about(&name)
+    });
     let failed: Vec<Problem> = mounts.iter().filter_map(device_problem).collect();
     let report = Report {
         mounts,
@@ -82,10 +89,9 @@ pub async fn report(parts: &Parts, since: Instant) -> Report {
             .map(|backend| about::with_volumes(about::metadata(&parts.dir, &backend.service, None), backend)),
         ..report
     };
-    activity(parts).add_to(
-        about::with_hung_disks(report)
-            .with_problems(lost.chain(failed).chain(problems).chain(daemon::filesystems::problems())),
-    )
+    activity(parts).add_to(about::with_hung_disks(report).with_problems(
+        lost.chain(resuming).chain(failed).chain(problems).chain(daemon::filesystems::problems()),
+    ))
 }
 
 /// The counters of the read cache, and of the volumes' limits and waits.

@@ -12,7 +12,7 @@ use namespace::{Answer, Flushed, LeaseAction, LeaseRequest, LeaseResponse, Query
 use parking_lot::Mutex;
 use placement::DriverError;
 use remote::{Nodes, node_number};
-use status::node_access::{GrantedVolume, Grants, NodeAccessReport, NodeGrants, UngrantedRequest};
+use status::node_access::{Attempt, GrantedVolume, Grants, NodeAccessReport, NodeGrants, UngrantedRequest};
 use tokio::time::timeout;
 use types::{SessionId, VolumeId};
 
@@ -230,7 +230,14 @@ impl Keeper {
         let (mut logged, mut last) = (BTreeSet::new(), Instant::now());
         loop {
             clock::sleep_aligned(TICK).await;
-            logged = self.log_refusals(&logged);
+            let refusals = self.gate.refusals();
+            logged = self.log_refusals(&refusals, &logged);
+            for part in refusals.chunks(AT_ONCE) {
+                let spares: Vec<_> = part.iter().map(|refusal| self.spare(refusal, service)).collect();
+                for error in join_all(spares).await.into_iter().filter_map(Result::err) {
+                    tracing::debug!(%error, "cannot give a mount its grace period; will retry");
+                }
+            }
             // A pause of this process does not count.
             let time = std::mem::replace(&mut last, Instant::now()).elapsed().min(FLUSH_WITHIN);
             let due = self.advance(time);
@@ -242,6 +249,32 @@ impl Keeper {
                 self.publish();
             }
         }
+    }
+
+    /// Treats a mount that was open before its node was limited like one whose last pod is gone. It would otherwise wait for good,
+    /// and keep its volume from other nodes.
+    async fn spare(&self, refusal: &Ungranted, service: &dyn MetaService) -> anyhow::Result<()> {
+        let (number, volume) = (refusal.node, VolumeId(refusal.volume));
+        let is_waiting = refusal.attempt == Attempt::Use && self.gate.table().is_enforced(number);
+        let Some(node) = self.nodes.name_of(number).filter(|_| is_waiting) else { return Ok(()) };
+        let record = || {
+            let mut record = self.ledger.lock().record(&node);
+            record.spare(volume.0).then_some(record)
+        };
+        if record().is_none() {
+            return Ok(());
+        }
+        let sessions = timeout(CALL_WITHIN, service.read(Query::Sessions { volume })).await??;
+        if !matches!(sessions, Answer::Sessions(open) if open.iter().any(|open| open.node == number)) {
+            return Ok(());
+        }
+        let _writing = self.writing.lock().await;
+        if let Some(record) = record() {
+            tracing::warn!(node, %volume, "a node has a volume open without a grant; its mount ends after the grace period");
+            self.store(&node, &record).await?;
+            self.publish();
+        }
+        Ok(())
     }
 
     fn advance(&self, time: Duration) -> Vec<Due> {
@@ -292,6 +325,9 @@ impl Keeper {
             }
         }
         record.withdrawn.remove(&due.volume);
+        if !is_flushed && !record.granted.contains_key(&due.volume) {
+            record.ended.insert(due.volume);
+        }
         self.store(node, &record).await?;
         // Agents hear of closed sessions anyway.
         if !is_flushed {
@@ -305,9 +341,9 @@ impl Keeper {
     }
 
     /// Logs the refusals that are not in `logged`, and returns all.
-    fn log_refusals(&self, logged: &BTreeSet<(u64, u32)>) -> BTreeSet<(u64, u32)> {
-        let (all, table) = (self.gate.refusals(), self.gate.table());
-        for &Ungranted { node, volume, attempt, .. } in &all {
+    fn log_refusals(&self, all: &[Ungranted], logged: &BTreeSet<(u64, u32)>) -> BTreeSet<(u64, u32)> {
+        let table = self.gate.table();
+        for &Ungranted { node, volume, attempt, .. } in all {
             if !logged.contains(&(node, volume)) {
                 let outcome = if table.is_enforced(node) { "refused" } else { "would refuse" };
                 let node = self.name_of(node);

@@ -49,6 +49,9 @@ pub(super) struct NodeRecord {
     pub(super) granted: Volumes,
     /// What was granted before, beyond `granted`, and has not ended yet.
     pub(super) withdrawn: Volumes,
+    /// The volumes whose grants have ended while the node kept a session.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) ended: BTreeSet<u32>,
     /// If a join token has limited the node: the hash of the secret of the data directory that has joined.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) owner: Option<String>,
@@ -62,7 +65,18 @@ impl NodeRecord {
             *withdrawn.entry(*volume).or_default() |= *writes;
         }
         withdrawn.retain(|volume, writes| granted.get(volume).copied() < Some(*writes));
-        NodeRecord { granted, withdrawn, owner: self.owner.clone() }
+        let ended = self.ended.iter().copied().filter(|volume| !granted.contains_key(volume)).collect();
+        NodeRecord { granted, withdrawn, ended, owner: self.owner.clone() }
+    }
+
+    /// Gives a session that is older than the node's limit the grace period of a withdrawn grant. Returns false if the volume
+    /// has had a grant, so that the period cannot be repeated.
+    pub(super) fn spare(&mut self, volume: u32) -> bool {
+        let is_known = self.granted.contains_key(&volume)
+            || self.withdrawn.contains_key(&volume)
+            || self.ended.contains(&volume);
+        self.withdrawn.extend((!is_known).then_some((volume, true)));
+        !is_known
     }
 }
 
@@ -263,6 +277,15 @@ mod tests {
     }
 
     #[test]
+    fn only_a_session_that_never_had_a_grant_is_spared() {
+        let mut record = NodeRecord { ended: [3].into(), ..NodeRecord::default() };
+        record = record.with([(1, false), (2, false)].into()).with([(1, false)].into());
+        assert_eq!([1, 2, 3, 4, 4].map(|volume| record.spare(volume)), [false, false, false, true, false]);
+        assert_eq!(record.withdrawn, [(2, false), (4, true)].into());
+        assert!(record.with([(3, true)].into()).ended.is_empty());
+    }
+
+    #[test]
     fn only_a_new_cluster_enforces_by_default() {
         for (is_new, asked, expected) in [
             (true, None, AccessMode::Enforce),
@@ -288,7 +311,7 @@ mod tests {
 
     #[test]
     fn the_records_keep_their_format() {
-        let text = r#"{"granted":{"4":true,"17":false},"withdrawn":{"9":true},"owner":"ab"}"#;
+        let text = r#"{"granted":{"4":true,"17":false},"withdrawn":{"9":true},"ended":[2],"owner":"ab"}"#;
         let record: NodeRecord = serde_json::from_str(text).expect("a record");
         assert_eq!(serde_json::to_string(&record).expect("JSON"), text);
         let text = r#"{"is_new":true,"mode":"enforce","exempt":["a"]}"#;

@@ -24,6 +24,8 @@ const KILL_ENGINE: &str = "kill -KILL $(pgrep --full '^[^ ]*holdfast engine ')";
 pub fn tokens(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let dir = run.scratch("limited-token")?;
     tally.test("join", "limited token", || limited_token(&dir));
+    let dir = run.scratch("waiting-mount")?;
+    tally.test("join", "waiting mount", || waiting_mount(&dir));
     Ok(())
 }
 
@@ -133,6 +135,31 @@ fn grant(site: &Site, mode: Option<&str>, volumes: &Value) -> anyhow::Result<()>
     let answer: Value = http::admin(&site.on(1).path("/var/lib/metadata"), "POST /admin", &call)?.json()?;
     ensure!(answer["type"] == "done", "the grants were not taken: {answer}");
     Ok(())
+}
+
+/// One mount of a node waits for a grant while the engine is replaced.
+fn waiting_mount(dir: &Path) -> anyhow::Result<()> {
+    let site = start(dir)?;
+    let [held, free, stale] = ["held", "free", "stale"];
+    let ids = [create(&site, held, "")?, create(&site, free, "")?, create(&site, stale, "")?];
+    site.token("--role client")?;
+    site.on(NODE).run("mkdir -p /mnt/free /mnt/stale")?;
+    let _job = mount(&site, held, &format!("{JOIN} --mount free=/mnt/free --mount stale=/mnt/stale"))?;
+
+    // A mount from before enforcement gets time to store its writes.
+    grant(&site, Some("enforce"), &json!({"read": [ids[0]], "write": [ids[1]]}))?;
+    site.on(NODE).run("timeout 30 sh -c 'echo spared > /mnt/stale/file; sync /mnt/stale/file'")?;
+
+    let mut writer = site.on(NODE).spawn("echo kept > /mnt/held/file; sync /mnt/held/file")?;
+    reported(&site, held, "write")?;
+    site.on(NODE).run(&format!(
+        "{KILL_ENGINE}; timeout 30 sh -c 'echo served > /mnt/free/file; sync /mnt/free/file'
+         until holdfast status --data /var/lib/client | grep 'volume held is waiting'; do sleep 0.2; done"
+    ))?;
+    ensure!(writer.is_running()?, "a node that may only read has written: {}", writer.printed());
+    grant(&site, Some("enforce"), &json!({"write": ids}))?;
+    writer.finish()?;
+    site.on(NODE).run("grep kept /mnt/held/file").map(drop)
 }
 
 fn grants(dir: &Path, partitions: u8) -> anyhow::Result<()> {
