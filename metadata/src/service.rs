@@ -9,6 +9,7 @@ use meta_client::{CallError, MetaFuture, MetaService};
 use meta_raft::{FrozenRows, RowStore, Stopped, Unanswered};
 use namespace::{Answer, Command, Envelope, Partitions, PlacementChange, Query, Reply, VolumeInfo};
 use status::metadata_disk::MetadataDisk;
+use status::partitions::ReplicaCounters;
 use types::Nanos;
 
 use crate::backup::{Backup, Head};
@@ -133,6 +134,24 @@ impl Service {
     /// The figures of this process's replicas of the other partitions.
     pub(crate) fn other_stats(&self) -> Vec<ServiceStats> {
         self.running.siblings.all().iter().map(|(_, replica)| replica.stats()).collect()
+    }
+
+    /// The counters of partition 0, and of this process's replicas of the others.
+    pub(crate) fn counters(&self) -> Vec<ReplicaCounters> {
+        let of = |partition: u8, running: &Running| {
+            let stats = running.partition.stats();
+            ReplicaCounters {
+                partition,
+                applied_commands: stats.commands,
+                command_bytes: stats.command_bytes,
+                stored_rows: running.rows.stored_rows(),
+            }
+        };
+        let mut all = vec![of(0, &self.running)];
+        for (partition, replica) in self.running.siblings.all() {
+            all.push(of(partition, &replica.unconfirmed().running));
+        }
+        all
     }
 
     /// Counts intents that another partition has logged.

@@ -228,6 +228,7 @@ pub fn metadata(dir: &DataDir, service: &Service, replica: Option<&Replica>) -> 
         purges: stats.purges,
         backlog_bytes: stats.backlog_bytes,
         rows_read: stats.rows_read,
+        counters: service.counters(),
         disk: Some(service.disk()),
         replicas,
         volumes: 0,

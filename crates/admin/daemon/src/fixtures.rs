@@ -40,6 +40,7 @@ pub fn blank_report() -> Report {
         purges: 1,
         backlog_bytes: 0,
         rows_read: 0,
+        counters: Vec::new(),
         replicas: Vec::new(),
         volumes: 3,
         volumes_deleted: 2,

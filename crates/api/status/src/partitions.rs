@@ -37,6 +37,20 @@ pub struct PartitionReport {
     pub problem: Option<String>,
 }
 
+/// The work and the size of one process's replica of a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReplicaCounters {
+    /// The partition's number.
+    pub partition: u8,
+    /// The commands that it has applied since it was opened. A mount's journal batch is one command.
+    pub applied_commands: u64,
+    /// The bytes that those commands take in the log.
+    pub command_bytes: u64,
+    /// Its rows, including old versions and tombstones that are not compacted yet.
+    pub stored_rows: u64,
+}
+
 states! {
     /// What a partition does.
     PartitionState {

@@ -460,6 +460,9 @@ pub struct MetadataReport {
     /// Rows that were looked up or scanned since the start.
     #[serde(default)]
     pub rows_read: u64,
+    /// The counters of each partition of which this process has a replica.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub counters: Vec<crate::partitions::ReplicaCounters>,
     /// The disk of this process's logs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<crate::metadata_disk::MetadataDisk>,

@@ -164,6 +164,11 @@ impl LsmRows {
         }
     }
 
+    /// The number of stored rows. Old versions and tombstones count until a merge drops them. Reads nothing from the disk.
+    pub fn stored_rows(&self) -> u64 {
+        self.now().tree.approximate_len() as u64
+    }
+
     /// Whether the last sync wrote nothing for lack of room; see [`Room::Measured`].
     pub fn is_deferred(&self) -> bool {
         self.now().is_deferred()

@@ -4,6 +4,7 @@
 use std::io;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::{Stream, StreamExt};
 use namespace::{Batch, Entry, Reply, Rows, RowsError};
@@ -55,7 +56,9 @@ pub(crate) struct Progress {
     /// The position up to which the rows are durable. The log may be purged up to there.
     pub(crate) synced: Mutex<Option<Applied>>,
     /// Commands that were applied since the partition was opened.
-    pub(crate) commands: std::sync::atomic::AtomicU64,
+    pub(crate) commands: AtomicU64,
+    /// The encoded size of the entries that had those commands.
+    pub(crate) command_bytes: AtomicU64,
 }
 
 impl Progress {
@@ -94,7 +97,10 @@ impl<R: RowStore, M: StateMachine> Machine<R, M> {
             EntryPayload::Blank | EntryPayload::Membership(_) => (Batch::new(), Vec::new()),
         };
         self.rows.commit(batch, Applied { position: Some(position), members })?;
-        self.progress.commands.fetch_add(replies.len() as u64, std::sync::atomic::Ordering::Relaxed);
+        self.progress.commands.fetch_add(replies.len() as u64, Ordering::Relaxed);
+        if let EntryPayload::Normal(proposal) = &entry.payload {
+            self.progress.command_bytes.fetch_add(proposal.0.len() as u64, Ordering::Relaxed);
+        }
         self.progress.applied.send_replace(Some(position));
         Ok(replies)
     }

@@ -126,6 +126,8 @@ pub struct PartitionStats {
     pub entries: u64,
     /// The number of commands applied since the partition was opened, including replayed ones.
     pub commands: u64,
+    /// The bytes that those commands take in the log, without its headers.
+    pub command_bytes: u64,
     /// The number of row store syncs since the partition was opened.
     pub syncs: u64,
     /// The last applied entry.
@@ -415,6 +417,7 @@ impl<R: RowStore> Partition<R> {
         PartitionStats {
             entries: self.counts.entries.load(Ordering::Relaxed),
             commands: self.progress.commands.load(Ordering::Relaxed),
+            command_bytes: self.progress.command_bytes.load(Ordering::Relaxed),
             syncs: self.counts.syncs.load(Ordering::Relaxed),
             applied: *self.progress.applied.borrow(),
             synced: self.progress.synced().and_then(|applied| applied.position),

@@ -4,6 +4,7 @@
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::{Registry, Unit};
+use status::partitions::ReplicaCounters;
 use status::{MetadataReport, MountReport, Report};
 use store::{DiskId, fragments_listed};
 
@@ -165,6 +166,15 @@ fn of_metadata(registry: &mut Registry, report: &Report) {
     );
     let help = "Metadata rows looked up or scanned since startup";
     counter(registry, "metadata_rows_read", help, None, "partition", raft(|m| m.rows_read));
+    let replicas = |count: fn(&ReplicaCounters) -> u64| {
+        let all = report.metadata.iter().flat_map(|metadata| &metadata.counters);
+        all.map(|replica| (replica.partition.to_string(), count(replica))).collect()
+    };
+    let help = "Commands that this process has applied to a partition since startup";
+    counter(registry, "metadata_applied_commands", help, None, "partition", replicas(|r| r.applied_commands));
+    let help = "Size of the applied commands in the partition's Raft log";
+    let bytes = replicas(|r| r.command_bytes);
+    counter(registry, "metadata_command", help, Some(Unit::Bytes), "partition", bytes);
     let help = "Sessions fenced after a node failure or evicted manually";
     counter(registry, "sessions_fenced", help, None, "partition", raft(|m| m.fenced_sessions));
     let help = "Scheduled metadata backups that failed since startup";

@@ -31,6 +31,11 @@ pub(super) fn register(gauges: &mut Gauges<'_>, report: &Report) {
     });
     let help = "Purged log entries that the leader keeps for replicas that lag";
     gauges.each("raft_backlog", help, Some(Unit::Bytes), "partition", &raft, |m| voter(m.backlog_bytes));
+    let replicas: Vec<_> = raft.iter().flat_map(|metadata| &metadata.counters).collect();
+    let help = "Rows that this process stores for a partition, including old versions until their compaction";
+    gauges.each("metadata_stored_rows", help, None, "partition", &replicas, |replica| {
+        (replica.partition.to_string(), replica.stored_rows)
+    });
     gauges
         .each("volumes", "Number of volumes, mounted or not", None, "partition", &raft, |m| voter(m.volumes));
     gauges.each("volumes_deleted", "Deleted volumes that still use space", None, "partition", &raft, |m| {

@@ -198,6 +198,10 @@ fn full() -> Report {
             disk: serde_json::from_str(r#"{"state": "slow", "latency_microseconds": 50000}"#)
                 .expect("a disk"),
             partitions,
+            counters: serde_json::from_str(
+                r#"[{"stored_rows": 2}, {"partition": 1, "applied_commands": 3, "command_bytes": 4, "stored_rows": 5}]"#,
+            )
+            .expect("counters"),
             ..rest
         }),
         bucket,
@@ -347,6 +351,19 @@ fn only_the_leader_exports_the_state_of_replicas_and_disks() {
         "state=\"away\"} 0",
     ] {
         assert!(leader.contains(line) && !follower.contains(line), "{line} in\n{leader}\n{follower}");
+    }
+}
+
+#[test]
+fn a_follower_exports_the_counters_of_each_of_its_partitions() {
+    let text = text(&Report { placement: None, ..full() }, Vec::new(), &[]);
+    for line in [
+        r#"applied_commands_total{partition="1"} 3"#,
+        r#"command_bytes_total{partition="1"} 4"#,
+        r#"stored_rows{partition="0"} 2"#,
+        r#"stored_rows{partition="1"} 5"#,
+    ] {
+        assert!(text.contains(&format!("\nholdfast_metadata_{line}\n")), "no {line} in\n{text}");
     }
 }
 

@@ -186,6 +186,7 @@ pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
         applied: watch::Sender::new(applied.position),
         synced: Mutex::new(Some(applied)),
         commands: 0.into(),
+        command_bytes: 0.into(),
     });
     let adapter = Machine {
         rows: rows.clone(),

@@ -122,7 +122,7 @@ fn many_callers_share_entries() {
             assert_eq!(call.await, Ok(Reply::Left(1)));
         }
         let stats = partition.stats();
-        assert_eq!(stats.commands, 1000);
+        assert_eq!((stats.commands, stats.command_bytes), (1000, 12_000));
         assert!((2..=6).contains(&stats.entries), "{stats:?}");
     });
 }
