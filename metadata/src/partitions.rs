@@ -11,12 +11,14 @@
 //! | `exchange` | on both leaders: what they tell each other twice a second |
 //! | `link` | on the main leader: its calls to one partition, and whether that partition is up |
 //! | `coordinator`, `contact` | on the main leader: growth and the balance of leaders; the task that keeps in touch with one partition |
+//! | `copiers` | on the main leader: has the other leaders copy data for repacking |
 //! | `router` | on the main leader: all partitions as one metadata service |
 //! | `unified` | on the main leader: all partitions as one namespace, for the bucket sync |
 //! | `report` | on the main leader: the partitions in the status document |
 
 mod contact;
 mod coordinator;
+mod copiers;
 mod exchange;
 mod host;
 mod leader;

@@ -96,6 +96,8 @@ impl Prepared {
         let Prepared { routes, wire, addresses: known, own, term } = self;
         let (transfer, tasks, changing) = Default::default();
         let coordinator = Arc::new(Coordinator { around, routes, wire, term, transfer, tasks, changing });
+        let weak = Arc::downgrade(&coordinator);
+        coordinator.driver().set_copiers(move |volume| weak.upgrade()?.copier(volume));
         let running = Arc::clone(&coordinator);
         coordinator.tasks.lock().spawn(async move { running.run(known, own).await });
         coordinator

@@ -14,7 +14,7 @@ use identity::{Credentials, Name};
 use meta_client::protocol::Response;
 use namespace::Partitions;
 use parking_lot::Mutex;
-use remote::{Channel, PartitionCall, Replicas};
+use remote::{Channel, CopyServer, PartitionCall, Replicas};
 use rpc::{BoxFuture, Limits, Refused, RefusedCode};
 use tokio::task::JoinHandle;
 use types::ByteSize;
@@ -39,6 +39,7 @@ pub(crate) struct Host {
     /// `None` once the process is stopping.
     hosted: tokio::sync::Mutex<Option<BTreeMap<u8, Hosted>>>,
     leaders: Arc<Mutex<BTreeMap<u8, Arc<PartitionLeader>>>>,
+    copies: Arc<CopyServer>,
 }
 
 enum Hosted {
@@ -64,7 +65,8 @@ impl Host {
     ) -> Arc<Host> {
         let (data, hosted) = (data.to_owned(), tokio::sync::Mutex::new(Some(BTreeMap::new())));
         let options = Options { used: true, ..options };
-        let host = Arc::new(Host { main, data, address, options, who, hosted, leaders: Arc::default() });
+        let (leaders, copies) = (Arc::default(), CopyServer::new(Arc::clone(&who)));
+        let host = Arc::new(Host { main, data, address, options, who, hosted, leaders, copies });
         host.adjust().await;
         tokio::spawn(keep_adjusting(Arc::downgrade(&host)));
         host
@@ -95,7 +97,7 @@ impl Host {
         if let Some((leader, replica)) =
             leader.filter(|leader| leader.began() <= connected).zip(replica.as_ref())
         {
-            return remote::unless_stalled(replica.stalled(), || leader.answer(peer, call));
+            return remote::unless_stalled(replica.stalled(), || leader.answer(peer, call, &self.copies));
         }
         let elsewhere = |standing: crate::LeaderInfo| Refused {
             code: RefusedCode::Elsewhere,

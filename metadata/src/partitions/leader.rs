@@ -11,7 +11,7 @@ use meta_client::MetaService;
 use meta_client::protocol::{Request, Response};
 use namespace::Partitions;
 use parking_lot::Mutex;
-use remote::{Channel, PartitionCall, node_number};
+use remote::{Channel, CopyServer, PartitionCall, node_number};
 use rpc::{BoxFuture, Refused, RefusedCode};
 use tokio::task::JoinHandle;
 
@@ -162,11 +162,16 @@ impl PartitionLeader {
         self: Arc<Self>,
         peer: &Name,
         call: PartitionCall,
+        copies: &Arc<CopyServer>,
     ) -> BoxFuture<Result<Vec<u8>, Refused>> {
         let (served, role) = match call.channel {
             Channel::Exchange { term } => {
                 return Box::pin(async move { self.exchange(term, &call.body).await });
             }
+            Channel::Copy { term } if self.known.lock().main_term > Some(term) => {
+                return Box::pin(std::future::ready(Err(deposed_main_leader())));
+            }
+            Channel::Copy { .. } => return Arc::clone(copies).answer(call.partition, call.body),
             Channel::Leader { term, fences } => match self.known.lock().main_term {
                 Some(known) if term < known => {
                     return Box::pin(std::future::ready(Err(deposed_main_leader())));

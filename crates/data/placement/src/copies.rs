@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use meta_client::MetaService;
 use namespace::{Answer, ExtentRow, Query, SlotState};
 use store::{Checked, DiskId, FetchError, Put, PutError, ReadError, Source};
-use types::{ExtentId, FragmentId, FragmentKind, LayoutId, Redundancy, SHARDS_MAX};
+use types::{Epoch, ExtentId, FragmentId, FragmentKind, LayoutId, Redundancy, SHARDS_MAX};
 
 use crate::driver::{Driver, DriverError};
 
@@ -37,6 +37,12 @@ pub(crate) fn sources_in(group: &Group, extent: ExtentId, layout: LayoutId) -> V
     slots.into_iter().filter_map(source).collect()
 }
 
+/// Checksums a fragment for its put.
+pub(crate) fn put_of(id: FragmentId, epoch: Epoch, stored_len: u32, bytes: &[u8]) -> Put {
+    let block_crcs = block_crcs(bytes);
+    Put { id, epoch, stored_len, content_crc: content_crc(&block_crcs), block_crcs }
+}
+
 /// Writes the fragments of some slots of a group from an extent's stored bytes, in place of any that are there.
 pub(crate) async fn put(
     extent: ExtentId,
@@ -48,9 +54,8 @@ pub(crate) async fn put(
     let fragments = store::fragments_of(stored, FragmentKind::needing(to.needed), slots);
     let stored_len = to.redundancy().fragment_len(stored.len() as u32);
     let puts = slots.iter().zip(fragments).map(|(index, bytes)| async move {
-        let (slot, block_crcs) = (&to.slots[*index], block_crcs(&bytes));
-        let (id, content_crc) = (to.fragment(extent, layout, *index), content_crc(&block_crcs));
-        let put = Put { id, epoch: to.epoch, stored_len, content_crc, block_crcs };
+        let slot = &to.slots[*index];
+        let put = put_of(to.fragment(extent, layout, *index), to.epoch, stored_len, &bytes);
         let put = async { slot.store.as_ref().ok_or(device::IoError::Gone)?.replace(put, vec![bytes]).await };
         put.await.map_err(|error| (slot.disk, error))
     });

@@ -19,7 +19,7 @@
 //! | `recovery` | groups without a complete slot, the search after a restore, and the removal of empty groups |
 //! | `scrub`, `repair` | scrub: every copy is read within a period, to find bit rot; bad copies are replaced by good ones |
 //! | `reclaim`, `cleanup`, `sweep`, `strays` | garbage collection: dead extents; which other fragments may go; the tasks that look for those |
-//! | `repack` | frees the dead bytes of extents |
+//! | `repack` | frees the dead bytes of extents; another process may copy the data for it |
 //! | `background`, `scans`, `stats` | the background tasks and their rate limits; the budget of all scans; their counters |
 //! | `check`, `verify`, `copies` | what can be read, and with how many copies; the checksums of a stopped machine; finding and comparing stored copies |
 
@@ -70,6 +70,9 @@ pub use offload::{BlobSearch, BlobsSearched, DRILL, IsNeeded, Offload, OrderHand
 pub use presence::{AbsenceTimeouts, FragmentsStamp};
 pub use provisioner::GroupProvisioner;
 pub use reclaim::{Reclaim, ReclaimError};
+pub use repack::copier::{
+    CandidateRead, CandidatesRead, CarrierWrite, Copier, HeldFrames, Remains, Written, read_candidates,
+};
 pub use repack::{Repack, RepackStep};
 pub use repair::{Repair, RepairError, Repaired};
 pub use scans::{Scan, ScanBudget};

@@ -7,10 +7,13 @@
 //! 2. It joins the rest into carriers, and stores those like any new extent.
 //! 3. One command moves the members. Reclaim then frees their old copies.
 //!
+//! Another process may handle the bytes of the first two; see `copier`.
+//!
 //! A carrier that is not committed is garbage once its counter is settled or its session is fenced. So an interrupted step leaves
 //! nothing to undo, and only the metadata service says which carriers may be deleted.
 
 mod carriers;
+pub(crate) mod copier;
 mod disks;
 mod effort;
 
@@ -18,6 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use extents::Group;
 use futures_util::future::join_all;
 use meta_client::VolumeWatch;
 use namespace::{
@@ -26,7 +30,8 @@ use namespace::{
 };
 use types::{EXTENT_MAX, ExtentId, Feature, SessionId, VolumeId};
 
-use self::carriers::Kind;
+use self::carriers::{Kind, Load};
+use self::copier::{CandidatesRead, Copier, HeldFrames, Written, read_candidates};
 use self::disks::Targets;
 use self::effort::{Effort, Growth};
 use crate::driver::{Driver, DriverError};
@@ -52,6 +57,9 @@ const RETRY: Duration = Duration::from_secs(10);
 /// How long an extent that could not be read is left alone, and how many such extents of a volume are remembered.
 const UNREADABLE_FOR: Duration = Duration::from_secs(60);
 const UNREADABLE_MAX: usize = 4_096;
+
+/// How long this process copies a volume's data itself after any failure of another one, which may not reach all disks.
+const COPY_HERE_FOR: Duration = Duration::from_secs(60);
 
 /// What a step has done.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -86,6 +94,8 @@ struct Progress {
     limit: Option<u32>,
     unreadable: BTreeMap<ExtentId, Duration>,
     growth: Growth,
+    /// No other process copies its data before this time.
+    copies_here_until: Duration,
 }
 
 impl Repack {
@@ -100,7 +110,7 @@ impl Repack {
     }
 
     /// Takes one step for each volume that has changed or is due. A volume that fails holds up no other, and is reported if nothing
-    /// else could be done.
+    /// else could be done. Volumes whose data different processes copy take their steps at the same time.
     #[border::boxed]
     pub async fn step(&mut self) -> Result<RepackStep, DriverError> {
         if !self.driver.has(Feature::Repacking) {
@@ -113,22 +123,43 @@ impl Repack {
             }
             self.watch.done(id);
         }
-        let (now, mut view) = (self.driver.elapsed(), None);
-        let (mut done, mut failure) = (RepackStep::Idle, None);
+        let (driver, stats, takes_all) = (self.driver.as_ref(), self.stats.as_ref(), self.takes_all);
+        let (now, copiers) = (driver.elapsed(), driver.hints().copiers.clone());
+        let mut lanes = BTreeMap::<Option<String>, Vec<Step<'_>>>::new();
         for (id, progress) in &mut self.volumes {
-            if progress.due.is_none_or(|due| now < due) || !self.driver.service().is_reachable(*id) {
+            if progress.due.is_none_or(|due| now < due) || !driver.service().is_reachable(*id) {
                 continue;
             }
-            let (driver, stats, takes_all) = (self.driver.as_ref(), self.stats.as_ref(), self.takes_all);
-            let mut step = Step { driver, stats, takes_all, volume: *id, progress };
-            match step.run(&mut view).await {
-                Ok(step) => done = done.max(step),
-                Err(error) => (progress.due, failure) = (Some(now + RETRY), Some(error)),
-            }
+            let copier =
+                copiers.as_ref().filter(|_| progress.copies_here_until <= now).and_then(|of| of(*id));
+            let lane = lanes.entry(copier.as_ref().map(|copier| copier.address().to_owned())).or_default();
+            lane.push(Step { driver, stats, takes_all, volume: *id, progress, copier });
+        }
+        let mut running = Vec::new();
+        for steps in lanes.into_values() {
+            running.push(run_lane(steps, now));
+        }
+        let (mut done, mut failure) = (RepackStep::Idle, None);
+        for (step, error) in join_all(running).await {
+            (done, failure) = (done.max(step), error.or(failure));
         }
         failure.filter(|_| done == RepackStep::Idle).map_or(Ok(done), Err)
     }
 }
+
+/// Takes steps one after the other. Returns the most that one has done, and the last failure.
+async fn run_lane(steps: Vec<Step<'_>>, now: Duration) -> (RepackStep, Option<DriverError>) {
+    let (mut done, mut failure, mut view) = (RepackStep::Idle, None, None);
+    for mut step in steps {
+        match step.run(&mut view).await {
+            Ok(step) => done = done.max(step),
+            Err(error) => (step.progress.due, failure) = (Some(now + RETRY), Some(error)),
+        }
+    }
+    (done, failure)
+}
+
+type LoadsByKind = Vec<Vec<Load>>;
 
 /// One step for one volume.
 struct Step<'a> {
@@ -137,6 +168,8 @@ struct Step<'a> {
     takes_all: bool,
     volume: VolumeId,
     progress: &'a mut Progress,
+    /// The process that copies the data, unless it is this one.
+    copier: Option<Arc<dyn Copier>>,
 }
 
 impl Step<'_> {
@@ -224,13 +257,12 @@ impl Step<'_> {
                 kinds.entry(targets.kind_of(&candidate.row)).or_default().push(candidate);
             }
         }
-        let (limit, mut planned) = (self.progress.limit.unwrap_or(EXTENT_MAX as u32), Vec::new());
-        for candidates in kinds.into_values().filter(|candidates| carriers::may_gain(candidates)) {
-            let (remains, unreadable) = disks::read(self.driver, candidates).await;
-            let until = self.driver.elapsed() + UNREADABLE_FOR;
-            let room = UNREADABLE_MAX.saturating_sub(self.progress.unreadable.len());
-            self.progress.unreadable.extend(unreadable.into_iter().take(room).map(|id| (id, until)));
-            for load in carriers::join(remains, limit) {
+        let kinds: Vec<_> = kinds.into_values().filter(|candidates| carriers::may_gain(candidates)).collect();
+        let Some((kinds, frames)) = self.read(kinds).await else { return Ok(false) };
+        let limit = self.progress.limit.unwrap_or(EXTENT_MAX as u32);
+        let mut planned = Vec::<(Load, Group)>::new();
+        for loads in kinds {
+            for load in carriers::join(loads, limit) {
                 planned.extend(targets.choose(&load).map(|group| (load, group)));
             }
         }
@@ -249,14 +281,24 @@ impl Step<'_> {
             .map(|(counter, (load, group))| load.carrier(ExtentId { volume, session, counter }, group.id))
             .collect();
         let rows: Vec<ExtentRow> = carriers.iter().map(|carrier| carrier.row).collect();
-        let puts = rows.iter().zip(&planned).map(|(row, (load, group))| disks::put(row, &load.bytes, group));
-        let outcomes = join_all(puts).await;
-        self.progress.limit = match outcomes.iter().any(disks::lacks_space) {
+        let writes: Vec<_> =
+            rows.iter().zip(&planned).map(|(row, (load, group))| disks::write_of(row, load, group)).collect();
+        let outcomes = frames.write(writes).await;
+        if outcomes.contains(&Written::Failed) {
+            self.copy_here();
+        }
+        self.progress.limit = match outcomes.contains(&Written::NoSpace) {
             true => Some((limit / 2).max(CARRIER_MIN)),
             false => Some(limit * 2).filter(|limit| u64::from(*limit) < EXTENT_MAX),
         };
-        let carriers = carriers.into_iter().zip(&outcomes).filter(|(_, put)| put.is_ok()).map(|(one, _)| one);
-        let commit = PackingChange::Commit { session, settled, carriers: carriers.collect() };
+        let mut stored = Vec::new();
+        for (mut carrier, outcome) in carriers.into_iter().zip(outcomes) {
+            if let Written::Stored(content_crc) = outcome {
+                carrier.row.content_crc = content_crc;
+                stored.push(carrier);
+            }
+        }
+        let commit = PackingChange::Commit { session, settled, carriers: stored };
         let committed = self.change(commit).await;
         self.progress.session = committed.is_ok().then_some((session, settled));
         let garbage = disks::delete_garbage(self.driver, &rows).await?;
@@ -264,6 +306,45 @@ impl Step<'_> {
         let kept = || rows.iter().filter(|row| !garbage.contains(&row.id));
         add(&self.stats.repacked_bytes, kept().map(|row| u64::from(row.stored_len)).sum());
         Ok(kept().next().is_some())
+    }
+
+    /// Reads the candidates of each kind. Returns what survives of them, by kind; `None` if nothing was read.
+    async fn read(&mut self, kinds: Vec<Vec<Candidate>>) -> Option<(LoadsByKind, Box<dyn HeldFrames>)> {
+        let (mut loads, mut rows, mut reads) = (LoadsByKind::new(), Vec::new(), Vec::new());
+        for candidates in kinds {
+            for candidate in candidates {
+                rows.push((loads.len(), candidate.row));
+                reads.push(disks::read_of(self.driver, candidate));
+            }
+            loads.push(Vec::new());
+        }
+        let read = match self.copier.clone() {
+            _ if reads.is_empty() => return None,
+            Some(copier) => copier.read(reads).await,
+            None => Some(read_candidates(reads).await),
+        };
+        let Some(CandidatesRead { remains, frames }) = read else {
+            self.copy_here();
+            return None;
+        };
+        for (part, ((kind, row), remains)) in (0..).zip(rows.into_iter().zip(remains)) {
+            match remains {
+                Some(remains) => loads[kind].push(Load::of(row, part, remains)),
+                None if self.copier.is_some() => self.copy_here(),
+                None if self.progress.unreadable.len() < UNREADABLE_MAX => {
+                    self.progress.unreadable.insert(row.id, self.driver.elapsed() + UNREADABLE_FOR);
+                }
+                None => {}
+            }
+        }
+        Some((loads, frames))
+    }
+
+    /// Notes that data could not be read or written.
+    fn copy_here(&mut self) {
+        if self.copier.is_some() {
+            self.progress.copies_here_until = self.driver.elapsed() + COPY_HERE_FOR;
+        }
     }
 
     /// Draws a session, and has the sweep look for what the previous one has left behind.

@@ -24,6 +24,7 @@
 //! | `mover` | an agent as a way to the bucket |
 //! | `replicas` | the transport of Raft messages |
 //! | `wire`, `partition_calls` | a mount's client for the metadata service; calls to the partitions other than 0 |
+//! | `repacking` | copying for repacking, on the leader of a partition |
 //! | `places` | DNS resolution |
 //! | `messages`, `recode` | the protobuf fields of RPC messages; their numbers are in the crate `message-kinds` |
 
@@ -52,6 +53,7 @@ mod recode;
 mod redirect;
 mod relay;
 mod remote_store;
+mod repacking;
 mod replicas;
 mod storage_link;
 #[cfg(test)]
@@ -75,6 +77,7 @@ pub use partition_calls::{Channel, PartitionCall, PartitionLinks};
 pub use places::{changing_places, places};
 pub use redirect::{Redirect, Replica, unless_stalled};
 pub use relay::Relay;
+pub use repacking::{CopyServer, RemoteCopier};
 pub use replicas::Replicas;
 pub use storage_link::unreachable_storage_addresses;
 pub use uplink::Uplink;

@@ -11,7 +11,7 @@ use store::{FragmentStore, StoreAddress};
 use crate::agent_link::AgentLink;
 use crate::remote_store::{RemoteStore, Said};
 
-/// The capacity of the LRU cache of connections.
+/// The default capacity of the LRU cache of connections.
 const KEPT: usize = 16;
 
 /// The extra connections of a link to another agent. A rebuild reads from many agents, so it needs fewer than a client.
@@ -21,6 +21,7 @@ const EXTRA_LANES: usize = 2;
 pub(crate) struct PeerAgents {
     who: Arc<Credentials>,
     limits: Limits,
+    capacity: usize,
     /// Least recently used first.
     links: Mutex<Vec<(SocketAddr, Arc<AgentLink>)>>,
 }
@@ -28,7 +29,12 @@ pub(crate) struct PeerAgents {
 impl PeerAgents {
     pub(crate) fn new(who: Arc<Credentials>, limits: Limits) -> PeerAgents {
         let limits = Limits { extra_lanes: ExtraLanes::at_most(EXTRA_LANES), ..limits };
-        PeerAgents { who, limits, links: Mutex::default() }
+        PeerAgents { who, limits, capacity: KEPT, links: Mutex::default() }
+    }
+
+    /// Sets the capacity of the cache.
+    pub(crate) fn keeping(self, capacity: usize) -> PeerAgents {
+        PeerAgents { capacity, ..self }
     }
 
     /// Returns the store of a disk at an address that a peer has sent. It connects only to an agent with a certificate
@@ -44,7 +50,7 @@ impl PeerAgents {
         let known = links.iter().position(|(known, _)| *known == at).map(|known| links.remove(known));
         let new = || AgentLink::new(at, Arc::clone(&self.who), self.limits.clone());
         let link = known.map_or_else(new, |(_, link)| link);
-        if links.len() >= KEPT {
+        if links.len() >= self.capacity {
             links.remove(0);
         }
         links.push((at, Arc::clone(&link)));

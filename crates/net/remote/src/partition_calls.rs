@@ -35,6 +35,11 @@ pub enum Channel {
         /// The term of that leader.
         term: u64,
     },
+    /// A request of the leader of partition 0 to a [`CopyServer`](crate::CopyServer).
+    Copy {
+        /// The term of that leader.
+        term: u64,
+    },
 }
 
 /// A call to a partition.
@@ -56,6 +61,7 @@ impl PartitionCall {
             Channel::Leader { term, fences: true } => (3, term),
             Channel::Leader { term, fences: false } => (4, term),
             Channel::Exchange { term } => (5, term),
+            Channel::Copy { term } => (6, term),
         };
         let mut head = self.body;
         head.extend_from_slice(&term.to_le_bytes());
@@ -73,6 +79,7 @@ impl PartitionCall {
             (3, term) => Channel::Leader { term, fences: true },
             (4, term) => Channel::Leader { term, fences: false },
             (5, term) => Channel::Exchange { term },
+            (6, term) => Channel::Copy { term },
             _ => return Err(malformed()),
         };
         head.truncate(head.len() - 10);
@@ -136,8 +143,9 @@ mod tests {
         let call = |channel| PartitionCall { partition: 3, channel, body: b"ab".to_vec() };
         let exchange = Channel::Exchange { term: 7 };
         assert_eq!(call(exchange).into_message().head, b"ab\x07\0\0\0\0\0\0\0\x05\x03");
+        let copy = Channel::Copy { term: 7 };
         let leader = |fences| Channel::Leader { term: 7, fences };
-        for channel in [Channel::Client, Channel::Raft, leader(true), leader(false), exchange] {
+        for channel in [Channel::Client, Channel::Raft, leader(true), leader(false), exchange, copy] {
             let parsed = PartitionCall::parse(call(channel).into_message().head).ok();
             assert_eq!(parsed, Some(call(channel)));
             assert_eq!(call(channel).is_allowed(Role::Client), channel == Channel::Client);
@@ -148,7 +156,7 @@ mod tests {
             &b"short"[..],
             b"\0\0\0\0\0\0\0\0\x01\x00",
             b"\0\0\0\0\0\0\0\0\x01\x10",
-            b"\0\0\0\0\0\0\0\0\x06\x01",
+            b"\0\0\0\0\0\0\0\0\x07\x01",
         ] {
             assert!(PartitionCall::parse(bad.to_vec()).is_err(), "{bad:?}");
         }

@@ -10,6 +10,7 @@ mod levels;
 mod locality;
 mod on_demand;
 mod refused;
+mod repacking;
 mod request_ids;
 mod space;
 mod storage_network;

@@ -4,6 +4,7 @@ mod damage;
 mod features;
 mod outage;
 mod procedures;
+mod work;
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -32,8 +33,9 @@ type Case = fn(&Run, &mut Lab) -> anyhow::Result<()>;
 
 /// The cases, on a cluster of their own. Each builds on the previous ones.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let cases: [(&str, Case); 11] = [
+    let cases: [(&str, Case); 12] = [
         ("one partition grows to four under load, and new volumes commit on all", grows),
+        ("each replica counts its work, and a partition's leader copies for repacking", work::is_divided),
         ("writers in another partition go on whichever replica is killed", fails_over),
         (
             "snapshots, clones, policies and eviction work in another partition",

@@ -10,6 +10,7 @@ use types::{Feature, GroupId, LayoutId, VolumeId};
 
 use super::Driver;
 use crate::records::RATE_LIMIT;
+use crate::repack::copier::Copiers;
 
 /// Jobs may be this far ahead of their rate limit, because they look again only once a second when they wait.
 const BURST: Duration = Duration::from_secs(1);
@@ -60,6 +61,8 @@ pub(crate) struct Hints {
     pub(crate) footprints: BTreeMap<VolumeId, BTreeMap<Option<types::DeviceClass>, u64>>,
     /// See [`Driver::set_node_names`].
     pub(crate) node_names: Option<NodeNames>,
+    /// See [`Driver::set_copiers`].
+    pub(crate) copiers: Option<Copiers>,
     /// Volumes whose files may have wrong labels now, after a rollback or a replicated move.
     pub(crate) to_review: BTreeSet<VolumeId>,
     /// The groups that stand in for classes with too few nodes left, each with those classes.

@@ -1,9 +1,9 @@
-//! Turns the stored bytes of candidates into carriers. It does no I/O.
+//! Joins what survives of candidates into carriers. It does no I/O.
 
-use checksum::{block_crcs, content_crc};
-use codec::DecodeError;
 use namespace::{Candidate, Carrier, ExtentRow, MEMBERS_MAX, Moved};
 use types::{BLOCK, Codec, EXTENT_MAX, ExtentId, GroupId, LayoutId};
+
+use super::copier::Remains;
 
 /// Only candidates of one kind share a carrier.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -19,7 +19,9 @@ pub(super) struct Kind {
 pub(super) struct Load {
     /// The first of these candidates.
     pub(super) like: ExtentRow,
-    pub(super) bytes: Vec<u8>,
+    /// Their positions among the candidates that were read.
+    pub(super) parts: Vec<u32>,
+    len: u32,
     members: Vec<Moved>,
     /// The space that the candidates take, before redundancy.
     pub(super) freed: u64,
@@ -36,38 +38,29 @@ pub(super) fn may_gain(candidates: &[Candidate]) -> bool {
 }
 
 impl Load {
-    /// What survives of a candidate with these stored bytes.
-    pub(super) fn of(candidate: &Candidate, stored: &[u8]) -> Result<Load, DecodeError> {
-        let (like, mut bytes, mut members) = (candidate.row, Vec::new(), Vec::new());
-        for survivor in &candidate.survivors {
-            let frames = stored.get(survivor.offset as usize..).ok_or(DecodeError::Damaged)?;
-            let (codec, kept) =
-                codec::thin(&survivor.codec, survivor.plain_len, frames, &survivor.kept, &survivor.used)?;
-            let offset = bytes.len() as u32;
-            members.push(Moved { id: survivor.id, source: like.id, codec, offset, kept: survivor.used });
-            bytes.extend(kept);
-        }
-        Ok(Load { like, bytes, members, freed: footprint(like.stored_len.into()) })
+    /// What survives of the candidate with this row and position.
+    pub(super) fn of(like: ExtentRow, part: u32, Remains { len, members }: Remains) -> Load {
+        Load { like, parts: vec![part], len, members, freed: footprint(like.stored_len.into()) }
     }
 
     fn append(&mut self, other: Load) {
-        let shift = self.bytes.len() as u32;
+        let shift = self.len;
         self.members
             .extend(other.members.iter().map(|moved| Moved { offset: moved.offset + shift, ..*moved }));
-        self.bytes.extend(other.bytes);
+        self.parts.extend(other.parts);
+        self.len += other.len;
         self.freed += other.freed;
     }
 
     /// Its row, for choosing a group. The ID and the location are still those of the first candidate.
     pub(super) fn unplaced(&self) -> ExtentRow {
         let codec = Codec::PLAIN.labeled(self.like.codec.label()).with_class(self.like.codec.class());
-        let len = self.bytes.len() as u32;
-        ExtentRow { codec, plain_len: len, stored_len: len, blob: None, ..self.like }
+        ExtentRow { codec, plain_len: self.len, stored_len: self.len, blob: None, ..self.like }
     }
 
+    /// Its checksum is 0 until it has been written.
     pub(super) fn carrier(&self, id: ExtentId, group: GroupId) -> Carrier {
-        let content_crc = content_crc(&block_crcs(&self.bytes));
-        let row = ExtentRow { id, group, layout: LayoutId(0), content_crc, ..self.unplaced() };
+        let row = ExtentRow { id, group, layout: LayoutId(0), content_crc: 0, ..self.unplaced() };
         Carrier { row, members: self.members.clone() }
     }
 }
@@ -75,16 +68,15 @@ impl Load {
 /// Joins loads up to `limit` bytes each. Leaves out those that would free no block.
 pub(super) fn join(loads: Vec<Load>, limit: u32) -> Vec<Load> {
     let mut joined: Vec<Load> = Vec::new();
-    for load in loads.into_iter().filter(|load| (1..=EXTENT_MAX as usize).contains(&load.bytes.len())) {
+    for load in loads.into_iter().filter(|load| (1..=EXTENT_MAX).contains(&u64::from(load.len))) {
         let has_room = |other: &&mut Load| {
-            other.bytes.len() + load.bytes.len() <= limit as usize
-                && other.members.len() + load.members.len() <= MEMBERS_MAX
+            other.len + load.len <= limit && other.members.len() + load.members.len() <= MEMBERS_MAX
         };
         match joined.iter_mut().find(has_room) {
             Some(other) => other.append(load),
             None => joined.push(load),
         }
     }
-    joined.retain(|load| footprint(load.bytes.len() as u64) < load.freed);
+    joined.retain(|load| footprint(load.len.into()) < load.freed);
     joined
 }

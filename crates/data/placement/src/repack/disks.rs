@@ -1,15 +1,14 @@
-//! Repacking's work on the disks: reading candidates, choosing groups for carriers, and storing and deleting those.
+//! Repacking's work on the disks: where to read candidates, the groups for carriers, and deleting unused carriers.
 
 use std::collections::BTreeSet;
 
 use extents::Group;
 use futures_util::future::join_all;
-use futures_util::{StreamExt, stream};
 use namespace::{Answer, Candidate, ExtentRow, Query};
-use store::{DiskId, PutError};
 use types::{ExtentId, Redundancy, label_bits};
 
 use super::carriers::{Kind, Load};
+use super::copier::{CandidateRead, CarrierWrite};
 use super::effort::Effort;
 use crate::copies;
 use crate::destinations::Destinations;
@@ -17,9 +16,6 @@ use crate::driver::{Driver, DriverError};
 use crate::extent_policy::ExtentPolicies;
 use crate::relocate::footprint;
 use crate::view::{GroupView, View};
-
-/// Candidates that are read at once.
-const READS_AT_ONCE: usize = 16;
 
 /// The groups that one step writes to.
 pub(super) struct Targets<'a> {
@@ -137,31 +133,20 @@ impl<'a> Targets<'a> {
     }
 }
 
-/// What survives of each candidate that can be read and verified, and the IDs of the others.
-pub(super) async fn read(driver: &Driver, candidates: Vec<Candidate>) -> (Vec<Load>, Vec<ExtentId>) {
-    let read = |candidate: Candidate| async move {
-        let row = candidate.row;
-        let sources = driver.group(row.group).map(|group| copies::sources_in(&group, row.id, row.layout));
-        let sources = sources.unwrap_or_default();
-        let stored = store::assemble_in_background(&sources, row.stored_len, Some(row.content_crc));
-        stored.await.ok().and_then(|stored| Load::of(&candidate, &stored).ok()).ok_or(row.id)
-    };
-    let outcomes: Vec<_> = stream::iter(candidates).map(read).buffered(READS_AT_ONCE).collect().await;
-    let unreadable = outcomes.iter().filter_map(|outcome| outcome.as_ref().err().copied()).collect();
-    (outcomes.into_iter().flatten().collect(), unreadable)
+/// Where a candidate can be read.
+pub(super) fn read_of(driver: &Driver, candidate: Candidate) -> CandidateRead {
+    let row = candidate.row;
+    let sources = driver.group(row.group).map(|group| copies::sources_in(&group, row.id, row.layout));
+    CandidateRead { candidate, sources: sources.unwrap_or_default() }
 }
 
-/// The outcome of storing a carrier.
-pub(super) type Stored = Result<(), (DiskId, PutError)>;
-
-/// Stores a carrier in every present slot of its group.
-pub(super) async fn put(row: &ExtentRow, bytes: &[u8], group: &Group) -> Stored {
-    let slots: Vec<usize> = group.present().map(|(index, _)| index).collect();
-    copies::put(row.id, row.layout, bytes, group, &slots).await
-}
-
-pub(super) fn lacks_space(stored: &Stored) -> bool {
-    matches!(stored, Err((_, PutError::NoSpace(_))))
+/// A carrier goes to every present slot of its group. If one of them cannot be reached, it gets no targets, and so fails.
+pub(super) fn write_of(row: &ExtentRow, load: &Load, group: &Group) -> CarrierWrite {
+    let targets: Option<Vec<_>> = group
+        .present()
+        .map(|(index, slot)| Some((slot.store.clone()?, group.fragment(row.id, row.layout, index))))
+        .collect();
+    CarrierWrite { parts: load.parts.clone(), epoch: group.epoch, targets: targets.unwrap_or_default() }
 }
 
 /// Deletes those of these carriers that will never have a row, and returns their IDs. The sweep deletes what this misses.

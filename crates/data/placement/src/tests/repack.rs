@@ -1,14 +1,21 @@
 //! Repacking, interrupted at each of its stages.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use extents::CurrentRow;
 use meta_client::memory::Fault;
 use namespace::{Command, ExtentRow, PlacementChange};
+use store::StoreFuture;
+use tokio::sync::Barrier;
 use types::FEATURE_LEVEL;
 
 use super::{Cluster, LEN, Mount};
-use crate::{Driver, Reclaim, Repack, RepackStep, Sweep};
+use crate::{
+    CandidateRead, CandidatesRead, CarrierWrite, Copier, Driver, HeldFrames, Reclaim, Repack, RepackStep,
+    Sweep, Written, read_candidates,
+};
 
 const FILES: u64 = 16;
 
@@ -82,6 +89,103 @@ async fn a_new_leader_leaves_nothing_of_an_interrupted_step() {
         assert_readable(&mount, &rows).await;
         settle(&cluster, &driver).await;
         assert!(cluster.fragments() <= 1 + usize::from(has_begun), "after {fault:?}");
+        assert_readable(&mount, &rows).await;
+    }
+}
+
+/// What goes wrong in another process.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Trouble {
+    NoAnswer,
+    NoSources,
+    LostReply,
+}
+
+/// Another process, which counts the candidates that it is sent. Each read first waits at the barrier.
+struct Elsewhere {
+    address: String,
+    trouble: Option<Trouble>,
+    candidates: Arc<AtomicUsize>,
+    barrier: Arc<Barrier>,
+}
+
+/// Writes the carriers, and reports failures.
+struct LostReply(Box<dyn HeldFrames>);
+
+impl HeldFrames for LostReply {
+    fn write(self: Box<Self>, carriers: Vec<CarrierWrite>) -> StoreFuture<Vec<Written>> {
+        let written = self.0.write(carriers);
+        Box::pin(async move { vec![Written::Failed; written.await.len()] })
+    }
+}
+
+impl Copier for Elsewhere {
+    fn address(&self) -> &str {
+        &self.address
+    }
+
+    fn read(&self, mut reads: Vec<CandidateRead>) -> StoreFuture<Option<CandidatesRead>> {
+        self.candidates.fetch_add(reads.len(), Ordering::Relaxed);
+        let (trouble, barrier) = (self.trouble, Arc::clone(&self.barrier));
+        if trouble == Some(Trouble::NoSources) {
+            reads.iter_mut().for_each(|read| read.sources.clear());
+        }
+        Box::pin(async move {
+            barrier.wait().await;
+            let mut read = read_candidates(reads).await;
+            if trouble == Some(Trouble::LostReply) {
+                read.frames = Box::new(LostReply(read.frames));
+            }
+            (trouble != Some(Trouble::NoAnswer)).then_some(read)
+        })
+    }
+}
+
+/// Gives each volume a copier of its own, whose reads wait until `together` of them have begun. Returns the count of candidates.
+fn copy_elsewhere(driver: &Driver, trouble: Option<Trouble>, together: usize) -> Arc<AtomicUsize> {
+    let (count, barrier) = (Arc::<AtomicUsize>::default(), Arc::new(Barrier::new(together)));
+    let counted = Arc::clone(&count);
+    driver.set_copiers(move |volume| {
+        let (candidates, barrier) = (Arc::clone(&counted), Arc::clone(&barrier));
+        let copier: Arc<dyn Copier> =
+            Arc::new(Elsewhere { address: volume.0.to_string(), trouble, candidates, barrier });
+        Some(copier)
+    });
+    count
+}
+
+#[tokio::test]
+async fn other_processes_copy_all_data_of_their_volumes_at_the_same_time() {
+    let (mut cluster, mount, _, rows) = bloated().await;
+    cluster.volume = cluster.service.create_volume("other", 1 << 40);
+    let (other, mut other_rows) = (cluster.mount().await, Vec::new());
+    bloat(&other, &mut other_rows).await;
+    let (driver, _) = cluster.driver(1).await;
+    let candidates = copy_elsewhere(&driver, None, 2);
+    let settled = tokio::time::timeout(Duration::from_secs(60), settle(&cluster, &driver)).await;
+    settled.expect("the two copiers work at the same time");
+    assert_eq!((candidates.load(Ordering::Relaxed), cluster.fragments()), (2 * FILES as usize, 2));
+    assert_readable(&mount, &rows).await;
+    assert_readable(&other, &other_rows).await;
+}
+
+#[tokio::test]
+async fn the_leader_copies_by_itself_after_another_process_has_failed() {
+    for trouble in [Trouble::NoAnswer, Trouble::NoSources, Trouble::LostReply] {
+        let (cluster, mount, driver, mut rows) = bloated().await;
+        let candidates = copy_elsewhere(&driver, Some(trouble), 1);
+        let stats = Arc::<crate::PlacementStats>::default();
+        let mut repack = Repack::new(Arc::clone(&driver), Arc::clone(&stats));
+        while repack.step().await.expect("a step") != RepackStep::Idle {}
+        assert_eq!(
+            (candidates.load(Ordering::Relaxed), cluster.fragments()),
+            (FILES as usize, FILES as usize)
+        );
+        // A change makes the volume due at once.
+        bloat(&mount, &mut rows).await;
+        while repack.step().await.expect("a step") != RepackStep::Idle {}
+        assert_eq!(candidates.load(Ordering::Relaxed), FILES as usize, "after {trouble:?}");
+        assert!(stats.counts().repacked_bytes > 0, "after {trouble:?}");
         assert_readable(&mount, &rows).await;
     }
 }

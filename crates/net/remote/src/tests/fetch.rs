@@ -19,14 +19,14 @@ const EPOCH: Epoch = Epoch(1);
 const DISK: DiskId = DiskId([7; 16]);
 
 /// An agent with one disk.
-struct Agent {
+pub(super) struct Agent {
     disk: Arc<MemoryStore>,
     stores: Arc<AgentServer>,
     at: SocketAddr,
 }
 
 impl Agent {
-    async fn start(cluster: &Cluster, capacity: u64) -> Agent {
+    pub(super) async fn start(cluster: &Cluster, capacity: u64) -> Agent {
         let disk = Arc::new(MemoryStore::new(capacity));
         let (who, limits) = (cluster.credentials(Role::Agent, "a"), Limits::default());
         let disks = vec![(DISK, Arc::clone(&disk) as Arc<dyn FragmentStore>)];
@@ -39,7 +39,7 @@ impl Agent {
     }
 
     /// Its disk, for a process of this role.
-    fn seen_by(&self, cluster: &Cluster, role: Role) -> Arc<dyn FragmentStore> {
+    pub(super) fn seen_by(&self, cluster: &Cluster, role: Role) -> Arc<dyn FragmentStore> {
         RemoteStore::new(DISK, cluster.agent_link(self.at, role), Said::default())
     }
 }
