@@ -206,7 +206,11 @@ impl Sign for Signer {
         }
     }
 
-    fn sign(&self, request: Request) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send + '_>> {
+    fn sign(
+        &self,
+        request: Request,
+        peer: Option<Name>,
+    ) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send + '_>> {
         Box::pin(async move {
             let cluster = self.authority.borrow().cluster();
             let audience = audience(cluster);
@@ -222,7 +226,10 @@ impl Sign for Signer {
                 }
             };
             let name = name_of(&status, &audience, &self.accounts, cluster)?;
-            self.trusted_nodes.check(&name, &self.client).await.map_err(|why| why.to_string())?;
+            self.trusted_nodes
+                .check(&name, peer.as_ref(), &self.client)
+                .await
+                .map_err(|why| why.to_string())?;
             let signed = self.authority.borrow().certify(&name, &request.public_key, VALID);
             let certificate = signed.map_err(|why| why.to_string())?;
             tracing::info!(%name, "signed a certificate");

@@ -27,6 +27,7 @@ pub struct Metrics {
     failovers: AtomicU64,
     refused_keys: AtomicU64,
     refusals: AtomicU64,
+    untrusted: AtomicU64,
     /// The claims of the volumes.
     pub volume_info: VolumeInfo,
     /// The readiness of the gateways.
@@ -65,6 +66,11 @@ impl Metrics {
         self.refused_keys.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Sets the number of untrusted nodes that have a metadata replica.
+    pub fn set_untrusted(&self, nodes: usize) {
+        self.untrusted.store(nodes as u64, Ordering::Relaxed);
+    }
+
     /// The operator's own metrics in OpenMetrics format, and the line that ends a scrape.
     pub fn text(&self) -> String {
         let readiness =
@@ -72,7 +78,8 @@ impl Metrics {
         let [reconciled, failed, failovers, refusals] =
             [&self.reconciled, &self.failed, &self.failovers, &self.refusals]
                 .map(|count| count.load(Ordering::Relaxed));
-        let refused_keys = self.refused_keys.load(Ordering::Relaxed);
+        let [refused_keys, untrusted] =
+            [&self.refused_keys, &self.untrusted].map(|count| count.load(Ordering::Relaxed));
         format!(
             "{readiness}\
              # HELP holdfast_operator_reconciles Reconciles since startup.\n\
@@ -90,6 +97,9 @@ impl Metrics {
              # HELP holdfast_operator_key_refusals Requests for the key of a volume that got none since startup.\n\
              # TYPE holdfast_operator_key_refusals counter\n\
              holdfast_operator_key_refusals_total {refused_keys}\n\
+             # HELP holdfast_operator_untrusted_replicas Metadata replicas on nodes that are not trusted.\n\
+             # TYPE holdfast_operator_untrusted_replicas gauge\n\
+             holdfast_operator_untrusted_replicas {untrusted}\n\
              # EOF\n"
         )
     }
@@ -151,6 +161,7 @@ mod tests {
         let samples: Vec<&str> = samples.filter_map(|line| line.split(' ').next()).collect();
         let gauges: Vec<&str> =
             text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" gauge")).collect();
+        let samples: Vec<&str> = samples.into_iter().filter(|sample| !gauges.contains(sample)).collect();
         let rows = page.lines().filter(|line| line.starts_with("| `holdfast_operator_"));
         assert_eq!(rows.count(), samples.len() + gauges.len());
         for gauge in gauges {

@@ -87,8 +87,17 @@ impl TrustedNodes {
     }
 
     /// Checks that a pod may have the certificate `name`. The node in the name must come from the pod's token.
-    pub async fn check(&self, name: &Name, client: &Client) -> Result<(), TrustError> {
-        if self.is_all() || !matches!(name.role, Role::Metadata | Role::Replicator) {
+    ///
+    /// A metadata replica that shows its `present` certificate may renew it on any node. It has all metadata already, and its
+    /// group would lose a vote when the certificate expires. Its token ends with its pod, when the replica has moved.
+    pub async fn check(
+        &self,
+        name: &Name,
+        present: Option<&Name>,
+        client: &Client,
+    ) -> Result<(), TrustError> {
+        let is_replica = name.role == Role::Metadata && present == Some(name);
+        if self.is_all() || is_replica || !matches!(name.role, Role::Metadata | Role::Replicator) {
             return Ok(());
         }
         // A standby operator has no cache of the nodes, and a label that was just removed must not count.
@@ -137,16 +146,31 @@ mod tests {
         let name = |role, node: &str| Name { cluster: uuid::Uuid::nil(), role, node: node.to_owned() };
         api.list("nodes", json!([node("safe", "yes"), node("worker", "no")]));
         for role in [Role::Metadata, Role::Replicator] {
-            trusted.check(&name(role, "safe"), &operator.client).await.expect("a trusted node");
+            trusted.check(&name(role, "safe"), None, &operator.client).await.expect("a trusted node");
             for node in ["worker", "deleted"] {
-                let checked = trusted.check(&name(role, node), &operator.client).await;
+                let checked = trusted.check(&name(role, node), None, &operator.client).await;
                 assert!(matches!(checked, Err(TrustError::Untrusted { .. })), "{checked:?}");
             }
         }
+        for (role, present, is_renewed) in [
+            (Role::Metadata, name(Role::Metadata, "worker"), true),
+            (Role::Metadata, name(Role::Metadata, "safe"), false),
+            (Role::Metadata, name(Role::Agent, "worker"), false),
+            (Role::Replicator, name(Role::Replicator, "worker"), false),
+        ] {
+            let checked = trusted.check(&name(role, "worker"), Some(&present), &operator.client).await;
+            assert_eq!(checked.is_ok(), is_renewed, "{role} with {present}");
+        }
         api.fail("GET nodes");
-        trusted.check(&name(Role::Metadata, "safe"), &operator.client).await.expect_err("it is unknown");
-        trusted.check(&name(Role::Agent, "worker"), &operator.client).await.expect("any node stores data");
+        trusted
+            .check(&name(Role::Metadata, "safe"), None, &operator.client)
+            .await
+            .expect_err("it is unknown");
+        trusted
+            .check(&name(Role::Agent, "worker"), None, &operator.client)
+            .await
+            .expect("any node stores data");
         let all = TrustedNodes::default();
-        all.check(&name(Role::Metadata, "worker"), &operator.client).await.expect("no selector");
+        all.check(&name(Role::Metadata, "worker"), None, &operator.client).await.expect("no selector");
     }
 }

@@ -458,6 +458,17 @@ groups:
             {{- else }}A gateway cannot open {{ $labels.volume }}. The gateway's log says why.{{ end }}
           runbook_url: docs/operate/runbooks.md#holdfastgatewayunavailable
 
+      - alert: HoldfastMetadataUntrusted
+        expr: max by (job) (holdfast_operator_untrusted_replicas) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Metadata replicas are still on untrusted nodes.
+          description: >-
+            Root on those nodes controls all volumes.
+            Run `holdfast doctor --data DIR --check cluster`.
+          runbook_url: docs/operate/runbooks.md#holdfastmetadatauntrusted
+
       - alert: HoldfastKmsFailing
         expr: min by (job) (holdfast_operator_kms_ready) == 0 or max by (job) (holdfast_operator_kms_stuck_volumes) > 0
         for: 5m

@@ -285,6 +285,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     }
     let unmanaged = adopt::sync(&volumes, report.is_ok().then_some(&service), operator).await?;
     let problems = observe::problems(operator, &rollouts, &nodes).await?;
+    operator.metrics.set_untrusted(trust::left(&nodes, &pvs, &settings.trusted_nodes).len());
     Ok(Observed {
         blocked,
         id: Some(id),

@@ -270,7 +270,7 @@ fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
             },
             text,
         );
-        // A replica on an untrusted node gets no new certificate, which its pod's state does not show.
+        // A replica on an untrusted node cannot replace a lost or expired certificate, which its pod's state does not show.
         if let Some(untrusted) = observed.untrusted.as_ref().filter(|_| observed.is_initialized) {
             let message = format!("{message}; {}", untrusted.message);
             return assessment(phase, "MetadataAway", message, next.or(Some(untrusted.next.clone())));

@@ -1,7 +1,9 @@
 //! Applies the chart value `trustedNodeSelector` to the metadata replicas.
 //!
-//! Replicas on other nodes keep running with the certificates that they have, and move one at a time. Only then does the pod
+//! Replicas on other nodes keep running, renew their certificates, and move one at a time. Only then does the pod
 //! template get the selector, because a replica that restarted earlier could not be scheduled.
+
+use std::collections::BTreeSet;
 
 use k8s_api::Cluster;
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -48,6 +50,11 @@ pub async fn is_confined(
     Ok(selector.is_some_and(|selector| trusted.are_in(&selector)))
 }
 
+/// The hostnames of the untrusted nodes that have replicas.
+pub fn left<'a>(nodes: &[Node], pvs: &'a ReplicaVolumes, trusted: &TrustedNodes) -> BTreeSet<&'a str> {
+    pvs.nodes().into_iter().filter(|hostname| is_untrusted(nodes, hostname, trusted)).collect()
+}
+
 /// Reports replicas on untrusted nodes, and too few trusted nodes for the replicas that the cluster would otherwise have.
 pub fn problem(
     cluster: &Cluster,
@@ -62,8 +69,7 @@ pub fn problem(
     let (labeled, others): (Vec<&Node>, Vec<&Node>) =
         nodes::eligible(cluster, nodes, settings).into_iter().partition(|node| trusted.includes(node));
     let needed = replicas::wanted(requested_replicas(cluster), 0, labeled.len() + others.len());
-    let mut left = pvs.nodes();
-    left.retain(|hostname| is_untrusted(nodes, hostname, trusted));
+    let left = left(nodes, pvs, trusted);
     let exposed =
         (!left.is_empty()).then(|| format!("metadata is still on untrusted nodes ({})", listed(&left)));
     if labeled.len() >= needed {

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use identity::{Credentials, PendingEnrollment, bundle, is_good, replace_file};
+use identity::{Credentials, PendingEnrollment, Role, bundle, is_good, replace_file};
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -127,10 +128,19 @@ impl Enrollment {
         let pending = PendingEnrollment::new(authorities).map_err(|why| EnrollError::Identity(why.into()))?;
         let request = Request { token, public_key: pending.public_key().to_vec() };
         let silent = |why: String| EnrollError::Silent { at: self.operator.clone(), why };
-        let answer = match timeout(EXCHANGE_MAX, self.ask(&pending, &request)).await {
+        let config = pending.client().map_err(|why| silent(why.to_string()))?;
+        let mut answer = match timeout(EXCHANGE_MAX, self.ask(config, &request)).await {
             Err(_) => return Err(silent(format!("timed out after {} s", EXCHANGE_MAX.as_secs()))),
             Ok(answer) => answer.map_err(|why| silent(why.to_string()))?,
         };
+        // The operator renews some certificates that it would not issue anew. Only now, because an outdated one fails the handshake.
+        if matches!(answer, Answer::Refused(_))
+            && let Some(config) =
+                Credentials::load(&self.certs).ok().and_then(|who| who.client(Role::Operator).ok())
+            && let Ok(Ok(second)) = timeout(EXCHANGE_MAX, self.ask(config, &request)).await
+        {
+            answer = second;
+        }
         match answer {
             Answer::Refused(why) => Err(EnrollError::Refused(why)),
             Answer::Certificate(certificate) => {
@@ -146,10 +156,10 @@ impl Enrollment {
 
     async fn ask(
         &self,
-        pending: &PendingEnrollment,
+        config: Arc<ClientConfig>,
         request: &Request,
     ) -> Result<Answer, Box<dyn std::error::Error + Send + Sync>> {
-        let connector = TlsConnector::from(pending.client()?);
+        let connector = TlsConnector::from(config);
         let stream = TcpStream::connect(&self.operator).await?;
         // The operator is verified by the name in its certificate, not by this server name.
         let mut stream = connector.connect(ServerName::try_from("operator")?, stream).await?;

@@ -24,8 +24,13 @@ const AT_ONCE: usize = 64;
 
 /// Authenticates a request by its token, and signs the certificate.
 pub trait Sign: Send + Sync + 'static {
-    /// The certificate, valid for [`VALID`], or the reason why there is none.
-    fn sign(&self, request: Request) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send + '_>>;
+    /// The certificate, valid for [`VALID`], or the reason why there is none. `peer` is the name in the caller's present
+    /// certificate, if it has shown one.
+    fn sign(
+        &self,
+        request: Request,
+        peer: Option<Name>,
+    ) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send + '_>>;
 
     /// The key of the volume with this ID, if the holder of the certificate `peer` may have it.
     fn volume_key(&self, peer: Name, volume: u32) -> Pin<Box<dyn Future<Output = KeyAnswer> + Send + '_>>;
@@ -70,8 +75,9 @@ async fn answer(stream: TcpStream, who: &Credentials, signer: &dyn Sign) -> io::
     let peer = stream.get_ref().1.peer_certificates().and_then(|chain| name_of(chain.first()?).ok());
     let request: AnyRequest = read(&mut stream).await?;
     let answer = match (request, peer) {
-        (AnyRequest::Certificate(request), _) => {
-            serde_json::to_vec(&signer.sign(request).await.map_or_else(Answer::Refused, Answer::Certificate))?
+        (AnyRequest::Certificate(request), peer) => {
+            let signed = signer.sign(request, peer).await;
+            serde_json::to_vec(&signed.map_or_else(Answer::Refused, Answer::Certificate))?
         }
         (AnyRequest::Key(request), Some(peer)) => {
             serde_json::to_vec(&signer.volume_key(peer, request.key_of_volume).await)?

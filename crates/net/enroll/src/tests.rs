@@ -18,13 +18,20 @@ async fn soon(done: impl Future<Output = ()>) {
     tokio::time::timeout(Duration::from_secs(60), done).await.expect("a certificate");
 }
 
-/// A signer that takes each token for the name of a node.
+/// A signer that takes each token for the name of a node. It only renews the certificate of the node `old`.
 struct ByToken(Authority);
 
 impl Sign for ByToken {
-    fn sign(&self, request: Request) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send + '_>> {
+    fn sign(
+        &self,
+        request: Request,
+        peer: Option<Name>,
+    ) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send + '_>> {
         Box::pin(async move {
             let name = Name { cluster: self.0.cluster(), role: Role::Agent, node: request.token };
+            if name.node == "old" && peer.as_ref() != Some(&name) {
+                return Err("it is not trusted".to_owned());
+            }
             self.0.certify(&name, &request.public_key, crate::server::VALID).map_err(|why| why.to_string())
         })
     }
@@ -78,6 +85,20 @@ async fn a_certificate_has_the_identity_of_the_token() {
     let moved = Enrollment { operator: at, ..enrollment.clone() };
     soon(moved.ready()).await;
     assert_ne!(std::fs::read(enrollment.certs.join("tls.crt")).unwrap(), before);
+}
+
+#[tokio::test]
+async fn a_refused_renewal_is_repeated_with_the_present_certificate() {
+    let authority = Authority::new(Uuid::new_v4()).unwrap();
+    let name = Name { cluster: authority.cluster(), role: Role::Agent, node: "old".into() };
+    let (issued, certificate) =
+        (authority.issue(&name, crate::VALID).unwrap(), authority.certificate().to_owned());
+    let (_keep, at) = operator(authority).await;
+    let (_dir, enrollment) = pod(&certificate, "old", &at);
+    assert!(enrollment.renew_once().await.unwrap_err().contains("it is not trusted"));
+    std::fs::create_dir_all(&enrollment.certs).unwrap();
+    issued.save(&enrollment.certs).unwrap();
+    enrollment.renew_once().await.unwrap();
 }
 
 #[tokio::test]

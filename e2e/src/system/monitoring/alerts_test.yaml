@@ -531,6 +531,19 @@ tests:
         exp_samples: [{labels: '{alertname="HoldfastGatewayUnavailable"}', value: 1}]
       - {expr: *firing, eval_time: 21m}
 
+  - name: a replica stays on an untrusted node
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_operator_untrusted_replicas{job="holdfast", instance="o"}', values: 1x69 0x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 59m}
+      - expr: *firing
+        eval_time: 61m
+        exp_samples: [{labels: '{alertname="HoldfastMetadataUntrusted"}', value: 1}]
+      - {expr: *firing, eval_time: 72m}
+
   - name: the KMS is sealed
     interval: 1m
     input_series:
