@@ -6,8 +6,10 @@ use std::sync::{Arc, Weak};
 use file_cache::CachedMount;
 use fuse::{Ended, UnmountError, User};
 use meta_client::SessionError;
+use namespace::Command;
 use tokio::task::JoinHandle;
 use types::Errno;
+use vfs::{Ctx, Op};
 
 use crate::recovery::{Current, Recovery};
 use crate::running::StopError;
@@ -88,10 +90,18 @@ impl Mount {
         beside(move || kernel.users_of_copies()).await
     }
 
-    /// Sets or removes a quota; see [`Vfs::change_quota`].
+    /// Sets or removes a quota, or the attribute that marks one; see [`Vfs::change_quota`].
     #[border::boxed]
-    pub async fn change_quota(&self, command: namespace::Command) -> Result<(), Errno> {
-        self.volume.get().vfs.change_quota(command).await
+    pub async fn change_quota(&self, command: Command) -> Result<(), Errno> {
+        let volume = self.volume.get();
+        let (op, cred) = match command {
+            Command::SetXattr { ino, name, value, mode, cred } => {
+                (Op::SetXattr { ino, name, value, mode, in_group: None }, cred)
+            }
+            Command::RemoveXattr { ino, name, cred } => (Op::RemoveXattr { ino, name }, cred),
+            command => return volume.vfs.change_quota(command).await,
+        };
+        volume.vfs.handle(op, Ctx { cred, pid: 0, unique: 0, resent: false }).await.map(drop)
     }
 
     /// Wraps the key of an encrypted volume with the current master key, if the master keys have changed.

@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use status::quota::{Page, QuotaRequest};
-use volumes::quotas::{command, page};
+use volumes::quotas::{commands, is_harmless, page};
 
 use crate::mounts::Mounts;
 
@@ -12,9 +12,14 @@ pub async fn handle(mounts: &Mounts, request: &QuotaRequest) -> anyhow::Result<P
     let QuotaRequest { volume, what } = request;
     let one = mounts.all().into_iter().find(|one| one.name == *volume);
     let one = one.with_context(|| format!("volume {volume} is not mounted"))?;
-    let refused = match command(what) {
-        Some(command) => one.mount.change_quota(command).await.err().map(|errno| errno.to_string()),
-        None => None,
-    };
+    let mut refused = None;
+    for command in commands(what) {
+        if let Err(errno) = one.mount.change_quota(command.clone()).await
+            && !is_harmless(&command, errno)
+        {
+            refused = Some(errno.to_string());
+            break;
+        }
+    }
     page(mounts.service(), one.volume, what, refused).await
 }

@@ -29,6 +29,7 @@ use crate::volume_backup::service::BackupService;
 pub struct State {
     backups: tokio::sync::Mutex<backups::Shares>,
     usage: usage::Recent,
+    uncapped: inodes::Uncapped,
     /// The PersistentVolumes whose claims have been told that their BackupPlan cannot be created.
     pub unplanned: parking_lot::Mutex<BTreeSet<String>>,
 }

@@ -1,16 +1,15 @@
 //! Stops the volumes of a namespace from growing while it has reached its quota of inodes.
 //!
 //! Each gets a *cap*: an inode quota on its root, a little above what it has. Clones, backups and the trash carry that quota to
-//! volumes of which the operator has no record. So a cap is recognized by its last digits, and is lifted wherever it is not needed.
+//! volumes of which the operator has no record. So its mark is in the volume too, and a cap is lifted wherever it is not needed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use admin_api::{Call, parse, routes};
 use futures_util::{StreamExt as _, stream};
 use status::quota::{Page, QuotaRequest, What};
 use status::volume::VolumeReport;
-use types::Ino;
 
 use super::usage::{self, INODES, Listings};
 use crate::metadata_client::{MetadataClient, MetadataError, VolumeService};
@@ -21,27 +20,42 @@ use crate::{Operator, events, handle};
 const INTERVAL: Duration = Duration::from_secs(20);
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 
-/// A cap is a multiple of `STEP`, plus `MARK`.
+/// A cap is a multiple of this, so volumes with other limits need not be asked for the mark.
 const STEP: u64 = 1_000;
-const MARK: u64 = 613;
 
 /// How many volumes are changed at once. One whose node does not respond takes long.
 const CONCURRENCY: usize = 16;
 
+/// The inode limits that were found to be no caps, by volume ID, so that each is asked about once.
+pub type Uncapped = parking_lot::Mutex<BTreeMap<u32, u64>>;
+
+/// The inode quota of a volume's root.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Root {
+    /// It has none.
+    Unlimited,
+    /// An operator has set it.
+    Capped,
+    /// An administrator has set it.
+    Chosen,
+}
+
 /// The quota requests, as a trait so that tests can answer them.
 pub trait Quotas {
     /// Sends a request, and returns the inode quota that the volume's root has after it.
-    async fn root_quota(&self, volume: &str, what: What) -> Result<Option<u64>, MetadataError>;
+    async fn root_quota(&self, volume: &str, what: What) -> Result<Root, MetadataError>;
 }
 
 impl Quotas for MetadataClient {
-    async fn root_quota(&self, volume: &str, what: What) -> Result<Option<u64>, MetadataError> {
+    async fn root_quota(&self, volume: &str, what: What) -> Result<Root, MetadataError> {
         let call = Call::post(routes::QUOTA, &QuotaRequest { volume: volume.to_owned(), what });
         let page = async { parse::<Page>(self.forward(call).await?).await };
         let page = page.await.map_err(|error| MetadataError::unavailable(error.why))?;
         match page.refused {
             Some(errno) => Err(MetadataError::unavailable(format!("it refused the quota with {errno}"))),
-            None => Ok(page.quotas.first().and_then(|root| root.limit_inodes)),
+            None if page.is_capped => Ok(Root::Capped),
+            None if page.quotas.first().is_some_and(|root| root.limit_inodes.is_some()) => Ok(Root::Chosen),
+            None => Ok(Root::Unlimited),
         }
     }
 }
@@ -75,25 +89,37 @@ pub async fn follow(operator: &Operator) {
     tokio::join!(rounds, operator.caches.quotas.keep());
 }
 
-/// The quota that a volume should get instead of the one that it has: a cap, or `u64::MAX` for none.
-fn change(volume: &VolumeReport, is_full: bool) -> Option<u64> {
-    let (is_capped, cap) = (volume.limit_inodes % STEP == MARK, (volume.inodes / STEP + 1) * STEP + MARK);
-    match (is_full, is_capped) {
+/// The cap that a volume may need, or `Some(None)` if it may have one to lift.
+fn change(volume: &VolumeReport, is_full: bool) -> Option<Option<u64>> {
+    let cap = (volume.inodes / STEP + 2) * STEP;
+    match is_full {
         _ if volume.block || volume.read_only => None,
-        (true, false) => (cap < volume.limit_inodes).then_some(cap),
-        (false, true) => Some(u64::MAX),
-        _ => None,
+        true => (cap < volume.limit_inodes).then_some(Some(cap)),
+        false => volume.limit_inodes.is_multiple_of(STEP).then_some(None),
     }
 }
 
-/// Sets the inode quota of a volume. Returns false if it has one that is not a cap, which an administrator has chosen.
-async fn set(volume: &str, inodes: u64, service: &impl Quotas) -> Result<bool, MetadataError> {
-    let is_due = match service.root_quota(volume, What::List).await? {
-        Some(quota) => inodes == u64::MAX && quota % STEP == MARK,
-        None => inodes != u64::MAX,
+/// Sets or lifts a cap. Returns false if there is nothing to do, as with a quota that an administrator has chosen.
+async fn set(
+    volume: &VolumeReport,
+    cap: Option<u64>,
+    service: &impl Quotas,
+    known: &Uncapped,
+) -> Result<bool, MetadataError> {
+    if cap.is_none() && known.lock().get(&volume.id) == Some(&volume.limit_inodes) {
+        return Ok(false);
+    }
+    let is_due = match (service.root_quota(&volume.name, What::List).await?, cap) {
+        (Root::Unlimited, Some(_)) | (Root::Capped, None) => true,
+        (Root::Unlimited | Root::Chosen, None) => {
+            known.lock().insert(volume.id, volume.limit_inodes);
+            false
+        }
+        (Root::Chosen | Root::Capped, Some(_)) => false,
     };
     if is_due {
-        service.root_quota(volume, What::Set { dir: Ino::ROOT.0, bytes: None, inodes: Some(inodes) }).await?;
+        known.lock().remove(&volume.id);
+        service.root_quota(&volume.name, What::Cap { inodes: cap }).await?;
     }
     Ok(is_due)
 }
@@ -109,6 +135,8 @@ pub(super) async fn round(
         let (used, limit) = (usage.of(namespace, INODES), *limits.get(namespace)?);
         (used >= limit).then(|| describe(namespace, used, limit))
     };
+    let present: BTreeSet<u32> = usage.volumes.iter().map(|(_, volume)| volume.id).collect();
+    operator.limits.uncapped.lock().retain(|id, _| present.contains(id));
     let mut due = Vec::new();
     for (namespace, volume) in &usage.volumes {
         let why = namespace.as_ref().and_then(excess);
@@ -120,7 +148,7 @@ pub(super) async fn round(
     };
     let claims = claims_by_handle(&pvs);
     let changes = due.into_iter().map(|(volume, inodes, why)| async move {
-        (volume, inodes, why, set(&volume.name, inodes, service).await)
+        (volume, inodes, why, set(volume, inodes, service, &operator.limits.uncapped).await)
     });
     let (mut changes, mut result) = (stream::iter(changes).buffer_unordered(CONCURRENCY), Ok(()));
     while let Some((volume, inodes, why, changed)) = changes.next().await {
@@ -136,8 +164,8 @@ pub(super) async fn round(
         let handle = handle::format(&service.cluster_id(), volume.id, None);
         for claim in claims.get(handle.as_str()).into_iter().flatten() {
             let (client, claim) = (&operator.client, events::of_claim(claim));
-            match &why {
-                Some(why) => {
+            match inodes.zip(why.as_ref()) {
+                Some((inodes, why)) => {
                     let message = format!("the volume is limited to {inodes} inodes, because {why}");
                     events::warn(client, claim, "InodeQuotaReached", message).await;
                 }

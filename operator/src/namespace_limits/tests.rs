@@ -10,7 +10,7 @@ use status::volume_backup::{
 };
 use volume_api::{Answer, ErrorCode, Request};
 
-use super::inodes::{self, Quotas};
+use super::inodes::{self, Quotas, Root};
 use super::usage::{self, INODES, Listings, SNAPSHOT_BYTES};
 use super::{admit_snapshot, admit_volume, namespace_of};
 use crate::Operator;
@@ -25,8 +25,8 @@ struct Leader {
     backups: VolumeBackupsReport,
     volumes: Vec<VolumeReport>,
     deleted: Vec<VolumeReport>,
-    /// The inode quotas of the volumes' roots, by name.
-    quotas: Mutex<BTreeMap<String, u64>>,
+    /// The inode quotas of the volumes' roots, by name, and whether each is a cap.
+    quotas: Mutex<BTreeMap<String, (u64, bool)>>,
     snapshots: MockService,
 }
 
@@ -44,20 +44,24 @@ impl Listings for Leader {
             all.retain(|volume| volume.name == name);
         }
         for volume in &mut all {
-            volume.limit_inodes = self.quotas.lock().get(&volume.name).copied().unwrap_or(1 << 21);
+            volume.limit_inodes = self.quotas.lock().get(&volume.name).map_or(1 << 21, |(quota, _)| *quota);
         }
         Ok(all)
     }
 }
 
 impl Quotas for Leader {
-    async fn root_quota(&self, volume: &str, what: What) -> Result<Option<u64>, MetadataError> {
+    async fn root_quota(&self, volume: &str, what: What) -> Result<Root, MetadataError> {
         let mut quotas = self.quotas.lock();
-        if let What::Set { dir: 1, bytes: None, inodes: Some(inodes) } = what {
-            quotas.insert(volume.to_owned(), inodes);
-            quotas.retain(|_, inodes| *inodes != u64::MAX);
+        if let What::Cap { inodes } = what {
+            quotas.remove(volume);
+            quotas.extend(inodes.map(|cap| (volume.to_owned(), (cap, true))));
         }
-        Ok(quotas.get(volume).copied())
+        Ok(match quotas.get(volume) {
+            None => Root::Unlimited,
+            Some((_, true)) => Root::Capped,
+            Some((_, false)) => Root::Chosen,
+        })
     }
 }
 
@@ -193,22 +197,23 @@ async fn a_namespace_at_its_inode_quota_stops_growing_until_it_is_below_it() {
     let (api, mut operator) = start().await;
     let volumes = vec![reported(1, 6_000, 0), reported(2, 1_000, 0), reported(3, 90_000, 0)];
     let leader = Leader { volumes, deleted: vec![reported(4, 3_000, 0)], ..Leader::default() };
-    leader.quotas.lock().insert("v2".into(), 5_000);
+    // An administrator has chosen the same number as the operator will. The third volume is a copy of one that had a cap.
+    leader.quotas.lock().extend([("v2".to_owned(), (8_000, false)), ("v3".to_owned(), (91_000, true))]);
     operator.trash.insert(4, "greedy/old");
     api.list("volumes", json!([resource(1, "greedy"), resource(2, "greedy"), resource(3, "modest")]));
     api.list("persistentvolumes", json!([pv(1, "greedy", "Bound")]));
     for (hard, cap, event) in [
         ("10001", None, None),
-        ("10k", Some(7_613), Some("InodeQuotaReached")),
-        ("10k", Some(7_613), None),
+        ("10k", Some(8_000), Some("InodeQuotaReached")),
+        ("10k", Some(8_000), None),
         ("1M", None, Some("InodeQuotaLifted")),
     ] {
         api.list("resourcequotas", json!([quota("greedy", INODES, hard), quota("greedy", INODES, "2M")]));
         operator.limits = super::State::default();
         let limits = usage::limits(INODES, &operator).await.expect("the limits");
         inodes::round(&limits, &leader, &operator).await.expect("a round");
-        let quotas = ["v1", "v2", "v3"].map(|name| leader.quotas.lock().get(name).copied());
-        assert_eq!(quotas, [cap, Some(5_000), None], "{hard}");
+        let quotas = ["v1", "v2", "v3"].map(|name| leader.quotas.lock().get(name).map(|(quota, _)| *quota));
+        assert_eq!(quotas, [cap, Some(8_000), None], "{hard}");
         let events = Vec::from_iter(api.changes().into_iter().map(|change| change.body["reason"].clone()));
         assert_eq!(events, Vec::from_iter(event.map(Value::from)), "{hard}");
         assert_eq!(refusal("new", "greedy/scratch", &leader, &operator).await.is_some(), cap.is_some());

@@ -4,19 +4,32 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, anyhow, bail};
 use meta_client::MetaService;
-use namespace::{Account, Answer, Command, Query, QuotaInfo, Usage, VolumeInfo};
+use namespace::{Account, Answer, Command, Cred, Query, QuotaInfo, Usage, VolumeInfo, XattrMode};
 use status::quota::{
     OWNERS_MAX, Owner, OwnerKind, OwnerLimits, OwnerReport, OwnerState, Page, UsageReport, What,
 };
 use status::{QuotaReport, QuotaState};
-use types::{Accounting, Ino, Nanos, VolumeId};
+use types::{Accounting, Errno, Ino, Nanos, VolumeId};
 
 /// The most directory quotas in a page or a scrape.
 const LISTED_MAX: u32 = 10_000;
 
-/// The mount command for a request; `None` if it only reads.
-pub fn command(what: &What) -> Option<Command> {
-    Some(match *what {
+/// The attribute of the root that marks its inode quota as a cap. It has the cap in decimal, so any other quota is none.
+const CAP_XATTR: &[u8] = b"trusted.holdfast.cap";
+
+/// The mount commands for a request, in order; none if it only reads.
+pub fn commands(what: &What) -> Vec<Command> {
+    let (ino, name, cred) = (Ino::ROOT, CAP_XATTR.to_vec(), Cred { uid: 0, gid: 0 });
+    let limit_root = |inodes| Command::SetQuota { dir: ino, bytes: None, inodes: Some(inodes) };
+    let command = match *what {
+        // No interruption leaves a cap without its mark.
+        What::Cap { inodes: Some(cap) } => {
+            let (value, mode) = (cap.to_string().into_bytes(), XattrMode::Set);
+            return vec![Command::SetXattr { ino, name, value, mode, cred }, limit_root(cap)];
+        }
+        What::Cap { inodes: None } => {
+            return vec![limit_root(u64::MAX), Command::RemoveXattr { ino, name, cred }];
+        }
         What::Set { dir, bytes, inodes } => Command::SetQuota { dir: Ino(dir), bytes, inodes },
         What::Remove { dir } => Command::RemoveQuota { dir: Ino(dir) },
         What::SetOwner {
@@ -27,8 +40,25 @@ pub fn command(what: &What) -> Option<Command> {
             Command::OwnerQuota(stored(owner), Some(limits))
         }
         What::RemoveOwner { owner } => Command::OwnerQuota(stored(owner), None),
-        What::List | What::Owners { .. } => return None,
-    })
+        What::List | What::Owners { .. } => return Vec::new(),
+    };
+    vec![command]
+}
+
+/// Whether a request goes on after one of its commands has failed. A volume that has no room for the mark still gets its cap.
+pub fn is_harmless(command: &Command, errno: Errno) -> bool {
+    matches!(
+        (command, errno),
+        (Command::SetXattr { .. }, Errno::ENOSPC | Errno::EDQUOT)
+            | (Command::RemoveXattr { .. }, Errno::ENODATA)
+    )
+}
+
+async fn is_capped(service: &dyn MetaService, volume: &VolumeInfo) -> anyhow::Result<bool> {
+    let Some(quota) = limit(volume.limit_inodes) else { return Ok(false) };
+    let mark =
+        ask(service, Query::GetXattr { volume: volume.id, ino: Ino::ROOT, name: CAP_XATTR.to_vec() }).await?;
+    Ok(matches!(mark, Answer::Bytes(cap) if cap == quota.to_string().as_bytes()))
 }
 
 /// The answer to a request whose command has been run, or was `refused` with the name of an errno.
@@ -44,7 +74,7 @@ pub async fn page(
         other => bail!("cannot read volume {volume}: the metadata service answered {other:?}"),
     };
     let owners = match *what {
-        What::Set { .. } | What::Remove { .. } => Vec::new(),
+        What::Set { .. } | What::Remove { .. } | What::Cap { .. } => Vec::new(),
         What::List => of_owners(service, &info).await?,
         What::SetOwner { owner, .. } | What::RemoveOwner { owner } => {
             owner_reports(service, &info, namespace::rows_of_accounts(volume, &[stored(owner)])).await?
@@ -74,7 +104,16 @@ pub async fn page(
         }
         _ => 0,
     };
-    Ok(Page { refused, counting: info.is_counting(), inodes: info.inodes, counted, quotas, owners })
+    let is_capped = is_capped(service, &info).await?;
+    Ok(Page {
+        refused,
+        counting: info.is_counting(),
+        inodes: info.inodes,
+        counted,
+        quotas,
+        owners,
+        is_capped,
+    })
 }
 
 /// The users and groups of a volume that have a quota. A volume without any costs no query.

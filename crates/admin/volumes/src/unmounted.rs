@@ -73,8 +73,9 @@ pub async fn quota(
     what: &What,
     (node, incarnation): (u64, u64),
 ) -> anyhow::Result<Page> {
-    let (page, command) = (quotas::page(service.as_ref(), volume, what, None).await?, quotas::command(what));
-    if command.is_none() && !page.counting {
+    let (page, commands) =
+        (quotas::page(service.as_ref(), volume, what, None).await?, quotas::commands(what));
+    if commands.is_empty() && !page.counting {
         return Ok(page);
     }
     let opener = Arc::clone(&service);
@@ -83,7 +84,7 @@ pub async fn quota(
     let changing = tokio::spawn(async move {
         let opened =
             SharedSession::open(opener, volume, node, incarnation).await.context("cannot open the volume")?;
-        let refused = change(opened.session(), command).await;
+        let refused = change(opened.session(), commands).await;
         opened.session().close().await?;
         refused
     });
@@ -91,18 +92,20 @@ pub async fn quota(
     quotas::page(service.as_ref(), volume, what, refused).await
 }
 
-/// Runs the command and counts for a while. Returns the errno if the command was refused.
-async fn change(session: &Session, command: Option<Command>) -> anyhow::Result<Option<String>> {
+/// Runs the commands and counts for a while. Returns the errno if one was refused.
+async fn change(session: &Session, commands: Vec<Command>) -> anyhow::Result<Option<String>> {
     // Release 0.1 knows no quotas of users and groups.
-    if let Some(Command::OwnerQuota(..)) = command
+    if let Some(Command::OwnerQuota(..)) = commands.first()
         && let Reply::Failed(errno) = session.change_policy(PolicyChange::CheckOptions).await?
     {
         return Ok(Some(errno.to_string()));
     }
-    if let Some(command) = command
-        && let Reply::Failed(errno) = session.call(command).await?
-    {
-        return Ok(Some(errno.to_string()));
+    for command in commands {
+        if let Reply::Failed(errno) = session.call(command.clone()).await?
+            && !quotas::is_harmless(&command, errno)
+        {
+            return Ok(Some(errno.to_string()));
+        }
     }
     let began = Instant::now();
     loop {
@@ -110,6 +113,40 @@ async fn change(session: &Session, command: Option<Command>) -> anyhow::Result<O
             Reply::Left(1..) if began.elapsed() < COUNT_FOR => {}
             Reply::Left(_) => return Ok(None),
             other => bail!("cannot count the usage: the metadata service answered {other:?}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use meta_client::memory::MemoryService;
+    use namespace::{Command, PlacementChange};
+    use status::quota::What;
+
+    #[tokio::test]
+    async fn only_the_quota_that_was_set_as_a_cap_is_one() {
+        let service = Arc::new(MemoryService::new());
+        service.run(Command::Placement(PlacementChange::RaiseLevel { level: 1 }));
+        let volume = service.create_volume("v", 1 << 30);
+        service.run(Command::RegisterNode { node: 1, incarnation: 1 });
+        let set = |inodes| What::Set { dir: 1, bytes: None, inodes: Some(inodes) };
+        for (what, quota, is_capped) in [
+            (set(2_000), Some(2_000), false),
+            (What::Cap { inodes: Some(2_000) }, Some(2_000), true),
+            (What::Cap { inodes: None }, None, false),
+            (What::Cap { inodes: None }, None, false),
+            (set(2_000), Some(2_000), false),
+            (What::Cap { inodes: Some(3_000) }, Some(3_000), true),
+            (set(5_000), Some(5_000), false),
+        ] {
+            let page = super::quota(service.clone(), volume, &what, (1, 1)).await.expect("a page");
+            assert_eq!(
+                (page.refused, page.quotas[0].limit_inodes, page.is_capped),
+                (None, quota, is_capped),
+                "{what:?}"
+            );
         }
     }
 }

@@ -34,6 +34,12 @@ pub enum What {
         /// Which directory.
         dir: u64,
     },
+    /// Sets or lifts the operator's *cap*: an inode quota of the volume that is marked as such. The mark is part of the volume's
+    /// content, so it follows the quota into snapshots, clones, backups and replicas.
+    Cap {
+        /// Most inodes; `None` lifts the cap.
+        inodes: Option<u64>,
+    },
     /// Only asks for what there is.
     List,
     /// Sets the quota of a user or group.
@@ -190,6 +196,9 @@ pub struct Page {
     /// The users and groups that the request names. For `List`, those with a quota.
     #[serde(default)]
     pub owners: Vec<OwnerReport>,
+    /// Whether the volume's inode quota is a [cap](What::Cap).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_capped: bool,
 }
 
 #[cfg(test)]

@@ -17,8 +17,8 @@ reach_inode_quota() {
     pod data
     apps create quota holdfast --hard=holdfast.io/inodes=500,holdfast.io/snapshot-bytes=1Mi,persistentvolumeclaims=5
     create_files first 600
-    await was_told data 'limited to 1613 inodes'
-    refused 'No space left' create_files second 1100
+    await was_told data 'limited to 2000 inodes'
+    refused 'No space left' create_files second 1500
     # Existing files can still be written.
     in_pod data 'echo text > /data/first/1; sync /data/first/1'
     new_claim more
