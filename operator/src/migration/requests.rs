@@ -1,15 +1,18 @@
 //! The requests of a migration to the API server.
 
 use anyhow::{Context, ensure};
+use k8s_api::{OptionFields, Volume};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Event, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{ListParams, LogParams, Patch, PostParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
+use types::VolumeOptions;
+use types::spelling::is_one_of;
 
 use super::objects::{
-    CONTAINER, encrypts, ending, ignored_group, image_of, is_bound, is_on_holdfast, is_strict, loses_backups,
+    CONTAINER, encrypts, ending, ignored_group, image_of, is_bound, is_strict, loses_backups,
     loses_encryption, phase, volume_of,
 };
 use super::record::{MIGRATION, OLD_CLAIM, RETAIN, Record, WAITING, label};
@@ -21,6 +24,7 @@ use crate::cache::list;
 use crate::field_managers::{MANAGER, patch_params, release};
 use crate::static_pv::ClaimName;
 use crate::uninstall_check::claim_of;
+use crate::volume::NUMBER;
 
 pub struct Requests<'a> {
     client: &'a Client,
@@ -234,14 +238,8 @@ impl<'a> Requests<'a> {
     async fn prepare(&self, record: &mut Record, old: &PersistentVolume) -> anyhow::Result<()> {
         let name = &record.storage_class;
         let class = self.class(name).await?;
-        // With a key from the KMS, the PersistentVolume names no Secret.
-        let old_class = old.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
-        let old_class = match old_class.filter(|name| is_on_holdfast(old) && !name.is_empty()) {
-            Some(name) => get(&Api::<StorageClass>::all(self.client.clone()), name).await?,
-            None => None,
-        };
         ensure!(
-            !loses_encryption(old, &class) && (encrypts(&class) || !old_class.as_ref().is_some_and(encrypts)),
+            !loses_encryption(old, &class) && (encrypts(&class) || !self.is_encrypted(old).await?),
             "claim {} has an encryption key, and StorageClass {name} would store its files unencrypted; choose a class with \
              the parameter encryption",
             self.name
@@ -276,6 +274,29 @@ impl<'a> Requests<'a> {
         }
         create(&self.claims, &record.new_claim(self.name), true).await?;
         self.check_pod(record).await
+    }
+
+    /// Whether a Holdfast volume is encrypted, by its Volume resource. With a key from the KMS, its PersistentVolume names no
+    /// Secret, and a clone or a restored volume can be in any class.
+    async fn is_encrypted(&self, old: &PersistentVolume) -> anyhow::Result<bool> {
+        let csi = old.spec.as_ref().and_then(|spec| spec.csi.as_ref()).filter(|csi| csi.driver == DRIVER);
+        let Some(id) = csi.and_then(|csi| csi.volume_handle.rsplit('.').next()) else { return Ok(false) };
+        let api = Api::<Volume>::namespaced(self.client.clone(), self.namespace);
+        let found = list::trimmed(&api, ListParams::default().labels(&format!("{NUMBER}={id}"))).await;
+        let found = found.map_err(|why| ApiError::new::<Volume>("list", "objects", why))?;
+        ensure!(
+            !found.is_empty(),
+            "cannot tell whether claim {} is encrypted, because namespace {} has no Volume for it; check --namespace, or \
+             create a Volume with spec.volumeID {id}",
+            self.name,
+            self.namespace
+        );
+        let is_set = |fields: &OptionFields| {
+            fields.get(VolumeOptions::ENCRYPTION).is_some_and(|cipher| !is_one_of(cipher, &["none"]))
+        };
+        Ok(found.iter().any(|one| {
+            is_set(&one.spec.fields) || one.status.as_ref().is_some_and(|status| is_set(&status.fields))
+        }))
     }
 
     /// Checks that the pod can be created, if necessary with the namespace's default resources.

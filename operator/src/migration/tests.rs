@@ -467,11 +467,16 @@ async fn backups_end_only_with_consent_and_encryption_by_the_kms_never() {
         (backed, json!({"BackupTarget": "other"}), false, None),
         (kms.clone(), json!({}), true, Some("unencrypted")),
         (kms.clone(), kms, false, None),
+        (Value::Null, json!({}), true, Some("cannot tell")),
     ] {
         let ((api, operator), mut model) =
             (crate::mock_api::MockApi::start().await, with_driver(crate::DRIVER));
         model.spec("old").csi.as_mut().expect("a CSI volume").volume_attributes = parse(old.clone());
-        for (name, parameters) in [("old", old), ("new", new)] {
+        // Only the Volume shows the encryption, as for a clone in a plain class.
+        let status = json!({"encryption": old["encryption"].as_str().unwrap_or("none")});
+        let volume = json!({"metadata": {"name": "old"}, "spec": {"capacity": "1Gi"}, "status": status});
+        api.list("volumes", json!(Vec::from_iter((!old.is_null()).then_some(volume))));
+        for (name, parameters) in [("old", json!({})), ("new", new)] {
             let class =
                 json!({"metadata": {"name": name}, "provisioner": crate::DRIVER, "parameters": parameters});
             api.reply(&format!("GET /apis/storage.k8s.io/v1/storageclasses/{name}"), class);
