@@ -12,9 +12,9 @@ mod tests;
 use std::sync::Arc;
 
 use identity::{Name, Role};
-use k8s_api::Cluster;
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::Api;
 use kube::api::ListParams;
-use kube::{Api, ResourceExt};
 use status::node_access::GrantedVolume;
 use volume_api::{Answer, Request};
 
@@ -23,6 +23,7 @@ pub use self::publish::publish;
 use crate::Operator;
 use crate::api::{ApiError, with_timeout};
 use crate::cache::list;
+use crate::cluster::oldest;
 use crate::metadata_client::{MetadataError, VolumeService};
 
 /// What a node may do with a volume.
@@ -79,7 +80,18 @@ pub async fn may_use(
     };
     let pods = with_timeout(list::trimmed::<Consumer>(&api, params)).await;
     let pods = pods.map_err(|why| ApiError::new::<Consumer>("list", "objects", why))?;
-    let volumes = operator.caches.persistent_volumes.all().await?;
+    // No other PersistentVolume can grant this volume.
+    let (cache, suffix) = (&operator.caches.persistent_volumes, volume.to_string());
+    let may_be_it = |one: &PersistentVolume| {
+        one.spec
+            .as_ref()
+            .and_then(|spec| spec.csi.as_ref())
+            .is_some_and(|csi| csi.volume_handle.ends_with(&suffix))
+    };
+    let volumes = match cache.matching(may_be_it) {
+        Some(volumes) => volumes,
+        None => cache.read_all().await?,
+    };
     let mut all = rule::grants(&pods, volumes.iter().map(Arc::as_ref), &service.cluster_id(), namespace);
     let own = all.remove(&peer.node).unwrap_or_default();
     if own.write.contains(&granted) {
@@ -94,10 +106,4 @@ pub async fn may_use(
     } else {
         Err(AccessError::NoPod { node: peer.node.clone(), volume })
     }
-}
-
-/// The Cluster that the operator reconciles.
-fn oldest(clusters: &[Arc<Cluster>]) -> Option<&Cluster> {
-    let all = clusters.iter().map(Arc::as_ref);
-    all.min_by_key(|one| (one.creation_timestamp().map(|time| time.0), one.name_any()))
 }

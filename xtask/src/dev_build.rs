@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use cargo_metadata::{DependencyKind, Message, MetadataCommand, Package};
+use cargo_metadata::{DependencyKind, Message, Metadata, MetadataCommand, Package};
 use tooling::{pin, shell, tree};
 
 /// Selecting this package enables the dependency features of the whole workspace.
@@ -37,10 +37,13 @@ impl Crate {
     }
 }
 
+fn workspace() -> anyhow::Result<Metadata> {
+    MetadataCommand::new().current_dir(tree::root()).no_deps().exec().context("list the crates")
+}
+
 /// The crates of the workspace.
 pub fn crates() -> anyhow::Result<Vec<Crate>> {
-    let metadata =
-        MetadataCommand::new().current_dir(tree::root()).no_deps().exec().context("list the crates")?;
+    let metadata = workspace()?;
     let dependencies = |package: &Package, of_tests: bool| {
         let all = package.dependencies.iter();
         all.filter(|one| (one.kind == DependencyKind::Development) == of_tests)
@@ -126,6 +129,8 @@ pub struct TestProgram {
     pub prefix: String,
     /// The seconds after which it is ended.
     pub time_max: u64,
+    /// Whether its manifest has `tests-need-vault` in `[package.metadata.holdfast]`.
+    pub needs_vault: bool,
     path: PathBuf,
     directory: PathBuf,
     /// The variables `CARGO_BIN_EXE_*`, with the binaries of the same build.
@@ -179,6 +184,8 @@ pub fn build_tests(mut build: Command) -> anyhow::Result<Vec<TestProgram>> {
         shell::output(build.args(["--bins", "--tests", "--message-format=json-render-diagnostics"]))?;
     ensure!(output.status.success(), "the build failed:\n{}", String::from_utf8_lossy(&output.stderr));
     let (mut programs, mut binaries) = (Vec::new(), Vec::new());
+    let mut with_vault = workspace()?.packages;
+    with_vault.retain(|package| package.metadata["holdfast"]["tests-need-vault"] == true);
     for message in Message::parse_stream(&output.stdout[..]) {
         let Message::CompilerArtifact(artifact) = message.context("parse cargo's output")? else { continue };
         let Some(path) = artifact.executable else { continue };
@@ -196,6 +203,7 @@ pub fn build_tests(mut build: Command) -> anyhow::Result<Vec<TestProgram>> {
             directory: directory.into(),
             binaries: Vec::new(),
             time_max: TIME_MAX,
+            needs_vault: with_vault.iter().any(|package| package.id == artifact.package_id),
         });
     }
     programs.iter_mut().for_each(|program| program.binaries.clone_from(&binaries));

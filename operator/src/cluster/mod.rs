@@ -74,6 +74,7 @@ pub use crate::cluster::{
     metadata_volumes::CLUSTER as CLUSTER_LABEL,
     nodes::is_node_ready,
     observe::{PodProblem, pods, problem},
+    validate::oldest,
 };
 use crate::{Operator, connection};
 

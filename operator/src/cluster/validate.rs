@@ -1,5 +1,6 @@
 //! Validates a Cluster before any change, so that an invalid spec does not disturb running pods.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use ipnet::IpNet;
@@ -22,13 +23,18 @@ use crate::settings::Settings;
 const PARTS: [(Component, &str); 3] =
     [(Component::Metadata, "metadata"), (Component::Agent, "storage"), (Component::Client, "client")];
 
-/// Rejects a second Cluster. Each node has one host path and one CSI driver, so only the oldest Cluster is reconciled.
+/// The Cluster that is reconciled. Each node has one host path and one CSI driver, so there can be only one.
+pub fn oldest<C: Borrow<Cluster>>(clusters: &[C]) -> Option<&Cluster> {
+    let all = clusters.iter().map(Borrow::<Cluster>::borrow);
+    all.min_by_key(|one| (one.creation_timestamp().map(|time| time.0), one.name_any()))
+}
+
+/// Rejects a second Cluster.
 pub async fn ensure_single_cluster(cluster: &Cluster, operator: &Operator) -> Result<(), ReconcileError> {
     let api: Api<Cluster> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
     let all = api.list(&ListParams::default()).await;
     let all = all.map_err(|why| ApiError::new::<Cluster>("list", "objects in this namespace", why))?;
-    let age = |one: &Cluster| (one.creation_timestamp().map(|time| time.0), one.name_any());
-    match all.items.iter().min_by_key(|one| age(one)) {
+    match oldest(&all.items) {
         Some(first) if first.name_any() != cluster.name_any() => Err(ReconcileError::Blocked(Blocked {
             reason: "AnotherCluster",
             message: format!(

@@ -8,8 +8,9 @@ use status::admin::AdminRequest;
 use status::node_access::{AccessMode, Grants};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{oldest, rule};
+use super::rule;
 use crate::Operator;
+use crate::cluster::oldest;
 
 /// How often unchanged grants are sent. The leader ends no access while they do not arrive.
 const CONFIRM: Duration = Duration::from_secs(15);

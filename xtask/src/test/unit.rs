@@ -28,7 +28,7 @@ pub fn seeded(program: &TestProgram, seed: u64, tier: Tier) -> Command {
         command.env(settings::FULL_VARIABLE, "1");
     }
     // Without it, the tests that need it say that they are skipped.
-    if program.of_crate == "kms"
+    if program.needs_vault
         && let Ok(vault) = conda::vault()
     {
         command.env("HOLDFAST_VAULT", vault);
