@@ -77,6 +77,9 @@ kms:
   secretName: ""
   # Annotations of the operator's ServiceAccount, for example `eks.amazonaws.com/role-arn`.
   serviceAccountAnnotations: {}
+  # Old KMS keys, each with the key to use in its place, such as `{volumes: next}`. This also moves the trash and the
+  # snapshots of deleted claims.
+  replacedKeys: {}
   # Settings of Vault and OpenBao.
   vault:
     # The role as which the operator logs in with its ServiceAccount. If empty, it uses the Secret's `token`.

@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 use enroll::KeyAnswer;
 use identity::{Name, Role};
 use kms::{Keeper, KeeperError, Kms, KmsError};
+use status::access::{AccessRequest, RefusedNode};
+use status::admin::{AdminAnswer, AdminRequest};
 use tokio::sync::Semaphore;
 
 pub use self::health::{CONDITION, Health};
@@ -36,6 +38,8 @@ enum KeyRequestError {
     Busy,
     #[error("volume {0} is not replicated, and is in no backup plan")]
     NotExported(u32),
+    #[error("the cluster refuses node {0}; see `kubectl holdfast node revoked`")]
+    Removed(String),
     #[error(transparent)]
     Access(#[from] AccessError),
     #[error(transparent)]
@@ -90,7 +94,11 @@ async fn key_for(operator: &Operator, peer: &Name, volume: u32) -> Result<Vec<u8
     let records = ClusterRecords { operator, service: &service };
     let keeper = Keeper { kms: operator.keys.kms(settings).map_err(KeeperError::from)?, records: &records };
     let stored = keeper.stored(volume).await?;
-    check_access(operator, service.as_ref(), peer, volume, stored.is_exported).await?;
+    let refused = match service.admin(AdminRequest::Access(AccessRequest::List)).await {
+        Ok(AdminAnswer::RefusedNodes { nodes }) => nodes,
+        _ => return Err(KeyRequestError::Busy),
+    };
+    check_access(operator, service.as_ref(), (peer, refused.as_slice()), volume, stored.is_exported).await?;
     Ok(keeper.key(stored).await?.as_bytes().to_vec())
 }
 
@@ -98,11 +106,14 @@ async fn key_for(operator: &Operator, peer: &Name, volume: u32) -> Result<Vec<u8
 async fn check_access(
     operator: &Operator,
     service: &impl VolumeService,
-    peer: &Name,
+    (peer, refused): (&Name, &[RefusedNode]),
     volume: u32,
     is_exported: bool,
 ) -> Result<(), KeyRequestError> {
     match peer.role {
+        _ if refused.iter().any(|node| node.name == peer.node) => {
+            Err(KeyRequestError::Removed(peer.node.clone()))
+        }
         Role::Replicator if is_exported => Ok(()),
         Role::Replicator => Err(KeyRequestError::NotExported(volume)),
         _ => Ok(node_access::may_use(operator, service, peer, volume).await.map(drop)?),

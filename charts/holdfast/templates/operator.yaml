@@ -300,7 +300,14 @@ spec:
             - {name: HOLDFAST_TRUSTED_NODES, value: {{ . | quote }}}
             {{- end }}
             {{- if $kms.provider }}
-            {{- range $name, $value := dict "PROVIDER" $kms.provider "ADDRESS" $kms.address
+            {{- $replaced := list }}
+            {{- range $old, $new := $kms.replacedKeys }}
+            {{- $replaced = append $replaced (printf "%s=%s" $old $new) }}
+            {{- if hasKey $kms.replacedKeys $new }}
+            {{- fail (printf "kms.replacedKeys replaces %s by %s, which is replaced itself" $old $new) }}
+            {{- end }}
+            {{- end }}
+            {{- range $name, $value := dict "PROVIDER" $kms.provider "ADDRESS" $kms.address "REPLACED_KEYS" (join "," $replaced)
               "SECRET" (and $kms.secretName "/etc/holdfast/kms") "VAULT_JWT" (and $logsIn "/var/run/holdfast/vault/token")
               "VAULT_ROLE" ($kms.vault).role "VAULT_AUTH_PATH" ($kms.vault).authPath "VAULT_TRANSIT_PATH" ($kms.vault).transitPath
               "VAULT_NAMESPACE" ($kms.vault).namespace "AWS_REGION" ($kms.aws).region "AWS_STS_ENDPOINT" ($kms.aws).stsEndpoint }}

@@ -41,6 +41,19 @@ fn problem(swept: &Result<Sweep, KeeperError>) -> Option<(&'static str, String)>
     Some(("KeysStuck", format!("cannot move or rotate the key of {volume}{others}: {error}")))
 }
 
+/// The message of the condition if it is true. It says which keys must not be retired.
+fn needed(sweep: &Sweep) -> String {
+    let describe = |(key, is_live): (&String, &bool)| match is_live {
+        true => key.clone(),
+        false => format!("{key} (only in the trash and in snapshots)"),
+    };
+    let keys: Vec<String> = sweep.needed.iter().map(describe).collect();
+    match keys.is_empty() {
+        true => "no volume needs a KMS key".to_owned(),
+        false => format!("all volume keys are current, and need these KMS keys: {}", keys.join(", ")),
+    }
+}
+
 impl Health {
     /// The health is reported until the result is dropped.
     pub fn begin_term(&self) -> Term<'_> {
@@ -66,20 +79,12 @@ impl Health {
 
     /// Updates the Cluster's conditions. A new leader leaves the condition as it is until its first pass.
     pub fn set_condition(&self, has_kms: bool, conditions: &mut Vec<Condition>) {
-        let found = self.0.lock().as_ref().map(problem);
-        match found {
+        let last = self.0.lock();
+        match last.as_ref().map(|swept| (problem(swept), swept)) {
             _ if !has_kms => conditions.retain(|condition| condition.r#type != CONDITION),
-            None => {}
-            Some(Some((reason, message))) => set(conditions, CONDITION, false, reason.into(), message),
-            Some(None) => {
-                set(
-                    conditions,
-                    CONDITION,
-                    true,
-                    "KeysCurrent".into(),
-                    "all keys in the KMS are current".into(),
-                );
-            }
+            Some((Some((reason, message)), _)) => set(conditions, CONDITION, false, reason.into(), message),
+            Some((None, Ok(sweep))) => set(conditions, CONDITION, true, "KeysCurrent".into(), needed(sweep)),
+            _ => {}
         }
     }
 

@@ -3,13 +3,16 @@
 use k8s_api::Volume;
 use k8s_openapi::api::core::v1::{PersistentVolume, Secret};
 use kms::{KeeperError, MasterKeys, Records};
+use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 use status::admin::{AdminAnswer, AdminRequest};
 use status::keys::{WrappedKey, WrappedKeyRequest};
 
 use crate::api::get;
+use crate::cache::list;
 use crate::metadata_client::{MetadataClient, VolumeService as _};
 use crate::provisioner::references::handle_of;
+use crate::volume::NUMBER;
 use crate::{Operator, handle};
 
 /// The annotation of a Volume that names its Secret in Holdfast's namespace.
@@ -54,20 +57,47 @@ impl Records for ClusterRecords<'_> {
     }
 }
 
-/// The name of a volume's Secret. No other is tried: a node may have stored the wrapped key of another class in this volume.
+/// The name of a volume's Secret, or else of the source that a clone has its key from. No other is tried: a node may have stored the
+/// wrapped key of another class in this volume.
 pub async fn secret_of(
     operator: &Operator,
     cluster: &str,
     volume: &WrappedKey,
 ) -> Result<String, KeeperError> {
-    let namespace = &operator.settings.namespace;
-    if let Some(name) = &volume.name
-        && let Some(resource) = get::<Volume>(&operator.api(), name).await.map_err(failed)?
-        && let Some(secret) = resource.annotations().get(KEY_SECRET)
-    {
-        return Ok(secret.clone());
+    let resource = match &volume.name {
+        Some(name) => get::<Volume>(&operator.api(), name).await.map_err(failed)?,
+        None => None,
+    };
+    if let Some(secret) = own_secret(operator, cluster, volume.volume, resource.as_ref()).await? {
+        return Ok(secret);
     }
-    let (cache, handle) = (&operator.caches.persistent_volumes, handle::format(cluster, volume.volume, None));
+    let source = resource.and_then(|resource| handle::parse(cluster, &resource.spec.source?).ok());
+    if let Some((source, _)) = source {
+        let by_number = ListParams::default().labels(&format!("{NUMBER}={source}"));
+        let found = list::trimmed(&operator.api::<Volume>(), by_number).await.map_err(failed)?;
+        if let Some(secret) = own_secret(operator, cluster, source, found.first()).await? {
+            return Ok(secret);
+        }
+    }
+    Err(failed(format!(
+        "no PersistentVolume names a Secret for it in the namespace {}; copy its Secret there, and name the copy in the \
+         annotation {KEY_SECRET} of its Volume",
+        operator.settings.namespace
+    )))
+}
+
+/// The Secret that a volume's resource or its PersistentVolume names.
+async fn own_secret(
+    operator: &Operator,
+    cluster: &str,
+    volume: u32,
+    resource: Option<&Volume>,
+) -> Result<Option<String>, KeeperError> {
+    let namespace = &operator.settings.namespace;
+    if let Some(secret) = resource.and_then(|resource| resource.annotations().get(KEY_SECRET)) {
+        return Ok(Some(secret.clone()));
+    }
+    let (cache, handle) = (&operator.caches.persistent_volumes, handle::format(cluster, volume, None));
     let is_ours = |pv: &PersistentVolume| handle_of(pv) == Some(handle.as_str());
     let candidates = match cache.matching(is_ours) {
         Some(cached) => cached,
@@ -82,11 +112,8 @@ pub async fn secret_of(
             .filter(|secret| secret.namespace.as_ref() == Some(namespace))
             .and_then(|secret| secret.name)
         {
-            return Ok(name);
+            return Ok(Some(name));
         }
     }
-    Err(failed(format!(
-        "no PersistentVolume names a Secret for it in the namespace {namespace}; copy its Secret there, and name the copy in the \
-         annotation {KEY_SECRET} of its Volume"
-    )))
+    Ok(None)
 }

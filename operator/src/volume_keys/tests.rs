@@ -1,6 +1,7 @@
 use identity::{Name, Role};
 use kms::{KeeperError, KmsError, Sweep};
 use serde_json::json;
+use status::access::{RefusalReason, RefusedNode};
 use status::keys::WrappedKey;
 use volume_api::{Answer, Request};
 
@@ -38,10 +39,19 @@ async fn without_a_pod_only_the_replicator_gets_a_key_and_only_of_what_it_export
         (Role::Metadata, true, Some("mounts no claims")),
     ] {
         let peer = Name { cluster: uuid::Uuid::nil(), role, node: "n1".into() };
-        let why =
-            check_access(&operator, &Leader, &peer, 7, is_exported).await.err().map(|why| why.to_string());
+        let why = check_access(&operator, &Leader, (&peer, &[][..]), 7, is_exported)
+            .await
+            .err()
+            .map(|why| why.to_string());
         assert_eq!(why.is_some(), refusal.is_some(), "{peer}: {why:?}");
         assert!(why.unwrap_or_default().contains(refusal.unwrap_or_default()), "{peer}");
+    }
+    let peer = Name { cluster: uuid::Uuid::nil(), role: Role::Replicator, node: "n1".into() };
+    for name in ["n1", "n2"] {
+        let (name, reason) = (name.to_owned(), RefusalReason::Revoked);
+        let refused = [RefusedNode { name, reason, since: 0, by: String::new(), seen: true }];
+        let checked = check_access(&operator, &Leader, (&peer, refused.as_slice()), 7, true).await;
+        assert_eq!(checked.is_err(), refused[0].name == peer.node);
     }
 }
 
@@ -64,6 +74,21 @@ async fn a_key_moves_only_with_the_secret_of_its_own_volume() {
     let metadata = json!({"name": "v2", "annotations": {"holdfast.io/key-secret": "copy"}});
     api.reply("GET volumes/v2", json!({"metadata": metadata, "spec": {"capacity": "1Gi"}}));
     assert_eq!(secret_of(&operator, CLUSTER, &volume(2)).await, Ok("copy".to_owned()));
+
+    api.list("volumes", json!([]));
+    let spec = json!({"capacity": "1Gi", "source": handle::format(CLUSTER, 1, Some(4))});
+    api.reply("GET volumes/v3", json!({"metadata": {"name": "v3"}, "spec": spec}));
+    assert_eq!(secret_of(&operator, CLUSTER, &volume(3)).await, Ok("keys-1".to_owned()));
+}
+
+#[test]
+fn the_condition_names_the_keys_that_must_stay() {
+    let (health, mut conditions) = (Health::default(), Vec::new());
+    let needed = [("next".to_owned(), true), ("old".to_owned(), false)].into();
+    health.note(Ok(Sweep { needed, ..Sweep::default() }));
+    health.set_condition(true, &mut conditions);
+    let message = json!(conditions[0])["message"].to_string();
+    assert!(message.contains("next, old (only in the trash and in snapshots)"), "{message}");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! A context names the cluster and the volume. The KMS authenticates it, and AWS logs it. It also follows the key in the plaintext,
 //! because Vault ignores it for some types of key.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -109,6 +110,8 @@ enum Protocol {
 pub struct Kms {
     protocol: Protocol,
     server: String,
+    /// See [`Settings::replaced_keys`].
+    pub(crate) replaced_keys: BTreeMap<String, String>,
 }
 
 impl Kms {
@@ -133,7 +136,7 @@ impl Kms {
             Protocol::Vault(vault) => vault.service.name().to_owned(),
             Protocol::Aws(aws) => aws.service.name().to_owned(),
         };
-        Ok(Kms { protocol, server })
+        Ok(Kms { protocol, server, replaced_keys: settings.replaced_keys.clone() })
     }
 
     async fn in_time<T>(&self, call: impl Future<Output = Result<T, KmsError>>) -> Result<T, KmsError> {

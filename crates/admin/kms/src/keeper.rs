@@ -57,6 +57,8 @@ pub trait Records: Sync {
 pub struct Sweep {
     /// The KMS keys that volumes name, each with its latest version or the reason why it cannot be used.
     pub keys: BTreeMap<String, Result<String, KmsError>>,
+    /// The KMS keys that wrap the current key of some volume, and whether any of those volumes is not deleted.
+    pub needed: BTreeMap<String, bool>,
     /// The volumes whose key could not be moved or rotated although their KMS key works, by ID: the name, and the reason.
     pub stuck: BTreeMap<u32, (Option<String>, KeeperError)>,
 }
@@ -82,7 +84,7 @@ impl Keeper<'_> {
             if KmsWrapped::is_format_of(&stored.wrapped) {
                 return self.unwrap(&stored).await;
             }
-            stored.kms_key.as_ref().ok_or(KeeperError::NotInKms)?;
+            self.wanted(&stored).ok_or(KeeperError::NotInKms)?;
             stored = self.rewrap(&stored).await?;
         }
         Err(KeeperError::Contended)
@@ -91,46 +93,72 @@ impl Keeper<'_> {
     /// Tests each KMS key, and wraps every volume's key as its option `kmsKey` says, with the latest version.
     pub async fn sweep(&self) -> Result<Sweep, KeeperError> {
         self.kms.renew().await;
-        let (mut sweep, mut after) = (Sweep::default(), 0);
+        let (mut sweep, mut samples, mut after) = (Sweep::default(), BTreeMap::new(), 0);
         loop {
             let page = self
                 .records
                 .ask(WrappedKeyRequest { volume: after, action: WrappedKeyAction::ListAfter })
                 .await?;
-            let Some(last) = page.last() else { return Ok(sweep) };
+            let Some(last) = page.last() else { break };
             after = last.volume;
-            for stored in &page {
-                if !self.is_due(stored, &mut sweep).await {
-                    continue;
-                }
-                match self.rewrap(stored).await {
-                    Ok(_) => {}
-                    // Otherwise each further volume would wait for a timeout.
-                    Err(error @ KeeperError::Unavailable(_)) => return Err(error),
-                    Err(KeeperError::Kms(error)) if error.is_outage() => return Err(error.into()),
-                    Err(error) => {
-                        sweep.stuck.insert(stored.volume, (stored.name.clone(), error));
+            for mut stored in page {
+                if self.is_due(&stored, &mut sweep).await {
+                    match self.rewrap(&stored).await {
+                        Ok(now) => stored = now,
+                        // Otherwise each further volume would wait for a timeout.
+                        Err(error @ KeeperError::Unavailable(_)) => return Err(error),
+                        Err(KeeperError::Kms(error)) if error.is_outage() => return Err(error.into()),
+                        Err(error) => {
+                            sweep.stuck.insert(stored.volume, (stored.name.clone(), error));
+                        }
                     }
+                }
+                let Some(wrapped) = KmsWrapped::parse(&stored.wrapped) else { continue };
+                *sweep.needed.entry(wrapped.key.clone()).or_default() |= stored.name.is_some();
+                if !sweep.stuck.contains_key(&stored.volume) {
+                    samples.entry(wrapped.key.clone()).or_insert(wrapped);
                 }
             }
         }
+        // A KMS that was set up again may have another key of the same name and version.
+        for (name, wrapped) in samples {
+            if matches!(sweep.keys.get(&name), Some(Ok(_)))
+                && let Err(error) = self.kms.unwrap(&self.records.cluster(), &wrapped).await
+            {
+                sweep.keys.insert(name, Err(error));
+            }
+        }
+        Ok(sweep)
+    }
+
+    /// The KMS key that is to wrap a volume's key; `None` for its Secret. A deleted volume has no resource that names a Secret, so
+    /// it neither enters nor leaves the KMS.
+    fn wanted(&self, stored: &WrappedKey) -> Option<String> {
+        let name = match stored.name {
+            Some(_) => stored.kms_key.clone()?,
+            None => {
+                let now = KmsWrapped::parse(&stored.wrapped)?;
+                stored.kms_key.clone().unwrap_or(now.key)
+            }
+        };
+        Some(self.kms.replaced_keys.get(&name).cloned().unwrap_or(name))
     }
 
     /// Whether a stored key differs from what its volume asks for, and the KMS key for that works.
     async fn is_due(&self, stored: &WrappedKey, sweep: &mut Sweep) -> bool {
-        let Some(name) = &stored.kms_key else { return true };
-        if !sweep.keys.contains_key(name) {
+        let Some(name) = self.wanted(stored) else { return stored.name.is_some() };
+        if !sweep.keys.contains_key(&name) {
             let outage =
                 sweep.keys.values().find_map(|known| known.clone().err().filter(KmsError::is_outage));
             let latest = match outage {
                 Some(outage) => Err(outage),
-                None => self.latest_version(name).await,
+                None => self.latest_version(&name).await,
             };
             sweep.keys.insert(name.clone(), latest);
         }
-        let Some(Ok(latest)) = sweep.keys.get(name) else { return false };
+        let Some(Ok(latest)) = sweep.keys.get(&name) else { return false };
         let is_current =
-            KmsWrapped::parse(&stored.wrapped).is_some_and(|now| now.key == *name && now.version == *latest);
+            KmsWrapped::parse(&stored.wrapped).is_some_and(|now| now.key == name && now.version == *latest);
         // The first mount creates the key.
         !is_current && !stored.wrapped.is_empty()
     }
@@ -151,7 +179,8 @@ impl Keeper<'_> {
     /// Returns what is stored afterwards, which another process may have written.
     async fn rewrap(&self, stored: &WrappedKey) -> Result<WrappedKey, KeeperError> {
         let key = if stored.wrapped.is_empty() { VolumeKey::generate() } else { self.unwrap(stored).await? };
-        let new = match &stored.kms_key {
+        let wanted = self.wanted(stored);
+        let new = match &wanted {
             Some(name) => {
                 let wrapped =
                     self.kms.wrap(name, &self.records.cluster(), VolumeId(stored.volume), &key).await?;
@@ -162,11 +191,7 @@ impl Keeper<'_> {
         let change = WrappedKeyAction::Store { old: stored.wrapped.clone(), new: new.clone() };
         let now = self.one(stored.volume, change).await?;
         if now.wrapped == new {
-            tracing::info!(
-                volume = stored.volume,
-                kms_key = stored.kms_key.as_deref(),
-                "wrapped a volume's key"
-            );
+            tracing::info!(volume = stored.volume, kms_key = wanted.as_deref(), "wrapped a volume's key");
         }
         Ok(now)
     }

@@ -1,5 +1,6 @@
 //! Which KMS to use, and how to authenticate to it.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// The settings of a KMS.
@@ -11,6 +12,8 @@ pub struct Settings {
     pub address: Option<String>,
     /// A mounted Secret: `token` for Vault or access keys for AWS, unless there is a workload identity, and optionally `ca.crt`.
     pub secret: Option<PathBuf>,
+    /// The key to use in place of each retired one.
+    pub replaced_keys: BTreeMap<String, String>,
 }
 
 /// A kind of KMS, with its own settings.
@@ -45,6 +48,22 @@ pub enum SettingsError {
     /// The provider needs this variable.
     #[error("{0} is not set; see the chart's values under kms")]
     Missing(&'static str),
+    /// The replacement of a key is malformed, or is replaced itself.
+    #[error("invalid entry {0:?} in kms.replacedKeys; map each old key to one that is not replaced itself")]
+    Replacement(String),
+}
+
+/// Reads `OLD=NEW` pairs, separated by commas.
+fn replacements(text: &str) -> Result<BTreeMap<String, String>, SettingsError> {
+    let mut all = BTreeMap::new();
+    for pair in text.split(',').filter(|pair| !pair.is_empty()) {
+        let (old, new) = pair.split_once('=').ok_or_else(|| SettingsError::Replacement(pair.to_owned()))?;
+        all.insert(old.to_owned(), new.to_owned());
+    }
+    if let Some((old, new)) = all.iter().find(|(_, new)| all.contains_key(*new)) {
+        return Err(SettingsError::Replacement(format!("{old}={new}")));
+    }
+    Ok(all)
 }
 
 impl Settings {
@@ -75,7 +94,8 @@ impl Settings {
             Some(other) => return Err(SettingsError::Provider(other.to_owned())),
         };
         let (address, secret) = (get("HOLDFAST_KMS_ADDRESS"), get("HOLDFAST_KMS_SECRET").map(PathBuf::from));
-        Ok(Some(Settings { provider, address, secret }))
+        let replaced_keys = replacements(&get("HOLDFAST_KMS_REPLACED_KEYS").unwrap_or_default())?;
+        Ok(Some(Settings { provider, address, secret, replaced_keys }))
     }
 
     /// The file of an entry of the Secret, if it has that.

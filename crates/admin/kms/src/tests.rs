@@ -52,8 +52,12 @@ impl Records for Cluster {
 
 impl Cluster {
     fn put(&self, volume: u32, kms_key: Option<&str>, wrapped: Vec<u8>) {
-        let kms_key = kms_key.map(str::to_owned);
-        self.volumes.lock().insert(volume, WrappedKey { volume, kms_key, wrapped, ..WrappedKey::default() });
+        let (name, kms_key) = (Some(format!("v{volume}")), kms_key.map(str::to_owned));
+        self.volumes.lock().insert(volume, WrappedKey { volume, name, kms_key, wrapped, is_exported: false });
+    }
+
+    fn delete(&self, volume: u32) {
+        self.volumes.lock().get_mut(&volume).expect("a volume").name = None;
     }
 
     fn wrapped(&self, volume: u32) -> Vec<u8> {
@@ -142,6 +146,9 @@ fn incomplete_settings_are_refused() {
     assert_eq!(read(&[provider("gcp")]), Err(SettingsError::Provider("gcp".into())));
     assert_eq!(read(&[provider("aws")]), Err(SettingsError::Missing("HOLDFAST_KMS_AWS_REGION")));
     assert_eq!(read(&[provider("vault")]), Err(SettingsError::Missing("HOLDFAST_KMS_ADDRESS")));
+    let chained =
+        [provider("aws"), ("HOLDFAST_KMS_AWS_REGION", "r"), ("HOLDFAST_KMS_REPLACED_KEYS", "a=b,b=c")];
+    assert_eq!(read(&chained), Err(SettingsError::Replacement("a=b".into())));
     let without_token = [provider("vault"), ("HOLDFAST_KMS_ADDRESS", "http://127.0.0.1:1")];
     assert_eq!(read(&without_token), Err(SettingsError::Missing("HOLDFAST_KMS_SECRET")));
 }

@@ -66,7 +66,11 @@ impl Account {
             _ if !is_signed(headers, body) => Err("InvalidSignatureException"),
             _ if headers.get("x-amz-security-token") != self.session.as_ref() => Err("ExpiredTokenException"),
             _ if self.is_disabled => Err("DisabledException"),
-            "TrentService.Encrypt" if request["KeyId"] != "alias/volumes" => Err("NotFoundException"),
+            "TrentService.Encrypt"
+                if request["KeyId"] != "alias/volumes" && request["KeyId"] != "alias/next" =>
+            {
+                Err("NotFoundException")
+            }
             "TrentService.Encrypt" => {
                 let blob = crate::client::encode(&self.encrypted.len().to_le_bytes());
                 self.encrypted.push((request, self.key));
@@ -153,6 +157,38 @@ async fn keys_follow_an_alias_and_wait_for_a_disabled_key() {
     assert!(cluster.refusal(&kms, 1).await.contains("DisabledException; enable the key"));
     write("AWS_SECRET_ACCESS_KEY", "wrong");
     assert!(cluster.refusal(&kms, 1).await.contains("InvalidSignatureException"));
+}
+
+#[tokio::test]
+async fn a_pass_finds_the_keys_that_are_needed_and_moves_deleted_volumes_off_a_replaced_one() {
+    let ((url, account), secret) = (start().await, tempfile::tempdir().expect("a directory"));
+    for (name, value) in [("AWS_ACCESS_KEY_ID", "ID"), ("AWS_SECRET_ACCESS_KEY", SECRET_KEY)] {
+        std::fs::write(secret.path().join(name), value).expect("write");
+    }
+    let mut all = variables(&url, ("HOLDFAST_KMS_SECRET", secret.path().to_str().expect("UTF-8"))).to_vec();
+    let (kms, cluster) = (open(&all), Cluster::default());
+    for (volume, name) in [(1, "next"), (2, "volumes")] {
+        cluster.put(volume, Some(name), Vec::new());
+        cluster.key(&kms, volume).await.expect("a key");
+    }
+    let key = cluster.key(&kms, 2).await;
+    // This one was deleted before it had moved from its Secret.
+    cluster.put(3, Some("next"), vec![1; 60]);
+    [2, 3].into_iter().for_each(|volume| cluster.delete(volume));
+    let sweep = Keeper { kms: &kms, records: &cluster }.sweep().await.expect("a sweep");
+    assert_eq!(Vec::from_iter(sweep.needed), [("next".to_owned(), true), ("volumes".to_owned(), false)]);
+    assert!(sweep.stuck.is_empty(), "{:?}", sweep.stuck);
+
+    all.push(("HOLDFAST_KMS_REPLACED_KEYS", "volumes=next"));
+    let kms = open(&all);
+    let keeper = Keeper { kms: &kms, records: &cluster };
+    assert_eq!(Vec::from_iter(keeper.sweep().await.expect("a sweep").needed.into_keys()), ["next"]);
+    assert_eq!(cluster.key(&kms, 2).await, key);
+
+    // The KMS still wraps new keys, but no longer knows the stored ones.
+    assert!(keeper.sweep().await.expect("a sweep").keys["next"].is_ok());
+    account.lock().encrypted.iter_mut().for_each(|(request, _)| *request = Value::Null);
+    assert!(keeper.sweep().await.expect("a sweep").keys["next"].is_err());
 }
 
 #[tokio::test]
