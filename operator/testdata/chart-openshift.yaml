@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 82b92f02
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum c3285c6f
 ---
 apiVersion: v1
 kind: Namespace
