@@ -225,7 +225,10 @@ impl Inner {
         }
         let table = self.gate.table();
         if let Right::OfVolume(volume) = right {
-            match self.may_use(&table, volume, caller.node, volume_of_extent_query(&query).is_some()).await {
+            match self
+                .may_use(&table, volume, caller.node, volume_of_extent_query(&query).is_some(), true)
+                .await
+            {
                 Ok(Verdict::Allowed) => {}
                 Ok(Verdict::NoSession | Verdict::Removed) => {
                     let why = format!("node {:016x} has no session on volume {volume}", caller.node);
@@ -389,8 +392,8 @@ impl Inner {
         usage: Use,
     ) -> Result<Verdict, CallError> {
         let is_allowed = match usage {
-            Use::Write => return self.may_use(table, volume, node, false).await,
-            Use::Read => return self.may_use(table, volume, node, true).await,
+            Use::Write => return self.may_use(table, volume, node, false, false).await,
+            Use::Read => return self.may_use(table, volume, node, true, false).await,
             Use::Replicate => self.is_exported(volume, true).await?,
             Use::Import => self.has_session(volume, node).await?,
         };

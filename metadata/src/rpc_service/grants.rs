@@ -248,12 +248,15 @@ impl Inner {
 
     /// Whether a client may use a volume's content: its node has a session and a grant. To read the volume's extents, having both
     /// for a clone is enough.
+    ///
+    /// Only the node's `own` request is noted. Agents also ask by themselves, about nodes that may be dead.
     pub(super) async fn may_use(
         &self,
         table: &Table,
         volume: VolumeId,
         node: u64,
         reads_extents: bool,
+        own: bool,
     ) -> Result<Verdict, CallError> {
         let has_session = self.has_session(volume, node).await?;
         let is_granted = |volume| !table.lacks(node, volume, Attempt::Use);
@@ -264,7 +267,7 @@ impl Inner {
         let Some(used) = clone.or(has_session.then_some(volume)) else { return Ok(Verdict::NoSession) };
         let is_allowed = is_granted(used)
             || clone.is_some() && self.has_clone_among(volume, table.volumes_of(node)).await
-            || self.gate.admits(table, node, used, Attempt::Use);
+            || if own { self.gate.admits(table, node, used, Attempt::Use) } else { !table.is_enforced(node) };
         Ok(if is_allowed { Verdict::Allowed } else { Verdict::Suspended })
     }
 

@@ -139,6 +139,8 @@ async fn a_mount_that_comes_before_its_grant_waits_for_it() {
 async fn a_session_that_has_lost_its_grant_waits_and_loses_nothing() {
     let world = World::new(NODE);
     world.grant(AccessMode::Enforce, None);
+    let of_agents = (world.verdicts().await, world.reported().await);
+    assert_eq!(of_agents, (vec![Verdict::Suspended; 2], vec![]), "the node has sent nothing");
     assert!(waits(&world.ask(poll()).await));
     for command in with_slot() {
         assert!(waits(&world.in_slot(0, command.clone()).await), "{command:?}");
