@@ -8,11 +8,12 @@
 use meta_client::CallError;
 use meta_client::protocol::{Refusal, Response};
 use namespace::{
-    Answer, Command, Commit, Envelope, LeaseRequest, LeaseResponse, PolicyChange, Query, Replay, Reply,
-    SnapshotAnswer, SnapshotQuery,
+    Answer, Command, Commit, Envelope, FallocateMode, LeaseRequest, LeaseResponse, PolicyChange, Query,
+    Replay, Reply, SnapshotAnswer, SnapshotQuery,
 };
 use remote::Verdict;
 use status::node_access::Attempt;
+use types::block::device_size;
 use types::{Errno, Ino, SessionId, VolumeId};
 
 use super::{Inner, Refused, answer_none};
@@ -36,6 +37,8 @@ enum Need<'a> {
     Commit(&'a Commit),
     /// The same on a shared mount. It may fail.
     Replay(&'a Replay),
+    /// It extends a file to this size. The CSI driver does that to an expanded block volume, also for pods that only read.
+    Growth(u64),
     /// It moves a file's data in the background, and may fail.
     Compaction(Ino),
     /// It changes the volume in the background, has no slot, and the mount goes on after this error.
@@ -76,6 +79,9 @@ fn need_of(command: &Command) -> Need<'_> {
         | Command::SetSessionKind(_) => Need::Read,
         Command::Commit(commit) => Need::Commit(commit),
         Command::Replay(replay) => Need::Replay(replay),
+        Command::Fallocate { mode: FallocateMode::Allocate, offset, len, .. } => {
+            Need::Growth(offset.saturating_add(*len))
+        }
         Command::Rewrite { ino, .. } => Need::Compaction(*ino),
         Command::Create { .. }
         | Command::CreateNameless { .. }
@@ -186,6 +192,9 @@ impl Inner {
             match need_of(command) {
                 Need::Nothing | Need::Open | Need::Read => {}
                 Need::Write => writes = true,
+                Need::Growth(size) => {
+                    writes = writes || !self.is_within_device(volume, size).await.map_err(answer_none)?;
+                }
                 Need::Commit(commit) => {
                     writes = match slot.filter(|_| !writes) {
                         Some(slot) => !self.commits_intents(slot, commit).await.map_err(answer_none)?,
@@ -209,6 +218,14 @@ impl Inner {
             }
         }
         if !writes || self.gate.admits(&table, node, volume, Attempt::Write) { Ok(()) } else { Err(held()) }
+    }
+
+    /// Whether this is a block volume of at least `size`. Its file is thin, so an allocation changes no data.
+    async fn is_within_device(&self, volume: VolumeId, size: u64) -> Result<bool, CallError> {
+        let answer = self.service.read(Query::Volume { volume }).await?;
+        Ok(
+            matches!(answer, Answer::Volume(info) if info.options.is_block() && size <= device_size(info.limit)),
+        )
     }
 
     /// Checks a lease request for a client's own session.

@@ -6,16 +6,16 @@ use std::time::Duration;
 use meta_client::memory::MemoryService;
 use meta_client::protocol::{Request, Response};
 use namespace::{
-    Answer, Command, Commit, Content, Envelope, Expected, Intent, Journaled, LeafCommand, LeaseAction,
-    LeaseRequest, LeaseResponse, LoggedWrite, PlacementChange, PolicyChange, Query, Replay, Reply, Segment,
-    SessionInfo, SlotRef,
+    Answer, Command, Commit, Content, Envelope, Expected, FallocateMode, Intent, Journaled, LeafCommand,
+    LeaseAction, LeaseRequest, LeaseResponse, LoggedWrite, PlacementChange, PolicyChange, Query, Replay,
+    Reply, Segment, SessionInfo, SlotRef,
 };
 use remote::{Use, Verdict};
 use status::node_access::{AccessMode, Attempt};
-use types::{Dseq, Errno, ExtentId, Grant, Ino, Nanos, SessionId};
+use types::{Dseq, Errno, ExtentId, Grant, Ino, Nanos, SessionId, VolumeOptions};
 
 use super::rights::{NODE, SESSION, VOLUME, merge, queries, with_slot, without_slot};
-use super::{MetaRpcService, ask, client, file, free, refusal, reply, slotted};
+use super::{CRED, MetaRpcService, ask, client, file, free, refusal, reply, slotted};
 use crate::node_access::{Gate, Table};
 
 /// Longer than a grant may take to arrive.
@@ -31,9 +31,15 @@ struct World {
 impl World {
     /// The volume and the session that the lists of requests name. The session is that of `owner`.
     fn new(owner: u64) -> World {
-        let (service, gate) = (Arc::new(MemoryService::new()), Arc::<Gate>::default());
+        let service = Arc::new(MemoryService::new());
         service.run(Command::Placement(PlacementChange::RaiseLevel { level: 1 }));
         assert_eq!(service.create_volume("n", 1 << 30), VOLUME);
+        World::around(service, owner)
+    }
+
+    /// The same for a service that has the volume.
+    fn around(service: Arc<MemoryService>, owner: u64) -> World {
+        let gate = Arc::<Gate>::default();
         service.run(Command::RegisterNode { node: owner, incarnation: 1 });
         let open = || service.run(Command::OpenSession { volume: VOLUME, node: owner, incarnation: 1 });
         open();
@@ -264,6 +270,27 @@ async fn a_node_that_may_read_commits_only_intents_and_compacts_nothing() {
             kill_priv,
             "{response:?}"
         );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_may_read_grows_only_a_block_volume_to_its_size() {
+    let (service, mut options) = (Arc::new(MemoryService::new()), VolumeOptions::default());
+    options.set_block();
+    service.run(Command::Placement(PlacementChange::RaiseLevel { level: 2 }));
+    let (name, limit, hash_key) = (b"n".to_vec(), 1 << 29, [1; 16]);
+    service.run(Command::CreateWithOptions { options, name, limit, hash_key, mode: 0o755, cred: CRED });
+    service.run(Command::SetLimit { volume: VOLUME, limit: 1 << 30 });
+    let (device, files) = (World::around(service, NODE), World::new(NODE));
+    for (world, mode, end, passes) in [
+        (&files, FallocateMode::Allocate, 1 << 30, false),
+        (&device, FallocateMode::Zero, 1 << 30, false),
+        (&device, FallocateMode::Allocate, (1 << 30) + 512, false),
+        (&device, FallocateMode::Allocate, 1 << 30, true),
+    ] {
+        world.grant(AccessMode::Enforce, Some(false));
+        let grow = Command::Fallocate { ino: Ino(2), mode, offset: end - 512, len: 512, kill_priv: false };
+        assert_eq!(waits(&world.in_slot(0, grow).await), !passes, "{mode:?} to {end}");
     }
 }
 
