@@ -22,6 +22,9 @@ use crate::node_access::Table;
 /// The response to a request that is not run.
 type Instead = Result<Vec<u8>, Refused>;
 
+/// The empty attribute that a node sets on the source of a bind mount, such as the `subPath` of a pod that only reads.
+const MOUNTED_XATTR: &[u8] = b"trusted.holdfast.mounted";
+
 /// What a command needs of its node's grant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Need<'a> {
@@ -77,6 +80,7 @@ fn need_of(command: &Command) -> Need<'_> {
         | Command::RestoreUnsent { .. }
         | Command::ReserveInodes
         | Command::SetSessionKind(_) => Need::Read,
+        Command::SetXattr { name, value, .. } if name == MOUNTED_XATTR && value.is_empty() => Need::Read,
         Command::Commit(commit) => Need::Commit(commit),
         Command::Replay(replay) => Need::Replay(replay),
         Command::Fallocate { mode: FallocateMode::Allocate, offset, len, .. } => {

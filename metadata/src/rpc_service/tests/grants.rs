@@ -8,7 +8,7 @@ use meta_client::protocol::{Request, Response};
 use namespace::{
     Answer, Command, Commit, Content, Envelope, Expected, FallocateMode, Intent, Journaled, LeafCommand,
     LeaseAction, LeaseRequest, LeaseResponse, LoggedWrite, PlacementChange, PolicyChange, Query, Replay,
-    Reply, Segment, SessionInfo, SlotRef,
+    Reply, Segment, SessionInfo, SlotRef, XattrMode,
 };
 use remote::{Use, Verdict};
 use status::node_access::{AccessMode, Attempt};
@@ -197,6 +197,11 @@ async fn a_node_that_may_read_changes_no_file() {
     );
     let key = Command::Policy(VOLUME, SESSION, PolicyChange::SetKey { old: vec![1], new: vec![2] });
     assert_eq!(free(&world.served, client(NODE), key).await, reply(Reply::Failed(Errno::EDQUOT)));
+    for (value, passes) in [(vec![1], false), (vec![], true)] {
+        let (name, mode) = (b"trusted.holdfast.mounted".to_vec(), XattrMode::Set);
+        let mark = Command::SetXattr { ino: Ino::ROOT, name, value, mode, cred: CRED };
+        assert_eq!(waits(&world.in_slot(200, mark).await), !passes, "the mark of a subPath");
+    }
     let root = world.ask(Request::Read(Query::GetAttr { volume: VOLUME, ino: Ino::ROOT })).await;
     assert!(matches!(root, Response::Answer(Answer::Attr(_))), "{root:?}");
     assert_eq!(world.reported().await, [Attempt::Write]);
