@@ -404,6 +404,7 @@ mod tests {
                 counted: 0,
                 quotas: Vec::new(),
                 owners: Vec::new(),
+                is_capped: false,
             };
             Box::pin(std::future::ready(Some(Ok(page))))
         }
