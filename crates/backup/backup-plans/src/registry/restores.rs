@@ -271,10 +271,8 @@ fn settings(
     let saved =
         if source.is_encrypted && !spec.allow_unencrypted { Encryption::Aes256Gcm } else { Encryption::None };
     options.insert(VolumeOptions::ENCRYPTION.to_owned(), saved.to_string());
-    // The operator names the KMS key that a claim is to have. Otherwise the backup's is a last resort, because the KMS may be gone.
-    if saved == Encryption::None || spec.owner.is_some() || has_master_key {
-        options.remove(VolumeOptions::KMS_KEY);
-    }
+    // The operator names the KMS key that a claim is to have. Without an operator, nothing can call a KMS.
+    options.remove(VolumeOptions::KMS_KEY);
     options.extend(spec.options.clone());
     // The request names the mode only to have it checked. A StorageClass may serve both modes, whatever its consistency.
     if !is_block {
@@ -290,9 +288,14 @@ fn settings(
     )?;
     let has_kms_key = options.get(VolumeOptions::KMS_KEY).is_some_and(|key| key != "none");
     require(
+        !has_kms_key || spec.owner.is_some(),
+        Code::Invalid,
+        "a KMS needs Kubernetes, because only the operator calls it; restore with a key file instead",
+    )?;
+    require(
         has_master_key || has_kms_key || !is_encrypted,
         Code::Refused,
-        "the new volume is to be encrypted, and the backup worker has no master key; start it with --key-file, or add --kms-key or --unencrypted",
+        "the new volume is to be encrypted, and the backup worker has no master key; start it with --key-file, or add --unencrypted",
     )?;
     Ok((bytes, options))
 }
@@ -354,6 +357,18 @@ mod tests {
                 "{spec:?} {has_key}"
             );
         }
+    }
+
+    #[test]
+    fn only_the_operator_restores_with_a_kms_key() {
+        let mut saved = source();
+        saved.options.insert("kmsKey".into(), "old".into());
+        assert!(settings(&RestoreSpec::default(), &saved, false).is_err());
+        let mut spec =
+            RestoreSpec { options: [("kmsKey".into(), "new".into())].into(), ..RestoreSpec::default() };
+        assert!(settings(&spec, &saved, true).is_err());
+        spec.owner = Some("Volume/v".into());
+        assert_eq!(settings(&spec, &saved, false).expect("settings").1["kmsKey"], "new");
     }
 
     #[test]
