@@ -63,8 +63,12 @@ impl Keys {
         Ok(Keys { master, operator, memory: memory.into() })
     }
 
-    /// Gets the volume's key, and keeps it for this engine and the next.
+    /// Gets the volume's key, and keeps it for this engine and the next. A mount that resumes has it already, and needs neither a
+    /// master key nor the operator.
     pub(crate) async fn unlock(&self, session: &Session, options: &VolumeOptions) -> Result<(), UnlockError> {
+        if self.kept().is_some() {
+            return Ok(());
+        }
         let key = match &self.master {
             Some(master) => {
                 warn_of_invisible_characters(session, master);

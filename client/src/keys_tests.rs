@@ -142,3 +142,12 @@ async fn master_keys_leave_a_volume_alone_that_moves_to_a_kms() {
         assert!(matches!(unlocked, Err(super::UnlockError::InKms)) && keys.kept().is_none());
     }
 }
+
+#[tokio::test]
+async fn a_mount_that_has_its_key_needs_no_other_to_resume() {
+    let (volume, options) = (Mounted::at(LEVEL).await, VolumeOptions::default());
+    let mut keys = super::Keys::without_holder(Some(master(&[(1, "a")])), None).expect("memory");
+    keys.unlock(&volume.session, &options).await.expect("the key");
+    keys.master = Some(master(&[(2, "b")]));
+    keys.unlock(&volume.session, &options).await.expect("the kept key");
+}

@@ -67,8 +67,6 @@ impl SessionOptions {
     pub(crate) async fn unlock(&self, volume: &VolumeInfo, session: &Session) -> Result<(), StartError> {
         let unlocked = match &self.keys {
             _ if !volume.options.is_encrypted() => Ok(()),
-            // A mount that resumes has no master key.
-            Some(keys) if keys.master.is_none() && keys.kept().is_some() => Ok(()),
             Some(keys) => keys.unlock(session, &volume.options).await,
             None => Err(UnlockError::NoMasterKey),
         };
