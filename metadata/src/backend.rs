@@ -170,6 +170,7 @@ impl Backend {
             protector: self.protector(),
             volume_backups: self.volume_backups(),
             installation,
+            grants: Arc::default(),
         }
     }
 

@@ -13,6 +13,7 @@ use status::volume::VolumeRequest;
 use volumes::{InstallationInfo, SnapshotAdmin, VolumeAdmin};
 
 use crate::Service;
+use crate::node_access::Table;
 
 /// Answers administrative requests. It does not borrow the [`Backend`](super::Backend), so a slow request delays neither
 /// a shutdown nor a change of leader.
@@ -31,6 +32,8 @@ pub struct Admin {
     pub(super) readability: Arc<placement::check::Monitor>,
     pub(super) volume_backups: Option<Arc<backup_plans::Registry>>,
     pub(super) installation: InstallationInfo,
+    /// The grants of the nodes, in a cluster.
+    pub(crate) grants: Arc<Table>,
 }
 
 /// Runs a request in its own task, so that it finishes even if the caller disconnects.
@@ -146,6 +149,7 @@ impl Admin {
         let redundancy =
             options.redundancy.unwrap_or(types::Redundancy::copies(self.driver.default_copies()));
         let (wrapped, earlier) = self.service.wrapped_keys(volume.id).unwrap_or_default();
+        let is_only_read = || self.grants.is_only_read(volume.id);
         status::admin::Policy {
             redundancy: redundancy.to_string(),
             compression: options.compression.to_string(),
@@ -156,8 +160,13 @@ impl Admin {
             options: Some(options.values()),
             key_version: super::keys::version_of(&wrapped),
             wrapped_by: super::keys::kms_key_of(&wrapped),
-            rotation_blocker: super::keys::rotation_blocker(self.driver.level(), wrapped, earlier)
-                .map(Box::new),
+            rotation_blocker: super::keys::rotation_blocker(
+                self.driver.level(),
+                wrapped,
+                earlier,
+                is_only_read,
+            )
+            .map(Box::new),
             data_size: self.meter.of(volume.id),
             stored: self.readability.stored(volume.id),
         }

@@ -20,13 +20,21 @@ pub(super) fn kms_key_of(wrapped: &[u8]) -> Option<String> {
 }
 
 /// Why mounts would not rotate the key of a volume now.
-pub(super) fn rotation_blocker(level: u32, current: Vec<u8>, earlier: Vec<EarlierKey>) -> Option<Problem> {
+pub(super) fn rotation_blocker(
+    level: u32,
+    current: Vec<u8>,
+    earlier: Vec<EarlierKey>,
+    is_only_read: impl FnOnce() -> bool,
+) -> Option<Problem> {
+    let is_in_kms = KmsWrapped::is_format_of(&current);
     let (code, until) = if current.is_empty() {
         return None;
     } else if !Feature::EarlierKeys.is_in(level) {
         (Code::UpgradeUnfinished, "the feature level is raised")
     } else if !namespace::has_room_for_key(current, earlier) {
         (Code::TooManyKeys, "some earlier keys are deleted with `holdfast key delete`")
+    } else if !is_in_kms && is_only_read() {
+        (Code::NoGrant, "a pod or gateway that may write uses the volume")
     } else {
         return None;
     };
@@ -92,5 +100,31 @@ impl Admin {
             replaced_by: key.node.map(name_of),
             current: key.wrapped == current,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use status::node_access::AccessMode;
+    use types::{FEATURE_LEVEL, VolumeId};
+
+    use crate::node_access::Table;
+
+    #[test]
+    fn a_rotation_waits_while_all_nodes_of_a_volume_may_only_read() {
+        let waits = |table: &Table, format: u8| {
+            super::rotation_blocker(FEATURE_LEVEL, vec![format], Vec::new(), || {
+                table.is_only_read(VolumeId(1))
+            })
+            .is_some()
+        };
+        let mut table = Table::default();
+        table.mode = Some(AccessMode::Enforce);
+        assert!(!waits(&table, 1));
+        table.grant(7, 1, false, true);
+        assert!(waits(&table, 1));
+        assert!(!waits(&table, 2), "the operator rotates a key in the KMS");
+        table.grant(8, 1, true, true);
+        assert!(!waits(&table, 1));
     }
 }

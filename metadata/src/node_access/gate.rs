@@ -70,6 +70,14 @@ impl Table {
         self.mode_of(node).is_some() && bits().unwrap_or(0) & bit(attempt) == 0
     }
 
+    /// Whether a volume has grants, and they only allow reading.
+    pub(crate) fn is_only_read(&self, volume: VolumeId) -> bool {
+        let users =
+            || self.grants.iter().filter(|(_, own)| own.contains_key(&volume.0)).map(|(node, _)| *node);
+        users().next().is_some()
+            && users().all(|node| self.is_enforced(node) && self.lacks(node, volume, Attempt::Write))
+    }
+
     /// The volumes that a node has grants for.
     pub(crate) fn volumes_of(&self, node: u64) -> Vec<VolumeId> {
         self.grants.get(&node).into_iter().flat_map(BTreeMap::keys).map(|id| VolumeId(*id)).collect()
