@@ -14,7 +14,7 @@ use placement::DriverError;
 use remote::{Nodes, node_number};
 use status::node_access::{Attempt, GrantedVolume, Grants, NodeAccessReport, NodeGrants, UngrantedRequest};
 use tokio::time::timeout;
-use types::{SessionId, VolumeId};
+use types::{Errno, SessionId, VolumeId};
 
 use super::ledger::{Due, GRACE, GRACE_MAX, Ledger, NODE, NodeRecord, SETTINGS, Settings};
 use super::{Gate, Ungranted, Volumes};
@@ -134,10 +134,21 @@ impl Keeper {
             read.chain(own.write.iter().filter_map(id_of).map(|id| (id, true))).collect()
         };
         let wanted = grants.nodes.iter().map(|(node, own)| (node.clone(), volumes(own))).collect();
-        let (changes, mut outcome) = (self.ledger.lock().changes(wanted), Ok(()));
+        let (changes, mut outcome) = (self.ledger.lock().changes(wanted), Ok::<(), DriverError>(()));
         for part in changes.chunks(AT_ONCE) {
             let stores: Vec<_> = part.iter().map(|(node, record)| self.store(node, record)).collect();
-            outcome = join_all(stores).await.into_iter().fold(outcome, Result::and);
+            for ((node, _), stored) in part.iter().zip(join_all(stores).await) {
+                match stored {
+                    // No retry helps, and one tenant must not keep the grants of all others from ending.
+                    Err(DriverError::Refused(Errno::EINVAL)) => {
+                        request_id::warn_limited!(
+                            node,
+                            "the pods of a node name too many claims; it gets no new grants"
+                        );
+                    }
+                    stored => outcome = outcome.and(stored),
+                }
+            }
             self.publish();
         }
         // Last, so that no node is refused for a grant that is yet to be stored.

@@ -157,6 +157,8 @@ fn waiting_mount(dir: &Path) -> anyhow::Result<()> {
          until holdfast status --data /var/lib/client | grep 'volume held is waiting'; do sleep 0.2; done"
     ))?;
     ensure!(writer.is_running()?, "a node that may only read has written: {}", writer.printed());
+    // A record that is too large must not fail the request, which also sets the mode.
+    grant(&site, Some("enforce"), &json!({"write": Vec::from_iter(1_000_000..1_006_000)}))?;
     grant(&site, Some("enforce"), &json!({"write": ids}))?;
     writer.finish()?;
     site.on(NODE).run("grep kept /mnt/held/file").map(drop)
