@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use enroll::KeyAnswer;
 use identity::{Name, Role};
 use kms::{Keeper, KeeperError, Kms, KmsError};
+use parking_lot::Mutex;
 use status::access::{AccessRequest, RefusedNode};
 use status::admin::{AdminAnswer, AdminRequest};
-use tokio::sync::Semaphore;
 
 pub use self::health::{CONDITION, Health};
 use self::records::ClusterRecords;
@@ -28,6 +28,9 @@ const SWEEP_EVERY: Duration = Duration::from_secs(20);
 
 /// The most requests for keys at a time. They share a port with enrollment, which a hung KMS must not block.
 const REQUESTS_MAX: usize = 32;
+
+/// The most of those that one node may have, so that it cannot keep the others from their keys.
+const OF_NODE_MAX: usize = 8;
 
 /// Why a process gets no key.
 #[derive(Debug, thiserror::Error)]
@@ -47,21 +50,42 @@ enum KeyRequestError {
 }
 
 /// The operator's use of the KMS.
+#[derive(Default)]
 pub struct VolumeKeys {
     /// Opened at its first use, so that a missing file does not stop the operator.
     kms: OnceLock<Kms>,
-    requests: Semaphore,
+    /// The node of each request that is being answered.
+    requests: Mutex<Vec<String>>,
     /// What the last pass has found.
     pub health: Health,
 }
 
-impl Default for VolumeKeys {
-    fn default() -> VolumeKeys {
-        VolumeKeys { kms: OnceLock::new(), requests: Semaphore::new(REQUESTS_MAX), health: Health::default() }
+/// Counts a request until it is dropped.
+struct Turn<'a> {
+    requests: &'a Mutex<Vec<String>>,
+    node: &'a str,
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        let mut requests = self.requests.lock();
+        if let Some(at) = requests.iter().position(|node| node == self.node) {
+            requests.swap_remove(at);
+        }
     }
 }
 
 impl VolumeKeys {
+    fn turn<'a>(&'a self, node: &'a str) -> Option<Turn<'a>> {
+        let mut requests = self.requests.lock();
+        if requests.len() >= REQUESTS_MAX || requests.iter().filter(|one| *one == node).count() >= OF_NODE_MAX
+        {
+            return None;
+        }
+        requests.push(node.to_owned());
+        Some(Turn { requests: &self.requests, node })
+    }
+
     fn kms(&self, settings: &kms::Settings) -> Result<&Kms, KmsError> {
         if let Some(kms) = self.kms.get() {
             return Ok(kms);
@@ -89,7 +113,7 @@ pub async fn answer(operator: Arc<Operator>, peer: Name, volume: u32) -> KeyAnsw
 
 async fn key_for(operator: &Operator, peer: &Name, volume: u32) -> Result<Vec<u8>, KeyRequestError> {
     let settings = operator.settings.kms.as_ref().ok_or(KeyRequestError::NoKms)?;
-    let _turn = operator.keys.requests.try_acquire().map_err(|_| KeyRequestError::Busy)?;
+    let _turn = operator.keys.turn(&peer.node).ok_or(KeyRequestError::Busy)?;
     let service = operator.issuer.metadata_client().ok_or(KeyRequestError::Busy)?;
     let records = ClusterRecords { operator, service: &service };
     let keeper = Keeper { kms: operator.keys.kms(settings).map_err(KeeperError::from)?, records: &records };

@@ -114,3 +114,12 @@ fn the_condition_and_the_metrics_follow_the_last_pass() {
     health.set_condition(false, &mut conditions);
     assert!(conditions.is_empty());
 }
+
+#[test]
+fn one_node_cannot_take_all_turns() {
+    let keys = super::VolumeKeys::default();
+    let taken: Vec<_> = (0..super::REQUESTS_MAX).filter_map(|_| keys.turn("greedy")).collect();
+    assert!(keys.turn("greedy").is_none() && keys.turn("modest").is_some());
+    drop(taken);
+    assert!(keys.turn("greedy").is_some());
+}
