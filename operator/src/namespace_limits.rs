@@ -1,11 +1,12 @@
 //! Keeps one namespace from using up what all share.
 //!
 //! [`backups`] gives each a share of the backup plans and series. [`usage`] measures what a ResourceQuota can limit: inodes, which
-//! [`inodes`] enforces, and the data of snapshots. The shares of the trash are in [`crate::trash`].
+//! [`inodes`] and [`clones`] enforce, and the data of snapshots. The shares of the trash are in [`crate::trash`].
 //!
 //! A refusal has the kind `Full`. The CSI sidecars and the populator turn it into an event, and try again later.
 
 mod backups;
+mod clones;
 pub mod inodes;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ use crate::volume_backup::service::BackupService;
 pub struct State {
     backups: tokio::sync::Mutex<backups::Shares>,
     usage: usage::Recent,
+    clones: clones::Admitted,
     uncapped: inodes::Uncapped,
     /// The PersistentVolumes whose claims have been told that their BackupPlan cannot be created.
     pub unplanned: parking_lot::Mutex<BTreeSet<String>>,
@@ -45,17 +47,22 @@ fn unknown(why: impl std::fmt::Display) -> MetadataError {
 /// Fails if the namespace of a resource's claim may not have another volume.
 pub async fn admit_volume(
     volume: &Volume,
-    service: &(impl Listings + BackupService),
+    service: &(impl Listings + BackupService + VolumeService),
     operator: &Operator,
 ) -> Result<(), MetadataError> {
     // A read-only clone adds no inodes, and gets no backups.
     let claim = volume.spec.claim.as_ref().filter(|_| !volume.spec.read_only);
     let Some(claim) = claim.and_then(|claim| claim.parse::<ClaimName>().ok()) else { return Ok(()) };
     let (name, namespace) = (volume.name_any(), &claim.namespace);
-    let checked = match usage::reached(namespace, INODES, service, operator).await? {
-        Some((used, limit)) => Err(full(inodes::describe(namespace, used, limit))),
-        None => backups::admit(&name, &claim, service, operator).await,
+    let mut checked = match (usage::reached(namespace, INODES, service, operator).await?, &volume.spec.source)
+    {
+        (Some((used, limit)), _) => Err(full(inodes::describe(namespace, used, limit))),
+        (None, Some(source)) => clones::admit(&name, source, namespace, service, operator).await,
+        (None, None) => Ok(()),
     };
+    if checked.is_ok() {
+        checked = backups::admit(&name, &claim, service, operator).await;
+    }
     if checked.as_ref().is_err_and(|error| error.kind() == Some(ErrorCode::Full)) {
         // An earlier attempt may have created the volume, which a refusal would leave without a resource.
         if service.has_volume(&name).await? {

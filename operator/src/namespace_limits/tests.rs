@@ -48,6 +48,11 @@ impl Listings for Leader {
         }
         Ok(all)
     }
+
+    /// A snapshot has a thousand times its number.
+    async fn snapshot_inodes(&self, _: &str, number: u64) -> Result<Option<u64>, MetadataError> {
+        Ok(Some(number * 1_000))
+    }
 }
 
 impl Quotas for Leader {
@@ -218,6 +223,25 @@ async fn a_namespace_at_its_inode_quota_stops_growing_until_it_is_below_it() {
         assert_eq!(events, Vec::from_iter(event.map(Value::from)), "{hard}");
         assert_eq!(refusal("new", "greedy/scratch", &leader, &operator).await.is_some(), cap.is_some());
         assert_eq!(refusal("new", "modest/scratch", &leader, &operator).await, None);
+    }
+}
+
+#[tokio::test]
+async fn clones_count_before_any_measurement_shows_them() {
+    let (api, operator) = start().await;
+    let leader = Leader { volumes: vec![reported(1, 1_000, 0)], ..Leader::default() };
+    api.list("volumes", json!([resource(1, "greedy")]));
+    api.list("resourcequotas", json!([quota("greedy", INODES, "10k")]));
+    for (name, namespace, is_admitted) in [
+        ("a", "greedy", true),
+        ("a", "greedy", true),
+        ("b", "greedy", true),
+        ("c", "greedy", false),
+        ("d", "modest", true),
+    ] {
+        let (claim, source) = (Some(format!("{namespace}/scratch")), Some("s1.c.1.4".to_owned()));
+        let clone = Volume::new(name, VolumeSpec { claim, source, ..VolumeSpec::default() });
+        assert_eq!(admit_volume(&clone, &leader, &operator).await.is_ok(), is_admitted, "{name}");
     }
 }
 

@@ -10,6 +10,7 @@ use k8s_api::{Quantity, Volume};
 use k8s_openapi::api::core::v1::ResourceQuota;
 use kube::ResourceExt;
 use status::admin::{AdminAnswer, AdminRequest};
+use status::snapshot::SnapshotRequest;
 use status::volume::{VolumeReport, VolumeRequest};
 
 use super::unknown;
@@ -33,6 +34,9 @@ pub trait Listings {
     /// Sends a request whose answer is a list of volumes.
     async fn list(&self, request: VolumeRequest) -> Result<Vec<VolumeReport>, MetadataError>;
 
+    /// The inodes of the snapshot with this number, if the volume with this name has it.
+    async fn snapshot_inodes(&self, volume: &str, number: u64) -> Result<Option<u64>, MetadataError>;
+
     /// Whether a volume with this name exists.
     async fn has_volume(&self, name: &str) -> Result<bool, MetadataError> {
         Ok(!self.list(VolumeRequest::Find { name: name.to_owned() }).await?.is_empty())
@@ -43,6 +47,16 @@ impl Listings for MetadataClient {
     async fn list(&self, request: VolumeRequest) -> Result<Vec<VolumeReport>, MetadataError> {
         match self.admin(AdminRequest::Volume(request)).await.map_err(unknown)? {
             AdminAnswer::Volumes { volumes } => Ok(volumes),
+            _ => Err(MetadataError::unexpected()),
+        }
+    }
+
+    async fn snapshot_inodes(&self, volume: &str, number: u64) -> Result<Option<u64>, MetadataError> {
+        let request = SnapshotRequest::List { volume: Some(volume.to_owned()) };
+        match self.admin(AdminRequest::Snapshot(request)).await.map_err(unknown)? {
+            AdminAnswer::Snapshots { snapshots } => {
+                Ok(snapshots.iter().find(|one| one.number == number).map(|one| one.inodes))
+            }
             _ => Err(MetadataError::unexpected()),
         }
     }
@@ -87,6 +101,8 @@ pub fn owner(volume: &Volume) -> Option<&str> {
 pub struct Usage {
     /// The volumes that are not deleted, with their namespaces.
     pub volumes: Vec<(Option<String>, VolumeReport)>,
+    /// The names of the deleted volumes, by ID.
+    pub deleted: HashMap<u32, String>,
     inodes: HashMap<String, u64>,
     snapshot_bytes: HashMap<String, u64>,
 }
@@ -109,7 +125,9 @@ impl Usage {
                     *usage.inodes.entry(namespace.clone()).or_default() += inodes;
                     *usage.snapshot_bytes.entry(namespace.clone()).or_default() += volume.held_bytes;
                 }
-                if !is_deleted {
+                if is_deleted {
+                    usage.deleted.insert(volume.id, volume.name);
+                } else {
                     usage.volumes.push((namespace, volume));
                 }
             }
