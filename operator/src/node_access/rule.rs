@@ -11,6 +11,9 @@ use status::node_access::{GrantedVolume, NodeGrants};
 use super::Consumer;
 use crate::{DRIVER, handle};
 
+/// The most volumes that one namespace gets on one node. The leader's record of a node holds about five times as many.
+const OF_NAMESPACE_MAX: usize = 1_000;
+
 /// The volume that a claim is bound to.
 #[derive(Clone, Copy)]
 struct Binding {
@@ -44,6 +47,8 @@ pub(super) fn grants<'a>(
             own.read.insert(volume);
         }
     };
+    // By node and namespace, and then by ID: whether the volume is only read.
+    let mut claimed: HashMap<(&str, &str), BTreeMap<u32, bool>> = HashMap::new();
     for pod in pods {
         let (Some(name), Some(home), Some(node)) =
             (pod.metadata.name.as_deref(), pod.metadata.namespace.as_deref(), pod.spec.node_name.as_deref())
@@ -61,8 +66,15 @@ pub(super) fn grants<'a>(
         }
         for (claim, only_reads) in pod.claims().filter(|_| !is_gateway(node)) {
             for binding in bound.get(&(home, claim.as_str())).into_iter().flatten() {
-                grant(node, GrantedVolume::Id(binding.volume), only_reads || binding.is_read_only);
+                let is_read_only =
+                    claimed.entry((node, home)).or_default().entry(binding.volume).or_insert(true);
+                *is_read_only &= only_reads || binding.is_read_only;
             }
+        }
+    }
+    for ((node, _), volumes) in claimed {
+        for (id, is_read_only) in volumes.into_iter().take(OF_NAMESPACE_MAX) {
+            grant(node, GrantedVolume::Id(id), is_read_only);
         }
     }
     all

@@ -137,3 +137,16 @@ async fn one_volume_is_decided_by_the_same_rule_without_caches() {
     let access = may_use(&operator, &service, &name(Role::Client, "n1"), 1).await;
     assert!(matches!(access, Err(AccessError::Api(_))), "{access:?}");
 }
+
+#[test]
+fn one_namespace_cannot_fill_the_record_of_a_node() {
+    let mut volumes: Vec<Value> = (1..=1_500).map(|id| volume(id, &format!("c{id}"))).collect();
+    let mut pods: Vec<Value> =
+        (1..=1_500).map(|id| pod("p", "n1", claim(&format!("c{id}"), false))).collect();
+    volumes.push(with(volume(2_000, "a"), "spec", "claimRef", json!({"namespace": "other", "name": "a"})));
+    pods.push(with(pod("p", "n1", claim("a", false)), "metadata", "namespace", json!("other")));
+    let pods: Vec<super::Consumer> = serde_json::from_value(json!(pods)).expect("pods");
+    let volumes: Vec<super::PersistentVolume> = serde_json::from_value(json!(volumes)).expect("volumes");
+    let granted = &super::rule::grants(&pods, &volumes, "c", "storage")["n1"].write;
+    assert!(granted.len() == 1_001 && granted.contains(&super::GrantedVolume::Id(2_000)));
+}
