@@ -10,6 +10,12 @@ use crate::harness::served::number;
 
 const MIB: usize = 1 << 20;
 
+/// Each range of this size is partly overwritten. With longer ranges, whole extents die and leave nothing to repack.
+const STRIDE: usize = 256 << 10;
+
+/// From half of a range on, the mount compacts the file first.
+const OVERWRITTEN: usize = STRIDE * 7 / 16;
+
 pub(super) fn is_divided(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     let all = settle(lab)?;
     let elsewhere = (1..COUNT).filter(|number| all[usize::from(*number)]["leader"] != all[0]["leader"]);
@@ -36,7 +42,7 @@ fn counters(lab: &Lab, partition: u8) -> anyhow::Result<Vec<[u64; 3]>> {
     Ok(all)
 }
 
-/// Leaves half of each extent of a file dead. If the main leader copied the rest, it would send each byte at least once.
+/// Leaves much of each extent of a file dead. If the main leader copied the rest, it would send each byte at least once.
 fn repack(run: &Run, lab: &mut Lab, partition: u8) -> anyhow::Result<()> {
     let (leader, path) = (lab.leader()?, lab.mount(client(partition)).join("overwritten"));
     let figures = || -> anyhow::Result<(u64, u64)> {
@@ -47,10 +53,10 @@ fn repack(run: &Run, lab: &mut Lab, partition: u8) -> anyhow::Result<()> {
     let file = File::create(&path)?;
     file.write_all_at(&bytes, 0)?;
     file.sync_all()?;
-    for at in (0..bytes.len()).step_by(MIB) {
-        let half = &mut bytes[at..at + MIB / 2];
-        half.reverse();
-        file.write_all_at(half, at as u64)?;
+    for at in (0..bytes.len()).step_by(STRIDE) {
+        let part = &mut bytes[at..at + OVERWRITTEN];
+        part.reverse();
+        file.write_all_at(part, at as u64)?;
     }
     file.sync_all()?;
     drop(file);
