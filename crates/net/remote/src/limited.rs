@@ -36,7 +36,7 @@ pub(crate) fn refusal(peer: &Name, volumes: &BTreeSet<u32>, request: &[u8]) -> O
 #[cfg(test)]
 mod tests {
     use identity::{Name, Role};
-    use meta_client::protocol::Request;
+    use meta_client::protocol::{Request, Ticket};
     use namespace::{Command, Envelope};
     use types::{SessionId, VolumeId};
 
@@ -51,7 +51,8 @@ mod tests {
             (open, vec![8], true),
             (Command::CloseSession { volume, session }, vec![8], false),
         ] {
-            let request = Request::Call(Envelope { slot: None, command }).to_bytes();
+            let ticket = Ticket { client: 1, number: 1 };
+            let request = Request::Numbered(ticket, Envelope { slot: None, command }).to_bytes();
             assert_eq!(super::refusal(&peer, &volumes.into_iter().collect(), &request).is_some(), is_refused);
         }
     }

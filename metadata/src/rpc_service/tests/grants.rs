@@ -261,7 +261,9 @@ async fn a_node_that_may_read_commits_only_intents_and_compacts_nothing() {
     // The same for the replay of a shared mount, here with a write that clears the set-ID bits.
     world.grant(AccessMode::Enforce, Some(true));
     let write = LoggedWrite { dseq: Dseq(2), offset: 1, time: Nanos(1), kill_priv: true, data: vec![8] };
-    world.in_slot(6, Command::Intent(Intent { ino, grant, writes: vec![write], cipher: None })).await;
+    world
+        .in_slot(6, journal(Command::Intent(Intent { ino, grant, writes: vec![write], cipher: None })))
+        .await;
     world.grant(AccessMode::Enforce, Some(false));
     let now = world.ask(Request::Read(Query::GetAttr { volume: VOLUME, ino })).await;
     let Response::Answer(Answer::Attr(attr)) = now else { panic!("no attributes") };
