@@ -189,6 +189,8 @@ fn grants(dir: &Path, partitions: u8) -> anyhow::Result<()> {
     logger.wait_ready()?;
     site.on(NODE).crash()?;
     drop((job, logger));
+    // A session that has never had a grant would get a grace period, in which its node may write.
+    grant(&site, None, &read)?;
     grant(&site, Some("enforce"), &none)?;
     site.refuses(NODE, &up("data", flags), "may not open volume")?;
     grant(&site, Some("enforce"), &read)?;
