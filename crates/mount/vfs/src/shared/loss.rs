@@ -19,7 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
-use arena::{Arena, CreateError, FoundCommandJournal, FoundEntry, MemoryFailed, Owner, RecoverError};
+use arena::{
+    Arena, CreateError, FoundCommandJournal, FoundEntry, MemoryFailed, Owner, RanEntry, RecoverError,
+};
 use namespace::{
     Command, Expected, FenceRecord, Journaled, LockOwner, LockTable, LostLock, Reply, SessionInfo,
 };
@@ -122,7 +124,7 @@ impl Loss {
                 match of_batch.remove(&entry.jseq) {
                     Some(Reply::Failed(_) | Reply::Copied { bytes: 0, .. }) => {}
                     Some(reply) => replies.push((entry.unique, reply)),
-                    None => replies.push((entry.unique, reply_to(&arena, entry)?)),
+                    None => replies.extend(reply_to(&arena, entry)?.map(|reply| (entry.unique, reply))),
                 }
             }
         }
@@ -252,11 +254,14 @@ fn replies_in(
 }
 
 /// The stored reply to an applied command. If only the service knew the reply, the request fails with `EIO`.
-fn reply_to(arena: &Arena, entry: &FoundEntry) -> Result<Reply, LossError> {
-    match arena.journal().find_unique(entry.unique)?.and_then(|ran| ran.reply) {
-        Some(reply) => Ok(namespace::decode_reply(&reply)?),
-        None => Ok(Reply::Failed(Errno::EIO)),
-    }
+///
+/// `None` if the command was refused, and its request waits for another attempt. That attempt alone decides.
+fn reply_to(arena: &Arena, entry: &FoundEntry) -> Result<Option<Reply>, LossError> {
+    Ok(match arena.journal().find_unique(entry.unique)? {
+        Some(RanEntry { reply: Some(reply), .. }) => Some(namespace::decode_reply(&reply)?),
+        Some(last) if last.jseq > entry.jseq => None,
+        _ => Some(Reply::Failed(Errno::EIO)),
+    })
 }
 
 /// The moment at which the locks on a file were lost.

@@ -1,11 +1,14 @@
 //! Requests whose commands are on their way at the time of a fence.
 
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arena::{Arena, Entry};
+use namespace::{Command, Expected, FenceRecord, Journaled, Reply};
 use tokio::time::sleep;
-use types::{Consistency, Errno};
-use vfs::{Op, Outcome, WriteFlags};
+use types::{Consistency, Errno, Ino, Nanos};
+use vfs::{Loss, Op, Outcome, WriteFlags};
 
 use super::{APPEND, DONE, Node, World, overwrite, pattern, write};
 use crate::tests::round_trips::Link;
@@ -58,4 +61,21 @@ async fn a_fence_loses_no_logged_write_of_the_mode_strict_and_repeats_none() {
         assert_eq!((node.run(super::fsync(file)).await, node.run(Op::SyncFs).await), (DONE, DONE));
         node.world.check();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_whose_second_attempt_is_lost_runs_again() {
+    let mount = World::at_newest_level().mount().await;
+    let (arena, _) = Arena::recover(mount.arena.try_clone().expect("a descriptor")).expect("its arena");
+    let command =
+        Command::Write { ino: Ino(5), at: Some(0), len: 1, head: vec![1], extent: None, kill_priv: false };
+    let command =
+        namespace::encode_journaled(&Journaled { time: Nanos(1), expected: Expected::Reply, command });
+    let refusal = namespace::encode_reply(&Reply::Failed(Errno::EAGAIN));
+    let attempt = Entry { unique: 8, command: &command, reply: &[], reply_room: 64 };
+    let first = arena.journal().append(attempt).expect("room");
+    arena.journal().set_reply(first, &refusal).and_then(|()| arena.journal().ack(first)).expect("memory");
+    arena.journal().append(attempt).expect("room");
+    let loss = Loss::of_arena(mount.arena.as_fd(), FenceRecord::default()).expect("its arena");
+    assert_eq!((loss.replies(), loss.files()), (Vec::new(), 0));
 }
