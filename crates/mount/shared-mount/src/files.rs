@@ -114,10 +114,18 @@ impl SharedMount {
             Outcome::Opened { handle, .. } => handle,
             other => return Ok(other),
         };
-        let is_cached =
-            self.pages.is_some() && is_covered && id.is_primary() && !flags.write && !flags.direct;
+        // No notice lowers the kernel's size, and a cached read would return zeros up to the old one.
+        let has_shrunk = self.references.last_size(ino) > Some(shown.attr.size);
+        let may_cache = self.pages.is_some() && is_covered && id.is_primary() && !has_shrunk;
+        let is_cached = may_cache && !flags.write && !flags.direct;
         match self.open_pages(id, handle, &shown, is_cached).await {
-            Ok(keep_cache) => Ok(Outcome::Opened { handle, keep_cache, direct: !is_cached }),
+            Ok(keep_cache) => {
+                // Left to the first read, the notice would void its GETATTR, which may report a truncation.
+                if is_cached {
+                    self.announce_growth(id, &shown.attr).await;
+                }
+                Ok(Outcome::Opened { handle, keep_cache, direct: !is_cached })
+            }
             Err(error) => self.run(Op::Release { ino, handle }, ctx).await.and(Err(error)),
         }
     }

@@ -383,6 +383,11 @@ impl References {
         self.table().inodes.get(&ino).map(|reference| reference.version)
     }
 
+    /// The size that the kernel was last told of a file, or has given it by a write.
+    pub(crate) fn last_size(&self, ino: Ino) -> Option<u64> {
+        self.table().inodes.get(&ino).map(|reference| reference.size)
+    }
+
     /// The size that the kernel has for certain of a file that is being opened.
     pub(crate) fn take_certain_size(&self, ino: Ino) -> u64 {
         let mut table = self.table();

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meta_client::MetaService;
-use namespace::{Flushed, LeaseAction, LeaseRequest, LeaseResponse};
+use namespace::{Flushed, LeaseAction, LeaseRequest, LeaseResponse, SetAttr};
+use parking_lot::Mutex;
 use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use types::{Errno, Ino, SessionId};
@@ -122,4 +123,47 @@ async fn a_snapshot_lacks_nothing_of_a_dead_strict_writer_unless_it_could_store_
         let flushed = world.leases.as_ref().expect("a lease server").lease(flush).await;
         assert_eq!(flushed, Ok(LeaseResponse::Flushed(expected)));
     }
+}
+
+/// A notice makes the kernel discard the reply that follows it, and cannot lower a size.
+#[tokio::test(start_paused = true)]
+async fn the_reply_that_reports_a_truncation_comes_without_a_notice_of_growth() {
+    let world = World::new().with_leases();
+    let (writer, announced) = (world.mount().await, Arc::new(Mutex::new(Vec::new())));
+    let sizes = Arc::clone(&announced);
+    *world.page_cache.lock() = Some(Arc::new(move |notices| {
+        for notice in notices {
+            if let Notice::Size(_, size) = notice {
+                sizes.lock().push(size);
+            }
+        }
+        Box::pin(std::future::ready(Vec::new()))
+    }));
+    let (reader, (ino, _)) = (world.mount().await, writer.create("file").await);
+    let resize = async |size| {
+        let set = SetAttr { size: Some(size), ..SetAttr::default() };
+        writer.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false }).await.expect("a new size");
+        // A file that was just recalled is not leased.
+        sleep(Duration::from_secs(10)).await;
+    };
+    let look_up = async || reader.lookup(Ino::ROOT, "file").await.map(|attr| attr.size);
+    let opens_direct = async || {
+        let flags = OpenFlags { read: true, ..OpenFlags::default() };
+        match reader.run(Op::Open { ino, flags }).await {
+            Ok(Outcome::Opened { direct, .. }) => direct,
+            other => panic!("open: {other:?}"),
+        }
+    };
+
+    assert_eq!(look_up().await, Ok(0));
+    resize(7_000).await;
+    assert_eq!(look_up().await, Ok(7_000));
+    assert!(!opens_direct().await);
+    assert_eq!(*announced.lock(), [7_000], "the kernel may have discarded the second lookup");
+
+    resize(3_000).await;
+    assert!(opens_direct().await, "the kernel still has the old size");
+    assert_eq!(reader.attr(ino).await.map(|attr| attr.size), Ok(3_000));
+    assert_eq!(*announced.lock(), [7_000]);
+    assert!(!opens_direct().await);
 }
