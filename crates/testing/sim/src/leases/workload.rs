@@ -235,8 +235,9 @@ impl<'a> Application<'a> {
         }
         let may_have_waited =
             self.tolerates_losses && errno == Errno::EIO && ["fsync", "rename"].contains(&name);
-        is_explained
-            || may_have_waited && self.world.fences().iter().any(|loss| loss.mount != self.mount.number)
+        // A rename can be queued in the very mount that is fenced, and must not publish what that has lost.
+        let may_refuse = |loss: &Loss| loss.mount != self.mount.number || name == "rename";
+        is_explained || may_have_waited && self.world.fences().iter().any(may_refuse)
     }
 
     /// Whether the kernel may have answered a call that `began` then from a lifetime that a late caller has started. The promises
