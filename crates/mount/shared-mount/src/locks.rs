@@ -384,6 +384,7 @@ impl SharedMount {
         };
         // If this future is dropped, another waiter takes over the polling.
         tokio::select! {
+            biased;
             () = waiting.called.notified() => {}
             () = poll => {}
         }
@@ -398,6 +399,7 @@ impl SharedMount {
             let rest = (asked + backoff.next_pause()).saturating_sub(self.clock.elapsed());
             // Both branches are cancel safe: the service is polled next in either case.
             tokio::select! {
+                biased;
                 () = self.locks.unlocked.notified() => {}
                 () = self.clock.sleep(rest) => {}
             }

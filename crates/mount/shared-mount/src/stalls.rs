@@ -137,6 +137,7 @@ impl SharedMount {
             if stalled.iter().all(|ino| !self.may_have_dirty_pages(*ino) && self.vfs.is_dirty(*ino)) {
                 // Both are safe to drop, because the check follows either way. Not every commit frees memory at once.
                 tokio::select! {
+                    biased;
                     () = self.stalls.marked.notified() => {}
                     _ = timeout(PATIENCE, freed), if !stalled.is_empty() => {}
                 }

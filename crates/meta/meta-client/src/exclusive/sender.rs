@@ -280,6 +280,7 @@ async fn gather(queue: &Queue, clock: &dyn Clock) {
 /// Waits before a refused batch is tried again.
 async fn pause(queue: &Queue, clock: &dyn Clock) {
     tokio::select! {
+        biased;
         () = clock.sleep(RETRY) => {}
         // A caller waits, so retry at once.
         () = queue.work.notified() => {}

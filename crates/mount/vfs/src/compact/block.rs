@@ -132,8 +132,9 @@ impl Compaction {
                 Err(errno) => tracing::debug!(%errno, "cannot compact a window"),
             }
             tokio::select! {
-                () = due => {}
+                biased;
                 _ = is_stopped.changed() => return,
+                () = due => {}
             }
         }
     }
