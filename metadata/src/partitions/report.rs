@@ -18,7 +18,7 @@ impl Coordinator {
                 partition.volumes += u64::from(!volume.is_deleted());
             }
         });
-        PartitionsReport { count: division.count, wanted: division.wanted, partitions }
+        PartitionsReport { count: division.count, wanted: division.wanted, partitions, servers: None }
     }
 
     /// The same without their numbers of volumes.
@@ -31,6 +31,9 @@ impl Coordinator {
             volumes: 0,
             applied: self.around.replica.applied(),
             replicas: main.clone(),
+            set: 0,
+            target: None,
+            voters: Vec::new(),
             problem: None,
         };
         let others =
@@ -127,6 +130,9 @@ fn describe(link: &Link, is_in_use: bool, main: &[ReplicaReport]) -> PartitionRe
         volumes: 0,
         applied: link.contact.borrow().standing.as_ref().map_or(0, |(_, last)| last.applied),
         replicas: standing.map(|standing| standing.replicas).unwrap_or_default(),
+        set: 0,
+        target: None,
+        voters: Vec::new(),
         problem,
     }
 }

@@ -185,6 +185,16 @@ pub enum AdminRequest {
         /// The number of partitions to grow to, or `None` to only list them.
         count: Option<u8>,
     },
+    /// Changes the sets of metadata servers, or the moves of partitions between them: [`AdminAnswer::Partitions`].
+    Servers {
+        /// The addresses of the servers of each set from 1 on. Sets beyond these are emptied and removed.
+        sets: Option<Vec<Vec<String>>>,
+        /// Whether no new move may begin.
+        paused: Option<bool>,
+        /// Reverses the running move, and pauses.
+        #[serde(default)]
+        cancel_move: bool,
+    },
     /// Shows or changes stretch mode: [`AdminAnswer::Stretch`].
     Stretch {
         /// The change, or `None` to only show it.

@@ -15,6 +15,9 @@ pub struct PartitionsReport {
     pub wanted: u8,
     /// All requested partitions, by number.
     pub partitions: Vec<PartitionReport>,
+    /// The sets of servers, if there is more than one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub servers: Option<crate::servers::ServersReport>,
 }
 
 /// One partition: a Raft group with some of the volumes.
@@ -32,9 +35,22 @@ pub struct PartitionReport {
     pub applied: u64,
     /// Its replicas, as its leader knows them; empty without a leader.
     pub replicas: Vec<ReplicaReport>,
+    /// The set of servers that stores it.
+    #[serde(default, skip_serializing_if = "is_first_set")]
+    pub set: u8,
+    /// The set to which it is moving.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<u8>,
+    /// The addresses of its voters, old and new ones while they change. Empty without a leader, or with only one set.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub voters: Vec<String>,
     /// What is wrong with it and what to do, if anything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+}
+
+fn is_first_set(set: &u8) -> bool {
+    *set == 0
 }
 
 /// The work and the size of one process's replica of a partition.

@@ -103,6 +103,8 @@ pub enum Feature {
     LockLeases,
     /// A KMS wraps the keys of volumes, and only the operator stores such keys.
     KmsKeys,
+    /// Further sets of metadata servers, and the moves of partitions between sets.
+    MetadataServers,
 }
 
 impl Feature {
@@ -154,6 +156,7 @@ impl Feature {
             | Feature::FencedJournals
             | Feature::LimitedTokens
             | Feature::KmsKeys
+            | Feature::MetadataServers
             | Feature::LoggedWrites
             | Feature::LockLeases => 3,
         }

@@ -114,7 +114,7 @@ impl Driver {
             }
             // A cluster's leader handles it before it gets here.
             AdminRequest::Access(_) => Err(refused("there are no nodes on one machine".into())),
-            AdminRequest::Partitions { .. } => {
+            AdminRequest::Partitions { .. } | AdminRequest::Servers { .. } => {
                 Err(refused("only a cluster has metadata partitions; one machine needs none".into()))
             }
             AdminRequest::Replication(_) => Err(refused(

@@ -187,10 +187,17 @@ fn full() -> Report {
         volumes: 5,
         applied: 9,
         replicas: Vec::new(),
+        set: 0,
+        target: None,
+        voters: Vec::new(),
         problem: None,
     };
-    let partitions =
-        Some(status::partitions::PartitionsReport { count: 2, wanted: 2, partitions: vec![partition] });
+    let partitions = Some(status::partitions::PartitionsReport {
+        count: 2,
+        wanted: 2,
+        partitions: vec![partition],
+        servers: None,
+    });
     Report {
         metadata: blank_report().metadata.map(|rest| status::MetadataReport {
             replicas: vec![replica],

@@ -1,0 +1,64 @@
+//! The sets of metadata servers. Each partition is stored by the servers of one set, and partition 0 by set 0.
+
+use serde::{Deserialize, Serialize};
+
+use crate::metadata_disk::MetadataDisk;
+
+/// The most metadata servers of a cluster.
+pub const SERVERS_MAX: usize = 48;
+
+/// The sets of servers, as the leader of partition 0 knows them.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServersReport {
+    /// Whether no new move begins. A running one continues.
+    pub paused: bool,
+    /// The moves until the partitions are spread evenly, including the running one.
+    pub moves_left: u8,
+    /// What the running or the next move waits for, if anything.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<String>,
+    /// All sets by number, including set 0.
+    pub sets: Vec<SetReport>,
+}
+
+/// A set of 3 or 5 servers.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SetReport {
+    /// Its number.
+    pub number: u8,
+    /// Whether it is being emptied. It is no longer listed once it is empty.
+    pub leaving: bool,
+    /// The partitions that it stores, including one that is moving away.
+    pub partitions: Vec<u8>,
+    /// Its servers.
+    pub servers: Vec<ServerReport>,
+}
+
+/// A metadata server.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServerReport {
+    /// Where others reach it.
+    pub address: String,
+    /// Its node, if the leader has heard from it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Whether it has called the leader in the last seconds, and its disk does not hang.
+    pub up: bool,
+    /// The partitions of which it has a replica.
+    pub partitions: Vec<u8>,
+    /// Whether its filesystem is nearly full.
+    pub short_of_space: bool,
+    /// Its disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk: Option<MetadataDisk>,
+}
+
+impl ServersReport {
+    /// The number of servers in all sets.
+    pub fn count(&self) -> usize {
+        self.sets.iter().map(|set| set.servers.len()).sum()
+    }
+}
