@@ -14,6 +14,7 @@
 //! | `changed_keys` | the journal of changed keys, with which a new leader continues the recovery points |
 //! | `replica` | one of several replicas: leadership and its transfer |
 //! | `lag` | which replicas stay behind the leader, and whether they gain on it |
+//! | `load` | how busy the thread of a partition is |
 //! | `stretch` | two data centers with a witness: which replica should lead |
 //! | `partitions` | the partitions other than 0: their replicas, their leaders, and routing among them |
 //! | `rpc_service` | the server for other processes: authorization by role, deduplication of retried commands |
@@ -42,6 +43,7 @@ mod fencing;
 mod folder;
 mod lag;
 pub mod last_backup;
+mod load;
 mod map;
 mod node_access;
 mod offline;

@@ -22,6 +22,7 @@ use crate::disk::watchdog::Watchdog;
 use crate::disk::{Disk, TimedLog};
 use crate::folder::{Folder, OpenError, Options};
 use crate::lag::Lags;
+use crate::load::LoadMeter;
 use crate::partitions::local::Siblings;
 use crate::reclaim::{Deleted, reclaim};
 use crate::service::{GROUP, unanswered};
@@ -42,6 +43,7 @@ pub(crate) struct Running {
     /// In partition 0, the replicas of the other partitions in this process.
     pub(crate) siblings: Siblings,
     latency: Arc<LatencyCounts>,
+    load: Arc<LoadMeter>,
     /// The bytes of the intents that were logged. Partition 0 also counts those that the other leaders report.
     pub(crate) intent_bytes: AtomicU64,
     /// The bytes in the trash of the other partitions, whose volumes use the same disks.
@@ -135,11 +137,12 @@ impl Running {
         }));
         let (watching, deleted) = (watch.clone(), Deleted::default());
         let (kept, changed) = (rows.clone(), Arc::new(ChangedVolumes::new(rows.clone())));
+        let load = Arc::new(LoadMeter::default());
         let (opened, ready) = mpsc::channel();
         let thread = std::thread::Builder::new().name("metadata".into());
         let body = {
             let (deleted, changed, disks) = (deleted.clone(), changed.clone(), disks.clone());
-            let lags = lags.clone();
+            let (lags, load) = (lags.clone(), load.clone());
             move || {
                 // The group has one log: a call that waits for this thread waits for the log.
                 inline_poll::wait_here();
@@ -196,6 +199,7 @@ impl Running {
                     *running.lock() = Some(partition.clone());
                     watch.look(&partition, &quiet);
                     meta_raft::spawn(watch.clone().run(partition.clone(), quiet.clone()));
+                    meta_raft::spawn(load.run(partition.clone()));
                     if let Some(peers) = peers {
                         meta_raft::spawn(watch.clone().run_in_group(partition.clone(), disks.clone()));
                         meta_raft::spawn(disks.run(partition.clone(), peers, watch.clone()));
@@ -249,6 +253,7 @@ impl Running {
             changed_keys,
             last_change,
             latency: Arc::default(),
+            load,
             intent_bytes: AtomicU64::new(0),
             other_trash: AtomicU64::new(0),
             deleted,
@@ -269,6 +274,7 @@ impl Running {
         ServiceStats {
             partition: self.partition.stats(),
             latency: self.latency.read(),
+            load: self.load.read(),
             read_only: self.watch.read_only(),
             intent_bytes: self.intent_bytes.load(Ordering::Relaxed),
         }

@@ -48,6 +48,8 @@ pub struct ServiceStats {
     pub partition: meta_raft::PartitionStats,
     /// Of its commands.
     pub latency: Latency,
+    /// Of its thread, once that has run for a minute. The caller fills in the partition's number.
+    pub load: Option<status::partitions::LeaderLoad>,
     /// Why it refuses changes, if it does.
     pub read_only: Option<String>,
     /// Bytes of intents that it was sent since it was opened.

@@ -63,6 +63,8 @@ pub(super) struct Standing {
     pub(super) grants_version: Option<GrantsVersion>,
     /// The latest requests that had no grant.
     pub(super) refusals: Vec<Ungranted>,
+    /// The load of its thread. A leader of release 0.3 reports none.
+    pub(super) load: Option<status::partitions::LeaderLoad>,
 }
 
 impl Standing {

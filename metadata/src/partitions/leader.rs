@@ -242,6 +242,7 @@ impl PartitionLeader {
             out_of_room: self.service.out_of_room(),
             grants_version: Some(grants_version.unwrap_or_default()),
             refusals: self.gate.refusals().into_iter().take(REFUSALS_MAX).collect(),
+            load: self.service.stats().load,
         };
         Ok(serde_json::to_vec(&standing).expect("a standing serializes to JSON"))
     }

@@ -1,6 +1,6 @@
 //! The partitions in the status document.
 
-use status::partitions::{PartitionReport, PartitionState, PartitionsReport};
+use status::partitions::{LeaderLoad, PartitionReport, PartitionState, PartitionsReport};
 use status::{MetadataReport, ReplicaReport, ReplicaState};
 
 use super::coordinator::Coordinator;
@@ -76,6 +76,8 @@ impl Coordinator {
                 replica.lag = worst.filter(|_| replica.state != ReplicaState::Away || replica.lag.is_some());
             }
         }
+        let load = |link: &Link| Some(LeaderLoad { partition: link.number, ..standing(link)?.load? });
+        report.loads.extend(self.routes.in_use().iter().filter_map(|link| load(link)));
         MetadataReport { partitions: Some(self.report()), ..report }
     }
 }

@@ -41,6 +41,7 @@ pub fn blank_report() -> Report {
         backlog_bytes: 0,
         rows_read: 0,
         counters: Vec::new(),
+        loads: Vec::new(),
         replicas: Vec::new(),
         volumes: 3,
         volumes_deleted: 2,

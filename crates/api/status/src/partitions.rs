@@ -67,6 +67,25 @@ pub struct ReplicaCounters {
     pub stored_rows: u64,
 }
 
+/// How the thread of a partition's leader has spent the last minute. A partition has only that one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LeaderLoad {
+    /// The partition's number.
+    pub partition: u8,
+    /// The share of the time in which it ran.
+    pub running_percent: u8,
+    /// The share of the time in which it had work, but waited for a core.
+    pub waiting_percent: u8,
+}
+
+impl LeaderLoad {
+    /// The share of the time in which it had work.
+    pub fn busy_percent(&self) -> u8 {
+        self.running_percent.saturating_add(self.waiting_percent).min(100)
+    }
+}
+
 states! {
     /// What a partition does.
     PartitionState {

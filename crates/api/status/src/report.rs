@@ -463,6 +463,9 @@ pub struct MetadataReport {
     /// The counters of each partition of which this process has a replica.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub counters: Vec<crate::partitions::ReplicaCounters>,
+    /// The load of each partition whose leader has run for a minute; only the leader knows them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub loads: Vec<crate::partitions::LeaderLoad>,
     /// The disk of this process's logs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<crate::metadata_disk::MetadataDisk>,

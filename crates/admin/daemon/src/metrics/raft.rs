@@ -36,6 +36,12 @@ pub(super) fn register(gauges: &mut Gauges<'_>, report: &Report) {
     gauges.each("metadata_stored_rows", help, None, "partition", &replicas, |replica| {
         (replica.partition.to_string(), replica.stored_rows)
     });
+    let loads: Vec<_> = raft.iter().flat_map(|metadata| &metadata.loads).collect();
+    let help =
+        "Share of the last minute in which the thread of a partition's leader ran or waited for a core";
+    gauges.each("metadata_leader_busy_percent", help, None, "partition", &loads, |load| {
+        (load.partition.to_string(), load.busy_percent().into())
+    });
     gauges
         .each("volumes", "Number of volumes, mounted or not", None, "partition", &raft, |m| voter(m.volumes));
     gauges.each("volumes_deleted", "Deleted volumes that still use space", None, "partition", &raft, |m| {

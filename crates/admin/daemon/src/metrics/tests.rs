@@ -209,6 +209,7 @@ fn full() -> Report {
                 r#"[{"stored_rows": 2}, {"partition": 1, "applied_commands": 3, "command_bytes": 4, "stored_rows": 5}]"#,
             )
             .expect("counters"),
+            loads: vec![status::partitions::LeaderLoad::default()],
             ..rest
         }),
         bucket,

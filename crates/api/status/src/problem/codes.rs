@@ -118,6 +118,8 @@ codes! {
     MetadataDiskSlow = "metadata-disk-slow",
     /// The metadata service accepts only reads and deletions.
     MetadataReadOnly = "metadata-read-only",
+    /// The leader of a metadata partition is busy nearly all the time.
+    MetadataBusy = "metadata-busy",
     /// A metadata partition lacks a replica, or cannot be added yet.
     PartitionDegraded = "partition-degraded",
     /// A metadata partition does not serve.
