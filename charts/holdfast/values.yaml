@@ -210,9 +210,12 @@ cluster:
     # Number of replicas, each on a different node. Three replicas tolerate one node failure, and five tolerate two.
     # If empty, 3 when three nodes are eligible, otherwise 1.
     replicas: ""
-    # Number of partitions, from 1 to 16. Each is a Raft group on the same replicas, and the claims of a namespace share one.
+    # Number of partitions, from 1 to 16. Each is a Raft group with some of the volumes, and the claims of a namespace share one.
     # It cannot be lower than the number in use. If empty, 1, or the number that the cluster already has.
     partitions: ""
+    # Number of servers: a multiple of `replicas`, up to 48. They form sets of `replicas` servers, and each partition lives on one set,
+    # so `partitions` must be at least the number of sets. If empty, one set.
+    servers: ""
     # Worker threads of each replica, from 2 to 256. If empty, the cores that it may use, from 2 to 8.
     threads: ""
     # Memory budget of each replica for buffers and caches, from 64Mi to 1Ti. It also raises the default memory request.

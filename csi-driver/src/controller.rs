@@ -270,6 +270,7 @@ fn create(engine: &Engine, request: CreateVolumeRequest) -> Result<Volume, Statu
     }
     let modes = Access::check_all(&request.volume_capabilities)?;
     let (mut options, settings) = parameters::of_volume(&request.parameters, &request.mutable_parameters)?;
+    let partition = parameters::partition(&request.parameters)?;
     topology::choose_node(&mut options, &request, &modes)?;
     let is_block = asks_for_block(&request.volume_capabilities);
     if is_block {
@@ -286,9 +287,7 @@ fn create(engine: &Engine, request: CreateVolumeRequest) -> Result<Volume, Statu
     let access_modes = modes.iter().map(|mode| name_of(*mode).to_owned()).collect();
     let wanted = options.consistency.unwrap_or_default();
     let volume = engine.ask_volume(&match source {
-        None => {
-            VolumeRequest::Create { name, bytes: size.bytes, options, claim, access_modes, partition: None }
-        }
+        None => VolumeRequest::Create { name, bytes: size.bytes, options, claim, access_modes, partition },
         Some(source) => {
             source.check_mode(is_block)?;
             let bytes = source.clone_size(request.capacity_range.map(|_| size))?;

@@ -47,6 +47,25 @@ async fn create(service: &Volumes, request: CreateVolumeRequest) -> Result<Volum
 }
 
 #[tokio::test]
+async fn a_class_can_spread_its_claims_over_the_partitions() {
+    let (_dir, fake, service) = service();
+    let with = |name: &str, value: &str| CreateVolumeRequest {
+        parameters: [("spreadMetadata".to_owned(), value.to_owned())].into(),
+        ..good(name)
+    };
+    let refused = create(&service, with("pvc-0", "wide")).await.expect_err("refused");
+    assert_eq!(refused.code(), Code::InvalidArgument);
+    create(&service, with("pvc-1", "true")).await.expect("made");
+    create(&service, with("pvc-2", "false")).await.expect("made");
+    let choice = |request: &volume_api::Request| match request {
+        volume_api::Request::Create { partition, .. } => Some(partition.clone()),
+        _ => None,
+    };
+    let choices: Vec<_> = fake.state().requests.iter().filter_map(choice).collect();
+    assert_eq!(choices, [Some(volume_api::PartitionChoice::Spread), None]);
+}
+
+#[tokio::test]
 async fn the_backup_parameters_of_a_class_become_attributes_of_the_volume() {
     let (_dir, _fake, service) = service();
     let map = |pairs: &[(&str, &str)]| -> HashMap<String, String> {

@@ -6,7 +6,10 @@ use backup_calendar::Calendar;
 use tonic::Status;
 use types::spelling::is_one_of;
 use types::{Schedule, VOLUME_OPTIONS, VolumeOption, VolumeOptions};
-use volume_api::{BACKUP_AT, BACKUP_PARAMETERS, BACKUP_SCHEDULE, BACKUP_TARGET, BACKUP_TIME_ZONE, Settings};
+use volume_api::{
+    BACKUP_AT, BACKUP_PARAMETERS, BACKUP_SCHEDULE, BACKUP_TARGET, BACKUP_TIME_ZONE, PartitionChoice,
+    SPREAD_METADATA, Settings,
+};
 
 /// The prefix of parameters that the sidecars add themselves, such as the name of the claim.
 const ADDED: &str = "csi.storage.k8s.io/";
@@ -23,7 +26,8 @@ type Parameters = HashMap<String, String>;
 pub fn of_volume(class: &Parameters, mutable: &Parameters) -> Result<(VolumeOptions, Settings), Status> {
     backup_attributes(class)?;
     let allowed = VOLUME_OPTIONS.iter().filter(|option| option.is_class_parameter());
-    let mut values = read(class, STORAGE_CLASS, allowed, &BACKUP_PARAMETERS)?;
+    let others = Vec::from_iter(BACKUP_PARAMETERS.into_iter().chain([SPREAD_METADATA]));
+    let mut values = read(class, STORAGE_CLASS, allowed, &others)?;
     values.extend(of_attributes_class(mutable)?);
     let settings = Settings::from_values(Settings::NAMES.map(|name| values.remove(name)));
     let mut options = VolumeOptions::default();
@@ -31,6 +35,17 @@ pub fn of_volume(class: &Parameters, mutable: &Parameters) -> Result<(VolumeOpti
         options.set(&name, &value).map_err(|error| Status::invalid_argument(error.to_string()))?;
     }
     Ok((options, settings))
+}
+
+/// The metadata partition that a StorageClass asks for.
+pub fn partition(class: &Parameters) -> Result<Option<PartitionChoice>, Status> {
+    let Some(text) = value(class, STORAGE_CLASS, SPREAD_METADATA)? else { return Ok(None) };
+    match types::spelling::boolean(&text) {
+        Some(spreads) => Ok(spreads.then_some(PartitionChoice::Spread)),
+        None => Err(Status::invalid_argument(format!(
+            "invalid {SPREAD_METADATA} {text:?}; use true or false (in the {STORAGE_CLASS})"
+        ))),
+    }
 }
 
 /// The changes that a VolumeAttributesClass asks for, by the names of the options.

@@ -23,7 +23,7 @@ use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::runtime::Handle;
-use volume_api::{Answer, ErrorCode, Handler, Refusal, Request};
+use volume_api::{Answer, ErrorCode, Handler, PartitionChoice, Refusal, Request};
 
 use crate::api::reason;
 use crate::cache::{Cache, list};
@@ -83,8 +83,10 @@ impl Handler for Provisioner {
         self.runtime.block_on(async {
             match request {
                 Request::Cluster => Ok(Answer::Cluster { id: self.cluster().await? }),
-                Request::Create { name, bytes, options, claim, access_modes, .. } => {
-                    self.create(&name, bytes, new_spec(bytes, &options, claim, &access_modes)?).await
+                Request::Create { name, bytes, options, claim, access_modes, partition } => {
+                    let spread_metadata = partition == Some(PartitionChoice::Spread);
+                    let spec = VolumeSpec { spread_metadata, ..new_spec(bytes, &options, claim, &access_modes)? };
+                    self.create(&name, bytes, spec).await
                 }
                 Request::Clone { source, snapshot, name, bytes, options, claim, access_modes } => {
                     let source = Some(handle::format(&self.cluster().await?, source, snapshot));
@@ -154,6 +156,7 @@ impl Provisioner {
         let is_block = spec.block() == Some(true);
         if spec.source.is_some()
             || is_block
+            || spec.spread_metadata
             || types::VolumeOptions::PLACEMENT.iter().any(|option| spec.fields.get(option).is_some())
         {
             self.check_spec_is_kept(name, &spec).await?;
@@ -228,7 +231,11 @@ impl Provisioner {
     async fn check_spec_is_kept(&self, name: &str, spec: &VolumeSpec) -> Result<(), Refusal> {
         let dry_run = PostParams { dry_run: true, ..PostParams::default() };
         match self.volumes().create(&dry_run, &Volume::new(name, spec.clone())).await {
-            Ok(volume) if volume.spec.source != spec.source || volume.spec.fields != spec.fields => {
+            Ok(Volume { spec: kept, .. })
+                if kept.source != spec.source
+                    || kept.fields != spec.fields
+                    || kept.spread_metadata != spec.spread_metadata =>
+            {
                 Err(outdated())
             }
             // The real request reports these.

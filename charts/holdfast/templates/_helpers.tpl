@@ -150,7 +150,7 @@ resources:
 {{- /* An empty list means no tolerations, while an omitted field selects the operator's default. */}}
 tolerations:
   {{- toYaml $value | nindent 2 }}
-{{- else if has $key (list "replicas" "partitions" "threads" "intervalMinutes" "keep" "periodDays" "rpoSeconds" "keepDeletedDays") }}
+{{- else if has $key (list "replicas" "partitions" "servers" "threads" "intervalMinutes" "keep" "periodDays" "rpoSeconds" "keepDeletedDays") }}
 {{- with $value }}
 {{ $key }}: {{ int . }}
 {{- end }}

@@ -28,6 +28,19 @@ before other templates can fail with a less helpful error.
 {{- fail "cluster.stretch needs two zones in cluster.stretch.zones, and a third one in cluster.stretch.witnessZone" }}
 {{- end }}
 {{- end }}
+{{- with (.Values.cluster.metadata).servers }}
+{{- $replicas := int ($.Values.cluster.metadata.replicas | default 3) }}
+{{- if or (eq $replicas 1) (ne (mod (int .) $replicas | int) 0) }}
+{{- fail "cluster.metadata.servers must be a multiple of cluster.metadata.replicas, which must then be 3 (the default) or 5" }}
+{{- end }}
+{{- if ($.Values.cluster.stretch).zones }}
+{{- fail "cluster.metadata.servers cannot be combined with cluster.stretch" }}
+{{- end }}
+{{- $sets := div (int .) $replicas | int }}
+{{- if and $.Values.cluster.metadata.partitions (gt $sets (int $.Values.cluster.metadata.partitions)) }}
+{{- fail (printf "cluster.metadata.servers asks for %d sets, and each needs a partition; raise cluster.metadata.partitions" $sets) }}
+{{- end }}
+{{- end }}
 {{- with .Values.trustedNodeSelector }}
 {{- $selector := . }}
 {{- range $key, $_ := $selector }}

@@ -15,6 +15,7 @@ const MANUAL: &str = "docs/troubleshooting.md#lost-metadata-quorum";
 pub fn replicas(cluster: &Cluster, group: &Group) -> Vec<ReplicaStatus> {
     let one = |replica: &Replica| ReplicaStatus {
         pod: format!("{}-{}", build::name(cluster, "metadata"), replica.number),
+        set: None,
         node: replica.node.clone(),
         state: replica.state.as_str().to_owned(),
         // A small lag is normal.

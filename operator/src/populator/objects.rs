@@ -12,14 +12,14 @@ use serde_json::json;
 use status::volume_backup::BackedUpVolume;
 use types::spelling::is_one_of;
 use types::{ByteSize, VOLUME_OPTIONS, VolumeOptions, block};
-use volume_api::{BACKUP_PARAMETERS, SIZE_STEP};
+use volume_api::{BACKUP_PARAMETERS, SIZE_STEP, SPREAD_METADATA};
 
 use super::{CLAIM_UID, SELECTED_NODE};
 use crate::admin::objects::{SIDECAR_PREFIX, requested_bytes};
 use crate::admin::quantity;
 use crate::api::string_map;
 use crate::restore::Choices;
-use crate::restore::objects::{apply_attributes, is_block, options};
+use crate::restore::objects::{apply_attributes, is_block, options, spreads_metadata};
 use crate::static_pv::{STRICT_IS_NOT_SHARED, is_object_name, pv_name};
 
 /// The name of a claim's Volume.
@@ -68,6 +68,7 @@ pub fn volume(
         fields,
         access_modes,
         claim: Some(format!("{}/{}", claim.namespace().unwrap_or_default(), claim.name_any())),
+        spread_metadata: spreads_metadata(class)?,
         restore_from: saved.map(|Saved { backup, volume, .. }| RestoreSource {
             target: source.target.clone(),
             backup: backup.id.clone(),
@@ -94,7 +95,8 @@ pub fn volume(
 /// Refuses a misspelled parameter, which could otherwise leave a volume unencrypted.
 fn check_names(class: &StorageClass) -> anyhow::Result<()> {
     let options = VOLUME_OPTIONS.iter().filter(|option| option.is_class_parameter());
-    let known = Vec::from_iter(options.map(|option| option.name).chain(BACKUP_PARAMETERS));
+    let known =
+        Vec::from_iter(options.map(|option| option.name).chain(BACKUP_PARAMETERS).chain([SPREAD_METADATA]));
     let mut names = class.parameters.iter().flat_map(BTreeMap::keys);
     match names.find(|name| !name.starts_with(SIDECAR_PREFIX) && !is_one_of(name, &known)) {
         Some(name) => bail!("unknown parameter {name:?}; remove it from StorageClass {}", class.name_any()),

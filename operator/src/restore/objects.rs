@@ -14,6 +14,7 @@ use serde_json::json;
 use status::volume_backup::{BackedUpVolume, BackupEntry, SavedClaim};
 use types::spelling::is_one_of;
 use types::{Encryption, OptionStorage, VOLUME_OPTIONS, VolumeOptions};
+use volume_api::SPREAD_METADATA;
 
 use super::Choices;
 use crate::DRIVER;
@@ -101,6 +102,7 @@ impl Objects {
             access_modes: modes,
             claim: Some(name.to_string()),
             restore_from: Some(restore_from),
+            spread_metadata: spreads_metadata(class)?,
             ..VolumeSpec::default()
         };
         place(&mut volume, source, choices)?;
@@ -273,4 +275,15 @@ pub fn options(
         fields.set(encryption, kept.map(String::as_str).or(choices.unencrypted.then_some(none)));
     }
     Ok(fields)
+}
+
+/// Whether a class spreads its claims over the metadata partitions.
+pub fn spreads_metadata(class: &StorageClass) -> anyhow::Result<bool> {
+    let Some(text) = parameter(class, SPREAD_METADATA) else { return Ok(false) };
+    types::spelling::boolean(text).with_context(|| {
+        format!(
+            "invalid {SPREAD_METADATA} {text:?}; use true or false (in StorageClass {})",
+            class.name_any()
+        )
+    })
 }

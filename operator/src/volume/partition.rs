@@ -1,5 +1,5 @@
 //! Chooses the metadata partition of a new volume. The claims of a namespace share one, because a group snapshot cannot
-//! span partitions.
+//! span partitions, unless their StorageClass has `spreadMetadata`.
 
 use std::sync::Arc;
 
@@ -13,6 +13,9 @@ use crate::namespace_limits::usage::owner;
 
 /// The partition for a resource's volume, or `None` if it has no claim.
 pub async fn choose(volume: &Volume, operator: &Operator) -> Result<Option<PartitionChoice>, MetadataError> {
+    if volume.spec.spread_metadata {
+        return Ok(Some(PartitionChoice::Spread));
+    }
     let Some(namespace) = owner(volume) else { return Ok(None) };
     let all = operator.caches.volumes.all().await;
     let all = all
@@ -23,7 +26,9 @@ pub async fn choose(volume: &Volume, operator: &Operator) -> Result<Option<Parti
 /// Follows the oldest volume of the namespace, because a key leads elsewhere once partitions have been added. Volumes that
 /// use the bucket count last: release 0.2 put them in partition 0, wherever the others were.
 fn among(namespace: &str, all: &[Arc<Volume>]) -> PartitionChoice {
-    let neighbors = all.iter().filter(|one| !one.spec.erase && owner(one) == Some(namespace));
+    let neighbors = all
+        .iter()
+        .filter(|one| !one.spec.erase && !one.spec.spread_metadata && owner(one) == Some(namespace));
     let ranked = neighbors.filter_map(|one| {
         let id = u32::try_from(one.status.as_ref()?.volume_id?).ok()?;
         let uses_bucket = one.spec.options().is_ok_and(|options| options.tier != Tier::Local);
@@ -65,7 +70,11 @@ mod tests {
         let (mut pending, mut erased) = (resource("shop/a", 1, "local"), resource("shop/b", 2, "local"));
         pending["status"] = Value::Null;
         erased["spec"]["erase"] = json!(true);
-        let mut all = vec![pending, erased];
+        let mut spread = resource("shop/s", 7, "local");
+        spread["spec"]["spreadMetadata"] = json!(true);
+        let own: Volume = serde_json::from_value(spread.clone()).expect("a resource");
+        assert_eq!(choose(&own, &operator).await.expect("no request"), Some(PartitionChoice::Spread));
+        let mut all = vec![pending, erased, spread];
         for (added, expected) in [
             (resource("shopping/c", 3, "local"), PartitionChoice::Key("shop".to_owned())),
             (resource("shop/d", 4, "mirror"), PartitionChoice::Beside(96)),

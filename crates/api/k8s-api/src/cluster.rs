@@ -39,6 +39,10 @@ use crate::{Backup, DiskDrainStatus, DrainStatus, JobStatus, Quantity, Resources
         .message("storage.directory.size must be a size greater than 0, for example 100Gi"),
     validation = Rule::new("!has(self.metadata) || !has(self.metadata.replicas) || self.metadata.replicas in [1, 3, 5]")
         .message("metadata.replicas must be 1, 3 or 5"),
+    validation = Rule::new("!has(self.metadata) || !has(self.metadata.servers) || (has(self.metadata.replicas) ? self.metadata.replicas > 1 && self.metadata.servers % self.metadata.replicas == 0 : self.metadata.servers % 3 == 0)")
+        .message("metadata.servers must be a multiple of metadata.replicas, which must then be 3 (the default) or 5"),
+    validation = Rule::new("!has(self.metadata) || !has(self.metadata.servers) || !has(self.stretch)")
+        .message("metadata.servers cannot be combined with stretch"),
     validation = Rule::new("!has(self.backupTargets) || self.backupTargets.all(a, self.backupTargets.exists_one(b, b.name == a.name))")
         .message("each of backupTargets needs a name of its own"),
 )]
@@ -155,12 +159,18 @@ pub struct Metadata {
     /// tolerate two. Default: 3 if three nodes are eligible, otherwise 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<i64>,
-    /// Number of partitions, from 1 to 16. Each is a Raft group on the same replicas, and the claims of a namespace share
+    /// Number of partitions, from 1 to 16. Each is a Raft group with some of the volumes, and the claims of a namespace share
     /// one. It cannot be lower than the number in use, and existing volumes do not move. Default: 1, or the number that
     /// the cluster already has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 16))]
     pub partitions: Option<i64>,
+    /// Number of servers: a multiple of `replicas`, up to 48. They form sets of `replicas` servers, and each partition lives
+    /// on one set, so `partitions` must be at least the number of sets. Partitions move while they are in use. Default: one
+    /// set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 3, max = 48))]
+    pub servers: Option<i64>,
     /// Labels of the nodes on which new replicas can be placed. Default: all nodes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,
@@ -373,6 +383,9 @@ pub struct ClusterStatus {
 pub struct ReplicaStatus {
     /// Name of the replica's pod.
     pub pod: String,
+    /// Its set of servers. Absent for set 0, which has partition 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub set: Option<i64>,
     /// Node that stores the replica's data. Absent while no node is available.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,

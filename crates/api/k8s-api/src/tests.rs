@@ -65,7 +65,7 @@ fn the_definitions_can_be_applied_with_kubectl() {
 #[test]
 fn each_64_bit_integer_in_a_status_is_small_or_has_an_exact_form() {
     /// Counters that start at 0 or 1, 32-bit IDs, and amounts.
-    const SMALL: [&str; 10] = [
+    const SMALL: [&str; 11] = [
         "behind",
         "capacityBytes",
         "clockSkewSeconds",
@@ -75,6 +75,7 @@ fn each_64_bit_integer_in_a_status_is_small_or_has_an_exact_form() {
         "keyVersion",
         "metadataPartitions",
         "observedGeneration",
+        "set",
         "volumeID",
     ];
     fn check(schema: &serde_json::Value) {

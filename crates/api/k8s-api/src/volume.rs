@@ -73,6 +73,11 @@ pub struct VolumeSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<String>,
 
+    /// Set to true to create the volume in any metadata partition, instead of that of its claim's namespace. It then cannot
+    /// be part of a group snapshot. A clone stays in the partition of its source. A later change moves nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub spread_metadata: bool,
+
     /// ID of an existing volume to adopt. A volume in the trash is recovered under the name of this resource. Immutable.
     #[serde(rename = "volumeID", default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 4_294_967_295_i64))]

@@ -61,5 +61,8 @@ pub const BACKUP_KEEP_AFTER_DELETION: &str = "backupKeepAfterDeletion";
 pub const BACKUP_PARAMETERS: [&str; 5] =
     [BACKUP_TARGET, BACKUP_SCHEDULE, BACKUP_AT, BACKUP_TIME_ZONE, BACKUP_KEEP_AFTER_DELETION];
 
+/// The parameter of a StorageClass that spreads the claims of a namespace over the metadata partitions.
+pub const SPREAD_METADATA: &str = "spreadMetadata";
+
 /// The CSI driver rounds the size of a volume up to a multiple of this.
 pub const SIZE_STEP: u64 = 1 << 20;

@@ -15,6 +15,7 @@ Where the table allows it, `holdfast policy set --path` sets it for one director
 
 A StorageClass also takes `backupTarget` and `backupSchedule`, which give each of its claims a plan of
 [volume backups](../operate/volume-backups.md), and `backupAt`, `backupTimeZone` and `backupKeepAfterDeletion` for that plan.
+With `spreadMetadata`, its claims are spread over the [metadata partitions](../operate/metadata-servers.md#spread-the-claims-of-a-namespace).
 ";
 
 /// The whole page.
