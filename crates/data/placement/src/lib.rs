@@ -66,7 +66,9 @@ pub use cleanup::SweepError;
 pub use driver::space::{Area, UsableSpace};
 pub use driver::{Driver, DriverError};
 pub use feasibility::explain_unplaceable;
-pub use offload::{BlobSearch, BlobsSearched, DRILL, IsNeeded, Offload, OrderHandler, Ownership, Readable};
+pub use offload::{
+    BlobSearch, BlobsSearched, DRILL, DeathBarrier, IsNeeded, Offload, OrderHandler, Ownership, Readable,
+};
 pub use presence::{AbsenceTimeouts, FragmentsStamp};
 pub use provisioner::GroupProvisioner;
 pub use reclaim::{Reclaim, ReclaimError};

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use extents::{Group, Placement, checksummed, read_from_bucket};
 use futures_util::future::join_all;
+use meta_client::MetaFuture;
 use namespace::{BucketChange, ExtentRow, PlacementChange};
 use parking_lot::MutexGuard;
 use status::admin::{AdminAnswer, BucketOrder};
@@ -25,6 +26,9 @@ pub const DRILL: &str = "read-only-bucket";
 
 /// Says whether a dead extent is still needed for a recovery point.
 pub type IsNeeded = Arc<dyn Fn(ExtentId) -> bool + Send + Sync>;
+
+/// Takes dead extents of one volume, and returns those whose death the bucket sync has seen. It fails if it cannot tell.
+pub type DeathBarrier = Arc<dyn Fn(Vec<ExtentId>) -> MetaFuture<BTreeSet<ExtentId>> + Send + Sync>;
 
 /// Passes an administrator's order to the bucket sync.
 pub type OrderHandler = Arc<dyn Fn(BucketOrder) -> AdminAnswer + Send + Sync>;
@@ -72,6 +76,8 @@ pub struct Offload {
     pub mover: Option<Arc<dyn BucketMover>>,
     /// Takes the administrator's orders, if this installation may write to a bucket.
     pub orders: Option<OrderHandler>,
+    /// Set if the bucket sync may see a death later than reclaim does. A recovery point could still take that extent for alive.
+    pub barrier: Option<DeathBarrier>,
     /// Selects the dead extents that reclaim must keep for a recovery point.
     pub is_needed: Option<IsNeeded>,
     /// Extents that placement wants uploaded, with their stored bytes.

@@ -130,7 +130,12 @@ impl Reclaim {
 
     /// Reclaims dead extents of one volume.
     async fn reclaim(&self, mut dead: Vec<ExtentRow>, tally: &mut Tally) -> Result<(), ReclaimError> {
-        // Check this after listing the dead extents: a recovery point that starts later cannot reference them.
+        let barrier = self.driver.offload().barrier.clone();
+        if let Some(barrier) = barrier {
+            let seen = barrier(dead.iter().map(|row| row.id).collect()).await?;
+            dead.retain(|row| seen.contains(&row.id));
+        }
+        // Check this once the bucket sync has seen the deaths: a recovery point that starts later cannot reference the extents.
         let is_needed = self.driver.offload().is_needed.clone();
         dead.retain(|row| is_needed.as_ref().is_none_or(|is_needed| !is_needed(row.id)));
         // Extents on a disk that keeps failing would fill every batch. The sweep deletes their fragments later.

@@ -1,5 +1,6 @@
 //! Sweep and reclaim: which fragments are deleted, and which stay.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -11,10 +12,10 @@ use meta_client::memory::Fault;
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{Answer, Command, Envelope, Query, Reply};
 use store::{FragmentStore, Put, PutAck};
-use types::{Epoch, Nanos};
+use types::{Epoch, ExtentId, Nanos};
 
 use super::{Cluster, LEN, fragment, row};
-use crate::{AbsenceTimeouts, Driver, PlacementStats, Reclaim, ReclaimError, Sweep};
+use crate::{AbsenceTimeouts, DeathBarrier, Driver, PlacementStats, Reclaim, ReclaimError, Sweep};
 
 async fn sweep(cluster: &Cluster) -> (Sweep, Arc<PlacementStats>) {
     let stats = Arc::new(PlacementStats::default());
@@ -150,6 +151,29 @@ async fn dead_extents_give_their_space_back_and_their_rows_go() {
     mount.remove(&cluster, "live").await;
     assert_eq!(reclaim.step().await, Ok(1));
     assert_eq!((cluster.fragments(), stats.counts().dead_extents), (0, 1));
+}
+
+#[tokio::test]
+async fn a_dead_extent_stays_until_the_bucket_sync_has_seen_it_die() {
+    let cluster = Cluster::new().await;
+    let (mount, driver) = (cluster.mount().await, cluster.driver(1).await.0);
+    let reclaim = Reclaim::new(Arc::clone(&driver), cluster.service(), Arc::default());
+    let (seen, unseen) = (mount.seal().await, mount.seal().await);
+    for (name, extent) in [("seen", &seen), ("unseen", &unseen)] {
+        mount.file(name, extent).await;
+        mount.remove(&cluster, name).await;
+    }
+    let answer = |answer: Result<BTreeSet<ExtentId>, CallError>| {
+        let barrier: DeathBarrier = Arc::new(move |_| Box::pin(std::future::ready(answer.clone())));
+        driver.offload().barrier = Some(barrier);
+    };
+    let unread = CallError::Lost("its partition".into());
+    answer(Err(unread.clone()));
+    assert_eq!((reclaim.step().await, cluster.fragments()), (Err(ReclaimError::Ask(unread)), 2));
+    answer(Ok(BTreeSet::from([seen.id])));
+    assert_eq!((reclaim.step().await, cluster.fragments()), (Ok(1), 1));
+    answer(Ok(BTreeSet::from([unseen.id])));
+    assert_eq!((reclaim.step().await, cluster.fragments()), (Ok(1), 0));
 }
 
 #[tokio::test]
