@@ -47,6 +47,7 @@ use self::history::{History, Loss};
 use self::scenario::{BYSTANDER, Scenario};
 use self::service::Service;
 use self::workload::{Application, Habits};
+use crate::entropy;
 use crate::report::{Report, Violation};
 
 /// How long the calls that are under way at the end of a scenario may take to end.
@@ -124,6 +125,10 @@ pub fn run(seed: u64, points: u64) -> Report {
 
 /// Runs the world of one seed.
 pub fn one(seed: u64) -> Seen {
+    entropy::with_seed(seed, || play(seed))
+}
+
+fn play(seed: u64) -> Seen {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.expect("a runtime without I/O needs nothing of the system").block_on(async {
         let world = World::new(seed);

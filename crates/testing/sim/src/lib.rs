@@ -7,6 +7,7 @@
 //!
 //! [`placement`] runs whole clusters instead, one for each seed, through faults of nodes and disks.
 
+pub mod entropy;
 pub mod intents;
 pub mod leases;
 pub mod meta;

@@ -1,8 +1,10 @@
 //! Short runs: nothing is lost, and planted bugs are caught.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use planted_bugs::Bug;
+use sim::entropy::with_seed;
 use sim::replicas::history::{Found, History, Read, Write};
 use sim::{Report, Violation};
 
@@ -94,4 +96,13 @@ fn lost_and_old_things_are_contradictions() {
     assert!(check(vec![read(6, 7, &[3])]).is_err(), "a hole");
     assert!(check(vec![read(3, 4, &[2, 3])]).is_err(), "before it was sent");
     assert!(History { writes, reads: Vec::new() }.check(&last[1..]).is_err(), "lost");
+}
+
+#[test]
+fn the_seed_decides_the_order_of_a_hash_table() {
+    let order = || Vec::from_iter((0..100).collect::<HashSet<u32>>());
+    assert_eq!(with_seed(1, order), with_seed(1, order));
+    assert_ne!(with_seed(1, order), with_seed(2, order));
+    let unseeded = || std::thread::spawn(order).join().expect("an order");
+    assert_ne!(unseeded(), unseeded());
 }

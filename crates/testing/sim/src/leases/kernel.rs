@@ -257,9 +257,7 @@ impl Kernel {
     }
 
     /// Obeys the notices of an engine, and returns the inodes of [`Notice::Attributes`] that it does not have.
-    pub(super) async fn notify(self: Arc<Self>, engine: Link, mut notices: Vec<Notice>) -> Vec<Ino> {
-        // The engine takes its inodes from hash tables, whose order no seed repeats. So no delay is drawn here either.
-        notices.sort_by_key(inode_of);
+    pub(super) async fn notify(self: Arc<Self>, engine: Link, notices: Vec<Notice>) -> Vec<Ino> {
         let mut unknown = Vec::new();
         match self.world.began.elapsed().as_millis() % 16 {
             0 => sleep(Duration::from_millis(5)).await,
