@@ -168,6 +168,7 @@ impl PartitionLeader {
             Channel::Exchange { term } => {
                 return Box::pin(async move { self.exchange(term, &call.body).await });
             }
+            Channel::Server { .. } => return Box::pin(std::future::ready(Err(not_here()))),
             Channel::Copy { term } if self.known.lock().main_term > Some(term) => {
                 return Box::pin(std::future::ready(Err(deposed_main_leader())));
             }

@@ -43,6 +43,8 @@ pub struct Tuning {
     pub rollback_ms: Option<u64>,
     /// Milliseconds for which a dead object stays in the bucket.
     pub bucket_grace_ms: Option<u64>,
+    /// 1: a metadata server reads the other partitions over the network, as if they were on other servers.
+    pub remote_reads: Option<u64>,
     /// Microseconds of sleep for each MiB that is processed: see [`process::simulate_work`].
     pub sleep_us_per_mib: Option<u64>,
 }
@@ -101,6 +103,7 @@ impl Tuning {
                 "intent_rate" => &mut tuning.intent_rate,
                 "rollback_ms" => &mut tuning.rollback_ms,
                 "bucket_grace_ms" => &mut tuning.bucket_grace_ms,
+                "remote_reads" => &mut tuning.remote_reads,
                 "sleep_us_per_mib" => &mut tuning.sleep_us_per_mib,
                 _ => bail!("unknown key {key}"),
             };

@@ -73,7 +73,7 @@ pub use members::Members;
 pub use metadata_server::{Metadata, MetadataServer, send_away};
 pub use nodes::liveness::ClientLiveness;
 pub use nodes::{NodeStatus, Nodes};
-pub use partition_calls::{Channel, PartitionCall, PartitionLinks};
+pub use partition_calls::{Channel, PartitionCall, PartitionLinks, ServerCall};
 pub use places::{changing_places, places};
 pub use redirect::{Redirect, Replica, unless_stalled};
 pub use relay::Relay;

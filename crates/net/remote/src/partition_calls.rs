@@ -40,12 +40,40 @@ pub enum Channel {
         /// The term of that leader.
         term: u64,
     },
+    /// A call of another metadata server, which a replica answers whether or not it leads.
+    Server {
+        /// What is asked.
+        call: ServerCall,
+        /// The generation of partition 0 that the caller belongs to.
+        generation: u64,
+    },
+}
+
+/// The calls between metadata servers that do not have the same partitions. The values are their channels.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u8)]
+pub enum ServerCall {
+    /// A query.
+    Peek = 7,
+    /// All rows of one moment.
+    Freeze = 8,
+    /// The rows that have changed since a cut of the bucket.
+    Changed = 9,
+    /// The batches of rows after an index.
+    Batches = 10,
+    /// The table of the sets of servers.
+    Table = 11,
+}
+
+impl ServerCall {
+    const ALL: [ServerCall; 5] =
+        [ServerCall::Peek, ServerCall::Freeze, ServerCall::Changed, ServerCall::Batches, ServerCall::Table];
 }
 
 /// A call to a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartitionCall {
-    /// 1 to 15.
+    /// 1 to 15. [`ServerCall::Table`] may also name 0.
     pub partition: u8,
     /// What `body` is.
     pub channel: Channel,
@@ -62,6 +90,7 @@ impl PartitionCall {
             Channel::Leader { term, fences: false } => (4, term),
             Channel::Exchange { term } => (5, term),
             Channel::Copy { term } => (6, term),
+            Channel::Server { call, generation } => (call as u8, generation),
         };
         let mut head = self.body;
         head.extend_from_slice(&term.to_le_bytes());
@@ -73,15 +102,21 @@ impl PartitionCall {
         let malformed = || Malformed("the call names no metadata partition".into());
         let [term @ .., channel, partition] = *head.last_chunk::<10>().ok_or_else(malformed)?;
         let channel = match (channel, u64::from_le_bytes(term)) {
-            _ if !(1..PARTITIONS_MAX).contains(&partition) => return Err(malformed()),
             (1, 0) => Channel::Client,
             (2, 0) => Channel::Raft,
             (3, term) => Channel::Leader { term, fences: true },
             (4, term) => Channel::Leader { term, fences: false },
             (5, term) => Channel::Exchange { term },
             (6, term) => Channel::Copy { term },
-            _ => return Err(malformed()),
+            (number, generation) => {
+                let call = ServerCall::ALL.into_iter().find(|call| *call as u8 == number);
+                Channel::Server { call: call.ok_or_else(malformed)?, generation }
+            }
         };
+        let may_name_main = matches!(channel, Channel::Server { call: ServerCall::Table, .. });
+        if partition >= PARTITIONS_MAX || partition == 0 && !may_name_main {
+            return Err(malformed());
+        }
         head.truncate(head.len() - 10);
         Ok(PartitionCall { partition, channel, body: head })
     }
@@ -136,7 +171,7 @@ impl PartitionLinks {
 mod tests {
     use identity::Role;
 
-    use super::{Channel, PartitionCall};
+    use super::{Channel, PartitionCall, ServerCall};
 
     #[test]
     fn calls_have_their_documented_bytes_and_only_replicas_speak_for_the_leader() {
@@ -145,7 +180,11 @@ mod tests {
         assert_eq!(call(exchange).into_message().head, b"ab\x07\0\0\0\0\0\0\0\x05\x03");
         let copy = Channel::Copy { term: 7 };
         let leader = |fences| Channel::Leader { term: 7, fences };
-        for channel in [Channel::Client, Channel::Raft, leader(true), leader(false), exchange, copy] {
+        let servers = ServerCall::ALL.map(|call| Channel::Server { call, generation: 2 });
+        assert_eq!(call(servers[0]).into_message().head, b"ab\x02\0\0\0\0\0\0\0\x07\x03");
+        assert!(PartitionCall::parse(b"\0\0\0\0\0\0\0\0\x0b\x00".to_vec()).is_ok());
+        let others = [Channel::Client, Channel::Raft, leader(true), leader(false), exchange, copy];
+        for channel in others.into_iter().chain(servers) {
             let parsed = PartitionCall::parse(call(channel).into_message().head).ok();
             assert_eq!(parsed, Some(call(channel)));
             assert_eq!(call(channel).is_allowed(Role::Client), channel == Channel::Client);
@@ -156,7 +195,8 @@ mod tests {
             &b"short"[..],
             b"\0\0\0\0\0\0\0\0\x01\x00",
             b"\0\0\0\0\0\0\0\0\x01\x10",
-            b"\0\0\0\0\0\0\0\0\x07\x01",
+            b"\0\0\0\0\0\0\0\0\x07\x00",
+            b"\0\0\0\0\0\0\0\0\x0c\x01",
         ] {
             assert!(PartitionCall::parse(bad.to_vec()).is_err(), "{bad:?}");
         }

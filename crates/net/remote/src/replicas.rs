@@ -8,7 +8,7 @@ use device::IoVec;
 use identity::{Credentials, Role};
 use meta_raft::{PeerFuture, Peers, Unreachable};
 use parking_lot::Mutex;
-use rpc::{Limits, Link, Message, RetryPolicy};
+use rpc::{BoxFuture, CallError, Limits, Link, Message, RetryPolicy};
 use status::members::MemberStats;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -49,9 +49,29 @@ impl Replicas {
     }
 
     /// Passes an encoded `AdminCall` to the leader at `address`, once, and returns its encoded answer.
-    pub async fn admin(&self, address: &str, document: Vec<u8>) -> Result<Vec<u8>, rpc::CallError> {
+    pub async fn admin(&self, address: &str, document: Vec<u8>) -> Result<Vec<u8>, CallError> {
         let call = Message { kind: kind::ADMIN, head: document, bulk: IoVec::new() };
         Ok(self.link(address).call(call, RetryPolicy::Once).await?.head)
+    }
+
+    /// Sends a call to the server at `address`, once.
+    pub fn ask(
+        &self,
+        address: &str,
+        call: PartitionCall,
+        timeout: Duration,
+    ) -> BoxFuture<Result<Vec<u8>, CallError>> {
+        within(timeout, self.link(address).call(call.into_message(), RetryPolicy::Once))
+    }
+
+    /// As [`Replicas::ask`], for a call with a large answer.
+    pub fn fetch(
+        &self,
+        address: &str,
+        call: PartitionCall,
+        timeout: Duration,
+    ) -> BoxFuture<Result<Vec<u8>, CallError>> {
+        within(timeout, self.link(address).fetch(call.into_message(), RetryPolicy::Once))
     }
 
     fn link(&self, address: &str) -> Arc<Link> {
@@ -67,6 +87,16 @@ impl Replicas {
         });
         Arc::clone(link)
     }
+}
+
+fn within(
+    timeout: Duration,
+    asked: BoxFuture<Result<Message, CallError>>,
+) -> BoxFuture<Result<Vec<u8>, CallError>> {
+    Box::pin(async move {
+        let answer = tokio::time::timeout(timeout, asked).await.map_err(|_| CallError::TimedOut)?;
+        Ok(answer?.head)
+    })
 }
 
 impl Peers for Replicas {
