@@ -132,6 +132,7 @@ fn show(volume: VolumeReport, json: bool) -> anyhow::Result<()> {
 /// The number of a volume's snapshots, and what they hold.
 fn snapshots(volume: &VolumeReport) -> String {
     match (volume.snapshots, volume.held_bytes) {
+        _ if volume.unread => "unknown".to_owned(),
         (count, _) if volume.held_pending => format!("{count}, not measured yet"),
         (0, 0) => "-".to_owned(),
         (count, 0) => count.to_string(),
@@ -141,6 +142,7 @@ fn snapshots(volume: &VolumeReport) -> String {
 
 fn notes(volume: &VolumeReport) -> String {
     let flags = [
+        (volume.unread, "last known figures: its partition cannot be read"),
         (volume.source_unflushed, "lacks a mount's unsynced writes"),
         (volume.block, "block"),
         (volume.read_only, "read-only"),
@@ -182,7 +184,11 @@ fn table(volumes: &[VolumeReport]) -> Table {
             volume.inodes.to_string(),
             volume.redundancy.clone(),
             volume.consistency.clone(),
-            if volume.mounted_on.is_empty() { "-".to_string() } else { volume.mounted_on.join(",") },
+            match &volume.mounted_on[..] {
+                _ if volume.unread => "unknown".to_string(),
+                [] => "-".to_string(),
+                nodes => nodes.join(","),
+            },
             snapshots(volume),
             notes(volume),
         ]);

@@ -177,6 +177,7 @@ fn data(groups: &[Group], (copies_now, copies): (u64, u64), stats: &placement::P
         copies_max: copies,
         copies_now,
         at_risk: copies_now < copies || groups.iter().any(|group| lacking(&group)),
+        unread_partitions: Vec::new(),
         groups: groups.len() as u64,
         groups_on_last_copy: groups.iter().filter(lacking).filter(|group| group.copies_held() == 1).count()
             as u64,

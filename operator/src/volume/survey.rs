@@ -33,6 +33,8 @@ struct Details {
     id: u32,
     limit_bytes: u64,
     used_bytes: u64,
+    #[serde(default)]
+    unread: bool,
 }
 
 /// Whether the status shows a Ready volume with nothing pending for the current spec.
@@ -74,7 +76,11 @@ pub async fn outdated(
 
 /// `free` is the raw free space of the disks that the volume may use, or `u64::MAX` if that is unknown.
 fn is_current(volume: &Volume, status: &VolumeStatus, actual: &Actual, free: u64) -> bool {
-    let Actual { details: Details { limit_bytes, used_bytes, .. }, policy } = actual;
+    let Actual { details: Details { limit_bytes, used_bytes, unread, .. }, policy } = actual;
+    if *unread {
+        // The status keeps what it had.
+        return true;
+    }
     // Only the verdict counts. The free space in the warning changes with every write to any volume.
     let left = limit_bytes.saturating_sub(*used_bytes);
     let has_room = offloads(volume) || capacity_warning(left, status.redundancy.as_deref(), free).is_none();
@@ -136,6 +142,8 @@ mod tests {
     fn only_a_volume_that_differs_from_its_status_is_refreshed() {
         assert!(check(volume(), actual(), FREE) && check(volume(), actual(), u64::MAX));
         assert!(!check(volume(), actual(), 1 << 20), "the disks have filled up");
+        let unread = with(actual(), "/details", "unread", json!(true));
+        assert!(check(volume(), with(unread, "/policy", "key_version", json!(2)), FREE));
         for (parent, field, value) in [
             ("/details", "used_bytes", json!(5 << 20)),
             ("/details", "limit_bytes", json!(1 << 29)),

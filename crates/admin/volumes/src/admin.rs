@@ -17,7 +17,7 @@ use crate::block;
 use crate::create::{checked_options, make_volume, volume_named};
 use crate::sessions;
 use crate::size::{FixedSizes, allowed_capacity, capacity_for, in_blocks, size_of};
-use crate::snapshots::catalog::Entry;
+use crate::snapshots::catalog::{self, Entry};
 use crate::snapshots::clones::{self, NewClone};
 use crate::snapshots::early_purge::{DiskSpace, TrashOwners};
 use crate::snapshots::held::{FigureReader, Figures, Measurements};
@@ -91,29 +91,42 @@ impl VolumeAdmin<'_> {
     }
 
     async fn list(&self, deleted: bool) -> anyhow::Result<AdminAnswer> {
-        let mut entries = Entry::all(self.service).await?;
-        entries.retain(|entry| entry.volume.is_deleted() == deleted);
-        self.listing(&entries).await
+        let mut volumes = catalog::volumes(self.service).await?;
+        // A volume of a partition that cannot be read may have been deleted since, and callers take the list of the trash
+        // for complete.
+        let unreachable = volumes.iter().find(|volume| deleted && !self.service.is_reachable(volume.id));
+        if let Some(volume) = unreachable {
+            Entry::of(self.service, volume.clone()).await?;
+        }
+        volumes.retain(|volume| volume.is_deleted() == deleted);
+        self.listing(volumes).await
     }
 
     async fn list_named(&self, name: &str) -> anyhow::Result<AdminAnswer> {
-        let entry = match volume_named(self.service, name).await?.filter(VolumeInfo::holds_data) {
-            Some(volume) => Entry::of(self.service, volume).await?,
-            None => None,
-        };
-        self.listing(entry.as_slice()).await
+        let volume = volume_named(self.service, name).await?.filter(VolumeInfo::holds_data);
+        self.listing(Vec::from_iter(volume)).await
     }
 
-    async fn listing(&self, entries: &[Entry]) -> anyhow::Result<AdminAnswer> {
+    async fn listing(&self, rows: Vec<VolumeInfo>) -> anyhow::Result<AdminAnswer> {
         let (mut volumes, mut reader) = (Vec::new(), FigureReader::new(self.service, self.measurements));
-        for entry in entries {
-            let Figures { measurement, age_seconds } = reader.read(entry).await?;
-            volumes.push(VolumeReport {
-                held_bytes: measurement.as_ref().map_or(0, |measurement| measurement.space.total),
-                held_age_seconds: age_seconds,
-                held_pending: measurement.is_none(),
-                ..self.describe(entry).await?
-            });
+        for row in rows {
+            let described = async {
+                let Some(entry) = Entry::of(self.service, row.clone()).await? else { return Ok(None) };
+                let Figures { measurement, age_seconds } = reader.read(&entry).await?;
+                anyhow::Ok(Some(VolumeReport {
+                    held_bytes: measurement.as_ref().map_or(0, |measurement| measurement.space.total),
+                    held_age_seconds: age_seconds,
+                    held_pending: measurement.is_none(),
+                    ..self.describe(&entry).await?
+                }))
+            };
+            match described.await {
+                Err(_) if !self.service.is_reachable(row.id) => {
+                    volumes.push(VolumeReport { unread: true, ..self.outline(&row) });
+                }
+                described => volumes.extend(described?),
+            }
+            tokio::task::coop::consume_budget().await;
         }
         Ok(AdminAnswer::Volumes { volumes })
     }
@@ -415,13 +428,7 @@ impl VolumeAdmin<'_> {
         let uses_trash = catalog.trashed.is_some() || !volume.is_deleted() && trash_retention_seconds > 0;
         let (source, is_flushed) = self.source(entry).await?.unzip();
         Ok(VolumeReport {
-            block: volume.options.is_block(),
-            read_only: volume.options.is_read_only,
             snapshots: entry.snapshots().count() as u64,
-            held_bytes: 0,
-            held_age_seconds: None,
-            held_pending: false,
-            limit_inodes: volume.inode_limit(),
             source,
             source_unflushed: is_flushed == Some(false),
             flattening: catalog.is_flattening,
@@ -430,13 +437,24 @@ impl VolumeAdmin<'_> {
             snapshot_limit_bytes: catalog.retention.held_limit,
             trash_retention_seconds,
             early_purge: self.disks.outlook(entry).filter(|_| uses_trash),
-            backups: None,
             deleted_at: catalog.trashed.map(|trashed| trashed.since.unix_secs()),
             trash_seconds_left: catalog.trashed.map(|trashed| trashed.seconds_left),
+            size_bytes: size_of(self.service, volume.id).await?.unwrap_or(volume.limit),
+            mounted_on: self.mounted_on(volume.id).await?,
+            ..self.outline(volume)
+        })
+    }
+
+    /// The part of the report that follows from the volume's row.
+    fn outline(&self, volume: &VolumeInfo) -> VolumeReport {
+        VolumeReport {
             name: String::from_utf8_lossy(&volume.name).into_owned(),
             id: volume.id.0,
             partition: self.service.partition_of(volume.id),
-            size_bytes: size_of(self.service, volume.id).await?.unwrap_or(volume.limit),
+            block: volume.options.is_block(),
+            read_only: volume.options.is_read_only,
+            size_bytes: volume.limit,
+            limit_inodes: volume.inode_limit(),
             limit_bytes: volume.limit,
             used_bytes: volume.reported_used(),
             inodes: volume.inodes,
@@ -446,8 +464,8 @@ impl VolumeAdmin<'_> {
                 .unwrap_or(Redundancy::copies(self.default_copies))
                 .to_string(),
             consistency: volume.options.consistency.unwrap_or_default().to_string(),
-            mounted_on: self.mounted_on(volume.id).await?,
-        })
+            ..VolumeReport::default()
+        }
     }
 }
 

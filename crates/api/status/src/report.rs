@@ -333,6 +333,9 @@ pub struct DataReport {
     /// Some files have fewer copies than they should, or two copies on one node. Only the metadata leader knows the
     /// latter. Meaningless if `groups` is 0, as on an agent.
     pub at_risk: bool,
+    /// The metadata partitions whose volumes cannot be read. Their safety is unknown, so `at_risk` is set.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unread_partitions: Vec<u8>,
     /// Placement groups.
     pub groups: u64,
     /// Of these, those that should have several copies and have exactly one. Only the metadata leader reports it.

@@ -99,7 +99,7 @@ pub enum VolumeChange {
 }
 
 /// A volume.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct VolumeReport {
     /// Its name.
     pub name: String,
@@ -108,6 +108,10 @@ pub struct VolumeReport {
     /// Its metadata partition.
     #[serde(default)]
     pub partition: u8,
+    /// Its partition cannot be read. Its size, usage and options are the last known ones; its mounts, snapshots and source are
+    /// unknown.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unread: bool,
     /// It is a block volume: it has one file, which is used as a device.
     #[serde(default)]
     pub block: bool,

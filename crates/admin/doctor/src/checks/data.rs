@@ -86,7 +86,9 @@ pub(super) fn copies(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             return;
         }
     }
-    if !is_lost && !data.at_risk {
+    // A partition that cannot be read has a finding of its own.
+    let is_only_unknown = !data.unread_partitions.is_empty() && data.slots_absent + data.slots_filling == 0;
+    if !is_lost && (!data.at_risk || is_only_unknown) {
         return;
     }
     let mut causes = Vec::new();

@@ -115,7 +115,7 @@ fn is_point(name: &[u8], prefix: &str) -> bool {
 }
 
 /// The volumes whose data may still be read, by name.
-async fn volumes(service: &dyn MetaService) -> Done<Vec<VolumeInfo>> {
+pub(crate) async fn volumes(service: &dyn MetaService) -> Done<Vec<VolumeInfo>> {
     match service.read(Query::Volumes).await.map_err(unavailable)? {
         Answer::Volumes(volumes) => Ok(volumes.into_iter().filter(VolumeInfo::holds_data).collect()),
         other => Err(unexpected(other)),
