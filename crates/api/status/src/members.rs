@@ -65,6 +65,9 @@ pub struct MemberStats {
     pub sizing: Option<crate::sizing::SizingReport>,
     /// Its ID in the Raft group, if it is a metadata replica.
     pub replica: Option<String>,
+    /// Its address, if it is a metadata server outside set 0. A node can have one for each set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
     /// The addresses of the metadata replicas that it reaches, if it is the witness of stretch mode.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reached_replicas: Vec<String>,

@@ -427,7 +427,7 @@ pub struct DiskReport {
 }
 
 /// The metadata service.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct MetadataReport {
     /// How many copies there are: replicas with a vote.
     pub copies: u64,

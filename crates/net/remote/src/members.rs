@@ -36,10 +36,13 @@ impl Known {
     }
 }
 
+/// A node, a role, and the address of a metadata server outside set 0, which may share both with another.
+type Process = (String, Role, Option<String>);
+
 /// The processes of a cluster.
 #[derive(Default)]
 pub struct Members {
-    known: Mutex<BTreeMap<(String, Role), Known>>,
+    known: Mutex<BTreeMap<Process, Known>>,
     relay: Relay,
     agent_relay: Relay,
     cache_changes: watch::Sender<()>,
@@ -69,7 +72,9 @@ impl Members {
         let mut all = self.known.lock();
         // Outside Kubernetes, a client that creates volumes has the operator's role.
         let role = if peer.role == Role::Operator { Role::Client } else { peer.role };
-        let known = all.entry((peer.node.clone(), role)).or_insert_with(new);
+        let address =
+            stats.as_ref().filter(|_| role == Role::Metadata).and_then(|stats| stats.address.clone());
+        let known = all.entry((peer.node.clone(), role, address)).or_insert_with(new);
         if known.level != level || known.stats.is_none() {
             *known = new();
         }
@@ -88,13 +93,14 @@ impl Members {
         let all = self.known.lock();
         all.iter()
             .filter(|(_, known)| (known.heard.elapsed() >= age) == is_older)
-            .map(|(key, _)| key.clone())
+            .map(|((node, role, _), _)| (node.clone(), *role))
             .collect()
     }
 
     /// Whether each process has a cache; `None` until it has sent figures.
     pub(crate) fn caches(&self) -> Vec<((String, Role), Option<bool>)> {
-        self.known.lock().iter().map(|(process, known)| (process.clone(), known.has_cache())).collect()
+        let all = self.known.lock();
+        all.iter().map(|((node, role, _), known)| ((node.clone(), *role), known.has_cache())).collect()
     }
 
     /// Changes when a process first says whether it has a cache, says otherwise, or is forgotten as departed.
@@ -104,7 +110,7 @@ impl Members {
 
     /// Forgets a process until it calls again.
     pub(crate) fn forget(&self, process: &(String, Role)) {
-        self.known.lock().remove(process);
+        self.known.lock().remove(&(process.0.clone(), process.1, None));
         self.cache_changes.send_replace(());
     }
 
@@ -112,7 +118,7 @@ impl Members {
     pub fn all(&self) -> Vec<Member> {
         let mut all = self.known.lock();
         all.retain(|_, known| known.heard.elapsed() < FORGOTTEN_AFTER);
-        let members = all.iter().map(|((node, role), known)| {
+        let members = all.iter().map(|((node, role, _), known)| {
             let age_seconds = known.heard.elapsed().as_secs();
             Member {
                 node: node.clone(),
