@@ -140,6 +140,11 @@ async fn prepare(coordinator: &Coordinator, link: &Link) -> Result<(), CallError
     if own >= row.count {
         let begin = PartitionChange::Begin { own, first: row.first };
         run(other, Command::Placement(PlacementChange::Partitions(begin))).await?;
+        if types::Feature::MetadataServers.is_in(level)
+            && let Some(restore) = look_up(namespace::lookup_restore(), |query| main.read(query)).await?
+        {
+            run(other, Command::Placement(PlacementChange::Partitions(restore))).await?;
+        }
     }
     let found = look_up(namespace::lookup_partitions(), |query| other.read(query)).await?;
     if (found.own, found.first) != (own, row.first) {

@@ -184,6 +184,9 @@ fn of_placement(change: &PlacementChange) -> Spec {
         PlacementChange::AddCodedGroup { .. } | PlacementChange::Relabel { .. } => {
             of(Feature::Policies, None)
         }
+        PlacementChange::Partitions(crate::PartitionChange::FollowRestore { .. }) => {
+            of(Feature::MetadataServers, None)
+        }
         PlacementChange::Partitions(..) => of(Feature::Partitions, None),
         PlacementChange::Backups(..) => of(Feature::BackupHolds, None),
         PlacementChange::Keys { volume, .. } => of(Feature::EarlierKeys, Some(*volume)),

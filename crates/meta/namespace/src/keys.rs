@@ -17,28 +17,52 @@ pub(crate) const CLUSTER: VolumeId = VolumeId(0);
 
 /// Row kinds: the byte that follows the volume ID in a key.
 pub(crate) mod kind {
-    pub(crate) const CLOCK: u8 = b't';
-    pub(crate) const COUNTERS: u8 = b'c';
-    pub(crate) const NODE: u8 = b'n';
-    pub(crate) const GROUP: u8 = b'g';
-    pub(crate) const DISK: u8 = b'd';
-    pub(crate) const NAME: u8 = b'v';
-    pub(crate) const RESTORED: u8 = b'r';
-    pub(crate) const LEVEL: u8 = b'f';
-    pub(crate) const LAYOUT: u8 = b'l';
-    pub(crate) const CLOSED: u8 = b'h';
-    pub(crate) const RECORD: u8 = b'k';
-    pub(crate) const RECLAIMABLE: u8 = b'b';
-    pub(crate) const BUCKET: u8 = b'u';
-    pub(crate) const OBJECT: u8 = b'o';
-    pub(crate) const COVERED: u8 = b'w';
-    pub(crate) const REPLICATION: u8 = b'p';
-    pub(crate) const PARTITIONS: u8 = b'x';
-    pub(crate) const BACKUP: u8 = b'a';
-    pub(crate) const BACKUP_PLAN: u8 = b'i';
-    /// The row of a partition other than 0. This kind occurs only in recovery points.
-    pub(crate) const OF_PARTITION: u8 = b'y';
-    pub(crate) const FLOOR: u8 = b'z';
+    /// Declares the kinds of cluster-wide rows, both as constants and as an enum for exhaustive matches.
+    macro_rules! cluster_kinds {
+        ($($(#[$doc:meta])* $variant:ident: $constant:ident = $letter:literal,)*) => {
+            $($(#[$doc])* pub(crate) const $constant: u8 = $letter;)*
+
+            /// The kind of a cluster-wide row.
+            #[derive(Clone, Copy)]
+            pub(crate) enum ClusterKind {
+                $($variant,)*
+            }
+
+            impl ClusterKind {
+                pub(crate) fn of(letter: u8) -> Option<ClusterKind> {
+                    match letter {
+                        $($constant => Some(ClusterKind::$variant),)*
+                        _ => None,
+                    }
+                }
+            }
+        };
+    }
+
+    cluster_kinds! {
+        Clock: CLOCK = b't',
+        Counters: COUNTERS = b'c',
+        Node: NODE = b'n',
+        Group: GROUP = b'g',
+        Disk: DISK = b'd',
+        Name: NAME = b'v',
+        Restored: RESTORED = b'r',
+        Level: LEVEL = b'f',
+        Layout: LAYOUT = b'l',
+        Closed: CLOSED = b'h',
+        Record: RECORD = b'k',
+        Reclaimable: RECLAIMABLE = b'b',
+        Bucket: BUCKET = b'u',
+        Object: OBJECT = b'o',
+        Covered: COVERED = b'w',
+        Replication: REPLICATION = b'p',
+        Partitions: PARTITIONS = b'x',
+        Backup: BACKUP = b'a',
+        BackupPlan: BACKUP_PLAN = b'i',
+        /// The row of a partition other than 0. This kind occurs only in recovery points.
+        OfPartition: OF_PARTITION = b'y',
+        Floor: FLOOR = b'z',
+    }
 
     pub(crate) const VOLUME: u8 = b'V';
     pub(crate) const INODE: u8 = b'I';

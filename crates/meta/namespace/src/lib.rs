@@ -232,8 +232,10 @@ pub use packing::{Carrier, MEMBERS_MAX, Moved, PackingChange};
 pub use partitions::combined::{Combined, combine_row, forget_partitions};
 pub use partitions::objects::{lookup_floor, lookup_objects, lookup_record, postpone_death};
 pub use partitions::points::{KeyHome, key_in_point, merge_partitions};
+pub use partitions::split::extract_partition;
 pub use partitions::{
-    PARTITIONS_MAX, PartitionChange, Partitions, lookup_nodes, lookup_partitions, lookup_time, partitions,
+    PARTITIONS_MAX, PartitionChange, Partitions, lookup_nodes, lookup_partitions, lookup_restore,
+    lookup_time, partitions,
 };
 pub use path_policies::{PATH_POLICIES_MAX, PathPolicies, Relabel, path_policies, row_of_path_policies};
 pub use placement::answer::placement_record;

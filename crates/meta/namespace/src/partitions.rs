@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `routing` | the volume that a command or query is about |
 //! | `combined` | the rows of all partitions as one namespace, for backups and `fsck` |
+//! | `split` | the inverse: the rows of each partition, for a restore |
 //! | `objects` | the counters of the bucket, which all partitions share |
 //! | `points` | the rows of all partitions in one recovery point |
 
@@ -13,16 +14,17 @@ pub(crate) mod combined;
 pub(crate) mod objects;
 pub(crate) mod points;
 mod routing;
+pub(crate) mod split;
 
 use alloc::vec;
 use alloc::vec::Vec;
-use types::{Errno, Nanos, VolumeId};
+use types::{Epoch, Errno, Nanos, VolumeId};
 
 use crate::bucket::Lookup;
 use crate::keys::{self, kind};
 use crate::overlay::Overlay;
 use crate::query::Query;
-use crate::row::cluster::{Clock, Counters, Node};
+use crate::row::cluster::{Clock, Counters, Node, Restored};
 use crate::rows::{Rows, RowsError};
 use crate::tx::Outcome;
 use crate::wire::{wire_enum, wire_struct};
@@ -92,12 +94,25 @@ pub enum PartitionChange {
     Use(u8),
     /// In partition 0: lowers the requested number of partitions. `EBUSY` if more than that are in use.
     Withdraw(u8),
+    /// In a new partition, after `Begin`: passes on the last restore or recovery. Needs feature level 3.
+    ///
+    /// The lost history may have had this partition already. Its volume IDs must not be used again, and their data must stay
+    /// for as long as that of the other partitions.
+    FollowRestore {
+        /// No lower volume ID is given out.
+        next: VolumeId,
+        /// The [generation](crate::generation) of partition 0.
+        generation: Epoch,
+        /// Until this time, no data of an unknown volume is garbage.
+        keep_until: Nanos,
+    },
 }
 wire_enum!(PartitionChange {
     1 => Request(count),
     2 => Begin { own, first },
     3 => Use(count),
     4 => Withdraw(count),
+    5 => FollowRestore { next, generation, keep_until },
 });
 
 pub(crate) fn key() -> Vec<u8> {
@@ -116,6 +131,19 @@ pub fn partitions(rows: &dyn Rows) -> Result<Partitions, RowsError> {
 pub fn lookup_partitions() -> Lookup<Partitions> {
     (Query::RowsAt { keys: vec![key()] }, |rows| {
         rows.first().map_or(Ok(Partitions::ONE), |(key, value)| row::parse(key, value))
+    })
+}
+
+/// Looks up the [`PartitionChange::FollowRestore`] for a new partition; `None` if there was no restore or recovery.
+pub fn lookup_restore() -> Lookup<Option<PartitionChange>> {
+    (Query::RowsAt { keys: vec![keys::counters(), keys::restored()] }, |rows| {
+        let find = |wanted: Vec<u8>| rows.iter().find(|(key, _)| *key == wanted);
+        let (Some(counters), Some(restored)) = (find(keys::counters()), find(keys::restored())) else {
+            return Ok(None);
+        };
+        let next = row::parse::<Counters>(&counters.0, &counters.1)?.volume;
+        let Restored { keep_until, first_epoch, .. } = row::parse(&restored.0, &restored.1)?;
+        Ok(Some(PartitionChange::FollowRestore { next, generation: first_epoch, keep_until }))
     })
 }
 
@@ -173,6 +201,15 @@ pub(crate) fn apply(over: &mut Overlay<'_>, change: PartitionChange) -> Outcome<
             }
             over.put(keys::counters(), row::value(&Counters { volume: first, ..counters }));
             begun
+        }
+        PartitionChange::FollowRestore { next, generation, keep_until } if known.own > 0 => {
+            if crate::generation(over)? < generation {
+                let volume = counters.volume.max(next);
+                over.put(keys::counters(), row::value(&Counters { volume, ..counters }));
+                let restored = Restored { keep_until, first_epoch: generation, first_sessions: Vec::new() };
+                over.put(keys::restored(), row::value(&restored));
+            }
+            return Ok(());
         }
         _ => return Err(Errno::EINVAL.into()),
     };

@@ -1,10 +1,11 @@
 //! Several partitions: their volume IDs, and their rows as one namespace.
 
 mod points;
+mod split;
 
 use alloc::vec;
 use alloc::vec::Vec;
-use types::{Errno, VolumeId};
+use types::{Epoch, Errno, Nanos, VolumeId};
 
 use super::{LIMIT, ROOT, World};
 use crate::memory::MemoryRows;
@@ -104,6 +105,10 @@ fn the_commands_have_their_documented_bytes() {
         (PartitionChange::Begin { own: 3, first: VolumeId(0x0102) }, &[18, 2, 3, 2, 1, 0, 0]),
         (PartitionChange::Use(4), &[18, 3, 4]),
         (PartitionChange::Withdraw(2), &[18, 4, 2]),
+        (
+            PartitionChange::FollowRestore { next: VolumeId(7), generation: Epoch(8), keep_until: Nanos(9) },
+            &[18, 5, 7, 0, 0, 0, 8, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0],
+        ),
     ] {
         let envelope = Envelope { slot: None, command: change(step) };
         let bytes = encode_envelope(&envelope);
