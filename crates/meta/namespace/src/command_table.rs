@@ -188,6 +188,7 @@ fn of_placement(change: &PlacementChange) -> Spec {
             of(Feature::MetadataServers, None)
         }
         PlacementChange::Partitions(..) => of(Feature::Partitions, None),
+        PlacementChange::Target(..) => of(Feature::MetadataServers, None),
         PlacementChange::Backups(..) => of(Feature::BackupHolds, None),
         PlacementChange::Keys { volume, .. } => of(Feature::EarlierKeys, Some(*volume)),
         PlacementChange::Packing { volume, .. } => of(Feature::Repacking, Some(*volume)),

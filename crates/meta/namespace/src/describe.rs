@@ -13,6 +13,7 @@ use crate::keys::{KeyReader, class, kind};
 use crate::locks::keys::LockKey;
 use crate::owners::rows::{is_index_key, owner_of_key};
 use crate::packing::{rows as packing_rows, uses::Uses};
+use crate::partitions::target::TARGET;
 use crate::query::GroupSlot;
 use crate::replication::{Replication, quotas::Limits, stored::Membership};
 use crate::row;
@@ -53,6 +54,7 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
         kind::RESTORED => body::<Restored>(value),
         kind::LEVEL => body::<Level>(value),
         kind::LAYOUT => body::<OpenLayout>(value),
+        kind::PARTITIONS if !rest.at_end() => body::<crate::Target>(value),
         kind::PARTITIONS => body::<crate::Partitions>(value),
         kind::REPLICATION => body::<Replication>(value),
         kind::BACKUP_PLAN => with::<Plan>(value, plan_text),
@@ -217,7 +219,8 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::RESTORED => "restored".to_string(),
         kind::LEVEL => "feature level".to_string(),
         kind::LAYOUT => "open layout".to_string(),
-        kind::PARTITIONS => "partitions".to_string(),
+        kind::PARTITIONS if rest.at_end() => "partitions".to_string(),
+        kind::PARTITIONS => (rest.byte()? == TARGET).then(|| "target".to_string())?,
         kind::BUCKET => "bucket".to_string(),
         kind::FLOOR => "object floor".to_string(),
         kind::BACKUP => backup_rows::key_name(&mut rest)?,

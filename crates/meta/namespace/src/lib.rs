@@ -233,6 +233,7 @@ pub use partitions::combined::{Combined, combine_row, forget_partitions};
 pub use partitions::objects::{lookup_floor, lookup_objects, lookup_record, postpone_death};
 pub use partitions::points::{KeyHome, key_in_point, merge_partitions};
 pub use partitions::split::extract_partition;
+pub use partitions::target::{Target, target};
 pub use partitions::{
     PARTITIONS_MAX, PartitionChange, Partitions, lookup_nodes, lookup_partitions, lookup_restore,
     lookup_time, partitions,

@@ -9,12 +9,14 @@
 //! | `split` | the inverse: the rows of each partition, for a restore |
 //! | `objects` | the counters of the bucket, which all partitions share |
 //! | `points` | the rows of all partitions in one recovery point |
+//! | `target` | the servers that a partition's replicas should be on |
 
 pub(crate) mod combined;
 pub(crate) mod objects;
 pub(crate) mod points;
 mod routing;
 pub(crate) mod split;
+pub(crate) mod target;
 
 use alloc::vec;
 use alloc::vec::Vec;

@@ -168,6 +168,9 @@ pub enum PlacementChange {
         /// The change.
         change: crate::PackingChange,
     },
+    /// Sets the servers that this partition's replicas should be on. Needs feature level 3. `ESTALE` if the stored target has
+    /// a higher serial number, and `EINVAL` unless it has none, three or five different addresses.
+    Target(crate::Target),
     /// Adds a pinned group: `Group`. It has one slot, and holds only the data of volumes that are bound to the disk's node. Needs
     /// feature level 2. Otherwise as [`Command::AddGroup`](crate::Command).
     AddPinnedGroup {

@@ -69,6 +69,7 @@ pub(crate) fn restored(
     for (id, group) in groups {
         over.put(keys::group(id), row::value(&Group { epoch: floor, ..group }));
     }
+    crate::partitions::target::forget(over)?;
     over.put(keys::restored(), row::value(&Restored { keep_until, first_epoch: floor, first_sessions }));
     Ok(Reply::Done)
 }

@@ -2,6 +2,7 @@
 //! byte per variant.
 
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec::Vec;
 use types::{Dseq, Epoch, Errno, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos, SessionId, VolumeId};
 
@@ -220,6 +221,16 @@ impl<T: Wire> Wire for Vec<T> {
     fn read(from: &mut Reader<'_>) -> Result<Vec<T>, DecodeError> {
         let count = u32::read(from)?;
         T::read_all(count as usize, from)
+    }
+}
+
+impl Wire for String {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.as_bytes().to_vec().write(out);
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<String, DecodeError> {
+        String::from_utf8(Wire::read(from)?).map_err(|_| DecodeError::Bound("a byte of UTF-8 text"))
     }
 }
 

@@ -71,6 +71,7 @@ pub(crate) fn apply(over: &mut Overlay<'_>, now: Nanos, change: &PlacementChange
         PlacementChange::Relabel { extents } => path_policies::relabel(over, extents)?,
         PlacementChange::Bucket(change) => crate::bucket::change::apply(over, change)?,
         PlacementChange::Partitions(change) => partitions::apply(over, *change)?,
+        PlacementChange::Target(target) => partitions::target::set(over, target)?,
         PlacementChange::Backups(change) => return crate::backups::apply(over, *change),
         PlacementChange::Packing { volume, change } => return crate::packing::apply(over, *volume, change),
         PlacementChange::AddPinnedGroup { disk } => return groups::add_pinned_group(over, disk),

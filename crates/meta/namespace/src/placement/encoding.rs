@@ -57,6 +57,7 @@ wire_enum!(PlacementChange {
     33 => SetOptions { volume, changes },
     34 => Keys { volume, change },
     35 => Packing { volume, change },
+    36 => Target(target),
     40 => AddPinnedGroup { disk },
 });
 

@@ -2,6 +2,7 @@
 
 mod points;
 mod split;
+mod target;
 
 use alloc::vec;
 use alloc::vec::Vec;
