@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use meta_client::CallError;
 use meta_raft::{
-    Group, LeaderInfo, LeaveError, LsmView, Member, Members, Position, RowStore, Space, Stopped,
+    Group, LeaderInfo, LeaveError, LsmView, Member, Members, Position, Roster, RowStore, Space, Stopped,
 };
 use namespace::RowsError;
 use status::metadata_disk::MetadataDisk;
@@ -103,6 +103,16 @@ impl Replica {
     /// The replicas of the group, as this one knows them.
     pub fn replicas(&self) -> (Members, Vec<Member>) {
         self.0.partition.replicas()
+    }
+
+    /// See [`meta_raft::Partition::roster`].
+    pub fn roster(&self) -> Option<Roster> {
+        self.0.partition.roster()
+    }
+
+    /// See [`meta_raft::Partition::is_removed`].
+    pub fn is_removed(&self, roster: &Roster, address: &str) -> bool {
+        self.0.partition.is_removed(roster, address)
     }
 
     /// The highest feature level that a member supports; `None` if it does not answer within a second.

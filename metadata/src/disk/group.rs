@@ -49,7 +49,7 @@ struct Candidate {
     id: u64,
     /// Release 0.3 does not report it.
     disk: Option<MetadataDisk>,
-    /// Whether the rules about space and zones would let it keep the leadership.
+    /// Whether the rules about space, zones and moves would let it keep the leadership.
     may_stay: bool,
 }
 
@@ -126,6 +126,7 @@ impl Disks {
     fn candidates(&self, partition: &Partition<LsmRows>, space: &Watch) -> Vec<Candidate> {
         let (members, mut disks) = (partition.replicas().1, self.all(partition.id()));
         let (newest, allowed) = (members.iter().filter_map(|one| one.has).max(), self.allowed.lock().clone());
+        let leaving = partition.leaving_members();
         let is_able = |one: &&Member| {
             one.votes
                 && one.silent.is_some_and(|silent| silent <= ANSWERS_WITHIN)
@@ -135,6 +136,7 @@ impl Disks {
             id: one.id,
             disk: disks.remove(&one.id),
             may_stay: space.space_of(one.id) >= Some(space.space())
+                && !leaving.contains(&one.id)
                 && allowed.as_ref().is_none_or(|allowed| allowed.contains(&one.address)),
         };
         members.iter().filter(is_able).map(candidate).collect()

@@ -69,8 +69,12 @@ impl Watch {
             spaces.extend(space.map(|space| (one.id, space)));
         }
         spaces.insert(id, self.space());
-        let (successors, no_quorum) = (successors(id, &members, &spaces), no_quorum(&members, &spaces));
-        let can_take_over = can_take_over(id, &members, spaces.clone());
+        let no_quorum = no_quorum(&members, &spaces);
+        // A voter that is about to leave would hand the leadership back.
+        let leaving = partition.leaving_members();
+        let staying: Vec<Member> = members.into_iter().filter(|one| !leaving.contains(&one.id)).collect();
+        let successors = successors(id, &staying, &spaces);
+        let can_take_over = can_take_over(id, &staying, spaces.clone());
         self.state.lock().others = Others { spaces, can_take_over, no_quorum };
         successors
     }

@@ -144,11 +144,19 @@ pub enum Bug {
     LockNotRecalled = 67,
     /// A journal batch that has overtaken its predecessor is applied.
     BatchOvertakes = 68,
+    /// A leader reports a voter as removed while the membership is still joint.
+    RosterBeforeCommit = 69,
+    /// A move makes a learner a voter although it has not caught up.
+    SwapUnreadyLearner = 70,
+    /// A move adds the target's learners to the voters, instead of swapping them.
+    MoveEnlargesGroup = 71,
+    /// A replica is deleted by a roster from before it joined.
+    StaleRosterDeletes = 72,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 68] = [
+    pub const ALL: [Bug; 72] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -217,11 +225,20 @@ impl Bug {
         Bug::RepackTakesNoHold,
         Bug::LockNotRecalled,
         Bug::BatchOvertakes,
+        Bug::RosterBeforeCommit,
+        Bug::SwapUnreadyLearner,
+        Bug::MoveEnlargesGroup,
+        Bug::StaleRosterDeletes,
     ];
 
     /// Whether the bug shows only with several Raft replicas.
     pub fn needs_replicas(self) -> bool {
         (Bug::ReadUnconfirmed as u8..=Bug::SameReplicaId as u8).contains(&(self as u8))
+    }
+
+    /// Whether the bug shows only while a partition moves to other servers.
+    pub fn is_in_moves(self) -> bool {
+        (Bug::RosterBeforeCommit as u8..=Bug::StaleRosterDeletes as u8).contains(&(self as u8))
     }
 
     /// Whether the bug is in the placement driver, and shows only in a cluster of storage nodes.

@@ -6,7 +6,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `partition` | a running replica: elections, leader lease, group commit, backpressure, membership changes, checkpoints; `partition.rs` lists its modules |
+//! | `partition` | a running replica: elections, leader lease, group commit, backpressure, membership changes, moves, checkpoints; `partition.rs` lists its modules |
 //! | `log`, `record` | the write-ahead log: group commit, recovery, truncation, purge, the backlog for lagging replicas; record encoding |
 //! | `machine` | the replicated state machine: log entries are applied as batches of rows |
 //! | `rows`, `lsm_rows` | the row store: its interface; the LSM tree on disk |
@@ -46,7 +46,7 @@ pub use message::transfer_of;
 pub use network::{PeerFuture, Peers, Unreachable};
 pub use partition::{
     CheckpointPolicy, Deposed, Group, LeaderInfo, LeaveError, Member, ONLY, OpenError, Partition,
-    PartitionStats, Setup, Space, Unanswered, entries, open,
+    PartitionStats, Roster, Setup, Space, Unanswered, entries, open,
 };
 pub use record::{Ballot, Payload, Position, Record};
 pub use rows::{Applied, FormatError, Row, RowStore, Scratch, ScratchRoom, Stage, SyncError};

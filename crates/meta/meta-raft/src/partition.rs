@@ -9,9 +9,10 @@
 //! | `batcher`, `turns` | group commit of commands, and backpressure while the log is nearly full; the order of commands among volumes |
 //! | `checkpointer` | checkpoints of the rows, and the log purge that follows |
 //! | `membership`, `bootstrap` | membership changes: learners, voters, removal; how a group begins, and how a replica joins it |
+//! | `moves`, `roster` | the steps of a move to other servers; its progress, and when a replica may be deleted |
 //! | `level` | the feature levels that other replicas support, and the check of a replica that joins |
 //! | `space` | the free space of replicas; when a full follower refuses entries |
-//! | `answers` | requests of other replicas: votes, entries, snapshots; confirmation of reads by a quorum; leadership transfer |
+//! | `answers`, `transfer` | requests of other replicas: votes, entries, snapshots, and confirmation of reads by a quorum; leadership transfer |
 //! | `arrivals` | restores the order of pipelined appends on a follower |
 
 mod answers;
@@ -22,16 +23,20 @@ mod checkpointer;
 mod lead;
 mod level;
 mod membership;
+mod moves;
 mod open;
+mod roster;
 mod space;
 mod tasks;
 mod ticks;
+mod transfer;
 mod turns;
 
 pub use answers::LeaveError;
 pub use checkpointer::CheckpointPolicy;
 pub use lead::LeaderInfo;
 pub use open::{Group, ONLY, OpenError, Setup, entries, open};
+pub use roster::Roster;
 pub use space::Space;
 
 use std::sync::Arc;

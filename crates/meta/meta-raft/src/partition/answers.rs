@@ -1,5 +1,5 @@
-//! Handles requests from other replicas (entries, votes, snapshots, membership), confirms reads with a quorum, and
-//! transfers leadership. All of this runs on the executor's thread, like Raft itself.
+//! Handles requests from other replicas (entries, votes, snapshots, membership), and confirms reads with a quorum.
+//! All of this runs on the executor's thread, like Raft itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use tokio::sync::{RwLock, mpsc, oneshot};
 use super::arrivals::Arrivals;
 use super::lead::{LEASE, Leadership, members};
 use super::space::{self, OwnSpace, Space};
-use super::{level, membership};
+use super::{level, membership, moves, transfer};
 use crate::log::LogShared;
 use crate::machine::{Machine, Snapshot, StateMachine};
 use crate::message::{Candidate, Head, Identity, Part, Request, Response};
@@ -33,11 +33,8 @@ use crate::snapshot::{Received, Receiving};
 /// The capacity of the request queue.
 pub(super) const ASKS: usize = 1024;
 
-/// The timeout of a leadership transfer. After it, a planned shutdown continues without a new leader.
-const HANDED_OVER_WITHIN: Duration = Duration::from_secs(2);
-
-/// The interval of polling for a new leader.
-const LOOK: Duration = Duration::from_millis(5);
+/// The pause before a membership change is tried again.
+const RETRY: Duration = Duration::from_millis(100);
 
 /// How often a request that waits for log space checks whether a purge is still possible.
 const ROOM_LOOK: Duration = Duration::from_millis(100);
@@ -218,17 +215,7 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
                 let (id, is_member) = (self.id, self.was_member || !members.configs.is_empty());
                 Response::Identity(Identity { id, is_member, leader: leader.unwrap_or_default() })
             }
-            Request::Join { id, address } => {
-                // openraft keeps replicating to the address that it started with, so redirect that address.
-                let listed = members(&self.raft.metrics().borrow_watched()).nodes.remove(&id);
-                if let Some(listed) = listed.filter(|listed| *listed != address) {
-                    self.client.moved.note(id, &listed, &address);
-                }
-                match level::admit(&self.client, self.rows.as_ref(), id, &address).await {
-                    Ok(()) => done(membership::join(&self.raft, id, address).await),
-                    Err(why) => Response::Refused(why),
-                }
-            }
+            Request::Join { id, address } => self.join(id, address).await,
             Request::Leave { ids } => done(self.leave_here(ids).await),
         })
     }
@@ -316,35 +303,33 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
         })
     }
 
-    /// Transfers leadership to the most up-to-date voter that is not in `but`, and waits for a new leader or the
-    /// timeout.
+    /// Adds a replica as a learner, or changes the address of a member.
+    async fn join(&self, id: u64, address: String) -> Response {
+        let members = members(&self.raft.metrics().borrow_watched());
+        match members.nodes.get(&id) {
+            // openraft keeps replicating to the address that it started with, so redirect that address.
+            Some(listed) if *listed != address => self.client.moved.note(id, listed, &address),
+            Some(_) => {}
+            None => match namespace::target(&self.rows.view()) {
+                Ok(target) if moves::admits(&members, &target, &address) => {}
+                Ok(target) => {
+                    return Response::Refused(format!(
+                        "the partition belongs on {}",
+                        target.addresses.join(", ")
+                    ));
+                }
+                Err(error) => return Response::Refused(error.to_string()),
+            },
+        }
+        match level::admit(&self.client, self.rows.as_ref(), id, &address).await {
+            Ok(()) => done(membership::join(&self.raft, id, address).await),
+            Err(why) => Response::Refused(why),
+        }
+    }
+
+    /// Transfers leadership to a voter that is not in `but`.
     async fn hand_over(&self, but: &[u64]) {
-        let mut told = self.raft.metrics();
-        let (term, next) = {
-            let told = told.borrow_watched();
-            let voters = told.membership_config.voter_ids().filter(|id| *id != self.id && !but.contains(id));
-            let has = |id: &u64| told.replication.as_ref().and_then(|all| all.get(id).copied().flatten());
-            let next = voters.filter(|id| has(id).is_some()).max_by_key(has);
-            (told.current_term, next.filter(|_| told.current_leader == Some(self.id)))
-        };
-        let Some(next) = next else { return };
-        tracing::info!(term, next = format!("{next:016x}"), "transferring leadership");
-        // Give up the lease first: the successor may become the leader as soon as it gets the request.
-        self.leads.give_up(term);
-        if self.raft.trigger().transfer_leader(next).await.is_err() {
-            return;
-        }
-        let until = now() + HANDED_OVER_WITHIN;
-        while now() < until {
-            let is_over = {
-                let told = told.borrow_and_update();
-                told.current_term > term && told.current_leader.is_some()
-            };
-            if is_over {
-                return;
-            }
-            Rt::sleep(LOOK).await;
-        }
+        transfer::hand_over(&self.raft, &self.leads, self.id, |id| !but.contains(id)).await;
     }
 
     /// Removes members on the leader. Without a quorum, the caller gets an error after a timeout while the change
@@ -390,9 +375,7 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
             };
             match left {
                 Ok(()) => return Ok(()),
-                Err(problem) if membership::is_temporary(&problem) && now() < until => {
-                    Rt::sleep(LOOK * 20).await
-                }
+                Err(problem) if membership::is_temporary(&problem) && now() < until => Rt::sleep(RETRY).await,
                 Err(problem) => return Err(LeaveError(problem.message)),
             }
         }

@@ -13,7 +13,7 @@
 //! address, the replica asks to join again. This covers a changed address, and a join entry that was lost with the
 //! leader that wrote it. A replica that was deliberately removed does not rejoin.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,10 +26,11 @@ use super::membership;
 use super::open::Group;
 use crate::log::LogShared;
 use crate::machine::{Machine, StateMachine};
+use crate::members::Members;
 use crate::message::{Identity, Request, Response};
 use crate::network::PeerClient;
 use crate::raft_types::{Types, payload_of};
-use crate::record::Payload;
+use crate::record::{Payload, Position};
 use crate::rows::RowStore;
 use crate::runtime::Rt;
 
@@ -53,6 +54,19 @@ fn was_added(log: &LogShared, me: u64) -> bool {
     contents.purged.is_some() || payloads.any(has_it)
 }
 
+/// Whether replica `me` knows that it was removed, from its `newest` and its `agreed` (committed) membership. One that came
+/// with the snapshot at `installed` may just predate its joining.
+pub(super) fn was_removed(
+    me: u64,
+    newest: &Members,
+    agreed: &Members,
+    installed: Option<Position>,
+    log: &LogShared,
+) -> bool {
+    let is_named = newest.nodes.contains_key(&me) || agreed.nodes.contains_key(&me);
+    !newest.configs.is_empty() && !is_named && agreed.set_at > installed && was_added(log, me)
+}
+
 /// Runs until the partition stops.
 pub(super) async fn run<R: RowStore, M: StateMachine>(
     raft: Raft<Types, Machine<R, M>>,
@@ -72,9 +86,7 @@ pub(super) async fn run<R: RowStore, M: StateMachine>(
         // leader.
         let agreed = rows.applied().members;
         let is_known = agreed.nodes.get(&me) == Some(&group.address);
-        // A removed replica must not rejoin. But a membership that came with a snapshot may just predate its joining.
-        let is_named = members.nodes.contains_key(&me) || agreed.nodes.contains_key(&me);
-        let is_out = !is_blank && !is_named && agreed.set_at > rows.installed() && was_added(&log, me);
+        let is_out = was_removed(me, &members, &agreed, rows.installed(), &log);
         if is_known || is_out || (!is_blank && group.address.is_empty()) {
             Rt::sleep(LOOK_AGAIN).await;
             continue;
@@ -101,12 +113,16 @@ pub(super) async fn run<R: RowStore, M: StateMachine>(
                 client.moved.note(who.id, listed, at);
             }
         }
-        if let Some((_, Identity { leader, .. })) =
-            found.iter().find(|(_, who)| who.is_member && !who.leader.is_empty())
-        {
+        // A removed replica still names the last leader that it has heard, so all that are named are asked.
+        let named = found.iter().filter(|(_, who)| who.is_member && !who.leader.is_empty());
+        let leaders: BTreeSet<String> = named.map(|(_, who)| who.leader.clone()).collect();
+        if !leaders.is_empty() {
             let join = Request::Join { id: me, address: group.address.clone() };
-            if let Ok(Response::Refused(why)) = client.ask(0, leader, &join, TAKEN_IN_WITHIN).await {
-                tracing::info!(leader, why, "the Raft group has not accepted this replica yet");
+            let answers = join_all(leaders.iter().map(|at| client.ask(0, at, &join, TAKEN_IN_WITHIN))).await;
+            for (leader, answer) in leaders.iter().zip(answers) {
+                if let Ok(Response::Refused(why)) = answer {
+                    tracing::info!(leader, why, "the Raft group has not accepted this replica yet");
+                }
             }
         } else if is_blank && all_answer && group.may_begin && found.iter().all(|(_, who)| !who.is_member) {
             // Every blank replica finds the same set of replicas, so they all create the same group.

@@ -167,6 +167,11 @@ impl Leadership {
         Changing(Arc::clone(self))
     }
 
+    /// Whether a membership change is under way.
+    pub(super) fn is_changing(&self) -> bool {
+        self.lock().changes > 0
+    }
+
     fn update(&self, told: &RaftMetrics<Types>) {
         let membership = told.membership_config.membership();
         let is_leader = told.state.is_leader() && told.current_leader == Some(self.id);

@@ -1,7 +1,8 @@
 //! Membership changes, which the leader makes: adding learners, promoting them to voters, and removing members.
 //!
 //! A new replica joins as a learner, so that it does not count toward the quorum while it copies the data. The leader
-//! periodically computes the desired voters, and openraft switches to them by joint consensus.
+//! periodically computes the desired voters, and openraft switches to them by joint consensus. A group that has a target
+//! follows `moves.rs` instead of the rules of promotion below.
 //!
 //! # Promotion
 //!
@@ -29,6 +30,8 @@ use openraft_rt::WatchReceiver;
 use status::problem::{Code, Problem};
 
 use super::lead::{LeaderInfo, Leadership, members};
+use super::moves::{GroupState, Step};
+use super::transfer;
 use crate::machine::{Machine, StateMachine};
 use crate::members::Members;
 use crate::raft_types::Types;
@@ -39,7 +42,7 @@ use crate::runtime::{now, sleep_aligned};
 const LOOK: Duration = Duration::from_millis(250);
 
 /// A learner counts as caught up if it lags by at most this many entries.
-const LAG_MAX: u64 = 1_000;
+pub(super) const LAG_MAX: u64 = 1_000;
 
 /// A replica counts as alive if it has responded within this time.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
@@ -49,7 +52,7 @@ const HEARD_WITHIN: Duration = Duration::from_secs(2);
 const SILENT_LOOKS: u32 = 40;
 
 /// The maximum number of voters. More would slow every write for no practical gain in safety.
-const VOTERS_MAX: usize = 5;
+pub(super) const VOTERS_MAX: usize = 5;
 
 /// Whether a refused membership change may succeed later, on this or another leader. That includes a missing quorum,
 /// because a new leader may not have heard from all replicas yet.
@@ -106,7 +109,7 @@ fn silent(members: &Members, heard: &BTreeSet<u64>) -> BTreeSet<u64> {
 }
 
 /// Returns the members that have recently responded to a heartbeat.
-fn heard(told: &RaftMetrics<Types>) -> BTreeSet<u64> {
+pub(super) fn heard(told: &RaftMetrics<Types>) -> BTreeSet<u64> {
     let all = told.heartbeat.iter().flatten();
     let is_new = |heard: Duration| now().saturating_sub(heard) < HEARD_WITHIN;
     all.filter(|(_, heard)| heard.is_some_and(|heard| is_new(heard.since_start())))
@@ -114,7 +117,7 @@ fn heard(told: &RaftMetrics<Types>) -> BTreeSet<u64> {
         .collect()
 }
 
-fn known(told: &RaftMetrics<Types>) -> BTreeMap<u64, u64> {
+pub(super) fn known(told: &RaftMetrics<Types>) -> BTreeMap<u64, u64> {
     let all = told.replication.iter().flatten();
     all.filter_map(|(id, has)| has.map(|has| (*id, has.index()))).collect()
 }
@@ -123,6 +126,8 @@ fn known(told: &RaftMetrics<Types>) -> BTreeMap<u64, u64> {
 pub(super) async fn run<R: RowStore, M: StateMachine>(
     raft: Raft<Types, Machine<R, M>>,
     leads: Arc<Leadership>,
+    rows: Arc<R>,
+    me: u64,
 ) {
     let mut standing = leads.standing();
     let told = raft.metrics();
@@ -134,26 +139,37 @@ pub(super) async fn run<R: RowStore, M: StateMachine>(
             return;
         }
         sleep_aligned(LOOK).await;
-        let (wanted, silent) = {
+        // Without knowing the target, any change could be wrong.
+        let Ok(target) = namespace::target(&rows.view()) else { continue };
+        let (step, silent) = {
             let told = told.borrow_watched();
             let (members, heard, mut has) = (members(&told), heard(&told), known(&told));
             // Do not promote a learner that has stopped responding: it would enlarge the quorum and never vote.
             has.retain(|id, _| heard.contains(id));
-            let wanted = voters(&members, &has, told.last_log_index.unwrap_or(0));
-            (wanted, silent(&members, &heard))
+            let step = match target.addresses.is_empty() {
+                true => voters(&members, &has, told.last_log_index.unwrap_or(0)).map(Step::SetVoters),
+                false => GroupState::of(me, &told).next(&target),
+            };
+            (step, silent(&members, &heard))
         };
         absent.retain(|id, _| silent.contains(id));
         silent.into_iter().for_each(|id| *absent.entry(id).or_default() += 1);
         let gone: BTreeSet<u64> =
             absent.iter().filter(|(_, looks)| **looks >= SILENT_LOOKS).map(|(id, _)| *id).collect();
-        if wanted.is_none() && !gone.is_empty() {
-            let _ = change(&raft, &leads, ChangeMembers::RemoveNodes(gone)).await; // The loop retries.
-        }
-        if let Some(voters) = wanted {
-            tracing::info!(voters = format!("{voters:016x?}"), "changing the voters");
-            let changed = change(&raft, &leads, ChangeMembers::ReplaceAllVoters(voters)).await;
-            if let Err(problem) = changed {
-                tracing::warn!(why = problem.message, "cannot change the voters yet");
+        match step.or((!gone.is_empty()).then_some(Step::RemoveLearners(gone))) {
+            None => {}
+            Some(Step::RemoveLearners(ids)) => {
+                let _ = change(&raft, &leads, ChangeMembers::RemoveNodes(ids)).await; // The loop retries.
+            }
+            Some(Step::SetVoters(voters)) => {
+                tracing::info!(voters = format!("{voters:016x?}"), "changing the voters");
+                let changed = change(&raft, &leads, ChangeMembers::ReplaceAllVoters(voters)).await;
+                if let Err(problem) = changed {
+                    tracing::warn!(why = problem.message, "cannot change the voters yet");
+                }
+            }
+            Some(Step::HandOver(successors)) => {
+                transfer::hand_over(&raft, &leads, me, |id| successors.contains(id)).await;
             }
         }
     }

@@ -146,7 +146,7 @@ fn config(has_others: bool) -> Config {
         // A restarted leader must not resume its old term. It may have lost entries that followers already have, and
         // would write different entries at the same indexes.
         enable_leader_restore: Some(!has_others),
-        // A leader transfers leadership before it is removed, see `answers.rs`.
+        // A leader transfers leadership before it is removed, see `transfer.rs`.
         removed_leader_step_down: StepDownPolicy::Never,
         // Elections are enabled later, by `enable_elections_later`.
         enable_elect: !has_others,
@@ -275,7 +275,7 @@ async fn lead_alone<R: RowStore, M: StateMachine>(
 
 /// Returns the membership of the newest log entry that sets one, committed or not. Falls back to the membership in
 /// the rows.
-fn members_now(applied: &Members, contents: &Contents) -> Members {
+pub(super) fn members_now(applied: &Members, contents: &Contents) -> Members {
     let logged = contents.entries.iter().rev().find_map(|logged| members_set_by(&logged.entry));
     logged.unwrap_or_else(|| applied.clone())
 }

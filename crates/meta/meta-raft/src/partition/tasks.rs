@@ -70,7 +70,7 @@ impl<R: RowStore, M: StateMachine> Tasks<R, M> {
         if let Some(others) = settings.others {
             Rt::spawn(enable_elections_later(raft.clone(), votes_from));
             Rt::spawn(lead::follow(raft.metrics(), leads.clone(), stop.clone()));
-            Rt::spawn(membership::run(raft.clone(), leads.clone()));
+            Rt::spawn(membership::run(raft.clone(), leads.clone(), rows.clone(), id));
             Rt::spawn(bootstrap::run(raft.clone(), rows.clone(), log.clone(), client, others));
         }
         let (raft, command_max) = (raft.metrics(), settings.command_max);
