@@ -1,6 +1,7 @@
 //! The processes of a test cluster. Their state is in a folder, so that later commands can control them.
 
 mod members;
+mod servers;
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -20,12 +20,17 @@ const ELECTION_MAX: Duration = Duration::from_secs(30);
 impl Lab {
     /// Starts one more replica of the metadata, on a node of its own.
     pub fn add_metadata(&mut self, number: u8) -> anyhow::Result<()> {
+        let count = self.state.shape.metadata;
+        self.add_metadata_among(number, (count > 1).then(|| replicas(count)))
+    }
+
+    /// As [`Lab::add_metadata`], with this value of `--replicas`.
+    pub(super) fn add_metadata_among(&mut self, number: u8, all: Option<String>) -> anyhow::Result<()> {
         let name = format!("metadata-{number}");
         let data = self.prepare(&name, "metadata", number, 4 * BESIDE)?;
         let listen = format!("{}:{PORT}", address("metadata", number));
         let args = ["metadata", "serve", "--data", &data, "--listen", &listen];
-        let count = self.state.shape.metadata;
-        let all = (count > 1).then(|| format!("--replicas={}", replicas(count)));
+        let all = all.map(|all| format!("--replicas={all}"));
         self.add(&name, &args, &all.into_iter().chain(self.state.shape.flags[0].clone()).collect::<Vec<_>>())
     }
 
@@ -38,7 +43,7 @@ impl Lab {
     /// From their next start on all replicas of the metadata are told of all others.
     pub fn name_replicas(&mut self) -> anyhow::Result<()> {
         let all = format!("--replicas={}", replicas(self.state.shape.metadata));
-        for part in self.state.parts.iter_mut().filter(|part| part.name.starts_with("metadata-")) {
+        for part in self.state.parts.iter_mut().filter(|part| part.is_in_first_set()) {
             part.args.retain(|word| !word.starts_with("--replicas="));
             part.args.push(all.clone());
         }
@@ -80,8 +85,7 @@ impl Lab {
 
     /// The replica of the metadata that leads, by its own words.
     pub fn leader(&self) -> anyhow::Result<String> {
-        let replicas =
-            self.state.parts.iter().filter(|part| part.name.starts_with("metadata-") && part.pid != 0);
+        let replicas = self.state.parts.iter().filter(|part| part.is_in_first_set() && part.pid != 0);
         for part in replicas {
             let data = part.value("--data").context("a part has data")?;
             // One that is frozen says nothing.
