@@ -1,9 +1,9 @@
-//! `cargo xtask bench`: runs the benchmarks with a release build, and writes the table of docs/reference/benchmarks.md.
+//! `cargo xtask bench`: runs the benchmarks with a release build, and records their tables. See e2e/benchmarks/README.md.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use serde_json::Value;
@@ -15,12 +15,12 @@ mod data_path;
 mod default_shape;
 mod network;
 mod nfs;
+pub mod pages;
 mod policies;
 mod shared;
 mod snapshots;
 
-/// Where the last recorded table stands.
-const PAGE: &str = "docs/reference/benchmarks.md";
+/// The name of the table of `holdfast bench`.
 const FIGURES: &str = "figures";
 
 /// The subjects that can be measured, as columns.
@@ -33,7 +33,7 @@ const ROUNDS: u16 = 6;
 #[derive(clap::Args, Clone, Debug)]
 #[command(group = clap::ArgGroup::new("grouped").args(["shared", "data_path"]))]
 pub struct Args {
-    /// Write the table into docs/reference/benchmarks.md.
+    /// Write the table into docs/reference/benchmarks.md and e2e/benchmarks/README.md.
     #[arg(long)]
     pub record: bool,
 
@@ -214,9 +214,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 fn tell(args: &Args, name: &str, table: &str) -> anyhow::Result<()> {
     println!("{table}");
     if args.record {
-        let page = tree::root().join(PAGE);
-        let text = std::fs::read_to_string(&page).with_context(|| format!("read {PAGE}"))?;
-        std::fs::write(&page, replaced(&text, name, table)?).with_context(|| format!("write {PAGE}"))?;
+        pages::record(name, table)?;
     }
     Ok(())
 }
@@ -250,19 +248,6 @@ fn median(rounds: Vec<f64>) -> f64 {
     ::bench::median(&rounds).expect("there is at least one round")
 }
 
-/// The page with another table between the marks of that name. A new table goes to the end of the page.
-fn replaced(page: &str, name: &str, table: &str) -> anyhow::Result<String> {
-    let (begin, end) = (format!("<!-- {name} begin -->"), format!("<!-- {name} end -->"));
-    if !page.contains(&begin) && !page.contains(&end) {
-        return Ok(format!("{page}\n{begin}\n{table}{end}\n"));
-    }
-    let (Some(from), Some(to)) = (page.find(&begin), page.find(&end)) else {
-        bail!("{PAGE} has no lines `{begin}` and `{end}`");
-    };
-    ensure!(from < to, "{PAGE} has its marks in the wrong order");
-    Ok(format!("{}{begin}\n{table}{}", &page[..from], &page[to..]))
-}
-
 /// The figures in Markdown.
 fn table(figures: &Value) -> anyhow::Result<String> {
     let text = |value: &Value, key: &str| -> anyhow::Result<String> {
@@ -270,13 +255,12 @@ fn table(figures: &Value) -> anyhow::Result<String> {
     };
     let machine = &figures["machine"];
     let mut page = format!(
-        "Linux {}, {} processors ({}), {} GiB of memory, {}; holdfast {}; medians of {} rounds.\n\n",
+        "Linux {}, {} processors ({}), {} GiB of memory, {}; medians of {} rounds.\n\n",
         text(machine, "kernel")?,
         machine["processors"],
         text(machine, "processor")?,
         machine["memory_bytes"].as_u64().unwrap_or(0).div_ceil(1 << 30),
         text(machine, "filesystem")?,
-        text(figures, "version")?,
         figures["rounds"],
     );
     page.push_str(
@@ -314,7 +298,7 @@ fn numbers(row: &Value) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{median, replaced, row_of, table};
+    use super::{median, row_of, table};
     use serde_json::json;
 
     #[test]
@@ -325,21 +309,9 @@ mod tests {
     }
 
     #[test]
-    fn a_table_takes_the_place_of_the_old_one() {
-        let page = |table| format!("before\n<!-- a begin -->\n{table}\n<!-- a end -->\nafter\n");
-        let new = replaced(&page("old"), "a", "new\n").expect("marks are there");
-        assert_eq!(new, page("new"));
-        assert_eq!(replaced(&new, "a", "new\n").expect("again"), new);
-        let added = replaced(&new, "b", "more\n").expect("a new table");
-        assert_eq!(added, format!("{new}\n<!-- b begin -->\nmore\n<!-- b end -->\n"));
-        assert!(replaced("<!-- a begin -->", "a", "new").is_err());
-        assert!(replaced("<!-- a end --><!-- a begin -->", "a", "new").is_err());
-    }
-
-    #[test]
     fn figures_become_rows_and_what_is_missing_stays_blank() {
         let figures = json!({
-            "version": "1", "rounds": 5, "quick": false,
+            "rounds": 5, "quick": false,
             "machine": {"kernel": "6", "processor": "p", "processors": 2, "memory_bytes": 1 << 30, "filesystem": "ext4"},
             "rows": [{"name": "append", "title": "append", "unit": "µs", "median": {"mount": 300.4, "plain": 100.0},
                       "ratio": {"plain": 0.333}, "goal": "at most 2 times the plain directory", "holds": false,

@@ -95,7 +95,7 @@ pub fn conformance(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints the figures for docs/reference/benchmarks.md.
+/// Prints the figures for e2e/benchmarks/README.md.
 pub fn speed(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let mut rig = Rig::start(run, "speed", false)?;
     let peer = Versitygw::start(rig.site.mount("data").parent().context("a mount has a parent")?)?;

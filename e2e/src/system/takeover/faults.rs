@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
-use tooling::{shell, tree};
+use anyhow::ensure;
+use tooling::shell;
 
 use super::applications::Pause;
 use super::found::Log;
@@ -135,21 +135,9 @@ pub fn summary(fault: Fault, pauses: &[Pause]) -> String {
     format!("| {what} | {} | {} |", pauses.len(), cells.join(" | "))
 }
 
-const SECTION: &str = "## Pauses when the engine ends";
-
 /// Puts the table into docs/reference/benchmarks.md, in place of the last one.
 pub fn record(lines: &[String]) -> anyhow::Result<()> {
-    let page = tree::root().join("docs/reference/benchmarks.md");
-    let text = std::fs::read_to_string(&page).context("read docs/reference/benchmarks.md")?;
-    let (before, rest) = text.split_once(SECTION).unwrap_or((&text, ""));
-    let after = rest.find("\n## ").map_or("", |at| &rest[at + 1..]);
-    let table = format!(
-        "{SECTION}\n\nThe longest system call during each event, in ms (`cargo xtask takeover --record`). Lookups wait only for the engine. \
-         \"Any call\" covers all test applications, including one that syncs a large amount of data.\n\n\
-         | the engine is | runs | lookup, median | worst | any call, median | worst |\n|---|---|---|---|---|---|\n{}\n",
-        lines.join("\n")
-    );
-    let whole =
-        format!("{}\n\n{table}{}{after}", before.trim_end(), if after.is_empty() { "" } else { "\n" });
-    std::fs::write(page, whole).context("write docs/reference/benchmarks.md")
+    let header = "| the engine is | runs | lookup, median | worst | any call, median | worst |";
+    let table = format!("{header}\n|{}\n{}\n", "---|".repeat(6), lines.join("\n"));
+    crate::bench::pages::record("takeover", &table)
 }
