@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use meta_client::MetaService;
-use namespace::{Answer, Query, VolumeInfo};
+use namespace::{Query, VolumeInfo};
 use tokio::sync::Mutex;
 use types::VolumeId;
 
@@ -35,35 +35,20 @@ impl Mounted {
     /// The volume's current metadata and usage.
     #[border::boxed]
     pub async fn volume(&self, service: &dyn MetaService) -> anyhow::Result<VolumeInfo> {
-        match service
-            .read(Query::Volume { volume: self.volume })
-            .await
-            .context("cannot look up the volume")?
-        {
-            Answer::Volume(volume) => Ok(volume),
-            other => bail!(
-                "cannot look up the mounted volume: unexpected response from the metadata service: {other:?}"
-            ),
-        }
+        service.read_volume(Query::Volume { volume: self.volume }).await.context("cannot look up the volume")
     }
 
     /// The bytes that count toward [`VolumeInfo::attribute_limit`].
     pub async fn attribute_bytes(&self, service: &dyn MetaService) -> anyhow::Result<u64> {
         const WHAT: &str = "cannot read the volume's attribute bytes";
-        match service.read(namespace::attribute_bytes_of(self.volume)).await.context(WHAT)? {
-            Answer::Rows(rows) => namespace::attribute_bytes(&rows).context(WHAT),
-            other => bail!("{WHAT}: unexpected response from the metadata service: {other:?}"),
-        }
+        let rows = service.read_rows(namespace::attribute_bytes_of(self.volume)).await.context(WHAT)?;
+        namespace::attribute_bytes(&rows).context(WHAT)
     }
 
     /// The stored bytes of unreferenced extents that are not reclaimed yet. It counts at most 10,000 extents.
     pub async fn dead_bytes(&self, service: &dyn MetaService) -> anyhow::Result<u64> {
         let query = Query::DeadExtents { volume: self.volume, max: 10_000 };
-        match service.read(query).await.context("cannot list unreferenced extents")? {
-            Answer::Extents(dead) => Ok(dead.iter().map(|row| u64::from(row.stored_len)).sum()),
-            other => bail!(
-                "cannot list unreferenced extents: unexpected response from the metadata service: {other:?}"
-            ),
-        }
+        let dead = service.read_extents(query).await.context("cannot list unreferenced extents")?;
+        Ok(dead.iter().map(|row| u64::from(row.stored_len)).sum())
     }
 }

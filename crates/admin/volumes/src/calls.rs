@@ -2,14 +2,11 @@
 
 use anyhow::{Context, bail};
 use meta_client::MetaService;
-use namespace::{Answer, Command, DiskRow, Envelope, Query, Reply};
+use namespace::{Command, DiskRow, Envelope, Query, Reply};
 
 /// Every disk that the rows know.
 pub async fn disk_rows(service: &dyn MetaService) -> anyhow::Result<Vec<DiskRow>> {
-    match service.read(Query::Disks).await.context("cannot list the disks")? {
-        Answer::Disks(rows) => Ok(rows),
-        other => bail!("cannot list the disks: unexpected response from the metadata service: {other:?}"),
-    }
+    service.read_disks(Query::Disks).await.context("cannot list the disks")
 }
 
 /// Runs a command, and turns a failure reply into an error.

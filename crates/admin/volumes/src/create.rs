@@ -58,12 +58,8 @@ pub(crate) fn unplaceable(why: Unplaceable, options: &VolumeOptions) -> Refusal 
 /// The volume that an earlier engine has opened.
 pub async fn find_volume(service: &dyn MetaService, name: &str) -> anyhow::Result<VolumeId> {
     let query = Query::VolumeByName { name: name.as_bytes().to_vec() };
-    match service.read(query).await.context("cannot look up the volume")? {
-        Answer::Volume(volume) => Ok(volume.id),
-        other => bail!(
-            "cannot look up mounted volume {name}: unexpected response from the metadata service: {other:?}"
-        ),
-    }
+    let volume = service.read_volume(query).await;
+    Ok(volume.with_context(|| format!("cannot look up mounted volume {name}"))?.id)
 }
 
 /// The volume with this name, if there is one.
@@ -118,11 +114,7 @@ async fn redundancy_in_effect(
     service: &dyn MetaService,
     options: &VolumeOptions,
 ) -> anyhow::Result<Redundancy> {
-    let Answer::Groups(groups) =
-        service.read(Query::Groups).await.context("cannot list the placement groups")?
-    else {
-        bail!("cannot list the placement groups: unexpected response from the metadata service")
-    };
+    let groups = service.read_groups(Query::Groups).await.context("cannot list the placement groups")?;
     let copies = groups.iter().map(|group| group.redundancy()).filter(|scheme| !scheme.is_coded());
     let widest = copies.max_by_key(|scheme| scheme.width());
     Ok(options.redundancy.or(widest).unwrap_or(Redundancy::copies(1)))

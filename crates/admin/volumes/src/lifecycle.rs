@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anyhow::anyhow;
-use meta_client::{Affinity, MetaService};
+use meta_client::{Affinity, MetaService, QueryError};
 use namespace::{Query, SnapshotId, VolumeInfo, is_volume_name};
 use placement::Driver;
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
@@ -96,19 +95,8 @@ impl Volumes<'_> {
     async fn list(&self, mut after: VolumeId, most: u32) -> Result<Answer, Refusal> {
         let mut volumes = Vec::new();
         loop {
-            let page = match self
-                .service
-                .read(Query::VolumesAfter { after, max: LISTED_MAX })
-                .await
-                .map_err(failed)?
-            {
-                namespace::Answer::Volumes(page) => page,
-                other => {
-                    return Err(failed(anyhow!(
-                        "cannot list the volumes: unexpected response from the metadata service: {other:?}"
-                    )));
-                }
-            };
+            let query = Query::VolumesAfter { after, max: LISTED_MAX };
+            let page = self.service.read_volumes(query).await.map_err(failed)?;
             volumes.extend(page.iter().filter(|volume| !volume.is_deleted()).map(|volume| self.tell(volume)));
             volumes.truncate(most as usize);
             match page.last() {
@@ -248,14 +236,12 @@ impl Volumes<'_> {
 
     /// A volume that is there.
     pub async fn find(&self, volume: VolumeId) -> Result<VolumeInfo, Refusal> {
-        match self.service.read(Query::Volume { volume }).await.map_err(failed)? {
-            namespace::Answer::Volume(volume) if !volume.is_deleted() => Ok(volume),
-            namespace::Answer::Volume(_) | namespace::Answer::Failed(Errno::ENOENT) => {
+        match self.service.read_volume(Query::Volume { volume }).await {
+            Ok(volume) if !volume.is_deleted() => Ok(volume),
+            Ok(_) | Err(QueryError::Failed(Errno::ENOENT)) => {
                 Err(Refusal::new(ErrorCode::NotFound, format!("volume with ID {volume} does not exist")))
             }
-            other => Err(failed(anyhow!(
-                "cannot look up the volume: unexpected response from the metadata service: {other:?}"
-            ))),
+            Err(error) => Err(failed(error)),
         }
     }
 

@@ -20,12 +20,7 @@ pub async fn of_volumes(
         let mut after = Ino(0);
         loop {
             let query = Query::Locks { volume, after, max: AT_ONCE };
-            let locks = match service.read(query).await.context("cannot list the locks")? {
-                Answer::Locks(locks) => locks,
-                other => {
-                    bail!("cannot list the locks: unexpected response from the metadata service: {other:?}")
-                }
-            };
+            let locks = service.read_locks(query).await.context("cannot list the locks")?;
             let Some(last) = locks.last().map(|lock| lock.ino) else { break };
             let (mut path, mut of) = (None, after);
             for lock in locks {

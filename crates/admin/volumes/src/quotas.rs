@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::Context;
 use meta_client::MetaService;
 use namespace::{Account, Answer, Command, Cred, Query, QuotaInfo, Usage, VolumeInfo, XattrMode};
 use status::quota::{
@@ -69,10 +69,8 @@ pub async fn page(
     what: &What,
     refused: Option<String>,
 ) -> anyhow::Result<Page> {
-    let info = match ask(service, Query::Volume { volume }).await? {
-        Answer::Volume(info) => info,
-        other => bail!("cannot read volume {volume}: the metadata service answered {other:?}"),
-    };
+    let info = service.read_volume(Query::Volume { volume }).await;
+    let info = info.with_context(|| format!("cannot read volume {volume}"))?;
     let owners = match *what {
         What::Set { .. } | What::Remove { .. } | What::Cap { .. } => Vec::new(),
         What::List => of_owners(service, &info).await?,
@@ -131,10 +129,7 @@ async fn account_rows(
     if !volume.options.accounting.has_quotas() {
         return Ok(Vec::new());
     }
-    match ask(service, query).await? {
-        Answer::Rows(rows) => Ok(rows),
-        other => Err(unexpected(&other)),
-    }
+    service.read_rows(query).await.context("cannot list the quotas")
 }
 
 async fn owner_reports(
@@ -190,16 +185,10 @@ fn reported(owner: namespace::Owner) -> Owner {
     Owner { kind, id: owner.id }
 }
 
-fn unexpected(answer: &Answer) -> anyhow::Error {
-    anyhow!("cannot list the quotas: unexpected response from the metadata service: {answer:?}")
-}
-
 /// The quotas of a volume's directories.
 pub async fn of_directories(service: &dyn MetaService, volume: VolumeId) -> anyhow::Result<Vec<QuotaReport>> {
-    let quotas = match ask(service, Query::Quotas { volume, after: Ino(0), max: LISTED_MAX }).await? {
-        Answer::Quotas(quotas) => quotas,
-        other => return Err(unexpected(&other)),
-    };
+    let query = Query::Quotas { volume, after: Ino(0), max: LISTED_MAX };
+    let quotas = service.read_quotas(query).await.context("cannot list the quotas")?;
     let mut reports = Vec::with_capacity(quotas.len());
     for quota in quotas {
         // One whose directory was removed just now is none any more.

@@ -53,18 +53,14 @@ pub(crate) async fn of_volume(
     service: &dyn MetaService,
     volume: VolumeId,
 ) -> anyhow::Result<Vec<OpenSession>> {
-    match service.read(sessions_of(volume)).await.context("cannot list the sessions")? {
-        Answer::Rows(rows) => open_sessions(volume, &rows).context("cannot decode the sessions"),
-        _ => bail!("cannot list the sessions: unexpected response from the metadata service"),
-    }
+    let rows = service.read_rows(sessions_of(volume)).await.context("cannot list the sessions")?;
+    open_sessions(volume, &rows).context("cannot decode the sessions")
 }
 
 /// The volumes that are not deleted, by name.
 pub async fn volumes(service: &dyn MetaService) -> anyhow::Result<Vec<VolumeInfo>> {
-    match service.read(Query::Volumes).await.context("cannot list the volumes")? {
-        Answer::Volumes(all) => Ok(all.into_iter().filter(|volume| !volume.is_deleted()).collect()),
-        other => bail!("cannot list the volumes: unexpected response from the metadata service: {other:?}"),
-    }
+    let all = service.read_volumes(Query::Volumes).await.context("cannot list the volumes")?;
+    Ok(all.into_iter().filter(|volume| !volume.is_deleted()).collect())
 }
 
 /// The session with this id.
@@ -99,10 +95,8 @@ pub async fn close_left(
     node: u64,
     ours: &[(VolumeId, SessionId)],
 ) -> anyhow::Result<()> {
-    let sessions = match service.read(Query::Sessions { volume }).await.context("cannot list the sessions")? {
-        Answer::Sessions(sessions) => sessions,
-        other => bail!("cannot list the sessions: unexpected response from the metadata service: {other:?}"),
-    };
+    let sessions =
+        service.read_sessions(Query::Sessions { volume }).await.context("cannot list the sessions")?;
     let is_left = |info: &SessionInfo| info.node == node && !ours.contains(&(info.volume, info.session));
     for left in sessions.into_iter().filter(is_left) {
         tracing::warn!(%volume, session = %left.session, "closing a stale session of a previous engine");

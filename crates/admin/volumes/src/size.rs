@@ -5,9 +5,9 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use meta_client::MetaService;
-use namespace::{Answer, Command};
+use namespace::Command;
 use placement::Driver;
 use types::{DeviceClass, Redundancy, VolumeId, VolumeLocality, VolumeOptions};
 
@@ -55,10 +55,8 @@ fn capacity(disks: Vec<u64>, redundancy: Redundancy) -> u64 {
 /// The size of a volume regardless of its quota, or `None` if it no longer exists.
 pub async fn size_of(service: &dyn MetaService, volume: VolumeId) -> anyhow::Result<Option<u64>> {
     const WHAT: &str = "cannot read the volume size";
-    match service.read(namespace::volume_size_of(volume)).await.context(WHAT)? {
-        Answer::Rows(rows) => namespace::volume_size(&rows).context(WHAT),
-        other => bail!("{WHAT}: unexpected response from the metadata service: {other:?}"),
-    }
+    let rows = service.read_rows(namespace::volume_size_of(volume)).await.context(WHAT)?;
+    namespace::volume_size(&rows).context(WHAT)
 }
 
 /// Sets the size of a volume, rounded up to whole blocks. Its mounts see a larger size at once.

@@ -16,6 +16,7 @@
 //! | `session`, `slots` | sessions, exclusive and shared; idempotence: a command slot applies each command once |
 //! | `fenced` | fencing from which a shared mount resumes |
 //! | `service`, `protocol`, `remote` | the interface of the metadata service; its messages; the client for a service in another process |
+//! | `typed` | queries with typed results |
 //! | `retry`, `run_to_end` | retries with backoff; calls that finish even if their caller is cancelled |
 //! | `watch` | the volumes that have changed, for background tasks |
 //! | `memory` | a metadata service in memory, for tests |
@@ -31,6 +32,7 @@ mod run_to_end;
 mod service;
 mod session;
 mod slots;
+mod typed;
 mod watch;
 
 pub use exclusive::{
@@ -44,4 +46,5 @@ pub use run_to_end::RunToEnd;
 pub use service::{Affinity, CallError, MetaFuture, MetaService};
 pub use session::shared::SharedSession;
 pub use session::{OpenSessionError, Session, SessionError};
+pub use typed::{QueryError, QueryFuture};
 pub use watch::VolumeWatch;
