@@ -14,6 +14,7 @@
 //! | `exact` | integers as strings, for readers that would round them |
 //! | `history` | the last hour, for graphs |
 //! | `routes`, `message`, `stream` | URL paths; calls, replies and failures; streamed bodies |
+//! | `server` | the HTTP server: accepting connections, and their limits |
 //! | `forward` | calls and replies of any size as RPC messages |
 //! | `console` | the web console: its pages, and the checks on requests from browsers |
 
@@ -28,6 +29,7 @@ mod paging;
 mod quotas;
 mod rights;
 pub mod routes;
+pub mod server;
 pub mod stream;
 #[cfg(test)]
 mod tests;

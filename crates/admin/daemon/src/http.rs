@@ -1,26 +1,24 @@
 //! The HTTP server of every daemon: `/metrics`, `/healthz` and `/readyz` on TCP, and all routes on the admin socket.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use admin_api::server::serve;
 use admin_api::{Api, Call, HttpError, Reply};
 use anyhow::Context;
 use fuse::OpStats;
 use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
 use status::admin::{AdminAnswer, AdminCall};
 use status::metadata_disk::MetadataDisk;
 use status::quota::{Page, QuotaRequest};
 use status::{LockReport, Report, SessionReport};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use crate::api::{Local, Manager, manage};
@@ -33,8 +31,8 @@ use crate::routes::{
 use crate::sizing::with_sizing;
 use crate::stream::Streamed;
 
-/// The most connections that are served at a time; further ones wait to be accepted.
-const CONNECTIONS_MAX: usize = 64;
+/// How long a connection may take to send the head of its next request.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -128,13 +126,8 @@ pub fn serve_all(
 /// Serves the public pages on `listener` until dropped.
 #[border::boxed]
 pub async fn serve_tcp(listener: TcpListener, pages: Arc<dyn StatusSource>) {
-    let seats = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    loop {
-        match listener.accept().await {
-            Ok((stream, _)) => serve(stream, pages.clone(), None, seats.clone()).await,
-            Err(error) => refused(&error).await,
-        }
-    }
+    let handle = move |request| respond(request, pages.clone(), None);
+    serve(|context| listener.poll_accept(context), IDLE_TIMEOUT, handle).await;
 }
 
 /// The same for a process without a status document. `scrape` returns its metrics, or `None` while it is not ready.
@@ -142,7 +135,6 @@ pub async fn serve_scrapes(
     listener: TcpListener,
     scrape: impl Fn() -> Option<String> + Clone + Send + 'static,
 ) {
-    let seats = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let handle = move |request: Request<Incoming>| {
         let plain = |status, line: &str| admin_api::reply(status, "text/plain", format!("{line}\n"));
         std::future::ready(match (request.uri().path(), scrape()) {
@@ -153,12 +145,7 @@ pub async fn serve_scrapes(
             _ => plain(StatusCode::NOT_FOUND, "not found"),
         })
     };
-    loop {
-        match listener.accept().await {
-            Ok((stream, _)) => serve_with(stream, handle.clone(), seats.clone()).await,
-            Err(error) => refused(&error).await,
-        }
-    }
+    serve(|context| listener.poll_accept(context), IDLE_TIMEOUT, handle).await;
 }
 
 /// Makes the admin socket, which only its owner may use.
@@ -180,64 +167,19 @@ pub fn bind_admin(path: &Path) -> anyhow::Result<UnixListener> {
 /// Serves all pages on the admin socket until dropped.
 #[border::boxed]
 pub async fn serve_admin(listener: UnixListener, pages: Arc<dyn StatusSource>) {
-    let (seats, address) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), listener.local_addr().ok());
+    let address = listener.local_addr().ok();
     let local = Local::new(pages.clone(), address.as_ref().and_then(|address| address.as_pathname()));
     let api = Api::new(Arc::new(local));
-    let accepting = async {
-        loop {
-            match listener.accept().await {
-                Ok((stream, _)) => serve(stream, pages.clone(), Some(api.clone()), seats.clone()).await,
-                Err(error) => refused(&error).await,
-            }
-        }
-    };
-    tokio::join!(accepting, api.keep_history());
-}
-
-/// Backs off after a failed accept, which usually means that file descriptors have run out.
-async fn refused(error: &std::io::Error) {
-    tracing::warn!(%error, "cannot accept a connection");
-    tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-}
-
-async fn serve<S>(stream: S, pages: Arc<dyn StatusSource>, api: Option<Arc<Api>>, seats: Arc<Semaphore>)
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let handle = move |request| {
-        let (pages, api) = (pages.clone(), api.clone());
-        async move { respond(request, pages.as_ref(), api).await }
-    };
-    serve_with(stream, handle, seats).await;
-}
-
-async fn serve_with<S, F>(
-    stream: S,
-    handle: impl Fn(Request<Incoming>) -> F + Send + 'static,
-    seats: Arc<Semaphore>,
-) where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    F: Future<Output = Reply> + Send + 'static,
-{
-    let Ok(seat) = seats.acquire_owned().await else { return };
-    tokio::spawn(async move {
-        let _seat = seat;
-        let service = hyper::service::service_fn(move |request| {
-            let reply = handle(request);
-            async move { Ok::<_, Infallible>(reply.await) }
-        });
-        let mut http = hyper::server::conn::http1::Builder::new();
-        http.timer(hyper_util::rt::TokioTimer::new()).header_read_timeout(std::time::Duration::from_secs(10));
-        // A client that disconnects is not an error.
-        let _ = http.serve_connection(TokioIo::new(stream), service).await;
-    });
+    let served = api.clone();
+    let handle = move |request| respond(request, pages.clone(), Some(served.clone()));
+    tokio::join!(serve(|context| listener.poll_accept(context), IDLE_TIMEOUT, handle), api.keep_history());
 }
 
 /// Answers a request from a connection. Only the admin socket has an `api`.
-async fn respond(request: Request<Incoming>, pages: &dyn StatusSource, api: Option<Arc<Api>>) -> Reply {
+async fn respond(request: Request<Incoming>, pages: Arc<dyn StatusSource>, api: Option<Arc<Api>>) -> Reply {
     match (Call::read(request).await, api) {
         (Ok(call), Some(api)) if call.path.starts_with(V1) => api.answer(Local::caller(), call).await,
-        (Ok(call), api) => answer(call, pages, api.is_some()).await,
+        (Ok(call), api) => answer(call, pages.as_ref(), api.is_some()).await,
         (Err(failure), _) => failure.into_reply(),
     }
 }

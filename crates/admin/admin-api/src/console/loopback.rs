@@ -1,18 +1,16 @@
 //! The server of `holdfast console`. It serves the pages, and forwards the API calls of browsers that have signed in.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http_body_util::{BodyExt, Limited};
+use http_body_util::{BodyExt, Either, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{HeaderValue, WWW_AUTHENTICATE};
 use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Mutex, Semaphore};
+use tokio::net::TcpListener;
+use tokio::sync::Mutex;
 
 use crate::console::assets::asset;
 use crate::console::origin::{refuse_foreign_host, refuse_foreign_origin, text};
@@ -21,8 +19,6 @@ use crate::console::sign_in::{Redeemed, SignIn};
 use crate::message::HttpError;
 use crate::routes::{CLAIM_PLANS, CLAIMS};
 
-/// Further connections wait to be accepted.
-const CONNECTIONS_MAX: usize = 64;
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -61,22 +57,11 @@ pub async fn serve(listener: TcpListener, backend: impl Backend) -> io::Result<(
     let sign_in = Mutex::new(SignIn::new(key, Instant::now()));
     let console = Arc::new(Console { address: listener.local_addr()?, backend, sign_in });
     console.show_link().await;
-    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    while let Ok(permit) = permits.clone().acquire_owned().await {
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                let console = console.clone();
-                tokio::spawn(async move {
-                    console.serve_connection(stream).await;
-                    drop(permit);
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        }
-    }
+    let handle = move |request: Request<Incoming>| {
+        let console = console.clone();
+        async move { console.respond(request).await.map(Either::Left) }
+    };
+    crate::server::serve(|context| listener.poll_accept(context), IDLE_TIMEOUT, handle).await;
     Ok(())
 }
 
@@ -85,17 +70,6 @@ impl<B: Backend> Console<B> {
     async fn show_link(&self) {
         let code = self.sign_in.lock().await.code();
         self.backend.show_link(&format!("http://{}/#code={code}", self.address));
-    }
-
-    async fn serve_connection(self: Arc<Self>, stream: TcpStream) {
-        let service = hyper::service::service_fn(move |request| {
-            let console = self.clone();
-            async move { Ok::<_, Infallible>(console.respond(request).await) }
-        });
-        let mut http = hyper::server::conn::http1::Builder::new();
-        http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
-        // A browser that disconnects is not an error.
-        let _ = http.serve_connection(TokioIo::new(stream), service).await;
     }
 
     async fn respond(&self, request: Request<Incoming>) -> Answer {
