@@ -18,7 +18,7 @@ pub struct Args {
     #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
     pub seed: u64,
 
-    /// Simulate only this component: store, metadata, intents, leases, replicas, placement, placement-scale or placement-narrow.
+    /// Simulate only this component: store, metadata, intents, leases, replicas, moves, placement, placement-scale or placement-narrow.
     #[arg(long)]
     pub component: Option<String>,
 
@@ -26,7 +26,7 @@ pub struct Args {
     #[arg(long)]
     pub bugs: bool,
 
-    /// Simulate this many groups of metadata replicas instead, or worlds of `--component leases` or `placement`, one for each seed.
+    /// Simulate this many groups of metadata replicas instead, or worlds of `--component moves`, `leases` or `placement`, one for each seed.
     #[arg(long, value_name = "N", conflicts_with_all = ["points", "bugs"])]
     pub seeds: Option<u64>,
 
@@ -48,6 +48,11 @@ impl Args {
     /// So many worlds of replicas, for so many minutes each.
     pub fn worlds(seeds: u64, minutes: u64, seed: u64) -> Args {
         Args { seeds: Some(seeds), minutes, ..Args::points(0, seed) }
+    }
+
+    /// So many worlds of replicas that move to other machines.
+    pub fn moves(seeds: u64, seed: u64) -> Args {
+        Args { component: Some("moves".into()), ..Args::worlds(seeds, 1, seed) }
     }
 
     /// So many small clusters with overlapping faults.

@@ -10,6 +10,7 @@ use crate::sim;
 
 const CRASHES: &str = "sim::crashes";
 const REPLICAS: &str = "sim::replicas";
+const MOVES: &str = "sim::moves";
 const PLACEMENT: &str = "sim::placement";
 const LEASES: &str = "sim::leases";
 const LARGE_CLUSTER: &str = "sim::placement-scale";
@@ -23,7 +24,7 @@ const CLUSTERS: [&str; 5] =
 
 /// The suites.
 pub fn suites() -> impl Iterator<Item = Suite> {
-    let gate = [BUGS, CRASHES, REPLICAS, LEASES, PLACEMENT].map(|name| Suite::new(name, Tier::Gate));
+    let gate = [BUGS, CRASHES, REPLICAS, MOVES, LEASES, PLACEMENT].map(|name| Suite::new(name, Tier::Gate));
     let full = CLUSTERS.into_iter().skip(1).chain([LARGE_CLUSTER, NARROW_VOLUMES, PLACEMENT_BUGS]);
     gate.into_iter().chain(full.map(|name| Suite::new(name, Tier::Full)))
 }
@@ -40,9 +41,10 @@ pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut St
     // The search ends at the first violation. With seed 1, the rarest bug needs about 18,000 points.
     let bugs = sim::Args { bugs: true, ..sim::Args::points(by_tier(60_000, 200_000, 200_000), seed) };
     let simulations = match one.entry.suite.name.as_str() {
-        CRASHES => vec![sim::Args::points(by_tier(12_500, 35_000, 250_000), seed)],
+        CRASHES => vec![sim::Args::points(by_tier(15_000, 42_000, 300_000), seed)],
         REPLICAS if run.args.long => vec![sim::Args::worlds(2_000, 1, seed), sim::Args::worlds(50, 10, seed)],
         REPLICAS => vec![sim::Args::worlds(if run.args.tier() == Tier::Full { 200 } else { 20 }, 1, seed)],
+        MOVES => vec![sim::Args::moves(by_tier(24, 200, 2_000), seed)],
         LEASES => vec![sim::Args::shared_mounts(by_tier(24, 500, 5_000), seed)],
         LARGE_CLUSTER => vec![sim::Args::large_cluster(50, seed)],
         NARROW_VOLUMES => vec![sim::Args::narrow_volumes(seed)],

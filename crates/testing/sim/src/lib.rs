@@ -34,4 +34,5 @@ pub const COMPONENTS: &[Component] = &[
     Component { name: "intents", run: intents::run },
     Component { name: "leases", run: leases::run },
     Component { name: "replicas", run: replicas::run },
+    Component { name: "moves", run: replicas::moves::run },
 ];

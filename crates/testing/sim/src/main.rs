@@ -2,6 +2,7 @@
 //!
 //! `sim --seeds N [--minutes M] [--seed S]`: so many worlds of metadata replicas instead, each for M minutes of its time.
 //!
+//! `sim --component moves --seeds N [--minutes M] [--seed S]`: the same for groups that move to other machines.
 //! `sim --component leases --seeds N [--seed S]`: so many worlds of shared mounts.
 //! `sim --component placement [--seeds N] [--seed S]`: so many clusters with overlapping faults.
 //! `sim --component placement-scale [--nodes N] [--seed S]`: one large cluster.
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use planted_bugs::Bug;
+use sim::replicas::{Seen, moves};
 use sim::{COMPONENTS, Component, Report, replicas};
 
 /// After so many worlds a line says how far it is.
@@ -23,13 +25,16 @@ const TOLD_EACH: u64 = 100;
 /// The component whose worlds can be counted by seeds.
 const REPLICAS: &str = "replicas";
 
+/// The component whose replicas move to other machines.
+const MOVES: &str = "moves";
+
 /// The component that runs a mount.
 const INTENTS: &str = "intents";
 
 /// The component that runs shared mounts.
 const LEASES: &str = "leases";
 
-/// So many worlds of shared mounts include every kind of event.
+/// So many worlds of shared mounts or moves include every kind of event.
 const COVERING_WORLDS: u64 = 24;
 
 /// The options of the command line.
@@ -71,11 +76,10 @@ impl Options {
                 ),
             }
         }
-        let has_seeds =
-            options.includes(REPLICAS) || options.includes(LEASES) || options.includes(clusters::FAULTS);
+        let has_seeds = [REPLICAS, MOVES, LEASES, clusters::FAULTS].iter().any(|name| options.includes(name));
         ensure!(
             options.seeds.is_none() || has_seeds && !options.bugs,
-            "--seeds is for the components {REPLICAS}, {LEASES} and {}, without --bugs",
+            "--seeds is for the components {REPLICAS}, {MOVES}, {LEASES} and {}, without --bugs",
             clusters::FAULTS
         );
         ensure!(options.nodes >= 4, "--nodes must be at least 4, so that three copies fit after a loss");
@@ -106,7 +110,8 @@ fn main() -> ExitCode {
             (Some(clusters::SCALE), _) => Ok(clusters::run_scale(options.seed, options.nodes)),
             (Some(clusters::NARROW), _) => Ok(clusters::run_narrow(options.seed)),
             (Some(LEASES), Some(seeds)) => Ok(run_shared_mounts(options.seed, seeds)),
-            (_, Some(seeds)) => Ok(run_worlds(&options, seeds)),
+            (Some(MOVES), Some(seeds)) => Ok(run_worlds(&options, seeds, MOVES, moves::one, &moves::EVENTS)),
+            (_, Some(seeds)) => Ok(run_worlds(&options, seeds, REPLICAS, replicas::one, &[])),
             (_, None) => crash(&options, &options.components()?),
         }
     });
@@ -178,14 +183,20 @@ fn print_report(component: &Component, report: &Report, took: Duration) {
     }
 }
 
-/// Runs worlds of replicas, one for each seed; true if no promise was broken.
-fn run_worlds(options: &Options, seeds: u64) -> bool {
+/// Runs worlds of replicas, one for each seed; true if no promise was broken, and enough worlds had all `events`.
+fn run_worlds(
+    options: &Options,
+    seeds: u64,
+    name: &str,
+    one: fn(u64, Duration) -> Seen,
+    events: &[&str],
+) -> bool {
     let Options { seed: first, minutes, .. } = *options;
     let (began, mut wrong, mut fates) = (Instant::now(), 0, BTreeMap::new());
-    println!("{seeds} worlds of replicas from seed {first}, {minutes} minutes each");
+    println!("{seeds} worlds of {name} from seed {first}, {minutes} minutes each");
     for number in 1..=seeds {
         let seed = first.wrapping_add(number - 1);
-        let seen = replicas::one(seed, Duration::from_secs(60 * minutes));
+        let seen = one(seed, Duration::from_secs(60 * minutes));
         for (fate, times) in seen.fates {
             *fates.entry(fate).or_insert(0) += times;
         }
@@ -193,7 +204,7 @@ fn run_worlds(options: &Options, seeds: u64) -> bool {
             wrong += 1;
             println!("  VIOLATED seed {seed}, {} machines: {text}", seen.machines);
             println!(
-                "    again: cargo xtask sim --component {REPLICAS} --seeds 1 --minutes {minutes} --seed {seed}"
+                "    again: cargo xtask sim --component {name} --seeds 1 --minutes {minutes} --seed {seed}"
             );
         }
         if number % TOLD_EACH == 0 || number == seeds {
@@ -201,8 +212,14 @@ fn run_worlds(options: &Options, seeds: u64) -> bool {
             println!("  {number} worlds, {wrong} violations, {each} ms for each simulated minute");
         }
     }
+    for event in
+        events.iter().filter(|event| seeds >= COVERING_WORLDS && !fates.keys().any(|fate| fate == *event))
+    {
+        wrong += 1;
+        println!("  VIOLATED: no world had a {event}");
+    }
     for (fate, times) in fates {
-        println!("  {fate:<24} {times:>9}");
+        println!("  {fate:<28} {times:>9}");
     }
     println!("sim: {seeds} worlds of {minutes} simulated minutes, {wrong} violations");
     wrong == 0
@@ -257,6 +274,7 @@ fn find_bugs(options: &Options, components: &[Component]) -> anyhow::Result<bool
         }
         let fits = |component: &&Component| {
             (!bug.needs_replicas() || component.name == REPLICAS)
+                && bug.is_in_moves() == (component.name == MOVES)
                 && bug.is_in_intent_log() == (component.name == INTENTS)
                 && bug.is_in_leases() == (component.name == LEASES)
         };

@@ -1,21 +1,24 @@
 //! Replicas of the metadata service: real Raft, logs and state machines of three to five machines in one simulated world.
 //!
 //! Clients make files and look at them all the while, and `faults.rs` has what happens to the machines and their network. At the end one order
-//! of all commands has to explain what every client saw, and all replicas have to hold the same.
+//! of all commands has to explain what every client saw, and all replicas have to hold the same. In the worlds of `moves.rs`, the
+//! group also moves between two sets of machines.
 
 mod client;
 mod faults;
 pub mod history;
 mod machine;
+pub mod moves;
 mod net;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clock::{Clock, SimClock};
 use meta_raft::{Executor, Partition, SimRows, SimView, draw, sleep, spawn};
-use namespace::Rows;
+use namespace::{Rows, SlotRef};
 use parking_lot::Mutex;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use types::Nanos;
@@ -36,6 +39,10 @@ const CLIENTS: u8 = 3;
 
 /// Runs worlds from `seed` on until about `points` messages and machines had a fault, or a promise was broken.
 pub fn run(seed: u64, points: u64) -> Report {
+    run_each(seed, points, one)
+}
+
+fn run_each(seed: u64, points: u64, one: fn(u64, Duration) -> Seen) -> Report {
     let mut report = Report::new();
     let mut world = seed;
     while report.points() < points && report.violations_seen() == 0 {
@@ -67,14 +74,25 @@ pub struct Seen {
 
 /// One world, in which faults go on for `span` of its own time.
 pub fn one(seed: u64, span: Duration) -> Seen {
+    let machines = if seed.is_multiple_of(3) { 5 } else { 3 };
+    play(seed, machines, async |world, fates| world.run(span, fates).await)
+}
+
+/// How often there was which fault.
+type Fates = BTreeMap<&'static str, u64>;
+
+fn play(
+    seed: u64,
+    machines: usize,
+    story: impl AsyncFnOnce(World, &mut Fates) -> Result<(), String>,
+) -> Seen {
     let clock = SimClock::new(Nanos(1_000_000_000));
     let net = Net::new(clock.clone());
     let mut fates = BTreeMap::new();
-    let machines = if seed.is_multiple_of(3) { 5 } else { 3 };
     let mut executor = Executor::simulated(seed, clock.clone());
     let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         let world = World::begin(machines, clock, net.clone());
-        executor.run(async { world.await.run(span, &mut fates).await })
+        executor.run(async { story(world.await, &mut fates).await })
     }));
     let wrong = match ended {
         Ok(ended) => ended.err(),
@@ -95,6 +113,14 @@ struct World {
     clock: SimClock,
     net: Net,
     trouble: Trouble,
+}
+
+/// The clients at work.
+struct Work {
+    slot: SlotRef,
+    history: Arc<Mutex<History>>,
+    is_over: Arc<AtomicBool>,
+    done: Vec<oneshot::Receiver<()>>,
 }
 
 impl World {
@@ -119,7 +145,7 @@ impl World {
         self.machines[at].start(others);
     }
 
-    async fn run(mut self, span: Duration, fates: &mut BTreeMap<&'static str, u64>) -> Result<(), String> {
+    async fn run(mut self, span: Duration, fates: &mut Fates) -> Result<(), String> {
         let client = Client::new(&self, CLIENTS);
         // Some groups grow from one replica.
         let is_one = draw().is_multiple_of(4);
@@ -127,19 +153,7 @@ impl World {
             true => self.machines[0].start(Vec::new()),
             false => self.mend(),
         }
-        let slot = client.prepare().await;
-        let history = Arc::new(Mutex::new(History::default()));
-        let is_over = Arc::new(std::sync::atomic::AtomicBool::new(false));
-        let mut done = Vec::new();
-        for number in 0..CLIENTS {
-            let (client, history) = (Client::new(&self, number), Arc::clone(&history));
-            let (is_over, (ended, end)) = (Arc::clone(&is_over), oneshot::channel());
-            spawn(async move {
-                client.work(slot, &history, &is_over).await;
-                let _ = ended.send(()); // the world may have ended
-            });
-            done.push(end);
-        }
+        let work = self.start_work(client.prepare().await);
         self.mend();
         let until = self.clock.elapsed() + span;
         let pause = [300, 1_000, 3_000][draw() as usize % 3];
@@ -153,9 +167,28 @@ impl World {
         self.crash_all();
         self.net.calm_down();
         self.mend();
-        is_over.store(true, std::sync::atomic::Ordering::Relaxed);
+        self.judge(work).await
+    }
+
+    fn start_work(&self, slot: SlotRef) -> Work {
+        let mut work = Work { slot, history: Arc::default(), is_over: Arc::default(), done: Vec::new() };
+        for number in 0..CLIENTS {
+            let (client, history) = (Client::new(self, number), Arc::clone(&work.history));
+            let (is_over, (ended, end)) = (Arc::clone(&work.is_over), oneshot::channel());
+            spawn(async move {
+                client.work(slot, &history, &is_over).await;
+                let _ = ended.send(()); // the world may have ended
+            });
+            work.done.push(end);
+        }
+        work
+    }
+
+    /// Ends the clients, and checks what they saw against the rows on which all machines agree.
+    async fn judge(&self, work: Work) -> Result<(), String> {
+        work.is_over.store(true, Ordering::Relaxed);
         let late = self.clock.elapsed() + AGREE_WITHIN;
-        for mut end in done {
+        for mut end in work.done {
             // A client ends with the answer to its last command.
             while end.try_recv() == Err(TryRecvError::Empty) {
                 self.trouble()?;
@@ -166,11 +199,11 @@ impl World {
             }
         }
         let last = self.agreed(late).await?;
-        let history = history.lock();
+        let history = work.history.lock();
         if history.writes.is_empty() {
             return Err("void: nothing was written".into());
         }
-        history.check(&files(&last.view(), slot.volume)?)
+        history.check(&files(&last.view(), work.slot.volume)?)
     }
 
     /// The machine that leads, if there is one.

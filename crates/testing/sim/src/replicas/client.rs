@@ -102,7 +102,7 @@ impl Client {
     }
 
     /// Has a command run by a leader, however often it has to be sent.
-    async fn call(&self, envelope: Envelope) -> Reply {
+    pub async fn call(&self, envelope: Envelope) -> Reply {
         let bytes = namespace::encode_envelope(&envelope).len();
         loop {
             let (address, partition, term) = self.leader().await;

@@ -99,7 +99,7 @@ impl World {
     }
 
     /// A machine loses all that it has, and is back at once.
-    async fn empty(&mut self, at: usize) {
+    pub(super) async fn empty(&mut self, at: usize) {
         self.machines[at].crash();
         let clock = self.clock.clone();
         self.machines[at].wipe(&clock).await;

@@ -8,8 +8,8 @@ use clock::{Clock, SimClock};
 use device::{Keep, SimDisk};
 use journal::{Log, LogGeometry};
 use meta_raft::{
-    CheckpointPolicy, Group, Host, JournalLog, LogBackend, LogError, Namespace, Setup, SimRows, draw, open,
-    sleep,
+    CheckpointPolicy, Group, Host, JournalLog, LogBackend, LogError, Members, Namespace, RowStore, Setup,
+    SimRows, draw, open, sleep,
 };
 use parking_lot::Mutex;
 use planted_bugs::Bug;
@@ -94,6 +94,8 @@ pub struct Machine {
     pub address: String,
     /// The number of its replica.
     pub id: u64,
+    /// Whether its replica had seen itself in a membership before the last crash.
+    was_named: bool,
     disk: SimDisk,
     rows: SimRows,
     clock: Arc<Skewed>,
@@ -113,12 +115,25 @@ impl Machine {
         let (id, busy_until) = (draw() | 2, BusyUntil::default());
         // No backlog, one that overflows, or one that always suffices.
         rows.set_free([0, 8 << 10, 1 << 30][(id >> 8) as usize % 3]);
-        Machine { address, id, disk, rows, clock, busy_until, host: None, net, trouble }
+        Machine { address, id, was_named: false, disk, rows, clock, busy_until, host: None, net, trouble }
     }
 
     /// Whether it is on.
     pub fn is_on(&self) -> bool {
         self.host.is_some()
+    }
+
+    /// Whether its replica has ever received a membership that names it.
+    pub fn has_joined(&self) -> bool {
+        let is_named = |members: Members| members.nodes.contains_key(&self.id);
+        self.was_named
+            || is_named(self.applied_members())
+            || self.net.at(&self.address).is_some_and(|partition| is_named(partition.replicas().0))
+    }
+
+    /// The last membership that it has applied.
+    pub fn applied_members(&self) -> Members {
+        self.rows.applied().members
     }
 
     /// Switches it on. `others`: where it asks for the group.
@@ -179,6 +194,7 @@ impl Machine {
 
     /// The power goes: what was not flushed is gone, or torn.
     pub fn crash(&mut self) {
+        self.was_named = self.has_joined();
         self.net.goes(&self.address);
         self.host = None;
         self.busy_until.store(0, Ordering::Relaxed);
