@@ -125,7 +125,9 @@ impl Backend {
     /// The metadata service as mounts and drivers ask it: a volume that wants copies of its own gets groups for them.
     #[border::boxed]
     pub async fn service_for_mounts(&self) -> anyhow::Result<Arc<dyn MetaService>> {
-        let volumes = self.service.volumes().context("cannot list the volumes")?;
+        let (volumes, listed) = self.service.known_volumes().context("cannot list the volumes")?;
+        // A new leader must not wait for another partition. Its volumes got their groups when they were created.
+        listed.accept_gaps();
         let (service, driver) = (self.service.clone(), self.driver.clone());
         Ok(GroupProvisioner::start(service, driver, &volumes).await)
     }

@@ -19,6 +19,7 @@ pub use write::BackupError;
 
 use crate::Position;
 use crate::offline::Offline;
+use crate::partitions::source::Frozen;
 use format::Encoding;
 use write::Writer;
 
@@ -55,12 +56,12 @@ impl Backup {
     }
 
     /// Of the frozen rows of all partitions, by number. It is the backup of a cluster with one partition.
-    pub(crate) fn of_partitions(head: Head, partitions: Vec<meta_raft::FrozenRows>) -> Backup {
+    pub(crate) fn of_partitions(head: Head, partitions: Vec<Frozen>) -> Backup {
         Backup::new(head, Box::new(|each| merge::visit(partitions, each)))
     }
 
     /// The same for a recovery point, which keeps the partitions' cluster rows apart: see [`namespace::key_in_point`].
-    pub(crate) fn of_point(head: Head, partitions: Vec<meta_raft::FrozenRows>) -> Backup {
+    pub(crate) fn of_point(head: Head, partitions: Vec<Frozen>) -> Backup {
         Backup::new(head, Box::new(|each| merge::visit_apart(partitions, each)))
     }
 

@@ -67,6 +67,8 @@ pub struct Options {
     pub reclaim: bool,
     /// The service has been open before, so that it must hold something: that nothing is left of it is damage.
     pub used: bool,
+    /// For tests: the other partitions are read over the network, as if they were on other servers.
+    pub reads_remotely: bool,
     /// Called when the log cannot be written, before any waiting call gets an error.
     pub on_failure: OnFailure,
 }
@@ -84,6 +86,7 @@ impl Default for Options {
             free: Arc::new(Filesystem),
             reclaim: true,
             used: false,
+            reads_remotely: false,
             on_failure: Arc::new(|_| ()),
         }
     }

@@ -7,10 +7,12 @@
 //! |---|---|
 //! | `local` | on every replica: this process's replicas of the partitions other than 0 |
 //! | `host` | on every replica: creates and opens those replicas, and dispatches calls to them |
+//! | `source` | on every replica: reads a partition, here or on other servers |
 //! | `leader` | on a partition's leader: leases, fencing and the server for clients |
 //! | `exchange` | on both leaders: what they tell each other twice a second |
 //! | `link` | on the main leader: its calls to one partition, and whether that partition is up |
 //! | `coordinator`, `contact` | on the main leader: growth and the balance of leaders; the task that keeps in touch with one partition |
+//! | `loads` | on the main leader: the intents and the trash of the other partitions |
 //! | `copiers` | on the main leader: has the other leaders copy data for repacking |
 //! | `router` | on the main leader: all partitions as one metadata service |
 //! | `unified` | on the main leader: all partitions as one namespace, for the bucket sync |
@@ -23,9 +25,11 @@ mod exchange;
 mod host;
 mod leader;
 mod link;
+pub(crate) mod loads;
 pub(crate) mod local;
 mod report;
 mod router;
+pub(crate) mod source;
 mod unified;
 
 use meta_client::{CallError, MetaFuture};

@@ -5,20 +5,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use meta_client::CallError;
 use meta_raft::{
     Group, LeaderInfo, LeaveError, LsmView, Member, Members, Position, Roster, RowStore, Space, Stopped,
 };
 use namespace::RowsError;
 use status::metadata_disk::MetadataDisk;
 use tokio::sync::watch;
-use types::{Epoch, Nanos};
+use types::Epoch;
 
-use crate::backup::Backup;
 use crate::disk::group::{self, Disks};
 use crate::folder::{CreateError, Folder, OpenError, Options};
 use crate::lag::Lags;
-use crate::partitions::local::Siblings;
+use crate::partitions::source::{Source, Sources};
 use crate::running::Running;
 use crate::service::Service;
 use crate::stats::ServiceStats;
@@ -176,19 +174,30 @@ impl Replica {
         namespace::generation(&self.view())
     }
 
-    /// Its rows as they are now, whether or not it leads. See [`Service::backup`].
-    pub(crate) fn backup(&self, cluster: [u8; 16], made: Nanos) -> Result<Backup, CallError> {
-        self.unconfirmed().backup(cluster, made)
-    }
-
     /// A service that reads this replica's rows without asking whether they are current.
     pub(crate) fn unconfirmed(&self) -> Service {
         Service::of(Arc::clone(&self.0), None)
     }
 
-    /// In partition 0, the replicas of the other partitions in this process.
-    pub(crate) fn siblings(&self) -> &Siblings {
-        &self.0.siblings
+    pub(crate) fn running(&self) -> &Running {
+        &self.0
+    }
+
+    /// One of the other partitions. Call it on a replica of partition 0.
+    pub(crate) fn source(&self, partition: u8) -> Source {
+        self.0.source(partition)
+    }
+
+    /// In partition 0, where the other partitions are.
+    pub(crate) fn sources(&self) -> &Arc<Sources> {
+        &self.0.sources
+    }
+
+    /// Whether it leads, or is a voter that has a leader. The rows of any other replica may be stale without bound.
+    pub(crate) fn has_leader(&self) -> bool {
+        let standing = self.standing().borrow().clone();
+        self.0.partition.stats().applied.is_some()
+            && (standing.leads.is_some() || standing.leader.is_some() && self.replicas().0.votes(self.id()))
     }
 
     /// The index of the last entry that it has applied.
@@ -241,16 +250,6 @@ impl Replica {
         answer.filter(|_| self.0.partition.stopped().is_none())
     }
 
-    /// Tells each partition in this process how much trash the others have. Call it on a replica of partition 0.
-    pub(crate) fn share_trash(&self) {
-        let siblings = self.siblings().all();
-        let all = std::iter::once(self).chain(siblings.iter().map(|(_, replica)| replica.as_ref()));
-        let own: Vec<u64> =
-            all.clone().map(|replica| namespace::trash_bytes(&replica.view()).unwrap_or(0)).collect();
-        let total = own.iter().copied().fold(0, u64::saturating_add);
-        all.zip(own).for_each(|(replica, own)| replica.0.other_trash.store(total - own, Ordering::Relaxed));
-    }
-
     /// Figures of this moment.
     pub fn stats(&self) -> ServiceStats {
         self.0.stats()
@@ -261,7 +260,7 @@ impl Replica {
     /// # Errors
     /// If it has stopped.
     pub async fn sync(&self) -> Result<(), Stopped> {
-        for (_, sibling) in self.siblings().all() {
+        for (_, sibling) in self.hosted() {
             sibling.0.partition.sync().await?;
         }
         self.0.partition.sync().await

@@ -23,7 +23,9 @@ use crate::disk::{Disk, TimedLog};
 use crate::folder::{Folder, OpenError, Options};
 use crate::lag::Lags;
 use crate::load::LoadMeter;
+use crate::partitions::loads::Loads;
 use crate::partitions::local::Siblings;
+use crate::partitions::source::Sources;
 use crate::reclaim::{Deleted, reclaim};
 use crate::service::{GROUP, unanswered};
 use crate::space::Watch;
@@ -42,9 +44,13 @@ pub(crate) struct Running {
     pub(crate) watchdog: Watchdog,
     /// In partition 0, the replicas of the other partitions in this process.
     pub(crate) siblings: Siblings,
+    /// In partition 0, where the other partitions can be read.
+    pub(crate) sources: Arc<Sources>,
+    /// In partition 0, what the leaders of the others have reported.
+    pub(crate) loads: Loads,
     latency: Arc<LatencyCounts>,
     load: Arc<LoadMeter>,
-    /// The bytes of the intents that were logged. Partition 0 also counts those that the other leaders report.
+    /// The bytes of the intents that were logged. Partition 0 also counts those that the other leaders of its set report.
     pub(crate) intent_bytes: AtomicU64,
     /// The bytes in the trash of the other partitions, whose volumes use the same disks.
     pub(crate) other_trash: AtomicU64,
@@ -260,6 +266,8 @@ impl Running {
             changed,
             watch: watching,
             siblings: Siblings::default(),
+            sources: Arc::default(),
+            loads: Loads::default(),
             clock: SystemClock::new(),
             thread: Mutex::new(Some(thread)),
         })

@@ -1,8 +1,8 @@
 //! Scheduled backups.
 //!
-//! Every replica backs up its own rows, so a change of leader does not affect the schedule, and the backups survive as
-//! long as one directory does. The newest file in the directory tells when the next backup is due, so a restart does not
-//! affect it either. A backup that would have the same files as the last one is skipped.
+//! Every replica of partition 0 backs up its own rows and those of the other partitions, so a change of leader does not affect
+//! the schedule, and the backups survive as long as one directory does. The newest file in the directory tells when the next
+//! backup is due, so a restart does not affect it either. A backup that would have the same files as the last one is skipped.
 
 mod directory;
 mod download;
@@ -26,10 +26,14 @@ pub(crate) use self::leader::Leader;
 pub(crate) use self::unchanged::Positions;
 use self::unchanged::{Stamp, Written};
 use crate::last_backup::LastBackup;
+use crate::partitions::source::{Need, Source};
 use crate::{Backup, Filesystem, Replica, last_backup};
 
 /// How often a replica that cannot back up yet looks again.
 const POLL: Duration = Duration::from_secs(2);
+
+/// How long a backup that is due waits for the partitions on other servers.
+const REMOTE_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The longest wait after a failure.
 const RETRY: Duration = Duration::from_secs(300);
@@ -145,10 +149,12 @@ impl ScheduledBackups {
         if let Some(wait) = in_directory(directory, move |directory| directory.due_in(now)).await? {
             return Ok(wait);
         }
+        wait_for_remote(replica).await;
+        let now = SystemClock::new().now();
         let mut files = in_directory(directory, move |directory| directory.backups(now)).await?;
         if let Some(((head, file), last)) = files.first().zip(last.as_ref())
             && *head == last.head
-            && last.is_current(replica, now)
+            && last.is_current(replica, now).await
             && stamp_of(directory, file).await.is_some_and(|stamp| Some(stamp) == last.stamp)
         {
             // The age in the status is how much a restore could lose.
@@ -158,11 +164,11 @@ impl ScheduledBackups {
         }
         let (taken, is_protectable) = (crate::backup::taken_at(now), leader::has_protection(replica));
         // A backup without protection is far better than none.
-        let protected = if is_protectable { leader.begin(replica, taken).await } else { Ok(()) };
+        let protected = if is_protectable { leader.begin(replica, taken).await } else { Ok(Vec::new()) };
         let written = async {
-            let (source, positions) = (Arc::clone(replica), Positions::of(replica));
+            let positions = Positions::of(replica, protected.as_deref().unwrap_or_default()).await?;
             let backup =
-                in_directory(directory, move |directory| Ok(source.backup(directory.cluster, now)?)).await?;
+                replica.unconfirmed().backup_of_all(&positions.needs(), directory.cluster, now).await?;
             let file = [(*backup.head(), directory.path_of(backup.head()))];
             files.extend_from_slice(&file);
             if is_protectable && protected.is_ok() {
@@ -198,19 +204,28 @@ impl ScheduledBackups {
     }
 }
 
-/// Whether the replica is a voter that has a leader, in every partition. Backups of a replica that is cut off would push out newer
-/// ones.
+/// Whether the replica is a voter that has a leader, in every partition that is not remote. Backups of a replica that is cut off
+/// would push out newer ones.
 fn is_current(replica: &Replica) -> bool {
-    let is_sibling_current =
-        |partition| replica.siblings().filled(partition).is_some_and(|one| has_leader(&one));
-    has_leader(replica) && (1..replica.partitions().map_or(1, |row| row.count)).all(is_sibling_current)
+    let is_led = |source: Source| source.is_remote() || source.local().is_some_and(|one| one.has_leader());
+    replica.has_leader() && others(replica).all(is_led)
 }
 
-fn has_leader(replica: &Replica) -> bool {
-    let standing = replica.standing().borrow().clone();
-    let has_rows = replica.stats().partition.applied.is_some();
-    has_rows
-        && (standing.leads.is_some() || standing.leader.is_some() && replica.replicas().0.votes(replica.id()))
+/// The partitions from 1 on.
+fn others(replica: &Replica) -> impl Iterator<Item = Source> {
+    (1..replica.partitions().map_or(1, |row| row.count)).map(|partition| replica.source(partition))
+}
+
+/// Gives the remote partitions some time to answer, as after the start of a cluster. If one does not, the backup fails.
+async fn wait_for_remote(replica: &Replica) {
+    let answered = async {
+        for source in others(replica).filter(Source::is_remote).collect::<Vec<_>>() {
+            while source.last_change(Need::LED).await.is_err() {
+                tokio::time::sleep(POLL).await;
+            }
+        }
+    };
+    let _ = tokio::time::timeout(REMOTE_PATIENCE, answered).await;
 }
 
 /// Runs work that blocks.

@@ -360,10 +360,7 @@ impl StatusSource for MetadataPages {
             let metadata = MetadataReport {
                 replicas: replica_nodes::named(metadata.replicas, nodes),
                 fenced_sessions: led.fenced(),
-                node_access: led
-                    .grants
-                    .report(|| backend.service.volumes().unwrap_or_default())
-                    .map(Box::new),
+                node_access: led.grants.report(|| backend.service.volumes_for_labels()).map(Box::new),
                 level_blockers: level.blockers(),
                 rollback_seconds: level.window_left().map(|left| left.as_secs()),
                 ..metadata

@@ -15,6 +15,9 @@ use types::Nanos;
 use crate::backup::{Backup, Head};
 use crate::changed_keys::ChangedRows;
 use crate::folder::{CreateError, Folder, OpenError, Options};
+use crate::partitions::loads::Loads;
+use crate::partitions::look_up;
+use crate::partitions::source::{Frozen, Listed, Need, Unread};
 use crate::running::{Leading, Running};
 use crate::stats::ServiceStats;
 
@@ -87,39 +90,63 @@ impl Service {
         self.leading.term
     }
 
-    /// All volumes, by name. Those of other partitions come from this process's replicas, so they may be stale or missing.
+    /// All volumes, by name. Those of other partitions may be a little out of date.
     ///
     /// # Errors
-    /// If the service has stopped.
+    /// If the service has stopped, or a partition cannot be read.
     pub fn volumes(&self) -> Result<Vec<VolumeInfo>, CallError> {
-        let mut all = Vec::new();
-        self.each_volume(|volume| all.push(volume.clone()))?;
-        all.sort_by(|one, other| one.name.cmp(&other.name));
+        let (all, listed) = self.known_volumes()?;
+        listed.complete()?;
         Ok(all)
     }
 
-    /// Visits [`Service::volumes`] without copying them. `visit` must not list volumes itself.
-    pub(crate) fn each_volume(&self, mut visit: impl FnMut(&VolumeInfo)) -> Result<(), CallError> {
-        for (_, replica) in self.running.siblings.all() {
-            let other = replica.unconfirmed();
-            // Its host reports a replica that has stopped.
-            let _ = other.running.changed.each(&other.leading, &mut visit);
-        }
-        self.running.changed.each(&self.leading, &mut visit)
+    /// As [`Service::volumes`], with the last known volumes of the partitions that cannot be read.
+    pub(crate) fn known_volumes(&self) -> Result<(Vec<VolumeInfo>, Listed), CallError> {
+        let mut all = Vec::new();
+        let listed = self.each_volume(|volume| all.push(volume.clone()))?;
+        all.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok((all, listed))
     }
 
-    /// The wrapped data key of an encrypted volume, and its earlier ones.
-    pub(crate) fn wrapped_keys(
+    /// The volumes that are known, to give names to IDs. A volume that is not among them may exist all the same.
+    pub(crate) fn volumes_for_labels(&self) -> Vec<VolumeInfo> {
+        self.known_volumes().map(|(all, _)| all).unwrap_or_default()
+    }
+
+    /// Visits [`Service::known_volumes`] without copying them. `visit` must not list volumes itself.
+    pub(crate) fn each_volume(&self, mut visit: impl FnMut(&VolumeInfo)) -> Result<Listed, CallError> {
+        let listed = self.running.each_other_volume(self.partitions()?.count, &mut visit);
+        self.each_own_volume(&mut visit)?;
+        Ok(listed)
+    }
+
+    /// Visits the volumes of this partition.
+    pub(crate) fn each_own_volume(&self, visit: &mut dyn FnMut(&VolumeInfo)) -> Result<(), CallError> {
+        self.running.changed.each(&self.leading, visit)
+    }
+
+    /// Answers a query for all volumes of this partition, or for the changed ones, whether or not its replica leads.
+    pub(crate) fn look_at_volumes(&self, query: &Query) -> Result<Answer, CallError> {
+        self.running.changed.look(&self.leading, query)
+    }
+
+    /// The wrapped data key of a volume, which is empty if it has none, and its earlier ones. They may be out of date.
+    pub(crate) async fn wrapped_keys(
         &self,
-        volume: types::VolumeId,
-    ) -> Option<(Vec<u8>, Vec<namespace::EarlierKey>)> {
-        let (query, parse) = namespace::lookup_keys(volume);
-        let answer = match self.partitions().ok()?.of(volume) {
-            0 => self.leading.look(&query).ok()?,
-            partition => self.running.siblings.peek(partition, &query)?,
+        volume: &VolumeInfo,
+    ) -> Result<(Vec<u8>, Vec<namespace::EarlierKey>), CallError> {
+        if !volume.options.is_encrypted() {
+            return Ok(Default::default());
+        }
+        let partition = self.partitions()?.of(volume.id);
+        let read = |query: Query| async move {
+            if partition == 0 {
+                return self.leading.look(&query);
+            }
+            let answer = self.running.source(partition).peek_stale(&query).await;
+            answer.ok_or_else(|| CallError::from(Unread { partition, why: "no replica answers".into() }))
         };
-        let Answer::Rows(rows) = answer else { return None };
-        parse(&rows).ok()
+        look_up(namespace::lookup_keys(volume.id), read).await
     }
 
     /// The partitions by this replica's rows.
@@ -131,9 +158,9 @@ impl Service {
         }
     }
 
-    /// The figures of this process's replicas of the other partitions.
-    pub(crate) fn other_stats(&self) -> Vec<ServiceStats> {
-        self.running.siblings.all().iter().map(|(_, replica)| replica.stats()).collect()
+    /// What the leaders of the other partitions have reported.
+    pub(crate) fn loads(&self) -> &Loads {
+        &self.running.loads
     }
 
     /// The counters of partition 0, and of this process's replicas of the others.
@@ -148,15 +175,10 @@ impl Service {
             }
         };
         let mut all = vec![of(0, &self.running)];
-        for (partition, replica) in self.running.siblings.all() {
+        for (partition, replica) in self.running.hosted() {
             all.push(of(partition, &replica.unconfirmed().running));
         }
         all
-    }
-
-    /// Counts intents that another partition has logged.
-    pub(crate) fn count_intents(&self, bytes: u64) {
-        self.running.intent_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Whether a command only confirms the feature level. It changes no row, and a partition serves no reads until a new main
@@ -226,21 +248,34 @@ impl Service {
     /// the disk until it is written or dropped, so one at a time is enough.
     ///
     /// # Errors
-    /// If the service has stopped, or its rows cannot be read, which stops it.
+    /// If the service has stopped, or its rows cannot be read, which stops it, or there are several partitions.
     pub fn backup(&self, cluster: [u8; 16], made: Nanos) -> Result<Backup, CallError> {
-        let freeze = |partition| {
-            let replica = self.running.siblings.filled(partition).ok_or_else(|| {
-                CallError::Lost(format!(
-                    "this replica does not have the rows of metadata partition {partition}"
-                ))
-            })?;
-            Ok(replica.unconfirmed().freeze(cluster, made)?.1)
-        };
-        // Partition 0 comes last, so that it has the placement groups that the others name.
-        let others: Vec<FrozenRows> =
-            (1..self.partitions()?.count).map(freeze).collect::<Result<_, CallError>>()?;
+        self.backup_with(Vec::new(), cluster, made)
+    }
+
+    /// As [`Service::backup`], of all partitions. `needs` is for those from 1 on. Writing the backup blocks on the other servers too.
+    pub(crate) async fn backup_of_all(
+        &self,
+        needs: &[Need],
+        cluster: [u8; 16],
+        made: Nanos,
+    ) -> Result<Backup, CallError> {
+        let mut others = Vec::new();
+        for partition in 1..self.partitions()?.count {
+            let need = needs.get(usize::from(partition) - 1).copied().unwrap_or(Need::LED);
+            others.push(self.running.source(partition).freeze(need).await?.value);
+        }
+        self.backup_with(others, cluster, made)
+    }
+
+    /// Partition 0 is frozen last, so that it has the placement groups that the others name.
+    fn backup_with(&self, others: Vec<Frozen>, cluster: [u8; 16], made: Nanos) -> Result<Backup, CallError> {
         let (head, rows) = self.freeze(cluster, made)?;
-        Ok(Backup::of_partitions(head, std::iter::once(rows).chain(others).collect()))
+        let partition = others.len() as u8 + 1;
+        if partition < self.partitions()?.count {
+            return Err(Unread { partition, why: "the backup has begun without it".into() }.into());
+        }
+        Ok(Backup::of_partitions(head, std::iter::once(Box::new(rows) as Frozen).chain(others).collect()))
     }
 
     /// As [`Service::backup`], with exactly the rows of this partition.

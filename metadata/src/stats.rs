@@ -55,3 +55,10 @@ pub struct ServiceStats {
     /// Bytes of intents that it was sent since it was opened.
     pub intent_bytes: u64,
 }
+
+impl ServiceStats {
+    /// Whether the log is too full for intents.
+    pub(crate) fn is_log_full(&self) -> bool {
+        self.partition.log_used > self.partition.log_capacity / 2
+    }
+}

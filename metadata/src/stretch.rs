@@ -191,7 +191,7 @@ fn peers(replica: &Replica) -> Vec<Peer> {
 
 /// The replicas of this process, each with its partition.
 fn partitions(main: &Arc<Replica>) -> Vec<(u8, Arc<Replica>)> {
-    [(0, Arc::clone(main))].into_iter().chain(main.siblings().all()).collect()
+    [(0, Arc::clone(main))].into_iter().chain(main.hosted()).collect()
 }
 
 /// When this process may next hand over each partition that it leads.

@@ -13,6 +13,7 @@ impl Options {
     /// The default options, with the values that `tuning` overrides.
     pub fn tuned(tuning: &Tuning, clock: Arc<dyn Clock>) -> anyhow::Result<Options> {
         let mut options = Options { clock, backend: tuning.device().backend, ..Options::default() };
+        options.reads_remotely = tuning.remote_reads == Some(1);
         options.log_bytes = tuning.raft_log_bytes.unwrap_or(options.log_bytes);
         options.checkpoint_policy.commands =
             tuning.beat_commands.unwrap_or(options.checkpoint_policy.commands);

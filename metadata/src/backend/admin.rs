@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use meta_client::MetaService;
-use namespace::VolumeInfo;
+use namespace::{EarlierKey, VolumeInfo};
 use placement::{Driver, GroupProvisioner, ScrubControl};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::modify::ModifyVolume;
@@ -144,11 +144,15 @@ impl Admin {
         }
     }
 
-    pub(super) fn policy_of(&self, volume: &VolumeInfo) -> status::admin::Policy {
+    /// `wrapped` and `earlier` are the volume's [keys](Service::wrapped_keys).
+    pub(super) fn policy_of(
+        &self,
+        volume: &VolumeInfo,
+        (wrapped, earlier): (Vec<u8>, Vec<EarlierKey>),
+    ) -> status::admin::Policy {
         let options = &volume.options;
         let redundancy =
             options.redundancy.unwrap_or(types::Redundancy::copies(self.driver.default_copies()));
-        let (wrapped, earlier) = self.service.wrapped_keys(volume.id).unwrap_or_default();
         let is_only_read = || self.grants.is_only_read(volume.id);
         status::admin::Policy {
             redundancy: redundancy.to_string(),
@@ -176,7 +180,12 @@ impl Admin {
         match volumes::volume_named(self.service().await.as_ref(), name).await {
             Ok(Some(volume)) if volume.holds_data() => {
                 self.readability.refresh(&volume).await;
-                AdminAnswer::Policy(Box::new(self.policy_of(&volume)))
+                match self.service.wrapped_keys(&volume).await {
+                    Ok(keys) => AdminAnswer::Policy(Box::new(self.policy_of(&volume, keys))),
+                    Err(error) => {
+                        AdminAnswer::later(format!("cannot read the key of volume {name}: {error}"))
+                    }
+                }
             }
             Ok(_) => AdminAnswer::coded(
                 Code::NotFound,

@@ -4,8 +4,9 @@
 //! refuse an intent that is already on its way.
 //!
 //! Each leader keeps its volumes within the rate, and pauses only those above an equal share. The rate limit here pauses all volumes,
-//! and is the backstop for clients that do not follow that advice, and for the sum of several partitions.
+//! and is the backstop for clients that do not follow that advice, and for the sum of the partitions on one set of servers.
 
+use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
@@ -29,25 +30,44 @@ struct Bucket {
 impl Bucket {
     /// Takes the service's figures, `elapsed` after the last ones. Returns whether it has room for more intents.
     fn admits(&mut self, stats: &ServiceStats, elapsed: Duration) -> bool {
-        let added = stats.intent_bytes - std::mem::replace(&mut self.counted, stats.intent_bytes);
+        self.holds(stats.intent_bytes, elapsed) && !stats.is_log_full() && stats.read_only.is_none()
+    }
+
+    /// Takes a count of intent bytes. Returns whether the burst is not used up.
+    fn holds(&mut self, count: u64, elapsed: Duration) -> bool {
+        let added = count - std::mem::replace(&mut self.counted, count);
         let leaked = (self.rate as f64 * elapsed.as_secs_f64()) as u64;
         self.filled = (self.filled + added).saturating_sub(leaked);
-        self.filled < self.rate.saturating_mul(BURST_SECONDS) && has_room(stats)
+        self.filled < self.rate.saturating_mul(BURST_SECONDS)
     }
 }
 
-fn has_room(stats: &ServiceStats) -> bool {
-    stats.partition.log_used <= stats.partition.log_capacity / 2 && stats.read_only.is_none()
+/// A bucket for each set of servers other than 0.
+#[derive(Default)]
+struct OtherSets(BTreeMap<u8, Bucket>);
+
+impl OtherSets {
+    /// As [`Bucket::holds`], for the counts of all sets.
+    fn hold(&mut self, rate: u64, counts: BTreeMap<u8, u64>, elapsed: Duration) -> bool {
+        let mut all_hold = true;
+        for (set, counted) in counts {
+            all_hold &=
+                self.0.entry(set).or_insert(Bucket { rate, filled: 0, counted }).holds(counted, elapsed);
+        }
+        all_hold
+    }
 }
 
 /// Keeps the driver informed, which passes the decision on to the mounts. Ends with the service.
 pub(super) async fn watch(service: Weak<Service>, driver: Weak<Driver>, rate: u64) {
     let Some(counted) = service.upgrade().map(|service| service.stats().intent_bytes) else { return };
     let (mut bucket, mut last) = (Bucket { rate, filled: 0, counted }, Instant::now());
+    let mut others = OtherSets::default();
     while let Some((service, driver)) = service.upgrade().zip(driver.upgrade()) {
         let elapsed = std::mem::replace(&mut last, Instant::now()).elapsed();
+        let others_hold = others.hold(rate, service.loads().intent_bytes(), elapsed);
         driver.admit_intents(
-            bucket.admits(&service.stats(), elapsed) && service.other_stats().iter().all(has_room),
+            bucket.admits(&service.stats(), elapsed) && others_hold && service.loads().have_room(),
         );
         drop((service, driver));
         clock::sleep_aligned(POLL).await;
@@ -58,7 +78,7 @@ pub(super) async fn watch(service: Weak<Service>, driver: Weak<Driver>, rate: u6
 mod tests {
     use std::time::Duration;
 
-    use super::{Bucket, ServiceStats};
+    use super::{Bucket, OtherSets, ServiceStats};
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -70,6 +90,14 @@ mod tests {
         });
         assert_eq!(admitted, [true, true, false, false, false, true]);
         assert!(!Bucket { rate: 0, filled: 0, counted: 0 }.admits(&ServiceStats::default(), SECOND));
+    }
+
+    #[test]
+    fn each_set_has_the_whole_rate() {
+        let mut sets = OtherSets::default();
+        let mut hold = |first, second| sets.hold(100, [(1, first), (2, second)].into(), SECOND);
+        assert!((0..20).all(|seconds| hold(seconds * 100, seconds * 100)));
+        assert!(!hold(2_000, 3_000));
     }
 
     #[test]

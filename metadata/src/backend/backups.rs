@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 
 use super::Backend;
 use crate::partitions::Coordinator;
+use crate::partitions::source::Need;
 use crate::protection::record::DAY;
 use crate::protection::{Installation, Protector};
 use crate::{Backup, Service};
@@ -86,10 +87,12 @@ impl Backend {
             let made = SystemClock::new().now();
             let begun = Begun::new(protector, crate::backup::taken_at(made)).await;
             let frozen = async {
-                if let Some(partitions) = partitions {
-                    partitions.catch_up().await.map_err(|why| anyhow!(why))?;
-                }
-                anyhow::Ok(service.backup(cluster, made)?)
+                let indexes = match partitions {
+                    Some(partitions) => partitions.catch_up().await.map_err(|why| anyhow!(why))?,
+                    None => Vec::new(),
+                };
+                let needs: Vec<Need> = indexes.into_iter().map(Need::index).collect();
+                anyhow::Ok(service.backup_of_all(&needs, cluster, made).await?)
             };
             let frozen = frozen.await;
             begun.keep(if frozen.is_ok() { PROTECTED_DAYS } else { 0 }).await;

@@ -8,7 +8,7 @@ use status::DataReport;
 use status::problem::{Code, Problem};
 use types::Redundancy;
 
-use super::safety::share;
+use super::safety::{share, unknown_safety};
 use crate::Replica;
 
 /// What the estimate needs to know about a group.
@@ -40,8 +40,8 @@ pub fn seen_by_client(groups: &[Group], volumes: &[Option<Redundancy>]) -> (Data
 
 /// The report of a follower, from its own rows. They show a lost disk once the leader has marked it as absent.
 pub fn seen_by_follower(replica: &Replica) -> (DataReport, Option<Problem>) {
-    let (Some(Answer::Groups(groups)), Ok(volumes)) =
-        (replica.peek(&Query::Groups), replica.unconfirmed().volumes())
+    let (Some(Answer::Groups(groups)), Ok((volumes, listed))) =
+        (replica.peek(&Query::Groups), replica.unconfirmed().known_volumes())
     else {
         return Default::default();
     };
@@ -55,7 +55,11 @@ pub fn seen_by_follower(replica: &Replica) -> (DataReport, Option<Problem>) {
     };
     let volumes =
         volumes.iter().filter(|volume| volume.holds_data()).flat_map(|volume| volume.options.redundancies());
-    estimate(&groups.iter().map(slots).collect::<Vec<_>>(), &volumes.collect::<Vec<_>>())
+    let (data, warning) =
+        estimate(&groups.iter().map(slots).collect::<Vec<_>>(), &volumes.collect::<Vec<_>>());
+    let unread_partitions = listed.partitions();
+    let warning = warning.or_else(|| unknown_safety(&unread_partitions));
+    (DataReport { at_risk: warning.is_some(), unread_partitions, ..data }, warning)
 }
 
 /// Considers the groups that these volumes write to, or all groups if there are no volumes.

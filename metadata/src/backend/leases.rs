@@ -133,7 +133,7 @@ impl Backend {
         let PartitionLeases { mut report, fenced, held } = lease_report(server);
         report.late_holders.extend(self.partitions.iter().flat_map(|partitions| partitions.late_holders()));
         if !report.late_holders.is_empty() {
-            let volumes = self.service.volumes().unwrap_or_default();
+            let volumes = self.service.volumes_for_labels();
             let names: BTreeMap<String, &[u8]> =
                 volumes.iter().map(|volume| (volume.id.0.to_string(), &volume.name[..])).collect();
             for holder in &mut report.late_holders {
@@ -157,7 +157,7 @@ impl Backend {
         let PartitionLeases { report: LeaseReport { late_holders, .. }, held: mut by_volume, .. } =
             self.lease_report();
         by_volume.extend(self.partitions.iter().flat_map(|partitions| partitions.held_leases()));
-        let volumes = self.service.volumes().unwrap_or_default();
+        let volumes = self.service.volumes_for_labels();
         for of_volume in sessions.chunk_by_mut(|a, b| a.volume == b.volume) {
             let Ok(at) =
                 volumes.binary_search_by(|volume| volume.name[..].cmp(of_volume[0].volume.as_bytes()))

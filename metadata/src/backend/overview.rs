@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use anyhow::bail;
 use daemon::api::Claims;
 use extents::{Group, Slot};
-use namespace::SlotState;
+use namespace::{Answer, Query, SlotState};
 use status::admin::AdminAnswer;
 use status::members::Member;
 use status::overview::{Claim, Health, Overview, Platform, Totals};
@@ -18,7 +18,7 @@ use status::partitions::{PartitionReport, PartitionState};
 use status::problem::Problem;
 use status::volume::VolumeRequest;
 use status::{DiskState, ReplicaState, Report, UpState};
-use types::Redundancy;
+use types::{Redundancy, VolumeId};
 use uuid::Uuid;
 
 use crate::backend::safety::Demand;
@@ -77,7 +77,10 @@ impl Survey {
         let reports = members.iter().filter(|member| !member.silent).flat_map(|member| &member.stats);
         let kept = report.metadata.as_ref().map(|metadata| &metadata.snapshots);
         let mut used_bytes = 0;
-        admin.service.each_volume(|one| used_bytes += if one.is_deleted() { 0 } else { one.used })?;
+        admin
+            .service
+            .each_volume(|one| used_bytes += if one.is_deleted() { 0 } else { one.used })?
+            .accept_gaps();
         let totals = Totals {
             claims: claims.len() as u64,
             unhealthy_claims: claims.iter().filter(|claim| claim.health != Health::Healthy).count() as u64,
@@ -106,20 +109,31 @@ impl Survey {
             _ => bail!("cannot list the volumes: unexpected answer"),
         };
         let mut rows: BTreeMap<_, _> = listed.iter().map(|details| (details.id, None)).collect();
-        self.admin.service.each_volume(|row| {
+        let known = self.admin.service.each_volume(|row| {
             if let Some(wanted) = rows.get_mut(&row.id.0) {
                 *wanted = Some(row.clone());
             }
         })?;
-        let default = Redundancy::copies(self.admin.driver.default_copies());
-        let facts = claims::Facts::new(&self.report, &self.members, &self.groups);
-        let claims = listed.into_iter().filter_map(|details| {
-            let row = rows[&details.id].as_ref()?;
+        // Missing rows are asked for below.
+        known.accept_gaps();
+        let (service, default) =
+            (self.admin.service().await, Redundancy::copies(self.admin.driver.default_copies()));
+        let (facts, mut claims) = (claims::Facts::new(&self.report, &self.members, &self.groups), Vec::new());
+        for mut details in listed {
+            let row = match rows.remove(&details.id).flatten() {
+                Some(row) => row,
+                None => match service.read(Query::Volume { volume: VolumeId(details.id) }).await? {
+                    Answer::Volume(row) => row,
+                    _ => continue,
+                },
+            };
+            let keys = self.admin.service.wrapped_keys(&row).await;
+            details.unread |= keys.is_err();
             let schemes = row.options.redundancies().map(|redundancy| redundancy.unwrap_or(default));
             let schemes: Vec<Redundancy> = schemes.flat_map(|scheme| [scheme, scheme.as_copies()]).collect();
-            Some(facts.claim(details, self.admin.policy_of(row), &schemes))
-        });
-        Ok(claims.collect())
+            claims.push(facts.claim(details, self.admin.policy_of(&row, keys.unwrap_or_default()), &schemes));
+        }
+        Ok(claims)
     }
 }
 

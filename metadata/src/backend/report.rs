@@ -45,6 +45,7 @@ pub async fn placed(
     (data.groups, data.slots_stuck) =
         (all.len() as u64, (backend.driver.stuck_slots() as u64).min(data.slots_absent));
     data.copies_max = demand.most_copies();
+    data.unread_partitions = demand.unread;
     if backend.driver.has(types::Feature::Repacking) {
         data.repacking_waits_for = backend.driver.clients_without_carriers();
     }
@@ -200,7 +201,7 @@ fn data(groups: &[Group], (copies_now, copies): (u64, u64), stats: &placement::P
 
 /// The usage of the volumes that are not deleted, for metrics.
 pub fn usage(backend: &Backend) -> Vec<VolumeUsage> {
-    let volumes = backend.service.volumes().unwrap_or_default();
+    let volumes = backend.service.volumes_for_labels();
     let stored = |id| backend.meter.of(id).map(|size| size.stored_bytes);
     let coverage = backend.volume_backups().map(|registry| registry.coverage()).unwrap_or_default();
     let plans = |id: u32| coverage.get(&id).map_or(0, |coverage| coverage.plans.len() as u64);
@@ -260,7 +261,7 @@ pub fn with_hung_disks(report: Report) -> Report {
 /// The status of the metadata service with the volumes that there are.
 pub fn with_volumes(report: MetadataReport, backend: &Backend) -> MetadataReport {
     let (mut volumes, mut volumes_deleted) = (0, 0);
-    // A service that has stopped has none to report.
+    // A service that has stopped has none to report. `placed` names the partitions whose counts are the last known ones.
     let _ = backend.service.each_volume(|volume| match volume.is_deleted() {
         true => volumes_deleted += 1,
         false => volumes += 1,

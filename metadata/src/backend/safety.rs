@@ -12,6 +12,7 @@ use status::{DataReport, DiskReport, DiskState, UpState};
 use types::{ByteSize, Redundancy, VolumeId, VolumeLocality};
 
 use crate::backend::Backend;
+use crate::partitions::source::Listed;
 
 /// The redundancies that volumes need.
 #[derive(Default)]
@@ -20,8 +21,10 @@ pub(super) struct Demand {
     schemes: BTreeMap<Redundancy, bool>,
     /// The nodes of strict volumes.
     strict_nodes: BTreeSet<String>,
-    /// Whether a change of redundancy is unfinished, so that any group may hold data.
+    /// Whether a change of redundancy is unfinished or a partition is unread, so that any group may hold data.
     converting: bool,
+    /// The partitions whose volumes are not known for certain.
+    pub unread: Vec<u8>,
 }
 
 impl Demand {
@@ -46,7 +49,10 @@ impl Demand {
             let shared = backend.driver.ancestors_of(&in_use).into_values().flatten().collect();
             demand.add_purged(&purged, &shared, default);
         }
-        demand.converting = listed.is_err() || jobs.iter().any(|job| job.kind == JobKind::Redundancy);
+        demand.unread = listed.as_ref().map(Listed::partitions).unwrap_or_default();
+        demand.converting = listed.is_err()
+            || !demand.unread.is_empty()
+            || jobs.iter().any(|job| job.kind == JobKind::Redundancy);
         demand
     }
 
@@ -134,7 +140,8 @@ pub(super) fn judge(
     read_only: Option<String>,
 ) -> (UpState, Vec<Problem>) {
     let warning = at_risk(data, &groups, colocated);
-    data.at_risk = warning.is_some();
+    let unknown = unknown_safety(&data.unread_partitions);
+    data.at_risk = warning.is_some() || unknown.is_some();
     let has_disk = disks.iter().any(|disk| matches!(disk.state, DiskState::Ok | DiskState::Filling));
     let is_cut_off = |group: &mut Group| has_disk && group.place.is_pinned && group.copies_held() == 0;
     let cut_off: Vec<Group> = groups.extract_if(.., is_cut_off).collect();
@@ -150,7 +157,17 @@ pub(super) fn judge(
         Some(why) => (UpState::ReadOnly, Some(Problem::new(Code::MetadataReadOnly, why))),
         None => (UpState::Ready, warning.map(|why| Problem::new(Code::DataAtRisk, why))),
     };
-    (state, problem.into_iter().chain(strict_volumes_away(&cut_off)).collect())
+    (state, problem.into_iter().chain(unknown).chain(strict_volumes_away(&cut_off)).collect())
+}
+
+/// The warning about partitions that cannot be read.
+pub(super) fn unknown_safety(unread: &[u8]) -> Option<Problem> {
+    let message = format!(
+        "the safety of the volumes in metadata partition {} is unknown, because they cannot be read; see `holdfast \
+         metadata partitions`",
+        listed(unread)
+    );
+    (!unread.is_empty()).then(|| Problem::new(Code::DataAtRisk, message))
 }
 
 /// The warning about pinned groups that cannot be read.
@@ -333,6 +350,19 @@ mod tests {
         );
         assert_eq!(judged(Some(group(2, 3, 0)), "ok"), (UpState::Failed, 1, false));
         assert_eq!(judged(None, "away"), (UpState::Failed, 1, false), "no disk works");
+    }
+
+    #[test]
+    fn data_is_not_called_safe_while_a_partition_is_unread() {
+        let judged = |unread_partitions| {
+            let mut data = DataReport { copies: 3, unread_partitions, ..DataReport::default() };
+            let (state, problems) = judge(&mut data, vec![group(1, 3, 3)], &[], 0, None);
+            let is_unknown =
+                problems.iter().any(|problem| problem.message.contains("partition 2 is unknown"));
+            (state, data.at_risk, is_unknown)
+        };
+        assert_eq!(judged(Vec::new()), (UpState::Ready, false, false));
+        assert_eq!(judged(vec![2]), (UpState::Ready, true, true));
     }
 
     #[test]

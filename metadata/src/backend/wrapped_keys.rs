@@ -74,7 +74,7 @@ impl Admin {
         }
     }
 
-    /// The keys come from this node's replicas and may be outdated, which a later `Store` detects.
+    /// The keys may be outdated, which a later `Store` detects. One that cannot be read fails the listing.
     async fn kms_keys_after(
         &self,
         service: &dyn MetaService,
@@ -89,7 +89,7 @@ impl Admin {
             let Some(last) = page.last() else { break };
             after = last.id;
             for volume in page.iter().filter(|volume| volume.holds_data() && volume.options.is_encrypted()) {
-                let Some((wrapped, _)) = self.service.wrapped_keys(volume.id) else { continue };
+                let (wrapped, _) = self.service.wrapped_keys(volume).await?;
                 if volume.options.kms_key().is_some() || KmsWrapped::is_format_of(&wrapped) {
                     keys.push(described(volume, wrapped));
                 }

@@ -88,6 +88,7 @@ async fn exchange(coordinator: &Coordinator, link: &Link, is_ready: bool) -> Res
         grants: sends_grants.then(|| Table::clone(&grants)),
         generation: own.map_or(0, |generation| generation.0),
         is_ready,
+        other_trash: around.replica.running().trash_beside(link.number),
         silences: standings.heard.iter().map(|(node, silence)| (*node, silence.as_millis() as u64)).collect(),
         other_silence: standings.others.as_millis() as u64,
         refused: standings.refused.into_iter().collect(),
@@ -108,7 +109,7 @@ async fn exchange(coordinator: &Coordinator, link: &Link, is_ready: bool) -> Res
     } else {
         changes.note(None);
     }
-    around.service.count_intents(standing.intent_bytes);
+    around.replica.running().note_load(link.number, &standing);
     standing.refusals.iter().for_each(|refusal| around.gate.note(*refusal));
     let lacks_grants = !sends_grants && differs(&standing);
     link.contact.send_modify(|contact| contact.standing = Some((asked, standing)));

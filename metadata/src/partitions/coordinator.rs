@@ -127,7 +127,11 @@ impl Coordinator {
         };
         let (replica, main) = (Arc::clone(replica), Arc::clone(replica));
         let level = move || main.stats().partition.feature_level;
-        let peek = move |partition, query: &_| replica.siblings().peek(partition, query);
+        let peek =
+            move |partition: u8, query: namespace::Query| -> rpc::BoxFuture<Option<namespace::Answer>> {
+                let source = replica.source(partition);
+                Box::pin(async move { source.peek_stale(&query).await })
+            };
         let routes = Routes::new(division, (1..PARTITIONS_MAX).map(link).collect(), peek, level);
         Ok(Prepared { routes, wire, addresses, own, term })
     }
@@ -205,29 +209,36 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Waits until this process's replicas have all that was acknowledged before the call.
-    pub(crate) async fn catch_up(&self) -> Result<(), String> {
-        let began = Instant::now();
+    /// For each partition from 1 on, an index that covers all that was acknowledged before the call. Waits until the replicas of
+    /// those that are not remote have it.
+    pub(crate) async fn catch_up(&self) -> Result<Vec<u64>, String> {
+        let (began, mut indexes) = (Instant::now(), Vec::new());
         for link in self.routes.in_use() {
             let caught_up = async {
                 let mut contact = link.contact.subscribe();
                 let is_new =
                     |now: &super::link::Contact| now.standing.as_ref().is_some_and(|(at, _)| *at > began);
                 let applied = contact.wait_for(is_new).await.ok()?.standing.as_ref()?.1.applied;
-                let siblings = self.around.replica.siblings();
-                while siblings.filled(link.number).is_none_or(|replica| replica.applied() < applied) {
+                let is_behind = || {
+                    let source = self.around.replica.source(link.number);
+                    !source.is_remote() && source.local().is_none_or(|replica| replica.applied() < applied)
+                };
+                while is_behind() {
                     tokio::time::sleep(INTERVAL / 10).await;
                 }
-                Some(())
+                Some(applied)
             };
-            tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await.ok().flatten().ok_or_else(|| {
-                format!(
-                    "the leader's replica of metadata partition {} is not up to date; see `holdfast metadata partitions`",
-                    link.number
-                )
-            })?;
+            let index = tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await.ok().flatten();
+            indexes.push(index.ok_or_else(|| {
+                let number = link.number;
+                let why = match self.around.replica.source(number).is_remote() {
+                    true => format!("metadata partition {number} has no leader"),
+                    false => format!("the leader's replica of metadata partition {number} is not up to date"),
+                };
+                format!("{why}; see `holdfast metadata partitions`")
+            })?);
         }
-        Ok(())
+        Ok(indexes)
     }
 
     pub(super) fn take_successor(&self, partition: u8) -> Option<String> {

@@ -29,6 +29,8 @@ pub(super) struct Briefing {
     pub(super) departed: BTreeSet<u64>,
     /// The address of the replica that should lead the partition.
     pub(super) successor: Option<String>,
+    /// The bytes in the trash of the other partitions, whose volumes use the same disks.
+    pub(super) other_trash: u64,
     /// The version of the nodes' grants. A main leader of release 0.3 has none.
     pub(super) grants_version: Option<GrantsVersion>,
     /// The grants, unless the partition has reported that version.
@@ -55,6 +57,10 @@ pub(super) struct Standing {
     pub(super) fenced: u64,
     /// The bytes of the intents that it has logged since the last answer.
     pub(super) intent_bytes: u64,
+    /// Its log is too full for intents.
+    pub(super) is_log_full: bool,
+    /// The bytes in its trash. A leader of release 0.3 reports none.
+    pub(super) trash_bytes: Option<u64>,
     /// Why it refuses changes that are not essential, if it does.
     pub(super) read_only: Option<String>,
     /// Why it refuses all changes, if it does.

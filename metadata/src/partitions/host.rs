@@ -14,13 +14,14 @@ use identity::{Credentials, Name};
 use meta_client::protocol::Response;
 use namespace::Partitions;
 use parking_lot::Mutex;
-use remote::{Channel, CopyServer, PartitionCall, Replicas};
+use remote::{Channel, CopyServer, PartitionCall, Replicas, ServerCall};
 use rpc::{BoxFuture, Limits, Refused, RefusedCode};
 use tokio::task::JoinHandle;
 use types::ByteSize;
 
 use super::leader::PartitionLeader;
 use super::local;
+use super::source::Answers;
 use crate::{Group, Options, Replica, Service};
 
 /// How often the rows of partition 0 are checked for new partitions.
@@ -40,6 +41,7 @@ pub(crate) struct Host {
     hosted: tokio::sync::Mutex<Option<BTreeMap<u8, Hosted>>>,
     leaders: Arc<Mutex<BTreeMap<u8, Arc<PartitionLeader>>>>,
     copies: Arc<CopyServer>,
+    reads: Arc<Answers>,
 }
 
 enum Hosted {
@@ -66,7 +68,9 @@ impl Host {
         let (data, hosted) = (data.to_owned(), tokio::sync::Mutex::new(Some(BTreeMap::new())));
         let options = Options { used: true, ..options };
         let (leaders, copies) = (Arc::default(), CopyServer::new(Arc::clone(&who)));
-        let host = Arc::new(Host { main, data, address, options, who, hosted, leaders, copies });
+        main.sources().start(&main, &who, &address, options.reads_remotely);
+        let reads = Arc::default();
+        let host = Arc::new(Host { main, data, address, options, who, hosted, leaders, copies, reads });
         host.adjust().await;
         tokio::spawn(keep_adjusting(Arc::downgrade(&host)));
         host
@@ -91,6 +95,11 @@ impl Host {
                 let busy = || Refused { code: RefusedCode::Busy, why: "the replica is not open".into() };
                 replica.ok_or_else(busy)?.answer(call.body).await.map_err(|_| busy())
             });
+        }
+        if let Channel::Server { call: ServerCall::Peek | ServerCall::Freeze | ServerCall::Changed, .. } =
+            call.channel
+        {
+            return self.reads.answer(replica, call);
         }
         // Duplicates of commands that were sent to an earlier leader come over earlier connections.
         let leader = self.leaders.lock().get(&call.partition).cloned();
@@ -126,9 +135,6 @@ impl Host {
         let (Some(hosted), Some(row)) = (hosted.as_mut(), self.main.partitions()) else { return };
         for (partition, withdrawn) in hosted.split_off(&row.wanted) {
             self.withdraw(partition, withdrawn).await;
-        }
-        if row.count > 1 {
-            self.main.share_trash();
         }
         for partition in 1..row.wanted {
             let founding = self.founding(partition, row);

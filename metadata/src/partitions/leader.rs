@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use clock::Clock;
@@ -216,6 +217,7 @@ impl PartitionLeader {
             if known.main_term > Some(term) {
                 return Err(deposed_main_leader());
             }
+            self.replica.running().other_trash.store(briefing.other_trash, Ordering::Relaxed);
             known.take_grants(&mut briefing, &self.gate);
             known.row = known.row.or((briefing.is_ready && known.grants_version.is_some()).then_some(row));
             known.brief(term, received, briefing);
@@ -239,6 +241,8 @@ impl PartitionLeader {
             held,
             fenced: fenced + self.fencing.fenced(),
             intent_bytes,
+            is_log_full: self.service.stats().is_log_full(),
+            trash_bytes: Some(self.replica.running().trash_bytes()),
             read_only: self.service.read_only(),
             out_of_room: self.service.out_of_room(),
             grants_version: Some(grants_version.unwrap_or_default()),

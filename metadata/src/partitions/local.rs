@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use namespace::{Answer, Partitions, Query};
+use namespace::Partitions;
 use parking_lot::Mutex;
 
 use crate::Replica;
 use crate::folder::Folder;
+use crate::running::Running;
 
 /// The directory of a partition's replica, which is laid out like a data directory. It lies inside `meta/`, so that a restore
 /// replaces all partitions with one rename.
@@ -16,16 +17,16 @@ pub(crate) fn directory(data: &Path, partition: u8) -> PathBuf {
     Folder::of(data).path.join("partitions").join(partition.to_string())
 }
 
-/// The open replicas, by partition.
+/// The open replicas, by partition. Any may be missing, so rows are read through a [`Source`](super::source::Source) instead.
 #[derive(Default)]
 pub(crate) struct Siblings(Mutex<BTreeMap<u8, Arc<Replica>>>);
 
 impl Siblings {
-    pub(crate) fn get(&self, partition: u8) -> Option<Arc<Replica>> {
+    pub(super) fn get(&self, partition: u8) -> Option<Arc<Replica>> {
         self.0.lock().get(&partition).cloned()
     }
 
-    pub(crate) fn all(&self) -> Vec<(u8, Arc<Replica>)> {
+    pub(super) fn all(&self) -> Vec<(u8, Arc<Replica>)> {
         self.0.lock().iter().map(|(partition, replica)| (*partition, Arc::clone(replica))).collect()
     }
 
@@ -38,17 +39,29 @@ impl Siblings {
     }
 
     /// The replica of a partition, if it has received that partition's rows. They may be stale.
-    pub(crate) fn filled(&self, partition: u8) -> Option<Arc<Replica>> {
+    pub(super) fn filled(&self, partition: u8) -> Option<Arc<Replica>> {
         self.get(partition).filter(|replica| replica.partitions().is_some_and(|row| row.own == partition))
     }
+}
 
-    /// Answers a query from possibly stale rows.
-    pub(crate) fn peek(&self, partition: u8, query: &Query) -> Option<Answer> {
-        self.filled(partition)?.peek(query)
+impl Running {
+    /// The replicas of other partitions that this process runs, for their upkeep. They need not be all partitions.
+    pub(crate) fn hosted(&self) -> Vec<(u8, Arc<Replica>)> {
+        self.siblings.all()
     }
 }
 
 impl Replica {
+    /// In partition 0, the replicas of the other partitions in this process.
+    pub(super) fn siblings(&self) -> &Siblings {
+        &self.running().siblings
+    }
+
+    /// See [`Running::hosted`].
+    pub(crate) fn hosted(&self) -> Vec<(u8, Arc<Replica>)> {
+        self.running().hosted()
+    }
+
     /// The partitions by this replica's own rows, which may be stale. `None` if they cannot be read now.
     pub(crate) fn partitions(&self) -> Option<Partitions> {
         namespace::partitions(&self.view()).ok().filter(|_| self.failure().is_none())

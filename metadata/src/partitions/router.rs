@@ -18,6 +18,7 @@ use meta_client::{Affinity, MetaFuture, MetaService};
 use namespace::{Answer, Envelope, LeaseRequest, LeaseResponse, Partitions, Query, Reply};
 use parking_lot::Mutex;
 use placement::{Driver, GroupProvisioner};
+use rpc::BoxFuture;
 use types::VolumeId;
 
 use super::link::Link;
@@ -30,20 +31,20 @@ pub(crate) enum Access {
     Driver,
     /// Other background tasks.
     Background,
-    /// Administrators. A partition that is down is read from this process's replica, so that status commands keep working.
+    /// Administrators. A partition that is down is read from any replica, so that status commands keep working.
     Inspection,
     /// Other processes. Their requests may close the sessions of silent nodes.
     Fenced,
 }
 
-type Peek = Box<dyn Fn(u8, &Query) -> Option<Answer> + Send + Sync>;
+type Peek = Box<dyn Fn(u8, Query) -> BoxFuture<Option<Answer>> + Send + Sync>;
 
 /// What all routers of one leadership share.
 pub(super) struct Routes {
     division: Mutex<Partitions>,
     /// For the partitions from 1 on, whether or not they exist.
     links: Vec<Arc<Link>>,
-    /// Answers from this process's replica of a partition.
+    /// Answers for a partition without a leader, from rows that may be stale.
     peek: Peek,
     /// The cluster's feature level.
     level: Box<dyn Fn() -> u32 + Send + Sync>,
@@ -59,7 +60,7 @@ impl Routes {
     pub(super) fn new(
         division: Partitions,
         links: Vec<Arc<Link>>,
-        peek: impl Fn(u8, &Query) -> Option<Answer> + Send + Sync + 'static,
+        peek: impl Fn(u8, Query) -> BoxFuture<Option<Answer>> + Send + Sync + 'static,
         level: impl Fn() -> u32 + Send + Sync + 'static,
     ) -> Arc<Routes> {
         let (layout, naming, turn) = Default::default();

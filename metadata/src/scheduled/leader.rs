@@ -14,6 +14,7 @@ use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::backup::{BackupRequest, ProtectedBackup};
 use types::Feature;
 
+use crate::partitions::source::Need;
 use crate::protection::record::{self, Record};
 use crate::{Head, Replica};
 
@@ -45,22 +46,27 @@ fn peek<T>(replica: &Replica, (query, parse): Lookup<T>) -> Option<T> {
 }
 
 impl Leader {
-    /// Has a backup opened, and waits until all of this replica's rows include that. Earlier rows may name data that is not held.
-    pub(super) async fn begin(&self, replica: &Replica, taken: u64) -> anyhow::Result<()> {
+    /// Has a backup opened, and waits until all partitions have that. Returns an index from which each one from 1 on has it:
+    /// earlier rows may name data that is not held.
+    pub(super) async fn begin(&self, replica: &Replica, taken: u64) -> anyhow::Result<Vec<u64>> {
         let begun = self.ask(replica, BackupRequest::Begin { taken }).await?;
         let id = begun.first().context("the leader's answer names no backup")?.id;
-        let has_it = |one: &Replica| {
-            peek(one, namespace::lookup_backup_holds()).is_some_and(|holds| holds.backups.contains_key(&id))
-        };
-        let is_current = || {
-            let mut others = 1..replica.partitions().map_or(1, |row| row.count);
-            has_it(replica)
-                && others.all(|number| replica.siblings().filled(number).is_some_and(|one| has_it(&one)))
-        };
+        let (query, parse) = namespace::lookup_backup_holds();
+        let has_it = |answer: &Answer| matches!(answer, Answer::Rows(rows) if parse(rows).is_ok_and(|holds| holds.backups.contains_key(&id)));
         let caught_up = async {
-            while !is_current() {
+            while !replica.peek(&query).is_some_and(|answer| has_it(&answer)) {
                 tokio::time::sleep(POLL / 10).await;
             }
+            let mut indexes = Vec::new();
+            for source in super::others(replica).collect::<Vec<_>>() {
+                indexes.push(loop {
+                    match source.peek(Need::LED, &query).await {
+                        Ok(answer) if has_it(&answer.value) => break answer.index,
+                        _ => tokio::time::sleep(POLL / 10).await,
+                    }
+                });
+            }
+            indexes
         };
         tokio::time::timeout(PATIENCE, caught_up).await.context("this replica lags behind the leader")
     }

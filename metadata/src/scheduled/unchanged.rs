@@ -1,37 +1,55 @@
 //! Tells whether the last backup is still current, without reading any rows.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use types::Nanos;
 
 use super::leader;
+use crate::partitions::source::{Need, Unread};
 use crate::{Head, Replica};
 
 /// Even an idle cluster gets a new backup after this time, so that none depends on one old file.
 const CURRENT_FOR: Duration = Duration::from_secs(86_400);
 
-/// The last entry that each partition of a replica had applied at some time, by partition.
-pub(crate) struct Positions(Vec<u64>);
-
-impl Positions {
-    /// Take them before the rows are frozen. A change in between then only causes one more backup.
-    pub(crate) fn of(replica: &Arc<Replica>) -> Positions {
-        Positions(partitions(replica).map(|one| one.map_or(0, |one| one.visible())).collect())
-    }
-
-    /// Whether no row that a restore needs has changed since.
-    pub(crate) fn are_current(&self, replica: &Arc<Replica>) -> bool {
-        let mut before = self.0.iter();
-        partitions(replica)
-            .all(|one| one.zip(before.next()).is_some_and(|(one, before)| one.last_change() <= *before))
-    }
+/// The last entry that each partition had applied at some time.
+pub(crate) struct Positions {
+    main: u64,
+    /// For the partitions from 1 on.
+    others: Vec<u64>,
 }
 
-fn partitions(replica: &Arc<Replica>) -> impl Iterator<Item = Option<Arc<Replica>>> {
-    let others = 1..replica.partitions().map_or(1, |row| row.count);
-    std::iter::once(Some(Arc::clone(replica))).chain(others.map(|number| replica.siblings().filled(number)))
+impl Positions {
+    /// Take them before the rows are frozen. A change in between then only causes one more backup. Those of the partitions from 1
+    /// on are `at_least` these.
+    pub(crate) async fn of(replica: &Replica, at_least: &[u64]) -> Result<Positions, Unread> {
+        let mut others = Vec::new();
+        for source in super::others(replica).collect::<Vec<_>>() {
+            let index = at_least.get(others.len()).copied().unwrap_or(0);
+            others.push(source.last_change(Need { index, ..Need::LED }).await?.index.max(index));
+        }
+        Ok(Positions { main: replica.visible(), others })
+    }
+
+    /// What the replicas that are frozen must have, which need not be those that were asked.
+    pub(super) fn needs(&self) -> Vec<Need> {
+        self.others.iter().copied().map(Need::index).collect()
+    }
+
+    /// Whether it is certain that no row that a restore needs has changed since.
+    pub(crate) async fn are_current(&self, replica: &Replica) -> bool {
+        let sources: Vec<_> = super::others(replica).collect();
+        if sources.len() != self.others.len() || replica.last_change() > self.main {
+            return false;
+        }
+        for (source, index) in sources.iter().zip(&self.others) {
+            let last = source.last_change(Need { index: *index, ..Need::LED }).await;
+            if !last.is_ok_and(|last| last.value <= *index) {
+                return false;
+            }
+        }
+        true
+    }
 }
 
 /// The length and the modification time of a file. They show that something has damaged a backup, without reading it.
@@ -55,13 +73,13 @@ pub(super) struct Written {
 
 impl Written {
     /// Whether a new backup would be no better. It would be if this one has lost its protection, or the data kept for it.
-    pub(super) fn is_current(&self, replica: &Arc<Replica>, now: Nanos) -> bool {
+    pub(super) async fn is_current(&self, replica: &Replica, now: Nanos) -> bool {
         let is_protected = || {
             let records = leader::records(replica);
             records.iter().any(|record| record.taken == self.head.taken() && record.fault.is_none())
         };
         Duration::from_nanos(now.0.abs_diff(self.head.made.0)) < CURRENT_FOR
-            && self.positions.are_current(replica)
+            && self.positions.are_current(replica).await
             && (!leader::has_protection(replica) || is_protected())
     }
 }

@@ -17,6 +17,11 @@ pub(super) async fn delete(server: &Server, target: &VolumeTarget, yes: bool) ->
     let Some(volume) = find(server, name).await?.filter(|_| !name.contains('~')) else {
         bail!("volume {name} does not exist; {} shows the volumes", server.command("volume list"));
     };
+    ensure!(
+        !volume.unread,
+        "cannot delete volume {name} while its metadata partition cannot be read; see {}",
+        server.command("metadata partitions")
+    );
     if !yes {
         ensure!(
             volume.mounted_on.is_empty(),

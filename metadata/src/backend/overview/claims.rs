@@ -122,6 +122,12 @@ impl<'a> Facts<'a> {
                 Health::Failed,
                 Problem::new(Code::PartitionUnavailable, message).about(details.partition),
             ));
+        } else if details.unread || self.report.data.unread_partitions.contains(&details.partition) {
+            let message = format!("its metadata partition {} cannot be read", details.partition);
+            problems.push((
+                Health::Unknown,
+                Problem::new(Code::PartitionUnavailable, message).about(details.partition),
+            ));
         }
         let (health, problems) = verdict(problems);
         let reported = || mounts.iter().flat_map(|mount| &mount.stats);

@@ -61,6 +61,7 @@ pub(super) fn all(report: &Report, members: &[Member], groups: &[Copies], claims
         match data_obstacle(&node, &drained, &groups)
             .or_else(|| quorum_obstacle(&node, replicas, has_unknown_replica))
             .or_else(|| partition_obstacle(&node, partitions(report), has_unknown_replica))
+            .or_else(|| unread_obstacle(&node, report))
         {
             Some(why) => Node { can_turn_off: false, turn_off_note: Some(why.to_owned()), ..node },
             None => node,
@@ -151,6 +152,13 @@ fn data_obstacle(node: &Node, drained: &BTreeSet<&Uuid>, groups: &[&Copies]) -> 
             .filter(|own| own.state == NodeState::Draining)
             .map(|_| "its drain has not finished")
     }
+}
+
+/// Any disk may hold data of the volumes that cannot be read.
+fn unread_obstacle(node: &Node, report: &Report) -> Option<&'static str> {
+    (!report.data.unread_partitions.is_empty() && !node.disks.is_empty()).then_some(
+        "it is unknown which volumes need it, because a metadata partition cannot be read; see `holdfast metadata partitions`",
+    )
 }
 
 fn quorum_obstacle(

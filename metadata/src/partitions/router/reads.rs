@@ -1,7 +1,6 @@
 //! Queries about several partitions.
 
 use std::collections::BTreeMap;
-use std::future::ready;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::{select_all, try_join_all};
@@ -49,11 +48,14 @@ impl Router {
     }
 
     fn read_in(&self, partition: u8, query: Query) -> MetaFuture<Answer> {
-        if self.access == Access::Inspection
-            && !self.routes.is_up(partition)
-            && let Some(answer) = (self.routes.peek)(partition, &query)
-        {
-            return Box::pin(ready(Ok(answer)));
+        if self.access == Access::Inspection && !self.routes.is_up(partition) {
+            let router = self.clone();
+            return Box::pin(async move {
+                match (router.routes.peek)(partition, query.clone()).await {
+                    Some(answer) => Ok(answer),
+                    None => router.of(partition).read(query).await,
+                }
+            });
         }
         self.of(partition).read(query)
     }
@@ -89,23 +91,19 @@ impl Router {
         failure.map_or(Ok(None), Err)
     }
 
-    /// A list of volumes. Those of a partition that is down come from this process's replica, except as [`Access::Driver`] says.
+    /// A list of volumes. Those of a partition that is down are the last known ones, except as [`Access::Driver`] says.
     async fn list(&self, query: Query) -> Result<Answer, CallError> {
         let query = &query;
         let lists = try_join_all(self.partitions().map(|partition| async move {
-            let stale = || (self.routes.peek)(partition, query);
-            let instead = || match (self.access, query) {
-                (Access::Driver, Query::Volumes) => stale().or(Some(Answer::Volumes(Vec::new()))),
-                (Access::Driver, _) => None,
-                _ => stale(),
-            };
             if !self.routes.is_up(partition)
-                && let Some(answer) = instead()
+                && let Some(answer) = self.stale_list(partition, query).await
             {
                 return Ok(answer);
             }
             match self.of(partition).read(query.clone()).await {
-                Err(error) if !self.routes.is_up(partition) => instead().ok_or(error),
+                Err(error) if !self.routes.is_up(partition) => {
+                    self.stale_list(partition, query).await.ok_or(error)
+                }
                 answer => answer,
             }
         }));
@@ -121,6 +119,15 @@ impl Router {
             all.sort_by(|one, other| one.name.cmp(&other.name));
         }
         Ok(Answer::Volumes(all))
+    }
+
+    async fn stale_list(&self, partition: u8, query: &Query) -> Option<Answer> {
+        let stale = || (self.routes.peek)(partition, query.clone());
+        match (self.access, query) {
+            (Access::Driver, Query::Volumes) => stale().await.or(Some(Answer::Volumes(Vec::new()))),
+            (Access::Driver, _) => None,
+            _ => stale().await,
+        }
     }
 
     /// The backup plans of all partitions. It fails if one is down.

@@ -43,9 +43,9 @@ impl Cluster {
         let links: Vec<Arc<Link>> = (1..PARTITIONS_MAX).map(link).collect();
         links.iter().for_each(|link| link.set_phase(Phase::Up));
         let replicas = parts.clone();
-        let peek = move |partition: u8, query: &Query| {
-            let answer = replicas[usize::from(partition)].read(query.clone());
-            futures_util::FutureExt::now_or_never(answer)?.ok().filter(|_| has_replicas)
+        let peek = move |partition: u8, query: Query| -> rpc::BoxFuture<Option<Answer>> {
+            let answer = replicas[usize::from(partition)].read(query);
+            Box::pin(async move { answer.await.ok().filter(|_| has_replicas) })
         };
         Cluster { routes: Routes::new(row, links, peek, move || level), parts, old }
     }

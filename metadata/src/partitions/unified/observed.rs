@@ -18,6 +18,7 @@ use crate::Replica;
 use crate::backup::Backup;
 use crate::changed_keys::ChangedRows;
 use crate::partitions::Coordinator;
+use crate::partitions::source::Frozen;
 
 /// A leader that has lacked a partition's replica for this long lets a complete replica lead.
 const INCOMPLETE_MAX: Duration = Duration::from_secs(20);
@@ -98,11 +99,11 @@ impl Observed {
         let mut others = Vec::new();
         for partition in 1..self.count() {
             let replica = self.replica(partition).ok_or_else(|| CallError::Lost(no_replica(partition)))?;
-            others.push(replica.unconfirmed().freeze(cluster, made)?.1);
+            others.push(Box::new(replica.unconfirmed().freeze(cluster, made)?.1) as Frozen);
         }
         let (head, main) = self.coordinator.around.service.freeze(cluster, made)?;
         self.check()?;
-        Ok(Backup::of_point(head, std::iter::once(main).chain(others).collect()))
+        Ok(Backup::of_point(head, std::iter::once(Box::new(main) as Frozen).chain(others).collect()))
     }
 
     /// The rows that each partition has changed since a cut, by partition; `None` unless all are known.
@@ -209,7 +210,7 @@ impl Replicas for Observed {
 
     fn catch_up(&self) -> MetaFuture<()> {
         let coordinator = Arc::clone(&self.coordinator);
-        Box::pin(async move { coordinator.catch_up().await.map_err(CallError::Lost) })
+        Box::pin(async move { coordinator.catch_up().await.map(drop).map_err(CallError::Lost) })
     }
 
     fn restored(&self) -> Result<u32, CallError> {

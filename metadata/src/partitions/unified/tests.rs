@@ -105,8 +105,11 @@ impl Cluster {
         let link = |number: u8| Link::new(number, |_| parts[usize::from(number)].clone());
         let links: Vec<Arc<Link>> = (1..PARTITIONS_MAX).map(link).collect();
         links.iter().for_each(|link| link.set_phase(Phase::Up));
-        let unified =
-            Unified::new(parts[0].clone(), &Routes::new(row, links, |_, _| None, || 2), copies.clone());
+        let unified = Unified::new(
+            parts[0].clone(),
+            &Routes::new(row, links, |_, _| Box::pin(std::future::ready(None)), || 2),
+            copies.clone(),
+        );
         let volumes = [0, 1, 2].map(|at| parts[at].create_volume(&format!("v{at}"), 1));
         Cluster { copies, unified, volumes }
     }

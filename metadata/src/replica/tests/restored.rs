@@ -41,7 +41,7 @@ async fn empty_replicas_join_the_restored_one_in_a_new_generation() {
         backup.extend(part);
         Ok(())
     };
-    follower.backup([7; 16], Nanos(5)).unwrap().write(&mut out).unwrap();
+    follower.unconfirmed().backup([7; 16], Nanos(5)).unwrap().write(&mut out).unwrap();
     make(&[&a, &b, &c], "forgotten").await;
     let old = a.generation().unwrap();
     drop((ALL.map(|name| wire.stop(name)), a, b, c));

@@ -19,18 +19,18 @@ async fn only_rows_that_a_restore_needs_outdate_a_backup() {
     change(PlacementChange::RaiseLevel { level: 1 }).await;
     change(PlacementChange::RaiseLevel { level: 2 }).await;
 
-    let before = Positions::of(&replica);
+    let before = Positions::of(&replica, &[]).await.unwrap();
     for key in ["backup/1", "sweep", "scrub/progress"] {
         change(record(key)).await;
     }
     change(PlacementChange::Backups(namespace::BackupChange::Open(1))).await;
-    assert!(before.are_current(&replica));
+    assert!(before.are_current(&replica).await);
     change(record("scrub/settings")).await;
-    assert!(!before.are_current(&replica));
+    assert!(!before.are_current(&replica).await);
 
-    let before = Positions::of(&replica);
-    assert!(before.are_current(&replica));
+    let before = Positions::of(&replica, &[]).await.unwrap();
+    assert!(before.are_current(&replica).await);
     make(&[&replica], "new").await;
-    assert!(!before.are_current(&replica));
+    assert!(!before.are_current(&replica).await);
     wire.stop("a");
 }
