@@ -112,9 +112,6 @@ impl GroupState {
 
     /// The voters after the next step of the move.
     fn moved(&self, voters: &BTreeSet<u64>, target: &Target) -> Option<BTreeSet<u64>> {
-        if target.is_paused {
-            return None;
-        }
         let arriving: Vec<u64> =
             self.vacancies(target).into_iter().map(|(_, learner)| learner).collect::<Option<_>>()?;
         let is_leaving = |id: &u64| self.members.nodes.get(id).is_some_and(|at| target.excludes(at));

@@ -31,8 +31,6 @@ pub struct Roster {
     pub serial: u64,
     /// The addresses of the committed target.
     pub target: Vec<String>,
-    /// Whether the committed target is paused. No swap is under way then.
-    pub is_paused: bool,
     /// The addresses of the voters.
     pub voters: Vec<String>,
     /// The addresses of the target that have neither a voter nor a learner that has caught up. No voter is swapped until
@@ -53,7 +51,7 @@ impl<R: RowStore> Partition<R> {
     /// The roster, if this replica leads and its members are not changing.
     pub fn roster(&self) -> Option<Roster> {
         self.leads.standing().borrow().leads?;
-        // The target is read first, so that any change that began before it was paused is seen.
+        // The target is read first, so that any change that began under an earlier one is seen.
         let target = namespace::target(&self.rows.view()).ok()?;
         let is_changing = self.leads.is_changing();
         let Applied { position, members: committed } = self.rows.applied();
@@ -108,7 +106,6 @@ fn describe(group: &GroupState, target: &Target, at: Position) -> Roster {
         ids: nodes.keys().copied().collect(),
         serial: target.serial,
         target: target.addresses.clone(),
-        is_paused: target.is_paused,
         voters: nodes.iter().filter(|(id, _)| group.members.votes(**id)).map(|(_, at)| at.clone()).collect(),
         waits_for: unready.map(|(address, _)| address.clone()).collect(),
         leaving: nodes.values().filter(|at| target.excludes(at)).cloned().collect(),

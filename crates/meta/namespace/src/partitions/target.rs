@@ -23,10 +23,8 @@ pub struct Target {
     pub serial: u64,
     /// The addresses of three or five servers. With none, any replica may join, and none has to leave.
     pub addresses: Vec<String>,
-    /// No voter is swapped or removed for now. Learners still join and catch up.
-    pub is_paused: bool,
 }
-wire_struct!(Target { serial, addresses, is_paused });
+wire_struct!(Target { serial, addresses });
 
 impl Target {
     /// Whether a replica at this address has to leave.

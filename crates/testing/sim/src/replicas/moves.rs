@@ -1,4 +1,4 @@
-//! Worlds in which a group moves between two sets of machines, with pauses, reversals and a fault at each step.
+//! Worlds in which a group moves between two sets of machines, with reversals and a fault at each step.
 //!
 //! Every machine always runs a replica, so blank ones keep asking to join. A machine deletes its replica when a roster
 //! allows that, and it gets rosters of any age. `audit.rs` has what must hold meanwhile.
@@ -35,12 +35,11 @@ const DELETED: &str = "fault after a deletion";
 
 const MOVE: &str = "move completed";
 const REVERSAL: &str = "move reversed";
-const PAUSE: &str = "move paused";
 const EMPTIED: &str = "voter emptied";
 
 /// What a sufficient number of worlds includes.
-pub const EVENTS: [&str; 11] =
-    [TARGET, JOINED, JOINT, SWAPPED, HANDOVER, LAST_SWAP, DELETED, MOVE, REVERSAL, PAUSE, EMPTIED];
+pub const EVENTS: [&str; 10] =
+    [TARGET, JOINED, JOINT, SWAPPED, HANDOVER, LAST_SWAP, DELETED, MOVE, REVERSAL, EMPTIED];
 
 /// Runs worlds from `seed` on until about `points` messages and machines had a fault, or a promise was broken.
 pub fn run(seed: u64, points: u64) -> Report {
@@ -91,7 +90,7 @@ impl Moves<'_> {
         let client = Client::new(&self.world, CLIENTS);
         let work = self.world.start_work(client.prepare().await);
         client.call(change(PlacementChange::RaiseLevel { level: FEATURE_LEVEL })).await;
-        self.send((draw() % 2) as usize, false);
+        self.send((draw() % 2) as usize);
         client.call(change(PlacementChange::Target(self.target.clone()))).await;
         self.world.mend();
 
@@ -144,9 +143,9 @@ impl Moves<'_> {
     }
 
     /// Sends a new target. It is repeated until it is answered, so it may arrive after a later one.
-    fn send(&mut self, set: usize, is_paused: bool) {
+    fn send(&mut self, set: usize) {
         let addresses = self.world.addresses[set * self.size..][..self.size].to_vec();
-        (self.set, self.target) = (set, Target { serial: self.target.serial + 1, addresses, is_paused });
+        (self.set, self.target) = (set, Target { serial: self.target.serial + 1, addresses });
         let (client, target) = (Client::new(&self.world, CLIENTS), self.target.clone());
         spawn(async move { drop(client.call(change(PlacementChange::Target(target))).await) });
     }
@@ -156,14 +155,11 @@ impl Moves<'_> {
         self.rosters.last().filter(|roster| roster.serial == self.target.serial)
     }
 
-    /// Now and then ends a pause, or begins the next move.
+    /// Now and then begins the next move.
     fn plan(&mut self) {
-        let Some(is_complete) = self.current().map(Roster::is_complete) else { return };
-        if self.target.is_paused && draw().is_multiple_of(16) {
-            self.send(self.set, false);
-        } else if is_complete && draw().is_multiple_of(8) {
+        if self.current().is_some_and(Roster::is_complete) && draw().is_multiple_of(8) {
             self.count(MOVE);
-            self.send(1 - self.set, false);
+            self.send(1 - self.set);
         }
     }
 
@@ -195,7 +191,6 @@ impl Moves<'_> {
         self.audit.check(&self.world.machines)?;
         let leader = self.world.leader().and_then(|at| self.world.net.at(&self.world.addresses[at]));
         let Some(roster) = leader.and_then(|partition| partition.roster()) else { return Ok(false) };
-        self.audit.check_pause(&roster, &self.target)?;
         let is_new = self.rosters.last().is_none_or(|last| last.serial < roster.serial);
         self.rosters.push(roster);
         Ok(is_new)
@@ -227,7 +222,7 @@ impl Moves<'_> {
         self.audit.check(&self.world.machines)?;
         let any = draw() as usize % self.world.machines.len();
         let (leader, arriving) = (self.world.leader().unwrap_or(any), self.set * self.size + any % self.size);
-        match draw() % 12 {
+        match draw() % 11 {
             0..=2 => self.world.machines[leader].crash(),
             3 | 4 => self.world.machines[arriving].crash(),
             5 => self.world.machines[any].crash(),
@@ -235,11 +230,7 @@ impl Moves<'_> {
             7 => self.world.net.cut(&BTreeSet::from([self.world.addresses[leader].clone()])),
             8 | 9 => {
                 self.count(REVERSAL);
-                self.send(1 - self.set, false);
-            }
-            10 => {
-                self.count(PAUSE);
-                self.send(self.set, true);
+                self.send(1 - self.set);
             }
             _ => {
                 if let Some(at) = self.audit.spare_voter(&self.world.machines) {
@@ -254,7 +245,6 @@ impl Moves<'_> {
 
     /// Without faults the move ends, and the machines of the other set may delete their replicas.
     async fn finish_move(&mut self) -> Result<(), String> {
-        self.send(self.set, false);
         let late = self.world.clock.elapsed() + AGREE_WITHIN;
         loop {
             sleep(Duration::from_millis(100)).await;

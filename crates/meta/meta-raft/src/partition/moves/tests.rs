@@ -25,7 +25,7 @@ fn group(words: &str) -> GroupState {
 }
 
 fn target(addresses: &str) -> Target {
-    Target { serial: 1, addresses: addresses.chars().map(String::from).collect(), is_paused: false }
+    Target { serial: 1, addresses: addresses.chars().map(String::from).collect() }
 }
 
 /// The next step toward the addresses `d`, `e` and `f`.
@@ -61,14 +61,12 @@ fn a_group_of_another_size_ends_with_that_of_the_target() {
 }
 
 #[test]
-fn a_pause_stops_swaps_but_not_repairs() {
-    let paused = Target { is_paused: true, ..target("def") };
-    assert_eq!(group("A B C d e f").next(&paused), None);
-    assert_eq!(group("A B C? c d e f").next(&paused), Some(SetVoters([1, 2, 4].into())));
-    assert_eq!(group("A B C c").next(&paused), None, "the voter still responds");
-    let mut joint = group("A B C d e f");
+fn an_emptied_voter_is_replaced_and_a_begun_swap_completed_while_a_move_waits() {
+    assert_eq!(next("A B C? c d"), Some(SetVoters([1, 2, 4].into())));
+    assert_eq!(next("A B C c d"), None, "the voter still responds");
+    let mut joint = group("A B C d");
     joint.members.configs.push([1, 3, 4].into());
-    assert_eq!(joint.next(&paused), Some(SetVoters([1, 3, 4].into())));
+    assert_eq!(joint.next(&target("def")), Some(SetVoters([1, 3, 4].into())));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::{
 };
 
 fn at(serial: u64, addresses: &[&str]) -> Target {
-    Target { serial, addresses: addresses.iter().map(|one| (*one).into()).collect(), is_paused: false }
+    Target { serial, addresses: addresses.iter().map(|one| (*one).into()).collect() }
 }
 
 fn set(target: Target) -> Command {
@@ -63,11 +63,8 @@ fn a_target_is_in_no_backup_and_ends_with_a_recovery() {
 
 #[test]
 fn the_command_has_its_documented_bytes() {
-    let envelope = Envelope { slot: None, command: set(Target { is_paused: true, ..at(7, &["ab"]) }) };
+    let envelope = Envelope { slot: None, command: set(at(7, &["ab"])) };
     let bytes = encode_envelope(&envelope);
-    assert!(
-        bytes.ends_with(&[36, 7, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 2, 0, 0, 0, b'a', b'b', 1]),
-        "{bytes:?}"
-    );
+    assert!(bytes.ends_with(&[36, 7, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 2, 0, 0, 0, b'a', b'b']), "{bytes:?}");
     assert_eq!(decode_envelope(&bytes), Ok(envelope));
 }

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use meta_raft::{Members, Roster, draw};
-use namespace::Target;
+use meta_raft::{Members, draw};
 
 use crate::replicas::machine::Machine;
 
@@ -18,8 +17,6 @@ pub struct Audit {
     founders: BTreeSet<u64>,
     /// The replicas that were deleted because of a roster.
     deleted: BTreeSet<u64>,
-    /// The serial number of the last pause, and the addresses of the voters in its first roster.
-    paused: Option<(u64, BTreeSet<String>)>,
 }
 
 impl Audit {
@@ -58,20 +55,6 @@ impl Audit {
         match machines.iter().find(is_early) {
             Some(one) => Err(format!("{} became a voter before it had caught up", one.address)),
             None => Ok(()),
-        }
-    }
-
-    /// While the last `target` is a pause that a roster has confirmed, the voters keep their addresses.
-    pub fn check_pause(&mut self, roster: &Roster, target: &Target) -> Result<(), String> {
-        if !roster.is_paused || roster.serial != target.serial {
-            return Ok(());
-        }
-        let now: (u64, BTreeSet<String>) = (roster.serial, roster.voters.iter().cloned().collect());
-        match self.paused.replace(now.clone()) {
-            Some(before) if before.0 == now.0 && before != now => {
-                Err(format!("the voters changed during a pause, from {:?} to {:?}", before.1, now.1))
-            }
-            _ => Ok(()),
         }
     }
 
