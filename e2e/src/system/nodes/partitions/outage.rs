@@ -12,10 +12,10 @@ use super::{
     until, write_set,
 };
 
-const STOPPED: u8 = CODED;
+pub(super) const STOPPED: u8 = CODED;
 
 /// Where a replica has the log of the stopped partition, and where that is hidden.
-fn logs(lab: &Lab, name: &str) -> anyhow::Result<(PathBuf, PathBuf)> {
+pub(super) fn logs(lab: &Lab, name: &str) -> anyhow::Result<(PathBuf, PathBuf)> {
     let log = lab.data(name)?.join(format!("meta/partitions/{STOPPED}/meta/raft.log"));
     Ok((log.clone(), log.with_extension("hidden")))
 }
@@ -75,8 +75,13 @@ fn while_stopped(lab: &mut Lab) -> anyhow::Result<()> {
         write_set(&lab.mount(client(partition)), "meanwhile")?;
     }
     until(DEADLINE, "the end of a rebuild", || {
-        Ok(data(lab, "filled_bytes")?.as_u64() > Some(before) && data(lab, "at_risk")? == false)
+        let is_whole = data(lab, "slots_absent")? == 0 && data(lab, "slots_filling")? == 0;
+        Ok(data(lab, "filled_bytes")?.as_u64() > Some(before) && is_whole)
     })?;
+    ensure!(
+        data(lab, "at_risk")? == true && data(lab, "unread_partitions")? == serde_json::json!([STOPPED]),
+        "the volumes of the stopped partition are called safe"
+    );
     println!("nodes: {} bytes were rebuilt while a partition was stopped", data(lab, "filled_bytes")?);
 
     let mut doctor = Command::new(tree::holdfast());
