@@ -51,6 +51,7 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("nodes::redundancy", Full, nodes::redundancy::run),
         suite("nodes::restore", Full, nodes::restore::run),
         suite("nodes::partitions", Full, nodes::partitions::run),
+        suite("nodes::remote-reads", Full, nodes::partitions::remote::run),
         suite("nodes::revoked", Full, nodes::revoked::run),
         suite("nodes::metadata-space", Full, nodes::metadata_space::run),
         suite("nodes::hung-disks", Full, nodes::hung_disks::run),

@@ -4,6 +4,7 @@ mod damage;
 mod features;
 mod outage;
 mod procedures;
+pub mod remote;
 mod work;
 
 use std::fs;
@@ -50,12 +51,21 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         ("a scheduled backup restores the volumes of every partition", procedures::restore),
         ("two replicas that lead partitions are removed", procedures::remove),
     ];
-    let dir = run.scratch("partitions")?.join("lab");
-    let tuning = "cold_ms=1000".to_owned();
+    run_cases(run, tally, "partitions", "cold_ms=1000", &cases)
+}
+
+fn run_cases(
+    run: &Run,
+    tally: &mut Tally,
+    scratch: &str,
+    tuning: &str,
+    cases: &[(&str, Case)],
+) -> anyhow::Result<()> {
+    let (dir, tuning) = (run.scratch(scratch)?.join("lab"), tuning.to_owned());
     let shape = Shape { metadata: 3, clients: 1, plain_disks: true, tuning, ..Shape::for_tests() };
     let mut lab = Lab::start(&dir, &tree::holdfast(), &shape)?;
     let logs = || format!("with seed {}; logs are in {}", run.seed, dir.display());
-    for (name, case) in cases {
+    for &(name, case) in cases {
         if !tally.prerequisite("nodes", name, || case(run, &mut lab).with_context(logs)) {
             return Ok(());
         }

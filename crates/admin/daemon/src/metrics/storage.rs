@@ -72,7 +72,7 @@ fn readability(gauges: &mut Gauges<'_>, report: &Report) {
     gauges.each("data_damaged_snapshots", help, None, "groups", &checked, |one| all(one.damaged_snapshots));
     gauges.each(
         "data_at_risk",
-        "1 if files lack copies or have two copies on one node",
+        "1 if files lack copies or have two copies on one node, or a metadata partition cannot be read",
         None,
         "groups",
         &data,

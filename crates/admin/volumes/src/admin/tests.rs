@@ -11,6 +11,7 @@ use super::{FixedSizes, InstallationInfo, VolumeAdmin};
 use crate::lifecycle::Volumes;
 
 mod block;
+mod unread;
 
 const MIB: u64 = 1 << 20;
 
