@@ -5,6 +5,7 @@
 //! | `metadata` | whether the facts are complete, the quorum, backups |
 //! | `replica_lag` | metadata replicas that do not catch up |
 //! | `metadata_disks` | slow and hung disks under the metadata |
+//! | `metadata_load` | partitions whose leader is the limit, and the setting to raise |
 //! | `data` | copies, disks, space, corruption |
 //! | `readability` | files and snapshots that cannot be read; data below its policy |
 //! | `placement` | data on the wrong node or class; classes and nodes that are too full for their volumes |
@@ -40,6 +41,7 @@ mod leases;
 mod memory;
 mod metadata;
 mod metadata_disks;
+mod metadata_load;
 mod node_access;
 mod nodes;
 mod outages;
@@ -104,6 +106,7 @@ pub const CHECKS: &[Check] = &[
     everywhere(INCOMPLETE, metadata::api),
     everywhere("replica-lag", replica_lag::stuck),
     everywhere("metadata-disks", metadata_disks::disks),
+    everywhere("metadata-load", metadata_load::load),
     everywhere("stretch", stretch::stretch),
     everywhere("copies", data::copies),
     everywhere("readability", readability::readability),

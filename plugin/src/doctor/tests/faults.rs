@@ -140,6 +140,12 @@ pub const ALL: &[Fault] = &[
         w.metadata().replicas[2].lag = parsed(json!({"state": "receiving", "seconds": 30, "transfers": 3}));
         w.metadata().replicas[2].short_of_space = true;
     }),
+    ("metadata-load Hint [db]", "cluster.metadata.partitions=3", |w| load(w, 2, &[(80, 0)])),
+    ("metadata-load Hint [db]", "cluster.metadata.partitions=4", |w| load(w, 2, &[(90, 5), (79, 0)])),
+    ("metadata-load Hint [db]", "holdfast top", |w| load(w, 1, &[(95, 0)])),
+    ("metadata-load Hint [db]", "holdfast top", |w| load(w, 2, &[(95, 0), (5, 0)])),
+    ("metadata-load Hint [db]", "cluster.metadata.servers=6", |w| load(w, 2, &[(50, 40), (30, 20)])),
+    ("metadata-load Hint [db]", "holdfast metadata partitions", |w| load(w, 2, &[(50, 40), (5, 0)])),
     ("metadata-disks Warning [db web]", "ssh n1 iostat", |w| {
         w.metadata().replicas[1].disk = parsed(json!({"node": "n1", "state": "slow"}))
     }),
@@ -530,4 +536,20 @@ fn fill_ssd(w: &mut World, options: serde_json::Value) {
 pub fn small_writes(world: &mut World) {
     world.mount().strict_writes =
         parsed(json!([{"writes": 600, "bufferable": 600, "waiting_ms": 15_000, "files": [[1, 600]]}]));
+}
+
+/// Partitions with so many volumes each, whose leaders run and wait for a core so many percent of the time.
+fn load(world: &mut World, volumes: u64, percents: &[(u8, u8)]) {
+    let (mut loads, mut all) = (Vec::new(), Vec::new());
+    for (number, (running, waiting)) in percents.iter().enumerate() {
+        loads.push(json!({"partition": number, "running_percent": running, "waiting_percent": waiting}));
+        all.push(
+            json!({"number": number, "state": "serving", "volumes": volumes, "applied": 0, "replicas": []}),
+        );
+    }
+    let partitions =
+        (all.len() > 1).then(|| json!({"count": all.len(), "wanted": all.len(), "partitions": all}));
+    let metadata = world.metadata();
+    (metadata.volumes, metadata.loads, metadata.partitions) =
+        (volumes, parsed(json!(loads)), parsed(json!(partitions)));
 }
