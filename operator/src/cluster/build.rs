@@ -85,6 +85,8 @@ pub struct Plan<'a> {
     pub replicas: &'a [String],
     /// The number of metadata pods.
     pub pods: usize,
+    /// The number of pods in each set, if they form several.
+    pub set_size: Option<usize>,
     /// Whether the metadata pods select the trusted nodes.
     pub is_confined: bool,
 }
@@ -130,10 +132,11 @@ fn selector(cluster: &Cluster, component: &str) -> LabelSelector {
 }
 
 /// The trust bundle: a ConfigMap with the CA certificate, the replica addresses and, once metadata exists, the marker
-/// `begun`. Replicas read the addresses at startup, so a change does not restart them.
+/// `begun`. Replicas read the addresses at startup, so a change does not restart them. A slash separates sets.
 pub fn trust_bundle(plan: &Plan<'_>) -> ConfigMap {
-    let mut data =
-        string_map([("ca.crt", plan.authority), ("replicas", &plan.replicas[..plan.pods].join(","))]);
+    let sets = plan.replicas[..plan.pods].chunks(plan.set_size.unwrap_or(usize::MAX));
+    let sets: Vec<String> = sets.map(|set| set.join(",")).collect();
+    let mut data = string_map([("ca.crt", plan.authority), ("replicas", &sets.join("/"))]);
     if plan.initialized {
         let marker = "The metadata are there: a service that finds none must not begin anew.\n";
         data.insert("begun".into(), marker.into());

@@ -196,7 +196,14 @@ fn is_pod_of(member: &CaMember, pod: &Pod) -> bool {
 
 fn report(progress: &Progress, pods: &[Pod], reported: &[CaMember]) -> CaReport {
     let member = |pod: &Pod| {
-        let ((role, node), heard) = (place(pod)?, reported.iter().find(|one| is_pod_of(one, pod)));
+        let (role, node) = place(pod)?;
+        // Metadata servers of different sets may share a node. Each needs a report of its own, and the recent ones count.
+        let is_twin = |other: &&Pod| {
+            role == Role::Metadata && other.name_any() < pod.name_any() && place(other) == place(pod)
+        };
+        let mut own: Vec<&CaMember> = reported.iter().filter(|one| is_pod_of(one, pod)).collect();
+        own.sort_by_key(|one| one.age_seconds.unwrap_or(u64::MAX));
+        let heard = own.get(pods.iter().filter(is_twin).count());
         Some(CaMember {
             node,
             role: role.to_string(),
@@ -255,5 +262,30 @@ mod tests {
         let progress = Progress { state, since: 0, forgotten: ["gone".into(), "late".into()].into() };
         let line = report(&progress, &pods, &reported).progress().expect("a rotation");
         assert!(line.ends_with("waiting for agent away (away), agent late"), "{line}");
+    }
+
+    #[test]
+    fn each_metadata_server_on_a_node_must_confirm() {
+        let state = CaState::recovered(vec!["new".into(), "old".into()]);
+        let pods = ["hf-metadata-0", "hf-metadata-3"].map(|name| {
+            let metadata = json!({"name": name, "labels": {"app.kubernetes.io/component": "metadata"}});
+            serde_json::from_value(json!({"metadata": metadata, "spec": {"nodeName": "a"}})).expect("a pod")
+        });
+        let member = |signer: &&str| {
+            let (signed_by, trusted) = (Some((*signer).into()), state.authorities.clone());
+            let certificate = Some(CertificateReport { signed_by, trusted, ..CertificateReport::default() });
+            CaMember {
+                node: "a".into(),
+                role: "metadata".into(),
+                automatic: false,
+                age_seconds: Some(0),
+                certificate,
+            }
+        };
+        let progress = Progress { state: state.clone(), since: 0, forgotten: [].into() };
+        for (signers, unconfirmed) in [(&["new", "new"][..], 0), (&["new", "old"], 1), (&["new"], 1)] {
+            let reported: Vec<CaMember> = signers.iter().map(member).collect();
+            assert_eq!(report(&progress, &pods, &reported).unconfirmed().count(), unconfirmed, "{signers:?}");
+        }
     }
 }

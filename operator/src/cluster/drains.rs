@@ -19,6 +19,7 @@ use crate::cluster::local_volumes;
 use crate::cluster::nodes::HOSTNAME;
 use crate::cluster::replicas::Group;
 use crate::cluster::report::Report;
+use crate::cluster::sets::Sets;
 use crate::cluster::storage_nodes::Listing;
 use crate::cluster::validate;
 use crate::settings::Settings;
@@ -138,11 +139,11 @@ enum Verdict {
     Wait(String),
 }
 
-/// Decides about every node, and marks the replicas on newly released nodes in `group`.
-pub fn decide(hosts: &[Host], data: Data<'_>, group: &mut Group, now: Timestamp) -> Decision {
+/// Decides about every node, and marks the replicas on newly released nodes in `sets`.
+pub fn decide(hosts: &[Host], data: Data<'_>, sets: &mut Sets, now: Timestamp) -> Decision {
     let mut decision = Decision { keeps_operator: true, ..Decision::default() };
     for host in hosts {
-        let replicas = group.on_node(&host.hostname);
+        let replicas = sets.on_node(&host.hostname);
         let is_needed = !replicas.is_empty() || may_have_data(host, data);
         if !host.departure.is_leaving() {
             if host.is_overridden {
@@ -152,9 +153,9 @@ pub fn decide(hosts: &[Host], data: Data<'_>, group: &mut Group, now: Timestamp)
             }
             continue;
         }
-        let (allowed, message) = match verdict(host, data, group) {
+        let (allowed, message) = match verdict(host, data, sets) {
             Verdict::Allow(warning) => {
-                replicas.iter().for_each(|number| group.replicas[*number].is_released = true);
+                sets.release(&host.hostname);
                 decision.evictable.extend(replicas);
                 decision.keeps_operator = false;
                 (true, warning)
@@ -199,9 +200,9 @@ fn is_unaccounted(host: &Host, data: Data<'_>) -> bool {
     })
 }
 
-fn verdict(host: &Host, data: Data<'_>, group: &Group) -> Verdict {
+fn verdict(host: &Host, data: Data<'_>, sets: &Sets) -> Verdict {
     // An election says nothing new about a drain that was allowed.
-    let of_removal = about_removal(host, data, group);
+    let of_removal = about_removal(host, data, &sets.main);
     if let Some(before) = &host.before
         && of_removal.is_none()
         && before.allowed
@@ -211,7 +212,9 @@ fn verdict(host: &Host, data: Data<'_>, group: &Group) -> Verdict {
         return Verdict::Allow(before.message.clone());
     }
     let (mut waits, mut warnings) = (Vec::from_iter(of_removal), Vec::new());
-    for verdict in [about_data(host, data), about_metadata(host, group)] {
+    let of_sets = sets.all().map(|group| about_metadata(host, group));
+    let of_moves = sets.move_obstacle(&sets.on_node(&host.hostname)).map(Verdict::Wait);
+    for verdict in std::iter::once(about_data(host, data)).chain(of_sets).chain(of_moves) {
         match verdict {
             Verdict::Wait(why) => waits.push(why),
             Verdict::Allow(warning) => warnings.extend(warning),
@@ -290,7 +293,7 @@ fn about_metadata(host: &Host, group: &Group) -> Verdict {
     }
     let others = group.replicas.iter().filter(|replica| replica.node.as_ref() != Some(&host.hostname));
     let lacking = others.filter(|replica| !replica.is_dependable()).map(|replica| {
-        let (number, node) = (replica.number, replica.node.as_deref().unwrap_or("no node"));
+        let (number, node) = (group.ordinal(replica), replica.node.as_deref().unwrap_or("no node"));
         let state = if replica.is_released { "is drained too" } else { "is not in sync" };
         format!("replica {number} on {node} {state}")
     });

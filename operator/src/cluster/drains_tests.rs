@@ -9,6 +9,7 @@ use crate::cluster::nodes;
 use crate::cluster::replicas::tests::{healthy, lose};
 use crate::cluster::replicas::{Group, MemberState, RELOCATING, Step, must_relocate};
 use crate::cluster::report::Report;
+use crate::cluster::sets::Sets;
 use crate::cluster::storage_nodes::Listing;
 use crate::cluster::storage_nodes::tests::report;
 use crate::settings::Settings;
@@ -99,7 +100,9 @@ impl World {
             volumes: &self.volumes,
             pvs: Some(&self.pvs),
         };
-        let decision = decide(&self.hosts, data, &mut self.group, Timestamp::UNIX_EPOCH);
+        let mut sets = Sets::from(self.group.clone());
+        let decision = decide(&self.hosts, data, &mut sets, Timestamp::UNIX_EPOCH);
+        self.group = sets.main;
         for host in &mut self.hosts {
             let guard = decision.guards.iter().find(|(node, _)| *node == host.name);
             host.guard = guard.map(|(_, is_late)| Guard { is_running: true, is_late: *is_late });

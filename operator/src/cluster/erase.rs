@@ -5,6 +5,7 @@ use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Secret};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
+use status::servers::SERVERS_MAX;
 use uuid::Uuid;
 
 use crate::Operator;
@@ -13,9 +14,6 @@ use crate::cache::list;
 use crate::cluster::metadata_volumes::ReplicaVolumes;
 use crate::cluster::status::Observed;
 use crate::cluster::{ReconcileError, apply_owned, build, directories, guards, metadata_volumes, observe};
-
-/// The maximum number of metadata replicas.
-const REPLICAS_MAX: usize = 5;
 
 /// The ID in `spec.erase`, if it matches the ID in the status. No other value erases anything.
 pub fn confirmed_id(cluster: &Cluster) -> Option<Uuid> {
@@ -85,7 +83,7 @@ pub async fn reconcile_step(
         return Ok(observed(done.min(all - 1).max(0), all));
     }
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
-    for number in 0..REPLICAS_MAX {
+    for number in 0..SERVERS_MAX {
         delete(&claims, &metadata_volumes::claim_name(cluster, number)).await?;
     }
     let volumes: Api<PersistentVolume> = Api::all(client.clone());

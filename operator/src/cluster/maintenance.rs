@@ -1,4 +1,4 @@
-//! The part of a reconcile that deals with node drains, disk drains, the scrub and partitions, and its entries in the status.
+//! The part of a reconcile that deals with node drains, disk drains, the scrub, partitions and sets, and its entries in the status.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use status::admin::{JobReport, NodeState};
 use crate::cluster::departure::ALLOW_DRAIN;
 use crate::cluster::drains::{self, Data, Decision, Host};
 use crate::cluster::guards::Guards;
-use crate::cluster::replicas::Group;
 use crate::cluster::report::Report;
+use crate::cluster::sets::{Sets, request};
 use crate::cluster::status::Blocked;
 use crate::cluster::storage_nodes::{self, Listing};
 use crate::cluster::{apply_owned, build, disk_drains, partitions, scrub, stretch};
@@ -48,6 +48,8 @@ pub struct Inputs<'a> {
     pub volumes: &'a [Arc<Volume>],
     /// The leader's status report.
     pub report: Option<&'a Report>,
+    /// Host and port of each metadata server, by pod ordinal.
+    pub addresses: &'a [String],
     /// Whether all other pods run the current image.
     pub is_rolled_out: bool,
 }
@@ -55,20 +57,20 @@ pub struct Inputs<'a> {
 /// Talks to the metadata leader and updates the guards. No failure here stops the reconcile, so none blocks an upgrade.
 pub async fn run(
     inputs: Inputs<'_>,
-    group: &mut Group,
+    sets: &mut Sets,
     service: &MetadataClient,
     operator: &Operator,
 ) -> Maintenance {
-    let Inputs { cluster, nodes, hosts, guards, volumes, report, is_rolled_out } = inputs;
+    let Inputs { cluster, nodes, hosts, guards, volumes, report, addresses, is_rolled_out } = inputs;
     let listing = match report {
         Some(_) => storage_nodes::sync(service, nodes, operator).await,
         None => Listing::Unavailable,
     };
     // Before the first start of the metadata service there is nothing to lose.
-    let (decision, budget) = if operator.settings.drain_protection && group.is_initialized {
+    let (decision, budget) = if operator.settings.drain_protection && sets.main.is_initialized {
         let pvs = operator.caches.persistent_volumes.cached();
         let data = Data { listing: &listing, report, volumes, pvs: pvs.as_deref() };
-        let decision = drains::decide(hosts, data, group, Timestamp::now());
+        let decision = drains::decide(hosts, data, sets, Timestamp::now());
         let budget = build::guarded_metadata_budget(cluster, &decision.evictable);
         (decision, budget)
     } else {
@@ -116,7 +118,8 @@ pub async fn run(
         outcome.problem = outcome.problem.or(scrub::sync(wanted, service).await);
     }
     outcome.problem =
-        outcome.problem.or(partitions::sync(cluster, report, group, is_rolled_out, service).await);
+        outcome.problem.or(partitions::sync(cluster, report, &sets.main, is_rolled_out, service).await);
+    outcome.problem = outcome.problem.or(request::sync(cluster, sets, addresses, service).await);
     outcome
 }
 

@@ -1,4 +1,4 @@
-//! Observes the StatefulSet and pods of the metadata replicas, and executes the step that [`Group::next`] chooses.
+//! Observes the StatefulSet and pods of the metadata replicas, and executes the steps that [`Sets::next`] chooses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -22,6 +22,8 @@ use crate::cluster::metadata_volumes::ReplicaVolumes;
 use crate::cluster::nodes::HOSTNAME;
 use crate::cluster::replicas::{self, Group, Member, MemberState, PodState, Replica, Step};
 use crate::cluster::report::Report;
+use crate::cluster::sets::table::{self, Table};
+use crate::cluster::sets::{Sets, request};
 use crate::cluster::{ReconcileError, apply_owned, node_list, nodes, partitions, trust};
 use crate::metadata_client::MetadataClient;
 use crate::trusted_nodes::TrustedNodes;
@@ -35,14 +37,16 @@ pub struct Silences(Mutex<BTreeMap<usize, Instant>>);
 
 impl Silences {
     /// Sets `silent_seconds` of each replica. Without a leader, nobody knows which of them respond.
-    fn measure(&self, replicas: &mut [Replica], has_leader: bool, now: Instant) {
+    fn measure<'a>(&self, groups: impl Iterator<Item = &'a mut Group>, now: Instant) {
         let mut known = self.0.lock();
         let before = std::mem::take(&mut *known);
-        for replica in replicas.iter_mut().filter(|replica| has_leader && replica.state == MemberState::Away)
-        {
-            let since = before.get(&replica.number).copied().unwrap_or(now);
-            known.insert(replica.number, since);
-            replica.silent_seconds = i64::try_from((now - since).as_secs()).unwrap_or(i64::MAX);
+        for group in groups.filter(|group| !group.members.is_empty()) {
+            for replica in group.replicas.iter_mut().filter(|replica| replica.state == MemberState::Away) {
+                let ordinal = group.first + replica.number;
+                let since = before.get(&ordinal).copied().unwrap_or(now);
+                known.insert(ordinal, since);
+                replica.silent_seconds = i64::try_from((now - since).as_secs()).unwrap_or(i64::MAX);
+            }
         }
     }
 }
@@ -108,8 +112,11 @@ pub struct Topology<'a> {
 }
 
 impl Topology<'_> {
-    /// The desired number of replicas, given `pods` existing ones. Also decides whether the single replica relocates.
+    /// The desired number of replicas in set 0, given `pods` existing ones. Also decides whether the single replica relocates.
     pub fn choose_count(&mut self, cluster: &Cluster, pods: usize, trusted: &TrustedNodes) -> usize {
+        if let Some(size) = self.pvs.set_size {
+            return size;
+        }
         let mut taken = self.pvs.nodes();
         taken.retain(|hostname| !trust::is_untrusted(self.nodes, hostname, trusted));
         let room = nodes::room(self.candidates, &taken);
@@ -136,14 +143,14 @@ impl Topology<'_> {
         if self.pvs.is_relocating { replicas::RELOCATING } else { wanted }
     }
 
-    /// Observes the replicas. `wanted` is the desired count.
+    /// Observes the servers. `wanted` is the desired size of set 0.
     pub async fn observe(
         &self,
         plan: &Plan<'_>,
         wanted: usize,
         report: Option<&Report>,
         operator: &Operator,
-    ) -> Result<Group, ApiError> {
+    ) -> Result<Sets, ApiError> {
         let name = build::name(plan.cluster, "metadata");
         let set = sets(operator).get_opt(&name).await;
         let set = set.map_err(|why| ApiError::new::<StatefulSet>("get", &name, why))?;
@@ -158,19 +165,49 @@ impl Topology<'_> {
         );
         let pods = pods_of(operator).list(&ListParams::default().labels(&parts)).await;
         let pods = pods.map_err(|why| ApiError::new::<Pod>("list", "objects in this namespace", why))?.items;
-        let now = Timestamp::now();
-        let members = members(report, plan.replicas);
+        let size = plan.set_size.unwrap_or(plan.pods);
+        let group =
+            |set: usize| Group { wanted, ..self.group(plan, set, report, &pods, revision.as_deref()) };
+        let mut sets = Sets {
+            further: (1..plan.pods / size.max(1)).map(group).collect(),
+            table: report.map(|report| Table::of(report, &plan.replicas[..plan.pods], size)),
+            ..Sets::from(group(0))
+        };
+        operator.silences.measure(std::iter::once(&mut sets.main).chain(&mut sets.further), Instant::now());
+        Ok(sets)
+    }
+
+    /// One set as it is. `revision` is that of the current pod template.
+    fn group(
+        &self,
+        plan: &Plan<'_>,
+        set: usize,
+        report: Option<&Report>,
+        pods: &[Pod],
+        revision: Option<&str>,
+    ) -> Group {
+        let (name, now) = (build::name(plan.cluster, "metadata"), Timestamp::now());
+        let size = plan.set_size.unwrap_or(plan.pods);
+        let (first, taken) = (set * size, self.pvs.nodes_of_set(set * size));
+        let members = match report {
+            Some(report) if set > 0 => table::members(report, set, &plan.replicas[first..first + size]),
+            _ => members(report, plan.replicas),
+        };
         let replica = |number: usize| {
-            let pv = self.pvs.all.get(&number);
-            let pod = pods.iter().find(|pod| pod.name_any() == format!("{name}-{number}"));
+            let ordinal = first + number;
+            let pv = self.pvs.all.get(&ordinal);
+            let pod = pods.iter().find(|pod| pod.name_any() == format!("{name}-{ordinal}"));
             // While a replica is replaced, the old and the new member have the same address. The new one counts.
             let member = members.iter().filter(|member| member.number == Some(number));
             let member = member.min_by_key(|one| (one.state != MemberState::Learns, one.state));
             let host = pv.and_then(|pv| self.hosts.iter().find(|host| host.hostname == pv.node));
+            let is_beside_other_set = pv.is_some_and(|pv| {
+                self.pvs.others_on(&pv.node, ordinal) > 0 && nodes::admits(plan.cluster, self.nodes, &pv.node)
+            });
             let needs_binding = |pod: &Pod| {
                 host.is_some()
                     && pv.is_some_and(|pv| pv.is_bound)
-                    && self.pvs.shares_node(number)
+                    && (self.pvs.shares_node(ordinal) || is_beside_other_set)
                     && pod.metadata.deletion_timestamp.is_none()
                     && pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_none())
             };
@@ -182,16 +219,16 @@ impl Topology<'_> {
                 is_released: host.is_some_and(Host::is_released),
                 pod: pod.map(|pod| PodState {
                     needs_binding: needs_binding(pod),
-                    ..pod_state(pod, revision.as_deref(), self.nodes, now)
+                    ..pod_state(pod, revision, self.nodes, now)
                 }),
-                is_misplaced: self.pvs.is_misplaced(plan.cluster, number)
+                is_misplaced: self.pvs.is_misplaced(plan.cluster, ordinal)
                     || pv.is_some_and(|pv| {
                         trust::is_untrusted(self.nodes, &pv.node, &plan.settings.trusted_nodes)
                     }),
                 lacks_spare_in_zone: plan.cluster.spec.stretch.is_some()
                     && nodes::choose(
-                        &self.pvs.candidates_for(plan.cluster, number, self.candidates),
-                        &self.pvs.nodes(),
+                        &self.pvs.candidates_for(plan.cluster, ordinal, self.candidates),
+                        &taken,
                     )
                     .is_none(),
                 is_volume_deleted: pv.is_some_and(|pv| pv.is_volume_deleted),
@@ -202,42 +239,63 @@ impl Topology<'_> {
                 silent_seconds: 0,
             }
         };
-        let mut replicas: Vec<Replica> = (0..plan.pods).map(replica).collect();
-        operator.silences.measure(&mut replicas, !members.is_empty(), Instant::now());
-        Ok(Group {
+        let mut replicas: Vec<Replica> = (0..size).map(replica).collect();
+        let is_vacant = set > 0 && report.is_some_and(|report| table::is_vacant(report, set));
+        // No partition vouches for the servers of such a set.
+        for replica in replicas.iter_mut().filter(|_| is_vacant) {
+            if !replica.pod.as_ref().is_some_and(|pod| pod.is_ready) {
+                replica.state = MemberState::Away;
+            }
+        }
+        Group {
+            first,
             replicas,
             members,
-            wanted,
-            is_initialized: self.pvs.initialized,
-            has_spare: nodes::choose_or_share(self.candidates, &self.pvs.nodes(), self.pvs.is_relocating)
-                .is_some(),
-            has_other_node: nodes::has_other(plan.cluster, self.nodes, &self.pvs.nodes(), plan.settings),
+            wanted: size,
+            is_initialized: self.pvs.initialized && !is_vacant,
+            has_spare: nodes::choose_or_share(self.candidates, &taken, self.pvs.is_relocating).is_some(),
+            has_other_node: nodes::has_other(plan.cluster, self.nodes, &taken, plan.settings),
             is_relocating: self.pvs.is_relocating,
             clients_find_leader: false,
-            has_leaderless_partition: report.is_some_and(partitions::lack_a_leader),
+            has_leaderless_partition: report.is_some_and(|report| partitions::lack_a_leader(report, set)),
             has_former_members: report.is_some_and(partitions::have_former_members),
-        })
+        }
     }
 
-    /// Executes a step. Every step is idempotent. It is skipped if it was chosen from an outdated view of the nodes.
+    /// Executes steps. Every step is idempotent. They are skipped if they were chosen from an outdated view of the nodes.
     pub async fn take(
         &mut self,
-        step: &Step,
-        group: &Group,
+        steps: &[Step],
+        servers: &Sets,
         plan: &Plan<'_>,
         service: &MetadataClient,
         operator: &Operator,
     ) -> Result<(), ReconcileError> {
-        if !node_list::are_current(self.nodes, &self.pvs.nodes(), operator).await? {
-            tracing::debug!(?step, "postponed, because a replica's node has just changed");
+        if !steps.is_empty() && !node_list::are_current(self.nodes, &self.pvs.nodes(), operator).await? {
+            tracing::debug!(?steps, "postponed, because a replica's node has just changed");
             return Ok(());
         }
+        let mut results = Vec::new();
+        for step in steps {
+            results.push(self.execute(step, servers, plan, service, operator).await);
+        }
+        results.into_iter().collect()
+    }
+
+    async fn execute(
+        &mut self,
+        step: &Step,
+        servers: &Sets,
+        plan: &Plan<'_>,
+        service: &MetadataClient,
+        operator: &Operator,
+    ) -> Result<(), ReconcileError> {
         tracing::info!(?step, "changing the metadata replicas");
         match step {
             Step::Replace(number) => {
-                let pvs = self.pvs.all.iter();
+                let pvs = self.pvs.in_set_of(*number);
                 // A replica whose PV was deleted may stay on the same node.
-                let others = pvs.filter(|(other, pv)| *other != number || !pv.is_volume_deleted);
+                let others = pvs.filter(|(other, pv)| other != number || !pv.is_volume_deleted);
                 let taken: BTreeSet<&str> = others.map(|(_, pv)| pv.node.as_str()).collect();
                 let candidates = self.pvs.candidates_for(plan.cluster, *number, self.candidates);
                 if let Some(node) = nodes::choose_or_share(&candidates, &taken, self.pvs.is_relocating) {
@@ -252,7 +310,7 @@ impl Topology<'_> {
                 // The kubelet of an unreachable node never confirms the deletion.
                 let is_node_unready = node.is_some_and(|node| !nodes::is_ready(self.nodes, &node));
                 // Delete only the observed pod: another operator may have recreated it while this one was paused.
-                let uid = group.replicas.get(*number).and_then(|replica| replica.pod.as_ref()?.uid.clone());
+                let uid = servers.server(*number).and_then(|replica| replica.pod.as_ref()?.uid.clone());
                 let how = DeleteParams {
                     grace_period_seconds: is_node_unready.then_some(0),
                     preconditions: Some(Preconditions { uid, resource_version: None }),
@@ -263,8 +321,8 @@ impl Topology<'_> {
             }
             Step::Bind(number) => {
                 // The pods' anti-affinity binds only the scheduler. Dropping it from the template would restart them.
-                let (name, replica) =
-                    (format!("{}-{number}", build::name(plan.cluster, "metadata")), &group.replicas[*number]);
+                let name = format!("{}-{number}", build::name(plan.cluster, "metadata"));
+                let Some(replica) = servers.server(*number) else { return Ok(()) };
                 // A worker could have given itself the hostname of a trusted node.
                 let named =
                     self.nodes.iter().filter(|node| node.labels().get(HOSTNAME) == replica.node.as_ref());
@@ -282,25 +340,37 @@ impl Topology<'_> {
                     .await;
                 bound.map_err(|why| ApiError::new::<Pod>("bind", &name, why))?;
             }
-            Step::Grow => {
-                let plan = Plan { pods: plan.pods + 1, ..plan.clone() };
-                // A claim binds at once if its PV exists, and otherwise only at the next resync of Kubernetes.
-                self.pvs.assign(plan.cluster, plan.pods, self.candidates, operator).await?;
-                apply_owned(operator, plan.cluster, build::trust_bundle(&plan)).await?;
-                apply_owned(operator, plan.cluster, build::stateful_set(&plan)).await?;
+            Step::Grow => self.scale_up(&Plan { pods: plan.pods + 1, ..plan.clone() }, operator).await?,
+            Step::Extend(pods) => {
+                self.pvs.set_size = Some(servers.main.replicas.len());
+                let plan = Plan { pods: *pods, set_size: self.pvs.set_size, ..plan.clone() };
+                self.scale_up(&plan, operator).await?;
             }
             Step::Leave(ids) => service.remove_members(ids).await.map_err(|why| anyhow!(why))?,
-            Step::Shrink(pods) => {
-                let plan = Plan { pods: *pods, ..plan.clone() };
-                apply_owned(operator, plan.cluster, build::stateful_set(&plan)).await?;
-                self.pvs.clear(plan.cluster, *pods, operator).await?;
+            Step::Shrink(pods) => self.scale_down(&Plan { pods: *pods, ..plan.clone() }, operator).await?,
+            Step::Retire(pods) => {
+                request::confirm_unused(*pods, servers.main.replicas.len(), plan.replicas, service).await?;
+                self.scale_down(&Plan { pods: *pods, ..plan.clone() }, operator).await?;
             }
         }
         Ok(())
     }
+
+    async fn scale_up(&mut self, plan: &Plan<'_>, operator: &Operator) -> Result<(), ReconcileError> {
+        // A claim binds at once if its PV exists, and otherwise only at the next resync of Kubernetes.
+        self.pvs.assign(plan.cluster, plan.pods, self.candidates, operator).await?;
+        apply_owned(operator, plan.cluster, build::trust_bundle(plan)).await?;
+        apply_owned(operator, plan.cluster, build::stateful_set(plan)).await?;
+        Ok(())
+    }
+
+    async fn scale_down(&mut self, plan: &Plan<'_>, operator: &Operator) -> Result<(), ApiError> {
+        apply_owned(operator, plan.cluster, build::stateful_set(plan)).await?;
+        self.pvs.clear(plan.cluster, plan.pods, operator).await
+    }
 }
 
-/// The members of the group, as its leader reports them.
+/// The members of set 0, as the leader reports them.
 fn members(report: Option<&Report>, addresses: &[String]) -> Vec<Member> {
     let all = report.and_then(|report| report.metadata.as_ref()).map(|metadata| &metadata.replicas);
     let member = |one: &status::ReplicaReport| Member {
@@ -309,7 +379,7 @@ fn members(report: Option<&Report>, addresses: &[String]) -> Vec<Member> {
         number: addresses.iter().position(|at| *at == one.address).or(one.address.is_empty().then_some(0)),
         state: one.state.into(),
         // The leader reports the largest lag in the partitions that have a leader. In any other, the lag is unknown.
-        behind: one.behind.filter(|_| !report.is_some_and(partitions::lack_a_leader)),
+        behind: one.behind.filter(|_| !report.is_some_and(|report| partitions::lack_a_leader(report, 0))),
         lag: one.lag,
     };
     all.into_iter().flatten().map(member).collect()
@@ -344,6 +414,7 @@ mod tests {
     use serde_json::json;
 
     use super::{members, pod_state};
+    use crate::cluster::replicas::tests::healthy;
     use crate::cluster::replicas::{MemberState, PodState};
     use crate::cluster::report::Report;
 
@@ -384,9 +455,11 @@ mod tests {
         let (silences, began) = (super::Silences::default(), std::time::Instant::now());
         let reports = [(Away, true), (Away, true), (Learns, true), (Away, true), (Away, false), (Away, true)];
         let seconds = (0..).zip(reports).map(|(second, (state, has_leader))| {
-            let mut replicas = [super::Replica { state, ..Default::default() }];
-            silences.measure(&mut replicas, has_leader, began + std::time::Duration::from_secs(second));
-            replicas[0].silent_seconds
+            let mut groups = [0, 3].map(|first| super::Group { first, ..healthy(3) });
+            groups[1].replicas[0].state = state;
+            groups[1].members.retain(|_| has_leader);
+            silences.measure(groups.iter_mut(), began + std::time::Duration::from_secs(second));
+            groups[1].replicas[0].silent_seconds
         });
         assert_eq!(seconds.collect::<Vec<_>>(), [0, 1, 0, 0, 0, 0]);
     }

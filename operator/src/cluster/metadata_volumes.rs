@@ -38,6 +38,9 @@ const TEMPORARY: &str = "holdfast.io/temporary";
 /// The PV annotation with the cluster's `dataDir`, unless that is the default.
 const DATA_DIR: &str = "holdfast.io/data-dir";
 
+/// The PV annotation with the number of servers in each set, while there are several sets.
+const SET_SIZE: &str = "holdfast.io/set-size";
+
 /// The node and the PersistentVolume of a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaVolume {
@@ -69,6 +72,8 @@ pub struct ReplicaVolumes {
     pub initialized: bool,
     /// Whether the single replica is moving. New replicas are then temporary and may share a node.
     pub is_relocating: bool,
+    /// The number of servers in each set, if there are several sets. The spec may already name another.
+    pub set_size: Option<usize>,
     /// The zone of each node by its hostname, which stretch mode needs.
     pub zones: BTreeMap<String, String>,
     /// The data directory of the cluster; `None` if no PV tells.
@@ -164,7 +169,7 @@ impl ReplicaVolumes {
     pub fn among(volumes: &[PersistentVolume], id: Uuid, is_adopted: bool) -> ReplicaVolumes {
         let (mut all, mut initialized, mut has_claims) =
             (BTreeMap::<usize, ReplicaVolume>::new(), false, false);
-        let mut data_dir = None;
+        let (mut data_dir, mut set_size) = (None, None);
         for volume in volumes.iter().filter(|volume| cluster_of(volume) == Some(id)) {
             let Some(pv) = ReplicaVolume::of(volume) else {
                 has_claims |= !is_deleted(volume);
@@ -173,6 +178,10 @@ impl ReplicaVolumes {
             initialized |= volume.annotations().contains_key(INITIALIZED);
             data_dir = data_dir.or(volume.annotations().get(DATA_DIR).cloned());
             let number = volume.labels().get(REPLICA).and_then(|number| number.parse().ok()).unwrap_or(0);
+            let size = volume.annotations().get(SET_SIZE).and_then(|size| size.parse::<usize>().ok());
+            // The PV of a removed set can outlive that set.
+            set_size =
+                set_size.or(size.filter(|size| *size > 1 && (number < *size || !pv.is_volume_deleted)));
             // The old PV still exists while a replica is being replaced.
             if all.get(&number).is_none_or(|other| other.is_volume_deleted) {
                 all.insert(number, pv);
@@ -186,6 +195,7 @@ impl ReplicaVolumes {
             all,
             initialized,
             is_relocating: false,
+            set_size,
             zones: BTreeMap::new(),
             is_cached: false,
         }
@@ -222,9 +232,10 @@ impl ReplicaVolumes {
             .any(|(number, pv)| !pv.is_volume_deleted && (pv.is_temporary || self.shares_node(*number)))
     }
 
-    /// Whether another replica is on the node of this one.
+    /// Whether another replica of its set is on the node of this one.
     pub fn shares_node(&self, number: usize) -> bool {
-        let mut others = self.all.iter().filter(|(other, pv)| **other != number && !pv.is_volume_deleted);
+        let mut others =
+            self.in_set_of(number).filter(|(other, pv)| *other != number && !pv.is_volume_deleted);
         self.all.get(&number).is_some_and(|own| others.any(|(_, pv)| pv.node == own.node))
     }
 
@@ -241,7 +252,8 @@ impl ReplicaVolumes {
         for number in 0..pods {
             if !self.all.contains_key(&number) {
                 let candidates = self.candidates_for(cluster, number, candidates);
-                let free = nodes::choose_or_share(&candidates, &self.nodes(), self.is_relocating);
+                let free =
+                    nodes::choose_or_share(&candidates, &self.nodes_of_set(number), self.is_relocating);
                 match free {
                     Some(node) => {
                         let is_first = !self.initialized || self.all.is_empty();
@@ -382,6 +394,7 @@ impl ReplicaVolumes {
         let mut volume = pv.build(id, initialized, number, namespace, &name);
         let data_dir = self.data_dir.clone().filter(|dir| dir != directories::DEFAULT);
         volume.annotations_mut().extend(data_dir.map(|dir| (DATA_DIR.to_owned(), dir)));
+        volume.annotations_mut().extend(self.set_size.map(|size| (SET_SIZE.to_owned(), size.to_string())));
         apply(&volumes(operator), &volume).await?;
         Ok(())
     }

@@ -148,6 +148,26 @@ fn a_deleted_volume_counts_until_there_is_another_one() {
     assert_eq!(pv(&[next, old]).node, "c");
 }
 
+#[tokio::test]
+async fn the_volumes_keep_the_size_of_the_sets_while_there_are_several() {
+    let ((api, operator), cluster) =
+        (MockApi::start().await, k8s_api::Cluster::new("hf", Default::default()));
+    let mut pvs = ReplicaVolumes::on_nodes(&["a", "b", "c", "a"]);
+    (pvs.id, pvs.set_size) = (ID, Some(3));
+    pvs.assign(&cluster, 4, &[], &operator).await.expect("assigned");
+    let parse = |change: crate::mock_api::Change| serde_json::from_value(change.body).expect("a volume");
+    let mut applied: Vec<PersistentVolume> = api.changes().into_iter().map(parse).collect();
+    let found = |volumes: &[PersistentVolume], pods: usize| {
+        let mut pvs = ReplicaVolumes::among(volumes, ID, false);
+        (pvs.settle_sets(pods.max(pvs.pods())), pvs.set_size)
+    };
+    assert_eq!(found(&applied, 3), (6, Some(3)), "an interrupted extension is completed");
+    assert_eq!(found(&applied[1..2], 0), (2, None), "the survivor of a recovery");
+    applied[3].metadata.deletion_timestamp =
+        serde_json::from_value(json!("2026-01-01T00:00:00Z")).expect("a time");
+    assert_eq!(found(&applied[3..], 4), (4, None), "set 0 grows while the volume of a removed set lingers");
+}
+
 #[test]
 fn persistent_volumes_match_the_release() {
     let built = [(false, 0), (true, 2)].map(|(initialized, number)| {

@@ -3,7 +3,7 @@
 //! ([`status`]). [`maintenance`] makes drains wait for the data ([`drains`], [`guards`]) and passes requests on to the
 //! metadata leader ([`storage_nodes`], [`disk_drains`], [`scrub`], [`partitions`], [`stretch`]). [`ca_rotation`] replaces the CA.
 //! [`memory`] raises the pods' memory requests. [`convergence`] tells deployment tools whether the spec is reached.
-//! [`trust`] keeps the metadata on trusted nodes.
+//! [`trust`] keeps the metadata on trusted nodes, and [`sets`] spreads it over several sets of servers.
 
 pub mod adopt;
 mod advice;
@@ -37,6 +37,7 @@ mod report;
 mod rollback;
 mod rollout;
 mod scrub;
+mod sets;
 mod status;
 mod storage_nodes;
 mod stretch;
@@ -65,7 +66,9 @@ use crate::cluster::metadata::Topology;
 use crate::cluster::metadata_volumes::ReplicaVolumes;
 use crate::cluster::nodes::NodeState;
 use crate::cluster::observe::{Availability, Rollout};
+use crate::cluster::replicas::Step;
 pub use crate::cluster::report::{FreeSpace, Report};
+use crate::cluster::sets::request::{self, Present};
 use crate::cluster::status::{Blocked, Observed};
 pub use crate::cluster::{
     advice::next_action,
@@ -139,7 +142,7 @@ async fn reconcile(cluster: Arc<Cluster>, operator: Arc<Operator>) -> Result<Act
     let shows_progress = !status.jobs.is_empty()
         || status.drains.iter().any(|drain| !drain.allowed)
         || status::update_waiting(&observed).is_some()
-        || observed.group.replicas.iter().any(|replica| replica.lag.is_some());
+        || observed.sets.servers().any(|(_, replica)| replica.lag.is_some());
     if shows_progress {
         // New progress in the status triggers the next reconcile at once.
         tokio::time::sleep(PROGRESS_INTERVAL).await;
@@ -172,6 +175,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     let cluster = &effective;
     // Count the PersistentVolumes too: a member is still a voter after someone scales down or deletes the StatefulSet.
     let pods = metadata::pods(cluster, pvs.initialized, operator).await?.max(pvs.pods());
+    let pods = pvs.settle_sets(pods);
     pvs.complete(pods, operator).await?;
     pvs.zones = stretch::zones_by_hostname(&nodes);
     let check_stretch = |pvs: &ReplicaVolumes, report: Option<&Report>| {
@@ -188,9 +192,14 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     let mut topology = Topology { nodes: &nodes, hosts: &hosts, candidates: &candidates, pvs: &mut pvs };
     let wanted = topology.choose_count(cluster, pods, &settings.trusted_nodes);
     let pods = if pods > 0 { pods } else { wanted };
+    let further = request::further_sets(cluster, Present { set_size: pvs.set_size, main: wanted });
+    let wanted_further = further.as_ref().ok().copied();
+    let size = request::set_size(cluster);
+    let most =
+        pods.max(wanted).max(wanted_further.filter(|sets| *sets > 0).map_or(0, |sets| (1 + sets) * size));
     pvs.assign(cluster, pods, &candidates, operator).await?;
     let mut addresses = Vec::new();
-    for service in build::services(cluster, build::reserved(pods.max(wanted))) {
+    for service in build::services(cluster, build::reserved(most)) {
         let applied = apply_owned(operator, cluster, service).await?;
         addresses.push(address_of(&applied)?);
     }
@@ -207,12 +216,15 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         initialized: pvs.initialized,
         replicas: &replicas,
         pods,
+        set_size: pvs.set_size,
         is_confined,
     };
     apply_owned(operator, cluster, build::trust_bundle(&plan)).await?;
     let service = operator.issuer.start(authority, &cluster.name_any()).await?;
+    // Only set 0 can have the main leader.
     let places = replicas
         .iter()
+        .take(build::reserved(pvs.set_size.unwrap_or(pods.max(wanted))))
         .map(|at| at.parse().with_context(|| format!("invalid metadata replica address {at}")));
     service.set_addresses(places.collect::<anyhow::Result<_>>()?);
     let invalid_devices = validate::devices(cluster);
@@ -236,7 +248,11 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     if blocked.is_none() {
         let lost =
             pvs.all.range(..pods).filter(|(_, pv)| nodes::host(&nodes, &pv.node, now) != NodeState::Ready);
-        let lost_replicas: Vec<usize> = lost.map(|(number, _)| *number).collect();
+        let mut lost_replicas: Vec<usize> = lost.map(|(number, _)| *number).collect();
+        // While a set lacks a quorum, the rollout must not move on to the other workloads.
+        if pvs.is_majority_of_a_set(&lost_replicas) {
+            lost_replicas.clear();
+        }
         let availability = Availability { nodes: &nodes, lost_replicas: &lost_replicas };
         let report = early.as_ref().and_then(|report| report.as_ref().ok());
         match rollout::roll_out(&plan, found, availability, report, operator).await {
@@ -259,10 +275,15 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         pvs.mark_initialized(operator).await?;
     }
     let mut topology = Topology { nodes: &nodes, hosts: &hosts, candidates: &candidates, pvs: &mut pvs };
-    let mut group = topology.observe(&plan, wanted, report.as_ref().ok(), operator).await?;
-    group.clients_find_leader =
+    let mut sets = topology.observe(&plan, wanted, report.as_ref().ok(), operator).await?;
+    sets.main.clients_find_leader =
         rollouts.iter().filter(|set| !set.name.ends_with("-metadata")).all(Rollout::is_updated);
     let is_rolled_out = rollouts.iter().all(Rollout::is_done);
+    sets.wanted = wanted_further;
+    sets.may_extend = is_rolled_out
+        && (sets.main.replicas.len(), wanted) == (size, size)
+        && !sets.main.is_relocating
+        && topology.pvs.all.keys().all(|ordinal| *ordinal < pods);
     if is_rolled_out && blocked.is_none() {
         bucket::clean_up(cluster, operator).await?;
     }
@@ -274,14 +295,17 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         guards: &guards,
         volumes: &volumes,
         report: report.as_ref().ok(),
+        addresses: &replicas,
         is_rolled_out,
     };
     // Before the next step, which must know the nodes that this releases.
-    let mut maintenance = maintenance::run(inputs, &mut group, &service, operator).await;
+    let mut maintenance = maintenance::run(inputs, &mut sets, &service, operator).await;
+    maintenance.problem = maintenance.problem.or(further.err());
     maintenance.is_unsettled |= report.is_ok() && ca_rotation::step(cluster, operator).await;
-    if let Some(step) = group.next().filter(|_| blocked.is_none())
-        && let Err(error) = topology.take(&step, &group, &plan, &service, operator).await
-    {
+    let mut steps = sets.next();
+    // A pod that shares its node does not start without its binding, so no error in the spec may delay that.
+    steps.retain(|step| blocked.is_none() || matches!(step, Step::Bind(_)));
+    if let Err(error) = topology.take(&steps, &sets, &plan, &service, operator).await {
         tracing::warn!(%error, "cannot change the metadata replicas; will retry");
     }
     let unmanaged = adopt::sync(&volumes, report.is_ok().then_some(&service), operator).await?;
@@ -290,8 +314,8 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     Ok(Observed {
         blocked,
         id: Some(id),
-        is_initialized: group.is_initialized,
-        group,
+        is_initialized: sets.main.is_initialized,
+        sets,
         report: report.map_err(|why| why.to_string()).ok(),
         rollouts,
         problems,

@@ -111,6 +111,14 @@ fn matches_spec(
             .all(|taint| is_ignored(&taint.key) || tolerations.is_none_or(|all| is_tolerated(taint, all)))
 }
 
+/// Whether the scheduler would let a replica's pod return to the node with this hostname, despite its taints.
+pub fn admits(cluster: &Cluster, nodes: &[Node], hostname: &str) -> bool {
+    let tolerations = cluster.spec.metadata.as_ref().and_then(|metadata| metadata.tolerations.as_deref());
+    let named = nodes.iter().filter(|node| node.labels().get(HOSTNAME).is_some_and(|it| it == hostname));
+    let mut taints = named.flat_map(|node| &node.spec).flat_map(|spec| spec.taints.iter().flatten());
+    tolerations.is_none_or(|all| taints.all(|taint| is_tolerated(taint, all)))
+}
+
 /// The number of nodes that host a replica or could host one.
 pub fn room(candidates: &[&Node], taken: &BTreeSet<&str>) -> usize {
     let free = candidates.iter().filter_map(|node| node.labels().get(HOSTNAME)).map(String::as_str);

@@ -11,7 +11,7 @@ use crate::cluster::status::{Assessment, Blocked, assessment};
 use crate::metadata_client::MetadataClient;
 
 /// The partitions, if there is more than one.
-fn listed(report: &Report) -> Option<&PartitionsReport> {
+pub fn listed(report: &Report) -> Option<&PartitionsReport> {
     report.metadata.as_ref()?.partitions.as_ref()
 }
 
@@ -88,14 +88,19 @@ fn to_request(
     Ok((requested > accepted && is_healthy && is_rolled_out).then_some(requested))
 }
 
-/// A partition in use that has no leader.
-fn leaderless(report: &Report) -> Option<&PartitionReport> {
-    others_in_use(report).find(|one| one.state != PartitionState::Serving)
+/// The partitions in use that have no leader.
+fn leaderless(report: &Report) -> impl Iterator<Item = &PartitionReport> {
+    others_in_use(report).filter(|one| one.state != PartitionState::Serving)
 }
 
-/// Whether a partition in use has no leader. It may then need the data of every replica.
-pub fn lack_a_leader(report: &Report) -> bool {
-    leaderless(report).is_some()
+/// Whether a partition is on a set of servers, or is moving there.
+pub fn is_on(partition: &PartitionReport, set: usize) -> bool {
+    usize::from(partition.set) == set || partition.target.map(usize::from) == Some(set)
+}
+
+/// Whether a partition of this set has no leader. It may then need the data of every replica.
+pub fn lack_a_leader(report: &Report, set: usize) -> bool {
+    leaderless(report).any(|one| is_on(one, set))
 }
 
 /// Whether a replica that has left partition 0 is still a member of another partition.
@@ -110,7 +115,7 @@ pub fn have_former_members(report: &Report) -> bool {
 
 /// Reports a partition without a leader.
 pub fn unavailable(report: &Report) -> Option<Assessment> {
-    let PartitionReport { number, problem, .. } = leaderless(report)?;
+    let PartitionReport { number, problem, .. } = leaderless(report).next()?;
     let message = format!(
         "metadata partition {number} has no leader; file operations on its volumes block until it has one"
     );
@@ -211,7 +216,7 @@ pub mod tests {
 
     #[test]
     fn missing_leaders_and_former_members_are_noticed() {
-        let of = |report: Report| (lack_a_leader(&report), have_former_members(&report));
+        let of = |report: Report| (lack_a_leader(&report, 0), have_former_members(&report));
         assert_eq!(of(report(1, 1, &[])), (false, false));
         assert_eq!(of(report(1, 2, &[])), (false, false));
         assert_eq!(of(report(2, 2, &[])), (true, false));

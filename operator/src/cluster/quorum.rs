@@ -7,15 +7,17 @@ use crate::cluster::metadata::requested_replicas;
 use crate::cluster::nodes::NodeState;
 use crate::cluster::observe::Waiting;
 use crate::cluster::replicas::{Group, LAG_MAX, MemberState, Replica};
+use crate::cluster::sets::Sets;
 use crate::cluster::status::{Assessment, assessment};
 
 const MANUAL: &str = "docs/troubleshooting.md#lost-metadata-quorum";
 
 /// The replicas, for the status.
-pub fn replicas(cluster: &Cluster, group: &Group) -> Vec<ReplicaStatus> {
-    let one = |replica: &Replica| ReplicaStatus {
-        pod: format!("{}-{}", build::name(cluster, "metadata"), replica.number),
-        set: None,
+pub fn replicas(cluster: &Cluster, sets: &Sets) -> Vec<ReplicaStatus> {
+    let size = sets.main.replicas.len().max(1);
+    let one = |(ordinal, replica): (usize, &Replica)| ReplicaStatus {
+        pod: format!("{}-{ordinal}", build::name(cluster, "metadata")),
+        set: i64::try_from(ordinal / size).ok().filter(|set| *set > 0),
         node: replica.node.clone(),
         state: replica.state.as_str().to_owned(),
         // A small lag is normal.
@@ -24,16 +26,15 @@ pub fn replicas(cluster: &Cluster, group: &Group) -> Vec<ReplicaStatus> {
             .filter(|behind| *behind > LAG_MAX)
             .and_then(|behind| i64::try_from(behind).ok()),
     };
-    group.replicas.iter().map(one).collect()
+    sets.servers().map(one).collect()
 }
 
 /// Available and desired replicas, such as `2/3`.
-pub fn summary(group: &Group) -> Option<String> {
-    let serving = group
-        .replicas
-        .iter()
-        .filter(|replica| matches!(replica.state, MemberState::Leads | MemberState::Follows));
-    (group.wanted > 0).then(|| format!("{}/{}", serving.count(), group.wanted))
+pub fn summary(sets: &Sets) -> Option<String> {
+    let serving = sets
+        .servers()
+        .filter(|(_, replica)| matches!(replica.state, MemberState::Leads | MemberState::Follows));
+    (sets.main.wanted > 0).then(|| format!("{}/{}", serving.count(), sets.wanted_pods()))
 }
 
 /// The node of the leader, or of the only replica.
@@ -55,13 +56,22 @@ fn on_nodes<'a>(replicas: impl Iterator<Item = &'a Replica>) -> Vec<String> {
     replicas.filter_map(|replica| replica.node.clone()).collect()
 }
 
+/// The words that limit a statement about file operations to the volumes of a further set.
+fn scope(group: &Group) -> String {
+    match group.first.checked_div(group.replicas.len()) {
+        None | Some(0) => String::new(),
+        Some(set) => format!(" in set {set}"),
+    }
+}
+
 /// Reports a lost quorum: a majority of the replicas is on unavailable nodes.
 pub fn lost(group: &Group) -> Option<Assessment> {
     let away = on_nodes(group.replicas.iter().filter(|replica| replica.host != NodeState::Ready));
     let is_lost = group.is_initialized && group.replicas.len() > 1 && away.len() * 2 > group.replicas.len();
     is_lost.then(|| {
+        let scope = scope(group);
         let message = format!(
-            "metadata quorum lost: {} of {} replicas are on unavailable nodes ({}); file operations \
+            "metadata quorum lost{scope}: {} of {} replicas are on unavailable nodes ({}); file operations{scope} \
              block until a majority is back",
             away.len(),
             group.replicas.len(),
@@ -80,13 +90,14 @@ pub fn degraded(group: &Group) -> Option<Assessment> {
         let voters = group.members.iter().filter(|member| member.state != MemberState::Learns).count();
         let spare = voters.saturating_sub(away.len() + voters / 2 + 1);
         let message = format!(
-            "the metadata replica on {} is unavailable; {}",
+            "the metadata replica on {} is unavailable; {}{}",
             named(&away),
             if spare > 0 {
                 "the cluster can tolerate one more failure"
             } else {
                 "another failure will block file operations"
-            }
+            },
+            scope(group)
         );
         let next = match group.has_spare
             && !group.replicas.iter().filter(is_away).any(|one| one.lacks_spare_in_zone)
@@ -100,7 +111,7 @@ pub fn degraded(group: &Group) -> Option<Assessment> {
         return Some(assessment(ClusterPhase::Degraded, "ReplicaAway", message, Some(next)));
     }
     let unplaced = group.replicas.iter().find(|replica| replica.node.is_none())?;
-    let message = format!("no node is available for metadata replica {}", unplaced.number);
+    let message = format!("no node is available for metadata replica {}", group.ordinal(unplaced));
     let next = "add a node or lower spec.metadata.replicas".to_owned();
     Some(assessment(ClusterPhase::Degraded, "TooFewNodes", message, Some(next)))
 }
@@ -125,7 +136,7 @@ pub fn update_waiting(group: &Group) -> Option<Waiting> {
     };
     let is_stuck = replica.lag.is_some_and(|lag| lag.is_stuck());
     let next = is_stuck.then(|| format!("follow `kubectl holdfast doctor --check replica-lag`, {by_hand}"));
-    Some(Waiting { why: format!("metadata replica {} is {state}", replica.number), next })
+    Some(Waiting { why: format!("metadata replica {} is {state}", group.ordinal(replica)), next })
 }
 
 /// The progress towards the desired number of replicas.
@@ -135,7 +146,8 @@ pub fn resizing(group: &Group) -> Option<Assessment> {
     (pods != wanted || learns > 0).then(|| {
         let voters = pods - learns;
         let mut message = format!("scaling the metadata service from {voters} to {wanted} voting replicas");
-        let lag = |replica: &Replica| Some(format!("; replica {} is {}", replica.number, replica.lag?));
+        let lag =
+            |replica: &Replica| Some(format!("; replica {} is {}", group.ordinal(replica), replica.lag?));
         message.extend(group.replicas.iter().filter_map(lag));
         assessment(ClusterPhase::Updating, "Resizing", message, None)
     })
@@ -156,17 +168,21 @@ pub fn too_few_nodes(cluster: &Cluster, group: &Group) -> Option<Assessment> {
 }
 
 /// The status message of a healthy cluster.
-pub fn serving(group: &Group) -> String {
-    let nodes = on_nodes(group.replicas.iter());
+pub fn serving(sets: &Sets) -> String {
+    let nodes = on_nodes(sets.main.replicas.iter());
+    let tolerated = if nodes.len() < 5 { "one node failure" } else { "two node failures" };
+    if !sets.further.is_empty() {
+        let (count, size) = (1 + sets.further.len(), nodes.len());
+        return format!(
+            "serving; metadata is on {count} sets of {size} servers, and each tolerates {tolerated}"
+        );
+    }
     match nodes.len() {
         0 => "serving".to_owned(),
         1 => format!(
             "serving; metadata is only on {}, so file operations block while that node is down",
             nodes[0]
         ),
-        count => {
-            let tolerated = if count < 5 { "one node failure" } else { "two node failures" };
-            format!("serving; metadata is on {} and tolerates {tolerated}", named(&nodes))
-        }
+        _ => format!("serving; metadata is on {} and tolerates {tolerated}", named(&nodes)),
     }
 }

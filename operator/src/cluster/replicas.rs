@@ -67,7 +67,7 @@ impl MemberState {
 pub struct Member {
     /// The Raft member ID.
     pub id: String,
-    /// The pod ordinal, derived from the member's address.
+    /// Its position in the set, derived from its address.
     pub number: Option<usize>,
     /// Its role.
     pub state: MemberState,
@@ -101,7 +101,7 @@ pub struct PodState {
 /// A desired replica.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Replica {
-    /// The pod ordinal.
+    /// Its position in the set. In set 0, that is the pod ordinal.
     pub number: usize,
     /// The node that stores its data, or `None` if no node is available.
     pub node: Option<String>,
@@ -164,16 +164,18 @@ impl Replica {
     }
 }
 
-/// Everything that the next step depends on.
+/// One set of servers, with everything that its next step depends on.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Group {
+    /// The ordinal of its first pod.
+    pub first: usize,
     /// The replicas that have a pod now, by their numbers.
     pub replicas: Vec<Replica>,
     /// The members of the group; none if no replica leads.
     pub members: Vec<Member>,
     /// How many replicas there should be.
     pub wanted: usize,
-    /// Whether metadata exists.
+    /// Whether it has metadata.
     pub is_initialized: bool,
     /// Whether a free node could host a replica.
     pub has_spare: bool,
@@ -183,7 +185,7 @@ pub struct Group {
     pub is_relocating: bool,
     /// Whether all agents and clients support leader discovery. Those of a single-replica release do not.
     pub clients_find_leader: bool,
-    /// Whether a partition other than 0 has no leader. `members` describes partition 0.
+    /// Whether one of its partitions other than 0 has no leader.
     pub has_leaderless_partition: bool,
     /// Whether a replica that is not in `members` is still a member of another partition.
     pub has_former_members: bool,
@@ -204,6 +206,10 @@ pub enum Step {
     Leave(Vec<String>),
     /// Scale down to this many pods. The others have already left the group.
     Shrink(usize),
+    /// Scale up to this many pods, which form further sets.
+    Extend(usize),
+    /// Scale down to this many pods. The sets of the others have been emptied.
+    Retire(usize),
 }
 
 /// The desired replica count: `asked` or the default, limited to an odd number with one node per replica. `there` is
@@ -250,7 +256,17 @@ impl Group {
         moved.filter(|_| is_steady).map(|replica| Step::Replace(replica.number))
     }
 
-    /// The ordinals of the replicas on the node with this hostname.
+    /// The ordinal of a replica's pod.
+    pub fn ordinal(&self, replica: &Replica) -> usize {
+        self.first + replica.number
+    }
+
+    /// Whether it is a further set without partitions, which therefore needs no quorum.
+    pub fn is_vacant(&self) -> bool {
+        self.first > 0 && !self.is_initialized
+    }
+
+    /// The numbers of the replicas on the node with this hostname.
     pub fn on_node(&self, hostname: &str) -> Vec<usize> {
         let here = self.replicas.iter().filter(|replica| replica.node.as_deref() == Some(hostname));
         here.map(|replica| replica.number).collect()
@@ -258,7 +274,9 @@ impl Group {
 
     /// Whether a majority remains if this node and all released nodes vanish.
     pub fn survives_loss_of(&self, hostname: &str) -> bool {
-        self.is_majority(|replica| replica.is_dependable() && replica.node.as_deref() != Some(hostname))
+        self.is_vacant()
+            || self
+                .is_majority(|replica| replica.is_dependable() && replica.node.as_deref() != Some(hostname))
     }
 
     /// Whether the replicas that `counts` accepts are a majority of the voters. It must accept only voters.
@@ -320,7 +338,7 @@ impl Group {
             return None;
         }
         let is_lost = |replica: &&Replica| match self.is_initialized {
-            _ if replica.is_volume_deleted => self.has_quorum_without(replica),
+            _ if replica.is_volume_deleted => self.is_vacant() || self.has_quorum_without(replica),
             true => {
                 replica.state == MemberState::Away
                     && replica.away_seconds() >= AWAY_MAX
@@ -397,7 +415,7 @@ impl Group {
 
     fn resized(&self) -> Option<Step> {
         let pods = self.replicas.len();
-        if !self.is_initialized || self.members.is_empty() {
+        if self.first > 0 || !self.is_initialized || self.members.is_empty() {
             return None;
         }
         if pods < self.wanted {

@@ -23,6 +23,7 @@ pub fn healthy(pods: usize) -> Group {
         lag: None,
     };
     Group {
+        first: 0,
         replicas: (0..pods).map(replica).collect(),
         members: (0..pods).map(member).collect(),
         wanted: pods,

@@ -72,6 +72,7 @@ impl Case {
             initialized: true,
             replicas: &vec![String::new(); 3],
             pods: 3,
+            set_size: None,
             is_confined: true,
         };
         let report: Report =

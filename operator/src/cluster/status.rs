@@ -12,8 +12,8 @@ use crate::api::{set, set_ready};
 use crate::cluster::advice::{about_disks, capacity_warning, larger_disk_files, next_action};
 use crate::cluster::maintenance::{self, Maintenance};
 use crate::cluster::observe::{PodProblem, Rollout, Waiting};
-use crate::cluster::replicas::Group;
 use crate::cluster::report::{Disk, Report};
+use crate::cluster::sets::{Sets, request};
 use crate::cluster::{authority, partitions, quorum};
 
 /// The largest default redundancy.
@@ -43,8 +43,8 @@ pub struct Observed {
     pub blocked: Option<Blocked>,
     /// The cluster's id.
     pub id: Option<Uuid>,
-    /// The replicas of the metadata.
-    pub group: Group,
+    /// The metadata servers.
+    pub sets: Sets,
     /// Whether the metadata service has served before.
     pub is_initialized: bool,
     /// The report of the metadata service, if it answers.
@@ -142,12 +142,12 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
         cluster_id: observed.id.map(|id| id.to_string()).or(before.cluster_id),
         version: observed.report.as_ref().map(|report| report.version.clone()).or(before.version),
         redundancy,
-        metadata: quorum::summary(&observed.group).or(before.metadata),
-        metadata_replicas: match quorum::replicas(cluster, &observed.group) {
+        metadata: quorum::summary(&observed.sets).or(before.metadata),
+        metadata_replicas: match quorum::replicas(cluster, &observed.sets) {
             none if none.is_empty() => before.metadata_replicas,
             replicas => replicas,
         },
-        metadata_node: quorum::leader(&observed.group).or(before.metadata_node),
+        metadata_node: quorum::leader(&observed.sets.main).or(before.metadata_node),
         metadata_partitions: observed
             .report
             .as_ref()
@@ -199,7 +199,13 @@ fn missed_nodes(observed: &Observed) -> impl Iterator<Item = &String> {
 /// What an update waits for.
 pub fn update_waiting(observed: &Observed) -> Option<Waiting> {
     observed.report.as_ref()?;
-    quorum::update_waiting(&observed.group)
+    // The last set is updated first.
+    observed
+        .sets
+        .all()
+        .filter_map(quorum::update_waiting)
+        .last()
+        .or_else(|| observed.sets.update_waiting())
         .or_else(|| observed.rollouts.iter().find_map(|set| set.waiting.clone()))
 }
 
@@ -257,7 +263,7 @@ fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
     };
     let next = problem.map(|problem| next_action(problem, cluster));
     let Some(report) = &observed.report else {
-        if let Some(lost) = quorum::lost(&observed.group) {
+        if let Some(lost) = quorum::lost(&observed.sets.main) {
             return lost;
         }
         let phase = if observed.is_initialized { ClusterPhase::Degraded } else { ClusterPhase::Creating };
@@ -281,7 +287,7 @@ fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
         return volatile;
     }
     if let Some(unavailable) = partitions::unavailable(report) {
-        return unavailable;
+        return observed.sets.further.iter().find_map(quorum::lost).unwrap_or(unavailable);
     }
     if report.state == UpState::Failed {
         let why = report.why.as_deref().unwrap_or("the cluster has failed");
@@ -301,7 +307,7 @@ fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
     {
         return assessment(ClusterPhase::Degraded, "ZoneDown", down.message.clone(), None);
     }
-    if let Some(degraded) = quorum::degraded(&observed.group) {
+    if let Some(degraded) = observed.sets.all().find_map(quorum::degraded) {
         return degraded;
     }
     let (here, all) = nodes(observed);
@@ -351,7 +357,7 @@ fn assess_serving(
         );
         return assessment(phase, "Updating", message, None);
     }
-    if let Some(changing) = quorum::resizing(&observed.group) {
+    if let Some(changing) = observed.sets.all().find_map(quorum::resizing) {
         return changing;
     }
     // Disk files that should be enlarged are reported with the free space.
@@ -386,7 +392,10 @@ fn assess_serving(
     if let Some(Blocked { reason, message, next }) = observed.untrusted.clone() {
         return assessment(ClusterPhase::Degraded, reason, message, Some(next));
     }
-    if let Some(too_few_nodes) = quorum::too_few_nodes(cluster, &observed.group) {
+    // With several sets, the size is fixed for another reason.
+    if let Some(too_few_nodes) =
+        quorum::too_few_nodes(cluster, &observed.sets.main).filter(|_| observed.sets.further.is_empty())
+    {
         return too_few_nodes;
     }
     if let Some((message, is_full)) = capacity_warning(report) {
@@ -406,7 +415,8 @@ fn assess_serving(
     if let Some(Blocked { reason, message, next }) = observed.maintenance.problem.clone() {
         return assessment(ClusterPhase::Degraded, reason, message, Some(next));
     }
-    if let Some(growing) = partitions::growing(cluster, report) {
+    if let Some(growing) = partitions::growing(cluster, report).or_else(|| request::progress(&observed.sets))
+    {
         return growing;
     }
     if let Some(asked) = cluster.spec.erase.as_ref().filter(|asked| !asked.is_empty()) {
@@ -421,7 +431,7 @@ fn assess_serving(
     if let Some((message, next)) = larger {
         return assessment(ClusterPhase::Ready, "NearFull", message, Some(next));
     }
-    assessment(ClusterPhase::Ready, "Serving", quorum::serving(&observed.group), None)
+    assessment(ClusterPhase::Ready, "Serving", quorum::serving(&observed.sets), None)
 }
 
 #[cfg(test)]

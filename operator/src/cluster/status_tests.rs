@@ -74,7 +74,7 @@ fn serving() -> Observed {
     };
     Observed {
         id: Some(Uuid::from_u128(7)),
-        group: group(&["a"]),
+        sets: group(&["a"]).into(),
         is_initialized: true,
         report: Some(report),
         rollouts: vec![set("hf-metadata", 1, 1), set("hf-agent", 3, 3), set("hf-client", 3, 3)],
@@ -339,7 +339,7 @@ fn copies_follow_the_nodes_until_there_is_a_volume() {
 
 #[test]
 fn replicas_are_told_with_who_leads_and_who_is_away() {
-    let three = || Observed { group: group(&["a", "b", "c"]), ..serving() };
+    let three = || Observed { sets: group(&["a", "b", "c"]).into(), ..serving() };
     let status = of(&cluster(), &three());
     assert_eq!((status.phase, status.metadata.as_deref()), (ClusterPhase::Ready, Some("3/3")));
     assert_eq!(
@@ -351,9 +351,9 @@ fn replicas_are_told_with_who_leads_and_who_is_away() {
     assert_eq!(text, ["hf-metadata-0 leads", "hf-metadata-1 follows", "hf-metadata-2 follows"]);
 
     let lose = |observed: &mut Observed, number: usize| {
-        let replica = &mut observed.group.replicas[number];
+        let replica = &mut observed.sets.main.replicas[number];
         (replica.state, replica.host) = (MemberState::Away, NodeState::NotReady(9));
-        observed.group.members[number].state = MemberState::Away;
+        observed.sets.main.members[number].state = MemberState::Away;
     };
     let mut one = three();
     lose(&mut one, 1);
@@ -371,7 +371,7 @@ fn replicas_are_told_with_who_leads_and_who_is_away() {
     let mut two = Observed { report: None, ..three() };
     lose(&mut two, 1);
     lose(&mut two, 2);
-    two.group.members.clear();
+    two.sets.main.members.clear();
     let (phase, message, next) = says(&two);
     assert_eq!(phase, ClusterPhase::Degraded);
     assert!(message.contains("2 of 3 replicas") && message.contains("(b and c)"), "{message}");
@@ -381,7 +381,7 @@ fn replicas_are_told_with_who_leads_and_who_is_away() {
 #[test]
 fn replicas_that_come_or_cannot_be_had_are_told() {
     let mut observed = serving();
-    observed.group.wanted = 3;
+    observed.sets.main.wanted = 3;
     let (phase, message, _) = says(&observed);
     assert_eq!(phase, ClusterPhase::Updating);
     assert!(message.contains("from 1 to 3 voting replicas"), "{message}");
@@ -490,9 +490,9 @@ fn an_upgraded_cluster_in_memory_stays_ready_without_volumes() {
 
 #[test]
 fn an_update_names_the_replica_that_it_waits_for() {
-    let mut observed = Observed { group: crate::cluster::replicas::tests::healthy(3), ..serving() };
-    observed.group.replicas[0].pod.as_mut().expect("a pod").is_updated = false;
-    observed.group.replicas[2].lag =
+    let mut observed = Observed { sets: crate::cluster::replicas::tests::healthy(3).into(), ..serving() };
+    observed.sets.main.replicas[0].pod.as_mut().expect("a pod").is_updated = false;
+    observed.sets.main.replicas[2].lag =
         Some(status::lag::ReplicaLag { state: status::lag::LagState::Receiving, seconds: 600, transfers: 1 });
     let (_, message, next) = says(&observed);
     assert!(

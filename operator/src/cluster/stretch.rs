@@ -68,7 +68,7 @@ impl ReplicaVolumes {
         number: usize,
         candidates: &[&'a Node],
     ) -> Vec<&'a Node> {
-        let Some(stretch) = setting(cluster) else { return candidates.to_vec() };
+        let Some(stretch) = setting(cluster) else { return self.emptiest_first(number, candidates) };
         let lacks = |zone: &str| self.count_in(zone, |other| other != number) < stretch.replicas_in(zone);
         candidates.iter().copied().filter(|node| lacks(zone_of(node))).collect()
     }
@@ -111,6 +111,13 @@ pub fn check(cluster: &Cluster, around: Surroundings<'_>, report: Option<&Report
         let message =
             format!("spec.stretch needs five metadata replicas, but spec.metadata.replicas is {replicas}");
         return Some(blocked(message, "remove spec.metadata.replicas"));
+    }
+    if pvs.set_size.is_some() {
+        let message = "spec.stretch cannot be combined with several sets of metadata servers".to_owned();
+        return Some(blocked(
+            message,
+            "remove spec.stretch and spec.metadata.servers, wait until the cluster is Ready, and set spec.stretch again",
+        ));
     }
     if report.map_or(pvs.initialized, |report| in_force(report).as_ref() == Some(&stretch)) {
         return None;

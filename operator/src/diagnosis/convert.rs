@@ -31,7 +31,17 @@ pub fn cluster(cluster: &Cluster) -> facts::Cluster {
                 condition.r#type == crate::volume_keys::CONDITION && condition.status == "False"
             })
             .map(|condition| condition.message.clone()),
-        voters: status.metadata_replicas.iter().filter(|replica| replica.state != "learns").count(),
+        voters: status
+            .metadata_replicas
+            .iter()
+            .filter(|one| one.set.is_none() && one.state != "learns")
+            .count(),
+        further_servers: status
+            .metadata_replicas
+            .iter()
+            .filter(|one| one.set.is_some())
+            .map(|one| one.pod.clone())
+            .collect(),
     }
 }
 

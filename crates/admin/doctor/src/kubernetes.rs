@@ -75,8 +75,10 @@ pub struct Cluster {
     pub next_action: Option<String>,
     /// The message of its condition `KmsReady`, if that is false.
     pub kms_problem: Option<String>,
-    /// The number of metadata replicas that should vote.
+    /// The number of metadata replicas that should vote in partition 0.
     pub voters: usize,
+    /// The metadata pods outside set 0.
+    pub further_servers: Vec<String>,
 }
 
 /// A resource whose condition `Ready` is not true.

@@ -32,6 +32,7 @@ fn build(golden: &Value) -> Vec<Value> {
         initialized: field(golden, "initialized"),
         replicas: &replicas,
         pods: field(golden, "pods"),
+        set_size: None,
         is_confined: true,
     };
     let mut objects = vec![

@@ -106,6 +106,7 @@ fn build(cluster: &Cluster, settings: &Settings) -> Vec<Value> {
         initialized: true,
         replicas: &["10.0.0.2:7400", "10.0.0.3:7400", "10.0.0.4:7400"].map(str::to_owned),
         pods: 3,
+        set_size: None,
         is_confined: true,
     };
     vec![

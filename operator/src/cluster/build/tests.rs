@@ -31,6 +31,7 @@ pub(super) fn with_plan<T>(spec: ClusterSpec, see: impl Fn(&Plan<'_>) -> T) -> T
         initialized: false,
         replicas: &["10.0.0.2:7400", "10.0.0.3:7400", "10.0.0.4:7400"].map(str::to_owned),
         pods: 1,
+        set_size: None,
         is_confined: true,
     })
 }
@@ -222,6 +223,21 @@ fn replicas_are_told_where_the_others_are_and_whether_there_were_metadata() {
         let data = json!(trust_bundle(&Plan { initialized: true, pods: 3, ..plan.clone() }))["data"].clone();
         assert!(data.get("begun").is_some());
         assert_eq!(data["replicas"], "10.0.0.2:7400,10.0.0.3:7400,10.0.0.4:7400");
+    });
+}
+
+#[test]
+fn more_sets_change_only_the_trust_bundle_and_the_number_of_pods() {
+    let six = serde_json::from_value(json!({"metadata": {"servers": 6}})).expect("a spec");
+    let addresses = (2..8).map(|host| format!("10.0.0.{host}:7400")).collect::<Vec<_>>();
+    with_plan(six, |plan| {
+        let plan = Plan { pods: 6, set_size: Some(3), replicas: &addresses, ..plan.clone() };
+        for part in [Component::Metadata, Component::Agent, Component::Client] {
+            let before = with_plan(ClusterSpec::default(), |one| workload(one, part));
+            assert_eq!(before["spec"]["template"], workload(&plan, part)["spec"]["template"]);
+        }
+        let sets = format!("{}/{}", addresses[..3].join(","), addresses[3..].join(","));
+        assert_eq!(json!(trust_bundle(&plan))["data"]["replicas"], sets);
     });
 }
 

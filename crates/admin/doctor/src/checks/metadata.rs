@@ -158,6 +158,9 @@ fn by_pods(facts: &Facts<'_>) -> Option<Draft> {
     let voters = kubernetes.clusters.iter().flatten().map(|cluster| cluster.voters).max()?;
     let (up, down): (Vec<&Pod>, Vec<&Pod>) = kubernetes
         .pods_of("metadata")
+        .filter(|pod| {
+            !kubernetes.clusters.iter().flatten().any(|one| one.further_servers.contains(&pod.name))
+        })
         .partition(|pod| pod.ready_seconds.is_some() && !kubernetes.is_down(&pod.node));
     let lost: Vec<&str> =
         down.iter().map(|pod| pod.node.as_str()).filter(|node| kubernetes.is_down(node)).collect();
