@@ -274,6 +274,9 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::rename", Full, |_, tally| kubernetes::full(tally, 5, &["rename"])),
         exclusive("cluster::stretch", Full, |_, tally| kubernetes::full(tally, 5, &["stretch"])),
         exclusive("cluster::partitions", Full, |_, tally| kubernetes::full(tally, 3, &["partitions"])),
+        exclusive("cluster::metadata-servers", Full, |_, tally| {
+            kubernetes::full(tally, 3, &["metadata-servers"])
+        }),
         exclusive("cluster::gateways", Full, |_, tally| kubernetes::full(tally, 3, &["gateways"])),
         exclusive("cluster::replication", Full, |_, tally| kubernetes::full(tally, 3, &["replication"])),
         exclusive("cluster::monitoring", Full, |_, tally| kubernetes::monitoring(tally)),

@@ -27,6 +27,7 @@ mod leader;
 mod loads;
 mod locality;
 mod machines;
+mod metadata_servers;
 mod migrate;
 mod modes;
 mod monitoring;
@@ -152,6 +153,7 @@ const LONG: &[(&str, Check)] = &[
     ("churn", churn::run),
     ("arenas", arenas::run),
     ("partitions", partitions::run),
+    ("metadata-servers", metadata_servers::run),
     ("scale", scale::run),
 ];
 

@@ -4,7 +4,7 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: "NAME"}
 spec:
-  storageClassName: holdfast
+  storageClassName: CLASS
   accessModes: [ReadWriteOnce]
   resources: {requests: {storage: 1Gi}}
 ---

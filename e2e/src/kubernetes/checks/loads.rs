@@ -54,7 +54,18 @@ pub fn make_on<'a>(
     scripts: &[(String, &str)],
     node_of: impl Fn(&str) -> Option<String>,
 ) -> anyhow::Result<Vec<Load<'a>>> {
-    let one = include_str!("load.yaml").replace("IMAGE", image);
+    make_in_class(cluster, test, (image, "holdfast"), scripts, node_of)
+}
+
+/// The same with the StorageClass of their claims.
+pub fn make_in_class<'a>(
+    cluster: &'a Cluster,
+    test: &str,
+    (image, class): (&str, &str),
+    scripts: &[(String, &str)],
+    node_of: impl Fn(&str) -> Option<String>,
+) -> anyhow::Result<Vec<Load<'a>>> {
+    let one = include_str!("load.yaml").replace("CLASS", class).replace("IMAGE", image);
     let manifest = |(name, script): &(String, &str)| {
         let node = node_of(name).map_or(json!({}), |node| json!({"kubernetes.io/hostname": node}));
         // JSON is YAML.
