@@ -5,7 +5,7 @@
 //! | `workload` | the applications, and a model of each byte that they have written |
 //! | `world` | the cluster, and the volumes with their snapshots |
 //! | `backups` | volume backups of one of them |
-//! | `year` | all workloads with snapshots, clones, backups and drains: everything must level off |
+//! | `year` | all workloads with snapshots, clones, backups and drains: everything must level off, also on six metadata servers |
 //! | `crowded` | a database without rest on disks that are mostly full |
 //! | `remedies` | each way out of full disks |
 //! | `replicated` | databases that are replicated to another site |

@@ -9,7 +9,7 @@
 //! | module | has |
 //! |---|---|
 //! | `actions` | the table of actions, where a new feature is added |
-//! | `files`, `volumes`, `placement`, `locations`, `upkeep`, `stretch`, `faults`, `outage`, `backups`, `block`, `cache` | the actions |
+//! | `files`, `volumes`, `placement`, `locations`, `upkeep`, `stretch`, `servers`, `faults`, `outage`, `backups`, `block`, `cache` | the actions |
 //! | `world`, `model` | the cluster; what it must contain |
 //! | `audit`, `reports` | reading everything; judging the output of the tools |
 //! | `planted` | false reports that the audit must catch |
@@ -27,6 +27,7 @@ mod outage;
 mod placement;
 mod planted;
 mod reports;
+mod servers;
 mod stretch;
 mod upkeep;
 mod volumes;
@@ -93,6 +94,9 @@ const STRETCHED: &[&str] = &[
     "audit",
 ];
 
+/// What a history on two sets of metadata servers has in addition.
+const WITH_SETS: [&str; 4] = ["move a partition", "move a partition", "crash a set", "crash a set"];
+
 /// Runs the guard and the short history, and beyond the gate whole histories.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     tally.test("mixed", "every command is mixed in or excluded", actions::guard);
@@ -116,10 +120,13 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
                 let seed = run.seed.wrapping_add(seeds);
                 let again =
                     || format!("to repeat it: cargo xtask test mixed::whole-histories --full --seed {seed}");
-                whole_history(run, seed, &mut totals).with_context(again)?;
+                whole_history(run, seed, false, &mut totals).with_context(again)?;
                 seeds += 1;
             }
             Ok(())
+        });
+        tally.test("mixed", "a history on six metadata servers", || {
+            whole_history(run, run.seed, true, &mut totals)
         });
     }
     println!("mixed: in total: {totals:?}");
@@ -127,10 +134,22 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 }
 
 /// Plays every action as often as the table says, in the order of the seed. Odd seeds have a bucket.
-fn whole_history(run: &Run, seed: u64, totals: &mut BTreeMap<&'static str, u64>) -> anyhow::Result<()> {
-    let mut history = History::start(run, "whole", seed, seed % 2 == 1, 1)?;
+fn whole_history(
+    run: &Run,
+    seed: u64,
+    has_sets: bool,
+    totals: &mut BTreeMap<&'static str, u64>,
+) -> anyhow::Result<()> {
+    let (name, replicas) = if has_sets { ("servers", 3) } else { ("whole", 1) };
+    let mut history = History::start(run, name, seed, seed % 2 == 1, replicas)?;
     let mut random = Random::new(seed);
     let mut deck: Vec<&Action> = ACTIONS.iter().flat_map(|action| vec![action; action.times]).collect();
+    if has_sets {
+        servers::spread(&mut history.world)?;
+        for title in WITH_SETS {
+            deck.push(actions::find(title)?);
+        }
+    }
     deck.sort_by_cached_key(|_| random.draw());
     let mut deck: VecDeque<(&Action, usize)> = deck.into_iter().map(|action| (action, 0)).collect();
     history.step(actions::find("create a volume")?)?;

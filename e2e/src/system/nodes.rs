@@ -23,6 +23,7 @@ pub mod replicas;
 pub mod restore;
 pub mod revoked;
 pub mod scale;
+pub mod servers;
 mod single_faults;
 pub mod stopping;
 pub mod upgrade;

@@ -61,20 +61,37 @@ pub struct World {
     pub day: u32,
     /// The flag with the master key.
     pub key: String,
+    /// Whether the cluster has a second set of metadata servers.
+    pub has_sets: bool,
 }
 
 impl World {
     /// Starts three nodes with one disk file of this size each.
     pub fn start(dir: PathBuf, program: &Path, capacity: u64) -> anyhow::Result<World> {
-        let cluster = Cluster::start(&dir, program, &[], Shape { capacity, ..Shape::for_tests() })?;
+        World::start_with(dir, program, Shape { capacity, ..Shape::for_tests() })
+    }
+
+    /// As [`World::start`], with six metadata servers. The volumes will be in the partition of the second set.
+    pub fn on_six_servers(dir: PathBuf, program: &Path, capacity: u64) -> anyhow::Result<World> {
+        let mut world =
+            World::start_with(dir, program, Shape { metadata: 3, capacity, ..Shape::for_tests() })?;
+        world.cluster.lab.add_partitions(2)?;
+        world.cluster.lab.set_servers(6)?;
+        Ok(World { has_sets: true, ..world })
+    }
+
+    fn start_with(dir: PathBuf, program: &Path, shape: Shape) -> anyhow::Result<World> {
+        let cluster = Cluster::start(&dir, program, &[], shape)?;
         fs::write(dir.join("keys"), format!("1:{}", "k".repeat(32)))?;
         let key = format!("--key-file={}", dir.join("keys").display());
-        Ok(World { dir, cluster, volumes: Vec::new(), day: 0, key })
+        Ok(World { dir, cluster, volumes: Vec::new(), day: 0, key, has_sets: false })
     }
 
     /// Creates, mounts and fills the volumes.
     pub fn fill(&mut self, cases: Vec<Case>, seed: u64) -> anyhow::Result<()> {
         for Case { name, workload, storage: (flags, _), bytes, .. } in &cases {
+            // A snapshot of several volumes needs them in one partition.
+            let flags = &if self.has_sets { format!("{flags} --partition 1") } else { flags.to_string() };
             match workload {
                 Workload::Disk { .. } => {
                     self.cluster.create_sized(name, *bytes, &format!("--block {flags}"))?

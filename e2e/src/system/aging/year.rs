@@ -13,7 +13,19 @@ use crate::system::{Run, Tally};
 
 /// Runs the test.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    tally.test(STAGE, "space, rows, memory and bucket objects level off, and every byte stays", || age(run));
+    tally.test(STAGE, "space, rows, memory and bucket objects level off, and every byte stays", || {
+        let world = World::start(run.scratch(STAGE)?, &tree::holdfast(), run.size(1, 2, 2) << 30)?;
+        age(run, world, run.size((40, 20), (120, 20), (365, 30)))
+    });
+    Ok(())
+}
+
+/// The same with the volumes on a second set of metadata servers. Their partition moves away and back with each drain.
+pub fn on_six_servers(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    tally.test(STAGE, "everything levels off on six metadata servers", || {
+        let world = World::on_six_servers(run.scratch(STAGE)?, &tree::holdfast(), run.size(1, 2, 2) << 30)?;
+        age(run, world, run.size((40, 20), (60, 20), (365, 30)))
+    });
     Ok(())
 }
 
@@ -51,11 +63,10 @@ struct Year {
     rows: u64,
 }
 
-fn age(run: &Run) -> anyhow::Result<()> {
-    let mut world = World::start(run.scratch(STAGE)?, &tree::holdfast(), run.size(1, 2, 2) << 30)?;
+/// Plays so many days, with a drain in each period.
+fn age(run: &Run, mut world: World, (days, period): (u32, u32)) -> anyhow::Result<()> {
     world.fill(cases(run), run.seed)?;
     let mut year = Year { backups: VolumeBackups::plan(&mut world)?, world, rows: 0 };
-    let (days, period) = run.size((40, 20), (120, 20), (365, 30));
     let mut halfway = Levels::new();
     while year.world.day < days {
         year.play_day(period)?;
@@ -90,7 +101,15 @@ impl Year {
             self.ask(&format!("node drain node-{node} --wait"))?;
             self.world.cluster.lab.shut_down(&target(&format!("agent-{node}"))?)?;
         }
+        let moves = self.world.has_sets && drained.is_some();
+        if moves {
+            self.world.cluster.lab.request_servers(3)?;
+        }
         self.world.play_day()?;
+        if moves {
+            self.world.cluster.lab.wait_for_servers(3)?;
+            self.world.cluster.lab.set_servers(6)?;
+        }
         if let Some(node) = drained {
             self.world.cluster.lab.resume(&target(&format!("agent-{node}"))?)?;
             self.ask(&format!("node undrain node-{node}"))?;
@@ -131,7 +150,9 @@ impl Year {
             ("the most objects in the bucket".to_owned(), objects, 30),
         ];
         // An agent that has just been restarted uses less, which the floor allows for.
-        for name in [METADATA, "agent-1", "client-1"] {
+        for name in
+            [METADATA, "agent-1", "client-1"].into_iter().chain(self.world.has_sets.then_some("metadata-4"))
+        {
             let resident = self.world.cluster.lab.status(name)?["sizing"]["resident_bytes"].as_u64();
             levels.push((
                 format!("the resident bytes of {name}"),

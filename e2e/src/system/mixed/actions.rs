@@ -9,7 +9,8 @@ use tooling::tree;
 
 use super::world::World;
 use super::{
-    audit, backups, block, cache, faults, files, locations, outage, placement, stretch, upkeep, volumes,
+    audit, backups, block, cache, faults, files, locations, outage, placement, servers, stretch, upkeep,
+    volumes,
 };
 use crate::system::interface::commands::subcommands;
 
@@ -24,7 +25,7 @@ pub type Played = anyhow::Result<Outcome>;
 
 pub struct Action {
     pub title: &'static str,
-    /// How often a whole history has it. Those that need five metadata replicas have a history of their own.
+    /// How often a whole history has it. Those that need several metadata servers have histories of their own.
     pub times: usize,
     /// The administrative commands that it runs whenever it is done.
     pub commands: &'static [&'static str],
@@ -100,6 +101,8 @@ pub const ACTIONS: &[Action] = &[
     row("rebalance", 1, &["node zone", "disk rebalance"], placement::rebalance),
     row("scrub", 1, &["scrub set", "scrub start"], placement::scrub),
     row("add a partition", 1, &["metadata partitions"], placement::add_partition),
+    row("move a partition", 0, &["metadata servers"], servers::move_partition),
+    row("crash a set", 0, &[], servers::crash_set),
     row("back up the metadata", 3, &["metadata backup"], faults::back_up),
     row("release the backup", 1, &["metadata release"], faults::release_backup),
     row("restore the metadata", 2, &["metadata restore"], faults::restore),

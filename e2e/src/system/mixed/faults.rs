@@ -18,6 +18,7 @@ use super::files::{self, Spot};
 use super::model::{Condition, Model, Place, State, Volume, directory_of};
 use super::placement::{any_agent, scrub_pass};
 use super::reports::{Listing, Precision, fsck};
+use super::servers;
 use super::volumes::{create_with, tolerated};
 use super::world::{METADATA, World, agent, node};
 use super::{audit, outage};
@@ -77,7 +78,7 @@ pub fn crash_metadata(world: &mut World) -> Played {
     files::overwrite(world)?;
     let before = world.status()?.pid;
     world.note("kill the metadata service");
-    world.lab.kill(&target(METADATA)?)?;
+    world.lab.kill(&target("leader")?)?;
     world.await_agents()?;
     ensure!(world.status()?.pid != before, "the metadata service has survived");
     Ok(Done)
@@ -271,25 +272,35 @@ pub fn release_backup(world: &mut World) -> Played {
 pub fn restore(world: &mut World) -> Played {
     let Some(backup) = world.backup.take() else { return Ok(Skipped) };
     world.unmount()?;
-    world.lab.stop(&target(METADATA)?)?;
-    world.lab.wipe(&target(METADATA)?)?;
-    world.run(&format!("metadata restore {}", backup_file(world)))?;
+    for name in servers::all(world) {
+        world.lab.stop(&target(&name)?)?;
+        world.lab.wipe(&target(&name)?)?;
+    }
+    world.run_offline(&format!("metadata restore {}", backup_file(world)))?;
     world.count("restores", 1);
     start_restored(world, backup)
 }
 
-/// Makes the replica the only one, which it was before. The cluster searches its disks as after a restore.
+/// Makes the first replica the only one, with the partitions of one server of the second set. The cluster searches its disks as after a restore.
 pub fn recover(world: &mut World) -> Played {
     world.unmount()?;
-    world.lab.stop(&target(METADATA)?)?;
-    world.run("metadata recover --give-up-others")?;
+    let (all, mut line) = (servers::all(world), "metadata recover --give-up-others".to_owned());
+    all.iter().try_for_each(|name| world.lab.stop(&target(name)?))?;
+    if world.has_sets {
+        line += &format!(" --partitions-from {}", world.lab.data("metadata-4")?.display());
+    }
+    world.run_offline(&line)?;
+    all[1..].iter().try_for_each(|name| world.lab.wipe(&target(name)?))?;
     start_restored(world, world.model.clone())
 }
 
 fn start_restored(world: &mut World, model: Model) -> Played {
     world.model = model;
-    world.lab.resume(&target(METADATA)?)?;
+    servers::all(world).iter().try_for_each(|name| world.lab.resume(&target(name)?))?;
     world.await_agents()?;
+    if world.has_sets {
+        servers::spread(world)?;
+    }
     world.evict_sessions()?;
     // The backup knows disks that are gone by now.
     for disk in world.status()?.disks.iter().filter(|disk| disk.state == DiskState::Away) {

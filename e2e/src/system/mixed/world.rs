@@ -88,6 +88,8 @@ pub struct World {
     pub last_audit: Option<(Reports, BTreeSet<Key>)>,
     /// The number of metadata replicas.
     pub replicas: u8,
+    /// Whether the cluster has a second set of metadata servers.
+    pub has_sets: bool,
     mounted: BTreeSet<String>,
     last_agent: u8,
     last_number: u32,
@@ -131,6 +133,7 @@ impl World {
             seen: BTreeMap::new(),
             last_audit: None,
             replicas,
+            has_sets: false,
             mounted: BTreeSet::new(),
             last_agent: 1,
             last_number: 0,
@@ -197,6 +200,13 @@ impl World {
         self.note(line);
         self.commands.push(line.to_owned());
         self.ask(line)
+    }
+
+    /// As [`World::run`], on the data directory of the first metadata replica while all are stopped.
+    pub fn run_offline(&mut self, line: &str) -> anyhow::Result<()> {
+        self.note(line);
+        self.commands.push(line.to_owned());
+        self.lab.command(METADATA, &line.split(' ').collect::<Vec<_>>()).map(drop)
     }
 
     /// Runs a command of the history that the cluster may refuse. Returns its output if it succeeds.

@@ -52,13 +52,15 @@ impl Marked {
     }
 }
 
-/// One metadata replica, and agents on which clients come and go. Client N runs on the node of agent N.
+/// One metadata replica or a set of them, and agents on which clients come and go. Client N runs on the node of agent N.
 pub struct Cluster {
     pub lab: Lab,
     /// The numbers of the running agents.
     pub agents: Vec<u8>,
     /// The classes of each agent's disks.
     classes: &'static [&'static str],
+    /// Whether there are several metadata replicas, so that commands must find the leader.
+    has_replicas: bool,
 }
 
 impl Cluster {
@@ -71,8 +73,8 @@ impl Cluster {
     ) -> anyhow::Result<Cluster> {
         let disks = classes.len().max(1) as u8;
         let shape = Shape { agents: 0, clients: 0, disks, plain_disks: true, ..shape };
-        let mut cluster =
-            Cluster { lab: Lab::start(&dir.join("lab"), program, &shape)?, agents: Vec::new(), classes };
+        let lab = Lab::start(&dir.join("lab"), program, &shape)?;
+        let mut cluster = Cluster { lab, agents: Vec::new(), classes, has_replicas: shape.metadata > 1 };
         (1..=3).try_for_each(|number| cluster.add_agent(number))?;
         Ok(cluster)
     }
@@ -98,7 +100,8 @@ impl Cluster {
 
     /// Runs a command, whose words are separated by spaces.
     pub fn ask(&self, line: &str) -> anyhow::Result<String> {
-        self.lab.command(METADATA, &line.split(' ').collect::<Vec<_>>())
+        let leader = if self.has_replicas { self.eventually(|| self.lab.leader())? } else { METADATA.into() };
+        self.lab.command(&leader, &line.split(' ').collect::<Vec<_>>())
     }
 
     pub fn json<T: serde::de::DeserializeOwned>(&self, line: &str) -> anyhow::Result<T> {

@@ -6,12 +6,21 @@ use anyhow::Context;
 use serde_json::Value;
 
 use super::{Lab, PORT, Part, address};
-use crate::harness::wait::until;
+use crate::harness::wait::{Schedule, every};
 
 /// All partitions are on their sets within this.
 const MOVED_WITHIN: Duration = Duration::from_secs(180);
 
+/// Each look starts a process.
+const LOOKS: Schedule = every(Duration::from_millis(200));
+
 impl Lab {
+    /// Raises the number of partitions, as soon as the cluster is at its feature level, and waits until they are in use.
+    pub fn add_partitions(&self, count: u8) -> anyhow::Result<()> {
+        let count = format!("--count={count}");
+        LOOKS.until_ok(MOVED_WITHIN, || self.ask_leader(&["metadata", "partitions", &count])).map(drop)
+    }
+
     /// The value of `--sets` and `--replicas` for so many servers in all.
     pub fn sets(&self, total: u8) -> String {
         let all: Vec<String> =
@@ -45,7 +54,7 @@ impl Lab {
     /// Waits until the cluster has `total` servers, and no partition is left to move.
     pub fn wait_for_servers(&self, total: u8) -> anyhow::Result<()> {
         let (sets, mut last) = (usize::from(total / self.state.shape.metadata), Value::Null);
-        let settled = until(MOVED_WITHIN, &format!("all partitions on {total} servers"), || {
+        let settled = LOOKS.until(MOVED_WITHIN, &format!("all partitions on {total} servers"), || {
             let Ok(report) = self.partitions() else { return Ok(false) };
             last = report;
             Ok(match last["servers"]["sets"].as_array() {

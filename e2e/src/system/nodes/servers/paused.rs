@@ -1,0 +1,136 @@
+//! All servers of set 1 stand still, so nothing is known about their volumes.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Context, anyhow, ensure};
+use serde_json::Value;
+use tooling::{shell, tree};
+
+use super::{DEADLINE, Lab, Run, Tally, await_home, create, eventually, shape, start, target, volume};
+use crate::system::nodes::file_sets::{check_set, write_set};
+
+/// The partition on the paused set.
+const PAUSED: u8 = 1;
+
+/// A volume in it that has one copy.
+const SINGLE: &str = "single";
+
+/// Runs the test on three sets: set 0, the paused one, and another.
+pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    tally.test(
+        "nodes",
+        "a paused set stops only its own volumes, which are neither called safe nor freed",
+        || {
+            let mut lab = start(&run.scratch("paused")?, shape(), 2)?;
+            lab.set_servers(6)?;
+            await_home(&lab, PAUSED, 1)?;
+            lab.add_partitions(3)?;
+            lab.set_servers(9)?;
+            create(&lab, &volume(2), 2, "replica:2")?;
+            create(&lab, SINGLE, PAUSED, "replica:1")?;
+            pause(&mut lab)?;
+            lab.down()
+        },
+    );
+    Ok(())
+}
+
+fn pause(lab: &mut Lab) -> anyhow::Result<()> {
+    // One client has them all, so a mount that waits must not hold up the others.
+    let volumes = [volume(0), volume(PAUSED), volume(2), SINGLE.to_owned()];
+    lab.start_client(1, &volumes, &[])?;
+    let mounts = volumes.map(|volume| lab.mount(1).join(volume));
+    mounts.iter().try_for_each(|mount| write_set(mount, "first"))?;
+    eventually(|| {
+        let data = &lab.status(&lab.leader()?)?["data"];
+        ensure!(data["at_risk"] == false, "the data is at risk before the pause: {data}");
+        Ok(())
+    })?;
+
+    let set = lab.servers_of(1).iter().map(|name| target(name)).collect::<anyhow::Result<Vec<_>>>()?;
+    set.iter().try_for_each(|server| lab.freeze(server))?;
+    let mount = mounts[1].clone();
+    let waiting = std::thread::spawn(move || write_set(&mount, "meanwhile"));
+    let served = while_paused(lab, [&mounts[0], &mounts[2]]);
+    let has_waited = !waiting.is_finished();
+    set.iter().try_for_each(|server| lab.thaw(server))?;
+    waiting.join().map_err(|_| anyhow!("a thread panicked"))?.context("the write that has waited")?;
+    served?;
+    ensure!(has_waited, "a paused set has acknowledged a sync");
+
+    eventually(|| lab.ask_leader(&["fsck"]))?;
+    eventually(|| {
+        let data = &lab.status(&lab.leader()?)?["data"];
+        ensure!(data["at_risk"] == false, "the data stays at risk after the pause: {data}");
+        Ok(())
+    })?;
+    lab.restart(&target("client-1")?)?;
+    mounts.iter().try_for_each(|mount| check_set(mount, "first"))?;
+    mounts[..3].iter().try_for_each(|mount| check_set(mount, "meanwhile"))
+}
+
+fn while_paused(lab: &mut Lab, others: [&std::path::PathBuf; 2]) -> anyhow::Result<()> {
+    others.iter().try_for_each(|mount| write_set(mount, "meanwhile"))?;
+    reports_nothing_as_safe(lab).context("on the leader that has known the volumes")?;
+
+    // A new leader has never read the partition, and sweeps the disks at once.
+    let logs = |lab: &Lab| -> usize {
+        let log = |name: String| fs::read_to_string(lab.home(&name).join("log")).unwrap_or_default();
+        lab.servers_of(0)
+            .into_iter()
+            .map(|name| log(name).matches("the sweep has left the fragments").count())
+            .sum()
+    };
+    let before = logs(lab);
+    lab.kill(&target("leader")?)?;
+    others.iter().try_for_each(|mount| write_set(mount, "under-a-new-leader"))?;
+    eventually(|| {
+        ensure!(logs(lab) > before, "no sweep has met the fragments of the paused set");
+        Ok(())
+    })?;
+    reports_nothing_as_safe(lab).context("on a new leader")
+}
+
+/// Runs a command on the leader, and returns whether it succeeded and what it printed. It must not hang.
+fn attempt(lab: &Lab, args: &[&str]) -> anyhow::Result<(bool, String)> {
+    let mut command = Command::new("timeout");
+    command.arg(DEADLINE.as_secs().to_string()).arg(tree::holdfast()).args(args);
+    let output = shell::output(command.arg("--data").arg(lab.data(&lab.leader()?)?))?;
+    let printed = shell::printed(&output);
+    ensure!(matches!(output.status.code(), Some(0 | 1)), "{args:?} ended with {}: {printed}", output.status);
+    Ok((output.status.success(), printed))
+}
+
+fn reports_nothing_as_safe(lab: &Lab) -> anyhow::Result<()> {
+    let status = eventually(|| {
+        let status = lab.status(&lab.leader()?)?;
+        let (data, one) =
+            (&status["data"], &status["metadata"]["partitions"]["partitions"][usize::from(PAUSED)]);
+        let is_unknown = data["at_risk"] == true && data["unread_partitions"] == serde_json::json!([PAUSED]);
+        ensure!(is_unknown && one["state"] == "unavailable", "the status has {data} and {one}");
+        Ok(status)
+    })?;
+
+    let listed: Vec<Value> = serde_json::from_str(&lab.ask_leader(&["volume", "list", "--json"])?)?;
+    for one in &listed {
+        let is_paused = one["name"] == SINGLE || one["name"] == volume(PAUSED);
+        ensure!(is_paused == (one["unread"] == true), "`volume list` has {one}");
+    }
+    ensure!(listed.iter().any(|one| one["name"] == volume(2)), "`volume list` lacks a volume of another set");
+
+    let (_, told) = attempt(lab, &["doctor"])?;
+    ensure!(told.contains(&format!("metadata partition {PAUSED} is unavailable")), "doctor says: {told}");
+    let backup = lab.home("metadata-1").join("incomplete.backup").display().to_string();
+    let mut refused = vec![vec!["fsck"], vec!["policy", "get", SINGLE], vec!["metadata", "backup", &backup]];
+    // Any disk may have the only copy of a file.
+    let disks = status["disks"].as_array().into_iter().flatten().filter_map(|disk| disk["uuid"].as_str());
+    refused.extend(disks.take(1).map(|disk| vec!["disk", "fail", disk, "--dry-run"]));
+    ensure!(refused.len() == 4, "void: the status lists no disk");
+    for args in refused {
+        let (has_succeeded, printed) = attempt(lab, &args)?;
+        println!("nodes: {args:?} says: {}", printed.lines().last().unwrap_or_default());
+        ensure!(!has_succeeded, "{args:?} has succeeded without a partition: {printed}");
+    }
+    Ok(())
+}
