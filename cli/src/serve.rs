@@ -144,10 +144,12 @@ fn metadata_options(args: ServeMetadataArgs) -> anyhow::Result<metadata::server:
         interval: Duration::from_secs(u64::from(backup_minutes) * 60),
         keep: backup_keep.into(),
     });
+    let mut sets = plugin::args::sets_of(&replicas).into_iter();
     Ok(metadata::server::ServerOptions {
         data,
         listen,
-        replicas,
+        replicas: sets.next().unwrap_or_default(),
+        further: sets.flatten().collect(),
         advertise,
         replica,
         certs,
@@ -197,6 +199,9 @@ mod tests {
         let by_index = options(["--replicas=a:7,b:7,c:7", "--replica=1"]);
         assert_eq!(by_index.replicas, ["a:7", "b:7", "c:7"]);
         assert_eq!((by_index.replica, by_index.advertise), (Some(1), None));
+        let in_sets = options(["--replicas=a:7,b:7,c:7/d:7,e:7,f:7", "--replica=4"]);
+        assert_eq!(in_sets.replicas, by_index.replicas);
+        assert_eq!(in_sets.further, ["d:7", "e:7", "f:7"]);
         let by_address = options(["--replicas=a:7,b:7,c:7", "--advertise=c:7"]);
         assert_eq!((by_address.replica, by_address.advertise.as_deref()), (None, Some("c:7")));
     }

@@ -8,9 +8,12 @@
 //! | `local` | on every replica: this process's replicas of the partitions other than 0 |
 //! | `host` | on every replica: creates and opens those replicas, and dispatches calls to them |
 //! | `source` | on every replica: reads a partition, here or on other servers |
+//! | `poll`, `directory`, `stored` | on every server: asks the main leader where the partitions are; what it knows of that; its file outside set 0 |
+//! | `table` | the sets of servers, and the set of each partition |
+//! | `servers`, `plan`, `mover` | on the main leader: what it hears from the servers; decides moves between sets; carries them out |
 //! | `leader` | on a partition's leader: leases, fencing and the server for clients |
 //! | `exchange` | on both leaders: what they tell each other twice a second |
-//! | `link` | on the main leader: its calls to one partition, and whether that partition is up |
+//! | `link`, `wires` | on the main leader: its calls to one partition, and whether that partition is up; its connections |
 //! | `coordinator`, `contact` | on the main leader: growth and the balance of leaders; the task that keeps in touch with one partition |
 //! | `loads` | on the main leader: the intents and the trash of the other partitions |
 //! | `copiers` | on the main leader: has the other leaders copy data for repacking |
@@ -21,23 +24,33 @@
 mod contact;
 mod coordinator;
 mod copiers;
+mod directory;
 mod exchange;
 mod host;
 mod leader;
 mod link;
 pub(crate) mod loads;
 pub(crate) mod local;
+mod mover;
+mod plan;
+mod poll;
 mod report;
 mod router;
+mod servers;
 pub(crate) mod source;
+mod stored;
+pub(crate) mod table;
 mod unified;
+mod wires;
 
 use meta_client::{CallError, MetaFuture};
 use namespace::{Answer, Lookup, Reply};
 
 pub(crate) use coordinator::{Coordinator, Surroundings};
-pub(crate) use host::Host;
+pub(crate) use host::{Base, Host};
 pub(crate) use router::Access;
+pub(crate) use stored::Stored;
+pub(crate) use table::Table;
 pub(crate) use unified::{Lags, Observed};
 
 fn unexpected(response: &dyn std::fmt::Debug) -> CallError {

@@ -13,6 +13,7 @@ use status::metadata_disk::MetadataDisk;
 use tokio::sync::watch;
 use types::Epoch;
 
+use crate::disk::Disk;
 use crate::disk::group::{self, Disks};
 use crate::folder::{CreateError, Folder, OpenError, Options};
 use crate::lag::Lags;
@@ -42,15 +43,14 @@ impl Replica {
         Running::open(data, options, Some(group), None).map(|running| Replica(Arc::new(running)))
     }
 
-    /// As [`Replica::open`], for another partition on the disk of this one.
-    pub(crate) fn open_sibling(
-        &self,
+    /// As [`Replica::open`], for a partition other than 0. All those of a process share `disk`.
+    pub(crate) fn open_on(
+        disk: Arc<Disk>,
         data: &Path,
         options: Options,
         group: Group,
     ) -> Result<Replica, OpenError> {
-        let running = Running::open(data, options, Some(group), Some(Arc::clone(&self.disks().own)))?;
-        Ok(Replica(Arc::new(running)))
+        Running::open(data, options, Some(group), Some(disk)).map(|running| Replica(Arc::new(running)))
     }
 
     /// Its number in the group.

@@ -14,6 +14,7 @@ use meta_raft::{
 };
 use namespace::{Answer, Envelope, Query, Reply};
 use parking_lot::Mutex;
+use status::partitions::ReplicaCounters;
 
 use crate::changed::ChangedVolumes;
 use crate::changed_keys::{ChangedKeys, ChangedRows};
@@ -109,7 +110,7 @@ impl Leading {
 }
 
 impl Running {
-    /// `shared` is the disk of partition 0, if this is another partition.
+    /// `shared` is the disk of the process, if this is not partition 0.
     pub(crate) fn open(
         data: &Path,
         options: Options,
@@ -276,6 +277,17 @@ impl Running {
     /// The rows that have changed since a cut of the bucket, if they are known.
     pub(crate) fn changed_since(&self, cut: u64) -> Option<ChangedRows> {
         ChangedRows::since(cut, &self.changed_keys, &self.rows)
+    }
+
+    /// Its work and its size, as a replica of this partition.
+    pub(crate) fn counters(&self, partition: u8) -> ReplicaCounters {
+        let stats = self.partition.stats();
+        ReplicaCounters {
+            partition,
+            applied_commands: stats.commands,
+            command_bytes: stats.command_bytes,
+            stored_rows: self.rows.stored_rows(),
+        }
     }
 
     pub(crate) fn stats(&self) -> ServiceStats {

@@ -4,6 +4,7 @@ mod admin;
 pub mod caches;
 mod client_names;
 mod directories;
+pub(crate) mod further;
 mod handlers;
 mod issuer;
 mod joining;
@@ -54,7 +55,7 @@ use volumes::sessions::{self, NodeState};
 
 use crate::backend::to_its_end;
 use crate::backend::{replicas, report as about};
-use crate::partitions::Host;
+use crate::partitions::{Base, Host};
 use crate::scheduled::{Leader, ScheduledBackups};
 use crate::server::handlers::{VolumeHandler, serve_socket};
 use crate::server::leader::{Common, Leading};
@@ -72,11 +73,13 @@ pub struct ServerOptions {
     pub data: PathBuf,
     /// The address on which agents, clients and other replicas are served.
     pub listen: SocketAddr,
-    /// The addresses of all replicas, including this one. Empty for a single replica.
+    /// The addresses of the replicas of partition 0, which are set 0. Empty for a single replica.
     pub replicas: Vec<String>,
+    /// The addresses of the servers of the other sets. They only tell a server whether it is one of those.
+    pub further: Vec<String>,
     /// The address that other replicas connect to, if it differs from `listen`.
     pub advertise: Option<String>,
-    /// The index of this replica in `replicas`, as an alternative to `advertise`.
+    /// The index of this replica in `replicas` and then `further`, as an alternative to `advertise`.
     pub replica: Option<u8>,
     /// The directory that contains this process's certificate.
     pub certs: PathBuf,
@@ -114,6 +117,11 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let mut places = ReplicaAddresses::new(options, at)?;
     let has_begun = joining::add_known_replicas(&mut places, options)?
         || options.enroll.as_ref().is_some_and(EnrollOptions::has_begun);
+    if places.is_further {
+        let start = further::Start { began, signals, tuning, who, listener, at, places };
+        return further::serve(options, start).await;
+    }
+    further::refuse(&options.data)?;
     let metrics = options.metrics.map(bind_metrics).transpose()?;
     let mut dir = open_data_dir(&options.data, &name, node_number(&name))?;
     superseded::refuse(&dir)?;
@@ -123,12 +131,12 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let replica = peers::open(&mut dir, &places, has_begun, &who, clock.clone(), &tuning);
     let replica = Arc::new(replica.await?);
-    replica.disks().own.set_node(&name.node);
     owner::mark_replica(dir.path())?;
     let guard = Guard::new(&dir, &places, &who, Arc::clone(&replica));
     let refusals = Arc::new(Refusals::default());
     let tuned = Options::tuned(&tuning, clock.clone())?;
-    let host = Host::start(replica.clone(), dir.path(), places.own.clone(), tuned, who.clone()).await;
+    let host =
+        Host::start(Base::Main(replica.clone()), dir.path(), places.own.clone(), tuned, who.clone()).await;
     let asked =
         peers::PeerHandlers { replica: replica.clone(), host: host.clone(), refusals: Arc::clone(&refusals) };
     let redirect = Redirect::new(Arc::new(asked));
@@ -165,6 +173,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         dir,
         leading,
         replica,
+        host: host.clone(),
         guard,
         backups,
         common,
@@ -225,6 +234,7 @@ struct MetadataPages {
     /// As long as the replica leads.
     leading: RwLock<Option<Leading>>,
     replica: Arc<Replica>,
+    host: Arc<Host>,
     guard: Guard,
     backups: ScheduledBackups,
     common: Common,
@@ -257,7 +267,7 @@ impl MetadataPages {
                     greet();
                     tokio::select! {
                         () = service.deposed() => {}
-                        error = self.guard.watch() => return error,
+                        error = self.guard.watch(&self.host) => return error,
                     }
                 }
                 // An error is fatal unless the leadership has ended or is in doubt.
@@ -287,6 +297,7 @@ impl MetadataPages {
         let leading =
             Leading::begin(&self.common, &mut *self.dir.write().await, replica, service, is_failover).await?;
         let server = Arc::clone(&leading.server);
+        self.host.set_coordinator(&leading.partitions);
         *self.leading.write().await = Some(leading);
         redirect.set_server(Some(server));
         Ok(())
@@ -354,6 +365,7 @@ impl StatusSource for MetadataPages {
                 disk.device = disk.node.as_ref().and_then(|node| nodes.device_of(id, node));
             }
             let mut problems = replicas::lacking(&metadata.replicas);
+            problems.extend(partitions.server_problems());
             problems.extend(stretch::complete(&mut placed, &self.replica, nodes));
             problems.extend(self.backups.warning().map(|why| Problem::new(Code::BackupAtRisk, why)));
             problems.extend(issuer.notice().map(|notice| Problem::new(Code::CaRotating, notice)));
@@ -451,10 +463,16 @@ impl StatusSource for MetadataPages {
                 AdminRequest::DropCache(request) => self.drop_caches(&request).await,
                 AdminRequest::Replication(request) => self.replication(call.by, request).await,
                 AdminRequest::Stretch { .. } => {
-                    to_its_end(stretch::handle(call, Arc::clone(&self.replica), nodes)).await
+                    to_its_end(stretch::handle(call, Arc::clone(&self.replica), nodes, partitions.has_sets()))
+                        .await
                 }
                 AdminRequest::Partitions { count } => {
                     to_its_end(async move { partitions.handle(&call.by, count).await }).await
+                }
+                AdminRequest::Servers { sets, paused, cancel_move } => {
+                    let by = call.by;
+                    to_its_end(async move { partitions.change_servers(&by, sets, paused, cancel_move).await })
+                        .await
                 }
                 AdminRequest::VolumeBackup(VolumeBackupRequest::Plan {
                     change: PlanChange::Delete, ..

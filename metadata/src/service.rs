@@ -165,20 +165,9 @@ impl Service {
 
     /// The counters of partition 0, and of this process's replicas of the others.
     pub(crate) fn counters(&self) -> Vec<ReplicaCounters> {
-        let of = |partition: u8, running: &Running| {
-            let stats = running.partition.stats();
-            ReplicaCounters {
-                partition,
-                applied_commands: stats.commands,
-                command_bytes: stats.command_bytes,
-                stored_rows: running.rows.stored_rows(),
-            }
-        };
-        let mut all = vec![of(0, &self.running)];
-        for (partition, replica) in self.running.hosted() {
-            all.push(of(partition, &replica.unconfirmed().running));
-        }
-        all
+        let others = self.running.hosted().into_iter();
+        let others = others.map(|(partition, replica)| replica.running().counters(partition));
+        std::iter::once(self.running.counters(0)).chain(others).collect()
     }
 
     /// Whether a command only confirms the feature level. It changes no row, and a partition serves no reads until a new main

@@ -56,7 +56,9 @@ pub use export::ExportArgs;
 pub use job::{JobArgs, JobWhat, PolicyArgs, PolicyWhat, Rate, ScrubArgs, ScrubWhat};
 pub use key::{KeyArgs, KeyWhat};
 pub use lock::{LockArgs, LockWhat};
-pub use metadata::{BackupArgs, MetadataArgs, MetadataWhat, ReleaseArgs, RestoreArgs, ServeMetadataArgs};
+pub use metadata::{
+    BackupArgs, MetadataArgs, MetadataWhat, ReleaseArgs, RestoreArgs, ServeMetadataArgs, ServersArgs, sets_of,
+};
 pub use migrate::{MigrateArgs, MigrateCopyArgs, SelectionArgs};
 pub use offline::{DumpArgs, DumpWhat, FsckArgs};
 pub use operator::{OperatorArgs, OperatorWhat};

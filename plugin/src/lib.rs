@@ -16,7 +16,7 @@
 //! | `local` | the status of the server on a data directory, or why it does not answer |
 //! | `console` | `holdfast console`; the pages are in the crate `admin-api` |
 //! | `site`, `replication`, `conflict` | the commands that connect sites and replicate volumes between them |
-//! | `backup`, `replicas`, `partitions` | `holdfast metadata`: backups; listing and removal of replicas; partitions |
+//! | `backup`, `replicas`, `partitions`, `servers` | `holdfast metadata`: backups; listing and removal of replicas; partitions; sets of servers |
 //! | `bucket`, `heat` | the commands of these names; the bucket that the flags name |
 //! | `doctor`, `support_bundle` | the commands that diagnose an installation |
 //! | `check` | the online check for files that cannot be read, and the output of `holdfast fsck` |
@@ -58,6 +58,7 @@ mod replicas;
 mod replication;
 mod scrub;
 pub mod server;
+mod servers;
 mod session;
 mod site;
 mod snapshot;
@@ -145,6 +146,7 @@ pub fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
             MetadataWhat::Partitions { server, count, json, yes } => {
                 partitions::run(&server, count, json, yes)
             }
+            MetadataWhat::Servers(args) => servers::run(&args),
             MetadataWhat::Remove { server, replicas, yes } => replicas::remove(&server, &replicas, yes),
             MetadataWhat::Export(_) => Err(needs_holdfast("metadata export")),
             MetadataWhat::Restore(_) => Err(needs_holdfast("metadata restore")),

@@ -51,11 +51,16 @@ async fn grow(server: &Server, count: Option<u8>, yes: bool) -> anyhow::Result<P
 
 /// Formats the partitions as a table.
 pub fn table(report: &PartitionsReport) -> Table {
-    let mut table = Table::new(&["PARTITION", "STATE", "LEADER", "REPLICAS UP", "VOLUMES", "ENTRIES"]);
+    let mut table = Table::new(&["PARTITION", "SET", "STATE", "LEADER", "REPLICAS UP", "VOLUMES", "ENTRIES"]);
     for one in &report.partitions {
         let up = one.replicas.iter().filter(|replica| replica.state != ReplicaState::Away).count();
         table.row([
             one.number.to_string(),
+            match one.target {
+                _ if report.servers.is_none() => "-".into(),
+                Some(target) => format!("{} to {target}", one.set),
+                None => one.set.to_string(),
+            },
             one.state.to_string(),
             one.leader.clone().filter(|address| !address.is_empty()).unwrap_or_else(|| "-".into()),
             if one.replicas.is_empty() { "-".into() } else { format!("{up} of {}", one.replicas.len()) },
@@ -63,5 +68,5 @@ pub fn table(report: &PartitionsReport) -> Table {
             one.applied.to_string(),
         ]);
     }
-    table
+    table.without_empty(&["SET"])
 }

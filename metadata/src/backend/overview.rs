@@ -15,7 +15,8 @@ use status::admin::AdminAnswer;
 use status::members::Member;
 use status::overview::{Claim, Health, Overview, Platform, Totals};
 use status::partitions::{PartitionReport, PartitionState};
-use status::problem::Problem;
+use status::problem::{Code, Problem};
+use status::servers::ServerReport;
 use status::volume::VolumeRequest;
 use status::{DiskState, ReplicaState, Report, UpState};
 use types::{Redundancy, VolumeId};
@@ -153,6 +154,9 @@ fn health(report: &Report) -> Health {
         UpState::Ready if report.data.at_risk || replicas.any(|one| one.state == ReplicaState::Away) => {
             Health::Degraded
         }
+        UpState::Ready if report.problems.iter().any(|problem| problem.code == Code::ReplicaAway) => {
+            Health::Degraded
+        }
         UpState::Ready => Health::Healthy,
         UpState::Failed | UpState::ReadOnly | UpState::Waiting => Health::Failed,
         UpState::Starting | UpState::Unknown => Health::Unknown,
@@ -166,6 +170,12 @@ fn partitions(report: &Report) -> &[PartitionReport] {
         .as_ref()
         .and_then(|metadata| metadata.partitions.as_ref())
         .map_or(&[], |all| &all.partitions)
+}
+
+/// The metadata servers; none if there is only one set.
+fn servers(report: &Report) -> impl Iterator<Item = &ServerReport> {
+    let all = report.metadata.iter().flat_map(|metadata| &metadata.partitions).flat_map(|all| &all.servers);
+    all.flat_map(|all| &all.sets).flat_map(|set| &set.servers)
 }
 
 /// Whether a partition is known to have no leader. A new main leader reports no problem until it has looked for one.

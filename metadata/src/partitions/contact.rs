@@ -87,6 +87,7 @@ async fn exchange(coordinator: &Coordinator, link: &Link, is_ready: bool) -> Res
         grants_version: Some(version),
         grants: sends_grants.then(|| Table::clone(&grants)),
         generation: own.map_or(0, |generation| generation.0),
+        main_generation: around.replica.generation().map_err(|error| error.to_string())?.0,
         is_ready,
         other_trash: around.replica.running().trash_beside(link.number),
         silences: standings.heard.iter().map(|(node, silence)| (*node, silence.as_millis() as u64)).collect(),
@@ -112,7 +113,10 @@ async fn exchange(coordinator: &Coordinator, link: &Link, is_ready: bool) -> Res
     around.replica.running().note_load(link.number, &standing);
     standing.refusals.iter().for_each(|refusal| around.gate.note(*refusal));
     let lacks_grants = !sends_grants && differs(&standing);
-    link.contact.send_modify(|contact| contact.standing = Some((asked, standing)));
+    link.contact.send_modify(|contact| {
+        contact.roster = standing.roster.clone().or(contact.roster.take());
+        contact.standing = Some((asked, standing));
+    });
     Ok(lacks_grants)
 }
 

@@ -12,10 +12,9 @@ use meta_client::{CallError, MetaService, Remote, Wire, WireFuture};
 use namespace::{Command, PARTITIONS_MAX, PartitionChange, PlacementChange};
 use parking_lot::Mutex;
 use placement::Driver;
-use remote::{Channel, Nodes, PartitionCall, PartitionLinks};
+use remote::{Channel, Nodes, PartitionCall};
 use status::admin::AdminAnswer;
 use status::{ReplicaReport, ReplicaState};
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 use types::Feature;
 
@@ -23,6 +22,9 @@ use super::contact::{self, INTERVAL};
 use super::link::{Link, Phase};
 use super::look_up;
 use super::router::{Access, Router, Routes};
+use super::servers::Servers;
+use super::table::Table;
+use super::wires::Wires;
 use crate::node_access::Gate;
 use crate::stretch::Layout;
 use crate::{Replica, Service};
@@ -48,27 +50,31 @@ pub(crate) struct Surroundings {
 pub(crate) struct Coordinator {
     pub(super) around: Surroundings,
     pub(super) routes: Arc<Routes>,
-    pub(super) wire: Arc<PartitionLinks>,
+    pub(super) wire: Arc<Wires>,
     pub(super) term: u64,
     /// A partition, and the address of the replica that should lead it.
     transfer: Mutex<Option<(u8, String)>>,
     tasks: Mutex<JoinSet<()>>,
-    /// Held from a change of the partitions until the routes have it.
-    changing: tokio::sync::Mutex<()>,
+    /// The table of sets as it was last read. It is empty in a cluster that has none.
+    pub(super) table: Mutex<Table>,
+    pub(super) servers: Servers,
+    /// What the running or the next move waits for.
+    pub(super) waiting: Mutex<Option<String>>,
+    /// Held from a change of the partitions until the routes have it, and during a change of the table.
+    pub(super) changing: tokio::sync::Mutex<()>,
 }
 
 /// The routes before the coordinator runs. The placement driver needs them to start.
 pub(crate) struct Prepared {
     routes: Arc<Routes>,
-    wire: Arc<PartitionLinks>,
-    addresses: watch::Sender<Vec<String>>,
-    own: SocketAddr,
+    wire: Arc<Wires>,
+    table: Table,
     term: u64,
 }
 
 /// The main leader's way to one partition.
 struct LeaderWire {
-    wire: Arc<PartitionLinks>,
+    wire: Arc<Wires>,
     partition: u8,
     channel: Channel,
 }
@@ -79,12 +85,6 @@ impl Wire for LeaderWire {
     }
 }
 
-/// Where the replicas are. One that has no address is this process, at `own`.
-fn addresses(replica: &Replica, own: SocketAddr) -> Vec<String> {
-    let all = replica.replicas().1.into_iter().map(|member| member.address);
-    all.map(|address| if address.is_empty() { own.to_string() } else { address }).collect()
-}
-
 impl Prepared {
     /// Partition 0 and the others, as the placement driver uses them.
     pub(crate) fn for_driver(&self, main: Arc<Service>) -> Arc<dyn MetaService> {
@@ -93,13 +93,24 @@ impl Prepared {
 
     /// Starts the coordinator's tasks.
     pub(crate) fn start(self, around: Surroundings) -> Arc<Coordinator> {
-        let Prepared { routes, wire, addresses: known, own, term } = self;
-        let (transfer, tasks, changing) = Default::default();
-        let coordinator = Arc::new(Coordinator { around, routes, wire, term, transfer, tasks, changing });
+        let Prepared { routes, wire, table, term } = self;
+        let coordinator = Arc::new(Coordinator {
+            around,
+            routes,
+            wire,
+            term,
+            transfer: Mutex::default(),
+            tasks: Mutex::default(),
+            table: Mutex::new(table),
+            servers: Servers::default(),
+            waiting: Mutex::default(),
+            changing: tokio::sync::Mutex::default(),
+        });
         let weak = Arc::downgrade(&coordinator);
         coordinator.driver().set_copiers(move |volume| weak.upgrade()?.copier(volume));
-        let running = Arc::clone(&coordinator);
-        coordinator.tasks.lock().spawn(async move { running.run(known, own).await });
+        let (running, moving) = (Arc::clone(&coordinator), Arc::clone(&coordinator));
+        coordinator.tasks.lock().spawn(running.run());
+        coordinator.tasks.lock().spawn(async move { moving.keep_moving().await });
         coordinator
     }
 }
@@ -113,8 +124,10 @@ impl Coordinator {
         own: SocketAddr,
     ) -> Result<Prepared, CallError> {
         let division = look_up(namespace::lookup_partitions(), |query| service.read(query)).await?;
-        let (term, addresses) = (service.term().unwrap_or(0), watch::Sender::new(addresses(replica, own)));
-        let wire = PartitionLinks::new(remote::changing_places(addresses.subscribe()), Arc::clone(who));
+        let table = Table::read(&replica.view()).map_err(|error| CallError::Stopped(error.to_string()))?;
+        let (term, table) = (service.term().unwrap_or(0), table.unwrap_or_default());
+        let wire = Arc::new(Wires::new(Arc::clone(who), own));
+        wire.update(replica, &table);
         let link = |partition| {
             Link::new(partition, |fences| {
                 let wire = LeaderWire {
@@ -133,7 +146,7 @@ impl Coordinator {
                 Box::pin(async move { source.peek_stale(&query).await })
             };
         let routes = Routes::new(division, (1..PARTITIONS_MAX).map(link).collect(), peek, level);
-        Ok(Prepared { routes, wire, addresses, own, term })
+        Ok(Prepared { routes, wire, table, term })
     }
 
     /// All partitions as one service. `main` answers for partition 0.
@@ -200,6 +213,10 @@ impl Coordinator {
 
     async fn change(&self, change: PartitionChange) -> Result<(), CallError> {
         let (_changing, service) = (self.changing.lock().await, self.around.service.as_ref());
+        if let PartitionChange::Use(count) = change {
+            // First, so that no backup has a volume in a partition that its table does not count.
+            self.edit_table(|table| table.count = table.count.max(count)).await?;
+        }
         contact::run(service, Command::Placement(PlacementChange::Partitions(change))).await?;
         self.routes.learn(look_up(namespace::lookup_partitions(), |query| service.read(query)).await?);
         // A withdrawn partition misses registrations, so it is prepared again if it is requested again.
@@ -245,16 +262,16 @@ impl Coordinator {
         self.transfer.lock().take_if(|(which, _)| *which == partition).map(|(_, address)| address)
     }
 
-    fn driver(&self) -> &Arc<Driver> {
+    pub(super) fn driver(&self) -> &Arc<Driver> {
         self.around.nodes.driver()
     }
 
-    async fn run(self: Arc<Self>, known: watch::Sender<Vec<String>>, own: SocketAddr) {
+    async fn run(self: Arc<Self>) {
         // One set for each partition: dropping it ends its task.
         let (mut contacts, mut balanced) = (Vec::<JoinSet<()>>::new(), Instant::now());
         loop {
-            let now = addresses(&self.around.replica, own);
-            known.send_if_modified(|known| std::mem::replace(known, now.clone()) != now);
+            let table = self.table.lock().clone();
+            self.wire.update(&self.around.replica, &table);
             let (division, links) = (self.routes.division(), self.routes.wanted());
             while contacts.len() > links.len()
                 && let Some(mut withdrawn) = contacts.pop()
@@ -275,8 +292,8 @@ impl Coordinator {
                 }
             }
             if balanced.elapsed() >= BALANCE_INTERVAL && !links.is_empty() {
-                let mut groups: Vec<_> =
-                    self.groups().into_iter().map(|one| (one.number, one.replicas)).collect();
+                let resting = self.groups().into_iter().filter(|one| one.target.is_none());
+                let mut groups: Vec<_> = resting.map(|one| (one.number, one.replicas)).collect();
                 if let Some(layout) = Layout::read(&self.around.replica) {
                     keep_leading_zone(&mut groups, |address| layout.zone_of(address));
                 }

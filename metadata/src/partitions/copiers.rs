@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use placement::Copier;
-use remote::{Channel, PartitionCall, PartitionLinks, RemoteCopier};
+use remote::{Channel, PartitionCall, RemoteCopier};
 use rpc::BoxFuture;
 use types::VolumeId;
 
 use super::coordinator::Coordinator;
 use super::link::{Link, Phase};
+use super::wires::Wires;
 
 /// The timeout for reading or writing the data of one step.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,7 +31,7 @@ impl Coordinator {
     }
 }
 
-fn ask(wire: &PartitionLinks, link: &Link, term: u64, body: Vec<u8>) -> BoxFuture<Option<Vec<u8>>> {
+fn ask(wire: &Wires, link: &Link, term: u64, body: Vec<u8>) -> BoxFuture<Option<Vec<u8>>> {
     let (partition, mut contact) = (link.number, link.contact.subscribe());
     let asked = wire.ask_within(PartitionCall { partition, channel: Channel::Copy { term }, body }, TIMEOUT);
     Box::pin(async move {

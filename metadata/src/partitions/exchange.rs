@@ -17,6 +17,8 @@ pub(super) type GrantsVersion = [u64; 2];
 pub(super) struct Briefing {
     /// The generation of the main leader's own replica of the partition. A lower one is from before a recovery.
     pub(super) generation: u32,
+    /// The generation of partition 0. A server outside set 0 refuses any other than its own.
+    pub(super) main_generation: u32,
     /// Whether the partition has its number and knows all nodes, so that it may serve clients.
     pub(super) is_ready: bool,
     /// For how many milliseconds each node has been silent.
@@ -50,6 +52,10 @@ pub(super) struct Standing {
     /// The index of the last applied entry.
     pub(super) applied: u64,
     pub(super) replicas: Vec<ReplicaReport>,
+    /// The addresses of the voters. A leader of release 0.3 reports none.
+    pub(super) voters: Vec<String>,
+    /// Its committed members, unless they are changing.
+    pub(super) roster: Option<meta_raft::Roster>,
     pub(super) leases: LeaseReport,
     /// By volume. A leader of release 0.3 reports none.
     pub(super) held: BTreeMap<u32, HeldLeases>,

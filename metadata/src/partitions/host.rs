@@ -1,42 +1,60 @@
 //! Runs this process's replicas of the partitions other than 0, and dispatches calls to them.
 //!
 //! A replica that cannot be opened, or that fails, does not stop the process: the other partitions go on, and it is opened again.
+//! `hosting` opens, closes and deletes the replicas.
+
+mod hosting;
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{Context, ensure};
 use futures_util::future::join_all;
 use identity::{Credentials, Name};
 use meta_client::protocol::Response;
-use namespace::Partitions;
 use parking_lot::Mutex;
-use remote::{Channel, CopyServer, PartitionCall, Replicas, ServerCall};
-use rpc::{BoxFuture, Limits, Refused, RefusedCode};
-use tokio::task::JoinHandle;
-use types::ByteSize;
+use remote::{Channel, CopyServer, PartitionCall, ServerCall};
+use rpc::{BoxFuture, Refused, RefusedCode};
+use status::metadata_disk::MetadataDisk;
+use tokio::sync::watch;
 
+use self::hosting::Hosted;
+use super::coordinator::Coordinator;
+use super::directory::Directory;
 use super::leader::PartitionLeader;
-use super::local;
+use super::local::{self, Siblings};
+use super::poll;
 use super::source::Answers;
-use crate::{Group, Options, Replica, Service};
+use super::stored::Stored;
+use crate::disk::Disk;
+use crate::folder::Folder;
+use crate::{Options, Replica};
 
-/// How often the rows of partition 0 are checked for new partitions.
-const INTERVAL: Duration = Duration::from_millis(500);
-
-/// The pause before a replica is opened again after a failure.
-const RETRY: Duration = Duration::from_secs(5);
+/// How a server learns which partitions it has.
+pub(crate) enum Base {
+    /// In set 0: from its replica of partition 0.
+    Main(Arc<Replica>),
+    /// In another set: from the main leader, which is at one of the `seeds`.
+    Further { seeds: Vec<String>, stored: Stored },
+}
 
 /// The replicas of the other partitions in one metadata process.
 pub(crate) struct Host {
-    main: Arc<Replica>,
-    data: PathBuf,
-    address: String,
-    options: Options,
-    who: Arc<Credentials>,
+    /// The replica of partition 0, in set 0.
+    pub(super) main: Option<Arc<Replica>>,
+    pub(super) seeds: Vec<String>,
+    pub(super) data: PathBuf,
+    pub(super) address: String,
+    pub(super) options: Options,
+    pub(super) who: Arc<Credentials>,
+    pub(super) disk: Arc<Disk>,
+    pub(super) directory: Mutex<Directory>,
+    /// The coordinator of this process's last leadership of partition 0.
+    pub(super) coordinator: Mutex<Weak<Coordinator>>,
+    /// The address of a server that has shown a higher generation of partition 0.
+    pub(super) superseded: watch::Sender<Option<String>>,
+    siblings: Siblings,
     /// `None` once the process is stopping.
     hosted: tokio::sync::Mutex<Option<BTreeMap<u8, Hosted>>>,
     leaders: Arc<Mutex<BTreeMap<u8, Arc<PartitionLeader>>>>,
@@ -44,35 +62,53 @@ pub(crate) struct Host {
     reads: Arc<Answers>,
 }
 
-enum Hosted {
-    Open { founding: Founding, leading: JoinHandle<()> },
-    Failed(Instant),
-}
-
-/// How a blank replica finds its group.
-#[derive(Clone, PartialEq, Eq)]
-struct Founding {
-    others: Vec<String>,
-    may_begin: bool,
+fn refuse(code: RefusedCode, why: impl Into<String>) -> BoxFuture<Result<Vec<u8>, Refused>> {
+    Box::pin(std::future::ready(Err(Refused { code, why: why.into() })))
 }
 
 impl Host {
-    /// Opens the replicas that `main` knows of, and from then on those that are added. `address` is this process's own.
+    /// Opens the replicas that this server has, and from then on those that it gets. `address` is its own.
     pub(crate) async fn start(
-        main: Arc<Replica>,
+        base: Base,
         data: &Path,
         address: String,
         options: Options,
         who: Arc<Credentials>,
     ) -> Arc<Host> {
-        let (data, hosted) = (data.to_owned(), tokio::sync::Mutex::new(Some(BTreeMap::new())));
-        let options = Options { used: true, ..options };
-        let (leaders, copies) = (Arc::default(), CopyServer::new(Arc::clone(&who)));
-        main.sources().start(&main, &who, &address, options.reads_remotely);
-        let reads = Arc::default();
-        let host = Arc::new(Host { main, data, address, options, who, hosted, leaders, copies, reads });
+        let mut directory = Directory::default();
+        let (siblings, disk, main, seeds) = match base {
+            Base::Main(main) => {
+                main.sources().start(&main, &who, &address, options.reads_remotely);
+                (main.siblings().clone(), Arc::clone(&main.disks().own), Some(main), Vec::new())
+            }
+            Base::Further { seeds, stored } => {
+                directory.load(stored);
+                (Siblings::default(), Arc::new(Disk::of(&Folder::of(data).path)), None, seeds)
+            }
+        };
+        disk.set_node(&who.name().node);
+        // If the directory cannot be listed, its replicas cannot be opened either.
+        let found = local::stored(data).unwrap_or_default().into_iter().map(|number| (number, Hosted::Found));
+        let host = Arc::new(Host {
+            main,
+            seeds,
+            data: data.to_owned(),
+            address,
+            options: Options { used: true, ..options },
+            copies: CopyServer::new(Arc::clone(&who)),
+            who,
+            disk,
+            directory: Mutex::new(directory),
+            coordinator: Mutex::default(),
+            superseded: watch::Sender::default(),
+            siblings,
+            hosted: tokio::sync::Mutex::new(Some(found.collect())),
+            leaders: Arc::default(),
+            reads: Arc::default(),
+        });
         host.adjust().await;
-        tokio::spawn(keep_adjusting(Arc::downgrade(&host)));
+        tokio::spawn(hosting::keep_adjusting(Arc::downgrade(&host)));
+        tokio::spawn(poll::keep_polling(Arc::downgrade(&host)));
         host
     }
 
@@ -82,6 +118,52 @@ impl Host {
         join_all(hosted.into_iter().flatten().map(|(partition, hosted)| self.stop(partition, hosted))).await;
     }
 
+    /// Lets the coordinator answer the polls of the servers while its leadership lasts.
+    pub(crate) fn set_coordinator(&self, coordinator: &Arc<Coordinator>) {
+        *self.coordinator.lock() = Arc::downgrade(coordinator);
+    }
+
+    /// Waits until a server shows that the metadata was restored or recovered without this one. Returns its address. Cancel safe.
+    pub(crate) async fn newer_history(&self) -> String {
+        let mut superseded = self.superseded.subscribe();
+        // The sender lives as long as the host.
+        superseded.wait_for(Option::is_some).await.ok().and_then(|at| at.clone()).unwrap_or_default()
+    }
+
+    /// The set of this server.
+    pub(crate) fn set(&self) -> Option<u8> {
+        if self.main.is_some() { Some(0) } else { self.directory.lock().table.set_of(&self.address) }
+    }
+
+    /// The main leader that has answered the last poll.
+    pub(crate) fn main_leader(&self) -> Option<String> {
+        self.directory.lock().main_leader.clone()
+    }
+
+    /// The disk that its replicas share.
+    pub(crate) fn disk(&self) -> MetadataDisk {
+        self.disk.report()
+    }
+
+    /// The open replicas, by partition.
+    pub(crate) fn replicas(&self) -> Vec<(u8, Arc<Replica>)> {
+        self.siblings.all()
+    }
+
+    /// The partitions at rest on this server's set whose leader it does not know. `None` until it has reached the main leader.
+    pub(crate) fn leaderless(&self) -> Option<Vec<u8>> {
+        let (set, directory) = (self.set(), self.directory.lock());
+        let own = directory.table.homes.iter().filter(|(_, home)| set.is_some_and(|set| home.rests_on(set)));
+        let has_leader = |number: &u8| self.siblings.get(*number).is_some_and(|replica| replica.has_leader());
+        let leaderless = own.map(|(number, _)| *number).filter(|number| !has_leader(number));
+        directory.is_confirmed().then(|| leaderless.collect())
+    }
+
+    /// Outside set 0, the generation of partition 0 that its replicas belong to.
+    fn generation(&self) -> Option<u32> {
+        self.main.is_none().then(|| self.directory.lock().generation)
+    }
+
     /// Answers a call that came over a connection that began at `connected`.
     pub(crate) fn answer(
         &self,
@@ -89,181 +171,65 @@ impl Host {
         connected: Instant,
         call: PartitionCall,
     ) -> BoxFuture<Result<Vec<u8>, Refused>> {
-        let replica = self.main.siblings().get(call.partition);
-        if call.channel == Channel::Raft {
-            return Box::pin(async move {
-                let busy = || Refused { code: RefusedCode::Busy, why: "the replica is not open".into() };
-                replica.ok_or_else(busy)?.answer(call.body).await.map_err(|_| busy())
-            });
-        }
-        if let Channel::Server { call: ServerCall::Peek | ServerCall::Freeze | ServerCall::Changed, .. } =
-            call.channel
-        {
-            return self.reads.answer(replica, call);
+        let replica = self.siblings.get(call.partition);
+        // Until then, its replicas may be from before a restore.
+        let is_confirmed = self.main.is_some() || self.directory.lock().is_confirmed();
+        match call.channel {
+            Channel::Raft => {
+                return Box::pin(async move {
+                    let busy = || Refused { code: RefusedCode::Busy, why: "the replica is not open".into() };
+                    replica.ok_or_else(busy)?.answer(call.body).await.map_err(|_| busy())
+                });
+            }
+            Channel::Server { call: ServerCall::Table, generation } => {
+                return Box::pin(std::future::ready(self.answer_poll(generation, &call.body)));
+            }
+            Channel::Server { .. } if !is_confirmed => {
+                return refuse(RefusedCode::Busy, "the server has not reached the leader of set 0 yet");
+            }
+            Channel::Server { generation, .. }
+                if self.generation().is_some_and(|own| u64::from(own) != generation) =>
+            {
+                return refuse(
+                    RefusedCode::Failed,
+                    "the metadata was restored on only one of the two servers",
+                );
+            }
+            Channel::Server { call: ServerCall::Peek | ServerCall::Freeze | ServerCall::Changed, .. } => {
+                return self.reads.answer(replica, call);
+            }
+            _ => {}
         }
         // Duplicates of commands that were sent to an earlier leader come over earlier connections.
         let leader = self.leaders.lock().get(&call.partition).cloned();
         if let Some((leader, replica)) =
-            leader.filter(|leader| leader.began() <= connected).zip(replica.as_ref())
+            leader.filter(|leader| is_confirmed && leader.began() <= connected).zip(replica.as_ref())
         {
             return remote::unless_stalled(replica.stalled(), || leader.answer(peer, call, &self.copies));
         }
-        let elsewhere = |standing: crate::LeaderInfo| Refused {
-            code: RefusedCode::Elsewhere,
-            why: standing.leader.unwrap_or_default(),
-        };
-        let main = self.main.standing().borrow().clone();
-        // A redirect must not wait for the disk.
-        let row = if replica.is_none() { self.main.partitions() } else { None };
-        let answer = match (replica, row) {
-            (Some(replica), _) => Err(elsewhere(replica.standing().borrow().clone())),
+        self.redirect(replica.as_deref(), &call)
+    }
+
+    /// Sends the caller on to the partition's leader, or to a server that may know it.
+    fn redirect(
+        &self,
+        replica: Option<&Replica>,
+        call: &PartitionCall,
+    ) -> BoxFuture<Result<Vec<u8>, Refused>> {
+        let (known, set) =
+            (replica.and_then(|replica| replica.standing().borrow().leader.clone()), self.set());
+        let next = known.or_else(|| self.directory.lock().redirect(call.partition, set, &self.address));
+        // A redirect must not wait for the disk, so the rows are read last.
+        if let (None, None, Some(main), Channel::Client) = (&next, replica, &self.main, call.channel)
+            && let Some(row) = main.partitions().filter(|row| call.partition >= row.wanted)
+        {
             // The partition does not exist, as after a restore. Only the main leader can be sure of that.
-            (None, Some(row)) if call.channel == Channel::Client && call.partition >= row.wanted => {
-                if main.leads.is_some() {
-                    Ok(Response::Elsewhere(row).to_bytes())
-                } else {
-                    Err(elsewhere(main))
-                }
-            }
-            (None, _) => Err(elsewhere(crate::LeaderInfo::default())),
-        };
-        Box::pin(std::future::ready(answer))
-    }
-
-    async fn adjust(&self) {
-        let mut hosted = self.hosted.lock().await;
-        let (Some(hosted), Some(row)) = (hosted.as_mut(), self.main.partitions()) else { return };
-        for (partition, withdrawn) in hosted.split_off(&row.wanted) {
-            self.withdraw(partition, withdrawn).await;
-        }
-        for partition in 1..row.wanted {
-            let founding = self.founding(partition, row);
-            let replica = self.main.siblings().get(partition);
-            let failure = replica.as_ref().and_then(|replica| replica.failure());
-            let is_blank = replica.as_deref().is_some_and(is_blank);
-            let is_due = match hosted.get(&partition) {
-                Some(Hosted::Open { founding: used, .. }) => {
-                    failure.is_some() || is_blank && *used != founding
-                }
-                Some(Hosted::Failed(at)) => at.elapsed() >= RETRY,
-                None => true,
+            let standing = main.standing().borrow().clone();
+            return match standing.leads {
+                Some(_) => Box::pin(std::future::ready(Ok(Response::Elsewhere(row).to_bytes()))),
+                None => refuse(RefusedCode::Elsewhere, standing.leader.unwrap_or_default()),
             };
-            if !is_due {
-                continue;
-            }
-            if let Some(old) = hosted.remove(&partition) {
-                self.stop(partition, old).await;
-            }
-            let opened = match failure {
-                Some(stopped) => Err(anyhow::Error::new(stopped)),
-                None => self.open(partition, founding, partition >= row.count).await,
-            };
-            let failed = |error: anyhow::Error| {
-                let error = format!("{error:#}");
-                request_id::warn_limited!(
-                    partition,
-                    error,
-                    "cannot run this replica of a metadata partition"
-                );
-                Hosted::Failed(Instant::now())
-            };
-            hosted.insert(partition, opened.unwrap_or_else(failed));
         }
-    }
-
-    /// Only the main leader begins a group, so that there cannot be two, and only for a partition that has no volumes yet.
-    fn founding(&self, partition: u8, row: Partitions) -> Founding {
-        let members = self.main.replicas().1.into_iter();
-        let others = members.filter(|member| member.votes && member.id != self.main.id());
-        Founding {
-            others: others.map(|member| member.address).collect(),
-            may_begin: partition >= row.count && self.main.standing().borrow().leads.is_some(),
-        }
-    }
-
-    async fn open(&self, partition: u8, founding: Founding, is_new: bool) -> anyhow::Result<Hosted> {
-        let peers = Arc::new(Replicas::new(Arc::clone(&self.who), Limits::default()).of_partition(partition));
-        let Founding { others, may_begin } = founding.clone();
-        let group = Group { peers, address: self.address.clone(), others, may_begin };
-        let (path, options) = (local::directory(&self.data, partition), self.options.clone());
-        let main = Arc::clone(&self.main);
-        let open = move || {
-            if !Service::exists(&path) {
-                create(&path, &options, is_new)
-                    .with_context(|| format!("cannot create {}", path.display()))?;
-            }
-            anyhow::Ok(Arc::new(main.open_sibling(&path, options, group)?))
-        };
-        let replica = tokio::task::spawn_blocking(open).await??;
-        self.main.siblings().insert(partition, Arc::clone(&replica));
-        let (leaders, clock) = (Arc::clone(&self.leaders), Arc::clone(&self.options.clock));
-        let leading = tokio::spawn(async move {
-            while let Some(service) = replica.leads().await {
-                tracing::info!(partition, "this replica now leads a metadata partition");
-                let deposed = service.deposed();
-                let leader = PartitionLeader::begin(Arc::clone(&replica), service, Arc::clone(&clock));
-                leaders.lock().insert(partition, leader);
-                deposed.await;
-                leaders.lock().remove(&partition);
-                tracing::info!(partition, "this replica no longer leads a metadata partition");
-            }
-        });
-        Ok(Hosted::Open { founding, leading })
-    }
-
-    /// Closes the replica of a partition that is no longer requested. The rows that say so may be stale, so only a blank
-    /// replica is deleted.
-    async fn withdraw(&self, partition: u8, hosted: Hosted) {
-        let replica = self.main.siblings().get(partition);
-        self.stop(partition, hosted).await;
-        let path = local::directory(&self.data, partition);
-        if replica.as_deref().is_some_and(is_blank) {
-            let (deleted, directory) = (path.with_extension("deleted"), path.clone());
-            // Renamed first, so that a crash leaves no part of it to be opened.
-            let delete = move || {
-                let _ = fs::remove_dir_all(&deleted); // It exists only after such a crash.
-                fs::rename(directory, &deleted).and_then(|()| fs::remove_dir_all(deleted))
-            };
-            if let Ok(Err(error)) = tokio::task::spawn_blocking(delete).await {
-                tracing::warn!(path = %path.display(), %error, "cannot delete a withdrawn metadata partition");
-            }
-        }
-    }
-
-    async fn stop(&self, partition: u8, hosted: Hosted) {
-        let Hosted::Open { leading, .. } = hosted else { return };
-        if let Some(replica) = self.main.siblings().get(partition) {
-            // It stays registered meanwhile, because the transfer of leadership needs Raft messages.
-            replica.close().await;
-        }
-        // It ends with its replica.
-        let _ = leading.await;
-        self.main.siblings().remove(partition);
-    }
-}
-
-/// Whether a replica has never been part of a group.
-fn is_blank(replica: &Replica) -> bool {
-    replica.replicas().0.configs.is_empty()
-}
-
-/// Creates a replica and the directories above it, durably. A partition that is not in use yet must not leave the others short
-/// of space.
-fn create(path: &Path, options: &Options, is_new: bool) -> anyhow::Result<()> {
-    fs::create_dir_all(path)?;
-    let margin = if is_new { 2 * options.read_only_below } else { 0 };
-    let (free, needed) = (options.free.free(path)?, options.created_bytes().0 + margin);
-    ensure!(free >= needed, "its filesystem has {} free, but needs {}", ByteSize(free), ByteSize(needed));
-    for parent in path.ancestors().skip(1).take(2) {
-        File::open(parent)?.sync_all()?;
-    }
-    Ok(Replica::create(path, options)?)
-}
-
-async fn keep_adjusting(host: Weak<Host>) {
-    loop {
-        clock::sleep_aligned(INTERVAL).await;
-        let Some(host) = host.upgrade() else { return };
-        host.adjust().await;
+        refuse(RefusedCode::Elsewhere, next.unwrap_or_default())
     }
 }

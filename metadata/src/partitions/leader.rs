@@ -43,6 +43,8 @@ pub(super) struct PartitionLeader {
     unfenced: MetaRpcService,
     known: Arc<Mutex<Known>>,
     gate: Arc<Gate>,
+    /// Outside set 0, the generation of partition 0 that the server belongs to.
+    main_generation: Option<u32>,
     began: Instant,
     watching: JoinHandle<()>,
 }
@@ -114,6 +116,7 @@ impl PartitionLeader {
         replica: Arc<Replica>,
         service: Service,
         clock: Arc<dyn Clock>,
+        main_generation: Option<u32>,
     ) -> Arc<PartitionLeader> {
         let (service, known) = (Arc::new(service), Arc::<Mutex<Known>>::default());
         let (noted, asked) = (Arc::clone(&known), Arc::clone(&known));
@@ -150,6 +153,7 @@ impl PartitionLeader {
             unfenced,
             known,
             gate,
+            main_generation,
             began,
             watching,
         })
@@ -208,7 +212,9 @@ impl PartitionLeader {
         // The read also confirms that this replica still leads.
         let row = look_up(namespace::lookup_partitions(), |query| self.service.read(query));
         let row = row.await.map_err(|_| not_here())?;
-        if !self.replica.generation().is_ok_and(|own| own.0 >= briefing.generation) {
+        if !self.replica.generation().is_ok_and(|own| own.0 >= briefing.generation)
+            || self.main_generation.is_some_and(|own| own != briefing.main_generation)
+        {
             return Err(not_here());
         }
         let successor = briefing.successor.clone();
@@ -237,6 +243,8 @@ impl PartitionLeader {
             ended,
             applied: self.replica.applied(),
             replicas: replicas::all(&self.replica),
+            voters: self.replica.voter_addresses(),
+            roster: self.replica.roster(),
             leases,
             held,
             fenced: fenced + self.fencing.fenced(),

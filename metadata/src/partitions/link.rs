@@ -33,6 +33,8 @@ pub(super) struct Contact {
     pub(super) returns: u64,
     /// The last answer of its leader, and when that was asked for.
     pub(super) standing: Option<(Instant, Standing)>,
+    /// The last roster that a leader has reported.
+    pub(super) roster: Option<meta_raft::Roster>,
     /// Why it cannot be used although it has a leader.
     pub(super) problem: Option<String>,
 }

@@ -1,12 +1,14 @@
 //! This process's replicas of the partitions other than 0.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use namespace::Partitions;
+use namespace::{PARTITIONS_MAX, Partitions};
 use parking_lot::Mutex;
 
+use super::table::Table;
 use crate::Replica;
 use crate::folder::Folder;
 use crate::running::Running;
@@ -17,9 +19,21 @@ pub(crate) fn directory(data: &Path, partition: u8) -> PathBuf {
     Folder::of(data).path.join("partitions").join(partition.to_string())
 }
 
+/// The partitions that have a replica in a data directory.
+pub(super) fn stored(data: &Path) -> io::Result<Vec<u8>> {
+    let mut found = Vec::new();
+    for partition in 1..PARTITIONS_MAX {
+        if Folder::of(&directory(data, partition)).path.try_exists()? {
+            found.push(partition);
+        }
+    }
+    Ok(found)
+}
+
 /// The open replicas, by partition. Any may be missing, so rows are read through a [`Source`](super::source::Source) instead.
-#[derive(Default)]
-pub(crate) struct Siblings(Mutex<BTreeMap<u8, Arc<Replica>>>);
+/// Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Siblings(Arc<Mutex<BTreeMap<u8, Arc<Replica>>>>);
 
 impl Siblings {
     pub(super) fn get(&self, partition: u8) -> Option<Arc<Replica>> {
@@ -67,7 +81,17 @@ impl Replica {
         namespace::partitions(&self.view()).ok().filter(|_| self.failure().is_none())
     }
 
-    /// Removes the replicas at these addresses from the other partitions. Call it on a replica of partition 0.
+    /// The addresses of the voters of its group, in order. While they change, those of both the old and the new ones.
+    pub(crate) fn voter_addresses(&self) -> Vec<String> {
+        let members = self.replicas().0;
+        let voters = members.nodes.iter().filter(|(id, _)| members.votes(**id));
+        let mut addresses: Vec<String> = voters.map(|(_, address)| address.clone()).collect();
+        addresses.sort();
+        addresses.dedup();
+        addresses
+    }
+
+    /// Removes the replicas at these addresses from the other partitions of set 0. Call it on a replica of partition 0.
     pub(crate) async fn leave_partitions(&self, addresses: &[String]) -> Result<(), String> {
         let row = self.unconfirmed().partitions().map_err(|error| error.to_string())?;
         if row.count < row.wanted {
@@ -76,8 +100,22 @@ impl Replica {
                 row.count
             ));
         }
+        let table = Table::read(&self.view()).map_err(|error| error.to_string())?.unwrap_or_default();
+        let voters = self.voter_addresses();
+        let left = voters.iter().filter(|address| !addresses.contains(address)).count();
+        if let Some(size) = table.size().filter(|size| left < voters.len() && left != *size) {
+            return Err(format!(
+                "this would leave {left} voters in set 0, but every set of metadata servers must have {size}; to change \
+                 that, remove the other sets first with `holdfast metadata servers --sets`"
+            ));
+        }
+        if let Some((partition, _)) =
+            table.moving().filter(|(_, home)| left < voters.len() && home.target == Some(0))
+        {
+            return Err(format!("metadata partition {partition} is moving to set 0; wait for that"));
+        }
         // An empty replica does not know the members, and would remove none.
-        let filled = (1..row.count).map(|partition| {
+        let filled = (1..row.count).filter(|partition| table.home(*partition).rests_on(0)).map(|partition| {
             self.siblings().filled(partition).map(|replica| (partition, replica)).ok_or_else(|| {
                 format!(
                     "this replica has no working copy of metadata partition {partition}; repair or replace it first, or \

@@ -6,6 +6,7 @@ use status::{MetadataReport, ReplicaReport, ReplicaState};
 use super::coordinator::Coordinator;
 use super::exchange::Standing;
 use super::link::{Link, Phase};
+use super::table::Home;
 use crate::backend::{HeldLeases, replicas};
 
 impl Coordinator {
@@ -18,7 +19,8 @@ impl Coordinator {
                 partition.volumes += u64::from(!volume.is_deleted());
             }
         });
-        PartitionsReport { count: division.count, wanted: division.wanted, partitions, servers: None }
+        let servers = self.servers_report();
+        PartitionsReport { count: division.count, wanted: division.wanted, partitions, servers }
     }
 
     /// The same without their numbers of volumes.
@@ -33,12 +35,36 @@ impl Coordinator {
             replicas: main.clone(),
             set: 0,
             target: None,
-            voters: Vec::new(),
+            voters: self.around.replica.voter_addresses(),
             problem: None,
         };
-        let others =
-            self.routes.wanted().iter().map(|link| describe(link, link.number < division.count, &main));
-        std::iter::once(first).chain(others).collect()
+        let table = self.table.lock().clone();
+        let others = self.routes.wanted().iter().map(|link| {
+            let home = table.home(link.number);
+            // The servers that work, and so should have a working replica.
+            let expected: Vec<String> = match home {
+                Home { target: Some(_), .. } => Vec::new(),
+                Home { set: 0, .. } => {
+                    main.iter().filter(|one| works(one)).map(|one| one.address.clone()).collect()
+                }
+                Home { set, .. } => {
+                    table.addresses(set).iter().filter(|at| self.servers.report(at).up).cloned().collect()
+                }
+            };
+            let report = describe(link, link.number < division.count, &expected);
+            PartitionReport { set: home.set, target: home.target, ..report }
+        });
+        let mut all: Vec<_> = std::iter::once(first).chain(others).collect();
+        for partition in &mut all {
+            if table.sets.is_empty() {
+                partition.voters.clear();
+                continue;
+            }
+            for replica in &mut partition.replicas {
+                replica.node = self.servers.report(&replica.address).node;
+            }
+        }
+        all
     }
 
     /// The mounts that keep others waiting in the other partitions.
@@ -62,10 +88,15 @@ impl Coordinator {
         if self.routes.wanted().is_empty() {
             return report;
         }
-        for standing in self.routes.in_use().iter().filter_map(|link| standing(link)) {
+        let table = self.table.lock().clone();
+        for link in self.routes.in_use() {
+            let Some(standing) = standing(link) else { continue };
             report.leases.add(&standing.leases);
             report.fenced_sessions += standing.fenced;
-            // The operator restarts a replica only while the others are up to date, which must hold in every partition.
+            if !table.home(link.number).rests_on(0) {
+                continue;
+            }
+            // The operator restarts a replica only while the others are up to date, which must hold in every partition of its set.
             for replica in &mut report.replicas {
                 let lag = counterpart(replica, &standing.replicas).and_then(|other| other.behind);
                 replica.behind = replica.behind.zip(lag).map(|(own, other)| own.max(other));
@@ -87,15 +118,18 @@ fn standing(link: &Link) -> Option<Standing> {
     contact.standing.as_ref().filter(|_| contact.phase == Phase::Up).map(|(_, standing)| standing.clone())
 }
 
+fn works(replica: &ReplicaReport) -> bool {
+    matches!(replica.state, ReplicaState::Leads | ReplicaState::Follows)
+}
+
 /// The working replica of another partition in the process of `main`.
 fn counterpart<'a>(main: &ReplicaReport, others: &'a [ReplicaReport]) -> Option<&'a ReplicaReport> {
     let at_address = || others.iter().filter(|other| other.address == main.address);
-    let votes = |other: &&ReplicaReport| matches!(other.state, ReplicaState::Leads | ReplicaState::Follows);
     let learns = |other: &&ReplicaReport| other.state == ReplicaState::Learns && main.state == other.state;
-    at_address().find(votes).or_else(|| at_address().find(learns))
+    at_address().find(|other| works(other)).or_else(|| at_address().find(learns))
 }
 
-fn describe(link: &Link, is_in_use: bool, main: &[ReplicaReport]) -> PartitionReport {
+fn describe(link: &Link, is_in_use: bool, expected: &[String]) -> PartitionReport {
     let (number, standing) = (link.number, standing(link));
     let (phase, problem) = (link.contact.borrow().phase, link.contact.borrow().problem.clone());
     let state = match (is_in_use, phase) {
@@ -106,11 +140,8 @@ fn describe(link: &Link, is_in_use: bool, main: &[ReplicaReport]) -> PartitionRe
     let problem = match (&standing, problem) {
         (_, Some(problem)) => Some(format!("metadata partition {number} cannot be used: {problem}")),
         (Some(standing), None) if is_in_use => {
-            let is_working =
-                |one: &&ReplicaReport| matches!(one.state, ReplicaState::Leads | ReplicaState::Follows);
-            let missing =
-                main.iter().filter(is_working).filter(|one| counterpart(one, &standing.replicas).is_none());
-            missing.map(|one| one.address.clone()).reduce(|all, one| format!("{all} and {one}")).map(|at| {
+            let has_one = |at: &String| standing.replicas.iter().any(|one| one.address == *at && works(one));
+            expected.iter().filter(|at| !has_one(at)).cloned().reduce(|all, one| format!("{all} and {one}")).map(|at| {
                 format!(
                     "metadata partition {number} has no working replica at {at}; if that lasts, see that replica's log"
                 )
@@ -131,10 +162,10 @@ fn describe(link: &Link, is_in_use: bool, main: &[ReplicaReport]) -> PartitionRe
         leader: standing.as_ref().and_then(Standing::leader).map(str::to_owned),
         volumes: 0,
         applied: link.contact.borrow().standing.as_ref().map_or(0, |(_, last)| last.applied),
+        voters: standing.as_ref().map(|standing| standing.voters.clone()).unwrap_or_default(),
         replicas: standing.map(|standing| standing.replicas).unwrap_or_default(),
         set: 0,
         target: None,
-        voters: Vec::new(),
         problem,
     }
 }

@@ -124,7 +124,9 @@ impl Leading {
             nodes: nodes.clone(),
             gate: grants.gate(),
         });
-        let level = LevelRaiser::start(replica, Arc::clone(&nodes), common.rollback_window).await;
+        let level =
+            LevelRaiser::start(replica, Arc::clone(&partitions), Arc::clone(&nodes), common.rollback_window)
+                .await;
         let store = Arc::clone(&service);
         let backend = Backend::start(dir, service, driver, clock, *scrub_days, tuning)
             .with_partitions(Arc::clone(&partitions))

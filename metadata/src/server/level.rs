@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 use types::Backoff;
 
 use crate::Replica;
+use crate::partitions::Coordinator;
 
 /// How long a silent agent blocks the raise, unless it is known to support the level.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
@@ -36,6 +37,7 @@ pub struct LevelRaiser {
 
 struct Raise {
     replica: Arc<Replica>,
+    partitions: Arc<Coordinator>,
     nodes: Arc<Nodes>,
     began: Instant,
     blockers: Mutex<Vec<String>>,
@@ -47,14 +49,27 @@ struct Raise {
 impl LevelRaiser {
     /// Starts the task. In a cluster without disks it makes the first attempt before it returns, so that the first disk of a new
     /// cluster joins at the new level.
-    pub async fn start(replica: Arc<Replica>, nodes: Arc<Nodes>, window: Duration) -> LevelRaiser {
+    pub(super) async fn start(
+        replica: Arc<Replica>,
+        partitions: Arc<Coordinator>,
+        nodes: Arc<Nodes>,
+        window: Duration,
+    ) -> LevelRaiser {
         let driver = nodes.driver();
         let is_new =
             driver.level() < FEATURE_LEVEL && driver.disk_nodes().await.is_ok_and(|disks| disks.is_empty());
         // At level 0, the cluster may be new although a disk has joined.
         let window = if is_new || driver.level() == 0 { Duration::ZERO } else { window };
         let (blockers, unblocked) = Default::default();
-        let raise = Arc::new(Raise { replica, nodes, began: Instant::now(), blockers, window, unblocked });
+        let raise = Arc::new(Raise {
+            replica,
+            partitions,
+            nodes,
+            began: Instant::now(),
+            blockers,
+            window,
+            unblocked,
+        });
         if is_new {
             raise.attempt().await;
         }
@@ -114,7 +129,7 @@ impl Raise {
     }
 
     async fn find_blockers(&self, wanted: u32) -> Vec<String> {
-        let mut blockers = Vec::new();
+        let mut blockers = self.partitions.level_blockers(wanted);
         let (before, members) = self.replica.replicas();
         for member in &members {
             let at = &member.address;

@@ -23,36 +23,39 @@ use crate::{Group, OnFailure, Options, Replica, Service};
 pub struct ReplicaAddresses {
     /// Where the others reach this one; empty if it never has any.
     pub own: String,
-    /// Where they are.
+    /// Where the other servers of set 0 are.
     pub others: Vec<String>,
+    /// Whether this server is outside set 0.
+    pub is_further: bool,
 }
 
 impl ReplicaAddresses {
     /// The addresses for a process that listens at `at`.
     pub fn new(options: &ServerOptions, at: SocketAddr) -> anyhow::Result<ReplicaAddresses> {
+        let all = [&options.replicas[..], &options.further[..]].concat();
         let own = match (&options.advertise, options.replica) {
             (Some(address), _) => address.clone(),
-            (None, Some(number)) => {
-                options.replicas.get(usize::from(number)).cloned().with_context(|| {
-                    format!(
-                        "--replica {number} is out of range: --replicas lists {} addresses, numbered from 0",
-                        options.replicas.len()
-                    )
-                })?
-            }
+            (None, Some(number)) => all.get(usize::from(number)).cloned().with_context(|| {
+                format!(
+                    "--replica {number} is out of range: --replicas lists {} addresses, numbered from 0",
+                    all.len()
+                )
+            })?,
             (None, None) if at.ip().is_unspecified() => String::new(),
             (None, None) => at.to_string(),
         };
         // An IPv6 address has many spellings. Use the one in `--replicas`, by which the other replicas know this one.
-        let own = options.replicas.iter().find(|listed| is_same(listed, &own)).cloned().unwrap_or(own);
+        let own = all.iter().find(|listed| is_same(listed, &own)).cloned().unwrap_or(own);
         let others: Vec<String> = options.replicas.iter().filter(|place| **place != own).cloned().collect();
         ensure!(
-            options.replicas.len() != others.len() || others.is_empty(),
+            all.is_empty() || all.contains(&own),
             "--replicas does not include this replica ({}); list all replicas, and identify this one with \
              --advertise",
             if own.is_empty() { "its address is unknown" } else { &own }
         );
-        Ok(ReplicaAddresses { own, others })
+        let is_further = options.further.contains(&own);
+        ensure!(!is_further || !options.replicas.contains(&own), "--replicas lists {own} in two sets");
+        Ok(ReplicaAddresses { own, others, is_further })
     }
 }
 
@@ -185,7 +188,8 @@ mod tests {
             let options = ServerOptions {
                 data: "/d".into(),
                 listen: "0.0.0.0:1".parse().expect("an address"),
-                replicas: replicas.iter().map(ToString::to_string).collect(),
+                replicas: replicas.iter().take(3).map(ToString::to_string).collect(),
+                further: replicas.iter().skip(3).map(ToString::to_string).collect(),
                 advertise: advertise.map(str::to_owned),
                 replica,
                 certs: "/c".into(),
@@ -214,6 +218,9 @@ mod tests {
             is("10.0.0.2:7", "10.0.0.1:7 10.0.0.3:7")
         );
         assert_eq!(places(&["a:7"], None, Some(0), "0.0.0.0:7").ok(), is("a:7", ""));
+        let six = ["a:7", "b:7", "c:7", "d:7", "e:7", "f:7"];
+        assert_eq!(places(&six, None, Some(1), "0.0.0.0:7").ok(), is("b:7", "a:7 c:7"));
+        assert_eq!(places(&six, None, Some(4), "0.0.0.0:7").ok(), is("e:7", "a:7 b:7 c:7"));
         let spelled_out = ["[FD00:0::1]:7", "[fd00::0002]:7"];
         assert_eq!(places(&spelled_out, None, None, "[fd00::1]:7").ok(), is(spelled_out[0], spelled_out[1]));
         assert_eq!(

@@ -109,7 +109,18 @@ pub(super) fn complete(report: &mut status::Report, replica: &Replica, nodes: &N
 }
 
 /// Answers [`AdminRequest::Stretch`].
-pub(super) async fn handle(call: AdminCall, replica: Arc<Replica>, nodes: Arc<Nodes>) -> AdminAnswer {
+pub(super) async fn handle(
+    call: AdminCall,
+    replica: Arc<Replica>,
+    nodes: Arc<Nodes>,
+    has_sets: bool,
+) -> AdminAnswer {
+    if has_sets && matches!(call.request, AdminRequest::Stretch { change: Some(StretchChange::On(_)) }) {
+        return AdminAnswer::refused(
+            "stretch mode needs every partition in both data centers, so it allows no further sets of metadata servers; \
+             remove them first with `holdfast metadata servers --sets`",
+        );
+    }
     if let AdminRequest::Stretch { change: Some(StretchChange::On(stretch)) } = &call.request
         && nodes.driver().stretch().as_ref() != Some(stretch)
         && let Err(problem) = prepare(stretch, &replica, &nodes).await

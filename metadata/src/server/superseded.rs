@@ -3,8 +3,10 @@
 //! If a majority of the old replicas is started with its old data, it elects a leader of its own. Two leaders would delete
 //! each other's data from the disks. So a leader asks the other addresses for the generation of their rows, and stops
 //! for good if one is higher than its own. No member of its own group can be ahead of a leader.
+//!
+//! The servers outside set 0 compare generations with it when they poll; see `partitions/poll.rs`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +19,8 @@ use tokio::task::JoinSet;
 use types::Epoch;
 
 use crate::folder::Folder;
+use crate::partitions::Host;
+use crate::server::further;
 use crate::server::peers::ReplicaAddresses;
 use crate::{Peers, Replica};
 
@@ -41,8 +45,13 @@ fn parse(answer: &[u8]) -> Option<Epoch> {
 /// Refuses the directory of a replica that was superseded.
 pub fn refuse(dir: &DataDir) -> anyhow::Result<()> {
     let data = dir.path().display();
+    let is_superseded = Folder::of(dir.path()).superseded().exists();
     ensure!(
-        !Folder::of(dir.path()).superseded().exists(),
+        !is_superseded || !further::is_further(dir.path()),
+        "{data} has the metadata from before a restore or recovery on another replica; start it with an empty data directory"
+    );
+    ensure!(
+        !is_superseded,
         "{data} has the metadata from before a restore or recovery on another replica; start this replica with an \
          empty data directory or, to abandon the restore, stop all replicas, run `holdfast metadata \
          recover --data {data} --give-up-others`, and start the other replicas with empty data directories"
@@ -50,12 +59,22 @@ pub fn refuse(dir: &DataDir) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Keeps the server in `data` from starting again, because the one at `newer` has a later history. Returns its last error.
+pub fn mark(data: &Path, newer: &str) -> anyhow::Error {
+    // Without the marker, the next start finds out in the same way.
+    let _ = std::fs::write(Folder::of(data).superseded(), newer);
+    anyhow!(
+        "the metadata was restored or recovered on the replica at {newer}, and this replica has the metadata from before; \
+         start it with an empty data directory"
+    )
+}
+
 /// Looks for a newer history while this replica leads.
 pub struct Guard {
     replica: Arc<Replica>,
     peers: Replicas,
     others: Vec<String>,
-    marker: PathBuf,
+    data: PathBuf,
 }
 
 impl Guard {
@@ -67,7 +86,7 @@ impl Guard {
         replica: Arc<Replica>,
     ) -> Guard {
         let peers = Replicas::new(Arc::clone(who), Limits::default());
-        Guard { replica, peers, others: places.others.clone(), marker: Folder::of(dir.path()).superseded() }
+        Guard { replica, peers, others: places.others.clone(), data: dir.path().to_owned() }
     }
 
     /// Checks before a leader serves. After a failover it does not: the old leader would not answer, and callers wait.
@@ -76,12 +95,16 @@ impl Guard {
     }
 
     /// Returns when this replica is found to be superseded. Cancel safe.
-    pub async fn watch(&self) -> anyhow::Error {
+    pub(super) async fn watch(&self, host: &Host) -> anyhow::Error {
         loop {
             if let Err(error) = self.check(INTERVAL).await {
                 return error;
             }
-            clock::sleep_aligned(INTERVAL).await;
+            // Dropping either wait loses nothing.
+            tokio::select! {
+                () = clock::sleep_aligned(INTERVAL) => {}
+                newer = host.newer_history() => return mark(&self.data, &newer),
+            }
         }
     }
 
@@ -97,12 +120,7 @@ impl Guard {
         while let Some(answer) = answers.join_next().await {
             let Ok(Some((address, theirs))) = answer else { continue };
             if self.replica.generation().is_ok_and(|own| own < theirs) {
-                // Without the marker, the next start finds out in the same way.
-                let _ = std::fs::write(&self.marker, &address);
-                return Err(anyhow!(
-                    "the metadata was restored or recovered on the replica at {address}, and this replica has \
-                     the metadata from before; start it with an empty data directory"
-                ));
+                return Err(mark(&self.data, &address));
             }
         }
         Ok(())

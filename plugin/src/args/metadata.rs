@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 use super::EnrollArgs;
-use super::parse::{address, days_up_to, host_and_port, minutes_up_to, protected_days};
+use super::parse::{address, days_up_to, host_and_port, minutes_up_to, protected_days, servers_around_slash};
 
 /// Arguments of `metadata`.
 #[derive(Parser, Debug)]
@@ -89,6 +89,12 @@ pub enum MetadataWhat {
         #[arg(long, short = 'y')]
         yes: bool,
     },
+    /// List the sets of metadata servers, or add and remove sets.
+    ///
+    /// Each partition is stored by one set of 3 or 5 servers. Partitions move while they are in use, one at a time, until all sets
+    /// have about as many.
+    #[command(visible_alias = "list-servers")]
+    Servers(ServersArgs),
     /// Permanently remove metadata replicas from the cluster.
     ///
     /// 1, 3 or 5 replicas must remain. You do not need this command to replace a lost replica: start a new
@@ -140,6 +146,47 @@ pub enum MetadataWhat {
     },
 }
 
+/// Arguments of `metadata servers`.
+#[derive(Parser, Debug)]
+pub struct ServersArgs {
+    /// Use these sets, and wait until the partitions have moved.
+    ///
+    /// Separate the sets by slashes, and begin with set 0, as in `holdfast metadata serve --replicas`. Sets that are omitted at
+    /// the end are emptied and removed. The cluster needs at least one partition for each set.
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = servers_around_slash)]
+    pub sets: Vec<String>,
+
+    /// Begin no further move; a running one continues.
+    #[arg(long, conflicts_with_all = ["resume", "cancel_move"])]
+    pub pause: bool,
+
+    /// End the pause, and wait until the partitions have moved.
+    #[arg(long, conflicts_with = "cancel_move")]
+    pub resume: bool,
+
+    /// Return the partition that is moving to its former set, and pause.
+    #[arg(long)]
+    pub cancel_move: bool,
+
+    /// Return at once instead of waiting for the moves.
+    #[arg(long)]
+    pub no_wait: bool,
+
+    /// Print JSON instead of a table.
+    #[arg(long)]
+    pub json: bool,
+
+    /// The server.
+    #[command(flatten)]
+    pub server: super::ServerArg,
+}
+
+/// The sets in the values of --replicas or --sets, which were split at commas.
+pub fn sets_of(values: &[String]) -> Vec<Vec<String>> {
+    let set = |set: &str| set.split(',').map(str::to_owned).collect();
+    values.join(",").split_terminator('/').map(set).collect()
+}
+
 /// Arguments of `metadata serve`.
 #[derive(Parser, Debug)]
 #[command(mut_arg("bucket", |arg| arg.requires("recovery_key")))]
@@ -162,7 +209,10 @@ pub struct ServeMetadataArgs {
     ///
     /// Run each replica on a different node. New replicas join the existing cluster, or form a new cluster
     /// once all of them are running. Omit this flag to run a single replica, or with --init and --join.
-    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = host_and_port)]
+    ///
+    /// With several sets of servers, separate the sets by slashes. A server outside the first set stores the partitions that
+    /// `holdfast metadata servers` gives to its set; it needs this flag also with --join.
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = servers_around_slash)]
     pub replicas: Vec<String>,
 
     /// Address at which the other replicas reach this one [default: the --listen address].

@@ -43,6 +43,9 @@ pub(super) fn tables(report: &Report) -> String {
     text.push_str(&super::activity::tables(report.read_cache.as_ref(), &report.volumes));
     if let Some(partitions) = report.metadata.as_ref().and_then(|metadata| metadata.partitions.as_ref()) {
         text.push_str(&format!("\n{}", crate::partitions::table(partitions)));
+        if let Some(servers) = &partitions.servers {
+            text.push_str(&format!("\n{}", crate::servers::table(servers)));
+        }
     }
     if let Some(sites) = report.replication.as_ref().filter(|sites| !sites.replications.is_empty()) {
         text.push_str(&format!("\n{}", crate::replication::listing(&sites.replications)));

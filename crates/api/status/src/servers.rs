@@ -51,6 +51,8 @@ pub struct ServerReport {
     pub partitions: Vec<u8>,
     /// Whether its filesystem is nearly full.
     pub short_of_space: bool,
+    /// The memory that it uses; 0 if that is unknown.
+    pub resident_bytes: u64,
     /// Its disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk: Option<MetadataDisk>,

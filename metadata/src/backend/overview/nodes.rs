@@ -7,11 +7,12 @@ use status::members::Member;
 use status::overview::{Claim, Health, Node};
 use status::partitions::{PartitionReport, PartitionState};
 use status::problem::{self, Code, Problem};
+use status::servers::ServerReport;
 use status::{DiskReport, DiskState, ReplicaReport, ReplicaState, Report};
 use types::VolumeOptions;
 use uuid::Uuid;
 
-use super::{Copies, Survey, partitions, verdict};
+use super::{Copies, Survey, partitions, servers, verdict};
 
 /// Every node that has a process, a disk or a mount.
 pub(super) fn all(report: &Report, members: &[Member], groups: &[Copies], claims: &[Claim]) -> Vec<Node> {
@@ -60,7 +61,7 @@ pub(super) fn all(report: &Report, members: &[Member], groups: &[Copies], claims
         };
         match data_obstacle(&node, &drained, &groups)
             .or_else(|| quorum_obstacle(&node, replicas, has_unknown_replica))
-            .or_else(|| partition_obstacle(&node, partitions(report), has_unknown_replica))
+            .or_else(|| partition_obstacle(&node, report, has_unknown_replica))
             .or_else(|| unread_obstacle(&node, report))
         {
             Some(why) => Node { can_turn_off: false, turn_off_note: Some(why.to_owned()), ..node },
@@ -177,18 +178,24 @@ fn quorum_obstacle(
 }
 
 /// A partition can lack a replica in a process that is otherwise healthy.
-fn partition_obstacle(
-    node: &Node,
-    partitions: &[PartitionReport],
-    has_unknown_replica: bool,
-) -> Option<&'static str> {
+fn partition_obstacle(node: &Node, report: &Report, has_unknown_replica: bool) -> Option<&'static str> {
+    let is_here = |server: &&ServerReport| server.up && server.node.as_ref() == Some(&node.name);
+    let here: Vec<&ServerReport> = servers(report).filter(is_here).collect();
+    let is_used = |partition: &PartitionReport, server: &ServerReport| match &partition.replicas[..] {
+        [] => server.partitions.contains(&partition.number),
+        replicas => live(replicas).any(|replica| replica.address == server.address),
+    };
     let needs_it = |partition: &PartitionReport| match &node.replica {
+        _ if partition.set != 0 || partition.target.is_some() => {
+            here.iter().any(|server| is_used(partition, server))
+        }
         // Without a leader, it is unknown which of its replicas work.
         Some(own) if partition.replicas.is_empty() => own.state != ReplicaState::Away,
         Some(own) => live(&partition.replicas).any(|replica| replica.address == own.address),
         None => has_unknown_replica,
     };
-    let mut in_use = partitions.iter().filter(|partition| partition.state != PartitionState::Starting);
+    let mut in_use =
+        partitions(report).iter().filter(|partition| partition.state != PartitionState::Starting);
     in_use
         .any(|partition| !has_spare(&partition.replicas) && needs_it(partition))
         .then_some("a metadata partition has no replica to spare; see `holdfast metadata partitions`")

@@ -1,7 +1,7 @@
 //! Metrics that the alerts read: leadership, replicas, the states of disks, and the intervals of backups and scrubs.
 
 use prometheus_client::registry::Unit;
-use status::partitions::{PartitionReport, PartitionState};
+use status::partitions::{PartitionReport, PartitionState, PartitionsReport};
 use status::{DiskState, ReplicaReport, ReplicaState, Report};
 
 use super::Gauges;
@@ -57,6 +57,9 @@ pub(super) fn register(gauges: &mut Gauges<'_>, report: &Report) {
     if is_leader {
         replicas(gauges, &metadata.replicas);
         partitions(gauges, metadata.partitions.as_ref().map_or(&[], |all| &all.partitions));
+        if let Some(all) = &metadata.partitions {
+            servers(gauges, all);
+        }
         disks(gauges, report);
     }
 }
@@ -94,6 +97,25 @@ fn partitions(gauges: &mut Gauges<'_>, partitions: &[PartitionReport]) {
     gauge("metadata_partition_volumes", "Volumes in the partition", |one| one.volumes);
     gauge("metadata_partition_applied_entries", "Log entries that the partition has applied", |one| {
         one.applied
+    });
+}
+
+fn servers(gauges: &mut Gauges<'_>, report: &PartitionsReport) {
+    let Some(servers) = &report.servers else { return };
+    let all: Vec<_> =
+        servers.sets.iter().flat_map(|set| set.servers.iter().map(move |one| (set.number, one))).collect();
+    let help = "1 if the metadata server calls the leader of set 0";
+    gauges.each_labelled("metadata_server_up", help, None, &all, |(set, one)| {
+        let labels = vec![("address".to_string(), one.address.clone()), ("set".to_string(), set.to_string())];
+        (labels, u64::from(one.up))
+    });
+    let help = "The set of servers that stores the partition";
+    gauges.each_labelled("metadata_partition_set", help, None, &report.partitions, |one| {
+        (vec![("partition".to_string(), one.number.to_string())], u64::from(one.set))
+    });
+    let help = "Moves of partitions between sets that are running or planned";
+    gauges.each("metadata_moves_left", help, None, "partition", &[servers.moves_left], |left| {
+        ("0".to_string(), u64::from(*left))
     });
 }
 

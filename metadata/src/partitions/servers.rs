@@ -1,0 +1,168 @@
+//! What the main leader hears from the metadata servers, what it answers them, and their part of the status document.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use meta_raft::Roster;
+use parking_lot::Mutex;
+use status::partitions::PartitionReport;
+use status::problem::Problem;
+use status::servers::{SERVERS_MAX, ServerReport, ServersReport, SetReport};
+use status::{ReplicaReport, ReplicaState};
+
+use super::coordinator::Coordinator;
+use super::link::Link;
+use super::plan;
+use super::poll::{Directions, Poll};
+use crate::backend::replicas;
+
+/// A server that has not polled for this long is away.
+const AWAY_AFTER: Duration = Duration::from_secs(4);
+
+/// A partition's leader is passed on for this long after its last answer.
+const LEADER_VALID: Duration = Duration::from_millis(1_200);
+
+/// The most servers that are remembered. Some may not be in the table.
+const REMEMBERED_MAX: usize = 4 * SERVERS_MAX;
+
+/// The last poll of each server, by its address.
+pub(super) struct Servers {
+    began: Instant,
+    heard: Mutex<BTreeMap<String, (Instant, Poll)>>,
+}
+
+impl Default for Servers {
+    fn default() -> Servers {
+        Servers { began: Instant::now(), heard: Mutex::default() }
+    }
+}
+
+fn is_up((at, poll): &(Instant, Poll)) -> bool {
+    at.elapsed() < AWAY_AFTER && !poll.disk.is_hung()
+}
+
+impl Servers {
+    pub(super) fn note(&self, poll: Poll) {
+        let mut heard = self.heard.lock();
+        heard.insert(poll.address.clone(), (Instant::now(), poll));
+        if heard.len() > REMEMBERED_MAX
+            && let Some(oldest) = heard.iter().min_by_key(|(_, (at, _))| *at).map(|(key, _)| key.clone())
+        {
+            heard.remove(&oldest);
+        }
+    }
+
+    pub(super) fn up(&self) -> BTreeMap<String, Poll> {
+        let heard = self.heard.lock();
+        let up = heard.iter().filter(|(_, last)| is_up(last));
+        up.map(|(address, (_, poll))| (address.clone(), poll.clone())).collect()
+    }
+
+    /// Whether a server is known to be away. A new leader has not heard any yet.
+    fn is_away(&self, address: &str) -> bool {
+        self.heard.lock().get(address).map_or(self.began.elapsed() >= AWAY_AFTER, |last| !is_up(last))
+    }
+
+    pub(super) fn report(&self, address: &str) -> ServerReport {
+        let (heard, address) = (self.heard.lock(), address.to_owned());
+        let Some(last @ (_, poll)) = heard.get(&address) else {
+            return ServerReport { address, ..ServerReport::default() };
+        };
+        ServerReport {
+            address,
+            node: poll.disk.node.clone(),
+            up: is_up(last),
+            partitions: poll.partitions.keys().copied().collect(),
+            short_of_space: poll.is_short,
+            resident_bytes: poll.resident_bytes,
+            disk: Some(poll.disk.clone()),
+        }
+    }
+}
+
+fn leader(link: &Link) -> Option<(u8, String)> {
+    let contact = link.contact.borrow();
+    let (_, standing) = contact.standing.as_ref().filter(|(at, _)| at.elapsed() < LEADER_VALID)?;
+    Some((link.number, standing.leader()?.to_owned()))
+}
+
+impl Coordinator {
+    /// The last roster of each partition.
+    pub(super) fn rosters(&self) -> BTreeMap<u8, Roster> {
+        let links = self.routes.in_use().iter();
+        links.filter_map(|link| Some((link.number, link.contact.borrow().roster.clone()?))).collect()
+    }
+
+    /// The answer to a poll.
+    pub(super) fn directions(&self, poll: &Poll) -> Directions {
+        let (table, first_set) = (self.table.lock().clone(), self.around.replica.voter_addresses());
+        let all = table.sets.iter().flatten().chain(&first_set);
+        let away = all.filter(|address| self.servers.is_away(address)).cloned().collect();
+        let mut rosters = self.rosters();
+        rosters.retain(|partition, roster| {
+            poll.partitions.contains_key(partition) || roster.target.contains(&poll.address)
+        });
+        // A partition that has returned to set 0 has no target, but the servers that it has left must still delete it.
+        for roster in rosters.values_mut().filter(|roster| roster.target.is_empty() && !poll.has_main) {
+            roster.target = roster.voters.clone();
+        }
+        let leaders = self.routes.in_use().iter().filter_map(|link| leader(link)).collect();
+        Directions { table, first_set, leaders, away, rosters }
+    }
+
+    /// The sets in the status document, if there are several.
+    pub(super) fn servers_report(&self) -> Option<ServersReport> {
+        let table = Some(self.table.lock().clone()).filter(|table| !table.sets.is_empty())?;
+        let (count, first_set) = (self.routes.division().count, self.around.replica.voter_addresses());
+        let set = |(number, addresses): (u8, &Vec<String>)| {
+            let mut servers: Vec<_> = addresses.iter().map(|address| self.servers.report(address)).collect();
+            if number == 0 {
+                servers.iter_mut().for_each(|server| server.partitions.insert(0, 0));
+            }
+            let partitions = (0..count).filter(|partition| table.home(*partition).set == number).collect();
+            SetReport { number, leaving: number >= table.staying(), partitions, servers }
+        };
+        Some(ServersReport {
+            paused: table.paused,
+            moves_left: plan::moves(&table, count).len() as u8 + u8::from(table.moving().is_some()),
+            waiting: self.waiting.lock().clone(),
+            sets: (0..).zip(std::iter::once(&first_set).chain(&table.sets)).map(set).collect(),
+        })
+    }
+
+    /// The servers outside set 0 that are away, stuck or short of space, or whose disks hang.
+    pub(crate) fn server_problems(&self) -> Vec<Problem> {
+        let addresses = self.table.lock().sets.concat();
+        let groups = if addresses.is_empty() { Vec::new() } else { self.groups() };
+        let all: Vec<_> = addresses.iter().map(|address| self.as_replica(address, &groups)).collect();
+        let hung = all.iter().filter_map(|one| one.disk.as_ref().filter(|disk| disk.is_hung())?.to_problem());
+        replicas::lacking(&all).into_iter().chain(hung).collect()
+    }
+
+    /// A server in its worst state in any partition.
+    fn as_replica(&self, address: &str, groups: &[PartitionReport]) -> ReplicaReport {
+        let (server, is_away) = (self.servers.report(address), self.servers.is_away(address));
+        let own = groups.iter().flat_map(|group| &group.replicas).filter(|one| one.address == address);
+        ReplicaReport {
+            id: String::new(),
+            address: server.address,
+            node: server.node,
+            state: if is_away { ReplicaState::Away } else { ReplicaState::Follows },
+            behind: None,
+            lag: own.filter_map(|one| one.lag).find(|lag| lag.is_stuck()).filter(|_| !is_away),
+            short_of_space: server.short_of_space,
+            disk: server.disk,
+        }
+    }
+
+    /// The servers outside set 0 that keep the feature level below `wanted`, in a sentence each.
+    pub(crate) fn level_blockers(&self, wanted: u32) -> Vec<String> {
+        let (addresses, up) = (self.table.lock().sets.concat(), self.servers.up());
+        let blocker = |at: &String| match up.get(at) {
+            Some(server) if server.level >= wanted => None,
+            Some(_) => Some(format!("the metadata server at {at} runs an older release")),
+            None => Some(format!("the metadata server at {at} does not respond")),
+        };
+        addresses.iter().filter_map(blocker).collect()
+    }
+}
