@@ -10,6 +10,7 @@ pub mod partitions;
 mod procedures;
 mod rebuild;
 pub mod recovery;
+pub mod sets;
 pub mod stream;
 mod stuck;
 

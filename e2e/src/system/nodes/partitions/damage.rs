@@ -2,10 +2,8 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::{Context, ensure};
-use tooling::shell;
 
 use super::{
     COUNT, DEADLINE, Lab, REPLICAS, Run, check_all, client, is_clean, partitions, settle, target, until,
@@ -68,12 +66,11 @@ pub(super) fn on_a_majority(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     [1, 3].into_iter().try_for_each(|partition| until_problem(lab, partition, "has no leader"))?;
 
     stop_all(lab)?;
-    let recover = || lab.command(kept, &["metadata", "recover", "--give-up-others"]);
-    let refused = recover().err().context("a replica without a partition was recovered")?;
-    ensure!(format!("{refused:#}").contains("replace meta/partitions/3 with a copy"), "{refused:#}");
-    fs::remove_dir_all(directory(lab, kept, 3)?)?;
-    shell::read(Command::new("cp").arg("-a").args([directory(lab, donor, 3)?, directory(lab, kept, 3)?]))?;
-    recover()?;
+    let recover = ["metadata", "recover", "--give-up-others"];
+    let refused = lab.command(kept, &recover).err().context("a replica without a partition was recovered")?;
+    ensure!(format!("{refused:#}").contains("no usable copy of partition 3 ("), "{refused:#}");
+    let from = format!("--partitions-from={}", lab.data(donor)?.display());
+    lab.command(kept, &[&recover[..], &[from.as_str()]].concat())?;
     [donor, third].into_iter().try_for_each(|name| lab.wipe(&target(name)?))?;
     lab.resume(&target("all")?)?;
     settle(lab)?;
