@@ -121,7 +121,9 @@ fn dispatch_shared(command: Shared) -> anyhow::Result<ExitCode> {
             }
             MetadataWhat::Restore(args) => restore::run(&args),
             MetadataWhat::Serve(args) => serve::metadata(*args),
-            MetadataWhat::Recover { data, yes, .. } => recover::run(&data, yes),
+            MetadataWhat::Recover { data, partitions_from, yes, .. } => {
+                recover::run(&data, &partitions_from, yes)
+            }
             what => plugin::dispatch(Shared::Metadata(MetadataArgs { what })),
         },
         command => plugin::dispatch(command),

@@ -15,7 +15,7 @@ use crate::terminal::Stdio;
 
 /// Rebuilds, or rehearses it.
 pub fn run(args: &RebuildArgs) -> anyhow::Result<ExitCode> {
-    let RebuildArgs { read_only, yes, skip_check, allow_older, .. } = *args;
+    let RebuildArgs { read_only, yes, skip_check, allow_older, one_partition, .. } = *args;
     let store = store(&args.store)?.context("give --bucket")?;
     let source = match (&args.backup, &args.recovery_key) {
         (Some(file), _) => Source::Backup(file),
@@ -23,7 +23,7 @@ pub fn run(args: &RebuildArgs) -> anyhow::Result<ExitCode> {
         (None, None) => bail!("give --recovery-key"),
     };
     let data = args.data.as_deref().filter(|_| !args.rehearse);
-    let request = Request { store, source, data, read_only, yes, skip_check, allow_older };
+    let request = Request { store, source, data, read_only, yes, skip_check, allow_older, one_partition };
     let outcome = recovery::rebuild::run(request, &Stdio)?;
     match args.json {
         true => print_json(&outcome),

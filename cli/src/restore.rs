@@ -30,7 +30,8 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
             yes: args.yes,
         }),
     };
-    let Outcome { headline, replaced, target } = recovery::restore::run(source, &args.data, &Stdio)?;
+    let Outcome { headline, replaced, target } =
+        recovery::restore::run(source, &args.data, args.one_partition, &Stdio)?;
     print_line(headline)?;
     if let Some(replaced) = replaced {
         print_line(format_args!("the previous metadata is kept in {}", replaced.display()))?;
@@ -39,9 +40,12 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
         "data written since the backup stays on the disks for {} hours, in case you need to restore another backup",
         KEPT_AFTER_RESTORE.as_secs() / 3600
     ))?;
+    if let Target::Replica { partitions: partitions @ 2.., .. } = &target {
+        print_line(recovery::partitions_note(*partitions))?;
+    }
     match target {
         Target::OneMachine(report) => print(report),
-        Target::Replica(dir) => print_line(format_args!(
+        Target::Replica { data: dir, .. } => print_line(format_args!(
             "{NOT_CHECKED}\n{} is now the only metadata replica; next:\n{NEXT_STEPS}",
             dir.display()
         )),

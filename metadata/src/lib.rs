@@ -24,14 +24,14 @@
 //! | `reclaim` | garbage collection: deleted files and volumes, spent sessions |
 //! | `space` | a nearly full filesystem: the reserve, read-only mode, and the transfer of leadership to a replica with room |
 //! | `disk` | a slow or hung disk: its latency, and the end of a leadership because of it |
-//! | `backup`, `restore`, `recover` | backups, restores, and recovery from the loss of a quorum |
+//! | `backup`, `restore`, `recover` | backups; restores, with the division into partitions; recovery from the loss of a quorum |
 //! | `last_backup` | the record of the last backup |
 //! | `scheduled` | scheduled backups: when they are due or needless, and which are kept |
 //! | `protection` | which backups are protected from compaction and deduplication, and the limit on the space that they hold |
 //! | `owner` | which kind of process a data directory belongs to |
 //! | `tuning` | options that tests override |
 //! | `folder` | the `meta/` directory: its creation, and the log header with the feature level |
-//! | `offline`, `map` | reading a stopped service for fsck and dump; which bytes of its files are in use |
+//! | `offline`, `map` | reading a stopped service for fsck and dump, and finding its partitions; which bytes of its files are in use |
 //! | `stats` | metrics: latency of commands, log, rows |
 
 pub mod backend;
@@ -73,9 +73,10 @@ pub use meta_raft::{
     CheckpointPolicy, Deposed, Group, LeaderInfo, Member, Members, OnFailure, Payload, PeerFuture, Peers,
     Position, Record, Unreachable,
 };
+pub use offline::copies::{MissingPartition, PartitionCopy};
 pub use offline::{LogRecord, LogReport, Offline, OfflineError};
 pub use protection::deferred;
-pub use recover::{RecoverError, recover};
+pub use recover::{RecoverError, Recovery};
 pub use replica::Replica;
 pub use restore::{Amend, RestoreError, Restored};
 pub use rpc_service::{Caller, MetaRpcService, Role};

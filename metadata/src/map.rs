@@ -47,7 +47,7 @@ impl Offline {
     /// # Errors
     /// As opening the service's log; also if it is running, or if the folder cannot be listed.
     pub fn used(data: &Path) -> Result<Vec<Used>, OfflineError> {
-        let folder = Folder::of(data);
+        let folder = crate::offline::main_folder(data)?;
         let mut used = log(&folder)?;
         let folder = folder.rows_now().map_err(OpenError::from)?;
         rows(&folder, &mut used).map_err(|(path, source)| OfflineError::Scratch { path, source })?;

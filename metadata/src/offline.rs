@@ -1,5 +1,7 @@
 //! Reads a service that does not run, for `fsck` and `dump`. Nothing on its disk changes.
 
+pub(crate) mod copies;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
@@ -7,11 +9,14 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use device::Backend;
-use meta_raft::{Executor, FormatError, JournalLog, LsmRows, Payload, Position, Record, Recovered, RowStore};
+use meta_raft::{
+    Executor, FormatError, JournalLog, LsmRows, Members, Payload, Position, Record, Recovered, RowStore,
+};
 use namespace::{Combined, Merged, Rows, RowsError, Write};
 
+use self::copies::MissingPartition;
 use crate::folder::{Folder, OpenError};
-use crate::partitions::local;
+use crate::partitions::Stored;
 
 /// Why a folder cannot be looked at.
 #[derive(Debug, thiserror::Error)]
@@ -30,6 +35,27 @@ pub enum OfflineError {
     /// The rows cannot be read, or are not those of their partition.
     #[error(transparent)]
     Rows(#[from] RowsError),
+    /// Partitions that are in use have no copy here.
+    #[error(
+        "this directory lacks {}; run the command on the running leader, or on a copy of this directory to which you have \
+         added the missing meta/partitions/N from stopped servers",
+        copies::listed(.0)
+    )]
+    Missing(Vec<MissingPartition>),
+    /// The directory is that of a server without partition 0.
+    #[error("{} has no partition 0, because its server is not in the first set; use the directory of a server of the first set", .path.display())]
+    Further {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// A restore or a recovery lies between two directories.
+    #[error("{} and {} are from before and after a restore or recovery; give only directories of one history", .other.display(), .data.display())]
+    OtherHistory {
+        /// The directory that was to supply partitions.
+        other: PathBuf,
+        /// The directory with partition 0.
+        data: PathBuf,
+    },
     /// An entry of the log cannot be applied.
     #[error("cannot apply log entry {index}: {source}")]
     Apply {
@@ -70,8 +96,10 @@ pub(crate) struct Replayed {
     base: LsmRows,
     over: BTreeMap<Vec<u8>, Write>,
     report: LogReport,
-    /// How many replicas its group has.
-    replicas: usize,
+    /// The last membership in its log.
+    members: Members,
+    /// The replica's number.
+    id: u64,
     _scratch: tempfile::TempDir,
 }
 
@@ -81,8 +109,12 @@ impl Offline {
     /// # Errors
     /// As opening the service itself; also if it is running.
     pub fn open(data: &Path) -> Result<Offline, OfflineError> {
-        let other = |partition| Replayed::open(&local::directory(data, partition));
-        Combined::open(Replayed::open(data)?, other).map(Offline)
+        let (main, mut others) = (Replayed::open(data)?, BTreeMap::new());
+        copies::find(data, &main, &[], &mut |copy, rows| {
+            others.insert(copy.partition, rows);
+        })?;
+        let other = |partition: u8| Ok(others.remove(&partition).expect("each partition in use was found"));
+        Combined::open(main, other).map(Offline)
     }
 
     /// What was found in the log of partition 0.
@@ -93,15 +125,15 @@ impl Offline {
     /// Whether it has no other replicas and no other partitions, so that no mount is served before its next start is complete.
     pub fn is_alone(&self) -> bool {
         let main = self.0.main();
-        main.replicas <= 1 && namespace::partitions(main).is_ok_and(|row| row.count == 1)
+        main.members.nodes.len() <= 1 && namespace::partitions(main).is_ok_and(|row| row.count == 1)
     }
 
     /// Every record of the log of partition 0, in order. The rows are not looked at.
     ///
     /// # Errors
     /// As opening the service's log; also if it is running.
-    pub fn log(data: &Path) -> Result<impl Iterator<Item = LogRecord> + use<>, OpenError> {
-        let (_, records) = read_log(&Folder::of(data))?;
+    pub fn log(data: &Path) -> Result<impl Iterator<Item = LogRecord> + use<>, OfflineError> {
+        let (.., records) = read_log(data)?;
         Ok(records
             .into_iter()
             .map(|found| LogRecord { lsn: found.lsn, record: Record::decode(found.kind, &found.body) }))
@@ -111,7 +143,7 @@ impl Offline {
 impl Replayed {
     pub(crate) fn open(data: &Path) -> Result<Replayed, OfflineError> {
         let folder = Folder::of(data);
-        let (uuid, records) = read_log(&folder)?;
+        let (uuid, id, records) = read_log(data)?;
         let (scratch, rows) = linked(&folder.rows_now().map_err(OpenError::from)?)?;
         let base = LsmRows::open(rows.as_path(), uuid).map_err(OpenError::from)?;
         let entries =
@@ -123,11 +155,11 @@ impl Replayed {
             last: entries.last().map(|(position, _)| *position).or(base.applied().position),
             replayed: entries.len() as u64,
         };
-        let replicas = base.applied().members.nodes.len();
-        let mut replayed = Replayed { base, over: BTreeMap::new(), report, replicas, _scratch: scratch };
+        let members = base.applied().members.clone();
+        let mut replayed = Replayed { base, over: BTreeMap::new(), report, members, id, _scratch: scratch };
         for (position, payload) in entries {
             if let Payload::Members(members) = &payload {
-                replayed.replicas = members.nodes.len();
+                replayed.members = members.clone();
             }
             let Payload::Commands(bytes) = payload else { continue };
             let apply = |source| OfflineError::Apply { index: position.index, source };
@@ -140,12 +172,22 @@ impl Replayed {
     }
 }
 
-fn read_log(folder: &Folder) -> Result<([u8; 16], Vec<Recovered>), OpenError> {
-    let (disk, shape, _) = folder.open_log(Backend::Threads)?;
+/// The folder of a data directory, unless that belongs to a server without partition 0.
+pub(crate) fn main_folder(data: &Path) -> Result<Folder, OfflineError> {
+    match Stored::path(data).exists() {
+        true => Err(OfflineError::Further { path: data.to_owned() }),
+        false => Ok(Folder::of(data)),
+    }
+}
+
+/// The UUID of a log, the number of its replica, and its records.
+fn read_log(data: &Path) -> Result<([u8; 16], u64, Vec<Recovered>), OfflineError> {
+    let folder = main_folder(data)?;
+    let (disk, shape, id) = folder.open_log(Backend::Threads)?;
     let records = Executor::new(0)
         .run(JournalLog::read(disk, shape))
         .map_err(|source| OpenError::Log { path: folder.log(), source })?;
-    Ok((shape.uuid, records))
+    Ok((shape.uuid, id, records))
 }
 
 /// A scratch folder that shows the rows: opening them tidies up, and that must not touch the originals. Manifests are

@@ -48,6 +48,12 @@ pub fn of(data: &Path, identity: &Identity) -> Owner {
     }
 }
 
+/// Whether the directory has metadata that only `metadata serve` can run: partitions other than 0, or no partition 0.
+pub fn has_partitions(data: &Path) -> bool {
+    let has = |partition| Service::exists(&crate::partitions::local::directory(data, partition));
+    crate::partitions::Stored::path(data).exists() || (1..namespace::PARTITIONS_MAX).any(has)
+}
+
 /// Durably records that the directory belongs to a replica.
 pub fn mark_replica(data: &Path) -> anyhow::Result<()> {
     mark(data, REPLICA)

@@ -1,16 +1,23 @@
 //! Restores a backup: it becomes the metadata of a data directory.
 
+mod divide;
+
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use device::FileDisk;
+use journal::LogGeometry;
 use meta_raft::{Applied, Executor, JournalLog, LogError, LsmRows, RowStore, RowsOpenError, SyncError};
 use namespace::{Batch, NAMESPACE_TABLE, Rows, RowsError, RowsMut, Write};
 use status::backup::PROTECTED_DAYS;
-use types::{Feature, Nanos};
+use types::{ByteSize, Feature, Nanos};
 
 use crate::backup::{Head, ReadError, Reader};
 use crate::folder::{CreateError, Folder, OpenError, Options, sync_all};
+use crate::offline::OfflineError;
+use crate::partitions::Table;
 use crate::protection::deferred;
 use crate::service::GROUP;
 
@@ -61,6 +68,30 @@ pub enum RestoreError {
     /// The new log cannot be written.
     #[error("cannot write the new log: {0}")]
     Log(#[from] LogError),
+    /// The new rows cannot be read.
+    #[error(transparent)]
+    Offline(#[from] OfflineError),
+    /// The filesystem has no room for the partitions.
+    #[error(
+        "the filesystem of {} has {free} free, but dividing the metadata into its {count} partitions needs {needed} more; \
+         free up space and run the command again, or add --one-partition to keep all volumes in one partition for good",
+        .path.display()
+    )]
+    NoRoom {
+        /// The data directory.
+        path: PathBuf,
+        /// The number of partitions.
+        count: u8,
+        /// The free space.
+        free: ByteSize,
+        /// The space that they need.
+        needed: ByteSize,
+    },
+    /// The partitions together do not have the rows from which they were made.
+    #[error(
+        "the metadata has changed while it was divided into partitions; run the command again, or add --one-partition"
+    )]
+    Divided,
     /// It was cut off between the old metadata and the new ones.
     #[error("{}: {source}; no metadata is in place now; run the restore again, or rename {} back", .to.display(), .replaced.display())]
     Between {
@@ -83,17 +114,48 @@ pub struct Restored {
     /// The backup and the time of the restore, if the backup is to be protected afterwards.
     to_protect: Option<(Head, Nanos)>,
     lost_partitions: Vec<u8>,
+    /// Whether the cluster had several sets of servers.
+    has_sets: bool,
 }
 
 /// Changes the rows of a backup before they are used.
 pub type Amend<'a> = &'a mut dyn FnMut(&mut dyn RowsMut) -> Result<(), RowsError>;
 
-/// Rows that belong to no Raft group yet.
-struct NewRows(LsmRows);
+/// A replica whose rows are written directly, because it belongs to no Raft group yet.
+struct NewReplica {
+    rows: LsmRows,
+    disk: Arc<FileDisk>,
+    shape: LogGeometry,
+    id: u64,
+}
 
-impl Rows for NewRows {
+impl NewReplica {
+    /// It gets a number of its own: a group that knew what was here must not take it for that.
+    fn create(data: &Path, options: &Options) -> Result<NewReplica, RestoreError> {
+        Folder::create(data, options, true)?;
+        let folder = Folder::of(data);
+        let (disk, shape, id) = folder.open_log(options.backend)?;
+        let rows = LsmRows::open(&folder.rows(), shape.uuid)?;
+        folder.guard_level(&disk, &rows)?;
+        Ok(NewReplica { rows, disk, shape, id })
+    }
+
+    /// Writes a last batch, and makes it the only voter of a log that continues after `position`. Durable on return.
+    fn finish(self, last: Batch, position: crate::Position) -> Result<(), RestoreError> {
+        let NewReplica { rows, disk, shape, id } = self;
+        rows.commit(last, meta_raft::seeded(position, id))?;
+        rows.sync()?;
+        Executor::new(0).run(async {
+            let (mut log, _) = JournalLog::open(disk, shape).await?;
+            meta_raft::seed_log(&mut log, GROUP, position, id).await
+        })?;
+        Ok(())
+    }
+}
+
+impl Rows for NewReplica {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
-        self.0.view().get(key)
+        self.rows.view().get(key)
     }
 
     fn scan(
@@ -103,15 +165,15 @@ impl Rows for NewRows {
         backward: bool,
         each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), RowsError> {
-        self.0.view().scan(from, to, backward, each)
+        self.rows.view().scan(from, to, backward, each)
     }
 }
 
-impl RowsMut for NewRows {
+impl RowsMut for NewReplica {
     fn write(&mut self, batch: Batch) -> Result<(), RowsError> {
-        self.0.commit(batch, Applied::default())?;
-        if self.0.unsynced_bytes() >= UNSYNCED {
-            self.0.sync().map_err(|error| RowsError(error.to_string()))?;
+        self.rows.commit(batch, Applied::default())?;
+        if self.rows.unsynced_bytes() >= UNSYNCED {
+            self.rows.sync().map_err(|error| RowsError(error.to_string()))?;
         }
         Ok(())
     }
@@ -171,12 +233,7 @@ impl Restored {
             Err(source) if source.kind() != io::ErrorKind::NotFound => return Err(failed(&path)(source)),
             _ => fs::create_dir(&path).map_err(failed(&path))?,
         }
-        // With a number of its own: a group that knew what was here must not take it for that.
-        Folder::create(&path, options, true)?;
-        let folder = Folder::of(&path);
-        let (disk, shape, id) = folder.open_log(options.backend)?;
-        let mut rows = NewRows(LsmRows::open(&folder.rows(), shape.uuid)?);
-        folder.guard_level(&disk, &rows.0)?;
+        let mut rows = NewReplica::create(&path, options)?;
         let last = backup.head().position;
         let position = crate::Position { term: last.term, index: last.index };
         while let Some(chunk) = backup.chunk()? {
@@ -193,20 +250,15 @@ impl Restored {
         rows.write(namespace::forget_partitions())?;
         // Only now: the changes of a recovery point apply to rows that have their holds.
         namespace::forget_backups(&mut rows)?;
-        let NewRows(rows) = rows;
+        let has_sets = Table::read(&rows)?.is_some();
         let skipped = match skip_to {
-            Some(now) => namespace::skip_used_numbers(&rows.view(), now)?.ok_or(RestoreError::Clock)?,
+            Some(now) => namespace::skip_used_numbers(&rows.rows.view(), now)?.ok_or(RestoreError::Clock)?,
             None => Batch::new(),
         };
-        rows.commit(skipped, meta_raft::seeded(position, id))?;
-        rows.sync()?;
-        Executor::new(0).run(async {
-            let (mut log, _) = JournalLog::open(disk, shape).await?;
-            meta_raft::seed_log(&mut log, GROUP, position, id).await
-        })?;
+        rows.finish(skipped, position)?;
         let to_protect = Some((*backup.head(), options.clock.now()))
             .filter(|(head, _)| Feature::BackupHolds.is_in(head.level));
-        Ok(Restored { data: data.to_path_buf(), path, to_protect, lost_partitions })
+        Ok(Restored { data: data.to_path_buf(), path, to_protect, lost_partitions, has_sets })
     }
 
     /// The partitions whose volumes are missing. Below feature level 2, a recovery point has only partition 0.

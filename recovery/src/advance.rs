@@ -19,16 +19,27 @@ pub(crate) struct Seen {
     pub(crate) epoch: Epoch,
 }
 
-/// Makes restored metadata ready for use: it skips the IDs in `seen`, and applies `commands`. Returns its new generation.
+/// Restored metadata that is ready for use.
+pub(crate) struct Advanced {
+    pub(crate) generation: u32,
+    /// The number of its partitions.
+    pub(crate) partitions: u8,
+}
+
+/// Makes restored metadata ready for use: it skips the IDs in `seen`, and applies `commands`. A cluster with several sets of
+/// servers then gets its partitions back, unless `one_partition`.
 pub(crate) fn advance(
     runtime: &Runtime,
     restored: &Restored,
     options: Options,
     seen: Seen,
-    commands: Vec<Command>,
-) -> anyhow::Result<u32> {
+    mut commands: Vec<Command>,
+    one_partition: bool,
+) -> anyhow::Result<Advanced> {
+    commands.extend(restored.forget_sets().filter(|_| one_partition));
     let clock = Arc::clone(&options.clock);
-    let service = Service::open(restored.path(), options).context("cannot open the restored metadata")?;
+    let service =
+        Service::open(restored.path(), options.clone()).context("cannot open the restored metadata")?;
     runtime.block_on(async {
         pass_over(&service, seen, clock.now()).await?;
         for command in commands {
@@ -44,8 +55,9 @@ pub(crate) fn advance(
         Ok(())
     })?;
     drop(service);
+    let partitions = restored.divide(&options)?;
     let rows = Offline::open(restored.path()).context("cannot read the restored metadata")?;
-    Ok(namespace::generation(&rows)?.0)
+    Ok(Advanced { generation: namespace::generation(&rows)?.0, partitions })
 }
 
 /// Advances the restored metadata past the IDs in `seen`, so that none is reused.

@@ -32,6 +32,14 @@ pub use terminal::{Progress, Terminal};
 /// The node of a new directory until `metadata serve` reads the real one from its certificate.
 const NO_NODE: u64 = 0;
 
+/// What becomes of the partitions of a cluster with several sets of servers, after a restore or a rebuild.
+pub fn partitions_note(count: u8) -> String {
+    format!(
+        "all {count} metadata partitions begin on this server; to spread them again, start the other sets with empty data \
+         directories and run `holdfast metadata servers --sets ...`, which the operator does on Kubernetes"
+    )
+}
+
 /// The runtime of a check, a restore or a rebuild.
 fn runtime() -> anyhow::Result<Runtime> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();

@@ -54,6 +54,8 @@ pub struct Request<'a> {
     pub skip_check: bool,
     /// Pass over a recovery point that the store fails to return.
     pub allow_older: bool,
+    /// Keep all volumes in partition 0, even if the cluster had several sets of servers.
+    pub one_partition: bool,
 }
 
 /// A [`Source`] that was found to be readable.
@@ -64,7 +66,7 @@ enum Opened<'a> {
 
 /// Rebuilds, or rehearses it.
 pub fn run(request: Request<'_>, terminal: &dyn Terminal) -> anyhow::Result<Outcome> {
-    let Request { store, source, data, read_only, yes, skip_check, allow_older } = request;
+    let Request { store, source, data, read_only, yes, skip_check, allow_older, one_partition } = request;
     data.map(must_be_new).transpose()?;
     let runtime = runtime()?;
     let source = match source {
@@ -111,18 +113,22 @@ pub fn run(request: Request<'_>, terminal: &dyn Terminal) -> anyhow::Result<Outc
     let latest = taken.map(|point| runtime.block_on(takeover::latest_generation(point))).transpose()?;
     let seen = Seen { epoch: Epoch(latest.unwrap_or(0)), ..Seen::default() };
     let marks = if read_only { marks_of_a_drill() } else { Vec::new() };
-    let generation = advance(&runtime, &restored, options, seen, marks)?;
+    // A drill runs on one machine, and a rehearsal not at all.
+    let advanced = advance(&runtime, &restored, options, seen, marks, one_partition || !takes_over)?;
 
     let (cluster, rows) = (origin.cluster, Offline::open(restored.path()));
     let (bucket, rows) = (Bucket { store, cluster }, rows.context("cannot read the rebuilt metadata")?);
     let blobs = runtime.block_on(blobs::check(&bucket, &rows, skip_check, terminal))?;
     let outcome = Outcome::of(&origin, &rows, &bucket, blobs, restored.lost_partitions(), read_only)?;
     drop(rows);
+    if advanced.partitions > 1 {
+        terminal.note(&crate::partitions_note(advanced.partitions));
+    }
     if data.is_some() {
         // The new disks must not change their sizes.
         outcome.volumes.iter().try_for_each(|volume| FixedSizes::of(path).set(VolumeId(volume.id), true))?;
         if let Some(point) = taken {
-            runtime.block_on(takeover::take_over(point, generation))?;
+            runtime.block_on(takeover::take_over(point, advanced.generation))?;
         }
         if read_only {
             owner::mark_drill(path)?;

@@ -50,12 +50,23 @@ pub struct Outcome {
 pub enum Target {
     /// It has the disks too. The lines say what data they lack.
     OneMachine(String),
-    /// This directory is the only metadata replica of its cluster. No data was checked.
-    Replica(PathBuf),
+    /// It is the only metadata replica of its cluster. No data was checked.
+    Replica {
+        /// The directory.
+        data: PathBuf,
+        /// The number of its partitions. It has several only if the cluster has several sets of servers.
+        partitions: u8,
+    },
 }
 
-/// Restores into a data directory that is not running.
-pub fn run(source: Source<'_>, data: &Path, terminal: &dyn Terminal) -> anyhow::Result<Outcome> {
+/// Restores into a data directory that is not running. With `one_partition`, and on one machine, all volumes stay in partition 0
+/// even if the cluster had several sets of servers.
+pub fn run(
+    source: Source<'_>,
+    data: &Path,
+    one_partition: bool,
+    terminal: &dyn Terminal,
+) -> anyhow::Result<Outcome> {
     let tuning = Tuning::from_env()?;
     let options = Options { reclaim: false, ..Options::tuned(&tuning, Arc::new(SystemClock::new()))? };
     ensure!(
@@ -70,9 +81,11 @@ pub fn run(source: Source<'_>, data: &Path, terminal: &dyn Terminal) -> anyhow::
         Found::Blank => false,
     };
     match source {
-        Source::Bucket(from) => bucket::run(from, data, is_one_machine, &tuning, options, terminal),
+        Source::Bucket(from) => {
+            bucket::run(from, data, is_one_machine, one_partition, &tuning, options, terminal)
+        }
         Source::File(file) if is_one_machine => on_one_machine(file, data, &tuning, options, terminal),
-        Source::File(file) => cluster::run(file, data, options, terminal),
+        Source::File(file) => cluster::run(file, data, one_partition, options, terminal),
     }
 }
 
@@ -108,7 +121,7 @@ fn on_one_machine(
     // The disks alone would give two restores the same generation if no data was written between them.
     let mut seen = disks.survey();
     seen.epoch = seen.epoch.max(namespace::epoch_by_clock(options.clock.now()).unwrap_or_default());
-    advance(&runtime, &restored, options, seen, Vec::new())?;
+    advance(&runtime, &restored, options, seen, Vec::new(), true)?;
     let report = runtime.block_on(disks.compare_and_close(&restored, terminal))?;
     let headline = format!("restored {} rows up to log entry {}", totals.rows, head.position.index);
     Ok(Outcome { headline, replaced: restored.install()?, target: Target::OneMachine(report) })

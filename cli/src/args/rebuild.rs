@@ -30,6 +30,12 @@ pub struct RebuildArgs {
     #[arg(long, value_name = "FILE", requires = "read_only", conflicts_with_all = ["allow_older", "rehearse"])]
     pub backup: Option<PathBuf>,
 
+    /// Put all volumes in partition 0 for good, even if the cluster had several sets of metadata servers.
+    ///
+    /// This takes less space, and lets `holdfast up` run the result. A drill implies it.
+    #[arg(long)]
+    pub one_partition: bool,
+
     /// Take the bucket over without asking.
     #[arg(long, short = 'y')]
     pub yes: bool,

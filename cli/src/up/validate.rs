@@ -87,6 +87,13 @@ pub fn disks(args: &UpArgs, dir: Option<&DataDir>) -> anyhow::Result<Disks> {
     if args.is_client() {
         return none(args, dir);
     }
+    if metadata::owner::has_partitions(&args.data) {
+        bail!(
+            "{} has metadata partitions, which only `holdfast metadata serve` can run; for one machine, restore or \
+             rebuild with --one-partition",
+            args.data.display()
+        );
+    }
     let options = DiskOptions {
         data: args.data.clone(),
         disks: args.disks.clone(),

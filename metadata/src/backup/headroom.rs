@@ -67,7 +67,7 @@ impl Headroom {
 }
 
 /// The size of the files below a directory. They may be deleted meanwhile, so errors count as 0.
-fn bytes_below(dir: &Path) -> u64 {
+pub(crate) fn bytes_below(dir: &Path) -> u64 {
     let bytes_of = |entry: fs::DirEntry| match entry.metadata() {
         Ok(found) if found.is_dir() => bytes_below(&entry.path()),
         found => found.map_or(0, |found| found.len()),

@@ -126,5 +126,6 @@ fn a_feature_level_has_a_version_that_release_0_1_refuses() {
 }
 
 mod compressed;
+mod divide;
 mod restore;
 mod service;

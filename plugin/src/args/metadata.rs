@@ -122,6 +122,12 @@ pub enum MetadataWhat {
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
 
+        /// Data directory of another stopped server, or a copy of it; repeat the flag for one server of each further set.
+        ///
+        /// Each partition is copied from the directory that has its longest log.
+        #[arg(long, value_name = "DIR")]
+        partitions_from: Vec<PathBuf>,
+
         /// Confirm that the other replicas will never start again with their current data.
         ///
         /// Delete their data directories before you restart them.
@@ -372,6 +378,12 @@ pub struct RestoreArgs {
     /// Use an older recovery point if the store repeatedly fails to return the newest one.
     #[arg(long)]
     pub allow_older: bool,
+
+    /// Put all volumes in partition 0 for good, even if the cluster had several sets of metadata servers.
+    ///
+    /// This takes less space, but these volumes can never move to other servers.
+    #[arg(long)]
+    pub one_partition: bool,
 
     /// Take the bucket over without asking.
     #[arg(long, short = 'y')]

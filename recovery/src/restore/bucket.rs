@@ -34,6 +34,7 @@ pub(super) fn run(
     FromBucket { store, key, allow_older, yes }: FromBucket,
     data: &Path,
     is_one_machine: bool,
+    one_partition: bool,
     tuning: &Tuning,
     options: Options,
     terminal: &dyn Terminal,
@@ -60,16 +61,16 @@ pub(super) fn run(
     );
     let mut seen = disks.as_ref().map(Disks::survey).unwrap_or_default();
     seen.epoch = seen.epoch.max(Epoch(runtime.block_on(takeover::latest_generation(point))?));
-    let generation = advance(&runtime, &restored, options, seen, Vec::new())?;
+    let advanced = advance(&runtime, &restored, options, seen, Vec::new(), one_partition || is_one_machine)?;
     let report =
         disks.map(|disks| runtime.block_on(disks.compare_and_close(&restored, terminal))).transpose()?;
-    runtime.block_on(takeover::take_over(point, generation))?;
+    runtime.block_on(takeover::take_over(point, advanced.generation))?;
 
     let headline = format!("restored cluster {cluster} to the recovery point of {}", time(point.root().time));
     match report {
         Some(report) => {
             Ok(Outcome { headline, replaced: restored.install()?, target: Target::OneMachine(report) })
         }
-        None => cluster::install(dir, restored, headline),
+        None => cluster::install(dir, restored, advanced.partitions, headline),
     }
 }

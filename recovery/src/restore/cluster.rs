@@ -20,6 +20,7 @@ use crate::{NO_NODE, Terminal, runtime};
 pub(super) fn run(
     file: &Path,
     data: &Path,
+    one_partition: bool,
     options: Options,
     terminal: &dyn Terminal,
 ) -> anyhow::Result<Outcome> {
@@ -47,10 +48,11 @@ pub(super) fn run(
     });
     drop(progress);
     let restored = built.context("cannot restore the backup")?;
-    advance(&runtime()?, &restored, options, Seen::default(), Vec::new())?;
+    let advanced = advance(&runtime()?, &restored, options, Seen::default(), Vec::new(), one_partition)?;
     install(
         dir,
         restored,
+        advanced.partitions,
         format!("restored cluster {cluster} to {} (log entry {})", head.time(), head.position.index),
     )
 }
@@ -67,9 +69,15 @@ pub(super) fn directory(data: &Path, source: &str, cluster: Uuid) -> anyhow::Res
 }
 
 /// Makes the directory the only replica.
-pub(super) fn install(mut dir: DataDir, restored: Restored, headline: String) -> anyhow::Result<Outcome> {
+pub(super) fn install(
+    mut dir: DataDir,
+    restored: Restored,
+    partitions: u8,
+    headline: String,
+) -> anyhow::Result<Outcome> {
     // First, so that `metadata serve` never takes the directory for a new one and clears it.
     dir.update(|identity| identity.state = SetupState::Ready)?;
     owner::mark_replica(dir.path())?;
-    Ok(Outcome { headline, replaced: restored.install()?, target: Target::Replica(dir.path().to_owned()) })
+    let target = Target::Replica { data: dir.path().to_owned(), partitions };
+    Ok(Outcome { headline, replaced: restored.install()?, target })
 }
