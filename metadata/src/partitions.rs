@@ -1,5 +1,5 @@
-//! Metadata partitions: further Raft groups in the same processes, each with some of the volumes. docs/design/partitions.md has
-//! the design.
+//! Metadata partitions: further Raft groups, each with some of the volumes. docs/design/partitions.md and
+//! docs/design/metadata-servers.md have the design.
 //!
 //! The *main leader* is the leader of partition 0. It alone hears from nodes, places data and answers administrators.
 //!

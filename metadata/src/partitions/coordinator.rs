@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use anyhow::{bail, ensure};
 use clock::SystemClock;
 use identity::Credentials;
 use meta_client::{CallError, MetaService, Remote, Wire, WireFuture};
@@ -199,16 +200,14 @@ impl Coordinator {
         }
     }
 
-    async fn request(&self, count: u8) -> Result<(), String> {
-        self.driver().require(Feature::Partitions).await.map_err(|error| error.to_string())?;
+    async fn request(&self, count: u8) -> anyhow::Result<()> {
+        self.driver().require(Feature::Partitions).await?;
         let old = self.driver().old_clients().await;
-        if !old.is_empty() {
-            return Err(format!("the clients on {} run an older release", old.join(", ")));
-        }
+        ensure!(old.is_empty(), "the clients on {} run an older release", old.join(", "));
         if let Some(why) = self.around.service.read_only() {
-            return Err(why);
+            bail!(why);
         }
-        self.change(PartitionChange::Request(count)).await.map_err(|error| error.to_string())
+        Ok(self.change(PartitionChange::Request(count)).await?)
     }
 
     async fn change(&self, change: PartitionChange) -> Result<(), CallError> {

@@ -42,6 +42,9 @@ use crate::{Options, owner};
 
 type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
+/// The form in which [`StatusSource`] returns a refusal.
+type Refusable<'a, T> = Pending<'a, Result<T, String>>;
+
 /// Whether this is the data directory of a server outside set 0.
 pub(crate) fn is_further(data: &Path) -> bool {
     Stored::path(data).exists()
@@ -166,7 +169,7 @@ impl Further {
         format!("this metadata server is not in set 0; run the command on the leader of set 0{at}")
     }
 
-    fn refuse<T: Send + 'static>(&self) -> Pending<'_, Result<T, String>> {
+    fn refuse<T: Send + 'static>(&self) -> Refusable<'_, T> {
         Box::pin(std::future::ready(Err(self.elsewhere())))
     }
 
@@ -278,7 +281,7 @@ impl StatusSource for Further {
         Box::pin(std::future::ready(AdminAnswer::refused(self.elsewhere())))
     }
 
-    fn checkpoint(&self) -> Pending<'_, Result<(), String>> {
+    fn checkpoint(&self) -> Refusable<'_, ()> {
         Box::pin(async {
             for (_, replica) in self.host.replicas() {
                 replica.sync().await.map_err(|stopped| stopped.to_string())?;
@@ -287,23 +290,23 @@ impl StatusSource for Further {
         })
     }
 
-    fn backup(&self) -> Pending<'_, Result<Streamed, String>> {
+    fn backup(&self) -> Refusable<'_, Streamed> {
         self.refuse()
     }
 
-    fn locks(&self) -> Pending<'_, Result<Vec<LockReport>, String>> {
+    fn locks(&self) -> Refusable<'_, Vec<LockReport>> {
         self.refuse()
     }
 
-    fn sessions(&self) -> Pending<'_, Result<Vec<SessionReport>, String>> {
+    fn sessions(&self) -> Refusable<'_, Vec<SessionReport>> {
         self.refuse()
     }
 
-    fn evict(&self, _: String) -> Pending<'_, Result<(), String>> {
+    fn evict(&self, _: String) -> Refusable<'_, ()> {
         self.refuse()
     }
 
-    fn leave(&self, _: Vec<String>) -> Pending<'_, Result<(), String>> {
+    fn leave(&self, _: Vec<String>) -> Refusable<'_, ()> {
         self.refuse()
     }
 }

@@ -104,8 +104,9 @@ pub fn host_and_port(text: &str) -> Result<String, String> {
 }
 
 /// One address, or the last of a set and the first of the next.
-pub(super) fn servers_around_slash(text: &str) -> Result<String, String> {
-    Ok(text.split('/').map(host_and_port).collect::<Result<Vec<_>, _>>()?.join("/"))
+pub(super) fn servers_around_slash(text: &str) -> anyhow::Result<String> {
+    let addresses = text.split('/').map(host_and_port).collect::<Result<Vec<_>, _>>();
+    Ok(addresses.map_err(anyhow::Error::msg)?.join("/"))
 }
 
 pub(super) fn hosts_and_ports(text: &str) -> Result<String, String> {

@@ -196,7 +196,7 @@ fn full() -> Report {
         count: 2,
         wanted: 2,
         partitions: vec![partition],
-        servers: None,
+        servers: serde_json::from_str(r#"{"sets": [{"servers": [{"address": "a:7"}]}]}"#).expect("servers"),
     });
     Report {
         metadata: blank_report().metadata.map(|rest| status::MetadataReport {
