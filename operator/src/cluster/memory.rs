@@ -17,6 +17,7 @@ use serde_json::json;
 use crate::Operator;
 use crate::api::reason;
 use crate::cluster::build::{self, Component};
+use crate::cluster::partitions;
 use crate::cluster::report::Report;
 
 /// The memory that a fragment takes in the index of its disk, after many deletions.
@@ -64,6 +65,15 @@ fn memory_in(resources: Option<&BTreeMap<String, resource::Quantity>>) -> Option
     Quantity::from(resources?.get("memory")?.0.as_str()).bytes()
 }
 
+/// The most memory that a server in the set of a metadata pod uses, if there are several sets.
+fn most_in_set(report: &Report, pod: &str) -> Option<u64> {
+    let sets = &partitions::listed(report)?.servers.as_ref()?.sets;
+    let ordinal: usize = pod.rsplit('-').next()?.parse().ok()?;
+    let set = sets.get(ordinal.checked_div(sets.last()?.servers.len())?);
+    // A set that is not listed has no partitions.
+    Some(set.iter().flat_map(|set| &set.servers).map(|server| server.resident_bytes).max().unwrap_or(0))
+}
+
 /// The pods whose requests are too low, each with its new request in bytes.
 fn raised(
     cluster: &Cluster,
@@ -87,7 +97,9 @@ fn raised(
         let needed = match component {
             Component::Agent => base + fragments.get(node.as_str())? * BYTES_PER_FRAGMENT,
             // Most of it is the cache of the rows. Any replica may lead next, and then fills its own as far.
-            _ => report.sizing?.resident_bytes,
+            _ => {
+                most_in_set(report, &pod.name_any()).or(report.sizing.map(|sizing| sizing.resident_bytes))?
+            }
         };
         let container = spec.containers.iter().find(|container| container.name == component.as_str())?;
         let resources = container.resources.clone().unwrap_or_default();
@@ -158,6 +170,17 @@ mod tests {
     async fn a_replica_requests_what_the_leader_uses() {
         assert_eq!(resized(json!({}), "metadata", requesting("256Mi"), 0).await.as_deref(), Some("1024Mi"));
         assert_eq!(resized(json!({}), "client", requesting("256Mi"), 8_600_000).await, None);
+    }
+
+    #[test]
+    fn a_server_follows_its_own_set() {
+        let set = |bytes: [u64; 3]| json!({"servers": bytes.map(|bytes| json!({"resident_bytes": bytes}))});
+        let servers = json!({"sets": [set([1, 3, 2]), set([9, 7, 8])]});
+        let partitions = json!({"count": 2, "wanted": 2, "partitions": [], "servers": servers});
+        let report = json!({"version": "1", "state": "ready", "metadata": {"partitions": partitions}});
+        let report = from_value(report).expect("a report");
+        let most = ["m-2", "m-3", "m-6"].map(|pod| super::most_in_set(&report, pod));
+        assert_eq!(most, [Some(3), Some(9), Some(0)]);
     }
 
     #[tokio::test]
