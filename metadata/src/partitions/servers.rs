@@ -130,13 +130,12 @@ impl Coordinator {
         })
     }
 
-    /// The servers outside set 0 that are away, stuck or short of space, or whose disks hang.
+    /// The servers outside set 0 that are away, stuck or short of space.
     pub(crate) fn server_problems(&self) -> Vec<Problem> {
         let addresses = self.table.lock().sets.concat();
         let groups = if addresses.is_empty() { Vec::new() } else { self.groups() };
         let all: Vec<_> = addresses.iter().map(|address| self.as_replica(address, &groups)).collect();
-        let hung = all.iter().filter_map(|one| one.disk.as_ref().filter(|disk| disk.is_hung())?.to_problem());
-        replicas::lacking(&all).into_iter().chain(hung).collect()
+        replicas::lacking(&all)
     }
 
     /// A server in its worst state in any partition.

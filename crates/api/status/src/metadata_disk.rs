@@ -100,9 +100,11 @@ impl ReplicaReport {
 }
 
 impl MetadataReport {
-    /// The disks that this process knows: its own, and on the leader those of the other replicas.
+    /// The disks that this process knows: its own, and on the leader those of the other servers.
     pub fn disks(&self) -> Vec<&MetadataDisk> {
-        let of_replicas: Vec<_> = self.replicas.iter().filter_map(|replica| replica.disk.as_ref()).collect();
+        let further = self.further_sets().flat_map(|set| &set.servers).map(|server| &server.disk);
+        let of_replicas: Vec<_> =
+            self.replicas.iter().map(|replica| &replica.disk).chain(further).flatten().collect();
         if of_replicas.is_empty() { self.disk.iter().collect() } else { of_replicas }
     }
 }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::metadata_disk::MetadataDisk;
+use crate::{MetadataReport, ReplicaReport, ReplicaState};
 
 /// The most metadata servers of a cluster.
 pub const SERVERS_MAX: usize = 48;
@@ -62,5 +63,33 @@ impl ServersReport {
     /// The number of servers in all sets.
     pub fn count(&self) -> usize {
         self.sets.iter().map(|set| set.servers.len()).sum()
+    }
+}
+
+impl MetadataReport {
+    /// The sets other than set 0.
+    pub fn further_sets(&self) -> impl Iterator<Item = &SetReport> {
+        let servers = self.partitions.iter().flat_map(|all| &all.servers);
+        servers.flat_map(|servers| &servers.sets).filter(|set| set.number > 0)
+    }
+
+    /// The replicas of partition 0, and each server of another set as its worst partition sees it. Those have no ID.
+    pub fn all_servers(&self) -> Vec<ReplicaReport> {
+        let further = |server: &ServerReport| {
+            let partitions = self.partitions.iter().flat_map(|all| &all.partitions);
+            let own = partitions.flat_map(|one| &one.replicas).filter(|one| one.address == server.address);
+            ReplicaReport {
+                id: String::new(),
+                address: server.address.clone(),
+                node: server.node.clone(),
+                state: if server.up { ReplicaState::Follows } else { ReplicaState::Away },
+                behind: own.clone().filter_map(|one| one.behind).max(),
+                lag: own.filter_map(|one| one.lag).max_by_key(|lag| (lag.is_stuck(), lag.seconds)),
+                short_of_space: server.short_of_space,
+                disk: server.disk.clone(),
+            }
+        };
+        let others = self.further_sets().flat_map(|set| &set.servers).map(further);
+        self.replicas.iter().cloned().chain(others).collect()
     }
 }

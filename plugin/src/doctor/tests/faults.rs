@@ -140,6 +140,11 @@ pub const ALL: &[Fault] = &[
         w.metadata().replicas[2].lag = parsed(json!({"state": "receiving", "seconds": 30, "transfers": 3}));
         w.metadata().replicas[2].short_of_space = true;
     }),
+    ("quorum Warning [db]", "metadata servers", |w| further_server(w, json!({"up": false}))),
+    ("space Warning [db web]", "df -h", |w| further_server(w, json!({"up": true, "short_of_space": true}))),
+    ("metadata-disks Warning [db web]", "ssh n5 iostat", |w| {
+        further_server(w, json!({"up": true, "disk": {"node": "n5", "state": "slow"}}))
+    }),
     ("metadata-load Hint [db]", "cluster.metadata.partitions=3", |w| load(w, 2, &[(80, 0)])),
     ("metadata-load Hint [db]", "cluster.metadata.partitions=4", |w| load(w, 2, &[(90, 5), (79, 0)])),
     ("metadata-load Hint [db]", "holdfast top", |w| load(w, 1, &[(95, 0)])),
@@ -552,4 +557,12 @@ fn load(world: &mut World, volumes: u64, percents: &[(u8, u8)]) {
     let metadata = world.metadata();
     (metadata.volumes, metadata.loads, metadata.partitions) =
         (volumes, parsed(json!(loads)), parsed(json!(partitions)));
+}
+
+/// Set 1 has this server, and the partition of `apps/db`.
+fn further_server(world: &mut World, server: serde_json::Value) {
+    let set = json!({"number": 1, "partitions": [1], "servers": [{"up": true}, {"up": true}, server]});
+    world.metadata().partitions =
+        parsed(json!({"count": 2, "wanted": 2, "partitions": [], "servers": {"sets": [set]}}));
+    world.volume().partition = 1;
 }

@@ -55,7 +55,7 @@ pub(super) fn register(gauges: &mut Gauges<'_>, report: &Report) {
     let period = report.scrub.as_ref().map(|scrub| scrub.period_seconds);
     single("scrub_period", "Intended time between two scrub passes", Some(Unit::Seconds), "node", period);
     if is_leader {
-        replicas(gauges, &metadata.replicas);
+        replicas(gauges, &metadata.all_servers());
         partitions(gauges, metadata.partitions.as_ref().map_or(&[], |all| &all.partitions));
         if let Some(all) = &metadata.partitions {
             servers(gauges, all);

@@ -10,7 +10,7 @@ use status::text::{count, listed, shell_word};
 use status::{DiskReport, DiskState, Report, UpState, released};
 use types::ByteSize;
 
-use super::metadata::{host_of, node_of};
+use super::metadata::place_of;
 use super::{Draft, Part, failure_if, percent, redundancy};
 use crate::Facts;
 
@@ -254,9 +254,9 @@ pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Draft>) {
 }
 
 fn metadata_space(facts: &Facts<'_>, report: &Report, found: &mut Vec<Draft>) {
-    let replicas = report.metadata.iter().flat_map(|metadata| &metadata.replicas);
-    let short = replicas.filter(|replica| replica.short_of_space);
-    let nodes: Vec<&str> = short.map(|replica| node_of(facts, replica).unwrap_or(host_of(replica))).collect();
+    let replicas: Vec<_> = report.metadata.iter().flat_map(status::MetadataReport::all_servers).collect();
+    let short = replicas.iter().filter(|replica| replica.short_of_space);
+    let nodes: Vec<&str> = short.map(|replica| place_of(facts, replica)).collect();
     let (severity, summary, cause) = match (report.state, &report.why) {
         (UpState::ReadOnly, Some(why)) => {
             (Failure, "the metadata is read-only; only deletions work", why.clone())

@@ -4,6 +4,7 @@ use status::backup::BackupProtection;
 use status::finding::Severity::{Failure, Warning};
 use status::partitions::{PartitionReport, PartitionState};
 use status::problem::{Code, Problem};
+use status::servers::SetReport;
 use status::text::{count, listed, shell_word, span};
 use status::{ReplicaReport, ReplicaState, UpState, released};
 
@@ -98,10 +99,34 @@ pub(super) fn quorum(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         return;
     };
     let is_one_away = metadata.replicas.iter().any(|replica| replica.state == ReplicaState::Away);
-    // A replica that is away is missing from every partition.
-    let is_explained = |one: &&PartitionReport| one.state == PartitionState::Serving && is_one_away;
+    let lacking = || metadata.further_sets().filter(|set| set.servers.iter().any(|server| !server.up));
+    found.extend(lacking().map(|set| of_set(facts, set)));
+    // A server that is away is missing from every partition of its set.
+    let is_explained = |one: &&PartitionReport| {
+        one.state == PartitionState::Serving
+            && (one.set == 0 && is_one_away || lacking().any(|set| set.number == one.set))
+    };
     let partitions = metadata.partitions.iter().flat_map(|all| &all.partitions);
     found.extend(partitions.filter(|one| !is_explained(one)).filter_map(|one| of_partition(facts, one)));
+}
+
+/// A set other than 0 with servers that are away. A partition that has lost its leader with them has a finding of its own.
+fn of_set(facts: &Facts<'_>, set: &SetReport) -> Draft {
+    let away = set.servers.iter().filter(|server| !server.up);
+    let away: Vec<&String> = away.map(|server| server.node.as_ref().unwrap_or(&server.address)).collect();
+    let (up, all) = (set.servers.len() - away.len(), set.servers.len());
+    Draft {
+        code: Code::ReplicaAway,
+        severity: Warning,
+        summary: format!("{up} of the {all} metadata servers of set {} are serving", set.number),
+        cause: format!("the leader does not hear from the server on {}", listed(away)),
+        advice: "restart the server; to replace it, see docs/operate/nodes-and-disks.md#metadata-replicas"
+            .into(),
+        command: facts.holdfast("metadata servers"),
+        claims: facts.claims(|claim| {
+            claim.details.as_ref().is_some_and(|volume| set.partitions.contains(&volume.partition))
+        }),
+    }
 }
 
 fn of_partition(facts: &Facts<'_>, partition: &PartitionReport) -> Option<Draft> {
@@ -204,6 +229,11 @@ pub(super) fn node_of<'a>(facts: &Facts<'a>, replica: &ReplicaReport) -> Option<
     nodes
         .find(|node| node.replica.as_ref().is_some_and(|own| own.id == replica.id))
         .map(|node| node.name.as_str())
+}
+
+/// The node of a replica, or else its host.
+pub(super) fn place_of<'a>(facts: &Facts<'a>, replica: &'a ReplicaReport) -> &'a str {
+    node_of(facts, replica).or(replica.node.as_deref()).unwrap_or(host_of(replica))
 }
 
 /// The address of a replica without the port.

@@ -1,16 +1,17 @@
 //! Metadata replicas that respond, but do not catch up.
 
+use status::MetadataReport;
 use status::finding::Severity::Warning;
 use status::problem::Code;
 
 use super::Draft;
-use super::metadata::{host_of, node_of};
+use super::metadata::place_of;
 use crate::Facts;
 
 pub(super) fn stuck(facts: &Facts<'_>, found: &mut Vec<Draft>) {
-    for replica in facts.metadata().iter().flat_map(|metadata| &metadata.replicas) {
+    for replica in &facts.metadata().map(MetadataReport::all_servers).unwrap_or_default() {
         let Some(lag) = replica.lag.filter(|lag| lag.is_stuck()) else { continue };
-        let node = node_of(facts, replica).unwrap_or(host_of(replica));
+        let node = place_of(facts, replica);
         let (cause, advice, command) = match replica.short_of_space {
             true => (
                 "its filesystem is nearly full",
