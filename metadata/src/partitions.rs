@@ -11,6 +11,7 @@
 //! | `poll`, `directory`, `stored` | on every server: asks the main leader where the partitions are; what it knows of that; its file outside set 0 |
 //! | `table` | the sets of servers, and the set of each partition |
 //! | `servers`, `plan`, `mover` | on the main leader: what it hears from the servers; decides moves between sets; carries them out |
+//! | `ring` | on every replica: its latest batches, which the bucket sync polls if there are several sets of servers |
 //! | `leader` | on a partition's leader: leases, fencing and the server for clients |
 //! | `exchange` | on both leaders: what they tell each other twice a second |
 //! | `link`, `wires` | on the main leader: its calls to one partition, and whether that partition is up; its connections |
@@ -35,6 +36,7 @@ mod mover;
 mod plan;
 mod poll;
 mod report;
+pub(crate) mod ring;
 mod router;
 mod servers;
 pub(crate) mod source;

@@ -210,6 +210,11 @@ impl Replica {
         self.0.rows.applied().position.map_or(0, |position| position.index)
     }
 
+    /// Answers a poll for its latest batches; `None` if that is malformed. It never waits for the disk.
+    pub(crate) fn batches(&self, poll: &[u8]) -> Option<Vec<u8>> {
+        self.0.ring.answer(poll, self.visible())
+    }
+
     /// The index of the last entry that may have [outdated backups](namespace::outdates_backups).
     pub(crate) fn last_change(&self) -> u64 {
         let installed = self.installed().map_or(0, |position| position.index);

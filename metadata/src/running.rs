@@ -26,6 +26,7 @@ use crate::lag::Lags;
 use crate::load::LoadMeter;
 use crate::partitions::loads::Loads;
 use crate::partitions::local::Siblings;
+use crate::partitions::ring::Ring;
 use crate::partitions::source::Sources;
 use crate::reclaim::{Deleted, reclaim};
 use crate::service::{GROUP, unanswered};
@@ -37,6 +38,7 @@ pub(crate) struct Running {
     pub(crate) partition: Partition<LsmRows>,
     pub(crate) rows: Arc<LsmRows>,
     changed_keys: Arc<ChangedKeys>,
+    pub(crate) ring: Arc<Ring>,
     /// No later log entry than this one has [outdated backups](namespace::outdates_backups).
     pub(crate) last_change: Arc<AtomicU64>,
     pub(crate) watch: Arc<Watch>,
@@ -131,9 +133,11 @@ impl Running {
         let changed_keys = Arc::new(ChangedKeys::open(&folder.path, &rows.view(), next));
         let (guard, recorded, synced) = (watch.clone(), changed_keys.clone(), changed_keys.clone());
         let last_change = Arc::new(AtomicU64::new(next.saturating_sub(1)));
-        let noted = last_change.clone();
+        let ring = Arc::new(Ring::default());
+        let (noted, polled) = (last_change.clone(), ring.clone());
         rows.record_with(Box::new(move |index, batch| {
             recorded.record(index, batch);
+            polled.record(index, batch);
             if batch.iter().any(|(key, _)| namespace::outdates_backups(key)) {
                 noted.store(index, Ordering::Relaxed);
             }
@@ -258,6 +262,7 @@ impl Running {
             partition,
             rows: kept,
             changed_keys,
+            ring,
             last_change,
             latency: Arc::default(),
             load,

@@ -1,5 +1,6 @@
 //! Runs the bucket sync on the rows of the metadata service.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -47,18 +48,22 @@ impl MetadataSource for Source {
 
     fn backup(&self) -> mpsc::Receiver<Vec<u8>> {
         let (sender, parts) = mpsc::channel(2);
-        let backup = match &self.partitions {
-            Some(partitions) => partitions.backup(self.cluster, self.clock.now()),
-            None => self.service.backup_alone(self.cluster, self.clock.now()),
-        };
-        let Ok(backup) = backup else { return parts };
-        tokio::task::spawn_blocking(move || {
-            let send =
-                |part| sender.blocking_send(part).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe));
-            if backup.write(&mut |part| if part.is_empty() { Ok(()) } else { send(part) }).is_ok() {
-                // The bucket sync may have stopped.
-                let _ = send(Vec::new());
-            }
+        let (service, partitions) = (Arc::clone(&self.service), self.partitions.clone());
+        let (cluster, made) = (self.cluster, self.clock.now());
+        tokio::spawn(async move {
+            let backup = match partitions {
+                Some(partitions) => partitions.backup(cluster, made).await,
+                None => service.backup_alone(cluster, made),
+            };
+            let Ok(backup) = backup else { return };
+            tokio::task::spawn_blocking(move || {
+                let send =
+                    |part| sender.blocking_send(part).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe));
+                if backup.write(&mut |part| if part.is_empty() { Ok(()) } else { send(part) }).is_ok() {
+                    // The bucket sync may have stopped.
+                    let _ = send(Vec::new());
+                }
+            });
         });
         parts
     }
@@ -67,18 +72,25 @@ impl MetadataSource for Source {
         let (sender, batches) = mpsc::channel(2);
         let (service, partitions) = (Arc::clone(&self.service), self.partitions.clone());
         tokio::spawn(async move {
-            let changed = match partitions {
+            let changed = match &partitions {
                 Some(partitions) => partitions.changed_since(cut).await,
-                None => service.changed_since(cut).map(|rows| vec![rows]),
+                None => service.changed_since(cut).map(|rows| vec![Observed::visit_of(rows)]),
             };
             let Some(changed) = changed else { return };
-            tokio::task::spawn_blocking(move || {
-                let send = |batch| sender.blocking_send(batch).is_ok();
-                let is_complete = (0..).zip(changed).all(|(partition, rows)| {
-                    rows.visit(&mut |batch| send(Observed::in_point(partition, batch)))
-                });
-                is_complete && send(Batch::new())
-            });
+            let end = sender.clone();
+            let visit_all = move || {
+                (0..).zip(changed).all(|(partition, visit)| {
+                    visit(&mut |batch| sender.blocking_send(Observed::in_point(partition, batch)).is_ok())
+                })
+            };
+            let mut is_complete = tokio::task::spawn_blocking(visit_all).await.unwrap_or(false);
+            if let Some(partitions) = partitions {
+                is_complete = is_complete && partitions.await_feeds().await;
+            }
+            if is_complete {
+                // The bucket sync may have stopped.
+                let _ = end.send(Batch::new()).await;
+            }
         });
         batches
     }
@@ -106,14 +118,18 @@ impl Starter {
     fn start(&self) -> (Arc<Observed>, Arc<BucketSync>) {
         let observed = Observed::new(&self.coordinator, &self.lags);
         let service = Arc::new(observed.service());
-        let (weak, sync) = (Arc::downgrade(&service), (self.start)(service, Some(Arc::clone(&observed))));
-        let mut offload = self.driver.offload();
-        let is_in_cut = offload.is_needed.take();
-        // In this order: once the death is visible, the bucket sync has seen it.
-        offload.is_needed = Some(Arc::new(move |id| {
-            weak.upgrade().is_some_and(|service| service.may_be_alive(id))
-                || is_in_cut.as_ref().is_some_and(|is_in_cut| is_in_cut(id))
+        let weak = Arc::downgrade(&service);
+        // First, so that the new bucket sync starts after all deaths that have passed the old barrier.
+        self.driver.offload().barrier = Some(Arc::new(move |ids| {
+            let service = weak.upgrade();
+            Box::pin(async move {
+                match service {
+                    Some(service) => service.seen_dead(ids).await,
+                    None => Ok(BTreeSet::new()),
+                }
+            })
         }));
+        let sync = (self.start)(service, Some(Arc::clone(&observed)));
         (observed, Arc::new(sync))
     }
 

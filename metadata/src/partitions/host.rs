@@ -198,6 +198,9 @@ impl Host {
             Channel::Server { call: ServerCall::Peek | ServerCall::Freeze | ServerCall::Changed, .. } => {
                 return self.reads.answer(replica, call);
             }
+            Channel::Server { call: ServerCall::Batches, .. } => {
+                return Box::pin(std::future::ready(super::ring::answer(replica.as_deref(), &call.body)));
+            }
             _ => {}
         }
         // Duplicates of commands that were sent to an earlier leader come over earlier connections.

@@ -3,21 +3,27 @@
 //!
 //! The bucket sync relies on seeing each batch before a query can return its rows. So it watches and reads the replicas in its own
 //! process, which may lag behind their leaders. Its commands go to those leaders, and return when the local replica has applied them.
+//! With several sets of servers, a *follower* stands in for each local replica.
 //!
 //! | module | has |
 //! |---|---|
 //! | `commands` | which partition gets a change; cuts, and what follows if a partition misses one |
 //! | `reads` | queries |
-//! | `observed` | the local replicas, as one bucket sync has seen them |
+//! | `observed` | the local replicas or the followers, as one bucket sync has seen them |
+//! | `follower` | the batches of one partition from any of its replicas, and the order of reads against them |
+//! | `distant` | the calls that a follower makes |
 //! | `lag` | how far those are behind, for the status |
 
 mod commands;
+mod distant;
+mod follower;
 mod lag;
 mod observed;
 mod reads;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use meta_client::{CallError, MetaFuture, MetaService};
@@ -31,7 +37,7 @@ use super::link::Link;
 use super::look_up;
 use super::router::{Access, Router, Routes};
 
-/// This process's replicas of the partitions.
+/// This process's replicas of the partitions, or the followers that stand in for them.
 trait Replicas: Send + Sync + 'static {
     /// The number of partitions that the bucket sync covers.
     fn count(&self) -> u8;
@@ -45,8 +51,11 @@ trait Replicas: Send + Sync + 'static {
     /// Whether that replica is more than a few seconds behind.
     fn lags(&self, partition: u8) -> bool;
 
-    /// Answers from its rows.
-    fn peek(&self, partition: u8, query: &Query) -> Option<Answer>;
+    /// Whether it is a follower that none of the partition's servers answers.
+    fn is_cut_off(&self, partition: u8) -> bool;
+
+    /// Answers from its rows. On return, the bucket sync has seen their batches.
+    fn peek(&self, partition: u8, query: Query) -> MetaFuture<Answer>;
 
     /// Waits until every batch that the bucket sync has seen, or has missed, is visible.
     fn settle(&self);
@@ -77,8 +86,14 @@ fn no_replica(partition: u8) -> String {
     )
 }
 
+fn unreadable(partition: u8) -> String {
+    format!(
+        "metadata partition {partition} cannot be read, so no recovery point can be made; see `holdfast metadata partitions`"
+    )
+}
+
 fn is_behind(partition: u8) -> String {
-    format!("the metadata leader's replica of partition {partition} is not up to date")
+    format!("the metadata leader lacks the latest changes of partition {partition}")
 }
 
 /// See the module.
@@ -98,15 +113,19 @@ impl Unified {
         Unified { main, routes: Arc::clone(routes), replicas, counting: Arc::default() }
     }
 
-    /// Whether the local replica has yet to see the death of an extent that its partition calls dead. A recovery point could still
-    /// take it for alive, so reclaim must spare it.
-    pub(crate) fn may_be_alive(&self, id: ExtentId) -> bool {
-        let (partition, (query, parse)) =
-            (self.partition_of(id.volume), namespace::stored_extents([id].into_iter()));
-        partition > 0
-            && self.replicas.has(partition)
-            && !matches!(self.replicas.peek(partition, &query), Some(Answer::Rows(rows))
-                if parse(&rows).is_ok_and(|found| found.iter().any(|(_, is_alive)| !is_alive)))
+    /// Takes extents that their partition calls dead, all of one volume, and returns those whose death the bucket sync has seen. A
+    /// recovery point could still take the others for alive, so reclaim must spare them.
+    pub(crate) async fn seen_dead(&self, ids: Vec<ExtentId>) -> Result<BTreeSet<ExtentId>, CallError> {
+        let partition = ids.first().map_or(0, |id| self.partition_of(id.volume));
+        // A bucket sync that lacks a replica makes no recovery point, and is replaced when it gets one.
+        if partition == 0 || !self.replicas.has(partition) {
+            return Ok(ids.into_iter().collect());
+        }
+        let lookup = namespace::stored_extents(ids.into_iter());
+        let found = self.look_up(partition, lookup).await?;
+        // The rows may have come with a snapshot, whose batches the bucket sync has missed.
+        self.replicas.check()?;
+        Ok(found.into_iter().filter(|(_, is_alive)| !is_alive).map(|(row, _)| row.id).collect())
     }
 
     /// Whether the rows that have changed since a cut can be told from the local replicas. Waits until they are up to date.

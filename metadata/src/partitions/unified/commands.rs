@@ -15,7 +15,7 @@ use namespace::{
 };
 use types::{Backoff, Errno, ObjectId};
 
-use super::{StaleCuts, Unified, is_behind, no_replica, stale_cuts_key};
+use super::{StaleCuts, Unified, is_behind, no_replica, stale_cuts_key, unreadable};
 use crate::partitions::contact::run;
 use crate::partitions::{look_up, unexpected};
 
@@ -133,6 +133,9 @@ impl Unified {
     async fn cut(&self) -> Result<Reply, CallError> {
         if let Some(partition) = self.others().find(|partition| !self.replicas.has(*partition)) {
             return Err(CallError::Lost(no_replica(partition)));
+        }
+        if let Some(partition) = self.others().find(|partition| self.replicas.is_cut_off(*partition)) {
+            return Err(CallError::Lost(unreadable(partition)));
         }
         let reply = self.send(0, BucketChange::Cut).await?;
         if reply != Reply::Done {

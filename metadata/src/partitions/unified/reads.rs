@@ -5,13 +5,10 @@ use std::collections::BTreeMap;
 use meta_client::{CallError, MetaService};
 use namespace::{Answer, KeyHome, Query, bucket_counters};
 
-use super::{Unified, no_replica};
+use super::Unified;
 use crate::partitions::unexpected;
 
 type Row = (Vec<u8>, Vec<u8>);
-
-/// A look at a replica fails now and then because syncs overtake it.
-const LOOKS: usize = 3;
 
 impl Unified {
     pub(super) async fn query(&self, query: Query) -> Result<Answer, CallError> {
@@ -35,9 +32,7 @@ impl Unified {
     pub(super) async fn read_in(&self, partition: u8, query: Query) -> Result<Answer, CallError> {
         match partition {
             0 => self.main.read(query).await,
-            _ if self.replicas.has(partition) => (0..LOOKS)
-                .find_map(|_| self.replicas.peek(partition, &query))
-                .ok_or_else(|| CallError::Lost(no_replica(partition))),
+            _ if self.replicas.has(partition) => self.replicas.peek(partition, query).await,
             _ => self.link(partition).service(false).read(query).await,
         }
     }

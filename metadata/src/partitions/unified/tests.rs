@@ -1,5 +1,7 @@
 //! Three partitions in memory. The local replica of each is a copy that can fall behind.
 
+mod feeds;
+
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::sync::Arc;
@@ -26,6 +28,7 @@ struct Copies {
     /// The rows at which the replica of partition 2 has stopped.
     stopped: Mutex<Option<MemoryRows>>,
     missing: Mutex<BTreeSet<u8>>,
+    cut_off: Mutex<BTreeSet<u8>>,
     restored: AtomicU32,
 }
 
@@ -63,9 +66,14 @@ impl Replicas for Copies {
         false
     }
 
-    fn peek(&self, partition: u8, query: &Query) -> Option<Answer> {
+    fn is_cut_off(&self, partition: u8) -> bool {
+        self.cut_off.lock().contains(&partition)
+    }
+
+    fn peek(&self, partition: u8, query: Query) -> MetaFuture<Answer> {
         let stopped = self.stopped.lock().clone().filter(|_| partition == 2);
-        namespace::query(&stopped.unwrap_or_else(|| self.rows(partition)), query).ok()
+        let answer = namespace::query(&stopped.unwrap_or_else(|| self.rows(partition)), &query);
+        Box::pin(ready(Ok(answer.expect("readable rows"))))
     }
 
     fn settle(&self) {}
@@ -110,7 +118,7 @@ impl Cluster {
             &Routes::new(row, links, |_, _| Box::pin(std::future::ready(None)), || 2),
             copies.clone(),
         );
-        let volumes = [0, 1, 2].map(|at| parts[at].create_volume(&format!("v{at}"), 1));
+        let volumes = [0, 1, 2].map(|at| parts[at].create_volume(&format!("v{at}"), 1 << 30));
         Cluster { copies, unified, volumes }
     }
 
@@ -197,6 +205,8 @@ async fn no_recovery_point_is_made_from_a_replica_that_is_missing_or_older_than_
     for _ in 0..2 {
         assert_eq!(cluster.change(BucketChange::Cut).await, Err(CallError::Lost(super::is_behind(2))));
     }
+    cluster.copies.cut_off.lock().insert(1);
+    assert_eq!(cluster.change(BucketChange::Cut).await, Err(CallError::Lost(super::unreadable(1))));
     cluster.copies.missing.lock().insert(2);
     assert_eq!(cluster.change(BucketChange::Cut).await, Err(CallError::Lost(super::no_replica(2))));
     cluster.begin(0, 2).await
@@ -205,15 +215,11 @@ async fn no_recovery_point_is_made_from_a_replica_that_is_missing_or_older_than_
 #[tokio::test(start_paused = true)]
 async fn reclaim_spares_an_extent_until_the_local_replica_has_seen_it_die() {
     let cluster = Cluster::new().await;
-    let is_spared = |at: usize| {
-        cluster.unified.may_be_alive(ExtentId {
-            volume: cluster.volumes[at],
-            session: SessionId(1),
-            counter: 0,
-        })
-    };
     cluster.copies.missing.lock().insert(1);
-    assert_eq!([0, 1, 2].map(is_spared), [false, false, true]);
+    for (volume, is_spared) in cluster.volumes.into_iter().zip([false, false, true]) {
+        let id = ExtentId { volume, session: SessionId(1), counter: 0 };
+        assert_eq!(cluster.unified.seen_dead(vec![id]).await.map(|seen| seen.is_empty()), Ok(is_spared));
+    }
 }
 
 #[tokio::test(start_paused = true)]
