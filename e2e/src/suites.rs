@@ -169,6 +169,8 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("bucket::recovery", Full, system::bucket::recovery::run),
         suite("bucket::losses", Full, system::bucket::losses::run),
         suite("bucket::partitions", Full, system::bucket::partitions::run),
+        suite("bucket::remote-reads", Full, system::bucket::partitions::with_remote_reads),
+        suite("bucket::feeds", Full, system::bucket::partitions::on_sets),
         suite("bucket::sets", Full, system::bucket::sets::run),
         suite("bucket::stream", Full, system::bucket::stream::run),
         suite("bucket::outage", Full, system::bucket::long_outage),

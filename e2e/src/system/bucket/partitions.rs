@@ -1,5 +1,7 @@
 //! A cluster with four metadata partitions keeps its volumes in MinIO, and is rebuilt from it.
 
+mod sets;
+
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -41,6 +43,8 @@ struct World {
     s3: S3,
     /// The flags of a rebuild.
     flags: Vec<String>,
+    /// The servers beyond the first set.
+    further: &'static [&'static str],
 }
 
 type Case = (&'static str, fn(&mut World) -> anyhow::Result<()>);
@@ -49,14 +53,32 @@ const CASES: [Case; 6] = [
     ("volumes of new partitions are uploaded, and read through the agents", tiers),
     ("deleted data of another partition leaves the bucket", garbage),
     ("recovery points go on without a partition, and the status names it", outage),
-    ("a leader that lacks a partition lets another replica lead", incomplete_leader),
+    ("a leader that lacks a partition lets another replica lead", |world| incomplete_leader(world, true)),
     ("four partitions are rebuilt while every twentieth request fails", rebuild),
     ("a restored backup finds what another partition has uploaded since", restore),
 ];
 
-/// Runs the cases on one cluster. Each builds on the previous ones.
+/// Runs the cases with one set of servers.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let (dir, address) = (run.scratch("bucket-partitions")?, SocketAddr::from((SERVER, 9_000)));
+    run_cases(run, tally, "bucket-partitions", "", &CASES)
+}
+
+/// The same while the leader reads even its own replicas over the network. It then needs none of them.
+pub fn with_remote_reads(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    let mut cases = CASES;
+    cases[3] =
+        ("a leader that lacks a partition makes recovery points", |world| incomplete_leader(world, false));
+    run_cases(run, tally, "bucket-remote-reads", ",remote_reads=1", &cases)
+}
+
+/// Runs the cases with two sets of servers.
+pub fn on_sets(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    run_cases(run, tally, "bucket-feeds", "", &sets::CASES)
+}
+
+/// Runs cases on one cluster. Each builds on the previous ones.
+fn run_cases(run: &Run, tally: &mut Tally, name: &str, tuning: &str, cases: &[Case]) -> anyhow::Result<()> {
+    let (dir, address) = (run.scratch(name)?, SocketAddr::from((SERVER, 9_000)));
     let (store, key) = s3::flags(&dir.join("s3"), address)?;
     let flags = [store.clone(), vec![key]].concat();
     let shape = Shape {
@@ -65,14 +87,14 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         plain_disks: true,
         capacity: 512 << 20,
         flags: [[flags.clone(), vec![RPO.into()]].concat(), store],
-        tuning: format!("bucket_grace_ms={}", GRACE.as_millis()),
+        tuning: format!("bucket_grace_ms={}{tuning}", GRACE.as_millis()),
         ..Shape::for_tests()
     };
     let lab = Lab::start(&dir.join("lab"), &tree::holdfast(), &shape)?;
     let s3 = S3::before_minio(&dir.join("s3"), &lab.add_outsider(SERVER)?, address)?;
-    let mut world = World { lab, s3, flags };
+    let mut world = World { lab, s3, flags, further: &[] };
     let logs = || format!("logs are in {}", dir.display());
-    if CASES
+    if cases
         .iter()
         .all(|(name, case)| tally.prerequisite("bucket", name, || case(&mut world).with_context(logs)))
     {
@@ -190,7 +212,7 @@ fn outage(World { lab, flags, .. }: &mut World) -> anyhow::Result<()> {
     new_point(lab).map(drop)
 }
 
-fn incomplete_leader(World { lab, .. }: &mut World) -> anyhow::Result<()> {
+fn incomplete_leader(World { lab, .. }: &mut World, must_yield: bool) -> anyhow::Result<()> {
     let [incomplete, others @ ..] = REPLICAS;
     hide_partition(lab, incomplete, true)?;
     // Leaders that stop hand over to one of the two others.
@@ -203,7 +225,7 @@ fn incomplete_leader(World { lab, .. }: &mut World) -> anyhow::Result<()> {
     })?;
     write_synced(&lab.mount(4).join("second"), &content(6, SIZE))?;
     new_point(lab)?;
-    ensure!(lab.leader()? != incomplete, "a recovery point was made without partition 3");
+    ensure!(!must_yield || lab.leader()? != incomplete, "a recovery point was made without partition 3");
     hide_partition(lab, incomplete, false)?;
     settle(lab)
 }
@@ -218,7 +240,7 @@ fn is_clean(lab: &Lab) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn rebuild(World { lab, s3, flags }: &mut World) -> anyhow::Result<()> {
+fn rebuild(World { lab, s3, flags, further }: &mut World) -> anyhow::Result<()> {
     s3.set_fault(Some(Fault::EveryTwentieth));
     // The name `moved` goes from partition 1 to partition 2.
     ask(lab, "volume create moved --partition 1 --redundancy replica:2 --tier mirror")?;
@@ -236,7 +258,7 @@ fn rebuild(World { lab, s3, flags }: &mut World) -> anyhow::Result<()> {
     let covered = new_point(lab)?;
     lab.stop(&target("all")?)?;
     let written = writers.into_iter().map(Writer::join).collect::<anyhow::Result<Vec<_>>>()?;
-    erase(lab, &[REPLICAS, AGENTS].concat())?;
+    erase(lab, &[&REPLICAS[..], &AGENTS[..], *further].concat())?;
 
     let (before, command) = (s3.faulted(), format!("rebuild --data {}", lab.data(REPLICAS[0])?.display()));
     let printed = lab.in_network(REPLICAS[0], || holdfast(&command, flags))?;
