@@ -33,9 +33,9 @@ const TICK: Duration = Duration::from_millis(100);
 /// A wait that is left out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Bug {
-    ReadOvertakesFeed,
-    ReadLagsBehindFeed,
-    ReclaimOvertakesFeed,
+    EarlyRead,
+    StaleRead,
+    EarlyReclaim,
 }
 
 /// The log of partition 1, in which files are written and removed.
@@ -305,9 +305,9 @@ impl Replicas for Followed {
         let (servers, follower, bug) = (self.servers.clone(), Arc::clone(&self.follower), self.bug);
         Box::pin(async move {
             let peek = |least: u64| async move {
-                let least = if bug == Some(Bug::ReadLagsBehindFeed) { 0 } else { least };
+                let least = if bug == Some(Bug::StaleRead) { 0 } else { least };
                 let (index, answer) = servers.peek(least, &query).await?;
-                Ok((if bug == Some(Bug::ReadOvertakesFeed) { 0 } else { index }, answer))
+                Ok((if bug == Some(Bug::EarlyRead) { 0 } else { index }, answer))
             };
             follower.read(peek).await
         })
@@ -411,7 +411,7 @@ async fn keep_reclaiming(
         let mut dead = servers.log.dead_at(committed);
         dead.retain(|id| !freed.lock().contains(id));
         let free: BTreeSet<ExtentId> = match bug {
-            Some(Bug::ReclaimOvertakesFeed) => dead.into_iter().collect(),
+            Some(Bug::EarlyReclaim) => dead.into_iter().collect(),
             _ => unified.seen_dead(dead).await.unwrap_or_default(),
         };
         servers.require(|state| free.is_subset(&state.deaths), "an extent is freed whose death was not seen");
@@ -438,11 +438,11 @@ async fn every_planted_bug_is_caught() {
     let (cluster, log) = prepare().await;
     for (bug, violations) in [
         (
-            Bug::ReadOvertakesFeed,
+            Bug::EarlyRead,
             &["a read has rows whose batch was not seen", "an extent is freed whose death was not seen"][..],
         ),
-        (Bug::ReadLagsBehindFeed, &["a read lacks a batch that was seen"][..]),
-        (Bug::ReclaimOvertakesFeed, &["an extent is freed whose death was not seen"][..]),
+        (Bug::StaleRead, &["a read lacks a batch that was seen"][..]),
+        (Bug::EarlyReclaim, &["an extent is freed whose death was not seen"][..]),
     ] {
         let outcome = History::begin(&cluster, &log, 0, Some(bug)).await.play().await;
         assert!(outcome.is_err_and(|found| violations.contains(&found)), "{bug:?}: {outcome:?}");
