@@ -34,6 +34,9 @@ const OPTIONS: &str = "--redundancy replica:2 --tier mirror";
 /// The record that lists the sets.
 const TABLE: &str = "metadata-servers";
 
+/// Where the directory of the first server is kept during the last restore.
+const BEFORE_RESTORE: &str = "before-restore";
+
 struct World {
     lab: Lab,
     _s3: S3,
@@ -47,13 +50,16 @@ struct World {
 
 type Case = (&'static str, fn(&mut World) -> anyhow::Result<()>);
 
-const CASES: [Case; 6] = [
+const CASES: [Case; 9] = [
     ("four partitions are spread over two sets of servers", spread),
     ("offline commands name the partitions of the other set", offline),
     ("one survivor of each set is recovered, and the old set is refused", recover),
+    ("a cluster is recovered in the middle of a move", recover_in_a_move),
     ("a restore keeps the partitions, and the old set is refused", restore),
+    ("a restore from the bucket keeps the partitions", restore_from_bucket),
     ("a rebuild keeps the partitions, and the old set is refused", rebuild),
     ("a restore into one partition has all files, and the old set is refused", one_partition),
+    ("that restore is abandoned for the old sets", abandon),
 ];
 
 /// Runs the cases on one cluster. Each builds on the previous ones.
@@ -149,7 +155,7 @@ impl World {
     /// Starts the stopped cluster, of whose first set only one server has data. The second set has its old data, and begins.
     fn start_beside_old_set(&mut self) -> anyhow::Result<()> {
         let old = self.lab.stored_partitions(SECOND[0])?;
-        ensure!(old.len() >= 2, "the old set has the partitions {old:?}");
+        ensure!(!old.is_empty(), "the old set has no partition");
         for name in SECOND {
             let log = self.lab.home(name).join("log");
             fs::rename(&log, log.with_extension(self.files.to_string()))?;
@@ -199,6 +205,12 @@ impl World {
         let backup = self.lab.home("holdfast.backup");
         ask(&self.lab, &format!("metadata backup {}", backup.display()))?;
         Ok(backup)
+    }
+
+    /// The command that recovers the first server of each set.
+    fn recovery(&self) -> anyhow::Result<String> {
+        let (data, from) = (self.data(FIRST[0])?, self.data(SECOND[0])?);
+        Ok(format!("metadata recover --give-up-others --data {data} --partitions-from {from}"))
     }
 
     fn data(&self, name: &str) -> anyhow::Result<String> {
@@ -253,12 +265,25 @@ fn offline(world: &mut World) -> anyhow::Result<()> {
 }
 
 fn recover(world: &mut World) -> anyhow::Result<()> {
-    let (data, from) = (world.data(FIRST[0])?, world.data(SECOND[0])?);
-    let recover = format!("metadata recover --give-up-others --data {data} --partitions-from {from}");
+    let (data, recover) = (world.data(FIRST[0])?, world.recovery()?);
     print!("{}", holdfast(&recover, &[])?);
     print!("{}", holdfast(&format!("fsck --data {data}"), &[])?);
     ensure!(holdfast(&format!("dump --data {data} rows"), &[])?.contains(TABLE), "the table is gone");
     refused(holdfast(&recover, &[]), "give only directories of one history")?;
+    world.wipe(&FIRST[1..])?;
+    world.start_beside_old_set()?;
+    world.bring_sets_back()
+}
+
+fn recover_in_a_move(world: &mut World) -> anyhow::Result<()> {
+    world.lab.request_servers(3)?;
+    until(BACKGROUND_MAX, "a partition on both sets", || {
+        Ok(world.lab.stored_partitions(FIRST[0])?.len() > 1)
+    })?;
+    world.lab.stop(&target("all")?)?;
+    let (first, second) = (world.lab.stored_partitions(FIRST[0])?, world.lab.stored_partitions(SECOND[0])?);
+    ensure!(first.iter().any(|partition| second.contains(partition)), "void: the move has ended");
+    print!("{}", holdfast(&world.recovery()?, &[])?);
     world.wipe(&FIRST[1..])?;
     world.start_beside_old_set()?;
     world.bring_sets_back()
@@ -273,6 +298,15 @@ fn restore(world: &mut World) -> anyhow::Result<()> {
     let printed = holdfast(&format!("metadata restore {} --data {data}", backup.display()), &[])?;
     ensure!(printed.contains("all 4 metadata partitions begin on this server"), "{printed}");
     print!("{}", holdfast(&format!("fsck --data {data}"), &[])?);
+    world.start_beside_old_set()?;
+    world.bring_sets_back()
+}
+
+fn restore_from_bucket(world: &mut World) -> anyhow::Result<()> {
+    world.lab.stop(&target("all")?)?;
+    world.wipe(&FIRST)?;
+    let restore = format!("metadata restore --yes --data {}", world.data(FIRST[0])?);
+    world.lab.in_network(FIRST[0], || holdfast(&restore, &world.flags))?;
     world.start_beside_old_set()?;
     world.bring_sets_back()
 }
@@ -307,11 +341,28 @@ fn rebuild(world: &mut World) -> anyhow::Result<()> {
 fn one_partition(world: &mut World) -> anyhow::Result<()> {
     let backup = world.back_up()?;
     world.lab.stop(&target("all")?)?;
-    world.wipe(&FIRST)?;
     let data = world.data(FIRST[0])?;
+    fs::rename(&data, world.lab.home(BEFORE_RESTORE))?;
+    world.wipe(&FIRST[1..])?;
     holdfast(&format!("metadata restore {} --one-partition --data {data}", backup.display()), &[])?;
     world.start_beside_old_set()?;
     let report = world.lab.partitions()?;
     ensure!(report["count"] == 1 && report["servers"].is_null(), "{report}");
+    world.check_cluster()
+}
+
+fn abandon(world: &mut World) -> anyhow::Result<()> {
+    world.lab.stop(&target("all")?)?;
+    world.wipe(&FIRST)?;
+    fs::rename(world.lab.home(BEFORE_RESTORE), world.data(FIRST[0])?)?;
+    print!("{}", holdfast(&world.recovery()?, &[])?);
+    world.wipe(&SECOND)?;
+    world.lab.resume(&target("all")?)?;
+    // The last file was written after the restore.
+    world.files -= 1;
+    world.check_files()?;
+    world.write_files()?;
+    let now = homes(&world.lab)?;
+    ensure!(world.homes.iter().all(|(name, home)| now.get(name) == Some(home)), "{now:?}");
     world.check_cluster()
 }
