@@ -171,6 +171,7 @@ impl Resumable {
                 (Current { mount: Some(mount), is_last }, running) if is_last || !mount.is_over() => {
                     let was_accepted =
                         ctx.resent && self.paused.lock().accepted.binary_search(&ctx.unique).is_ok();
+                    let has_waited = pause.is_some();
                     if pause.take().is_some_and(|pause: Pause<'_>| pause.is_cancelled()) {
                         return Err(Errno::EINTR);
                     }
@@ -187,6 +188,11 @@ impl Resumable {
                     let is_interrupted =
                         op.is_non_idempotent() && self.paused.lock().interrupted.remove(&ctx.unique);
                     match outcome {
+                        Some(Ok(filled))
+                            if has_waited && stale_pages::may_end_in_lost_data(&mount, &op, &filled) =>
+                        {
+                            return Err(Errno::EIO);
+                        }
                         Some(outcome) if is_last || outcome.is_ok() && !is_close || !mount.is_over() => {
                             return outcome;
                         }

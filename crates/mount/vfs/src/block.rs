@@ -8,7 +8,6 @@ use arena::Summary;
 use types::{BLOCK, Errno, Ino};
 
 use crate::flusher::STREAM_BYTES;
-use crate::handle::SAMPLE_MASK;
 use crate::node::Node;
 use crate::op::Handle;
 use crate::vfs::Vfs;
@@ -50,7 +49,7 @@ impl Vfs {
             return Ok(());
         }
         self.volume.check_not_broken()?;
-        if self.arena.late_error(ino).count & SAMPLE_MASK == handle.sample() {
+        if !self.has_lost_since_open(ino, handle) {
             return Ok(());
         }
         if self.failed_devices.lock().insert(handle) {

@@ -174,6 +174,11 @@ impl Vfs {
         Err(errno)
     }
 
+    /// Whether a file has lost writes or locks since this handle was opened.
+    pub fn has_lost_since_open(&self, ino: Ino, handle: Handle) -> bool {
+        self.arena.late_error(ino).count & SAMPLE_MASK != handle.sample()
+    }
+
     /// The inode's late error and its error count, if this handle has not reported that error yet.
     fn pending_late_error(&self, node: &Node, handle: Handle) -> Option<(Errno, u32)> {
         let late = self.arena.late_error(node.ino);

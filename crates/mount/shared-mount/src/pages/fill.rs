@@ -46,6 +46,19 @@ impl Pages {
         }
     }
 
+    /// Whether to refuse a read-ahead that has found the file shorter than the kernel knows it. The recall for that truncation may
+    /// have overtaken it, and the kernel would then keep its size, and show zeros up to there. It reads a refused page again.
+    fn repeats_read_ahead(&self, id: NodeId, range: Range<u64>, filled: usize) -> bool {
+        let end = range.start + filled as u64;
+        let is_news = |file: &mut File| {
+            let known = file.size;
+            file.size = known.min(end);
+            end < known
+        };
+        let has_shrunk = end < range.end && self.with_file(id, is_news) == Some(true);
+        has_shrunk && range.end - range.start > process::page_size()
+    }
+
     fn detach(&self, id: NodeId, range: Range<u64>) -> Detached<'_> {
         self.with_file(id, |file| file.detached.push(range.clone()));
         Detached(self, id, range)
@@ -62,6 +75,20 @@ impl SharedMount {
         ctx: Ctx,
     ) -> Result<Outcome, Errno> {
         let Some(pages) = &self.pages else { return self.run(op, ctx).await };
+        match self.read_under_lease(pages, id, range.clone(), op, ctx).await? {
+            Outcome::Bytes(bytes) if pages.repeats_read_ahead(id, range, bytes.len()) => Err(Errno::EAGAIN),
+            filled => Ok(filled),
+        }
+    }
+
+    async fn read_under_lease(
+        &self,
+        pages: &Pages,
+        id: NodeId,
+        range: Range<u64>,
+        op: Op,
+        ctx: Ctx,
+    ) -> Result<Outcome, Errno> {
         Box::pin(self.lease_pages(id, range.clone())).await?;
         let mut first = Box::pin(self.read_in_turn(pages, id, op.clone(), ctx));
         tokio::select! {

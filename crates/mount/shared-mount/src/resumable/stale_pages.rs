@@ -12,10 +12,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 use types::{Errno, FILE_SIZE_MAX};
-use vfs::{Notice, Op};
+use vfs::{Notice, Op, Outcome};
 
 use super::{Paused, Resumable};
-use crate::mount::Notify;
+use crate::mount::{Notify, SharedMount};
 use crate::nodeid::NodeId;
 use crate::open_files::OpenFiles;
 
@@ -49,6 +49,19 @@ pub(super) fn admit(op: &Op, paused: &mut Paused) -> Result<Option<(NodeId, Rang
         }
         _ => Ok(None),
     }
+}
+
+/// Whether a fill that has waited for the next session may end where lost writes were.
+///
+/// The invalidations have overtaken it, so the kernel would keep its old size, and show zeros up to there. After an error of its
+/// read-ahead it reads the page again, and takes the size from that.
+pub(super) fn may_end_in_lost_data(mount: &SharedMount, op: &Op, filled: &Outcome) -> bool {
+    let (Op::Read { ino, handle, len, flags, .. }, Outcome::Bytes(bytes)) = (op, filled) else {
+        return false;
+    };
+    flags.fills_pages
+        && bytes.len() < *len as usize
+        && mount.vfs.has_lost_since_open(NodeId(*ino).ino(), *handle)
 }
 
 impl Resumable {

@@ -167,3 +167,23 @@ async fn the_reply_that_reports_a_truncation_comes_without_a_notice_of_growth() 
     assert_eq!(*announced.lock(), [7_000]);
     assert!(!opens_direct().await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_read_ahead_that_finds_the_file_truncated_is_refused_once() {
+    let world = World::new().with_leases();
+    let (ours, writer) = (Caching::new(&world).await, world.mount().await);
+    let (ino, _) = writer.create("file").await;
+    let data = pattern(7_000, 1);
+    assert_eq!(writer.write(ino, 0, &data).await, Ok(7_000));
+    let handle = ours.open(ino, false).await;
+    assert_eq!(ours.mount.attr(ino).await.map(|attr| attr.size), Ok(7_000));
+    let flags = ReadFlags { fills_pages: true, ..ReadFlags::default() };
+    let len = 2 * process::page_size() as u32;
+    let read_ahead = || ours.mount.run(Op::Read { ino, handle, offset: 0, len, flags });
+    assert!(read_ahead().await == Ok(Outcome::Bytes(data.clone())));
+
+    let set = SetAttr { size: Some(3_000), ..SetAttr::default() };
+    writer.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false }).await.expect("a truncation");
+    assert_eq!(read_ahead().await, Err(Errno::EAGAIN));
+    assert!(read_ahead().await == Ok(Outcome::Bytes(data[..3_000].to_vec())));
+}

@@ -198,6 +198,25 @@ async fn lost_writes_are_reported_and_never_stored() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_fill_that_waits_through_a_loss_does_not_end_in_the_lost_data() {
+    for loses in [false, true] {
+        let mut node = Node::new(Consistency::Cached).await;
+        let file = node.file("file", b"old").await;
+        if loses {
+            assert_eq!(node.run(overwrite(file, b"lost tail")).await, Ok(Outcome::Written(9)));
+        }
+        node.end_session(false).await;
+        let flags = ReadFlags { fills_pages: true, ..ReadFlags::default() };
+        let fill = move || Op::Read { ino: file.0, handle: file.1, offset: 0, len: 4_096, flags };
+        let (front, ctx) = (Arc::clone(&node.front), node.mount.ctx(0));
+        let waiting = tokio::spawn(async move { front.serve(fill(), ctx).await });
+        assert_eq!(node.resume().await, usize::from(loses));
+        assert_eq!(waiting.await.expect("no panic"), if loses { EIO } else { bytes(b"old") });
+        assert_eq!(node.run(fill()).await, bytes(b"old"), "the kernel's second attempt");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_later_fence_does_not_count_an_earlier_loss_again() {
     let mut node = Node::new(Consistency::Cached).await;
     let file = node.file("file", b"old").await;

@@ -389,8 +389,15 @@ impl Thread<'_> {
             if page.is_some() {
                 self.kernel.world.saw("pages from the kernel");
             } else {
-                let asked = self.kernel.version();
-                let mut filled = self.fetch(file, offset, PAGE).await?;
+                let fill = || async move {
+                    let asked = self.kernel.version();
+                    self.fetch(file, offset, PAGE).await.map(|filled| (asked, filled))
+                };
+                // The first attempt is the read-ahead, whose errors are not reported.
+                let (asked, mut filled) = match fill().await {
+                    Err(_) => fill().await?,
+                    Ok(filled) => filled,
+                };
                 // `fuse_short_read`.
                 let (end, mut cached) = (offset + filled.len() as u64, inode.cached.lock());
                 if end < offset + PAGE && end < cached.size && cached.version <= asked {
