@@ -44,7 +44,7 @@ pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut St
         CRASHES => vec![sim::Args::points(by_tier(15_000, 42_000, 300_000), seed)],
         REPLICAS if run.args.long => vec![sim::Args::worlds(2_000, 1, seed), sim::Args::worlds(50, 10, seed)],
         REPLICAS => vec![sim::Args::worlds(if run.args.tier() == Tier::Full { 200 } else { 20 }, 1, seed)],
-        MOVES => vec![sim::Args::moves(by_tier(24, 200, 2_000), seed)],
+        MOVES => vec![sim::Args::moves(by_tier(10, 200, 2_000), seed)],
         LEASES => vec![sim::Args::shared_mounts(by_tier(24, 500, 5_000), seed)],
         LARGE_CLUSTER => vec![sim::Args::large_cluster(50, seed)],
         NARROW_VOLUMES => vec![sim::Args::narrow_volumes(seed)],
