@@ -12,10 +12,10 @@ use anyhow::{Context, anyhow, ensure};
 use status::partitions::{PartitionState, PartitionsReport};
 use tooling::tree;
 
-use super::{Pauses, Run, Tally, goes_on, target};
+use super::{Pauses, Run, Tally, target};
 use crate::harness::cluster::{Lab, Shape};
+use crate::harness::ledger::Ledger;
 use crate::harness::wait;
-use crate::system::crash::Load;
 
 const DEADLINE: Duration = Duration::from_secs(90);
 
@@ -30,19 +30,16 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     tally.test("nodes", "three metadata servers become six and three again under a writer", || {
         let mut lab = start(&run.scratch("servers")?, shape(), 2)?;
         let mount = lab.add_client_as("client", 1, &volume(1), "replica:2")?;
-        let mut load = Load::new(&mount, run.seed)?;
+        let mut ledger = Ledger::new(run.seed);
+        ledger.start(mount.clone());
         without_pauses(std::slice::from_ref(&mount), || {
-            load.run(&mount, |running| {
-                for (total, set) in [(6, 1), (3, 0)] {
-                    goes_on(running)?;
-                    lab.set_servers(total)?;
-                    await_home(&lab, 1, set)?;
-                }
-                goes_on(running).map(|()| running.begin())
-            })
+            [1, 0]
+                .into_iter()
+                .try_for_each(|set| move_to(&mut lab, set).and_then(|()| ledger.advances(DEADLINE)))
         })?;
+        ledger.stop()?;
         lab.restart(&target("client-1")?)?;
-        load.check()?;
+        ledger.check(&mount)?;
         lab.down()
     });
     Ok(())
@@ -79,6 +76,12 @@ fn eventually<T>(look: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
 
 fn report(lab: &Lab) -> anyhow::Result<PartitionsReport> {
     serde_json::from_value(lab.partitions()?).context("read the partitions")
+}
+
+/// Moves partition 1 of two to set 0 or 1, by shrinking the cluster to three servers or growing it to six.
+fn move_to(lab: &mut Lab, set: u8) -> anyhow::Result<()> {
+    lab.set_servers(3 + 3 * set)?;
+    await_home(lab, 1, set)
 }
 
 /// Waits until a partition serves with exactly the servers of `set`, which is 0 or 1, and the others have deleted their replicas.

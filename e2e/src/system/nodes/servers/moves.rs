@@ -6,11 +6,12 @@ use anyhow::{Context, ensure};
 use tooling::tree;
 
 use super::{
-    DEADLINE, Lab, Load, Run, Tally, await_home, create, eventually, goes_on, report, shape, start, target,
+    DEADLINE, Lab, Ledger, Run, Tally, await_home, create, eventually, move_to, report, shape, start, target,
     volume, without_pauses,
 };
 use crate::harness::wait::until_some;
-use crate::system::crash::Running;
+use crate::system::crash::Load;
+use crate::system::nodes::goes_on;
 use crate::system::nodes::upgrade::old_binary;
 
 /// The only partition that can move.
@@ -47,10 +48,7 @@ const KILLS: [(&str, usize, Victim); 9] = [
     (SWAP, 3, Victim::Leaving),
 ];
 
-/// The writers of both clients.
-type Writers<'a, 'b> = [&'a Running<'b>; 2];
-
-type Case = fn(&Run, &mut Lab, Writers<'_, '_>) -> anyhow::Result<()>;
+type Case = fn(&Run, &mut Lab, &[Ledger]) -> anyhow::Result<()>;
 
 /// The cases share a cluster. Each begins and ends with the partition on set 0.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
@@ -67,40 +65,33 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     }
     let second = lab.add_client_as("client", 2, "second", "replica:2")?;
     lab.set_program(&tree::holdfast())?;
-    let (mut one, mut other) = (Load::new(&first, run.seed)?, Load::new(&second, !run.seed)?);
+    let (mounts, mut ledgers) = ([first, second], [run.seed, !run.seed].map(Ledger::new));
 
-    let cases: [(&str, Case); 3] = [
+    let cases: [(&str, Case); 4] = [
         ("a partition moves although a server is killed at each step", kills),
         ("a move that is stuck is reversed", reversal),
         ("an emptied server of another set takes its votes again", replacement),
+        ("a partition moves under many writers of every kind", heavy_load),
     ];
-    let mounts = [first.clone(), second.clone()];
+    ledgers.iter_mut().zip(&mounts).for_each(|(ledger, mount)| ledger.start(mount.clone()));
     for (name, case) in cases {
-        let passed = tally.prerequisite("nodes", name, || {
-            without_pauses(&mounts, || {
-                one.run(&first, |new| {
-                    other.run(&second, |old| case(run, &mut lab, [new, old]).map(|()| old.begin()))?;
-                    new.begin();
-                    Ok(())
-                })
-            })
-            .with_context(|| format!("with seed {}; logs are in {}", run.seed, dir.display()))?;
-            one.check().and(other.check()).map(drop)
-        });
-        if !passed {
+        let logs = || format!("with seed {}; logs are in {}", run.seed, dir.display());
+        let checked = || without_pauses(&mounts, || case(run, &mut lab, &ledgers)).with_context(logs);
+        if !tally.test("nodes", name, checked) {
             return Ok(());
         }
     }
-    let passed = tally.test("nodes", "new mounts find all that was synced during the moves", || {
+    let passed = tally.prerequisite("nodes", "new mounts find all that was synced during the moves", || {
+        ledgers.iter_mut().try_for_each(Ledger::stop)?;
         ["client-1", "client-2"].into_iter().try_for_each(|name| lab.restart(&target(name)?))?;
-        one.check().and(other.check())?;
+        ledgers.iter().zip(&mounts).try_for_each(|(ledger, mount)| ledger.check(mount).map(drop))?;
         eventually(|| lab.ask_leader(&["fsck"])).map(drop)
     });
     if passed { lab.down() } else { Ok(()) }
 }
 
-fn all_go_on(writers: Writers<'_, '_>) -> anyhow::Result<()> {
-    writers.into_iter().try_for_each(goes_on)
+fn all_go_on(writers: &[Ledger]) -> anyhow::Result<()> {
+    writers.iter().try_for_each(|writer| writer.advances(DEADLINE))
 }
 
 /// The lines that the six servers log from now on.
@@ -136,7 +127,7 @@ impl Logs {
 }
 
 /// The seed decides in which direction each step meets its kill.
-fn kills(run: &Run, lab: &mut Lab, writers: Writers<'_, '_>) -> anyhow::Result<()> {
+fn kills(run: &Run, lab: &mut Lab, writers: &[Ledger]) -> anyhow::Result<()> {
     let mut set = u8::from(run.seed.is_multiple_of(2));
     move_to(lab, set)?;
     for (line, times, victim) in KILLS {
@@ -168,13 +159,8 @@ fn kills(run: &Run, lab: &mut Lab, writers: Writers<'_, '_>) -> anyhow::Result<(
     all_go_on(writers)
 }
 
-fn move_to(lab: &mut Lab, set: u8) -> anyhow::Result<()> {
-    lab.set_servers(3 + 3 * set)?;
-    await_home(lab, MOVING, set)
-}
-
 /// One server of the target dies before it has joined, so the others stay learners.
-fn reversal(_: &Run, lab: &mut Lab, writers: Writers<'_, '_>) -> anyhow::Result<()> {
+fn reversal(_: &Run, lab: &mut Lab, writers: &[Ledger]) -> anyhow::Result<()> {
     let (logs, dead) = (Logs::from_now(lab)?, target("metadata-6")?);
     lab.request_servers(6)?;
     logs.wait_for(lab, BEGUN, 1)?;
@@ -207,7 +193,7 @@ fn reversal(_: &Run, lab: &mut Lab, writers: Writers<'_, '_>) -> anyhow::Result<
     all_go_on(writers)
 }
 
-fn replacement(_: &Run, lab: &mut Lab, writers: Writers<'_, '_>) -> anyhow::Result<()> {
+fn replacement(_: &Run, lab: &mut Lab, writers: &[Ledger]) -> anyhow::Result<()> {
     move_to(lab, 1)?;
     let (logs, new, old) = (Logs::from_now(lab)?, target("metadata-4")?, target("metadata-5")?);
     lab.stop(&new)?;
@@ -222,4 +208,17 @@ fn replacement(_: &Run, lab: &mut Lab, writers: Writers<'_, '_>) -> anyhow::Resu
     lab.resume(&old)?;
     await_home(lab, MOVING, 0)?;
     all_go_on(writers)
+}
+
+fn heavy_load(run: &Run, lab: &mut Lab, _: &[Ledger]) -> anyhow::Result<()> {
+    let mount = lab.mount(1);
+    let mut load = Load::new(&mount, run.seed)?;
+    load.run(&mount, |running| {
+        for set in [1, 0] {
+            goes_on(running)?;
+            move_to(lab, set)?;
+        }
+        goes_on(running).map(|()| running.begin())
+    })?;
+    load.check().map(drop)
 }
