@@ -149,6 +149,9 @@ impl Enrollment {
                     .create(&self.certs);
                 let doing = || format!("create {}", self.certs.display());
                 made.map_err(|why| EnrollError::Files { doing: doing(), why })?;
+                // Metadata servers on one node share the directory, and must not leave the key of one with the
+                // certificate of another.
+                let _lock = std::fs::File::open(&self.certs).ok().filter(|dir| dir.lock().is_ok());
                 pending.with(certificate).save(&self.certs).map_err(|why| EnrollError::Identity(why.into()))
             }
         }

@@ -261,8 +261,6 @@ impl Issued {
     /// Writes `tls.crt`, `tls.key` (for the owner alone) and `ca.crt` into a folder that is there; durable on return.
     /// Each is replaced as a whole; a reader between them sees files that do not fit, and keeps what it has.
     pub fn save(&self, dir: &Path) -> Result<(), FileError> {
-        // Metadata servers on one node share the directory, and must not leave the key of one with the certificate of another.
-        let _lock = files::lock(dir);
         files::replace(dir, crate::credentials::AUTHORITIES, &self.authority, 0o644)?;
         files::replace(dir, crate::credentials::KEY, &self.key, 0o600)?;
         files::replace(dir, crate::credentials::CERTIFICATE, &self.certificate, 0o644)

@@ -20,11 +20,6 @@ pub(crate) fn read(path: &Path) -> Result<String, FileError> {
     user_file::read_pem(path).map_err(|why| FileError { doing: "read", path: path.to_owned(), why })
 }
 
-/// Keeps other writers out of `dir` until the result is dropped. `None` if the filesystem cannot lock a directory.
-pub(crate) fn lock(dir: &Path) -> Option<File> {
-    File::open(dir).ok().filter(|dir| dir.lock().is_ok())
-}
-
 /// Atomically replaces `dir/name` by `text`, durably: a reader sees the old file or the new one.
 pub fn replace(dir: &Path, name: &str, text: &str, mode: u32) -> Result<(), FileError> {
     let path = dir.join(name);
@@ -46,21 +41,6 @@ pub fn replace(dir: &Path, name: &str, text: &str, mode: u32) -> Result<(), File
 
 #[cfg(test)]
 mod tests {
-    #[test]
-    fn two_writers_leave_a_key_with_its_own_certificate() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let save = |text: &str| {
-            let issued = crate::Issued { authority: text.into(), key: text.into(), certificate: text.into() };
-            (0..10).for_each(|_| issued.save(dir.path()).expect("saved"));
-        };
-        std::thread::scope(|scope| {
-            scope.spawn(|| save("a"));
-            save("b");
-        });
-        let read = |name: &str| std::fs::read(dir.path().join(name)).expect("a file");
-        assert_eq!(read("tls.key"), read("tls.crt"));
-    }
-
     #[test]
     fn a_ca_may_be_saved_in_any_way() {
         let dir = tempfile::tempdir().expect("a directory");
