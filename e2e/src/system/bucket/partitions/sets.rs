@@ -151,10 +151,12 @@ fn received(lab: &Lab, names: &[&str]) -> anyhow::Result<u64> {
     names.iter().map(of).sum()
 }
 
-fn traffic(World { lab, .. }: &mut World) -> anyhow::Result<()> {
+fn traffic(World { lab, s3, .. }: &mut World) -> anyhow::Result<()> {
     let path = lab.mount(partition_on(lab, 1)? + 1).join("random");
     let both = |lab: &Lab| anyhow::Ok([received(lab, &REPLICAS)?, received(lab, &FURTHER)?]);
     let (file, mut random) = (File::create(&path)?, Random::new(1));
+    // Otherwise the tiny metadata would be outgrown by each recovery point, and its backups would double the bytes.
+    let uploads = s3.hold("PUT", "");
     let (before, began) = (both(lab)?, Instant::now());
     for number in 0..WRITES {
         file.write_all_at(&content(number, 4_096), random.below(MIB as u64 / 4_096) * 4_096)?;
@@ -162,7 +164,7 @@ fn traffic(World { lab, .. }: &mut World) -> anyhow::Result<()> {
     }
     std::thread::sleep(Duration::from_secs(1));
     let (busy, took) = (both(lab)?, began.elapsed());
-    drop(file);
+    drop((uploads, file));
     fs::remove_file(path)?;
     new_point(lab)?;
     let quiet = both(lab)?;
