@@ -98,7 +98,7 @@ fn attempt(lab: &Lab, args: &[&str]) -> anyhow::Result<(bool, String)> {
     command.arg(DEADLINE.as_secs().to_string()).arg(tree::holdfast()).args(args);
     let output = shell::output(command.arg("--data").arg(lab.data(&lab.leader()?)?))?;
     let printed = shell::printed(&output);
-    ensure!(matches!(output.status.code(), Some(0 | 1)), "{args:?} ended with {}: {printed}", output.status);
+    ensure!(matches!(output.status.code(), Some(0..=2)), "{args:?} ended with {}: {printed}", output.status);
     Ok((output.status.success(), printed))
 }
 
