@@ -5,7 +5,7 @@ use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
 use random::Random;
@@ -36,6 +36,9 @@ const SUMS_WITHIN: u64 = 15;
 
 /// Without a bucket, set 0 receives less than this many percent of the bytes that the other sets do for their volumes.
 const FIRST_SET_MAX: f64 = 5.0;
+
+/// The traffic of an idle cluster is measured for this long.
+const IDLE: Duration = Duration::from_secs(10);
 
 const BUCKET_SERVER: Ipv4Addr = Ipv4Addr::new(10, 77, 9, 1);
 
@@ -141,7 +144,26 @@ fn work(mount: &Path, seed: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The bytes that set 0 receives during work on the other sets, in percent of what those receive.
+/// The bytes a second that set 0 and the three other sets receive during `what`.
+fn received_during(lab: &Lab, what: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<[f64; 2]> {
+    let received = || -> anyhow::Result<Vec<(Instant, u64)>> {
+        let of = |server: u8| {
+            let status = lab.status(&format!("metadata-{server}"))?;
+            anyhow::Ok((Instant::now(), number(&status, "/network/tcp/received_bytes")?))
+        };
+        (1..=12).map(of).collect()
+    };
+    let before = received()?;
+    what()?;
+    let mut rates = [0.0; 2];
+    for (server, (before, after)) in before.into_iter().zip(received()?).enumerate() {
+        rates[usize::from(server >= 3)] += (after.1 - before.1) as f64 / (after.0 - before.0).as_secs_f64();
+    }
+    Ok(rates)
+}
+
+/// The bytes that set 0 receives for work on the other sets, in percent of what those receive for it. Heartbeats and polls
+/// are subtracted, because they grow with the time and not with the work.
 fn first_set_share(run: &Run, has_bucket: bool) -> anyhow::Result<f64> {
     let (dir, mut shape) = (run.scratch(&format!("share-{has_bucket}"))?, shape());
     let address = SocketAddr::from((BUCKET_SERVER, 9_000));
@@ -157,22 +179,17 @@ fn first_set_share(run: &Run, has_bucket: bool) -> anyhow::Result<f64> {
     }
     let volumes: Vec<String> = (1..PARTITIONS).map(volume).collect();
     lab.start_client(1, &volumes, &[])?;
-    let received = || -> anyhow::Result<[u64; 2]> {
-        let mut sums = [0, 0];
-        for server in 1..=12 {
-            let status = lab.status(&format!("metadata-{server}"))?;
-            sums[usize::from(server > 3)] += number(&status, "/network/tcp/received_bytes")?;
-        }
-        Ok(sums)
-    };
-    let before = received()?;
-    work_on(&lab, &volumes, run.seed)?;
-    // The bucket's sync fetches the last batches.
-    std::thread::sleep(Duration::from_secs(1));
-    let after = received()?;
-    let [first, others] = [0, 1].map(|at| after[at] - before[at]);
-    let share = 100.0 * first as f64 / others as f64;
+    let idle = received_during(&lab, || {
+        std::thread::sleep(IDLE);
+        Ok(())
+    })?;
+    let busy = received_during(&lab, || work_on(&lab, &volumes, run.seed))?;
+    let share = 100.0 * (busy[0] - idle[0]) / (busy[1] - idle[1]);
     let with = if has_bucket { "with" } else { "without" };
-    println!("nodes: {with} a bucket, set 0 received {first} bytes, {share:.1} % of the others' {others}");
+    println!(
+        "nodes: {with} a bucket, set 0 and the others receive {idle:.0?} bytes a second when idle, and {busy:.0?} at work; \
+         set 0 gets {share:.1} % as much for the work"
+    );
+    ensure!(busy[1] > 2.0 * idle[1], "void: the work has sent too little");
     lab.down().map(|()| share)
 }
