@@ -16,7 +16,7 @@ use super::rebuild::{Writer, await_point, check_files};
 use super::{BACKGROUND_MAX, MIB, RPO, has, holdfast, write_synced};
 use crate::harness::cluster::{Lab, Shape};
 use crate::harness::s3::{self, Fault, S3};
-use crate::harness::wait::until;
+use crate::harness::wait::{until, until_some};
 use crate::system::shared::nodes::target;
 use crate::system::snapshots::cluster::{ask, mount};
 use crate::system::{Run, Tally};
@@ -213,12 +213,14 @@ fn outage(World { lab, flags, .. }: &mut World) -> anyhow::Result<()> {
 }
 
 fn incomplete_leader(World { lab, .. }: &mut World, must_yield: bool) -> anyhow::Result<()> {
-    let [incomplete, others @ ..] = REPLICAS;
+    // Among equals, a leader that stops hands over to the highest ID. So the replica with the lowest might never lead.
+    lab.restart(&target("leader")?)?;
+    let successor = until_some(BACKGROUND_MAX, "a new leader", || Ok(lab.leader().ok()))?;
+    let incomplete = successor.as_str();
     hide_partition(lab, incomplete, true)?;
-    // Leaders that stop hand over to one of the two others.
     until(BACKGROUND_MAX, "the incomplete replica as the leader", || {
         let Ok(leader) = lab.leader() else { return Ok(false) };
-        if others.contains(&leader.as_str()) {
+        if leader != incomplete {
             lab.restart(&target(&leader)?)?;
         }
         Ok(leader == incomplete)
