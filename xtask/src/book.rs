@@ -55,6 +55,10 @@ pub fn write(site: &Path) -> anyhow::Result<()> {
     let path = env::join_paths(search_path()?)?;
     // This adds the scripts that render the drawings, and enters them into the settings.
     shell::read(Command::new("mdbook-mermaid").env("PATH", &path).arg("install").arg(work.path()))?;
+    // One of them redraws when the theme changes, but looks for the theme buttons by their IDs from before mdBook 0.5.
+    let script = work.path().join("mermaid-init.js");
+    let text = fs::read_to_string(&script).context("read the script of mdbook-mermaid")?;
+    fs::write(&script, text.replace("getElementById(", "getElementById('mdbook-theme-' + "))?;
     let mut build = Command::new("mdbook");
     build.env("PATH", &path).arg("build").arg(work.path());
     shell::read(build.arg("--dest-dir").arg(std::path::absolute(site)?)).map(drop)
