@@ -1,4 +1,8 @@
 //! Fills slots from the complete ones: the rebuild of missing copies, and the copy to a slot's successor.
+//!
+//! When a disk of a group with three copies is lost, another disk takes its place, or *slot*, in the group. That disk is
+//! empty, and applications keep writing. A fill copies what it lacks from the other two, and then marks the slot complete.
+//! `slot.rs` explains why no concurrent write is missed.
 
 mod flow;
 mod slot;

@@ -1,4 +1,7 @@
 //! Scrub: reads every stored copy within a period, so that bit rot is found while another copy can repair it.
+//!
+//! A read verifies only the copy that it uses. In an archive that nobody reads, one copy after another could go bad
+//! unnoticed, until a rebuild needs the last one. [`Scrub`] therefore reads them all, and reports each bad one to placement.
 
 mod control;
 mod disk;
