@@ -106,9 +106,9 @@ fn manual_needs_no_exec() -> anyhow::Result<()> {
     let is_operating = |line: &&str| {
         line.contains("holdfast") || !["docs/use/", "docs/install/"].iter().any(|dir| line.starts_with(dir))
     };
-    // That command ends the last pod of an installation, when no API is left.
-    let tasks: Vec<&str> =
-        found.lines().filter(is_operating).filter(|line| !line.contains("client abandon")).collect();
+    // These run when no API is left: in the last pod of an installation, and in the pods that recover several sets.
+    let lacks_api = |line: &&str| line.contains("client abandon") || line.contains(" recover-");
+    let tasks: Vec<&str> = found.lines().filter(is_operating).filter(|line| !lacks_api(line)).collect();
     ensure!(tasks.is_empty(), "{tasks:#?}");
     Ok(())
 }
