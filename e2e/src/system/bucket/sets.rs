@@ -348,6 +348,7 @@ fn one_partition(world: &mut World) -> anyhow::Result<()> {
     world.start_beside_old_set()?;
     let report = world.lab.partitions()?;
     ensure!(report["count"] == 1 && report["servers"].is_null(), "{report}");
+    world.new_point()?;
     world.check_cluster()
 }
 
@@ -364,5 +365,10 @@ fn abandon(world: &mut World) -> anyhow::Result<()> {
     world.write_files()?;
     let now = homes(&world.lab)?;
     ensure!(world.homes.iter().all(|(name, home)| now.get(name) == Some(home)), "{now:?}");
+    until(BACKGROUND_MAX, "a refused bucket", || {
+        Ok(json(&world.lab, "status")?["bucket"]["state"] == "refused")
+    })?;
+    ask(&world.lab, "bucket take-over --yes")?;
+    world.new_point()?;
     world.check_cluster()
 }
