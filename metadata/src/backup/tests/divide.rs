@@ -74,11 +74,11 @@ async fn divided() -> tempfile::TempDir {
 async fn the_partitions_have_the_restored_rows_and_go_on() {
     let data = tempfile::tempdir().unwrap();
     let restored = restore(data.path()).await;
-    let before = rows_of(restored.path());
+    let (before, unfinished) = (rows_of(restored.path()), restored.path().to_owned());
     assert_eq!(restored.divide(&options()).unwrap(), 4);
     restored.install().unwrap();
     assert!(rows_of(data.path()) == before);
-    assert_eq!(fs::read_dir(data.path()).unwrap().count(), 1, "nothing is left over");
+    assert!(!unfinished.exists(), "nothing is left over");
     for (partition, expected) in [(1, vec![]), (2, vec![2]), (3, vec![3])] {
         let service = apply(&local::directory(data.path(), partition), Vec::new()).await;
         let ids: Vec<u32> = service.volumes().unwrap().iter().map(|volume| volume.id.0).collect();
