@@ -125,6 +125,14 @@ async fn a_snapshot_lacks_nothing_of_a_dead_strict_writer_unless_it_could_store_
     }
 }
 
+/// The size in the reply to a lookup or a GETATTR.
+async fn size_in(mount: &Mount, op: Op) -> u64 {
+    match mount.run(op).await {
+        Ok(Outcome::Entry { attr, .. } | Outcome::Attr { attr, .. }) => attr.size,
+        other => panic!("no attributes: {other:?}"),
+    }
+}
+
 /// A notice makes the kernel discard the reply that follows it, and cannot lower a size.
 #[tokio::test(start_paused = true)]
 async fn the_reply_that_reports_a_truncation_comes_without_a_notice_of_growth() {
@@ -146,7 +154,7 @@ async fn the_reply_that_reports_a_truncation_comes_without_a_notice_of_growth() 
         // A file that was just recalled is not leased.
         sleep(Duration::from_secs(10)).await;
     };
-    let look_up = async || reader.lookup(Ino::ROOT, "file").await.map(|attr| attr.size);
+    let look_up = || size_in(&reader, Op::Lookup { parent: Ino::ROOT, name: "file".into() });
     let opens_direct = async || {
         let flags = OpenFlags { read: true, ..OpenFlags::default() };
         match reader.run(Op::Open { ino, flags }).await {
@@ -155,15 +163,15 @@ async fn the_reply_that_reports_a_truncation_comes_without_a_notice_of_growth() 
         }
     };
 
-    assert_eq!(look_up().await, Ok(0));
+    assert_eq!(look_up().await, 0);
     resize(7_000).await;
-    assert_eq!(look_up().await, Ok(7_000));
+    assert_eq!(look_up().await, 7_000);
     assert!(!opens_direct().await);
     assert_eq!(*announced.lock(), [7_000], "the kernel may have discarded the second lookup");
 
     resize(3_000).await;
     assert!(opens_direct().await, "the kernel still has the old size");
-    assert_eq!(reader.attr(ino).await.map(|attr| attr.size), Ok(3_000));
+    assert_eq!(size_in(&reader, Op::GetAttr { ino }).await, 3_000);
     assert_eq!(*announced.lock(), [7_000]);
     assert!(!opens_direct().await);
 }
@@ -176,7 +184,7 @@ async fn a_read_ahead_that_finds_the_file_truncated_is_refused_once() {
     let data = pattern(7_000, 1);
     assert_eq!(writer.write(ino, 0, &data).await, Ok(7_000));
     let handle = ours.open(ino, false).await;
-    assert_eq!(ours.mount.attr(ino).await.map(|attr| attr.size), Ok(7_000));
+    assert_eq!(size_in(&ours.mount, Op::GetAttr { ino }).await, 7_000);
     let flags = ReadFlags { fills_pages: true, ..ReadFlags::default() };
     let len = 2 * process::page_size() as u32;
     let read_ahead = || ours.mount.run(Op::Read { ino, handle, offset: 0, len, flags });
