@@ -26,6 +26,7 @@ pub fn run(args: &ServersArgs) -> anyhow::Result<ExitCode> {
         Some(servers) => {
             print(table(servers))?;
             progress(&report).iter().chain(&servers.waiting).for_each(note);
+            still_needed(servers).for_each(note);
         }
         None => print_line(format!("the cluster has one set of metadata servers: {}", first_set(&report)))?,
     }
@@ -51,20 +52,75 @@ async fn change(server: &Server, args: &ServersArgs) -> anyhow::Result<Partition
         ensure!(listed == actual, "--sets must begin with set 0, which is {actual}, and not with {listed}");
     }
     let sets = Some(sets).filter(|_| !args.sets.is_empty());
-    let mut report = ask(server, AdminRequest::Servers { sets, paused, cancel_move }).await?;
+    let mut report = ask(server, AdminRequest::Servers { sets: sets.clone(), paused, cancel_move }).await?;
+    if args.no_wait || args.pause && sets.is_none() {
+        return Ok(report);
+    }
     let mut watch = Watch::start();
-    while let Some(servers) = report.servers.as_ref().filter(|_| !args.no_wait && !args.pause) {
-        let is_moving = report.partitions.iter().any(|partition| partition.target.is_some());
-        let has_work = servers.moves_left > 0 || servers.sets.iter().any(|set| set.leaving);
-        if !is_moving && (!has_work || servers.paused && servers.moves_left > 0) {
-            break;
-        }
+    while !is_finished(&report, sets.as_deref(), cancel_move)? {
         let doing = progress(&report).unwrap_or_else(|| "waiting".into());
         watch.line.show(&format!("{doing}; this continues if you interrupt the command"));
-        watch.explain(servers.waiting.clone());
+        watch.explain(
+            report.servers.as_ref().and_then(|servers| servers.waiting.clone()).or_else(|| swap(&report)),
+        );
         report = watch.poll(async || ask(server, LIST).await).await?;
     }
     Ok(report)
+}
+
+/// Whether a command that has asked for the `wanted` sets after set 0 may report success. The other servers may be stopped then.
+///
+/// # Errors
+/// If waiting would not get there.
+fn is_finished(
+    report: &PartitionsReport,
+    wanted: Option<&[Vec<String>]>,
+    is_cancel: bool,
+) -> anyhow::Result<bool> {
+    let sets = || report.servers.iter().flat_map(|servers| &servers.sets);
+    let staying = sets().filter(|set| set.number > 0 && !set.leaving);
+    let staying: Vec<Vec<String>> =
+        staying.map(|set| set.servers.iter().map(|server| server.address.clone()).collect()).collect();
+    ensure!(
+        wanted.is_none_or(|wanted| wanted == staying.as_slice()),
+        "the sets were changed again by another command or the operator; stop no server, and see `holdfast metadata servers`"
+    );
+    let Some(servers) = &report.servers else { return Ok(true) };
+    if report.partitions.iter().any(|partition| partition.target.is_some()) {
+        return Ok(false);
+    }
+    if is_cancel && wanted.is_none() {
+        return Ok(true);
+    }
+    ensure!(
+        !servers.paused || servers.moves_left == 0,
+        "the sets are recorded, but moves are paused with {} left; stop no server, and run `holdfast metadata servers --resume`",
+        servers.moves_left
+    );
+    Ok(servers.moves_left == 0 && sets().all(|set| !set.leaving) && swap(report).is_none())
+}
+
+/// A partition outside set 0 whose voters are not known to be the servers of its set, as after a change of address.
+fn swap(report: &PartitionsReport) -> Option<String> {
+    let sets = &report.servers.as_ref()?.sets;
+    report.partitions.iter().filter(|one| one.set > 0 && one.target.is_none()).find_map(|one| {
+        let servers = &sets.iter().find(|set| set.number == one.set)?.servers;
+        let wanted: BTreeSet<&str> = servers.iter().map(|server| server.address.as_str()).collect();
+        let voters: BTreeSet<&str> = one.voters.iter().map(String::as_str).collect();
+        (voters != wanted).then(|| {
+            let wanted = Vec::from_iter(wanted).join(",");
+            format!(
+                "waiting until partition {} has the voters {wanted}; those servers must be running",
+                one.number
+            )
+        })
+    })
+}
+
+/// A warning for each set that is being emptied.
+fn still_needed(report: &ServersReport) -> impl Iterator<Item = String> {
+    let leaving = report.sets.iter().filter(|set| set.leaving);
+    leaving.map(|set| format!("keep the servers of set {} running until it is no longer listed", set.number))
 }
 
 /// The voters of partition 0, in order and separated by commas.
@@ -108,4 +164,37 @@ pub fn table(report: &ServersReport) -> Table {
         }
     }
     table
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::is_finished;
+
+    /// Partition 1 is on set 1, whose only server is `d`, and has this voter.
+    fn outcome(
+        mut servers: Value,
+        leaving: bool,
+        voter: &str,
+        wanted: Option<&[&str]>,
+    ) -> Result<bool, String> {
+        servers["sets"] = json!([{"number": 1, "leaving": leaving, "servers": [{"address": "d"}]}]);
+        let partition = json!({"number": 1, "state": "serving", "volumes": 0, "applied": 0, "replicas": [], "set": 1, "voters": [voter]});
+        let report = json!({"count": 2, "wanted": 2, "partitions": [partition], "servers": servers});
+        let report = serde_json::from_value(report).expect("a report");
+        let sets: Option<Vec<_>> = wanted.map(|all| all.iter().map(|one| vec![(*one).to_owned()]).collect());
+        is_finished(&report, sets.as_deref(), wanted.is_none()).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn success_means_that_no_other_server_is_needed() {
+        let paused = || json!({"paused": true, "moves_left": 1});
+        assert_eq!(outcome(json!({}), false, "d", Some(&["d"])), Ok(true));
+        assert_eq!(outcome(json!({}), false, "old", Some(&["d"])), Ok(false));
+        assert_eq!(outcome(json!({"moves_left": 1}), true, "d", Some(&[])), Ok(false));
+        assert!(outcome(paused(), true, "d", Some(&[])).is_err_and(|why| why.contains("--resume")));
+        assert!(outcome(json!({}), false, "d", Some(&[])).is_err_and(|why| why.contains("changed again")));
+        assert_eq!(outcome(paused(), false, "d", None), Ok(true), "a canceled move ends in a pause");
+    }
 }
