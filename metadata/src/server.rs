@@ -117,7 +117,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let mut places = ReplicaAddresses::new(options, at)?;
     let has_begun = joining::add_known_replicas(&mut places, options)?
         || options.enroll.as_ref().is_some_and(EnrollOptions::has_begun);
-    if places.is_further {
+    if places.is_further || further::is_listed(options, &places, &who).await {
         let start = further::Start { began, signals, tuning, who, listener, at, places };
         return further::serve(options, start).await;
     }
@@ -364,7 +364,7 @@ impl StatusSource for MetadataPages {
                 let id = DiskId(disk.uuid.into_bytes());
                 disk.device = disk.node.as_ref().and_then(|node| nodes.device_of(id, node));
             }
-            let mut problems = replicas::lacking(&metadata.replicas);
+            let mut problems = replicas::lacking(&metadata.replicas, &partitions.irreplaceable());
             problems.extend(partitions.server_problems());
             problems.extend(stretch::complete(&mut placed, &self.replica, nodes));
             problems.extend(self.backups.warning().map(|why| Problem::new(Code::BackupAtRisk, why)));

@@ -3,8 +3,9 @@
 use std::process::ExitCode;
 
 use admin_api::routes::LEAVE;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use local_server::runtime::on_this_thread;
+use status::problem::Code;
 
 use crate::args::ServerArg;
 use crate::confirm::Question;
@@ -18,6 +19,13 @@ pub fn list(server: &ServerArg, json: bool) -> anyhow::Result<ExitCode> {
     let metadata = report.metadata.context(
         "this process does not store metadata; use the --data directory of `holdfast metadata serve`",
     )?;
+    // An empty replica of set 0 knows none either, but reports that it is empty.
+    let has_joined = report.problems.iter().any(|one| matches!(one.code, Code::Follower | Code::NoLeader));
+    ensure!(
+        !has_joined || !metadata.replicas.is_empty(),
+        "this metadata server is not in set 0; run `holdfast metadata servers` on the leader of set 0, which `holdfast \
+         status` names"
+    );
     match json {
         true => print_line(
             admin_api::exact::to_string(&metadata.replicas).context("cannot encode the replica list")?,

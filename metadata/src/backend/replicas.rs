@@ -1,5 +1,6 @@
 //! The metadata replicas in the status document, with advice on problems.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use status::problem::{Code, Problem};
@@ -13,6 +14,11 @@ const SILENT: Duration = Duration::from_secs(3);
 /// The error while there is no leader.
 pub const NO_LEADER: &str = "the metadata has no leader: a majority of its replicas must be running; if the majority is \
      permanently lost, see `holdfast metadata recover`";
+
+const REPLACE: &str = "restart it, or start an empty replica at the same address";
+
+const KEEP_DATA: &str = "start it with its data, and do not empty it, because a partition has no majority; only if its data \
+     is gone, see docs/troubleshooting.md#lost-metadata-quorum";
 
 /// Its number as shown to users.
 fn id(one: &Member) -> String {
@@ -51,31 +57,39 @@ pub fn all(replica: &Replica) -> Vec<ReplicaReport> {
     all.iter().map(one).collect()
 }
 
-/// The warning about replicas that are unreachable, stuck or short of space, if there are any.
-pub fn lacking(replicas: &[ReplicaReport]) -> Vec<Problem> {
-    let those = |is: fn(&ReplicaReport) -> bool| {
+/// The warning about replicas that are unreachable, stuck or short of space, if there are any. Those at the `irreplaceable`
+/// addresses store a partition that has no majority, from which an empty replica could not be filled.
+pub fn lacking(replicas: &[ReplicaReport], irreplaceable: &BTreeSet<String>) -> Vec<Problem> {
+    let those = |is: &dyn Fn(&ReplicaReport) -> bool| {
         let found = replicas.iter().filter(|one| is(one));
         let names: Vec<&str> = found
             .map(|one| if one.address.is_empty() { one.id.as_str() } else { one.address.as_str() })
             .collect();
         (!names.is_empty()).then(|| names.join(" and "))
     };
-    let say = "restart it, or start an empty replica at the same address";
-    let away = those(|one| one.state == ReplicaState::Away && !one.has_hung_disk()).map(|at| {
-        Problem::new(Code::ReplicaAway, format!("metadata: no response from the replica at {at}; {say}"))
+    let away = [(true, KEEP_DATA), (false, REPLACE)].into_iter().filter_map(|(is_needed, advice)| {
+        let at = those(&|one| {
+            one.state == ReplicaState::Away
+                && !one.has_hung_disk()
+                && irreplaceable.contains(&one.address) == is_needed
+        })?;
+        Some(Problem::new(
+            Code::ReplicaAway,
+            format!("metadata: no response from the replica at {at}; {advice}"),
+        ))
     });
-    let short = those(|one| one.short_of_space).map(|at| {
+    let short = those(&|one| one.short_of_space).map(|at| {
         let message =
             format!("metadata: the replica at {at} is short of space; free up space on its filesystem");
         Problem::new(Code::ReplicaShortOfSpace, message)
     });
-    let stuck = those(ReplicaReport::is_stuck).map(|at| {
+    let stuck = those(&ReplicaReport::is_stuck).map(|at| {
         let message = format!(
             "metadata: the replica at {at} does not catch up with the leader; stop no other replica, and run `holdfast doctor`"
         );
         Problem::new(Code::ReplicaStuck, message)
     });
-    away.into_iter().chain(stuck).chain(short).collect()
+    away.chain(stuck).chain(short).collect()
 }
 
 /// The state of a replica that is not the leader.
@@ -106,7 +120,7 @@ pub fn state_of_follower(replica: &Replica) -> (UpState, Problem) {
 
 #[cfg(test)]
 mod tests {
-    use super::lacking;
+    use super::{BTreeSet, lacking};
     use status::{ReplicaReport, ReplicaState};
 
     #[test]
@@ -122,12 +136,14 @@ mod tests {
             disk: None,
         };
         let mut all = vec![one("a:1", ReplicaState::Leads), one("b:1", ReplicaState::Follows)];
-        assert_eq!(lacking(&all), []);
+        assert_eq!(lacking(&all, &BTreeSet::new()), []);
         all.push(one("c:1", ReplicaState::Away));
-        let told = status::problem::why(&lacking(&all)).expect("one is away");
+        let told = status::problem::why(&lacking(&all, &BTreeSet::new())).expect("one is away");
         assert!(told.contains("replica at c:1; restart it"), "{told}");
         all[1].short_of_space = true;
-        let told = status::problem::why(&lacking(&all)).expect("one is away");
+        let told = status::problem::why(&lacking(&all, &BTreeSet::new())).expect("one is away");
         assert!(told.contains("c:1; restart it") && told.contains("b:1 is short of space"), "{told}");
+        let told = status::problem::why(&lacking(&all, &["c:1".to_owned()].into())).expect("one is away");
+        assert!(told.contains("c:1; start it with its data") && !told.contains("an empty replica"), "{told}");
     }
 }

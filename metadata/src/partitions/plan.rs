@@ -64,10 +64,10 @@ pub(super) fn advance(table: &mut Table, facts: &Facts) -> Option<String> {
     if let Some((partition, home)) = table.moving() {
         return continue_move(table, facts, partition, home);
     }
-    let (planned, mut waiting) = (moves(table, facts.count), None);
-    if table.paused && !planned.is_empty() {
-        return Some("moves are paused; run `holdfast metadata servers --resume`".into());
+    if table.paused {
+        return pause(table, facts.count);
     }
+    let (planned, mut waiting) = (moves(table, facts.count), None);
     // One set that cannot take a partition must not hold up the others.
     for (partition, target) in planned {
         match obstacle(table, facts, partition, target) {
@@ -82,6 +82,12 @@ pub(super) fn advance(table: &mut Table, facts: &Facts) -> Option<String> {
         }
     }
     waiting
+}
+
+/// Says so if only the pause keeps the next move from beginning.
+pub(super) fn pause(table: &Table, count: u8) -> Option<String> {
+    let is_held = table.paused && table.moving().is_none() && !moves(table, count).is_empty();
+    is_held.then(|| "moves are paused; run `holdfast metadata servers --resume`".into())
 }
 
 fn drop_empty_sets(table: &mut Table, facts: &Facts) {

@@ -8,6 +8,8 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use identity::Credentials;
 use meta_raft::Roster;
 use remote::{Channel, PartitionCall, Replicas, ServerCall};
 use rpc::{Limits, Refused, RefusedCode};
@@ -180,6 +182,24 @@ impl Host {
         }
         Ok(())
     }
+}
+
+/// The table of the main leader, for a server that does not know its set yet. `None` if no leader at `seeds` has answered.
+pub(crate) async fn fetch_table(who: &Arc<Credentials>, seeds: &[String]) -> Option<Table> {
+    let peers = Replicas::new(Arc::clone(who), Limits::default());
+    // No leader has this generation, so it does not count the caller as a server.
+    let channel = Channel::Server { call: ServerCall::Table, generation: u64::MAX };
+    let body = serde_json::to_vec(&Poll::default()).expect("a poll serializes to JSON");
+    let call = || PartitionCall { partition: 0, channel, body: body.clone() };
+    let mut answers: FuturesUnordered<_> =
+        seeds.iter().map(|seed| peers.ask(seed, call(), TIMEOUT)).collect();
+    while let Some(answer) = answers.next().await {
+        let answer = answer.ok().and_then(|answer| serde_json::from_slice::<Answer>(&answer).ok());
+        if let Some(directions) = answer.and_then(|answer| answer.directions) {
+            return Some(directions.table);
+        }
+    }
+    None
 }
 
 /// The bytes that the files below a directory take. Files come and go meanwhile, so errors count as nothing.

@@ -118,7 +118,7 @@ fn standing(link: &Link) -> Option<Standing> {
     contact.standing.as_ref().filter(|_| contact.phase == Phase::Up).map(|(_, standing)| standing.clone())
 }
 
-fn works(replica: &ReplicaReport) -> bool {
+pub(super) fn works(replica: &ReplicaReport) -> bool {
     matches!(replica.state, ReplicaState::Leads | ReplicaState::Follows)
 }
 

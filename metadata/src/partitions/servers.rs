@@ -1,6 +1,6 @@
 //! What the main leader hears from the metadata servers, what it answers them, and their part of the status document.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use meta_raft::Roster;
@@ -14,6 +14,7 @@ use super::coordinator::Coordinator;
 use super::link::Link;
 use super::plan;
 use super::poll::{Directions, Poll};
+use super::report::works;
 use crate::backend::replicas;
 
 /// A server that has not polled for this long is away.
@@ -86,6 +87,17 @@ fn leader(link: &Link) -> Option<(u8, String)> {
     Some((link.number, standing.leader()?.to_owned()))
 }
 
+/// Adds partition 0 to a server of set 0. Those poll only once there is a table; until then, the replicas of partition 0 show
+/// whether it is up, and it has the `partitions` of its set.
+fn complete_in_first_set(server: &mut ServerReport, main: &[ReplicaReport], partitions: &[u8]) {
+    if server.disk.is_some() {
+        server.partitions.insert(0, 0);
+    } else {
+        server.up = main.iter().any(|one| one.address == server.address && works(one));
+        server.partitions = partitions.to_vec();
+    }
+}
+
 impl Coordinator {
     /// The last roster of each partition.
     pub(super) fn rosters(&self) -> BTreeMap<u8, Roster> {
@@ -114,18 +126,20 @@ impl Coordinator {
     pub(super) fn servers_report(&self) -> Option<ServersReport> {
         let table = Some(self.table.lock().clone()).filter(|table| !table.sets.is_empty())?;
         let (count, first_set) = (self.routes.division().count, self.around.replica.voter_addresses());
+        let main = replicas::all(&self.around.replica);
         let set = |(number, addresses): (u8, &Vec<String>)| {
             let mut servers: Vec<_> = addresses.iter().map(|address| self.servers.report(address)).collect();
+            let partitions: Vec<u8> =
+                (0..count).filter(|partition| table.home(*partition).set == number).collect();
             if number == 0 {
-                servers.iter_mut().for_each(|server| server.partitions.insert(0, 0));
+                servers.iter_mut().for_each(|server| complete_in_first_set(server, &main, &partitions));
             }
-            let partitions = (0..count).filter(|partition| table.home(*partition).set == number).collect();
             SetReport { number, leaving: number >= table.staying(), partitions, servers }
         };
         Some(ServersReport {
             paused: table.paused,
             moves_left: plan::moves(&table, count).len() as u8 + u8::from(table.moving().is_some()),
-            waiting: self.waiting.lock().clone(),
+            waiting: plan::pause(&table, count).or_else(|| self.waiting.lock().clone()),
             sets: (0..).zip(std::iter::once(&first_set).chain(&table.sets)).map(set).collect(),
         })
     }
@@ -135,7 +149,19 @@ impl Coordinator {
         let addresses = self.table.lock().sets.concat();
         let groups = if addresses.is_empty() { Vec::new() } else { self.groups() };
         let all: Vec<_> = addresses.iter().map(|address| self.as_replica(address, &groups)).collect();
-        replicas::lacking(&all)
+        replicas::lacking(&all, &self.irreplaceable())
+    }
+
+    /// The servers of the partitions that have no leader, or are about to lose it.
+    pub(crate) fn irreplaceable(&self) -> BTreeSet<String> {
+        let (table, first_set) = (self.table.lock().clone(), self.around.replica.voter_addresses());
+        let lacks_majority = |link: &Link| {
+            let servers = table.addresses(table.home(link.number).set);
+            let away = servers.iter().filter(|address| self.servers.is_away(address)).count();
+            !link.is_up() || 2 * away > servers.len()
+        };
+        let links = self.routes.in_use().iter().filter(|link| lacks_majority(link));
+        links.flat_map(|link| table.servers_of(link.number, &first_set)).collect()
     }
 
     /// A server in its worst state in any partition.
@@ -163,5 +189,25 @@ impl Coordinator {
             None => Some(format!("the metadata server at {at} does not respond")),
         };
         addresses.iter().filter_map(blocker).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::{ReplicaReport, Servers, complete_in_first_set};
+
+    #[test]
+    fn a_server_of_set_0_is_up_before_its_first_poll() {
+        let main = [("a:7", "follows"), ("b:7", "away")].map(|(address, state)| {
+            let replica = json!({"id": "1", "address": address, "state": state});
+            serde_json::from_value::<ReplicaReport>(replica).expect("a replica")
+        });
+        for (address, is_up) in [("a:7", true), ("b:7", false)] {
+            let mut server = Servers::default().report(address);
+            complete_in_first_set(&mut server, &main, &[0, 1]);
+            assert_eq!((server.up, server.partitions), (is_up, vec![0, 1]));
+        }
     }
 }

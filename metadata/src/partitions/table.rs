@@ -137,6 +137,15 @@ impl Table {
         Some(index as u8 + 1)
     }
 
+    /// Why the server at `address` cannot be a member of partition 0.
+    pub(crate) fn objection_to_joining(&self, address: &str) -> Option<String> {
+        let set = self.set_of(address)?;
+        Some(format!(
+            "{address} belongs to set {set}, so it cannot join set 0; start it with an empty data directory, and list all \
+             sets in --replicas, separated by slashes"
+        ))
+    }
+
     /// The servers of a partition's set and of its target. `first_set` are those of set 0.
     pub(super) fn servers_of(&self, partition: u8, first_set: &[String]) -> Vec<String> {
         let home = self.home(partition);

@@ -10,6 +10,7 @@ use std::time::Instant;
 use anyhow::{anyhow, ensure};
 use clock::SystemClock;
 use daemon::activity::{Activity, ActivityMeter};
+use daemon::api::{Claims, Managed, Manager};
 use daemon::certificate::with_certificate;
 use daemon::data_dir::{SetupState, admin_socket, socket_path};
 use daemon::http::{self, StatusSnapshot, StatusSource};
@@ -25,8 +26,10 @@ use identity::{Credentials, Name};
 use remote::{PartitionCall, Redirect, Replicas, node_number};
 use rpc::{BoxFuture, Limits, Refused, Rejection};
 use status::admin::{AdminAnswer, AdminCall};
+use status::api::{BackupFile, Lookup};
 use status::members::MemberStats;
 use status::metadata_disk::MetadataDisk;
+use status::overview::{Overview, Platform};
 use status::problem::{Code, Problem};
 use status::quota::{Page, QuotaRequest};
 use status::{LockReport, MetadataReport, Report, SessionReport, UpState};
@@ -37,8 +40,8 @@ use uuid::Uuid;
 use super::peers::ReplicaAddresses;
 use super::{CONNECTIONS_MAX, ServerOptions, directories, superseded};
 use crate::backend::report::with_hung_disks;
-use crate::partitions::{Base, Host, Stored};
-use crate::{Options, owner};
+use crate::partitions::{Base, Host, Stored, fetch_table};
+use crate::{Options, Service, owner};
 
 type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -48,6 +51,22 @@ type Refusable<'a, T> = Pending<'a, Result<T, String>>;
 /// Whether this is the data directory of a server outside set 0.
 pub(crate) fn is_further(data: &Path) -> bool {
     Stored::path(data).exists()
+}
+
+/// Whether a server that has joined by token, and has no `--replicas`, is outside set 0. An empty one asks the main leader.
+pub(super) async fn is_listed(
+    options: &ServerOptions,
+    places: &ReplicaAddresses,
+    who: &Arc<Credentials>,
+) -> bool {
+    if options.membership.is_none() || !options.replicas.is_empty() || places.others.is_empty() {
+        return false;
+    }
+    if is_further(&options.data) {
+        return true;
+    }
+    !Service::exists(&options.data)
+        && fetch_table(who, &places.others).await.is_some_and(|table| table.set_of(&places.own).is_some())
 }
 
 /// Refuses such a directory for a server of set 0, which would add itself to partition 0.
@@ -173,6 +192,10 @@ impl Further {
         Box::pin(std::future::ready(Err(self.elsewhere())))
     }
 
+    fn fail<T: Send + 'static>(&self) -> Managed<'_, T> {
+        Box::pin(std::future::ready(Err(anyhow!(self.elsewhere()))))
+    }
+
     fn state(&self) -> (UpState, Problem) {
         let Some(leaderless) = self.host.leaderless() else {
             let why = "this server has not reached the leader of set 0 yet; check --replicas, and that a majority of set 0 is \
@@ -256,6 +279,24 @@ impl remote::Replica for Further {
     }
 }
 
+impl Manager for Further {
+    fn platform(&self) -> Platform {
+        Platform::Cluster
+    }
+
+    fn overview(&self, _: Claims) -> Managed<'_, Overview> {
+        self.fail()
+    }
+
+    fn lookup(&self, _: Lookup) -> Managed<'_, u64> {
+        self.fail()
+    }
+
+    fn backups(&self) -> Managed<'_, Vec<BackupFile>> {
+        self.fail()
+    }
+}
+
 impl StatusSource for Further {
     fn gather(&self) -> Pending<'_, Option<StatusSnapshot>> {
         Box::pin(async {
@@ -271,6 +312,10 @@ impl StatusSource for Further {
 
     fn metadata_disk(&self) -> Option<MetadataDisk> {
         Some(self.host.disk())
+    }
+
+    fn manager(&self) -> Option<&dyn Manager> {
+        Some(self)
     }
 
     fn handle_quota(&self, _: QuotaRequest) -> Pending<'_, Option<anyhow::Result<Page>>> {

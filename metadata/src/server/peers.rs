@@ -13,7 +13,7 @@ use identity::{Credentials, Name};
 use remote::{PartitionCall, Replicas};
 use rpc::{BoxFuture, Limits, Refused, Rejection};
 
-use crate::partitions::Host;
+use crate::partitions::{Host, Table};
 use crate::server::{ServerOptions, superseded};
 use crate::stretch::Layout;
 use crate::{Group, OnFailure, Options, Replica, Service};
@@ -146,6 +146,13 @@ impl remote::Replica for PeerHandlers {
     fn answer(&self, request: Vec<u8>) -> BoxFuture<Option<Vec<u8>>> {
         if request == superseded::QUESTION {
             return Box::pin(std::future::ready(superseded::answer(&self.replica)));
+        }
+        let objection = |address: &str| match Table::read(&self.replica.view()) {
+            Ok(table) => table?.objection_to_joining(address),
+            Err(error) => Some(error.to_string()),
+        };
+        if let Some(refusal) = meta_raft::refuse_join(self.replica.id(), &request, objection) {
+            return Box::pin(std::future::ready(Some(refusal)));
         }
         let replica = Arc::clone(&self.replica);
         Box::pin(async move { replica.answer(request).await.ok() })

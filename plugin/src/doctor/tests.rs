@@ -2,6 +2,7 @@
 
 mod causes;
 mod faults;
+mod sets;
 
 use std::collections::BTreeSet;
 use std::time::Instant;

@@ -3,6 +3,7 @@
 //! | module | has |
 //! |---|---|
 //! | `metadata` | whether the facts are complete, the quorum, backups |
+//! | `metadata_sets` | no check: what `quorum` says about sets of servers |
 //! | `replica_lag` | metadata replicas that do not catch up |
 //! | `metadata_disks` | slow and hung disks under the metadata |
 //! | `metadata_load` | partitions whose leader is the limit, and the setting to raise |
@@ -42,6 +43,7 @@ mod memory;
 mod metadata;
 mod metadata_disks;
 mod metadata_load;
+mod metadata_sets;
 mod node_access;
 mod nodes;
 mod outages;

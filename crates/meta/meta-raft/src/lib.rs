@@ -42,7 +42,7 @@ pub use lsm_rows::{
 };
 pub use machine::{Namespace, StateMachine};
 pub use members::Members;
-pub use message::transfer_of;
+pub use message::{refuse_join, transfer_of};
 pub use network::{PeerFuture, Peers, Unreachable};
 pub use partition::{
     CheckpointPolicy, Deposed, Group, LeaderInfo, LeaveError, Member, ONLY, OpenError, Partition,

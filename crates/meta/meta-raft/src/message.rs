@@ -300,6 +300,17 @@ pub fn transfer_of(request: &[u8]) -> Option<u64> {
     rest.number(8).ok()
 }
 
+/// The encoded refusal of replica `me`, if `request` asks to join at an address for which `objection` gives a reason.
+pub fn refuse_join(
+    me: u64,
+    request: &[u8],
+    objection: impl FnOnce(&str) -> Option<String>,
+) -> Option<Vec<u8>> {
+    let (7, head, _) = opened(request).ok()? else { return None };
+    let (_, Request::Join { address, .. }) = Request::from_bytes(request).ok()? else { return None };
+    Some(Response::Refused(objection(&address)?).to_bytes(Head { to: head.from, from: me, ..head }))
+}
+
 impl Part {
     fn put(&self, bytes: &mut Vec<u8>) {
         if self.level > 0 {

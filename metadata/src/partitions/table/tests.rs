@@ -69,3 +69,10 @@ fn the_record_has_its_documented_form_and_a_restore_keeps_only_the_division() {
     let reset = Table { generation: 6, serial: 9, first: 3, count: 4, ..Table::default() };
     assert_eq!(table.in_generation(6), reset);
 }
+
+#[test]
+fn a_server_of_another_set_cannot_join_set_0() {
+    let table = Table { sets: vec![vec!["d:7".into()]], leaving: 1, ..Table::default() };
+    assert!(table.objection_to_joining("d:7").is_some_and(|why| why.contains("--replicas")));
+    assert_eq!(table.objection_to_joining("c:7"), None);
+}

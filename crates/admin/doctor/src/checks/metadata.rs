@@ -4,11 +4,10 @@ use status::backup::BackupProtection;
 use status::finding::Severity::{Failure, Warning};
 use status::partitions::{PartitionReport, PartitionState};
 use status::problem::{Code, Problem};
-use status::servers::SetReport;
 use status::text::{count, listed, shell_word, span};
 use status::{ReplicaReport, ReplicaState, UpState, released};
 
-use super::{Draft, Part, failure_if};
+use super::{Draft, Part, failure_if, metadata_sets};
 use crate::Facts;
 use crate::commands::selector;
 use crate::kubernetes::Pod;
@@ -87,6 +86,8 @@ pub(super) fn away_replicas(facts: &Facts<'_>) -> Vec<(Part, Draft)> {
         if replica.has_hung_disk() {
             draft.advice = "its disk hangs; repair that first".into();
             draft.command = facts.holdfast("doctor --check metadata-disks");
+        } else if metadata_sets::has_unavailable_partition(metadata, 0) {
+            draft.advice = RESTORE_MAJORITY.into();
         }
         found.push((Part::Replica(replica.id.clone()), draft));
     }
@@ -100,7 +101,9 @@ pub(super) fn quorum(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     };
     let is_one_away = metadata.replicas.iter().any(|replica| replica.state == ReplicaState::Away);
     let lacking = || metadata.further_sets().filter(|set| set.servers.iter().any(|server| !server.up));
-    found.extend(lacking().map(|set| of_set(facts, set)));
+    found.extend(lacking().map(|set| metadata_sets::away(facts, metadata, set)));
+    found.extend(metadata_sets::paused(facts, metadata));
+    found.extend(metadata_sets::uneven(facts, metadata));
     // A server that is away is missing from every partition of its set.
     let is_explained = |one: &&PartitionReport| {
         one.state == PartitionState::Serving
@@ -108,25 +111,6 @@ pub(super) fn quorum(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     };
     let partitions = metadata.partitions.iter().flat_map(|all| &all.partitions);
     found.extend(partitions.filter(|one| !is_explained(one)).filter_map(|one| of_partition(facts, one)));
-}
-
-/// A set other than 0 with servers that are away. A partition that has lost its leader with them has a finding of its own.
-fn of_set(facts: &Facts<'_>, set: &SetReport) -> Draft {
-    let away = set.servers.iter().filter(|server| !server.up);
-    let away: Vec<&String> = away.map(|server| server.node.as_ref().unwrap_or(&server.address)).collect();
-    let (up, all) = (set.servers.len() - away.len(), set.servers.len());
-    Draft {
-        code: Code::ReplicaAway,
-        severity: Warning,
-        summary: format!("{up} of the {all} metadata servers of set {} are serving", set.number),
-        cause: format!("the leader does not hear from the server on {}", listed(away)),
-        advice: "restart the server; to replace it, see docs/operate/nodes-and-disks.md#metadata-replicas"
-            .into(),
-        command: facts.holdfast("metadata servers"),
-        claims: facts.claims(|claim| {
-            claim.details.as_ref().is_some_and(|volume| set.partitions.contains(&volume.partition))
-        }),
-    }
 }
 
 fn of_partition(facts: &Facts<'_>, partition: &PartitionReport) -> Option<Draft> {

@@ -150,3 +150,18 @@ fn the_parts_of_a_transfer_are_recognized() {
     let heartbeat = Request::Append { ballot, before: None, committed: None, entries: Vec::new() };
     assert_eq!(super::transfer_of(&heartbeat.to_bytes(HEAD)), None);
 }
+
+#[test]
+fn only_a_join_at_an_unwanted_address_is_refused() {
+    let refusal = |request: Request| {
+        let objection = |address: &str| (address == "d:1").then(|| "taken".to_owned());
+        let bytes = super::refuse_join(2, &request.to_bytes(HEAD), objection)?;
+        Some(Response::from_bytes(&bytes).expect("a response"))
+    };
+    let join = |address: &str| Request::Join { id: 1, address: address.into() };
+    assert_eq!(
+        refusal(join("d:1")),
+        Some((Head { group: 0, to: 1, from: 2 }, Response::Refused("taken".into())))
+    );
+    assert_eq!((refusal(join("c:1")), refusal(Request::Identity)), (None, None));
+}
