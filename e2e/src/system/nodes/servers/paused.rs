@@ -122,12 +122,11 @@ fn reports_nothing_as_safe(lab: &Lab) -> anyhow::Result<()> {
     let (_, told) = attempt(lab, &["doctor"])?;
     ensure!(told.contains(&format!("metadata partition {PAUSED} is unavailable")), "doctor says: {told}");
     let backup = lab.home("metadata-1").join("incomplete.backup").display().to_string();
-    let mut refused = vec![vec!["fsck"], vec!["policy", "get", SINGLE], vec!["metadata", "backup", &backup]];
-    // Any disk may have the only copy of a file.
-    let disks = status["disks"].as_array().into_iter().flatten().filter_map(|disk| disk["uuid"].as_str());
-    refused.extend(disks.take(1).map(|disk| vec!["disk", "fail", disk, "--dry-run"]));
-    ensure!(refused.len() == 4, "void: the status lists no disk");
-    for args in refused {
+    let disk = status["disks"][0]["uuid"].as_str().context("the status lists no disk")?;
+    let (_, told) = attempt(lab, &["disk", "fail", disk, "--dry-run"])?;
+    let is_qualified = told.contains("not checked") && !told.contains("no file or snapshot would lose data");
+    ensure!(is_qualified, "`disk fail --dry-run` says: {told}");
+    for args in [vec!["fsck"], vec!["policy", "get", SINGLE], vec!["metadata", "backup", &backup]] {
         let (has_succeeded, printed) = attempt(lab, &args)?;
         println!("nodes: {args:?} says: {}", printed.lines().last().unwrap_or_default());
         ensure!(!has_succeeded, "{args:?} has succeeded without a partition: {printed}");
