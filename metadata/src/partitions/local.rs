@@ -105,7 +105,7 @@ impl Replica {
         let left = voters.iter().filter(|address| !addresses.contains(address)).count();
         if let Some(size) = table.size().filter(|size| left < voters.len() && left != *size) {
             return Err(format!(
-                "this would leave {left} voters in set 0, but every set of metadata servers must have {size}; to change \
+                "every set of metadata servers must have {size} voters, but this would leave {left} in set 0; to change \
                  that, remove the other sets first with `holdfast metadata servers --sets`"
             ));
         }

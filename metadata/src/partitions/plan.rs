@@ -140,7 +140,7 @@ fn obstacle(table: &Table, facts: &Facts, partition: u8, target: u8) -> Option<S
     }
     let (home, voters) = (table.home(partition), facts.first_set.len());
     if (home.rests_on(0) || target == 0) && Some(voters) != table.size() {
-        return Some(format!("set 0 has {voters} voters, and the other sets have {}", table.size()?));
+        return Some(format!("every set must have {} voters, but set 0 has {voters}", table.size()?));
     }
     let copies = facts.servers.values().filter_map(|server| server.partitions.get(&partition));
     let bytes = copies.copied().max().unwrap_or(0);

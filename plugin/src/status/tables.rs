@@ -32,7 +32,7 @@ pub(super) fn tables(report: &Report) -> String {
         (placement.nodes.iter().any(is_notable), node_table(&placement.nodes)),
         (!placement.jobs.is_empty(), job_table(&placement.jobs)),
         (report.scrub.is_some(), space_table(report)),
-        (report.metadata.is_some(), metadata_table(report)),
+        (report.metadata.as_ref().is_some_and(|metadata| metadata.copies > 0), metadata_table(report)),
         (!replicas.is_empty(), replica_table(replicas)),
         (!network.links.is_empty(), link_table(&network)),
         (!report.refused.is_empty(), refusal_table(report)),

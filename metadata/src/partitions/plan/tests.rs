@@ -121,7 +121,7 @@ fn no_move_begins_against_an_obstacle_and_the_status_names_it() {
         (|world| world.table.paused = true, "--resume"),
         (|world| world.facts.is_stretched = true, "stretch mode"),
         (|world| world.facts.members.clear(), "no leader"),
-        (|world| world.facts.first_set.truncate(1), "set 0 has 1 voters"),
+        (|world| world.facts.first_set.truncate(1), "but set 0 has 1"),
         (|world| drop(world.facts.servers.remove(&set(1)[1])), "s01-1:7 does not respond"),
         (|world| server(world, 1).level = 2, "older release"),
         (|world| server(world, 0).partitions = [(1, 101)].into(), "more free space"),
