@@ -26,7 +26,7 @@ pub fn run(args: &ServersArgs) -> anyhow::Result<ExitCode> {
         Some(servers) => {
             print(table(servers))?;
             progress(&report).iter().chain(&servers.waiting).for_each(note);
-            still_needed(servers).for_each(note);
+            still_needed(servers).chain(swap(&report)).for_each(note);
         }
         None => print_line(format!("the cluster has one set of metadata servers: {}", first_set(&report)))?,
     }
@@ -110,7 +110,7 @@ fn swap(report: &PartitionsReport) -> Option<String> {
         (voters != wanted).then(|| {
             let wanted = Vec::from_iter(wanted).join(",");
             format!(
-                "waiting until partition {} has the voters {wanted}; those servers must be running",
+                "partition {} does not have the voters {wanted} yet; keep its old and new servers running",
                 one.number
             )
         })

@@ -57,7 +57,10 @@ impl Coordinator {
         let _changing = self.changing.lock().await;
         let edited = self.edit_table(|table| -> Result<(), SetsError> {
             if let Some(sets) = sets {
-                table.request(sets, voters, &members, division.count)?;
+                let mut requested = table.clone();
+                requested.request(sets, voters, &members, division.count)?;
+                requested.check_voters(table, &members, &self.rosters())?;
+                *table = requested;
             }
             if !table.sets.is_empty() {
                 table.paused = paused.unwrap_or(table.paused);
@@ -76,7 +79,9 @@ impl Coordinator {
                 }
                 AdminAnswer::Partitions(self.report())
             }
-            Ok((Err(error @ SetsError::FirstSetIncomplete), _)) => AdminAnswer::later(error.to_string()),
+            Ok((Err(error @ (SetsError::FirstSetIncomplete | SetsError::Unsettled { .. })), _)) => {
+                AdminAnswer::later(error.to_string())
+            }
             Ok((Err(error), _)) => AdminAnswer::refused(error.to_string()),
             Err(error) => AdminAnswer::later(format!("cannot record the metadata servers: {error}")),
         }

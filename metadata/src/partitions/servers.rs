@@ -126,11 +126,16 @@ impl Coordinator {
     pub(super) fn servers_report(&self) -> Option<ServersReport> {
         let table = Some(self.table.lock().clone()).filter(|table| !table.sets.is_empty())?;
         let (count, first_set) = (self.routes.division().count, self.around.replica.voter_addresses());
-        let main = replicas::all(&self.around.replica);
+        let (main, rosters) = (replicas::all(&self.around.replica), self.rosters());
         let set = |(number, addresses): (u8, &Vec<String>)| {
             let mut servers: Vec<_> = addresses.iter().map(|address| self.servers.report(address)).collect();
             let partitions: Vec<u8> =
                 (0..count).filter(|partition| table.home(*partition).set == number).collect();
+            for ServerReport { address, partitions, .. } in &mut servers {
+                // Its directory exists before it has any rows.
+                partitions
+                    .retain(|one| rosters.get(one).is_none_or(|roster| !roster.waits_for.contains(address)));
+            }
             if number == 0 {
                 servers.iter_mut().for_each(|server| complete_in_first_set(server, &main, &partitions));
             }

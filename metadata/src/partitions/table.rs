@@ -5,6 +5,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meta_raft::Roster;
 use namespace::{Rows, RowsError};
 use serde::{Deserialize, Serialize};
 use status::servers::SERVERS_MAX;
@@ -73,6 +74,11 @@ pub(crate) enum SetsError {
     Repeated(String),
     #[error("set {0} stores partitions, so only one of its addresses can change at a time")]
     Replaced(usize),
+    #[error(
+        "set {set} cannot change yet, because metadata partition {partition} is not known to have completed the last change; \
+         keep the old and the new servers running, and try again"
+    )]
+    Unsettled { set: u8, partition: u8 },
 }
 
 impl Home {
@@ -223,6 +229,27 @@ impl Table {
         }
         self.leaving = leaving.len() as u8;
         self.sets = [wanted, leaving].concat();
+        Ok(())
+    }
+
+    /// Refuses changes of address since `before` that leave more than one voter of a partition unlisted. Servers and clients find
+    /// a partition by the table, so it must name a majority. `rosters` have the voters.
+    pub(super) fn check_voters(
+        &self,
+        before: &Table,
+        first_set: &[String],
+        rosters: &BTreeMap<u8, Roster>,
+    ) -> Result<(), SetsError> {
+        let has_changed =
+            |set: &u8| self.addresses(*set).iter().any(|at| !before.addresses(*set).contains(at));
+        for (&partition, home) in &self.homes {
+            let Some(set) = [home.set, home.destination()].into_iter().find(has_changed) else { continue };
+            let listed = self.servers_of(partition, first_set);
+            let unlisted = |roster: &Roster| roster.voters.iter().filter(|at| !listed.contains(at)).count();
+            if rosters.get(&partition).is_none_or(|roster| unlisted(roster) > 1) {
+                return Err(SetsError::Unsettled { set, partition });
+            }
+        }
         Ok(())
     }
 }

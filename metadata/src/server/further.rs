@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
 use clock::SystemClock;
@@ -42,6 +42,9 @@ use super::{CONNECTIONS_MAX, ServerOptions, directories, superseded};
 use crate::backend::report::with_hung_disks;
 use crate::partitions::{Base, Host, Stored, fetch_table};
 use crate::{Options, Service, owner};
+
+/// How long the first check-in waits for the main leader to accept this server, which may need a new certificate for that.
+const CONFIRMATION_WAIT: Duration = Duration::from_secs(10);
 
 type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -127,7 +130,15 @@ pub(super) async fn serve(options: &ServerOptions, start: Start) -> anyhow::Resu
     let entry = Redirect::new(server.clone());
     let serving = tokio::spawn(rpc::serve_with_enrollment(listener, Arc::clone(&who), limits, entry, None));
     if let Some(membership) = options.membership.clone() {
-        tokio::spawn(membership.keep(who, places.others, watch::Sender::default()));
+        let (host, seeds) = (Arc::clone(&host), places.others);
+        tokio::spawn(async move {
+            // A check-in takes the node's name, which the empty successor of a server from before a restore needs.
+            while host.leaderless().is_none() && began.elapsed() < CONFIRMATION_WAIT {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            drop(host);
+            membership.keep(who, seeds, watch::Sender::default()).await;
+        });
     }
     tokio::spawn(keep_reporting(Arc::downgrade(&server)));
     let socket = socket_path(admin_socket(&options.data));

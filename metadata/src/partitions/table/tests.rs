@@ -1,6 +1,6 @@
 //! Tests of the table: which sets it takes, its stored form, and what a restore leaves of it.
 
-use super::{Home, SetsError, Table};
+use super::{Home, Roster, SetsError, Table};
 
 /// Each letter is a server, and slashes divide the sets.
 fn sets(text: &str) -> Vec<Vec<String>> {
@@ -75,4 +75,23 @@ fn a_server_of_another_set_cannot_join_set_0() {
     let table = Table { sets: vec![vec!["d:7".into()]], leaving: 1, ..Table::default() };
     assert!(table.objection_to_joining("d:7").is_some_and(|why| why.contains("--replicas")));
     assert_eq!(table.objection_to_joining("c:7"), None);
+}
+
+#[test]
+fn a_second_address_changes_only_once_the_first_has_its_vote() {
+    let mut before = Table { sets: sets("xef"), ..Table::default() };
+    before.set_home(3, Home { set: 1, ..Home::default() });
+    for (voters, wanted, is_taken) in [
+        ("def", "xyf", false),
+        ("xef", "xyf", true),
+        ("def", "yef", true),
+        ("def", "def", true),
+        ("", "xyf", false),
+        ("", "fex", true),
+    ] {
+        let roster = |voters| (3, Roster { voters, ..Roster::default() });
+        let (rosters, after) =
+            (sets(voters).into_iter().map(roster).collect(), Table { sets: sets(wanted), ..before.clone() });
+        assert_eq!(after.check_voters(&before, &[], &rosters).is_ok(), is_taken, "{voters} to {wanted}");
+    }
 }
