@@ -220,6 +220,9 @@ spec:
                 nullable: true
                 pattern: (?i)^ *(narrow|wide) *$
                 type: string
+              spreadMetadata:
+                description: Set to true to create the volume in any metadata partition, instead of that of its claim's namespace. It then cannot be part of a group snapshot. A clone stays in the partition of its source. A later change moves nothing.
+                type: boolean
               tier:
                 description: 'Which data goes to the bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all). Existing data follows in the background, as `holdfast heat` shows. With `tier` and `s3-only`, the size `max` is 1PiB. Except in a Volume resource, `tiered` is another spelling of `tier`. Default: `local`.'
                 maxLength: 32

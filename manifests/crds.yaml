@@ -588,7 +588,7 @@ spec:
                     description: 'Labels of the nodes on which new replicas can be placed. Default: all nodes.'
                     type: object
                   partitions:
-                    description: 'Number of partitions, from 1 to 16. Each is a Raft group on the same replicas, and the claims of a namespace share one. It cannot be lower than the number in use, and existing volumes do not move. Default: 1, or the number that the cluster already has.'
+                    description: 'Number of partitions, from 1 to 16. Each is a Raft group with some of the volumes, and the claims of a namespace share one. It cannot be lower than the number in use, and existing volumes do not move. Default: 1, or the number that the cluster already has.'
                     format: int64
                     maximum: 16.0
                     minimum: 1.0
@@ -619,6 +619,13 @@ spec:
                         description: Resources reserved for the container, for example `cpu` and `memory`.
                         type: object
                     type: object
+                  servers:
+                    description: 'Number of servers: a multiple of `replicas`, up to 48. They form sets of `replicas` servers, and each partition lives on one set, so `partitions` must be at least the number of sets. Partitions move while they are in use. Default: one set.'
+                    format: int64
+                    maximum: 48.0
+                    minimum: 3.0
+                    nullable: true
+                    type: integer
                   threads:
                     description: 'Worker threads of each replica, from 2 to 256. Default: the cores that it may use, from 2 to 8.'
                     format: int64
@@ -1119,6 +1126,10 @@ spec:
               rule: '!has(self.storage) || !has(self.storage.directory) || !has(self.storage.directory.size) || (isQuantity(string(self.storage.directory.size)) ? quantity(string(self.storage.directory.size)).isGreaterThan(quantity(''0'')) : string(self.storage.directory.size).matches(''^ *([1-9][0-9]*([.][0-9]+)?|0[.][1-9][0-9]*) *([MGTP]|(?i:[kmgtp](i|i?b)|b)) *$''))'
             - message: metadata.replicas must be 1, 3 or 5
               rule: '!has(self.metadata) || !has(self.metadata.replicas) || self.metadata.replicas in [1, 3, 5]'
+            - message: metadata.servers must be a multiple of metadata.replicas, which must then be 3 (the default) or 5
+              rule: '!has(self.metadata) || !has(self.metadata.servers) || (has(self.metadata.replicas) ? self.metadata.replicas > 1 && self.metadata.servers % self.metadata.replicas == 0 : self.metadata.servers % 3 == 0)'
+            - message: metadata.servers cannot be combined with stretch
+              rule: '!has(self.metadata) || !has(self.metadata.servers) || !has(self.stretch)'
             - message: each of backupTargets needs a name of its own
               rule: '!has(self.backupTargets) || self.backupTargets.all(a, self.backupTargets.exists_one(b, b.name == a.name))'
           status:
@@ -1281,6 +1292,11 @@ spec:
                     pod:
                       description: Name of the replica's pod.
                       type: string
+                    set:
+                      description: Its set of servers. Absent for set 0, which has partition 0.
+                      format: int64
+                      nullable: true
+                      type: integer
                     state:
                       description: '`leads` (leader), `follows` (voting follower), `learns` (catching up, no vote yet) or `away` (unreachable from the leader).'
                       type: string
@@ -2442,6 +2458,9 @@ spec:
                 nullable: true
                 pattern: (?i)^ *(narrow|wide) *$
                 type: string
+              spreadMetadata:
+                description: Set to true to create the volume in any metadata partition, instead of that of its claim's namespace. It then cannot be part of a group snapshot. A clone stays in the partition of its source. A later change moves nothing.
+                type: boolean
               tier:
                 description: 'Which data goes to the bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all). Existing data follows in the background, as `holdfast heat` shows. With `tier` and `s3-only`, the size `max` is 1PiB. Except in a Volume resource, `tiered` is another spelling of `tier`. Default: `local`.'
                 maxLength: 32

@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum c3285c6f
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 45bb3293
 ---
 apiVersion: v1
 kind: Namespace
