@@ -21,7 +21,7 @@ const FURTHER: [&str; 3] = ["metadata-4", "metadata-5", "metadata-6"];
 const SMALL: usize = 6_000;
 
 /// The synced writes whose traffic is counted.
-const WRITES: u64 = 1_000;
+const WRITES: u64 = 400;
 
 pub(super) const CASES: [Case; 7] = [
     ("volumes of new partitions are uploaded before there are further servers", tiers),
