@@ -90,6 +90,20 @@ pub fn recovery_key(path: &Path) -> anyhow::Result<RecoveryKey> {
     Ok(key)
 }
 
+/// The recovery point, the blobs and the backlog. A leader counts from zero, so until it is current, they are lower bounds.
+fn figures(report: &BucketReport) -> String {
+    let (age, is_current) = (report.recovery_point_age_seconds, report.state == BucketState::Current);
+    let point = age.map_or("no recovery point by this leader yet".into(), |age| {
+        format!("recovery point {} old", span(age))
+    });
+    let bound = if is_current { "" } else { "at least " };
+    let stored = (is_current || report.blobs > 0)
+        .then(|| format!("{bound}{} in {}", ByteSize(report.blob_bytes), count(report.blobs, "blob")));
+    let backlog = (is_current || report.backlog_bytes > 0)
+        .then(|| format!("{bound}{} to upload", ByteSize(report.backlog_bytes)));
+    Vec::from_iter([point].into_iter().chain(stored).chain(backlog)).join(", ")
+}
+
 /// The lines of `holdfast status`. Problems are part of the report's `why`.
 pub fn status_text(report: &BucketReport) -> String {
     if report.state == BucketState::ReadOnly {
@@ -98,16 +112,7 @@ pub fn status_text(report: &BucketReport) -> String {
             escaped(&report.location)
         );
     }
-    let point = report
-        .recovery_point_age_seconds
-        .map_or("no recovery point yet".into(), |age| format!("recovery point {} old", span(age)));
-    let (stored, blobs, backlog) =
-        (ByteSize(report.blob_bytes), count(report.blobs, "blob"), ByteSize(report.backlog_bytes));
-    let mut text = format!(
-        "bucket {}: {}, {point}, {stored} in {blobs}, {backlog} to upload\n",
-        escaped(&report.location),
-        report.state
-    );
+    let mut text = format!("bucket {}: {}, {}\n", escaped(&report.location), report.state, figures(report));
     if report.lost_objects > 0 {
         let (objects, is_replaced) =
             (count(report.lost_objects, "object"), report.state == BucketState::Current);

@@ -253,10 +253,7 @@ impl Shared {
     /// Claims the prefix and runs all tasks that write. If one finds another writer, all stop, and the claim is repeated.
     async fn keep(&self) -> Infallible {
         loop {
-            let claimed = match self.claim().await {
-                Ok(()) => self.hold_last_point().await,
-                failed => failed,
-            };
+            let claimed = self.claim().await;
             let refusal = match self.judge(Task::Claim, claimed) {
                 Ok(Some(())) => {
                     self.parts.driver.offload().ownership = Ownership::Owned;
@@ -265,9 +262,7 @@ impl Shared {
                         Err(why) = self.answer_probes() => Some(why),
                         Err(why) = self.follow_mirrors() => Some(why),
                         Err(why) = self.upload_all() => Some(why),
-                        Err(why) = self.make_points() => Some(why),
-                        Err(why) = self.collect_all() => Some(why),
-                        Err(why) = self.verify_all() => Some(why),
+                        Err(why) = self.keep_points() => Some(why),
                     }
                 }
                 Ok(None) => None,
@@ -281,6 +276,19 @@ impl Shared {
                 }
             }
             self.sleep(RETRY).await;
+        }
+    }
+
+    /// Runs the tasks that need the last recovery point to be held. That takes every metadata partition, so uploads do not wait for it.
+    async fn keep_points(&self) -> Result<Infallible, String> {
+        while self.judge(Task::Point, self.hold_last_point().await)?.is_none() {
+            self.sleep(RETRY).await;
+        }
+        tokio::select! {
+            biased;
+            refused = self.make_points() => refused,
+            refused = self.collect_all() => refused,
+            refused = self.verify_all() => refused,
         }
     }
 

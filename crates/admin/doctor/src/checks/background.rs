@@ -3,6 +3,7 @@
 use status::admin::{JobKind, JobState, NodeState};
 use status::bucket::BucketState;
 use status::finding::Severity::Warning;
+use status::partitions::PartitionState;
 use status::problem::Code;
 use status::text::{count, shell_word, span};
 
@@ -96,6 +97,11 @@ pub(super) fn jobs(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     }
 }
 
+fn lacks_partition(facts: &Facts<'_>) -> bool {
+    let all = facts.metadata().and_then(|metadata| metadata.partitions.as_ref());
+    all.is_some_and(|all| all.partitions.iter().any(|one| one.state == PartitionState::Unavailable))
+}
+
 pub(super) fn bucket(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(bucket) = facts.leader().and_then(|report| report.bucket.as_ref()) else { return };
     let check = match facts.kubernetes {
@@ -133,9 +139,17 @@ pub(super) fn bucket(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             _ if bucket.is_full => {
                 "raise the bucket's quota, or delete files, whose data leaves it after a day"
             }
+            _ if lacks_partition(facts) => {
+                "bring back the metadata partition that is unavailable; the last recovery point stays in the bucket"
+            }
             _ => "check the endpoint, the credentials and the network; uploads continue by themselves",
         };
-        add(Code::BucketBehind, bucket.state == BucketState::Refused, &summary, cause, advice, &check);
+        let is_refused = bucket.state == BucketState::Refused;
+        let command = match !is_refused && !bucket.is_full && lacks_partition(facts) {
+            true => facts.holdfast("metadata partitions"),
+            false => check.clone(),
+        };
+        add(Code::BucketBehind, is_refused, &summary, cause, advice, &command);
     }
     let culprit = "stop whatever changes the objects, such as a lifecycle rule";
     match bucket.damage_warning() {

@@ -65,7 +65,7 @@ impl Shared {
             self.change(BucketChange::Cover { volume: *volume, is_covered: false }).await?;
             covered.remove(volume);
         }
-        let searches: Vec<_> = {
+        let mut searches: Vec<(VolumeId, Search, _)> = {
             let (mut known, mut feed) = (self.covered.lock(), self.feed());
             let gone: Vec<VolumeId> =
                 feed.mirrored.keys().filter(|volume| !mirrored.contains(volume)).copied().collect();
@@ -77,6 +77,8 @@ impl Shared {
             *known = Some(covered.clone());
             feed.mirrored.iter().map(|(volume, search)| (*volume, *search, feed.overflows)).collect()
         };
+        // A partition that fails must not hold up the searches in the others.
+        searches.sort_by_cached_key(|(volume, ..)| !self.parts.service.is_reachable(*volume));
         let mut has_more = false;
         for (volume, search, overflows) in searches {
             let is_ahead =

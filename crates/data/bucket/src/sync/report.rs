@@ -35,6 +35,8 @@ pub(super) struct SyncStats {
     pub(super) has_last_cut: bool,
     /// The latest time at which the newest root had every change.
     pub(super) current_at: Option<Duration>,
+    /// The time of the newest root when this leader began, in seconds since 1970.
+    pub(super) found_point: Option<u64>,
     /// Recovery points are made without a pause.
     pub(super) is_hurried: bool,
     /// This many roots are written even if nothing changes, to replace lost ones or those that keep garbage from being deleted.
@@ -130,12 +132,15 @@ impl Shared {
             None if damaged_blobs + damaged_metadata > 0 => BucketState::Damaged,
             None => stats.timeliness(now, rpo),
         };
+        // A leader that is overdue with its first recovery point tells the age of its predecessor's.
+        let found = stats.found_point.filter(|_| state == BucketState::Behind);
+        let found_age = found.map(|time| self.parts.clock.now().unix_secs().saturating_sub(time));
         BucketReport {
             location: self.parts.bucket.store.location(),
             state,
             error: stats.refusal.as_ref().or(stats.errors.values().next()).cloned(),
             rpo_seconds: rpo.as_secs(),
-            recovery_point_age_seconds: age.map(|age| age.as_secs()),
+            recovery_point_age_seconds: age.map(|age| age.as_secs()).or(found_age),
             backlog_bytes,
             syncing: stats.syncing.clone(),
             blobs: stats.blobs,

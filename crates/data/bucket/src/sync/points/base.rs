@@ -31,6 +31,7 @@ impl Shared {
         let Some(root) = roots.max_by_key(|root| root.cut) else { return Ok(()) };
         // The roots of another generation have another history, even if their cuts have the same numbers as some of these rows.
         let generation = self.look_up(namespace::bucket_counters()).await?.generation;
+        self.stats().found_point = Some(root.time);
         let Some(pairs) = continued_pairs(&root).filter(|_| root.cut >> 32 == u64::from(generation)) else {
             return Ok(());
         };

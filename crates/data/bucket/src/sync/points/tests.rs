@@ -232,3 +232,19 @@ async fn a_revocation_starts_a_recovery_point_and_a_heartbeat_does_not() {
     let (_, rows) = rig.rebuild().await.unwrap();
     assert!(rows.0.keys().any(|key| key.ends_with(b"member/thief")));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_lacks_a_partition_uploads_and_tells_the_age_of_the_last_point() {
+    let (rig, old, _) = started().await;
+    drop(old);
+    let sync = rig.lead().await;
+    rig.state().lacks_partition = true;
+    sleep(10 * RPO).await;
+    let report = sync.report();
+    assert_eq!(sync.shared.parts.driver.offload().ownership, placement::Ownership::Owned, "{report:?}");
+    assert_eq!(report.state, BucketState::Behind);
+    assert!(report.recovery_point_age_seconds >= Some(10 * RPO.as_secs()), "{report:?}");
+    rig.state().lacks_partition = false;
+    sleep(RPO).await;
+    check(&rig, &sync).await;
+}

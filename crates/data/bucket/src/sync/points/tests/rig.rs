@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use clock::Clock;
 use codec::RecoveryKey;
-use meta_client::{MetaFuture, MetaService};
-use namespace::{Answer, Batch, Command, Entry, Envelope, MemoryRows, PlacementChange, Query, Reply, Write};
+use meta_client::{CallError, MetaFuture, MetaService};
+use namespace::{
+    Answer, Batch, Command, Entry, Envelope, KeyHome, MemoryRows, PlacementChange, Query, Reply, Write,
+};
 use object::{ObjectError, ObjectFuture, ObjectStore};
 use parking_lot::{Mutex, MutexGuard};
 use placement::{AbsenceTimeouts, Driver};
@@ -47,6 +49,8 @@ pub(super) struct State {
     pub(super) most_in_flight: u32,
     /// The object whose GETs fail.
     pub(super) unavailable: Option<String>,
+    /// Whether the rows of objects cannot be listed, as while a metadata partition is unavailable.
+    pub(super) lacks_partition: bool,
     leaders: u64,
 }
 
@@ -159,6 +163,11 @@ impl MetaService for Rig {
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
+        if self.state().lacks_partition
+            && matches!(&query, Query::Rows { from, .. } if KeyHome::of(from) == KeyHome::Any)
+        {
+            return Box::pin(ready(Err(CallError::Lost("a partition is unavailable".into()))));
+        }
         Box::pin(ready(Ok(namespace::query(&self.state().rows, &query).unwrap())))
     }
 }
