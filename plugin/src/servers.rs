@@ -26,6 +26,7 @@ pub fn run(args: &ServersArgs) -> anyhow::Result<ExitCode> {
         Some(servers) => {
             print(table(servers))?;
             progress(&report).iter().chain(&servers.waiting).for_each(note);
+            report.partitions.iter().flat_map(|one| &one.problem).for_each(note);
             still_needed(servers).chain(swap(&report)).for_each(note);
         }
         None => print_line(format!("the cluster has one set of metadata servers: {}", first_set(&report)))?,
