@@ -33,6 +33,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long the first leadership of a process waits for the answers before it serves.
 const FIRST_WAIT: Duration = Duration::from_millis(250);
 
+/// The way out. A server that is given a new token joins, and so takes its name, before it can learn of the restore.
+const START_EMPTY: &str = "start it with an empty data directory; if it joins by token, first free its name with `holdfast cert \
+     forget NODE` on the leader";
+
 /// The answer to [`QUESTION`].
 pub fn answer(replica: &Replica) -> Option<Vec<u8>> {
     Some([QUESTION, &replica.generation().ok()?.0.to_le_bytes()].concat())
@@ -48,7 +52,7 @@ pub fn refuse(dir: &DataDir) -> anyhow::Result<()> {
     let is_superseded = Folder::of(dir.path()).superseded().exists();
     ensure!(
         !is_superseded || !further::is_further(dir.path()),
-        "{data} has the metadata from before a restore or recovery on another replica; start it with an empty data directory"
+        "{data} has the metadata from before a restore or recovery on another replica; {START_EMPTY}"
     );
     ensure!(
         !is_superseded,
@@ -65,7 +69,7 @@ pub fn mark(data: &Path, newer: &str) -> anyhow::Error {
     let _ = std::fs::write(Folder::of(data).superseded(), newer);
     anyhow!(
         "the metadata was restored or recovered on the replica at {newer}, and this replica has the metadata from before; \
-         start it with an empty data directory"
+         {START_EMPTY}"
     )
 }
 
