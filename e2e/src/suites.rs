@@ -172,6 +172,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("bucket::remote-reads", Full, system::bucket::partitions::with_remote_reads),
         suite("bucket::feeds", Full, system::bucket::partitions::on_sets),
         suite("bucket::sets", Full, system::bucket::sets::run),
+        suite("bucket::sets-variants", Full, system::bucket::sets::variants),
         suite("bucket::stream", Full, system::bucket::stream::run),
         suite("bucket::outage", Full, system::bucket::long_outage),
         suite("bucket::load", Full, system::bucket::load::run),

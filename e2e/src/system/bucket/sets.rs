@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use random::content;
@@ -50,21 +50,35 @@ struct World {
 
 type Case = (&'static str, fn(&mut World) -> anyhow::Result<()>);
 
-const CASES: [Case; 9] = [
-    ("four partitions are spread over two sets of servers", spread),
-    ("offline commands name the partitions of the other set", offline),
-    ("one survivor of each set is recovered, and the old set is refused", recover),
-    ("a cluster is recovered in the middle of a move", recover_in_a_move),
-    ("a restore keeps the partitions, and the old set is refused", restore),
-    ("a restore from the bucket keeps the partitions", restore_from_bucket),
-    ("a rebuild keeps the partitions, and the old set is refused", rebuild),
-    ("a restore into one partition has all files, and the old set is refused", one_partition),
-    ("that restore is abandoned for the old sets", abandon),
-];
+const SPREAD: Case = ("four partitions are spread over two sets of servers", spread);
 
-/// Runs the cases on one cluster. Each builds on the previous ones.
+/// Runs the three main procedures.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let (dir, address) = (run.scratch("bucket-sets")?, SocketAddr::from((SERVER, 9_000)));
+    let cases: [Case; 5] = [
+        SPREAD,
+        ("offline commands name the partitions of the other set", offline),
+        ("one survivor of each set is recovered, and the old set is refused", recover),
+        ("a restore keeps the partitions, and the old set is refused", restore),
+        ("a rebuild keeps the partitions, and the old set is refused", rebuild),
+    ];
+    play(&run.scratch("bucket-sets")?, &cases, tally)
+}
+
+/// Runs their variants.
+pub fn variants(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    let cases: [Case; 5] = [
+        SPREAD,
+        ("a cluster is recovered in the middle of a move", recover_in_a_move),
+        ("a restore from the bucket keeps the partitions", restore_from_bucket),
+        ("a restore into one partition has all files, and the old set is refused", one_partition),
+        ("that restore is abandoned for the old sets", abandon),
+    ];
+    play(&run.scratch("bucket-sets-variants")?, &cases, tally)
+}
+
+/// Runs cases on one cluster. Each builds on the previous ones.
+fn play(dir: &Path, cases: &[Case], tally: &mut Tally) -> anyhow::Result<()> {
+    let address = SocketAddr::from((SERVER, 9_000));
     let (store, key) = s3::flags(&dir.join("s3"), address)?;
     let flags = [store.clone(), vec![key]].concat();
     let shape = Shape {
@@ -79,7 +93,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let s3 = S3::before_minio(&dir.join("s3"), &lab.add_outsider(SERVER)?, address)?;
     let mut world = World { lab, _s3: s3, flags, files: 0, homes: BTreeMap::new() };
     let logs = || format!("logs are in {}", dir.display());
-    if CASES
+    if cases
         .iter()
         .all(|(name, case)| tally.prerequisite("bucket", name, || case(&mut world).with_context(logs)))
     {
