@@ -133,6 +133,17 @@ enum Trouble {
     Refused(String),
 }
 
+/// Why the prefix must not be written. It ends all tasks.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct MustNotWrite(String);
+
+impl From<MustNotWrite> for Trouble {
+    fn from(MustNotWrite(why): MustNotWrite) -> Trouble {
+        Trouble::Refused(why)
+    }
+}
+
 impl From<ObjectError> for Trouble {
     fn from(error: ObjectError) -> Trouble {
         match error {
@@ -268,7 +279,7 @@ impl Shared {
                 Ok(None) => None,
                 Err(why) => Some(why),
             };
-            if let Some(why) = refusal {
+            if let Some(MustNotWrite(why)) = refusal {
                 self.parts.driver.offload().ownership = Ownership::Refused;
                 (*self.feed(), *self.covered.lock()) = (Feed::default(), None);
                 if self.stats().refusal.replace(why.clone()).as_ref() != Some(&why) {
@@ -280,7 +291,7 @@ impl Shared {
     }
 
     /// Runs the tasks that need the last recovery point to be held. That takes every metadata partition, so uploads do not wait for it.
-    async fn keep_points(&self) -> Result<Infallible, String> {
+    async fn keep_points(&self) -> Result<Infallible, MustNotWrite> {
         while self.judge(Task::Point, self.hold_last_point().await)?.is_none() {
             self.sleep(RETRY).await;
         }
@@ -293,7 +304,7 @@ impl Shared {
     }
 
     /// Records the outcome of a step for the status. Returns `None` if it must be retried, and an error if the prefix must not be written.
-    fn judge<T>(&self, task: Task, outcome: Result<T, Trouble>) -> Result<Option<T>, String> {
+    fn judge<T>(&self, task: Task, outcome: Result<T, Trouble>) -> Result<Option<T>, MustNotWrite> {
         let mut stats = self.stats();
         stats.is_full.insert(task, matches!(outcome, Err(Trouble::Full(_))));
         match outcome {
@@ -308,7 +319,7 @@ impl Shared {
                 }
                 Ok(None)
             }
-            Err(Trouble::Refused(why)) => Err(why),
+            Err(Trouble::Refused(why)) => Err(MustNotWrite(why)),
         }
     }
 

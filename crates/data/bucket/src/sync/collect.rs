@@ -9,7 +9,7 @@ use std::time::Duration;
 use namespace::{BucketChange, ObjectRow, ObjectState};
 use types::{ExtentId, ObjectId, VolumeId};
 
-use super::{RETRY, Shared, Task, Trouble};
+use super::{MustNotWrite, RETRY, Shared, Task, Trouble};
 use crate::blob;
 use crate::presence::Presence;
 
@@ -30,7 +30,7 @@ struct Found {
 }
 
 impl Shared {
-    pub(super) async fn collect_all(&self) -> Result<Infallible, String> {
+    pub(super) async fn collect_all(&self) -> Result<Infallible, MustNotWrite> {
         let (mut deletions, pause) = (delete::State::default(), self.parts.settings.collect_every);
         loop {
             let is_done = self.judge(Task::Collect, self.collect(&mut deletions).await)?.is_some();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use namespace::{Answer, BucketChange, MapPosition, PlacementAnswer, PlacementQuery, Query};
 use types::VolumeId;
 
-use super::{IDLE, RETRY, Shared, Task, Trouble, unexpected};
+use super::{IDLE, MustNotWrite, RETRY, Shared, Task, Trouble, unexpected};
 use crate::feed::{Search, Sources};
 
 /// Rows per step of a search.
@@ -26,7 +26,7 @@ fn sources(ancestors: &BTreeMap<VolumeId, Vec<VolumeId>>) -> Sources {
 }
 
 impl Shared {
-    pub(super) async fn follow_mirrors(&self) -> Result<Infallible, String> {
+    pub(super) async fn follow_mirrors(&self) -> Result<Infallible, MustNotWrite> {
         let mut is_current = false;
         loop {
             let stepped = match is_current && self.is_all_covered() {

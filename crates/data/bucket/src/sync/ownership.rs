@@ -38,7 +38,7 @@ use self::orders::Orders;
 use self::record::Record;
 use self::refusal::{Failure, Refusal};
 use self::turns::{Context, Ledger, RESERVED, Turns};
-use super::{Shared, Task, Trouble, unexpected};
+use super::{MustNotWrite, Shared, Task, Trouble, unexpected};
 use crate::objects::{self, ROOTS};
 use crate::owner::probe::{self, Liveness};
 use crate::owner::{CLAIM, Generations, OWNER, Registers};
@@ -253,7 +253,7 @@ impl Shared {
     }
 
     /// Answers each probe with a turn. That also tells an idle owner of a takeover.
-    pub(super) async fn answer_probes(&self) -> Result<Infallible, String> {
+    pub(super) async fn answer_probes(&self) -> Result<Infallible, MustNotWrite> {
         let (poll, mut answered) = (probe::poll_interval(self.parts.settings.rpo), None);
         let mut pause = poll;
         loop {

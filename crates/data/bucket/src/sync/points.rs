@@ -30,7 +30,7 @@ use types::VolumeId;
 
 use self::chain::{Base, Chain, Pieces};
 use self::sealed::{Piece, copies};
-use super::{IDLE, RETRY, Shared, Task, Trouble};
+use super::{IDLE, MustNotWrite, RETRY, Shared, Task, Trouble};
 use crate::changes;
 use crate::objects::{self, FORMAT, RecoveryPoint, Slot};
 
@@ -83,7 +83,7 @@ impl Shared {
         has_last_cut && !self.feed().is_dirty
     }
 
-    pub(super) async fn make_points(&self) -> Result<Infallible, String> {
+    pub(super) async fn make_points(&self) -> Result<Infallible, MustNotWrite> {
         self.stats().has_last_cut = false;
         tokio::select! {
             biased;
@@ -93,7 +93,7 @@ impl Shared {
         }
     }
 
-    async fn cut_when_due(&self) -> Result<Infallible, String> {
+    async fn cut_when_due(&self) -> Result<Infallible, MustNotWrite> {
         let (mut slots, mut due) = (Vec::new(), self.elapsed());
         loop {
             let (now, is_current) = (self.elapsed(), self.is_current());
@@ -133,7 +133,7 @@ impl Shared {
         self.await_uploads(&cut).await?;
         let late = self.feed().cut.take().filter(|late| !late.located.is_empty());
         let places = late.map(|late| changes::encode(late.objects, &late.located)).unwrap_or_default();
-        let places = self.store_pieces(Task::Point, places).await.map_err(Trouble::Refused)?;
+        let places = self.store_pieces(Task::Point, places).await?;
         let pieces = self.chain().pieces(&cut.base, cut.end);
         let root = self.root_of(&cut, &pieces, &places);
 

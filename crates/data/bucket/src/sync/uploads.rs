@@ -15,7 +15,7 @@ use store::{BucketError, Origin};
 use types::{ExtentId, ObjectId};
 
 use self::schedule::Schedule;
-use super::{IDLE, RETRY, Shared, Task, Trouble};
+use super::{IDLE, MustNotWrite, RETRY, Shared, Task, Trouble};
 use crate::blob;
 use crate::mover::uploads_max;
 
@@ -33,7 +33,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(30);
 type Unread = Vec<(ExtentId, bool)>;
 
 impl Shared {
-    pub(super) async fn upload_all(&self) -> Result<Infallible, String> {
+    pub(super) async fn upload_all(&self) -> Result<Infallible, MustNotWrite> {
         let (mut running, mut failed_reads) = (FuturesUnordered::new(), BTreeMap::<ExtentId, u32>::new());
         let (mut paused_until, mut resting) = (self.elapsed(), Vec::new());
         let mut schedule = Schedule::new(self.parts.settings, self.elapsed());

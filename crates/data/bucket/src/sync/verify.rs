@@ -24,7 +24,7 @@ use object::ObjectError;
 use types::ObjectId;
 
 pub(super) use self::search::offer_search;
-use super::{IDLE, RETRY, Shared, Task, Trouble};
+use super::{IDLE, MustNotWrite, RETRY, Shared, Task, Trouble};
 use crate::presence::Presence;
 
 /// GETs that are sent at a time.
@@ -123,7 +123,7 @@ struct Verifier {
 }
 
 impl Shared {
-    pub(super) async fn verify_all(&self) -> Result<Infallible, String> {
+    pub(super) async fn verify_all(&self) -> Result<Infallible, MustNotWrite> {
         let (mut verifier, rpo, began) = (Verifier::default(), self.parts.settings.rpo, self.elapsed());
         self.recall_damaged_blobs();
         // The state is `starting` until a round has seen this leader's first root.

@@ -11,7 +11,7 @@ use super::chain::{Base, Chain, Pieces};
 use super::sealed::{AT_ONCE, Piece};
 use crate::changes::PIECE;
 use crate::objects::{self, RecoveryPoint, Slot};
-use crate::sync::{Shared, Task, Trouble};
+use crate::sync::{MustNotWrite, Shared, Task, Trouble};
 
 impl Shared {
     /// Begins the chain, with the newest recovery point as its base if possible. It must end before garbage collection starts,
@@ -19,7 +19,7 @@ impl Shared {
     pub(in crate::sync) async fn hold_last_point(&self) -> Result<(), Trouble> {
         *self.chain() = Chain::default();
         self.feed().inherited.clear();
-        self.judge(Task::Backup, Ok(())).map_err(Trouble::Refused)?;
+        self.judge(Task::Backup, Ok(()))?;
         let bucket = &self.parts.bucket;
         let roots =
             objects::roots(bucket.store.as_ref(), &self.parts.key).await?.into_iter().filter_map(|slot| {
@@ -68,7 +68,7 @@ impl Shared {
     }
 
     /// Uploads a backup whenever the chain has no base, or has outgrown it.
-    pub(super) async fn renew_bases(&self) -> Result<Infallible, String> {
+    pub(super) async fn renew_bases(&self) -> Result<Infallible, MustNotWrite> {
         loop {
             let is_wanted = {
                 let chain = self.chain();
@@ -85,7 +85,7 @@ impl Shared {
     }
 
     /// Returns false if the rows cannot be read.
-    async fn back_up(&self) -> Result<bool, String> {
+    async fn back_up(&self) -> Result<bool, MustNotWrite> {
         let (from, restarts) = {
             let chain = self.chain();
             (chain.end, chain.restarts)

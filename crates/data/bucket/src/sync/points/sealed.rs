@@ -11,7 +11,7 @@ use types::{Backoff, ObjectId, VolumeId};
 use crate::changes::PIECE;
 use crate::objects::{self, ROOTS, Slot};
 use crate::sync::ownership::Held;
-use crate::sync::{RETRY, Shared, Task, Trouble};
+use crate::sync::{MustNotWrite, RETRY, Shared, Task, Trouble};
 
 /// The pieces that one task gathers before it uploads them.
 pub(super) const AT_ONCE: usize = 4;
@@ -41,7 +41,11 @@ pub(super) fn copies() -> usize {
 
 impl Shared {
     /// Repeats a step until it succeeds, with growing pauses. Fails only if the prefix must not be written.
-    pub(super) async fn persist<T, F>(&self, task: Task, mut step: impl FnMut() -> F) -> Result<T, String>
+    pub(super) async fn persist<T, F>(
+        &self,
+        task: Task,
+        mut step: impl FnMut() -> F,
+    ) -> Result<T, MustNotWrite>
     where
         F: Future<Output = Result<T, Trouble>>,
     {
@@ -60,7 +64,7 @@ impl Shared {
         &self,
         task: Task,
         contents: Vec<Vec<u8>>,
-    ) -> Result<Vec<Arc<Piece>>, String> {
+    ) -> Result<Vec<Arc<Piece>>, MustNotWrite> {
         let (total, mut stored, mut budget) = (contents.len() * copies(), Vec::new(), PIECE);
         while stored.len() < total {
             let (began, mut uploads, mut bytes) = (self.elapsed(), Vec::new(), 0);
@@ -87,7 +91,7 @@ impl Shared {
     }
 
     /// A failed PUT is repeated under the same name, so an outage or a full bucket leaves no garbage.
-    async fn store_object(&self, task: Task, content: &[u8]) -> Result<(Held, u64), String> {
+    async fn store_object(&self, task: Task, content: &[u8]) -> Result<(Held, u64), MustNotWrite> {
         let held = self.persist(task, || self.begin(VolumeId(0))).await?;
         let name = self.parts.bucket.name(held.id);
         let (sealed, mut is_late) = (self.parts.key.seal(&name, content), false);

@@ -11,10 +11,10 @@ use types::VolumeId;
 
 use super::sealed::AT_ONCE;
 use crate::feed::{self, Rows, SPILL};
-use crate::sync::{IDLE, Shared, Task};
+use crate::sync::{IDLE, MustNotWrite, Shared, Task};
 
 impl Shared {
-    pub(super) async fn stream_changes(&self) -> Result<Infallible, String> {
+    pub(super) async fn stream_changes(&self) -> Result<Infallible, MustNotWrite> {
         let has_changes = Arc::clone(&self.feed().has_changes);
         self.fill_gap().await?;
         loop {
@@ -34,7 +34,7 @@ impl Shared {
     }
 
     /// Queues the changed rows without waiting for a recovery point.
-    async fn spill(&self) -> Result<(), String> {
+    async fn spill(&self) -> Result<(), MustNotWrite> {
         // During the first backup nothing else makes cuts, and the source does not remember old ones.
         let needs_cut = self.chain().base.is_none();
         let cut = if needs_cut { Some(self.persist(Task::Changes, || self.next_cut()).await?) } else { None };
@@ -45,7 +45,7 @@ impl Shared {
         Ok(())
     }
 
-    async fn send_queued(&self) -> Result<(), String> {
+    async fn send_queued(&self) -> Result<(), MustNotWrite> {
         loop {
             let next: Vec<_> = {
                 let mut chain = self.chain();
@@ -60,7 +60,7 @@ impl Shared {
     }
 
     /// Makes the feed record again, and uploads the rows that it has missed. If those are unknown, a new backup is needed.
-    async fn fill_gap(&self) -> Result<(), String> {
+    async fn fill_gap(&self) -> Result<(), MustNotWrite> {
         self.chain().is_whole = false;
         self.inherit_coverage().await;
         let cut = self.persist(Task::Changes, || self.next_cut()).await?;
@@ -101,7 +101,7 @@ impl Shared {
     }
 
     /// Uploads the rows that have changed since `cut`. Returns false if the journal of changed keys does not reach back that far.
-    async fn send_changed_since(&self, cut: u64) -> Result<bool, String> {
+    async fn send_changed_since(&self, cut: u64) -> Result<bool, MustNotWrite> {
         let (mut batches, mut rows, mut bytes) = (self.parts.source.changed_since(cut), Rows::new(), 0);
         while let Some(batch) = batches.recv().await {
             let is_last = batch.is_empty();
