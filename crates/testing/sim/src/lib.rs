@@ -5,7 +5,14 @@
 //! acknowledged. What it saw comes back as a [`Report`]. The program (`cargo run --release -p sim`) runs them all,
 //! once as they are and once for each planted bug.
 //!
-//! [`placement`] runs whole clusters instead, one for each seed, through faults of nodes and disks.
+//! | module | has |
+//! |---|---|
+//! | [`store`], [`meta`], [`intents`] | a disk's store, the metadata service and a mount, through power cuts |
+//! | [`leases`] | shared mounts, through pauses, fences and leader changes |
+//! | [`replicas`] | a Raft group, through network faults and moves |
+//! | [`placement`] | whole clusters, one for each seed, through faults of nodes and disks |
+//! | [`report`] | what a run has seen |
+//! | [`entropy`] | the seeding of hash tables |
 
 pub mod entropy;
 pub mod intents;
