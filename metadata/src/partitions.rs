@@ -50,7 +50,7 @@ use namespace::{Answer, Lookup, Reply};
 
 pub(crate) use coordinator::{Coordinator, Surroundings};
 pub(crate) use host::{Base, Host};
-pub(crate) use poll::fetch_table;
+pub(crate) use poll::belongs_outside;
 pub(crate) use router::Access;
 pub(crate) use stored::Stored;
 pub(crate) use table::Table;

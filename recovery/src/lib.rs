@@ -36,7 +36,7 @@ const NO_NODE: u64 = 0;
 pub fn partitions_note(count: u8) -> String {
     format!(
         "all {count} metadata partitions begin on this server; to spread them again, start the other sets with empty data \
-         directories and run `holdfast metadata servers --sets ...`, which the operator does on Kubernetes"
+         directories and all sets in --replicas, and run `holdfast metadata servers --sets ...`, which the operator does on Kubernetes"
     )
 }
 

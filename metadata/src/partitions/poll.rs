@@ -184,8 +184,8 @@ impl Host {
     }
 }
 
-/// The table of the main leader, for a server that does not know its set yet. `None` if no leader at `seeds` has answered.
-pub(crate) async fn fetch_table(who: &Arc<Credentials>, seeds: &[String]) -> Option<Table> {
+/// Asks whether the empty server at `address` belongs outside set 0. False if no leader at `seeds` answers.
+pub(crate) async fn belongs_outside(who: &Arc<Credentials>, seeds: &[String], address: &str) -> bool {
     let peers = Replicas::new(Arc::clone(who), Limits::default());
     // No leader has this generation, so it does not count the caller as a server.
     let channel = Channel::Server { call: ServerCall::Table, generation: u64::MAX };
@@ -196,10 +196,10 @@ pub(crate) async fn fetch_table(who: &Arc<Credentials>, seeds: &[String]) -> Opt
     while let Some(answer) = answers.next().await {
         let answer = answer.ok().and_then(|answer| serde_json::from_slice::<Answer>(&answer).ok());
         if let Some(directions) = answer.and_then(|answer| answer.directions) {
-            return Some(directions.table);
+            return directions.table.keeps_outside(address, &directions.first_set);
         }
     }
-    None
+    false
 }
 
 /// The bytes that the files below a directory take. Files come and go meanwhile, so errors count as nothing.

@@ -32,6 +32,9 @@ pub(crate) struct Table {
     pub(crate) paused: bool,
     /// The partitions that are not at rest on set 0.
     pub(crate) homes: BTreeMap<u8, Home>,
+    /// The servers outside set 0 before the last restore or recovery, until sets are named again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) former: Vec<String>,
 }
 
 /// Where a partition is stored.
@@ -119,7 +122,8 @@ impl Table {
         if self.generation == generation {
             self
         } else {
-            Table { generation, serial, first, count, ..Table::default() }
+            let former = [self.sets.concat(), self.former].concat();
+            Table { generation, serial, first, count, former, ..Table::default() }
         }
     }
 
@@ -141,6 +145,13 @@ impl Table {
     pub(crate) fn set_of(&self, address: &str) -> Option<u8> {
         let index = self.sets.iter().position(|set| set.iter().any(|listed| listed == address))?;
         Some(index as u8 + 1)
+    }
+
+    /// Whether an empty server at `address` that was not told its set stays outside set 0, whose voters are `first_set`. The
+    /// former sets do not count if the metadata was restored on one of their machines.
+    pub(super) fn keeps_outside(&self, address: &str, first_set: &[String]) -> bool {
+        let is_former = |address: &str| self.former.iter().any(|former| former == address);
+        self.set_of(address).is_some() || is_former(address) && !first_set.iter().any(|at| is_former(at))
     }
 
     /// Why the server at `address` cannot be a member of partition 0.
@@ -229,6 +240,7 @@ impl Table {
         }
         self.leaving = leaving.len() as u8;
         self.sets = [wanted, leaving].concat();
+        self.former.clear();
         Ok(())
     }
 

@@ -40,7 +40,7 @@ use uuid::Uuid;
 use super::peers::ReplicaAddresses;
 use super::{CONNECTIONS_MAX, ServerOptions, directories, superseded};
 use crate::backend::report::with_hung_disks;
-use crate::partitions::{Base, Host, Stored, fetch_table};
+use crate::partitions::{Base, Host, Stored, belongs_outside};
 use crate::{Options, Service, owner};
 
 /// How long the first check-in waits for the main leader to accept this server, which may need a new certificate for that.
@@ -68,8 +68,7 @@ pub(super) async fn is_listed(
     if is_further(&options.data) {
         return true;
     }
-    !Service::exists(&options.data)
-        && fetch_table(who, &places.others).await.is_some_and(|table| table.set_of(&places.own).is_some())
+    !Service::exists(&options.data) && belongs_outside(who, &places.others, &places.own).await
 }
 
 /// Refuses such a directory for a server of set 0, which would add itself to partition 0.

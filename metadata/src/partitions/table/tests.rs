@@ -66,8 +66,15 @@ fn the_record_has_its_documented_form_and_a_restore_keeps_only_the_division() {
     let table: Table = serde_json::from_str(stored).unwrap();
     assert_eq!(serde_json::to_string(&table).unwrap(), stored);
     assert_eq!(table.clone().in_generation(5), table);
-    let reset = Table { generation: 6, serial: 9, first: 3, count: 4, ..Table::default() };
+    let former = sets("def").concat();
+    let mut reset = Table { generation: 6, serial: 9, first: 3, count: 4, former, ..Table::default() };
     assert_eq!(table.in_generation(6), reset);
+    let is_outside =
+        |table: &Table, address: &str, first: &str| table.keeps_outside(address, &sets(first)[0]);
+    assert!(is_outside(&reset.clone().in_generation(7), "e:7", "a"));
+    assert!(!is_outside(&reset, "b:7", "a") && !is_outside(&reset, "e:7", "d"));
+    request(&mut reset, "").unwrap();
+    assert!(!is_outside(&reset, "e:7", "a"));
 }
 
 #[test]
