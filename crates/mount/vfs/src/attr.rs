@@ -265,6 +265,8 @@ impl Vfs {
             let changes = Some((node.ino, applied.map(|(_, last)| last)));
             self.changes.set_early_reply(ctx.unique, EarlyReply { outcome, changes });
         }
+        // Otherwise the writes are committed by now, and another mount may take the file's grant before the command arrives.
+        let applied = applied.filter(|_| emptied);
         let command = Command::SetAttr { ino: node.ino, set, kill_priv, applied, cred: ctx.cred };
         let attr = match self.call_for(ctx, command).await {
             Ok(Reply::Attr(attr)) => attr,

@@ -3,13 +3,14 @@
 use std::os::unix::fs::MetadataExt;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clock::Clock;
 use futures_util::FutureExt;
 use futures_util::future::join;
 use namespace::{Cred, NewKind, SetAttr};
-use types::{Errno, Ino};
+use types::{Consistency, Errno, Ino};
 use vfs::{Ctx, Op, OpenFlags, Outcome, RenameFlags};
 
 use super::{Mount, READ_WRITE, World, create, kernel};
@@ -351,4 +352,29 @@ async fn a_visible_creator_opens_the_file_of_another_user_if_it_has_the_permissi
     assert_eq!(open(cred, READ_WRITE).await, Err(Errno::ESTALE), "a stranger's file in a sticky directory");
     change(TOP, 0o1777, owner).await;
     assert_eq!(open(cred, READ_WRITE).await, Ok(ino));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_truncation_succeeds_if_another_mount_writes_between_its_flush_and_its_command() {
+    let world = World::at_newest_level();
+    let other = world.mount_as(Consistency::Cached).await;
+    let (mount, link) = world.linked_mount(Consistency::Cached).await;
+    let (ino, _) = mount.create("file").await;
+    mount.shared.vfs.client().sync().await.expect("the other mount can find it");
+    assert_eq!(mount.write(ino, 0, &[1; 100_000]).await, Ok(100_000));
+    // The truncation reads the rows that its flush has changed.
+    link.delays_queries.store(true, Ordering::Relaxed);
+
+    let began = tokio::time::Instant::now();
+    let set = SetAttr { size: Some(50_000), ..SetAttr::default() };
+    let truncate = mount.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false });
+    let write = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert_eq!(other.write(ino, 0, &[2; 10_000]).await, Ok(10_000));
+        began.elapsed()
+    };
+    let (truncated, written) = tokio::join!(truncate, write);
+    assert!(written < began.elapsed(), "the write did not overtake the truncation");
+    assert!(matches!(truncated, Ok(Outcome::Attr { attr, .. }) if attr.size == 50_000), "{truncated:?}");
+    assert!(other.read(ino, 0, 1 << 20).await == Ok([vec![2; 10_000], vec![1; 40_000]].concat()));
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use meta_client::{CallError, MetaFuture, MetaService, SharedSession};
 use namespace::{
@@ -22,6 +23,8 @@ pub(super) struct Link {
     /// Commands wait while it is locked.
     gate: Arc<RwLock<()>>,
     loses_reply: AtomicBool,
+    /// Queries take a second.
+    pub(super) delays_queries: AtomicBool,
 }
 
 impl MetaService for Link {
@@ -42,7 +45,13 @@ impl MetaService for Link {
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
         self.queries.fetch_add(1, Ordering::Relaxed);
-        self.service.read(query)
+        let (is_delayed, answer) = (self.delays_queries.load(Ordering::Relaxed), self.service.read(query));
+        Box::pin(async move {
+            if is_delayed {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            answer.await
+        })
     }
 
     fn lease(&self, request: LeaseRequest) -> MetaFuture<LeaseResponse> {
@@ -77,8 +86,8 @@ impl World {
 
     async fn unjoined_mount(&self, consistency: Consistency) -> (Mount, Arc<Link>) {
         let service: Arc<dyn MetaService> = self.leases.clone().expect("a lease server");
-        let (commits, queries, gate, loses_reply) = Default::default();
-        let link = Arc::new(Link { service, commits, queries, gate, loses_reply });
+        let (commits, queries, gate, loses_reply, delays_queries) = Default::default();
+        let link = Arc::new(Link { service, commits, queries, gate, loses_reply, delays_queries });
         let session = SharedSession::open(link.clone(), self.volume, 7, 1).await.expect("a session");
         (self.over(session, consistency, None).await, link)
     }
