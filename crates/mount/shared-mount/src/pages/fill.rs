@@ -49,14 +49,17 @@ impl Pages {
     /// Whether to refuse a read-ahead that has found the file shorter than the kernel knows it. The recall for that truncation may
     /// have overtaken it, and the kernel would then keep its size, and show zeros up to there. It reads a refused page again.
     fn repeats_read_ahead(&self, id: NodeId, range: Range<u64>, filled: usize) -> bool {
+        if !self.ends_early(id, &range, filled) {
+            return false;
+        }
+        self.with_file(id, |file| file.size = file.size.min(range.start + filled as u64));
+        range.end - range.start > process::page_size()
+    }
+
+    /// Whether a fill has ended within its range, and before the size that the kernel knows.
+    fn ends_early(&self, id: NodeId, range: &Range<u64>, filled: usize) -> bool {
         let end = range.start + filled as u64;
-        let is_news = |file: &mut File| {
-            let known = file.size;
-            file.size = known.min(end);
-            end < known
-        };
-        let has_shrunk = end < range.end && self.with_file(id, is_news) == Some(true);
-        has_shrunk && range.end - range.start > process::page_size()
+        end < range.end && self.with_file(id, |file| end < file.size) == Some(true)
     }
 
     fn detach(&self, id: NodeId, range: Range<u64>) -> Detached<'_> {
@@ -75,7 +78,12 @@ impl SharedMount {
         ctx: Ctx,
     ) -> Result<Outcome, Errno> {
         let Some(pages) = &self.pages else { return self.run(op, ctx).await };
-        match self.read_under_lease(pages, id, range.clone(), op, ctx).await? {
+        let mut filled = self.read_under_lease(pages, id, range.clone(), op.clone(), ctx).await?;
+        // A write of this mount may have extended the file during the read. The kernel would show zeros in its place.
+        if matches!(&filled, Outcome::Bytes(bytes) if pages.ends_early(id, &range, bytes.len())) {
+            filled = Box::pin(self.read_under_lease(pages, id, range.clone(), op, ctx)).await?;
+        }
+        match filled {
             Outcome::Bytes(bytes) if pages.repeats_read_ahead(id, range, bytes.len()) => Err(Errno::EAGAIN),
             filled => Ok(filled),
         }

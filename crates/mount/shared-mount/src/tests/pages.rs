@@ -195,3 +195,22 @@ async fn a_read_ahead_that_finds_the_file_truncated_is_refused_once() {
     assert_eq!(read_ahead().await, Err(Errno::EAGAIN));
     assert!(read_ahead().await == Ok(Outcome::Bytes(data[..3_000].to_vec())));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_fill_has_what_this_mount_has_appended_while_it_waited_for_the_disks() {
+    let world = World::new().with_leases();
+    let (ours, writer) = (Caching::new(&world).await, world.mount().await);
+    let ((ino, _), data) = (writer.create("file").await, pattern(100_000, 1));
+    assert_eq!(writer.write(ino, 0, &data).await, Ok(100_000));
+    let (handle, last) = (ours.open(ino, false).await, 100_000 / PAGE);
+
+    let began = Instant::now();
+    world.store.before_reads(move |_| Box::pin(sleep_until(began + Duration::from_millis(500))));
+    let append = async {
+        sleep(Duration::from_millis(50)).await;
+        assert!(ours.page_locks.try_write().is_err(), "the fill waits for the disks");
+        assert_eq!(ours.mount.write(ino, 100_000, b"more").await, Ok(4));
+    };
+    let expected = [&data[(last * PAGE) as usize..], b"more"].concat();
+    assert!(tokio::join!(ours.fill(ino, handle, last), append).0 == Ok(Outcome::Bytes(expected)));
+}
