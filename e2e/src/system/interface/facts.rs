@@ -57,13 +57,25 @@ impl Facts {
 
 /// The field that a validation rule is about, if every object without that field passes it.
 fn optional_field_of(property: &str) -> Option<&str> {
-    let rule = property.strip_prefix("requires rule \"")?.strip_suffix('"')?;
+    let mut rule = property.strip_prefix("requires rule \"")?.strip_suffix('"')?;
+    // The test for a nested field follows that for its parent.
+    while let Some((parent, rest)) = rule.strip_prefix("!has(").and_then(|rule| rule.split_once(") || "))
+        && rest.starts_with(&format!("!has({parent}."))
+    {
+        rule = rest;
+    }
     let field = rule.split_once("has(self.")?.1.split_once(')')?.0;
     let (has, had) = (format!("has(self.{field})"), format!("has(oldSelf.{field})"));
-    let passes = rule.starts_with(&format!("!{has} || ")) && !rule.contains('?')
+    let passes = rule.starts_with(&format!("!{has} || ")) && !is_conditional(rule)
         || rule == format!("{has} == {had} && (!{has} || self.{field} == oldSelf.{field})")
         || rule == format!("({has} && self.{field}) == ({had} && oldSelf.{field})");
     passes.then_some(field)
+}
+
+/// Whether the outermost operator is `?:`, which binds less tightly than `||`.
+fn is_conditional(rule: &str) -> bool {
+    let depth = |before: &str| before.matches('(').count().saturating_sub(before.matches(')').count());
+    rule.match_indices('?').any(|(at, _)| depth(&rule[..at]) == 0)
 }
 
 fn split(line: &str) -> (&str, &str) {
@@ -86,6 +98,17 @@ pub fn check_edits(collect: impl Fn(&str) -> Facts, input: &str, cases: &[(&str,
 #[cfg(test)]
 mod tests {
     use super::{Facts, check_edits};
+
+    #[test]
+    fn a_rule_about_a_new_nested_field_restricts_nothing() {
+        let findings = |rule: &str| {
+            let old = "a: exists\na.b: exists\na.b.old: exists\n";
+            Facts::parse(old).broken_by(&Facts::parse(&format!("{old}a: requires rule \"{rule}\"\n"))).len()
+        };
+        assert_eq!(findings("!has(self.b) || !has(self.b.new) || (x ? y : z)"), 0);
+        assert_eq!(findings("!has(self.b) || !has(self.b.new) || x ? y : z"), 1);
+        assert_eq!(findings("!has(self.b) || !has(self.b.old) || x"), 1);
+    }
 
     #[test]
     fn only_lost_guarantees_and_new_restrictions_are_incompatible() {
