@@ -175,7 +175,7 @@ fn first_set_share(run: &Run, has_bucket: bool) -> anyhow::Result<f64> {
     let _store = S3::start_in(&dir.join("s3"), &lab.add_outsider(BUCKET_SERVER)?, address, false)?;
     lab.set_servers(12)?;
     if has_bucket {
-        eventually(|| lab.ask_leader(&["bucket", "check"]))?;
+        eventually(|| lab.ask_leader(&["bucket", "status"]))?;
     }
     let volumes: Vec<String> = (1..PARTITIONS).map(volume).collect();
     lab.start_client(1, &volumes, &[])?;
