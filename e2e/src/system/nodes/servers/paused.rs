@@ -72,7 +72,7 @@ fn pause(lab: &mut Lab) -> anyhow::Result<()> {
 
 fn while_paused(lab: &mut Lab, others: [&std::path::PathBuf; 2]) -> anyhow::Result<()> {
     others.iter().try_for_each(|mount| write_set(mount, "meanwhile"))?;
-    reports_nothing_as_safe(lab).context("on the leader that has known the volumes")?;
+    reports_nothing_as_safe(lab, false).context("on the leader that has known the volumes")?;
 
     // A new leader has never read the partition, and sweeps the disks at once.
     let logs = |lab: &Lab| -> usize {
@@ -89,7 +89,7 @@ fn while_paused(lab: &mut Lab, others: [&std::path::PathBuf; 2]) -> anyhow::Resu
         ensure!(logs(lab) > before, "no sweep has met the fragments of the paused set");
         Ok(())
     })?;
-    reports_nothing_as_safe(lab).context("on a new leader")
+    reports_nothing_as_safe(lab, true).context("on a new leader")
 }
 
 /// Runs a command on the leader, and returns whether it succeeded and what it printed. It must not hang.
@@ -102,7 +102,7 @@ fn attempt(lab: &Lab, args: &[&str]) -> anyhow::Result<(bool, String)> {
     Ok((output.status.success(), printed))
 }
 
-fn reports_nothing_as_safe(lab: &Lab) -> anyhow::Result<()> {
+fn reports_nothing_as_safe(lab: &Lab, may_be_restarted: bool) -> anyhow::Result<()> {
     let status = eventually(|| {
         let status = lab.status(&lab.leader()?)?;
         let (data, one) =
@@ -112,13 +112,7 @@ fn reports_nothing_as_safe(lab: &Lab) -> anyhow::Result<()> {
         Ok(status)
     })?;
 
-    let listed: Vec<Value> = serde_json::from_str(&lab.ask_leader(&["volume", "list", "--json"])?)?;
-    for one in &listed {
-        let is_paused = one["name"] == SINGLE || one["name"] == volume(PAUSED);
-        ensure!(is_paused == (one["unread"] == true), "`volume list` has {one}");
-    }
-    ensure!(listed.iter().any(|one| one["name"] == volume(2)), "`volume list` lacks a volume of another set");
-
+    lists_volumes_as_unread(lab, may_be_restarted)?;
     let (_, told) = attempt(lab, &["doctor"])?;
     ensure!(told.contains(&format!("metadata partition {PAUSED} is unavailable")), "doctor says: {told}");
     let backup = lab.home("metadata-1").join("incomplete.backup").display().to_string();
@@ -131,5 +125,21 @@ fn reports_nothing_as_safe(lab: &Lab) -> anyhow::Result<()> {
         println!("nodes: {args:?} says: {}", printed.lines().last().unwrap_or_default());
         ensure!(!has_succeeded, "{args:?} has succeeded without a partition: {printed}");
     }
+    Ok(())
+}
+
+/// A leader that has restarted during the pause knows none of the set's volumes, and must fail rather than omit them.
+fn lists_volumes_as_unread(lab: &Lab, may_be_restarted: bool) -> anyhow::Result<()> {
+    let names_partition =
+        |error: &anyhow::Error| format!("{error:#}").contains(&format!("partition {PAUSED}"));
+    let listed: Vec<Value> = match lab.ask_leader(&["volume", "list", "--json"]) {
+        Err(error) if may_be_restarted && names_partition(&error) => return Ok(()),
+        listed => serde_json::from_str(&listed?)?,
+    };
+    for one in &listed {
+        let is_paused = one["name"] == SINGLE || one["name"] == volume(PAUSED);
+        ensure!(is_paused == (one["unread"] == true), "`volume list` has {one}");
+    }
+    ensure!(listed.iter().any(|one| one["name"] == volume(2)), "`volume list` lacks a volume of another set");
     Ok(())
 }
