@@ -59,28 +59,44 @@ async fn expire(names: Names, wakeups: Arc<Wakeups>, lockers: Arc<Lockers>, noti
     names.iter().for_each(|name| name.is_expired.store(true, Ordering::Relaxed));
 }
 
+impl Lifetimes {
+    /// What the kernel may be caching beyond the lowered leases: attributes, with the time of their last reply, and names.
+    fn beyond(&self, lowered: &[(Ino, Lease)]) -> (Vec<(Ino, Instant)>, Names) {
+        let (mut attrs, mut names) = (Vec::new(), Vec::new());
+        let (all, now) = (self.given(), Instant::now());
+        for (key, keeps) in lowered.iter().filter(|(_, keeps)| *keeps < Lease::Read) {
+            let covered: Vec<_> = if *key == WHOLE_VOLUME {
+                all.iter().collect()
+            } else {
+                all.get_key_value(key).into_iter().collect()
+            };
+            for (ino, given) in covered {
+                // The kernel keeps an inode's ACL for as long as its name; see `getxattr`.
+                let wakeups = given.attr.iter().chain(given.live_names(now).map(|name| &name.wakeup));
+                let last = wakeups.filter(|wakeup| !wakeup.is_over(now)).map(|wakeup| wakeup.began).max();
+                attrs.extend(last.map(|at| (*ino, at)));
+                names.extend(given.live_names(now).filter(|_| *keeps == Lease::None).cloned());
+            }
+        }
+        (attrs, names)
+    }
+}
+
 impl SharedMount {
     /// Ends the lifetimes that the lowered leases no longer allow. Their return must have begun.
     pub(crate) async fn end_lifetimes(&self, lowered: &[(Ino, Lease)]) {
-        let (mut attrs, mut names, now) = (Vec::new(), Vec::new(), Instant::now());
-        {
-            let all = self.lifetimes.given();
-            for (key, keeps) in lowered.iter().filter(|(_, keeps)| *keeps < Lease::Read) {
-                let covered: Vec<_> = if *key == WHOLE_VOLUME {
-                    all.iter().collect()
-                } else {
-                    all.get_key_value(key).into_iter().collect()
-                };
-                for (ino, given) in covered {
-                    // The kernel keeps an inode's ACL for as long as its name; see `getxattr`.
-                    let wakeups = given.attr.iter().chain(given.live_names(now).map(|name| &name.wakeup));
-                    let last = wakeups.filter(|wakeup| !wakeup.is_over(now)).map(|wakeup| wakeup.began).max();
-                    attrs.extend(last.map(|at| (*ino, at)));
-                    names.extend(given.live_names(now).filter(|_| *keeps == Lease::None).cloned());
+        let (attrs, mut names) = self.lifetimes.beyond(lowered);
+        let end_names = async {
+            while !names.is_empty() {
+                self.end_names(std::mem::take(&mut names)).await;
+                // An expiry may have waited for the lock of a rename, which has moved the dentry. Where there are gates,
+                // `end_moved_name` deals with that.
+                if !self.expires_exactly() {
+                    names = self.lifetimes.beyond(lowered).1;
                 }
             }
-        }
-        tokio::join!(self.end_attributes(attrs), self.end_names(names));
+        };
+        tokio::join!(self.end_attributes(attrs), end_names);
         for (ino, keeps) in lowered.iter().filter(|(_, keeps)| *keeps < Lease::Read) {
             if let Some(given) = self.lifetimes.given().get_mut(ino) {
                 given.attr.clear();

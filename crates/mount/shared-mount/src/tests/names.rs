@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meta_client::SharedSession;
-use namespace::{ACCESS_ACL, NewKind, SetAttr};
+use namespace::{ACCESS_ACL, Lease, NewKind, SetAttr};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -116,6 +116,11 @@ fn observing(mount: Mount, kernel: &Arc<Kernel>) -> Mount {
 
 impl Scene {
     async fn new(mode: Consistency) -> Scene {
+        Scene::with(mode, observing).await
+    }
+
+    /// `prepare` sets up the mount under test before it starts.
+    async fn with(mode: Consistency, prepare: fn(Mount, &Arc<Kernel>) -> Mount) -> Scene {
         let world = World { level: 2, ..World::new() }.with_leases();
         let other = world.mount_as(Consistency::Uncached).await;
         other.run(make(Ino::ROOT, "dir", NewKind::Directory)).await.expect("mkdir");
@@ -129,7 +134,7 @@ impl Scene {
         connect(&world, &kernel, &table);
         let service = world.leases.clone().expect("a lease server");
         let session = SharedSession::open(service, world.volume, 7, 1).await.expect("a session");
-        let mount = observing(world.over(session, mode, None).await, &kernel);
+        let mount = prepare(world.over(session, mode, None).await, &kernel);
         tokio::spawn(Arc::clone(&mount.shared).run_leases());
         // Until no lease is refused because of the changes above.
         sleep(Duration::from_secs(6)).await;
@@ -329,6 +334,20 @@ async fn a_stale_dentry_that_a_rename_moves_is_expired_at_its_new_place() {
     kernel.is_locked.send_replace(false);
     assert_eq!(scene.walk(THREAD + 2, Ino::ROOT).await, Some(Ok(())));
     assert!(kernel.has_expired(Ino::ROOT, "moved"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recall_without_gates_follows_a_rename_that_holds_up_its_expiry() {
+    let scene = Scene::with(Consistency::Cached, |mount, _| mount).await;
+    let Scene { kernel, dir, .. } = &scene;
+    let lowered = [(scene.cache(THREAD, *dir, "a").await, Lease::None)];
+    kernel.is_locked.send_replace(true);
+    tokio::join!(scene.mount.shared.end_lifetimes(&lowered), async {
+        sleep(AT_ONCE).await;
+        scene.call(THREAD, rename(*dir, "a", *dir, "moved")).await.expect("rename");
+        kernel.is_locked.send_replace(false);
+    });
+    assert!(kernel.has_expired(*dir, "moved"));
 }
 
 #[tokio::test(start_paused = true)]
