@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use daemon::member::Member;
 use daemon::runtime::on_workers;
 use meta_client::Session;
@@ -56,10 +56,7 @@ async fn measure(args: &BenchCommitsArgs) -> anyhow::Result<Vec<Duration>> {
     let incarnation = since.context("cannot read the clock")?.as_millis() as u64;
     let register = Envelope { slot: None, command: Command::RegisterNode { node, incarnation } };
     let registered = service.call(register).await.context("cannot register this node")?;
-    ensure!(
-        registered == Reply::Done,
-        "cannot register this node: unexpected response from the metadata service: {registered:?}"
-    );
+    registered.ensure_done("the registration of this node")?;
     let session = Arc::new(Session::open(service, volume, node, incarnation).await?);
     let until = Instant::now() + Duration::from_secs(args.seconds.into());
     let clients: Vec<_> =
@@ -81,11 +78,9 @@ async fn client(session: Arc<Session>, number: u16, until: Instant) -> anyhow::R
     while began < until {
         let value = vec![all.len() as u8; VALUE];
         let set = Command::SetXattr { ino: Ino::ROOT, name: name.clone(), value, mode: XattrMode::Set, cred };
-        let reply = session.call(set).await?;
-        ensure!(
-            !matches!(reply, Reply::Failed(_)),
-            "cannot set an extended attribute: unexpected response from the metadata service: {reply:?}"
-        );
+        if let Reply::Failed(errno) = session.call(set).await? {
+            anyhow::bail!("cannot set an extended attribute: {errno}");
+        }
         let now = Instant::now();
         all.push(now - began);
         began = now;

@@ -3,6 +3,7 @@
 use std::io;
 
 use meta_client::{CallError, OpenSessionError, ResumeError, SessionError};
+use namespace::AnswerError;
 use types::Errno;
 
 use crate::keys::UnlockError;
@@ -27,8 +28,8 @@ pub enum StartError {
         errno: Errno,
     },
     /// The type of the metadata service's answer is not that of the query.
-    #[error("unexpected response from the metadata service")]
-    Protocol,
+    #[error(transparent)]
+    Answer(#[from] AnswerError),
     /// The metadata service did not answer.
     #[error(transparent)]
     Call(#[from] CallError),

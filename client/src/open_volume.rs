@@ -169,7 +169,7 @@ pub(crate) async fn find_volume(service: &dyn MetaService, name: &str) -> Result
         Answer::Volume(volume) => Ok(volume),
         Answer::Failed(Errno::ENOENT) => Err(StartError::NoVolume(name.to_string())),
         Answer::Failed(errno) => Err(StartError::Refused { volume: name.to_string(), errno }),
-        _ => Err(StartError::Protocol),
+        other => Err(other.unexpected("a query for a volume").into()),
     }
 }
 

@@ -127,7 +127,7 @@ async fn resume_session(
         Ok(Answer::Volume(stored)) => stored.options,
         // The volume is deleted, or no longer this node's. So the session is closed, which the next step reports.
         Ok(Answer::Failed(Errno::ENOENT)) | Err(CallError::Refused(_)) => VolumeOptions::default(),
-        Ok(_) => return Err(StartError::Protocol),
+        Ok(other) => return Err(other.unexpected("a query for a volume").into()),
         Err(error) => return Err(error.into()),
     };
     let resumed = match mount.kept.agreed.is_shared() {

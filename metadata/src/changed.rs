@@ -56,7 +56,7 @@ impl ChangedVolumes {
 
     fn describe(&self, leading: &Leading, marks: &[ChangeMark]) -> Result<VolumeChanges, CallError> {
         let changed = self.since(marks);
-        let Answer::Rows(rows) = leading.look(&changed.query())? else { return Err(unexpected()) };
+        let rows = leading.look(&changed.query())?.into_rows().map_err(CallError::of_answer)?;
         changed.with_rows(&rows).map_err(|error| CallError::Stopped(error.to_string()))
     }
 
@@ -71,7 +71,7 @@ impl ChangedVolumes {
         let volumes = match volumes {
             Some(changed) => changed,
             None => {
-                let Answer::Volumes(all) = leading.look(&Query::Volumes)? else { return Err(unexpected()) };
+                let all = leading.look(&Query::Volumes)?.into_volumes().map_err(CallError::of_answer)?;
                 *list = List::default();
                 all.into_iter().map(|volume| (volume.id, Some(volume))).collect()
             }
@@ -90,15 +90,11 @@ impl ChangedVolumes {
         list.mark = is_consistent.then_some(mark);
         if !is_consistent {
             // The rows are newer than the mark, and have given away the name of a volume that is not among the changes yet.
-            let Answer::Volumes(all) = leading.look(&Query::Volumes)? else { return Err(unexpected()) };
+            let all = leading.look(&Query::Volumes)?.into_volumes().map_err(CallError::of_answer)?;
             all.iter().for_each(visit);
             return Ok(());
         }
         list.by_name.values().for_each(visit);
         Ok(())
     }
-}
-
-fn unexpected() -> CallError {
-    CallError::Stopped("unexpected response to a query for volumes".into())
 }

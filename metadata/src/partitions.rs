@@ -46,7 +46,7 @@ mod unified;
 mod wires;
 
 use meta_client::{CallError, MetaFuture};
-use namespace::{Answer, Lookup, Reply};
+use namespace::{Answer, AnswerError, Lookup, Reply};
 
 pub(crate) use coordinator::{Coordinator, Surroundings};
 pub(crate) use host::{Base, Host};
@@ -56,8 +56,8 @@ pub(crate) use stored::Stored;
 pub(crate) use table::Table;
 pub(crate) use unified::{Lags, Observed};
 
-fn unexpected(response: &dyn std::fmt::Debug) -> CallError {
-    CallError::Refused(format!("unexpected response from a metadata partition: {response:?}"))
+fn unexpected(error: AnswerError) -> CallError {
+    CallError::Refused(error.to_string())
 }
 
 /// Runs a lookup with `read`.
@@ -68,10 +68,8 @@ pub(crate) async fn look_up<T, F>(
 where
     F: Future<Output = Result<Answer, CallError>>,
 {
-    match read(query).await? {
-        Answer::Rows(rows) => parse(&rows).map_err(|error| CallError::Stopped(error.to_string())),
-        other => Err(unexpected(&other)),
-    }
+    let rows = read(query).await?.into_rows().map_err(unexpected)?;
+    parse(&rows).map_err(|error| CallError::Stopped(error.to_string()))
 }
 
 /// Runs steps in a task of their own, so that they finish even if the caller stops polling.

@@ -439,10 +439,7 @@ impl Inner {
 
     /// The open sessions of a volume.
     async fn sessions(&self, volume: VolumeId) -> Result<Vec<SessionInfo>, CallError> {
-        match self.service.read(Query::Sessions { volume }).await? {
-            Answer::Sessions(open) => Ok(open),
-            other => Err(CallError::Stopped(format!("unexpected response to a session query: {other:?}"))),
-        }
+        self.service.read(Query::Sessions { volume }).await?.into_sessions().map_err(CallError::of_answer)
     }
 }
 

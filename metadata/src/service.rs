@@ -152,10 +152,8 @@ impl Service {
     /// The partitions by this replica's rows.
     pub(crate) fn partitions(&self) -> Result<Partitions, CallError> {
         let (query, parse) = namespace::lookup_partitions();
-        match self.leading.look(&query)? {
-            Answer::Rows(rows) => parse(&rows).map_err(|error| CallError::Stopped(error.to_string())),
-            other => Err(CallError::Stopped(format!("unexpected response to a query for rows: {other:?}"))),
-        }
+        let rows = self.leading.look(&query)?.into_rows().map_err(CallError::of_answer)?;
+        parse(&rows).map_err(|error| CallError::Stopped(error.to_string()))
     }
 
     /// What the leaders of the other partitions have reported.

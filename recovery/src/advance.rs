@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use meta_client::MetaService;
 use metadata::{Offline, Options, Restored, Service};
-use namespace::{Answer, Command, Envelope, Query, Reply};
+use namespace::{Command, Envelope, Query, Reply};
 use tokio::runtime::Runtime;
 use types::{Epoch, Nanos, SessionId, VolumeId};
 
@@ -45,10 +45,7 @@ pub(crate) fn advance(
         for command in commands {
             let cannot = "cannot change the restored metadata";
             let reply = service.call(Envelope { slot: None, command }).await.context(cannot)?;
-            ensure!(
-                reply == Reply::Done,
-                "{cannot}: unexpected response from the metadata service: {reply:?}"
-            );
+            reply.ensure_done("a command").context(cannot)?;
         }
         let stopped = service.close().await;
         ensure!(stopped.closed, "the restored metadata service failed: {stopped}");
@@ -66,26 +63,19 @@ async fn pass_over(service: &Service, seen: Seen, now: Nanos) -> anyhow::Result<
     // A takeover of the bucket may have raised its generation above that of the metadata.
     let ((question, parse), cannot) =
         (namespace::bucket_counters(), "cannot read the generation of the bucket");
-    let epoch = match service.read(question).await.context(cannot)? {
-        Answer::Rows(rows) => epoch.max(Epoch(parse(&rows).context(cannot)?.generation)),
-        other => bail!("{cannot}: unexpected response from the metadata service: {other:?}"),
-    };
+    let rows = service.read(question).await.context(cannot)?.into_rows()?;
+    let epoch = epoch.max(Epoch(parse(&rows).context(cannot)?.generation));
     let cannot = "cannot read the time of the last change";
     // The grace period is measured in the metadata's time, which may be ahead of this machine's clock. An empty command
     // lets it step back first, if it is going to.
     let nothing = Command::DropExtents { ids: Vec::new() };
     service.call(Envelope { slot: None, command: nothing }).await.context(cannot)?;
-    let now = match service.read(Query::Time).await.context(cannot)? {
-        Answer::Time(last) => now.max(last),
-        other => bail!("{cannot}: unexpected response from the metadata service: {other:?}"),
-    };
+    let now = now.max(service.read(Query::Time).await.context(cannot)?.into_time()?);
     let keep_until = Nanos(now.0.saturating_add(placement::KEPT_AFTER_RESTORE.as_nanos() as i64));
     let command = Command::Restored { epoch, sessions: sessions.into_iter().collect(), keep_until };
     let passed = "cannot skip the session IDs and epochs used since the backup";
-    match service.call(Envelope { slot: None, command }).await.context(passed)? {
-        Reply::Done => {}
-        other => bail!("{passed}: unexpected response from the metadata service: {other:?}"),
-    }
+    let reply = service.call(Envelope { slot: None, command }).await.context(passed)?;
+    reply.ensure_done("the record of the restore").context(passed)?;
     // Data deleted before the backup may have been freed since. Reclaim its rows too, or it would be reported as lost.
     let cleared = "cannot reclaim files deleted before the backup";
     for volume in service.volumes().context(cleared)? {
@@ -94,7 +84,7 @@ async fn pass_over(service: &Service, seen: Seen, now: Nanos) -> anyhow::Result<
             match service.call(Envelope { slot: None, command }).await.context(cleared)? {
                 Reply::Left(0) => break,
                 Reply::Left(_) => {}
-                other => bail!("{cleared}: unexpected response from the metadata service: {other:?}"),
+                other => return Err(other.unexpected("a request to reclaim")).context(cleared),
             }
         }
     }

@@ -2,10 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
 use bucket::{BlobCheck, Bucket};
 use clock::SystemClock;
-use namespace::{Answer, ObjectState, Rows, query};
+use namespace::{ObjectState, Rows, query};
 use types::ObjectId;
 
 use crate::Terminal;
@@ -44,9 +43,7 @@ fn stored(rows: &dyn Rows) -> anyhow::Result<Vec<(ObjectId, u32)>> {
     let (mut blobs, mut first) = (Vec::new(), ObjectId(0));
     loop {
         let (question, parse) = namespace::objects_from(first, PAGE);
-        let Answer::Rows(found) = query(rows, &question)? else {
-            bail!("unexpected result of the object query")
-        };
+        let found = query(rows, &question)?.into_rows()?;
         let page = parse(&found)?;
         let Some((last, _)) = page.last() else { return Ok(blobs) };
         first = ObjectId(last.0 + 1);

@@ -18,7 +18,7 @@ use doctor::fsck::Findings;
 use extents::Group;
 use metadata::Offline;
 use metadata::owner::{self, Owner};
-use namespace::{Answer, ExtentRow, Query, Rows, query};
+use namespace::{ExtentRow, Query, Rows, query};
 use node_agent::{NodeAgent, offline};
 use object::ObjectStore;
 use placement::check::offline::Faults;
@@ -92,11 +92,8 @@ async fn check(
 
     let agent = open_disks(rows, dir, tuning, &mut findings).await?;
     check_disks(&agent, &mut findings, terminal).await?;
-    let Answer::Groups(group_rows) =
-        query(rows, &Query::Groups).context("cannot read the placement groups")?
-    else {
-        anyhow::bail!("unexpected result of the placement group query");
-    };
+    let group_rows =
+        query(rows, &Query::Groups).context("cannot read the placement groups")?.into_groups()?;
     let groups = agent.groups(group_rows);
     check_extents(rows, &agent, &groups, &missing, &mut findings, terminal).await?;
     agent.close().await.context("cannot close the disks")?;
@@ -123,9 +120,7 @@ async fn open_disks(
     tuning: &Tuning,
     findings: &mut Findings,
 ) -> anyhow::Result<NodeAgent> {
-    let Answer::Disks(disks) = query(rows, &Query::Disks).context("cannot read the disk list")? else {
-        anyhow::bail!("unexpected result of the disk query");
-    };
+    let disks = query(rows, &Query::Disks).context("cannot read the disk list")?.into_disks()?;
     let retired = |uuid: &[u8; 16]| disks.iter().any(|row| row.retired && row.disk == *uuid);
     let in_use = |record: &DiskRecord| !retired(record.uuid.as_bytes());
     offline::open_disks(
@@ -141,10 +136,8 @@ async fn open_disks(
 }
 
 fn volumes(rows: &dyn Rows) -> anyhow::Result<Vec<VolumeId>> {
-    match query(rows, &Query::Volumes).context("cannot read the volumes")? {
-        Answer::Volumes(volumes) => Ok(volumes.into_iter().map(|volume| volume.id).collect()),
-        _ => anyhow::bail!("unexpected result of the volume query"),
-    }
+    let volumes = query(rows, &Query::Volumes).context("cannot read the volumes")?.into_volumes()?;
+    Ok(volumes.into_iter().map(|volume| volume.id).collect())
 }
 
 fn check_rows(rows: &dyn Rows, findings: &mut Findings, terminal: &dyn Terminal) -> anyhow::Result<()> {
@@ -269,8 +262,5 @@ async fn check_extents(
 }
 
 fn live_rows(rows: &dyn Rows, ids: Vec<ExtentId>) -> anyhow::Result<Vec<ExtentRow>> {
-    match query(rows, &Query::ExtentRows { ids }).context("cannot read the extents")? {
-        Answer::Extents(rows) => Ok(rows),
-        _ => anyhow::bail!("unexpected result of the extent query"),
-    }
+    Ok(query(rows, &Query::ExtentRows { ids }).context("cannot read the extents")?.into_extents()?)
 }

@@ -66,9 +66,7 @@ impl LocalStorage {
     async fn key(&self, info: &VolumeInfo, writer: Option<SessionId>) -> anyhow::Result<Option<VolumeKey>> {
         let volume = info.id;
         loop {
-            let Answer::Rows(rows) = self.service.read(namespace::row_of_key(volume)).await? else {
-                bail!("cannot read its key");
-            };
+            let rows = self.service.read(namespace::row_of_key(volume)).await?.into_rows()?;
             let old = namespace::wrapped_key(&rows).ok().context("its key is malformed")?;
             if KmsWrapped::is_format_of(&old) || info.options.kms_key().is_some() {
                 return self.key_from_kms(volume).await.map(Some);

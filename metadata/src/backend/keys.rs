@@ -1,7 +1,7 @@
 //! Lists, restores and deletes the earlier keys of encrypted volumes.
 
 use anyhow::bail;
-use namespace::{Answer, Command, EarlierKey, Envelope, KeyChange, PlacementChange, Reply};
+use namespace::{Command, EarlierKey, Envelope, KeyChange, PlacementChange, Reply};
 use status::admin::AdminAnswer;
 use status::keys::{EarlierKeyReport, KeyAction, KeyRequest, KeysReport};
 use status::problem::{Code, Problem};
@@ -75,9 +75,7 @@ impl Admin {
             }
         }
         let (query, parse) = namespace::lookup_keys(volume);
-        let Answer::Rows(rows) = service.read(query).await? else {
-            bail!("cannot read the keys of volume {name}")
-        };
+        let rows = service.read(query).await?.into_rows()?;
         let (current, earlier) = parse(&rows)?;
         let earlier = earlier.iter().map(|key| self.key_report(key, &current)).collect();
         Ok(AdminAnswer::Keys(KeysReport {

@@ -42,9 +42,7 @@ async fn get(service: &dyn MetaService, id: VolumeId) -> anyhow::Result<AdminAns
         Answer::Volume(volume) if volume.holds_data() && volume.options.is_encrypted() => volume,
         _ => return Ok(AdminAnswer::coded(Code::NotFound, format!("there is no encrypted volume {id}"))),
     };
-    let Answer::Rows(rows) = service.read(namespace::row_of_key(id)).await? else {
-        bail!("cannot read the key of volume {id}")
-    };
+    let rows = service.read(namespace::row_of_key(id)).await?.into_rows()?;
     let (wrapped, is_exported) = (namespace::wrapped_key(&rows)?, is_exported(service, id).await?);
     Ok(AdminAnswer::WrappedKeys { keys: vec![WrappedKey { is_exported, ..described(&volume, wrapped) }] })
 }
@@ -82,10 +80,7 @@ impl Admin {
     ) -> anyhow::Result<AdminAnswer> {
         let mut keys = Vec::new();
         while keys.len() < PAGE {
-            let Answer::Volumes(page) = service.read(Query::VolumesAfter { after, max: PAGE as u32 }).await?
-            else {
-                bail!("cannot list the volumes")
-            };
+            let page = service.read(Query::VolumesAfter { after, max: PAGE as u32 }).await?.into_volumes()?;
             let Some(last) = page.last() else { break };
             after = last.id;
             for volume in page.iter().filter(|volume| volume.holds_data() && volume.options.is_encrypted()) {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use namespace::{Answer, Partitions, Query, RowsError};
+use namespace::{Partitions, Query, RowsError};
 use types::Nanos;
 
 use super::{OfflineError, Replayed};
@@ -109,10 +109,7 @@ fn end(rows: &Replayed) -> Option<(u64, u64)> {
 }
 
 fn time(rows: &Replayed) -> Result<Nanos, RowsError> {
-    match namespace::query(rows, &Query::Time)? {
-        Answer::Time(time) => Ok(time),
-        other => Err(RowsError(format!("unexpected answer to the query for the time: {other:?}"))),
-    }
+    namespace::query(rows, &Query::Time)?.into_time().map_err(RowsError::of_answer)
 }
 
 impl Search<'_> {

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use meta_client::{CallError, MetaService};
-use namespace::{Command, Envelope, PartitionChange, PlacementChange, Reply};
+use namespace::{Command, Envelope, PartitionChange, PlacementChange};
 use remote::{Channel, PartitionCall};
 use types::VolumeId;
 
@@ -168,10 +168,8 @@ async fn prepare(coordinator: &Coordinator, link: &Link) -> Result<(), CallError
 }
 
 pub(super) async fn run(service: &dyn MetaService, command: Command) -> Result<(), CallError> {
-    match service.call_promised(Envelope { slot: None, command }).await? {
-        Reply::Done => Ok(()),
-        other => Err(unexpected(&other)),
-    }
+    let reply = service.call_promised(Envelope { slot: None, command }).await?;
+    reply.ensure_done("a change of a partition").map_err(unexpected)
 }
 
 /// The registered incarnation of each node.

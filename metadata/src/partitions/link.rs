@@ -97,10 +97,9 @@ impl Link {
     pub(super) async fn open_layout(self: &Arc<Link>, layout: LayoutId) -> Result<(), CallError> {
         if self.layout.load(Ordering::Acquire) < layout.0 {
             let command = Command::Placement(PlacementChange::OpenLayout { layout });
-            match self.service(false).call_promised(Envelope { slot: None, command }).await? {
-                Reply::Done => self.layout.fetch_max(layout.0, Ordering::AcqRel),
-                other => return Err(unexpected(&other)),
-            };
+            let reply = self.service(false).call_promised(Envelope { slot: None, command }).await?;
+            reply.ensure_done("a request to open a layout").map_err(unexpected)?;
+            self.layout.fetch_max(layout.0, Ordering::AcqRel);
         }
         Ok(())
     }

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use bucket::Bucket;
-use namespace::{Answer, ExtentRow, Query, Rows, query};
+use namespace::{ExtentRow, Query, Rows, query};
 use object::ObjectStore;
 use placement::check::offline::Faults;
 use status::text::{count, escaped};
@@ -55,9 +55,7 @@ pub(super) async fn check(
 
 /// For a metadata replica, which has no disks: names the files with data that only a missing blob had.
 pub(super) fn name_files(rows: &dyn Rows, missing: &Missing, findings: &mut Findings) -> anyhow::Result<()> {
-    let Answer::Disks(disks) = query(rows, &Query::Disks).context("cannot read the disk list")? else {
-        bail!("unexpected result of the disk query");
-    };
+    let disks = query(rows, &Query::Disks).context("cannot read the disk list")?.into_disks()?;
     // No disk can have an extent that has left the disks, so none counts as unavailable.
     let disks: Vec<DiskId> = disks.iter().map(|row| DiskId(row.disk)).collect();
     let mut faults = Faults::of_machine(rows, &disks, &[]).context("cannot read the disk list")?;

@@ -1,7 +1,7 @@
 //! Lists the extents that should be on the disks, with only one page of them in memory.
 
-use anyhow::{Context, bail};
-use namespace::{Answer, ExtentRow, PlacementAnswer, PlacementQuery, Query, Rows, query};
+use anyhow::Context;
+use namespace::{ExtentRow, PlacementQuery, Query, Rows, query};
 use types::{ExtentId, VolumeId};
 
 /// The extent rows that are read at once.
@@ -28,11 +28,8 @@ impl<'a> OnDisks<'a> {
                 return Ok(row);
             }
             let page = PlacementQuery::Extents { volume: self.volume, after: self.after, look: PAGE };
-            let Answer::Placement(PlacementAnswer::Extents { rows, next }) =
-                query(self.rows, &Query::Placement(page)).context("cannot read the extents")?
-            else {
-                bail!("unexpected result of the extent query");
-            };
+            let answer = query(self.rows, &Query::Placement(page)).context("cannot read the extents")?;
+            let (rows, next) = answer.into_placement()?.into_extents()?;
             (self.page, self.after, self.is_last_page) = (rows.into_iter(), next, next.is_none());
         }
     }

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use bucket::{BlobCheck, Bucket, RecoveryPoint};
 use doctor::damage::{self, Damage};
-use namespace::{Answer, ExtentRow, Query, Rows, query};
+use namespace::{ExtentRow, Query, Rows, query};
 use placement::check::offline::Faults;
 use serde::Serialize;
 use status::admin::{CheckPage, FileFault};
@@ -86,9 +86,7 @@ impl Outcome {
         lost_partitions: &[u8],
         is_read_only: bool,
     ) -> anyhow::Result<Outcome> {
-        let Answer::Volumes(mut all) = query(rows, &Query::Volumes)? else {
-            bail!("unexpected result of the volume query")
-        };
+        let mut all = query(rows, &Query::Volumes)?.into_volumes()?;
         all.sort_by_key(|volume| volume.id);
         let (mut volumes, mut faults, mut problems) = (Vec::new(), Faults::default(), Vec::new());
         for id in all.iter().map(|volume| volume.id).chain([VolumeId(0)]) {

@@ -1,12 +1,12 @@
 //! The disks of one machine, as a restore sees them: the IDs that they have used, and the data that they lack.
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use daemon::data_dir::DataDir;
 use daemon::tuning::Tuning;
 use doctor::damage::{self, Damage};
 use extents::Group;
 use metadata::{Offline, Restored};
-use namespace::{Answer, ExtentRow, Query, Rows, SlotState, query};
+use namespace::{ExtentRow, Query, Rows, SlotState, query};
 use node_agent::{NodeAgent, OpenError, offline};
 use placement::check::offline::Faults;
 use status::admin::FileFault;
@@ -80,16 +80,10 @@ impl Disks {
     }
 
     fn compare(&self, rows: &dyn Rows, terminal: &dyn Terminal) -> anyhow::Result<Comparison> {
-        let Answer::Groups(groups) =
-            query(rows, &Query::Groups).context("cannot read the placement groups")?
-        else {
-            bail!("unexpected result of the placement group query");
-        };
+        let groups =
+            query(rows, &Query::Groups).context("cannot read the placement groups")?.into_groups()?;
         let groups = self.agent.groups(groups);
-        let Answer::Volumes(volumes) = query(rows, &Query::Volumes).context("cannot read the volumes")?
-        else {
-            bail!("unexpected result of the volume query");
-        };
+        let volumes = query(rows, &Query::Volumes).context("cannot read the volumes")?.into_volumes()?;
         let open: Vec<DiskId> = self.agent.disks().iter().map(|disk| disk.store().disk()).collect();
         let mut faults =
             Faults::of_machine(rows, &open, &self.unavailable).context("cannot read the disk list")?;

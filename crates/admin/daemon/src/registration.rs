@@ -1,6 +1,6 @@
 //! Registration of a node with the metadata service.
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use meta_client::MetaService;
 use namespace::{Command, Envelope, Reply};
 use types::Errno;
@@ -21,7 +21,7 @@ pub async fn register(dir: &mut DataDir, service: &dyn MetaService) -> anyhow::R
             Reply::Failed(Errno::ESTALE) if incarnation < u64::MAX / 4 => {
                 dir.update(|identity| identity.starts *= 2)?;
             }
-            other => bail!("{WHAT}: unexpected response from the metadata service: {other:?}"),
+            other => return Err(other.unexpected("the registration")).context(WHAT),
         }
     }
 }

@@ -153,7 +153,7 @@ pub async fn make_volume(
         ),
         Reply::Failed(errno) => bail!("cannot create the volume: {errno}"),
         Reply::Unplaceable(why) => Err(unplaceable(why, &options).into()),
-        other => bail!("cannot create the volume: unexpected response from the metadata service: {other:?}"),
+        other => Err(other.unexpected("a request to create a volume").into()),
     }
 }
 

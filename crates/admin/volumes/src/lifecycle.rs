@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use meta_client::{Affinity, MetaService, QueryError};
-use namespace::{Query, SnapshotId, VolumeInfo, is_volume_name};
+use namespace::{AnswerError, Query, SnapshotId, VolumeInfo, is_volume_name};
 use placement::Driver;
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::modify::ModifyVolume;
@@ -238,7 +238,7 @@ impl Volumes<'_> {
     pub async fn find(&self, volume: VolumeId) -> Result<VolumeInfo, Refusal> {
         match self.service.read_volume(Query::Volume { volume }).await {
             Ok(volume) if !volume.is_deleted() => Ok(volume),
-            Ok(_) | Err(QueryError::Failed(Errno::ENOENT)) => {
+            Ok(_) | Err(QueryError::Answer(AnswerError::Failed { errno: Errno::ENOENT, .. })) => {
                 Err(Refusal::new(ErrorCode::NotFound, format!("volume with ID {volume} does not exist")))
             }
             Err(error) => Err(failed(error)),

@@ -1,6 +1,6 @@
 //! Lists the file locks of shared volumes.
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use meta_client::MetaService;
 use namespace::{Answer, LockInfo, LockKind, LockRange, Query};
 use status::LockReport;
@@ -40,7 +40,7 @@ async fn path_of(service: &dyn MetaService, volume: VolumeId, ino: Ino) -> anyho
     match service.read(Query::Path { volume, ino }).await.context("cannot look up a path")? {
         Answer::Bytes(path) => Ok(Some(String::from_utf8_lossy(&path).into_owned())),
         Answer::Failed(_) => Ok(None),
-        other => bail!("cannot look up a path: unexpected response from the metadata service: {other:?}"),
+        other => Err(other.unexpected("a query for a path").into()),
     }
 }
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow};
 use meta_client::{MetaService, evict_command};
 use namespace::{
-    Answer, Command, Envelope, OpenSession, Query, Reply, SessionInfo, VolumeInfo, open_sessions, sessions_of,
+    Answer, Command, Envelope, OpenSession, Query, SessionInfo, VolumeInfo, open_sessions, sessions_of,
 };
 use status::SessionReport;
 use types::{SessionId, VolumeId};
@@ -81,10 +81,8 @@ pub async fn find(service: &dyn MetaService, id: &str) -> anyhow::Result<(Volume
 pub async fn evict(service: &dyn MetaService, id: &str) -> anyhow::Result<()> {
     let (volume, session) = find(service, id).await?;
     let command = evict_command(service, volume, session).await.context("cannot close the session")?;
-    match service.call(Envelope { slot: None, command }).await.context("cannot close the session")? {
-        Reply::Done => Ok(()),
-        other => bail!("cannot close the session: unexpected response from the metadata service: {other:?}"),
-    }
+    let reply = service.call(Envelope { slot: None, command }).await.context("cannot close the session")?;
+    Ok(reply.ensure_done("a request to close the session")?)
 }
 
 /// Closes the stale sessions that earlier engines of this node left on a volume: all except `ours`.

@@ -23,7 +23,7 @@ mod tests;
 pub(crate) mod trash;
 
 use meta_client::{CallError, MetaService};
-use namespace::{Command, Envelope, Reply, SnapshotChange};
+use namespace::{AnswerError, Command, Envelope, Reply, SnapshotChange};
 use types::Errno;
 use volume_api::{ErrorCode, Refusal};
 
@@ -70,8 +70,8 @@ fn refused(what: &str, errno: Errno) -> Refusal {
     }
 }
 
-fn unexpected(response: impl std::fmt::Debug) -> Refusal {
-    Refusal::new(ErrorCode::Failed, format!("unexpected response from the metadata service: {response:?}"))
+fn unexpected(error: AnswerError) -> Refusal {
+    Refusal::new(ErrorCode::Failed, error)
 }
 
 pub(crate) fn text(name: &[u8]) -> String {

@@ -1,6 +1,7 @@
 //! The errors of all operations.
 
 use meta_client::CallError;
+use namespace::AnswerError;
 use object::ObjectError;
 
 /// Why an operation failed.
@@ -62,6 +63,12 @@ impl From<one_way::Error> for Error {
             _ => ErrorKind::Refused,
         };
         Error { kind, message }
+    }
+}
+
+impl From<AnswerError> for Error {
+    fn from(error: AnswerError) -> Error {
+        Error::new(ErrorKind::Unavailable, error)
     }
 }
 

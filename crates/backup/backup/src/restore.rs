@@ -23,6 +23,7 @@ mod room;
 
 use backup_format::{Reader, VolumeManifest};
 use meta_client::CallError;
+use namespace::AnswerError;
 use namespace::replication::{Action, Offer, Outline, Stage, restore_name};
 use one_way::{Group, Site};
 use types::{ByteSize, Errno, Ino, Nanos, VolumeOptions};
@@ -138,10 +139,6 @@ impl RestoreError {
             )),
         }
     }
-
-    fn unexpected(response: impl std::fmt::Debug) -> RestoreError {
-        RestoreError::Unavailable(format!("unexpected response from the metadata service: {response:?}"))
-    }
 }
 
 impl From<one_way::Error> for RestoreError {
@@ -150,6 +147,12 @@ impl From<one_way::Error> for RestoreError {
             one_way::ErrorKind::NotFound => RestoreError::Canceled,
             _ => RestoreError::Unavailable(error.message),
         }
+    }
+}
+
+impl From<AnswerError> for RestoreError {
+    fn from(error: AnswerError) -> RestoreError {
+        RestoreError::Unavailable(error.to_string())
     }
 }
 

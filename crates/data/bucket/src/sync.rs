@@ -30,7 +30,10 @@ use std::time::Duration;
 use clock::Clock;
 use codec::RecoveryKey;
 use meta_client::{CallError, MetaService};
-use namespace::{Answer, Batch, BucketChange, Command, Envelope, Lookup, ObjectRow, PlacementChange, Reply};
+use namespace::{
+    AnswerError, Batch, BucketChange, Command, Envelope, Lookup, ObjectRow, PlacementAnswer, PlacementChange,
+    PlacementQuery, Query, Reply,
+};
 use object::ObjectError;
 use parking_lot::{Mutex, MutexGuard};
 use placement::{Driver, Ownership};
@@ -150,6 +153,12 @@ impl From<ObjectError> for Trouble {
             ObjectError::Full(why) => Trouble::Full(why),
             error => Trouble::Passing(error.to_string()),
         }
+    }
+}
+
+impl From<AnswerError> for Trouble {
+    fn from(error: AnswerError) -> Trouble {
+        Trouble::Passing(error.to_string())
     }
 }
 
@@ -364,13 +373,11 @@ impl Shared {
     }
 
     async fn look_up<T>(&self, (query, parse): Lookup<T>) -> Result<T, Trouble> {
-        match self.parts.service.read(query).await? {
-            Answer::Rows(rows) => parse(&rows).map_err(|error| Trouble::Passing(error.to_string())),
-            other => Err(unexpected(&other)),
-        }
+        let rows = self.parts.service.read(query).await?.into_rows()?;
+        parse(&rows).map_err(|error| Trouble::Passing(error.to_string()))
     }
-}
 
-fn unexpected(answer: &Answer) -> Trouble {
-    Trouble::Passing(format!("unexpected response from the metadata service: {answer:?}"))
+    async fn ask_placement(&self, query: PlacementQuery) -> Result<PlacementAnswer, Trouble> {
+        Ok(self.parts.service.read(Query::Placement(query)).await?.into_placement()?)
+    }
 }

@@ -114,7 +114,7 @@ pub(crate) async fn page(
         cursor.blob = blobs::search(driver, first, &mut page).await;
         // The search may have taken long.
         if cursor.blob.is_some() || page.blobs > 0 || !page.skipped.is_empty() {
-            page.next = Some(serde_json::to_string(&cursor).map_err(|_| DriverError::Protocol)?);
+            page.next = Some(serde_json::to_string(&cursor).map_err(|_| DriverError::Cursor)?);
             return Ok(page);
         }
     }
@@ -122,7 +122,7 @@ pub(crate) async fn page(
         Check { probe: Probe::new(driver, without), cursor, page, known: None, rows: 0, bytes: 0 };
     while let Some(volume) = check.volume().await? {
         if check.rows >= LOOK as usize || check.bytes > LIST_BYTES_MAX {
-            check.page.next = Some(serde_json::to_string(&check.cursor).map_err(|_| DriverError::Protocol)?);
+            check.page.next = Some(serde_json::to_string(&check.cursor).map_err(|_| DriverError::Cursor)?);
             break;
         }
         check.step(&volume).await;
@@ -263,9 +263,7 @@ impl Check<'_> {
             }
             for used in of_file {
                 let Some(query) = names.path_query(used) else { continue };
-                let PlacementAnswer::Path(path) = driver.ask(query).await? else {
-                    return Err(DriverError::Protocol);
-                };
+                let path = driver.ask(query).await?.into_path()?;
                 // It may have been deleted meanwhile.
                 let Some(path) = path else { continue };
                 self.bytes += ENTRY_BYTES + path.len();
@@ -287,9 +285,7 @@ async fn next_extents(
     after: Option<ExtentId>,
 ) -> Result<(Vec<ExtentRow>, Option<ExtentId>), DriverError> {
     let query = PlacementQuery::Extents { volume, after, look: LOOK };
-    let PlacementAnswer::Extents { rows, next } = driver.ask(query).await? else {
-        return Err(DriverError::Protocol);
-    };
+    let (rows, next) = driver.ask(query).await?.into_extents()?;
     // The rows are read on this thread.
     tokio::task::yield_now().await;
     Ok((rows, next))
@@ -306,9 +302,7 @@ async fn damaged_backups(
     if driver.has(Feature::BackupHolds) {
         let faulty = health.iter().filter_map(|(id, health)| Some((*id, health.fault()?)));
         for (fault, query) in backup_queries(volume, faulty) {
-            let PlacementAnswer::Backups(ids) = driver.ask(query).await? else {
-                return Err(DriverError::Protocol);
-            };
+            let ids = driver.ask(query).await?.into_backups()?;
             backups.extend(ids.into_iter().map(|id| DamagedBackup { id, fault }));
         }
     }
@@ -340,9 +334,7 @@ struct Uses {
 
 async fn next_uses(probe: &Probe<'_>, volume: VolumeId, from: MapPosition) -> Result<Uses, DriverError> {
     let query = PlacementQuery::Uses { volume, from, look: LOOK };
-    let PlacementAnswer::Uses { uses, next } = probe.driver.ask(query).await? else {
-        return Err(DriverError::Protocol);
-    };
+    let (uses, next) = probe.driver.ask(query).await?.into_uses()?;
     tokio::task::yield_now().await;
     let health = probe.health(uses.iter().map(|used| used.extent).collect()).await?;
     Ok(Uses { uses, health, next })

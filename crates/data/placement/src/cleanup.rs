@@ -16,7 +16,7 @@ use std::sync::Arc;
 use extents::{BadCopy, Group, Placement};
 use futures_util::future::join_all;
 use meta_client::{CallError, MetaService};
-use namespace::{Answer, ExtentRow, Query, SlotState};
+use namespace::{ExtentRow, Query, SlotState};
 use store::{
     BucketError, DeleteError, DiskId, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, PutError,
     ReadError, Recode, Source,
@@ -82,9 +82,7 @@ pub(crate) async fn sort(service: &dyn MetaService, listed: &[FragmentInfo]) -> 
     // Nearly all are alive, and it takes several lookups to prove that an extent is garbage.
     let rows = copies::live_rows(service, ids.iter().copied()).await?;
     let ids = ids.into_iter().filter(|id| !rows.contains_key(id)).collect();
-    let Answer::Garbage(garbage) = service.read(Query::Garbage { ids }).await? else {
-        return Err(DriverError::Protocol.into());
-    };
+    let garbage = service.read(Query::Garbage { ids }).await?.into_garbage().map_err(DriverError::from)?;
     let garbage: BTreeSet<ExtentId> = garbage.into_iter().collect();
     Ok(Sorted {
         orphans: listed.iter().filter(|fragment| garbage.contains(&fragment.id.extent)).copied().collect(),

@@ -7,7 +7,7 @@ use checksum::{block_crcs, content_crc};
 use extents::{Group, Slot};
 use futures_util::future::join_all;
 use meta_client::MetaService;
-use namespace::{Answer, ExtentRow, Query, SlotState};
+use namespace::{ExtentRow, Query, SlotState};
 use store::{Checked, DiskId, FetchError, Put, PutError, ReadError, Source};
 use types::{Epoch, ExtentId, FragmentId, FragmentKind, LayoutId, Redundancy, SHARDS_MAX};
 
@@ -130,10 +130,8 @@ pub(crate) async fn live_rows(
     service: &dyn MetaService,
     ids: impl Iterator<Item = ExtentId>,
 ) -> Result<std::collections::BTreeMap<ExtentId, ExtentRow>, DriverError> {
-    match service.read(Query::ExtentRows { ids: ids.collect() }).await? {
-        Answer::Extents(rows) => Ok(rows.into_iter().map(|row| (row.id, row)).collect()),
-        _ => Err(DriverError::Protocol),
-    }
+    let rows = service.read(Query::ExtentRows { ids: ids.collect() }).await?.into_extents()?;
+    Ok(rows.into_iter().map(|row| (row.id, row)).collect())
 }
 
 /// All fragments of one location of an extent on disks that can be reached, of whatever slot, and whether or not the disk still has

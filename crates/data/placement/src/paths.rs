@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use namespace::{Answer, DeletedPath, PathPolicies, Query, SnapshotAnswer, SnapshotQuery};
+use namespace::{Answer, DeletedPath, PathPolicies, Query, SnapshotQuery};
 use types::{Feature, Ino, PathPolicy, VolumeId};
 
 use crate::driver::{Driver, DriverError};
@@ -21,10 +21,8 @@ pub(crate) struct Paths<'a> {
 
 impl<'a> Paths<'a> {
     pub(crate) async fn of(driver: &'a Driver, volume: VolumeId) -> Result<Paths<'a>, DriverError> {
-        let Answer::Rows(rows) = driver.service().read(namespace::row_of_path_policies(volume)).await? else {
-            return Err(DriverError::Protocol);
-        };
-        let own = namespace::path_policies(&rows).map_err(|_| DriverError::Protocol)?;
+        let rows = driver.service().read(namespace::row_of_path_policies(volume)).await?.into_rows()?;
+        let own = namespace::path_policies(&rows)?;
         Ok(Paths { driver, volume, own, resolved: BTreeMap::new() })
     }
 
@@ -109,9 +107,7 @@ impl Driver {
         if !self.can_query_snapshots(volume) {
             return Ok(Vec::new());
         }
-        match self.service().read(Query::Snapshots(SnapshotQuery::DeletedPaths(volume))).await? {
-            Answer::Snapshots(SnapshotAnswer::DeletedPaths(paths)) => Ok(paths),
-            _ => Err(DriverError::Protocol),
-        }
+        let query = Query::Snapshots(SnapshotQuery::DeletedPaths(volume));
+        Ok(self.service().read(query).await?.into_deleted_paths()?)
     }
 }

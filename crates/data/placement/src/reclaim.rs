@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use meta_client::{CallError, MetaService, VolumeWatch};
-use namespace::{Answer, Command, Envelope, ExtentRow, Query, Reply, dead_extents};
+use namespace::{Answer, AnswerError, Command, Envelope, ExtentRow, Query, Reply, RowsError, dead_extents};
 use store::{DeleteError, DiskId};
 use tokio::sync::Mutex;
 use types::{Errno, ExtentId, GroupId, VolumeId};
@@ -51,8 +51,11 @@ pub enum ReclaimError {
     #[error("the metadata service refused to delete the rows of dead extents: {0}")]
     Refused(Errno),
     /// The type of the metadata service's answer is not that of the request.
-    #[error("unexpected response from the metadata service")]
-    Protocol,
+    #[error(transparent)]
+    Answer(#[from] AnswerError),
+    /// A row in the answer is corrupt.
+    #[error(transparent)]
+    Rows(#[from] RowsError),
 }
 
 /// Reclaims the space of dead extents, volume by volume.
@@ -213,7 +216,7 @@ impl Reclaim {
             let ids = dead_extents::listed(&self.rows(dead_extents::list(volume, Some(after), BATCH)).await?);
             if let Some(&after) = ids.last() {
                 let rows = self.rows(dead_extents::rows_of(&ids)).await?;
-                let dead = dead_extents::decode(&rows).map_err(|_| ReclaimError::Protocol)?;
+                let dead = dead_extents::decode(&rows)?;
                 let short_batches = short_batches + u32::from(ids.len() < BATCH as usize);
                 if !dead.is_empty() {
                     cursors.extend(
@@ -235,7 +238,7 @@ impl Reclaim {
             Answer::Extents(rows) => rows,
             // The volume was deleted meanwhile.
             Answer::Failed(Errno::ENOENT | Errno::ESTALE) => Vec::new(),
-            _ => return Err(ReclaimError::Protocol),
+            other => return Err(other.unexpected("a query for dead extents").into()),
         };
         let last = dead.get(BATCH as usize - 1);
         cursors.extend(last.map(|last| (volume, Cursor { after: last.id, short_batches: 0 })));
@@ -243,17 +246,14 @@ impl Reclaim {
     }
 
     async fn rows(&self, query: Query) -> Result<Vec<(Vec<u8>, Vec<u8>)>, ReclaimError> {
-        match self.service.read(query).await? {
-            Answer::Rows(rows) => Ok(rows),
-            _ => Err(ReclaimError::Protocol),
-        }
+        Ok(self.service.read(query).await?.into_rows()?)
     }
 
     async fn drop_rows(&self, ids: Vec<ExtentId>) -> Result<(), ReclaimError> {
         match self.service.call(Envelope { slot: None, command: Command::DropExtents { ids } }).await? {
             Reply::Done => Ok(()),
             Reply::Failed(errno) => Err(ReclaimError::Refused(errno)),
-            _ => Err(ReclaimError::Protocol),
+            other => Err(other.unexpected("a request to drop extents").into()),
         }
     }
 }

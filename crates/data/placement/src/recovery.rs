@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use namespace::{ExtentRow, PlacementAnswer, PlacementQuery, SlotState};
+use namespace::{ExtentRow, PlacementQuery, SlotState};
 use status::admin::JobState;
 use store::DiskId;
 use types::{ByteSize, Feature, GroupId, VolumeId};
@@ -191,9 +191,7 @@ async fn each_extent_in<F: Future<Output = Result<(), SweepError>>>(
         let mut after = None;
         loop {
             let query = PlacementQuery::Extents { volume: volume.id, after, look: LOOK };
-            let PlacementAnswer::Extents { mut rows, next } = driver.ask(query).await? else {
-                return Err(DriverError::Protocol.into());
-            };
+            let (mut rows, next) = driver.ask(query).await?.into_extents().map_err(DriverError::from)?;
             rows.retain(|row| groups.contains(&row.group));
             visit(rows).await?;
             // The rows are read on this thread.

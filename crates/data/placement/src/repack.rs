@@ -25,8 +25,7 @@ use extents::Group;
 use futures_util::future::join_all;
 use meta_client::VolumeWatch;
 use namespace::{
-    Answer, Candidate, Carrier, ExtentRow, FILL_PARTS, PackingChange, PlacementAnswer, PlacementChange,
-    PlacementQuery, Query, Waste,
+    Candidate, Carrier, ExtentRow, FILL_PARTS, PackingChange, PlacementChange, PlacementQuery, Query, Waste,
 };
 use types::{EXTENT_MAX, ExtentId, Feature, SessionId, VolumeId};
 
@@ -233,10 +232,7 @@ impl Step<'_> {
 
     async fn ask(&self, look: u32) -> Result<Waste, DriverError> {
         let query = PlacementQuery::Waste { volume: self.volume, cursor: self.progress.cursor.clone(), look };
-        match self.driver.ask(query).await? {
-            PlacementAnswer::Waste(waste) => Ok(waste),
-            _ => Err(DriverError::Protocol),
-        }
+        Ok(self.driver.ask(query).await?.into_waste()?)
     }
 
     async fn change(&self, change: PackingChange) -> Result<(), DriverError> {
@@ -350,10 +346,7 @@ impl Step<'_> {
     /// Draws a session, and has the sweep look for what the previous one has left behind.
     async fn begin(&mut self) -> Result<SessionId, DriverError> {
         let (volume, previous) = (self.volume, self.ask(0).await?.unsettled);
-        let Answer::NextSession(session) = self.driver.service().read(Query::NextSession { volume }).await?
-        else {
-            return Err(DriverError::Protocol);
-        };
+        let session = self.driver.service().read(Query::NextSession { volume }).await?.into_next_session()?;
         self.driver.hints().repacked.insert(volume);
         self.change(PackingChange::Begin(session)).await?;
         if let Some(first) = previous {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use extents::BadCopy;
 use meta_client::{CallError, MetaService};
-use namespace::{Answer, ExtentRow, Query};
+use namespace::{AnswerError, ExtentRow, Query};
 use store::{Fetch, FetchError, FragmentStore, PutError, ReadError, Recode};
 use types::{Epoch, FragmentId, FragmentKind};
 
@@ -22,8 +22,8 @@ pub enum RepairError {
     #[error("cannot write the new copy to the disk")]
     Put(#[from] PutError),
     /// The type of the metadata service's answer is not that of the request.
-    #[error("unexpected response from the metadata service")]
-    Protocol,
+    #[error(transparent)]
+    Answer(#[from] AnswerError),
 }
 
 /// The result of a repair.
@@ -144,9 +144,7 @@ impl Repair {
     /// The extent's row, if it is alive and still at this location.
     async fn current(&self, row: &ExtentRow) -> Result<Option<ExtentRow>, RepairError> {
         let is_same = |now: &ExtentRow| ExtentRow { codec: row.codec, blob: row.blob, ..*now } == *row;
-        match self.service.read(Query::ExtentRows { ids: vec![row.id] }).await? {
-            Answer::Extents(rows) => Ok(rows.into_iter().find(is_same)),
-            _ => Err(RepairError::Protocol),
-        }
+        let rows = self.service.read(Query::ExtentRows { ids: vec![row.id] }).await?.into_extents()?;
+        Ok(rows.into_iter().find(is_same))
     }
 }

@@ -19,6 +19,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use meta_client::{CallError, MetaService};
+use namespace::AnswerError;
 use store::DiskId;
 use tokio::time::timeout;
 
@@ -44,8 +45,8 @@ pub enum ScrubError {
     #[error(transparent)]
     Ask(#[from] CallError),
     /// The type of the metadata service's answer is not that of the query.
-    #[error("unexpected response from the metadata service")]
-    Protocol,
+    #[error(transparent)]
+    Answer(#[from] AnswerError),
 }
 
 /// The result of a step.

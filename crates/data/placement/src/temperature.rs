@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use heat::Temperature;
-use namespace::{ExtentRow, PlacementAnswer, PlacementQuery};
+use namespace::{ExtentRow, PlacementQuery};
 use status::bucket::HeatPage;
 use types::{ExtentId, VolumeId};
 
@@ -43,11 +43,8 @@ pub(crate) async fn page(
     volume: VolumeId,
     after: Option<ExtentId>,
 ) -> Result<HeatPage, DriverError> {
-    let PlacementAnswer::Extents { rows, next } =
-        driver.ask(PlacementQuery::Extents { volume, after, look: LOOK }).await?
-    else {
-        return Err(DriverError::Protocol);
-    };
+    let (rows, next) =
+        driver.ask(PlacementQuery::Extents { volume, after, look: LOOK }).await?.into_extents()?;
     let mut page = HeatPage { next: next.map(ExtentId::to_bytes), ..HeatPage::default() };
     for (row, temperature) in of(driver, rows).await {
         let sum = match temperature {

@@ -12,8 +12,8 @@ use std::time::Duration;
 use meta_client::{CallError, MetaService, OpenSessionError, Session, SessionError, SharedSession};
 use namespace::limits::UNPINNED_MAX;
 use namespace::{
-    Answer, Command, GATEWAY_INCARNATION, LeaseAction, LeaseRequest, OpenSession, Query, Reply, RowsError,
-    SessionInfo, SessionKind, open_sessions, sessions_of,
+    Answer, AnswerError, Command, GATEWAY_INCARNATION, LeaseAction, LeaseRequest, OpenSession, Query, Reply,
+    RowsError, SessionInfo, SessionKind, open_sessions, sessions_of,
 };
 use shared_mount::SharedMount;
 use tokio::time::Instant;
@@ -44,8 +44,8 @@ pub enum ExportError {
     #[error("the metadata service refused the gateway's session: {0}")]
     Refused(Errno),
     /// Its response does not fit the request.
-    #[error("unexpected response from the metadata service")]
-    Protocol,
+    #[error(transparent)]
+    Answer(#[from] AnswerError),
 }
 
 /// The session that holds a gateway's locks.
@@ -124,15 +124,12 @@ async fn set_kind(session: &Session, kind: SessionKind) -> Result<(), ExportErro
     match session.call(Command::SetSessionKind(kind)).await? {
         Reply::Done => Ok(()),
         Reply::Failed(errno) => Err(ExportError::Refused(errno)),
-        _ => Err(ExportError::Protocol),
+        other => Err(other.unexpected("a request to set the kind of a session").into()),
     }
 }
 
 pub(crate) async fn rows(session: &Session, query: Query) -> Result<Vec<(Vec<u8>, Vec<u8>)>, ExportError> {
-    match session.read(query).await? {
-        Answer::Rows(rows) => Ok(rows),
-        _ => Err(ExportError::Protocol),
-    }
+    Ok(session.read(query).await?.into_rows()?)
 }
 
 /// The removed files that a session keeps.
@@ -142,7 +139,7 @@ async fn orphans(session: &Session) -> Result<Vec<Ino>, ExportError> {
         let after = all.last().copied().unwrap_or(Ino(0));
         let query =
             Query::Pinned { volume: info.volume, session: info.session, after, max: UNPINNED_MAX as u32 };
-        let Answer::Inodes(page) = session.read(query).await? else { return Err(ExportError::Protocol) };
+        let page = session.read(query).await?.into_inodes()?;
         all.extend_from_slice(&page);
         if page.len() < UNPINNED_MAX {
             return Ok(all);

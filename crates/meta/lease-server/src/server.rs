@@ -77,10 +77,7 @@ impl Common {
     }
 
     pub(crate) async fn rows(&self, query: Query) -> Result<Vec<(Vec<u8>, Vec<u8>)>, CallError> {
-        match self.service.read(query).await? {
-            Answer::Rows(rows) => Ok(rows),
-            other => Err(CallError::Stopped(format!("unexpected response to a query for rows: {other:?}"))),
-        }
+        self.service.read(query).await?.into_rows().map_err(CallError::of_answer)
     }
 }
 

@@ -459,15 +459,8 @@ fn look<T>(view: View<'_>, found: Result<T, RowsError>) -> Result<Look<T>, Sessi
 /// The timestamp up to which the service has applied changes.
 async fn applied_time(session: &Session) -> Result<Nanos, SessionError> {
     let (query, parse) = namespace::lookup_time(session.info().volume);
-    match session.read(query).await? {
-        Answer::Rows(rows) => Ok(parse(&rows).map_err(|error| CallError::Stopped(error.to_string()))?),
-        other => Err(wrong_answer(&other)),
-    }
-}
-
-fn wrong_answer(answer: &Answer) -> SessionError {
-    let what = std::mem::discriminant(answer);
-    CallError::Stopped(format!("unexpected response from the metadata service: {what:?}")).into()
+    let rows = session.read(query).await?.into_rows().map_err(CallError::of_answer)?;
+    Ok(parse(&rows).map_err(|error| CallError::Stopped(error.to_string()))?)
 }
 
 #[cfg(test)]

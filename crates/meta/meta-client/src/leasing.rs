@@ -25,8 +25,8 @@ use std::time::Duration;
 
 use leases::{Acquisition, Holdings};
 use namespace::{
-    Answer, Downgrade, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest, LeaseResponse, Mark, Query,
-    WHOLE_VOLUME,
+    Answer, AnswerError, Downgrade, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest, LeaseResponse,
+    Mark, Query, WHOLE_VOLUME,
 };
 use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
@@ -459,7 +459,7 @@ impl Leases {
         }
         match self.ask(0, LeaseAction::Read { query, is_leased }).await? {
             LeaseResponse::Answer(answer) => Ok(answer),
-            other => Err(CallError::Stopped(format!("unexpected response to a query: {other:?}")).into()),
+            other => Err(CallError::of_answer(AnswerError::mismatch("a query under a lease", &other)).into()),
         }
     }
 

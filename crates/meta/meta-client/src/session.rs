@@ -19,7 +19,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clock::SystemClock;
-use namespace::{Answer, Command, Envelope, LeaseRequest, LeaseResponse, Query, Reply, SessionInfo, SlotRef};
+use namespace::{
+    Answer, AnswerError, Command, Envelope, LeaseRequest, LeaseResponse, Query, Reply, SessionInfo, SlotRef,
+};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use types::{Errno, VolumeId};
@@ -69,8 +71,8 @@ pub enum OpenSessionError {
     #[error("the metadata service refused the session: {0}")]
     Refused(Errno),
     /// The service's response does not match the request.
-    #[error("unexpected response from the metadata service")]
-    Protocol,
+    #[error(transparent)]
+    Answer(#[from] AnswerError),
     /// The call to the service failed.
     #[error(transparent)]
     Call(#[from] CallError),
@@ -158,7 +160,7 @@ impl Session {
             let session = match until_answered(&clock, || false, ask).await? {
                 Answer::NextSession(session) => session,
                 Answer::Failed(Errno::ENOENT) => return Err(OpenSessionError::NoVolume(volume)),
-                _ => return Err(OpenSessionError::Protocol),
+                other => return Err(other.unexpected("a query for the next session").into()),
             };
             let command = match is_shared {
                 false if adopts => Command::OpenAdopting { volume, node, incarnation, session, nonce },
@@ -189,7 +191,7 @@ impl Session {
                     }
                 }
                 Reply::Failed(errno) => return Err(OpenSessionError::Refused(errno)),
-                _ => return Err(OpenSessionError::Protocol),
+                other => return Err(other.unexpected("a request to open a session").into()),
             }
         }
         Err(OpenSessionError::Refused(Errno::EAGAIN))

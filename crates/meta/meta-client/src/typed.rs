@@ -3,8 +3,9 @@
 use std::future::Future;
 use std::pin::Pin;
 
-use namespace::{Answer, DiskRow, ExtentRow, GroupRow, LockInfo, Query, QuotaInfo, SessionInfo, VolumeInfo};
-use types::Errno;
+use namespace::{
+    AnswerError, DiskRow, ExtentRow, GroupRow, LockInfo, Query, QuotaInfo, SessionInfo, VolumeInfo,
+};
 
 use crate::{CallError, MetaService};
 
@@ -17,43 +18,26 @@ pub enum QueryError {
     /// The service did not answer.
     #[error(transparent)]
     Call(#[from] CallError),
-    /// The service answered with an error, such as `ENOENT` for a volume that does not exist.
-    #[error("the metadata service answered with {0}")]
-    Failed(Errno),
-    /// The type of the answer is not that of the query.
-    #[error(
-        "the metadata service answered with {found} instead of {expected}; \
-         compare the versions in `holdfast status`, or report a bug"
-    )]
-    Protocol {
-        /// The variant of [`Answer`] that the caller expected.
-        expected: &'static str,
-        /// The variant that arrived, without its content, which may be file data.
-        found: String,
-    },
+    /// The query failed, or the answer is not its result.
+    #[error(transparent)]
+    Answer(#[from] AnswerError),
 }
 
-fn mismatch(expected: &'static str, answer: &Answer) -> QueryError {
-    if let Answer::Failed(errno) = answer {
-        return QueryError::Failed(*errno);
+impl CallError {
+    /// Treats a wrong answer as a failure of the service.
+    pub fn of_answer(error: AnswerError) -> CallError {
+        CallError::Stopped(error.to_string())
     }
-    let found = format!("{answer:?}").chars().take_while(char::is_ascii_alphanumeric).collect();
-    QueryError::Protocol { expected, found }
 }
 
 macro_rules! typed_queries {
-    ($($method:ident: $variant:ident($result:ty),)*) => {
+    ($($method:ident: $accessor:ident($result:ty),)*) => {
         impl dyn MetaService {
             $(
-                #[doc = concat!("Runs a query whose answer is [`Answer::", stringify!($variant), "`].")]
+                #[doc = concat!("Runs a query, and applies [`namespace::Answer::", stringify!($accessor), "`].")]
                 pub fn $method(&self, query: Query) -> QueryFuture<$result> {
                     let answer = self.read(query);
-                    Box::pin(async move {
-                        match answer.await? {
-                            Answer::$variant(result) => Ok(result),
-                            other => Err(mismatch(stringify!($variant), &other)),
-                        }
-                    })
+                    Box::pin(async move { Ok(answer.await?.$accessor()?) })
                 }
             )*
         }
@@ -63,23 +47,21 @@ macro_rules! typed_queries {
 type RawRows = Vec<(Vec<u8>, Vec<u8>)>;
 
 typed_queries! {
-    read_disks: Disks(Vec<DiskRow>),
-    read_extents: Extents(Vec<ExtentRow>),
-    read_groups: Groups(Vec<GroupRow>),
-    read_locks: Locks(Vec<LockInfo>),
-    read_quotas: Quotas(Vec<QuotaInfo>),
-    read_rows: Rows(RawRows),
-    read_sessions: Sessions(Vec<SessionInfo>),
-    read_volume: Volume(VolumeInfo),
-    read_volumes: Volumes(Vec<VolumeInfo>),
+    read_disks: into_disks(Vec<DiskRow>),
+    read_extents: into_extents(Vec<ExtentRow>),
+    read_groups: into_groups(Vec<GroupRow>),
+    read_locks: into_locks(Vec<LockInfo>),
+    read_quotas: into_quotas(Vec<QuotaInfo>),
+    read_rows: into_rows(RawRows),
+    read_sessions: into_sessions(Vec<SessionInfo>),
+    read_volume: into_volume(VolumeInfo),
+    read_volumes: into_volumes(Vec<VolumeInfo>),
 }
 
 #[cfg(test)]
 mod tests {
     use namespace::Query;
-    use types::Errno;
 
-    use super::QueryError;
     use crate::MetaService;
     use crate::memory::MemoryService;
 
@@ -90,8 +72,9 @@ mod tests {
         let service: &dyn MetaService = &memory;
         assert_eq!(service.read_volume(Query::Volume { volume }).await.map(|info| info.id), Ok(volume));
         let missing = service.read_volume(Query::VolumeByName { name: b"w".to_vec() }).await;
-        assert_eq!(missing, Err(QueryError::Failed(Errno::ENOENT)));
-        let mismatch = QueryError::Protocol { expected: "Disks", found: "Volumes".to_owned() };
-        assert_eq!(service.read_disks(Query::Volumes).await, Err(mismatch));
+        let failed = "the metadata service answered a query for a volume with ENOENT";
+        assert_eq!(missing.expect_err("no such volume").to_string(), failed);
+        let mismatch = service.read_disks(Query::Volumes).await.expect_err("no disks").to_string();
+        assert!(mismatch.contains("answered a query for disks with Volumes; compare"), "{mismatch}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use namespace::{Answer, ChangeMark, PlacementAnswer, PlacementQuery, Query, VolumeChanges, VolumeInfo};
+use namespace::{AnswerError, ChangeMark, PlacementQuery, Query, VolumeChanges, VolumeInfo};
 use types::VolumeId;
 
 use crate::{CallError, MetaService};
@@ -25,12 +25,9 @@ impl VolumeWatch {
         service: &dyn MetaService,
     ) -> Result<Vec<(VolumeId, Option<VolumeInfo>)>, CallError> {
         let query = Query::Placement(PlacementQuery::ChangedVolumes { since: self.marks.clone() });
-        let Answer::Placement(PlacementAnswer::ChangedVolumes(partitions)) = service.read(query).await?
-        else {
-            return Err(unexpected());
-        };
+        let partitions = service.read(query).await?.into_changed_volumes().map_err(refused)?;
         if self.marks.is_empty() || partitions.iter().any(|changes| changes.volumes.is_none()) {
-            let Answer::Volumes(all) = service.read(Query::Volumes).await? else { return Err(unexpected()) };
+            let all = service.read(Query::Volumes).await?.into_volumes().map_err(refused)?;
             self.marks = partitions.iter().map(|changes| changes.mark).collect();
             self.pending.extend(std::mem::take(&mut self.existing).into_iter().map(|id| (id, None)));
             all.into_iter().for_each(|volume| self.note(volume.id, Some(volume)));
@@ -59,8 +56,8 @@ impl VolumeWatch {
     }
 }
 
-fn unexpected() -> CallError {
-    CallError::Refused("unexpected response to a query for volumes".into())
+fn refused(error: AnswerError) -> CallError {
+    CallError::Refused(error.to_string())
 }
 
 #[cfg(test)]

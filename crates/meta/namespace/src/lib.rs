@@ -48,7 +48,7 @@
 //! | `level`, `placement` | the feature level; closed groups, slot moves, relocation of extents and the placement driver's records |
 //! | `journal` | commands that an exclusive mount runs locally, on both the client and the service |
 //! | `follow` | what a command that the service has run did to the directory that a shared mount caches |
-//! | `query`, `cluster_rows`, `answer`, `bounds`, `limits`, `files` | reads; limits of queries; limits of files and names; which files use which extents |
+//! | `query`, `cluster_rows`, `answer`, `typed`, `bounds`, `limits`, `files` | reads; typed access to their answers; limits of queries; limits of files and names; which files use which extents |
 //! | `old_clients` | answers without the volume options that releases before 0.3 cannot decode |
 //! | `inventory` | all names, inodes and quotas of a volume, for the export |
 //! | `rows`, `row`, `keys`, `merged`, `memory` | the row store interface; row formats and keys; changes layered over stored rows; a store for tests |
@@ -139,6 +139,7 @@ mod time;
 mod truncate;
 pub mod two_way;
 mod tx;
+mod typed;
 mod volume_key;
 mod wanted;
 pub mod wire;
@@ -265,6 +266,7 @@ pub use snapshots::{
 pub use stalled::{BufferedWrites, FoundMark, Mark};
 pub use targets::{TargetName, Targets};
 pub use time::{is_far_ahead, next_time};
+pub use typed::AnswerError;
 pub use types::FEATURE_LEVEL;
 pub use volume_key::{
     EarlierKey, KeyChange, has_room_for_key, lookup_keeps_keys, lookup_keys, reads_earlier_keys, row_of_key,

@@ -1,8 +1,7 @@
 //! Errors, which also cross the link.
 
-use std::fmt::Debug;
-
 use meta_client::CallError;
+use namespace::AnswerError;
 use namespace::wire::{DecodeError, Reader, Wire, wire_enum};
 
 /// The most characters of a peer's text that are shown.
@@ -67,12 +66,14 @@ impl Error {
         Error::unavailable("the transfer was interrupted; the next round resumes it")
     }
 
-    pub(crate) fn unexpected(response: impl Debug) -> Error {
-        Error::unavailable(format!("unexpected response from the metadata service: {response:?}"))
-    }
-
     pub(crate) fn wrong_response() -> Error {
         Error::malformed("the peer's response does not match the request")
+    }
+}
+
+impl From<AnswerError> for Error {
+    fn from(error: AnswerError) -> Error {
+        Error::unavailable(error)
     }
 }
 

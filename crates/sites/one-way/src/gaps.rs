@@ -19,7 +19,7 @@ use futures_util::{StreamExt, stream};
 use meta_client::MetaService;
 use namespace::replication::{GAPS_MAX, Gap, Record, ReplicationAnswer, ReplicationQuery, Role, Source};
 use namespace::wire::{DecodeError, Reader, Wire};
-use namespace::{Answer, Query, VolumeInfo};
+use namespace::{Answer, AnswerError, Query, VolumeInfo};
 use types::{Feature, Ino, VolumeId};
 
 use crate::error::text;
@@ -90,7 +90,7 @@ async fn list(
 ) -> Result<(Vec<Gap>, Option<Position>), Error> {
     match group::ask(service, ReplicationQuery::Gaps { volume, from, max: max as u32 }).await? {
         ReplicationAnswer::Gaps(gaps, next) => Ok((gaps, next)),
-        other => Err(Error::unexpected(other)),
+        other => Err(AnswerError::mismatch("a query for gaps", &other).into()),
     }
 }
 

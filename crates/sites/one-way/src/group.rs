@@ -7,7 +7,7 @@ use meta_client::MetaService;
 use namespace::replication::{
     Action, Member, Page, Replication, ReplicationAnswer, ReplicationChange, ReplicationQuery,
 };
-use namespace::{Answer, Command, Envelope, Reply, SNAPSHOTS_MAX, SnapshotAnswer};
+use namespace::{Answer, AnswerError, Command, Envelope, Reply, SNAPSHOTS_MAX, SnapshotAnswer};
 use types::{Errno, VolumeId};
 
 use crate::{Error, ErrorKind};
@@ -40,7 +40,7 @@ impl Group {
             ReplicationAnswer::State(state, members) => {
                 Ok(Group { name: name.into(), state: *state, members })
             }
-            other => Err(Error::unexpected(other)),
+            other => Err(AnswerError::mismatch("a query for a replication", &other).into()),
         }
     }
 
@@ -91,7 +91,7 @@ pub(crate) async fn ask(
     match service.read(query.into()).await? {
         Answer::Snapshots(SnapshotAnswer::Replication(answer)) => Ok(answer),
         Answer::Failed(errno) => Err(explain(errno)),
-        other => Err(Error::unexpected(other)),
+        other => Err(other.unexpected("a query for a replication").into()),
     }
 }
 
@@ -99,7 +99,7 @@ pub(crate) async fn ask(
 pub(crate) async fn export(service: &dyn MetaService, query: ReplicationQuery) -> Result<Page, Error> {
     match ask(service, query).await? {
         ReplicationAnswer::Page(page) => Ok(page),
-        other => Err(Error::unexpected(other)),
+        other => Err(AnswerError::mismatch("a query for an export", &other).into()),
     }
 }
 

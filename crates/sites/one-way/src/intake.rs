@@ -13,9 +13,7 @@ use std::time::Duration;
 use extents::{CurrentRow, Extents, SealError, margin_of};
 use futures_util::future::{Either, ready, select};
 use futures_util::{StreamExt, stream};
-use namespace::{
-    Answer, Command, Envelope, ExtentRow, FINGERPRINTS_MAX, Fingerprint, PolicyChange, SessionInfo,
-};
+use namespace::{Command, Envelope, ExtentRow, FINGERPRINTS_MAX, Fingerprint, PolicyChange, SessionInfo};
 use types::{BLOCK, EXTENT_MAX, ExtentId, Feature, PathPolicy};
 
 pub use self::paths::Paths;
@@ -96,10 +94,8 @@ impl Intake {
             return Ok(BTreeMap::new());
         }
         let query = namespace::rows_of_fingerprints(self.session.volume, fingerprints.iter());
-        let known: Vec<_> = match self.site.service.read(query).await? {
-            Answer::Rows(rows) => namespace::fingerprinted(&rows).collect(),
-            other => return Err(Error::unexpected(other)),
-        };
+        let rows = self.site.service.read(query).await?.into_rows()?;
+        let known: Vec<_> = namespace::fingerprinted(&rows).collect();
         let reads: Vec<_> = known.into_iter().map(|(fingerprint, id)| self.intact(fingerprint, id)).collect();
         Ok(stream::iter(reads).buffered(EXTENTS_AT_ONCE).filter_map(ready).collect().await)
     }

@@ -137,7 +137,7 @@ impl Replicator {
                 let (recent, moves, has_all_names) = Default::default();
                 Ok(Writer { intake, recent, moves, has_all_names })
             }
-            other => Err(Error::unexpected(other)),
+            other => Err(other.unexpected("a request to open a session").into()),
         }
     }
 

@@ -2,7 +2,9 @@
 //!
 //! Mounts of a two-way volume log nothing, so such intents date from before the replication or from its first second.
 
-use namespace::{Answer, Attr, LeaseAction, LeaseRequest, LeaseResponse, Query, ReplayPlan, Reply};
+use namespace::{
+    Answer, AnswerError, Attr, LeaseAction, LeaseRequest, LeaseResponse, Query, ReplayPlan, Reply,
+};
 use types::{Errno, Ino};
 
 use crate::algorithm::{Error, Metadata};
@@ -60,10 +62,7 @@ impl Local {
     }
 
     async fn rows(&self, query: Query) -> Result<Vec<(Vec<u8>, Vec<u8>)>, Error> {
-        match self.read(query).await? {
-            Answer::Rows(rows) => Ok(rows),
-            other => Err(unavailable(format!("unexpected answer to a query for rows: {other:?}"))),
-        }
+        self.read(query).await?.into_rows().map_err(unavailable)
     }
 }
 
@@ -77,6 +76,7 @@ async fn read_blocked(writer: &Writer, ino: Ino) -> Result<Option<(Attr, Vec<u8>
         LeaseResponse::Answer(Answer::Inline { attr, bytes }) => Ok(Some((attr, bytes))),
         LeaseResponse::Answer(Answer::Map { attr, prefix, .. }) => Ok(Some((attr, prefix))),
         LeaseResponse::Answer(Answer::Failed(Errno::ESTALE)) => Ok(None),
-        other => Err(unavailable(format!("unexpected answer to a query for a map: {other:?}"))),
+        LeaseResponse::Answer(other) => Err(unavailable(other.unexpected("a query for a map"))),
+        other => Err(unavailable(AnswerError::mismatch("a query for a map", &other))),
     }
 }

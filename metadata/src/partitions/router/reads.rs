@@ -159,7 +159,7 @@ impl Router {
                     .into_iter()
                     .map(|one| VolumeChanges { mark: translate(one.mark), ..one })
                     .collect()),
-                Ok(other) => Err(unexpected(&other)),
+                Ok(other) => Err(unexpected(other.unexpected("a query for changed volumes"))),
                 Err(_) if !self.routes.is_up(partition) => Ok(Vec::new()),
                 Err(error) => Err(error),
             }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use meta_client::CallError;
 use namespace::{
-    Answer, ChangeMark, PARTITIONS_MAX, PlacementAnswer, PlacementQuery, Query, VolumeChanges, VolumeInfo,
+    Answer, AnswerError, ChangeMark, PARTITIONS_MAX, PlacementQuery, Query, VolumeChanges, VolumeInfo,
 };
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -146,25 +146,23 @@ impl Source {
     }
 
     async fn read_changes(&self, cached: &Mutex<Cached>) -> Result<(), Unread> {
-        let unexpected = || self.servers.unread("unexpected response to a query for volumes");
+        let unexpected = |error: AnswerError| self.servers.unread(error);
         let (since, index) = {
             let cached = cached.lock();
             (Vec::from_iter(cached.mark), cached.index)
         };
         let query = Query::Placement(PlacementQuery::ChangedVolumes { since });
         let Indexed { index, value } = self.peek(Need { index, ..Need::LED }, &query).await?;
-        let Answer::Placement(PlacementAnswer::ChangedVolumes(mut changes)) = value else {
-            return Err(unexpected());
-        };
-        let VolumeChanges { mark, volumes } = changes.pop().ok_or_else(unexpected)?;
+        let changes = value.into_changed_volumes().map_err(unexpected)?.pop();
+        let VolumeChanges { mark, volumes } =
+            changes.ok_or_else(|| self.servers.unread("it did not report its changed volumes"))?;
         let (is_whole, volumes) = match volumes {
             Some(changed) => (false, changed),
-            None => match self.peek(Need { index, ..Need::LED }, &Query::Volumes).await?.value {
-                Answer::Volumes(all) => {
-                    (true, all.into_iter().map(|volume| (volume.id, Some(volume))).collect())
-                }
-                _ => return Err(unexpected()),
-            },
+            None => {
+                let answer = self.peek(Need { index, ..Need::LED }, &Query::Volumes).await?.value;
+                let all = answer.into_volumes().map_err(unexpected)?;
+                (true, all.into_iter().map(|volume| (volume.id, Some(volume))).collect())
+            }
         };
         let mut cached = cached.lock();
         if is_whole {

@@ -68,10 +68,8 @@ impl Unified {
     }
 
     async fn follow(&self, partition: u8, counters: BucketCounters) -> Result<(), CallError> {
-        match self.send(partition, BucketChange::Follow { counters }).await? {
-            Reply::Done => Ok(()),
-            other => Err(unexpected(&other)),
-        }
+        let reply = self.send(partition, BucketChange::Follow { counters }).await?;
+        reply.ensure_done("a change of the bucket's counters").map_err(unexpected)
     }
 
     /// Waits until the local replica of a partition shows the effect of a command.

@@ -40,10 +40,7 @@ impl Unified {
     /// Its dead objects say which roots may really name them.
     async fn rows_in(&self, partition: u8, query: Query) -> Result<Vec<Row>, CallError> {
         let has_objects = query.volume().is_none();
-        let mut rows = match self.read_in(partition, query).await? {
-            Answer::Rows(rows) => rows,
-            other => return Err(unexpected(&other)),
-        };
+        let mut rows = self.read_in(partition, query).await?.into_rows().map_err(unexpected)?;
         if partition > 0
             && has_objects
             && let Some(stale) = self.stale_cuts(partition).await?

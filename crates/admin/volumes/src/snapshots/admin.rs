@@ -133,7 +133,7 @@ impl SnapshotAdmin<'_> {
                 "the volume is being rolled back; wait until that has finished",
             )),
             Answer::Failed(errno) => Err(refused("compare the snapshots", errno)),
-            other => Err(unexpected(other)),
+            other => Err(unexpected(other.unexpected("a query for changed files"))),
         }
     }
 }

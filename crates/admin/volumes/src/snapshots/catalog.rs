@@ -1,7 +1,7 @@
 //! Reads volumes and their snapshots.
 
 use meta_client::MetaService;
-use namespace::{Answer, Catalog, Query, SnapshotAnswer, SnapshotInfo, SnapshotQuery, VolumeInfo};
+use namespace::{Answer, Catalog, Query, SnapshotInfo, SnapshotQuery, VolumeInfo};
 use types::{Errno, VolumeId};
 use volume_api::{ErrorCode, Refusal};
 
@@ -25,9 +25,8 @@ impl Entry {
 
     pub(crate) async fn of(service: &dyn MetaService, volume: VolumeInfo) -> Done<Option<Entry>> {
         match service.read(Query::Snapshots(SnapshotQuery::Catalog(volume.id))).await.map_err(unavailable)? {
-            Answer::Snapshots(SnapshotAnswer::Catalog(catalog)) => Ok(Some(Entry { volume, catalog })),
             Answer::Failed(Errno::ENOENT) => Ok(None),
-            other => Err(unexpected(other)),
+            answer => Ok(Some(Entry { volume, catalog: answer.into_catalog().map_err(unexpected)? })),
         }
     }
 
@@ -116,8 +115,7 @@ fn is_point(name: &[u8], prefix: &str) -> bool {
 
 /// The volumes whose data may still be read, by name.
 pub(crate) async fn volumes(service: &dyn MetaService) -> Done<Vec<VolumeInfo>> {
-    match service.read(Query::Volumes).await.map_err(unavailable)? {
-        Answer::Volumes(volumes) => Ok(volumes.into_iter().filter(VolumeInfo::holds_data).collect()),
-        other => Err(unexpected(other)),
-    }
+    let volumes =
+        service.read(Query::Volumes).await.map_err(unavailable)?.into_volumes().map_err(unexpected)?;
+    Ok(volumes.into_iter().filter(VolumeInfo::holds_data).collect())
 }

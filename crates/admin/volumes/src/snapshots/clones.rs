@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use meta_client::MetaService;
-use namespace::replication::{ReplicationAnswer, ReplicationQuery};
-use namespace::{Answer, CLONE_DEPTH_MAX, Reply, SnapshotAnswer, SnapshotChange, SnapshotId};
+use namespace::replication::ReplicationQuery;
+use namespace::{CLONE_DEPTH_MAX, Reply, SnapshotChange, SnapshotId};
 use types::{ByteSize, Errno, VolumeId, VolumeLocality, VolumeOptions};
 use volume_api::{ErrorCode, Refusal};
 
@@ -131,10 +131,8 @@ fn on_node_of(source: &Entry, mut options: VolumeOptions) -> Done<VolumeOptions>
 
 /// The last complete snapshot of a replication secondary.
 async fn last_complete(service: &dyn MetaService, volume: VolumeId) -> Done<Option<SnapshotId>> {
-    match service.read(ReplicationQuery::LastComplete(volume).into()).await.map_err(unavailable)? {
-        Answer::Snapshots(SnapshotAnswer::Replication(ReplicationAnswer::LastComplete(id))) => Ok(id),
-        other => Err(unexpected(other)),
-    }
+    let answer = service.read(ReplicationQuery::LastComplete(volume).into()).await.map_err(unavailable)?;
+    answer.into_last_complete().map_err(unexpected)
 }
 
 fn exists(name: &str) -> Refusal {
@@ -166,7 +164,7 @@ async fn from_snapshot(
     {
         Ok(Reply::Volume(id)) => Ok(id),
         Ok(Reply::Unplaceable(why)) => Err(unplaceable(why, &options)),
-        Ok(other) => Err(unexpected(other)),
+        Ok(other) => Err(unexpected(other.unexpected("a request to clone a volume"))),
         Err(Errno::EEXIST) => Err(exists(name)),
         Err(Errno::EXDEV) => Err(Refusal::new(
             ErrorCode::Later,

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use meta_client::MetaService;
-use namespace::{Answer, HeldSpace, HeldTally, Query, SnapshotAnswer, SnapshotQuery};
+use namespace::{HeldSpace, HeldTally, Query, SnapshotQuery};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use types::VolumeId;
@@ -51,16 +51,13 @@ impl Measurement {
                 return Ok(None);
             }
             let query = Query::Snapshots(SnapshotQuery::Held { volume, cursor, look: LOOK as u32 });
-            match service.read(query).await.map_err(unavailable)? {
-                Answer::Snapshots(SnapshotAnswer::Held { references, next: following }) => {
-                    rows += if following.is_some() { LOOK } else { references.len() };
-                    for reference in references {
-                        under_limit.iter_mut().chain([&mut all]).for_each(|tally| tally.add(reference));
-                    }
-                    next = following;
-                }
-                other => return Err(unexpected(other)),
+            let answer = service.read(query).await.map_err(unavailable)?;
+            let (references, following) = answer.into_held().map_err(unexpected)?;
+            rows += if following.is_some() { LOOK } else { references.len() };
+            for reference in references {
+                under_limit.iter_mut().chain([&mut all]).for_each(|tally| tally.add(reference));
             }
+            next = following;
             tokio::task::yield_now().await;
         }
         let under_limit = under_limit.map(|tally| tally.finish().total);

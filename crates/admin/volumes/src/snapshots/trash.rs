@@ -50,7 +50,7 @@ pub(crate) async fn delete(service: &dyn MetaService, entry: &Entry, purge: bool
     }
     match result {
         Ok(Reply::Done | Reply::Gone) | Err(Errno::ENOENT) => Ok(()),
-        Ok(other) => Err(unexpected(other)),
+        Ok(other) => Err(unexpected(other.unexpected("a request to delete a volume"))),
         Err(Errno::EBUSY) if entry.catalog.is_rolling_back => Err(Refusal::new(
             ErrorCode::Later,
             format!("volume {} is being rolled back; wait until that has finished", entry.name()),

@@ -43,7 +43,7 @@ pub async fn prepare(
                 return Err(RestoreError::Invalid(format!("invalid volume name {name:?}")));
             }
             Reply::Failed(errno) => return Err(RestoreError::of_errno(errno)),
-            other => return Err(RestoreError::unexpected(other)),
+            other => return Err(other.unexpected("a request to begin a restore").into()),
         }
     }
     Ok(())
@@ -102,8 +102,7 @@ async fn replication(service: &dyn MetaService, id: u64) -> Result<Option<Group>
 /// The volume that a query asks for, unless it is deleted.
 async fn find(service: &dyn MetaService, query: Query) -> Result<Option<VolumeInfo>, RestoreError> {
     match service.read(query).await? {
-        Answer::Volume(volume) => Ok(Some(volume).filter(|volume| !volume.is_deleted())),
         Answer::Failed(Errno::ENOENT) => Ok(None),
-        other => Err(RestoreError::unexpected(other)),
+        answer => Ok(Some(answer.into_volume()?).filter(|volume| !volume.is_deleted())),
     }
 }

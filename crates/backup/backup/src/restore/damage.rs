@@ -33,7 +33,7 @@ pub(super) async fn list(site: &Site, volume: VolumeId, index: &Index) -> Result
                 (gaps, next)
             }
             Answer::Failed(errno) => return Err(RestoreError::of_errno(errno)),
-            other => return Err(RestoreError::unexpected(other)),
+            other => return Err(other.unexpected("a query for gaps").into()),
         };
         for ino in gaps.iter().map(|gap| gap.ino) {
             if last.replace(ino) != Some(ino) && !without_writes.contains(&ino) {

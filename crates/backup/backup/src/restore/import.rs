@@ -108,7 +108,7 @@ impl<'a> Importer<'a> {
         let attach = Action::Attach { volume: volume.id, node: site.node, incarnation: site.incarnation };
         let session = match command(site, group, attach).await? {
             Reply::Session(session) => session,
-            other => return Err(RestoreError::unexpected(other)),
+            other => return Err(other.unexpected("a request to open a session").into()),
         };
         let intake = Intake::new(site, session, site.extents(volume, Some(session)).await?);
         Ok(Importer {

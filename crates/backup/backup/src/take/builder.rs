@@ -146,7 +146,10 @@ impl<'a, 'r> Builder<'a, 'r> {
             }
             Record::OwnerQuota { owner, limits: None } => changes.remove(Key::owner_quota(owner)),
             Record::EncryptedIntent { .. } => {
-                return Err(row::unexpected("an intent that is still encrypted"));
+                return Err(Error::new(
+                    ErrorKind::Unavailable,
+                    "the export has an intent that is still encrypted; report a bug",
+                ));
             }
         }
         Ok(())

@@ -1,13 +1,12 @@
 //! The worker's state in the plan's row, and the commands that change it. The metadata service treats that state as opaque bytes.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use backup_format::{ManifestName, SeriesId};
 use meta_client::MetaService;
 use namespace::backup_plans::{Action, Member, Plan, PlanAnswer, PlanChange, PlanId, PlanQuery, Point};
 use namespace::replication::Page;
-use namespace::{Answer, Command, Envelope, Reply, SNAPSHOTS_MAX, SnapshotAnswer};
+use namespace::{Answer, AnswerError, Command, Envelope, Reply, SNAPSHOTS_MAX, SnapshotAnswer};
 use one_way::Site;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -192,14 +191,14 @@ pub(super) async fn read_note(service: &dyn MetaService, id: &PlanId) -> Result<
 pub(super) async fn export(service: &dyn MetaService, query: PlanQuery) -> Result<Page, Error> {
     match ask(service, query).await? {
         PlanAnswer::Page(page) => Ok(page),
-        other => Err(unexpected(other)),
+        other => Err(AnswerError::mismatch("a query for an export", &other).into()),
     }
 }
 
 async fn state(service: &dyn MetaService, id: &PlanId) -> Result<(Plan, Vec<Member>), Error> {
     match ask(service, PlanQuery::State(id.clone())).await? {
         PlanAnswer::State(plan, members) => Ok((*plan, members)),
-        other => Err(unexpected(other)),
+        other => Err(AnswerError::mismatch("a query for a backup plan", &other).into()),
     }
 }
 
@@ -207,7 +206,7 @@ async fn ask(service: &dyn MetaService, query: PlanQuery) -> Result<PlanAnswer, 
     match service.read(query.into()).await? {
         Answer::Snapshots(SnapshotAnswer::BackupPlan(answer)) => Ok(answer),
         Answer::Failed(errno) => Err(explain(errno)),
-        other => Err(unexpected(other)),
+        other => Err(other.unexpected("a query for a backup plan").into()),
     }
 }
 
@@ -225,10 +224,6 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<Option<T>, Error> {
 
 pub(super) fn fenced() -> Error {
     Error::new(ErrorKind::Fenced, "the plan was reset or changed, or another worker has taken it over")
-}
-
-pub(super) fn unexpected(response: impl Debug) -> Error {
-    Error::new(ErrorKind::Unavailable, format!("unexpected response from the metadata service: {response:?}"))
 }
 
 fn explain(errno: Errno) -> Error {

@@ -13,7 +13,7 @@ use super::row::{self, Row, Stage};
 use super::source::Source;
 use super::stock::Intact;
 use super::{Warning, Worker, checkpoints};
-use crate::Error;
+use crate::{Error, ErrorKind};
 
 /// The most missing backups that a manifest names.
 const MISSING_MAX: usize = 256;
@@ -172,10 +172,9 @@ impl Worker<'_> {
         if volume.options.paths.generation == 0 {
             return Ok(lines);
         }
-        let policies = match service.read(namespace::row_of_path_policies(volume.id)).await? {
-            Answer::Rows(rows) => namespace::path_policies(&rows).map_err(row::unexpected)?,
-            other => return Err(row::unexpected(other)),
-        };
+        let rows = service.read(namespace::row_of_path_policies(volume.id)).await?.into_rows()?;
+        let policies =
+            namespace::path_policies(&rows).map_err(|error| Error::new(ErrorKind::Unavailable, error))?;
         for (ino, policy) in policies {
             if let Answer::Bytes(path) = service.read(Query::Path { volume: volume.id, ino }).await? {
                 lines.push(format!("{}: {policy}", String::from_utf8_lossy(&path)));

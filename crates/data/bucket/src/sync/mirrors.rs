@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
-use namespace::{Answer, BucketChange, MapPosition, PlacementAnswer, PlacementQuery, Query};
+use namespace::{Answer, BucketChange, MapPosition, PlacementQuery, Query};
 use types::VolumeId;
 
-use super::{IDLE, MustNotWrite, RETRY, Shared, Task, Trouble, unexpected};
+use super::{IDLE, MustNotWrite, RETRY, Shared, Task, Trouble};
 use crate::feed::{Search, Sources};
 
 /// Rows per step of a search.
@@ -95,14 +95,8 @@ impl Shared {
                     if after.is_none() {
                         self.barrier().await?;
                     }
-                    let answer = self
-                        .parts
-                        .service
-                        .read(Query::Placement(PlacementQuery::Extents { volume, after, look: LOOK }))
-                        .await?;
-                    let Answer::Placement(PlacementAnswer::Extents { rows, next }) = answer else {
-                        return Err(unexpected(&answer));
-                    };
+                    let query = PlacementQuery::Extents { volume, after, look: LOOK };
+                    let (rows, next) = self.ask_placement(query).await?.into_extents()?;
                     let mut feed = self.feed();
                     rows.iter()
                         .filter(|row| row.blob.is_none())
@@ -136,10 +130,7 @@ impl Shared {
             }
         }
         let query = PlacementQuery::Uses { volume: clone, from, look: LOOK };
-        let answer = self.parts.service.read(Query::Placement(query)).await?;
-        let Answer::Placement(PlacementAnswer::Uses { uses, next }) = answer else {
-            return Err(unexpected(&answer));
-        };
+        let (uses, next) = self.ask_placement(query).await?.into_uses()?;
         let mut feed = self.feed();
         for row in uses.into_iter().map(|used| used.extent) {
             if row.blob.is_none() && feed.is_of_source(clone, row.id) {

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use namespace::{Answer, BucketChange, ObjectState, PlacementAnswer, PlacementQuery, Query};
+use namespace::{BucketChange, ObjectState, PlacementQuery};
 use object::ObjectError;
 use parking_lot::Mutex;
 use planted_bugs::Bug;
@@ -38,7 +38,7 @@ use self::orders::Orders;
 use self::record::Record;
 use self::refusal::{Failure, Refusal};
 use self::turns::{Context, Ledger, RESERVED, Turns};
-use super::{MustNotWrite, Shared, Task, Trouble, unexpected};
+use super::{MustNotWrite, Shared, Task, Trouble};
 use crate::objects::{self, ROOTS};
 use crate::owner::probe::{self, Liveness};
 use crate::owner::{CLAIM, Generations, OWNER, Registers};
@@ -100,16 +100,8 @@ impl Shared {
             .require(Feature::Bucket)
             .await
             .map_err(|error| Trouble::Passing(error.to_string()))?;
-        let restored = match self
-            .parts
-            .service
-            .read(Query::Placement(PlacementQuery::State))
-            .await
-            .map_err(Trouble::from)?
-        {
-            Answer::Placement(PlacementAnswer::State(state)) => state.restored,
-            other => return Err(unexpected(&other).into()),
-        };
+        let restored =
+            self.ask_placement(PlacementQuery::State).await?.into_state().map_err(Trouble::from)?.restored;
         let mut record: Record = self.parts.driver.record(record::KEY).unwrap_or_default();
         if !self.parts.writer.is_successor && record.has_series() && !record.owes_probe {
             // Before the first request, because the leader may change while the bucket is unreachable.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use namespace::{ExtentRow, PathPolicies, PlacementAnswer, PlacementQuery};
+use namespace::{ExtentRow, PathPolicies, PlacementQuery};
 use status::problem::Problem;
 use types::{BLOCK, ByteSize, ExtentId, PathSummary, Redundancy, VolumeId};
 
@@ -158,11 +158,8 @@ impl Driver {
         let (mut moves, mut seen, mut after) = (Moves::default(), 0, None);
         let end = self.elapsed() + READ_FOR;
         loop {
-            let PlacementAnswer::Extents { rows, next } =
-                self.ask(PlacementQuery::Extents { volume, after, look: LOOK }).await?
-            else {
-                return Err(DriverError::Protocol);
-            };
+            let (rows, next) =
+                self.ask(PlacementQuery::Extents { volume, after, look: LOOK }).await?.into_extents()?;
             for row in rows.iter().filter(|row| !row.is_offloaded()) {
                 let Some(has) = view.find_group(row.group).map(|group| group.redundancy()) else { continue };
                 // The meter counts no headers.

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::{
-    Answer, ExtentRow, MapPosition, PlacementAnswer, PlacementQuery, Query, Rows, RowsError, SnapshotAnswer,
-    SnapshotQuery, VolumeInfo, query,
+    ExtentRow, MapPosition, PlacementAnswer, PlacementQuery, Query, Rows, RowsError, SnapshotQuery,
+    VolumeInfo, query,
 };
 use status::admin::{CheckPage, FileFault};
 use status::damage::DamagedBackup;
@@ -34,30 +34,21 @@ pub struct Faults {
     elsewhere: BTreeMap<FragmentId, BTreeSet<u8>>,
 }
 
-fn unexpected() -> RowsError {
-    RowsError("unexpected result of a query".into())
-}
-
 fn ask(rows: &dyn Rows, question: PlacementQuery) -> Result<PlacementAnswer, RowsError> {
-    match query(rows, &Query::Placement(question))? {
-        Answer::Placement(answer) => Ok(answer),
-        _ => Err(unexpected()),
-    }
+    query(rows, &Query::Placement(question))?.into_placement().map_err(RowsError::of_answer)
 }
 
 impl Faults {
     /// For a machine on which only the disks `open` can be searched. The rows need not know the `unavailable` ones.
     pub fn of_machine(rows: &dyn Rows, open: &[DiskId], unavailable: &[DiskId]) -> Result<Faults, RowsError> {
-        let PlacementAnswer::State(state) = ask(rows, PlacementQuery::State)? else {
-            return Err(unexpected());
-        };
+        let state = ask(rows, PlacementQuery::State)?.into_state().map_err(RowsError::of_answer)?;
         let mut absent: BTreeSet<DiskId> = state.disks.iter().map(|row| DiskId(row.disk)).collect();
         absent.extend(unavailable);
         let is_retired = |disk: &DiskId| state.disks.iter().any(|row| row.retired && row.disk == disk.0);
         let absent: Vec<DiskId> =
             absent.into_iter().filter(|disk| !open.contains(disk) && !is_retired(disk)).collect();
         let (question, parse) = namespace::bucket_counters();
-        let Answer::Rows(found) = query(rows, &question)? else { return Err(unexpected()) };
+        let found = query(rows, &question)?.into_rows().map_err(RowsError::of_answer)?;
         let counters = parse(&found)?;
         let is_bucket_unknown =
             counters != namespace::BucketCounters::default() && counters.generation < state.restored;
@@ -127,7 +118,7 @@ impl Faults {
         self.extents.extend(moved.into_iter().map(|id| (id, FileFault::Missing)));
         let mut page = CheckPage { is_extended: true, ..CheckPage::default() };
         let owners: BTreeSet<VolumeId> = self.extents.keys().map(|id| id.volume).collect();
-        let Answer::Volumes(mut volumes) = query(rows, &Query::Volumes)? else { return Err(unexpected()) };
+        let mut volumes = query(rows, &Query::Volumes)?.into_volumes().map_err(RowsError::of_answer)?;
         volumes.retain(|volume| volume.holds_data() && !owners.is_empty());
         volumes.sort_by_key(|volume| volume.id);
         for volume in &volumes {
@@ -136,7 +127,7 @@ impl Faults {
         let faulty: Vec<(ExtentId, FileFault)> = self.extents.into_iter().collect();
         for of_volume in faulty.chunk_by(|a, b| a.0.volume == b.0.volume) {
             for (fault, question) in backup_queries(of_volume[0].0.volume, of_volume.iter().copied()) {
-                let PlacementAnswer::Backups(ids) = ask(rows, question)? else { return Err(unexpected()) };
+                let ids = ask(rows, question)?.into_backups().map_err(RowsError::of_answer)?;
                 page.backups.extend(ids.into_iter().map(|id| DamagedBackup { id, fault }));
             }
         }
@@ -154,9 +145,7 @@ impl Faults {
         page: &mut CheckPage,
     ) -> Result<(), RowsError> {
         let question = Query::Snapshots(SnapshotQuery::Catalog(volume.id));
-        let Answer::Snapshots(SnapshotAnswer::Catalog(catalog)) = query(rows, &question)? else {
-            return Err(unexpected());
-        };
+        let catalog = query(rows, &question)?.into_catalog().map_err(RowsError::of_answer)?;
         if !catalog.ancestors.iter().chain([&volume.id]).any(|id| owners.contains(id)) {
             return Ok(());
         }
@@ -168,14 +157,11 @@ impl Faults {
         }
         let mut position = Some(MapPosition::START);
         while let Some(from) = position {
-            let PlacementAnswer::Uses { uses, next } =
-                ask(rows, PlacementQuery::Uses { volume: volume.id, from, look: LOOK })?
-            else {
-                return Err(unexpected());
-            };
+            let question = PlacementQuery::Uses { volume: volume.id, from, look: LOOK };
+            let (uses, next) = ask(rows, question)?.into_uses().map_err(RowsError::of_answer)?;
             let faulty = files::faulty(&uses, |id| self.extents.get(&id).copied());
             for (used, question) in faulty.iter().filter_map(|used| Some((used, names.path_query(used)?))) {
-                let PlacementAnswer::Path(path) = ask(rows, question)? else { return Err(unexpected()) };
+                let path = ask(rows, question)?.into_path().map_err(RowsError::of_answer)?;
                 page.files.extend(path.filter(|path| !path.is_empty()).map(|path| names.file(used, &path)));
             }
             names.note_snapshots(&faulty, &mut snapshots);

@@ -1,6 +1,7 @@
 //! The errors of the placement driver.
 
 use meta_client::CallError;
+use namespace::{AnswerError, RowsError};
 use store::DiskId;
 use types::Errno;
 
@@ -38,8 +39,14 @@ pub enum DriverError {
     #[error("the metadata service refused to change the placement groups: {0}")]
     Refused(Errno),
     /// The type of the metadata service's answer is not that of the request.
-    #[error("unexpected response from the metadata service")]
-    Protocol,
+    #[error(transparent)]
+    Answer(#[from] AnswerError),
+    /// A row in the answer is corrupt.
+    #[error(transparent)]
+    Rows(#[from] RowsError),
+    /// The position at which a check continues cannot be encoded.
+    #[error("cannot encode the cursor of the check; report a bug")]
+    Cursor,
 }
 
 fn away(disks: &[DiskId]) -> String {

@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use namespace::{PlacementAnswer, PlacementChange, PlacementQuery};
+use namespace::{PlacementChange, PlacementQuery};
 use serde::{Deserialize, Serialize};
 use status::admin::NodeState;
 use store::Space;
@@ -315,9 +315,7 @@ impl Driver {
     /// The node with most of a sample of the volume's data, among those that may keep it.
     async fn holder(&self, nodes: &Nodes<'_>, volume: &Displaced) -> Result<Option<String>, DriverError> {
         let query = PlacementQuery::Extents { volume: volume.id, after: None, look: SAMPLE };
-        let PlacementAnswer::Extents { rows, .. } = self.ask(query).await? else {
-            return Err(DriverError::Protocol);
-        };
+        let (rows, _) = self.ask(query).await?.into_extents()?;
         let mut bytes = BTreeMap::<&str, u64>::new();
         for row in rows.iter().filter(|row| !row.is_offloaded()) {
             if let Some([node]) = nodes.view.find_group(row.group).map(|group| &group.place.nodes[..]) {

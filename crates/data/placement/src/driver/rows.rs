@@ -111,9 +111,7 @@ impl Driver {
     }
 
     pub(super) async fn load_records(&self) -> Result<(), DriverError> {
-        let PlacementAnswer::Records(records) = self.ask(PlacementQuery::Records).await? else {
-            return Err(DriverError::Protocol);
-        };
+        let records = self.ask(PlacementQuery::Records).await?.into_records()?;
         let mut loaded = Records::default();
         records.iter().for_each(|(key, value)| loaded.set(&String::from_utf8_lossy(key), Some(value)));
         *self.records() = loaded;
@@ -122,9 +120,7 @@ impl Driver {
 
     /// Reads the groups and disks again, and publishes them. The caller holds `changing`, so that no older state follows.
     pub(super) async fn refresh(&self) -> Result<(), DriverError> {
-        let PlacementAnswer::State(state) = self.ask(PlacementQuery::State).await? else {
-            return Err(DriverError::Protocol);
-        };
+        let state = self.ask(PlacementQuery::State).await?.into_state()?;
         for row in state.disks.iter().filter(|row| row.retired) {
             self.presence().retired(DiskId(row.disk));
         }
@@ -137,9 +133,7 @@ impl Driver {
     /// The volumes whose data may still be read, in the order of their IDs. Those of a metadata partition without a leader may be
     /// stale or missing.
     pub(crate) async fn volumes(&self) -> Result<Vec<VolumeInfo>, DriverError> {
-        let Answer::Volumes(mut volumes) = self.service.read(Query::Volumes).await? else {
-            return Err(DriverError::Protocol);
-        };
+        let mut volumes = self.service.read(Query::Volumes).await?.into_volumes()?;
         volumes.retain(VolumeInfo::holds_data);
         volumes.sort_by_key(|volume| volume.id);
         Ok(volumes)
@@ -165,10 +159,7 @@ impl Driver {
         max: u32,
     ) -> Result<Vec<VolumeInfo>, DriverError> {
         loop {
-            let Answer::Volumes(mut page) = self.service.read(Query::VolumesAfter { after, max }).await?
-            else {
-                return Err(DriverError::Protocol);
-            };
+            let mut page = self.service.read(Query::VolumesAfter { after, max }).await?.into_volumes()?;
             let Some(last) = page.last() else { return Ok(page) };
             after = last.id;
             page.retain(VolumeInfo::holds_data);
@@ -196,10 +187,7 @@ impl Driver {
 
     /// The layout number under which extents may be relocated. All lower numbers are permanently closed.
     pub(crate) async fn open_layout(&self) -> Result<LayoutId, DriverError> {
-        match self.ask(PlacementQuery::Layout).await? {
-            PlacementAnswer::Layout(layout) => Ok(layout),
-            _ => Err(DriverError::Protocol),
-        }
+        Ok(self.ask(PlacementQuery::Layout).await?.into_layout()?)
     }
 
     /// Closes `layout` and all below it. Returns the number that was opened for that.
@@ -218,10 +206,7 @@ impl Driver {
     }
 
     pub(crate) async fn ask(&self, query: PlacementQuery) -> Result<PlacementAnswer, DriverError> {
-        match self.service.read(Query::Placement(query)).await? {
-            Answer::Placement(answer) => Ok(answer),
-            _ => Err(DriverError::Protocol),
-        }
+        Ok(self.service.read(Query::Placement(query)).await?.into_placement()?)
     }
 
     /// Sends a change without reading the groups again.
@@ -233,7 +218,7 @@ impl Driver {
         match self.service.call(Envelope { slot: None, command }).await? {
             Reply::Done | Reply::Group(_) => Ok(()),
             Reply::Failed(errno) => Err(DriverError::Refused(errno)),
-            _ => Err(DriverError::Protocol),
+            other => Err(other.unexpected("a change of the placement").into()),
         }
     }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use meta_client::VolumeWatch;
-use namespace::{Answer, PlacementChange};
+use namespace::PlacementChange;
 use serde::{Deserialize, Serialize};
 use types::{VolumeId, VolumeLocality, VolumeOptions};
 
@@ -64,10 +64,8 @@ impl Driver {
 
     /// The node number of a volume's exclusive session, or else of all its shared ones; and whether they are shared.
     async fn only_node(&self, volume: VolumeId) -> Result<Option<(u64, bool)>, DriverError> {
-        let Answer::Rows(rows) = self.service().read(namespace::sessions_of(volume)).await? else {
-            return Err(DriverError::Protocol);
-        };
-        let sessions = namespace::open_sessions(volume, &rows).map_err(|_| DriverError::Protocol)?;
+        let rows = self.service().read(namespace::sessions_of(volume)).await?.into_rows()?;
+        let sessions = namespace::open_sessions(volume, &rows)?;
         let Some(first) = sessions.iter().min_by_key(|session| session.is_shared) else { return Ok(None) };
         let is_alone = !first.is_shared || sessions.iter().all(|other| other.info.node == first.info.node);
         Ok(is_alone.then_some((first.info.node, first.is_shared)))

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::{
-    Answer, ExtentRow, MapPosition, PlacementAnswer, PlacementChange, PlacementQuery, Query, Relabel,
-    SnapshotAnswer, SnapshotQuery,
+    Answer, ExtentRow, MapPosition, PlacementChange, PlacementQuery, Query, Relabel, SnapshotAnswer,
+    SnapshotQuery,
 };
 use types::{DeviceClass, ExtentId, Ino, Redundancy, VolumeId, VolumeOptions, label_bits};
 
@@ -73,11 +73,7 @@ async fn of_files(
     paths: &mut Paths<'_>,
     from: (Ino, u64),
 ) -> Result<Page, DriverError> {
-    let PlacementAnswer::Parts { parts, next } =
-        driver.ask(PlacementQuery::Parts { volume, from, look: LOOK }).await?
-    else {
-        return Err(DriverError::Protocol);
-    };
+    let (parts, next) = driver.ask(PlacementQuery::Parts { volume, from, look: LOOK }).await?.into_parts()?;
     let mut labels = Vec::new();
     for part in parts {
         labels.push((part.extent, paths.policy(part.ino).await?.redundancy));
@@ -105,11 +101,7 @@ async fn of_snapshots(
     paths: &mut Paths<'_>,
     from: MapPosition,
 ) -> Result<Page, DriverError> {
-    let PlacementAnswer::Uses { uses, next } =
-        driver.ask(PlacementQuery::Uses { volume, from, look: LOOK }).await?
-    else {
-        return Err(DriverError::Protocol);
-    };
+    let (uses, next) = driver.ask(PlacementQuery::Uses { volume, from, look: LOOK }).await?.into_uses()?;
     let present: BTreeSet<ExtentId> =
         uses.iter().filter(|used| used.snapshots.is_none()).map(|used| used.extent.id).collect();
     let of_paths: BTreeSet<Redundancy> = paths.own.values().filter_map(|policy| policy.redundancy).collect();
@@ -183,11 +175,8 @@ pub(super) async fn class_corrections(
     let (Position::Files(ino, offset), Some(options)) = (from, owners.get(&volume)) else {
         return Ok((Vec::new(), None));
     };
-    let PlacementAnswer::Parts { parts, next } =
-        driver.ask(PlacementQuery::Parts { volume, from: (ino, offset), look: LOOK }).await?
-    else {
-        return Err(DriverError::Protocol);
-    };
+    let (parts, next) =
+        driver.ask(PlacementQuery::Parts { volume, from: (ino, offset), look: LOOK }).await?.into_parts()?;
     let slowness = |label: Option<DeviceClass>| options.class_for(label).map_or(u8::MAX, |class| class as u8);
     let (mut paths, mut wishes) = (Paths::of(driver, volume).await?, BTreeMap::new());
     for part in parts.into_iter().filter(|part| owners.contains_key(&part.extent.id.volume)) {

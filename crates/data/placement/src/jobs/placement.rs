@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use namespace::{ExtentRow, PlacementAnswer, PlacementChange, PlacementQuery};
+use namespace::{ExtentRow, PlacementChange, PlacementQuery};
 use status::admin::{JobReport, JobState};
 use types::{ByteSize, ExtentId, VolumeId, VolumeOptions};
 
@@ -248,9 +248,7 @@ impl Jobs {
         }
 
         let query = PlacementQuery::Extents { volume: owner, after, look: LOOK };
-        let PlacementAnswer::Extents { mut rows, next } = self.driver.ask(query).await? else {
-            return Err(DriverError::Protocol);
-        };
+        let (mut rows, next) = self.driver.ask(query).await?.into_extents()?;
         let Some(run) = self.placement.runs.get_mut(&job.id()) else { return Ok(JobsStep::Idle) };
         rows.retain(|row| owner == volume || row.codec.class().is_some());
         let mut destinations = Destinations::new(view);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use extents::Rule;
 use futures_util::future::join_all;
-use namespace::{ExtentRow, PlacementAnswer, PlacementChange, PlacementQuery, VolumeInfo};
+use namespace::{ExtentRow, PlacementChange, PlacementQuery, VolumeInfo};
 use status::admin::JobState;
 use types::{Errno, ExtentId, Redundancy, SessionId, VolumeId};
 
@@ -198,11 +198,8 @@ impl Jobs {
             return Ok(Moved { relocated: Relocated::default(), next: None, obstacle: None });
         };
         let after = job.cursor().filter(|cursor| cursor.volume == owner);
-        let PlacementAnswer::Extents { mut rows, next } =
-            self.driver.ask(PlacementQuery::Extents { volume: owner, after, look: LOOK }).await?
-        else {
-            return Err(DriverError::Protocol);
-        };
+        let query = PlacementQuery::Extents { volume: owner, after, look: LOOK };
+        let (mut rows, next) = self.driver.ask(query).await?.into_extents()?;
         // No extent has the counter 0.
         let before_first =
             |(volume, _): (&VolumeId, _)| ExtentId { volume: *volume, session: SessionId(0), counter: 0 };

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use heat::Temperature;
-use namespace::{BucketChange, ExtentRow, PlacementAnswer, PlacementChange, PlacementQuery};
+use namespace::{BucketChange, ExtentRow, PlacementChange, PlacementQuery};
 use store::BucketError;
 use types::{ExtentId, ObjectId, Redundancy, Tier, VolumeId};
 
@@ -148,9 +148,7 @@ impl Jobs {
             return Ok(if has_urgent { JobsStep::More } else { JobsStep::Idle });
         };
         let query = PlacementQuery::Extents { volume, after, look: LOOK as u32 };
-        let PlacementAnswer::Extents { rows, next } = self.driver.ask(query).await? else {
-            return Err(DriverError::Protocol);
-        };
+        let (rows, next) = self.driver.ask(query).await?.into_extents()?;
         self.driver.scans().charge(Scan::Tiering, ScanBudget::ALL_VOLUMES, rows.len());
         if after.is_none() && is_local(&self.tiering.inputs.0, volume) {
             self.tiering.untiered.insert(volume);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use device::IoError;
 use extents::{BadCopy, Group, Placement, Slot, find_group};
 use meta_client::MetaService;
-use namespace::{Answer, ExtentRow, Query, SlotState};
+use namespace::{ExtentRow, Query, SlotState};
 use parking_lot::Mutex;
 use store::{DiskId, FragmentStore, ReadError};
 use types::{ExtentId, FragmentId};
@@ -254,10 +254,7 @@ impl Context {
     }
 
     async fn rows(&self, ids: Vec<ExtentId>) -> Result<Vec<ExtentRow>, ScrubError> {
-        match self.service.read(Query::ExtentRows { ids }).await? {
-            Answer::Extents(rows) => Ok(rows),
-            _ => Err(ScrubError::Protocol),
-        }
+        Ok(self.service.read(Query::ExtentRows { ids }).await?.into_extents()?)
     }
 }
 

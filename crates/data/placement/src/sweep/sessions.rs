@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meta_client::{MetaService, VolumeWatch};
-use namespace::{Answer, Query};
+use namespace::Query;
 use types::{SessionId, VolumeId};
 
 use super::ranges::{NUMBER_MAX, Ranges};
@@ -118,12 +118,10 @@ async fn sessions_of(
     volume: VolumeId,
 ) -> Result<(u64, BTreeMap<SessionId, u64>), SweepError> {
     // In this order, a session below `next` that is not listed has ended.
-    let next = service.read(Query::NextSession { volume }).await?;
-    let rows = service.read(namespace::sessions_of(volume)).await?;
-    let (Answer::NextSession(next), Answer::Rows(rows)) = (next, rows) else {
-        return Err(DriverError::Protocol.into());
-    };
-    let open = namespace::open_sessions(volume, &rows).map_err(|_| DriverError::Protocol)?;
+    let next =
+        service.read(Query::NextSession { volume }).await?.into_next_session().map_err(DriverError::from)?;
+    let rows = service.read(namespace::sessions_of(volume)).await?.into_rows().map_err(DriverError::from)?;
+    let open = namespace::open_sessions(volume, &rows).map_err(DriverError::from)?;
     let marks = open.iter().map(|open| (open.info.session, open.settled));
     Ok((next.0, marks.filter(|(session, _)| *session < next).collect()))
 }

@@ -7,8 +7,8 @@ use types::Ino;
 
 use super::cache::Group;
 use super::view::Missing;
-use super::{Look, State, WriteBackClient, wrong_answer};
-use crate::SessionError;
+use super::{Look, State, WriteBackClient};
+use crate::{CallError, SessionError};
 
 /// The most rows that one fetch reads, such as the first or the next entries of a directory.
 const FETCH_ROWS: u32 = 1024;
@@ -146,10 +146,7 @@ impl WriteBackClient {
 
     /// Reads rows from the service.
     async fn stored(&self, query: Query) -> Result<Vec<Row>, SessionError> {
-        match self.session.read(query).await? {
-            Answer::Rows(rows) => Ok(rows),
-            other => Err(wrong_answer(&other)),
-        }
+        Ok(self.session.read(query).await?.into_rows().map_err(CallError::of_answer)?)
     }
 
     /// Reads one row, if it exists. This is a point lookup, because a range scan would step over all recent

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use namespace::{
-    Answer, Command, Downgrade, Expected, Journaled, Lease, LockOwner, LockRange, LockTable, Query, Reply,
+    Command, Downgrade, Expected, Journaled, Lease, LockOwner, LockRange, LockTable, Query, Reply,
     is_lock_lease, lock_lease,
 };
 use parking_lot::Mutex;
@@ -21,10 +21,10 @@ use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use tokio::time::{Instant, timeout};
 use types::Ino;
 
+use super::WriteBackClient;
 use super::cache::Seq;
 use super::queue::weight;
-use super::{WriteBackClient, wrong_answer};
-use crate::{Leases, SessionError};
+use crate::{CallError, Leases, SessionError};
 
 /// The mount asks for a lease once the service has granted it this many locks on a file within [`WINDOW`].
 const GRANTS_MIN: u32 = 3;
@@ -237,10 +237,8 @@ impl WriteBackClient {
         if file.known.lock().journaled > Some(self.queue.acked()) {
             return Ok(());
         }
-        let rows = match self.session.read(Query::LockRows { volume: info.volume, ino }).await? {
-            Answer::Rows(rows) => rows,
-            other => return Err(wrong_answer(&other)),
-        };
+        let answer = self.session.read(Query::LockRows { volume: info.volume, ino }).await?;
+        let rows = answer.into_rows().map_err(CallError::of_answer)?;
         let mut known = file.known.lock();
         known.table = LockTable::of_rows(info.session, ino, &rows).map(|table| (term, table));
         known.journaled.get_or_insert(0);

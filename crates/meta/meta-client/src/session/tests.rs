@@ -321,7 +321,7 @@ async fn refusals_of_a_session_are_told_apart() {
         (Reply::Failed(Errno::ENOENT), OpenSessionError::NoVolume(VolumeId(1))),
         (Reply::Failed(Errno::ESTALE), OpenSessionError::OldIncarnation),
         (Reply::Failed(Errno::ENOSPC), OpenSessionError::Refused(Errno::ENOSPC)),
-        (Reply::Done, OpenSessionError::Protocol),
+        (Reply::Done, OpenSessionError::Answer(Reply::Done.unexpected("a request to open a session"))),
     ];
     for (reply, error) in cases {
         let opened = Session::open(Arc::new(Refuses(reply)), VolumeId(1), 7, 1).await;

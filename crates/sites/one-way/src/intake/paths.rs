@@ -32,16 +32,11 @@ impl Paths {
     /// The metadata service does not answer.
     pub async fn read(site: &Site, volume: VolumeId) -> Result<Paths, Error> {
         let service = Arc::clone(&site.service);
-        let options = match service.read(Query::Volume { volume }).await? {
-            Answer::Volume(info) => info.options,
-            other => return Err(Error::unexpected(other)),
-        };
+        let options = service.read(Query::Volume { volume }).await?.into_volume()?.options;
         let mut own = PathPolicies::new();
         if options.paths.generation > 0 {
-            own = match service.read(namespace::row_of_path_policies(volume)).await? {
-                Answer::Rows(rows) => namespace::path_policies(&rows).map_err(Error::unavailable)?,
-                other => return Err(Error::unexpected(other)),
-            };
+            let rows = service.read(namespace::row_of_path_policies(volume)).await?.into_rows()?;
+            own = namespace::path_policies(&rows).map_err(Error::unavailable)?;
         }
         Ok(Paths { service, volume, options, own, planned: BTreeMap::new(), resolved: Mutex::default() })
     }

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use namespace::{Answer, ObjectRow, ObjectState, PlacementAnswer, PlacementQuery, Query};
+use namespace::{ObjectRow, ObjectState, PlacementQuery};
 use types::{ExtentId, ObjectId};
 
 use crate::blob;
 use crate::presence::{self, Presence};
-use crate::sync::{Shared, Trouble, unexpected};
+use crate::sync::{Shared, Trouble};
 
 /// The record from which the next leader learns of damaged blobs, and the most that it names.
 const RECORD: &str = "bucket/damaged";
@@ -140,10 +140,7 @@ impl Shared {
         let (mut extents, mut after) = (Vec::new(), None);
         loop {
             let query = PlacementQuery::Extents { volume: object.volume, after, look: LOOK };
-            let answer = self.parts.service.read(Query::Placement(query)).await?;
-            let Answer::Placement(PlacementAnswer::Extents { rows, next }) = answer else {
-                return Err(unexpected(&answer));
-            };
+            let (rows, next) = self.ask_placement(query).await?.into_extents()?;
             extents.extend(
                 rows.iter().filter(|row| row.blob.is_some_and(|at| at.object == id)).map(|row| row.id),
             );
