@@ -10,17 +10,15 @@ pub(crate) mod objects;
 mod resources;
 pub(crate) mod tokens;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use admin_api::server::{next_connection, serve_connection};
 use admin_api::{Api, Backend, Call, Caller, HttpError, Installation, Reply};
 use anyhow::Context;
 use http_body_util::Either;
 use hyper::body::Incoming;
-use hyper::service::service_fn;
 use hyper::{Method, Request};
-use hyper_util::rt::{TokioIo, TokioTimer};
 use k8s_api::Cluster;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Resource;
@@ -69,10 +67,7 @@ pub fn serve(operator: Arc<Operator>) -> anyhow::Result<()> {
 async fn accept(listener: TcpListener, api: &Arc<Api>, operator: &Arc<Operator>) {
     let [forwarded, others] = [CONNECTIONS_MAX; 2].map(|seats| Arc::new(Semaphore::new(seats)));
     loop {
-        let Ok((stream, from)) = listener.accept().await else {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            continue;
-        };
+        let (stream, from) = next_connection(|context| listener.poll_accept(context)).await;
         let seats = if from.ip().to_canonical().is_loopback() { &forwarded } else { &others };
         let Ok(seat) = Arc::clone(seats).try_acquire_owned() else { continue };
         let (api, operator) = (Arc::clone(api), Arc::clone(operator));
@@ -89,13 +84,11 @@ async fn connection(stream: TcpStream, api: Arc<Api>, operator: Arc<Operator>) -
     stream.set_nodelay(true)?;
     let tls = operator.issuer.credentials().context(NO_CLUSTER)?.server_for_newcomers()?;
     let stream = tokio::time::timeout(IDLE, TlsAcceptor::from(tls).accept(stream)).await??;
-    let service = service_fn(move |request| {
+    let handle = move |request| {
         let reply = respond(Arc::clone(&api), Arc::clone(&operator), request);
-        async move { Ok::<_, Infallible>(reply.await.unwrap_or_else(HttpError::into_reply)) }
-    });
-    let mut http = hyper::server::conn::http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(IDLE);
-    Ok(http.serve_connection(TokioIo::new(stream), service).await?)
+        async move { reply.await.unwrap_or_else(HttpError::into_reply) }
+    };
+    Ok(serve_connection(stream, IDLE, handle).await?)
 }
 
 async fn respond(

@@ -1,15 +1,15 @@
 //! The operator's HTTP endpoints: /metrics, /healthz and /readyz.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use admin_api::Reply;
+use admin_api::server::{next_connection, serve_connection};
 use anyhow::Context;
-use http_body_util::Full;
+use http_body_util::{Either, Full};
 use hyper::body::{Bytes, Incoming};
-use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
 use k8s_api::{BackupPlan, Gateway, Replication, Site};
 
 use crate::Operator;
@@ -18,6 +18,9 @@ use crate::volume_info::VolumeInfo;
 
 /// The port of these endpoints, the same for every component.
 const PORT: u16 = 7490;
+
+/// A connection without a request is closed after this long, which exceeds the usual intervals of scrapes.
+const IDLE: Duration = Duration::from_secs(300);
 
 /// The state behind /metrics.
 #[derive(Default)]
@@ -111,23 +114,18 @@ pub async fn serve(operator: Arc<Operator>) -> anyhow::Result<()> {
         operator.transport.listen(PORT).with_context(|| format!("cannot listen on port {PORT}"))?;
     tokio::spawn(async move {
         loop {
-            let Ok((stream, _)) = listener.accept().await else {
-                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-                continue;
-            };
+            // Connections are not limited, or any pod could take them all and make the probes fail.
+            let (stream, _) = next_connection(|context| listener.poll_accept(context)).await;
             let operator = Arc::clone(&operator);
-            let service =
-                service_fn(move |request| std::future::ready(Ok::<_, Infallible>(page(&operator, &request))));
+            let handle = move |request: Request<Incoming>| std::future::ready(page(&operator, &request));
             // An error means that the client has disconnected: there is nothing to do about it.
-            tokio::spawn(
-                hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service),
-            );
+            tokio::spawn(serve_connection(stream, IDLE, handle));
         }
     });
     Ok(())
 }
 
-fn page(operator: &Operator, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+fn page(operator: &Operator, request: &Request<Incoming>) -> Reply {
     let (status, kind, text) = match request.uri().path() {
         "/metrics" => (
             StatusCode::OK,
@@ -146,7 +144,7 @@ fn page(operator: &Operator, request: &Request<Incoming>) -> Response<Full<Bytes
     };
     let answer =
         Response::builder().status(status).header("content-type", kind).body(Full::new(Bytes::from(text)));
-    answer.expect("its parts are valid")
+    answer.expect("its parts are valid").map(Either::Left)
 }
 
 #[cfg(test)]
