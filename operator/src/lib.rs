@@ -33,6 +33,7 @@
 //! | `uninstall_check` | blocks an uninstall while pods or gateways use volumes |
 //! | `cache` | watch caches of Nodes, PersistentVolumes and other numerous objects; paged lists |
 //! | `idle` | the control loop of Volumes and Snapshots, which leaves settled ones alone |
+//! | `polling` | the control loop of Sites, Replications and BackupPlans, which reconciles all of a kind together |
 //! | `connection` | the client for the API server: its proxy, its credential plugin and its timeouts |
 //! | `api`, `events` | server-side apply, owner references, status conditions; Kubernetes Events |
 //! | `field_managers` | edits on behalf of users, which leave each field to Helm or a GitOps tool |
@@ -69,6 +70,7 @@ mod mock_api;
 mod mock_service;
 mod namespace_limits;
 mod node_access;
+mod polling;
 mod populator;
 mod progress;
 pub mod provisioner;

@@ -12,11 +12,11 @@ mod status;
 mod tests;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ::status::admin::{AdminAnswer, AdminRequest};
 use ::status::replication::{ReplicationChange, ReplicationRequest, SitesReport};
-use k8s_api::{Replication, Site};
+use k8s_api::{Cluster, Replication, Site};
 use kube::ResourceExt;
 use kube::runtime::reflector::Store;
 
@@ -25,16 +25,11 @@ use crate::api::{ApiError, timestamp};
 use crate::cache::watch;
 use crate::cluster::Installation;
 use crate::metadata_client::{AdminError, MetadataClient};
+use crate::polling::{Polling, generations};
 use crate::workload::Obstacle;
-
-/// How often the cached resources are checked for edits, and the pause between the rounds that follow an edit.
-const TICK: Duration = Duration::from_secs(1);
 
 /// How long after an edit a round runs at every tick, so that the status of a failover is prompt.
 const ATTENTION: Duration = Duration::from_secs(10);
-
-/// The pause between other rounds.
-const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The resources of one round.
 struct Resources {
@@ -47,15 +42,6 @@ struct Resources {
 impl Resources {
     fn has_site(&self, name: &str) -> bool {
         self.sites.iter().any(|site| site.name_any() == name)
-    }
-
-    /// A value that changes whenever a resource is created, edited or deleted.
-    fn generations(&self) -> Vec<(Option<String>, Option<i64>)> {
-        let all =
-            self.sites.iter().map(|one| &one.metadata).chain(self.groups.iter().map(|one| &one.metadata));
-        let mut generations: Vec<_> = all.map(|one| (one.uid.clone(), one.generation)).collect();
-        generations.sort();
-        generations
     }
 }
 
@@ -73,23 +59,17 @@ async fn run(operator: &Operator, sites: &Store<Site>, groups: &Store<Replicatio
     if sites.wait_until_ready().await.is_err() || groups.wait_until_ready().await.is_err() {
         return;
     }
-    let (mut seen, mut edited, mut synced) = (None, Instant::now(), Instant::now());
-    let mut claims = group::Claims::default();
+    let (mut polling, mut claims) = (Polling::new(ATTENTION), group::Claims::default());
+    let version = |Cluster { spec, .. }: &Cluster| {
+        let resources = (generations(&sites.state()), generations(&groups.state()));
+        (resources, spec.replicator.clone(), spec.backup_targets.clone())
+    };
     loop {
-        tokio::time::sleep(TICK).await;
-        let Some((installation, service)) = operator.running_cluster() else { continue };
-        let spec = &installation.cluster.spec;
-        let is_backup_only = replicator::settings(&installation).is_none() && !spec.backup_targets.is_empty();
+        let (installation, service) = polling.next_round(operator, version).await;
+        let has_targets = !installation.cluster.spec.backup_targets.is_empty();
+        let is_backup_only = replicator::settings(&installation).is_none() && has_targets;
         let resources = Resources { sites: sites.state(), groups: groups.state(), is_backup_only };
-        if seen.replace((resources.generations(), spec.replicator.clone(), spec.backup_targets.clone()))
-            != seen
-        {
-            edited = Instant::now();
-        }
-        if edited.elapsed() < ATTENTION || synced.elapsed() >= RESYNC_INTERVAL {
-            round(operator, &installation, &service, &resources, &mut claims).await;
-            synced = Instant::now();
-        }
+        round(operator, &installation, &service, &resources, &mut claims).await;
     }
 }
 
@@ -102,7 +82,10 @@ async fn round(
 ) {
     let trouble = replicator::sync(operator, installation).await.err();
     let trouble = trouble.and_then(|error| noted(operator, error.into_obstacle()));
-    if replicator::settings(installation).is_none() && resources.generations().is_empty() {
+    if replicator::settings(installation).is_none()
+        && resources.sites.is_empty()
+        && resources.groups.is_empty()
+    {
         return;
     }
     operator.metrics.reconciled();

@@ -29,14 +29,9 @@ use self::service::BackupService;
 use crate::api::{ApiError, set_status};
 use crate::cache::{Cache, watch};
 use crate::metadata_client::MetadataClient;
+use crate::polling::{Polling, TICK, generations};
 use crate::workload::{Obstacle, SyncError};
 use crate::{Operator, events, populator};
-
-/// How often the cached resources are checked for edits.
-const TICK: Duration = Duration::from_secs(1);
-
-/// The pause between two rounds without an edit.
-const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What one round leaves for the next.
 #[derive(Default)]
@@ -78,17 +73,12 @@ async fn run(operator: &Operator, plans: &Store<BackupPlan>, claims: &Cache<Pers
     if plans.wait_until_ready().await.is_err() {
         return;
     }
-    let (mut controller, mut seen, mut synced) = (Controller::default(), None, Instant::now());
+    let (mut controller, mut polling) = (Controller::default(), Polling::new(Duration::ZERO));
+    let version = |cluster: &Cluster| (generations(&plans.state()), cluster.spec.backup_targets.clone());
     loop {
-        tokio::time::sleep(TICK).await;
-        let Some((installation, service)) = operator.running_cluster() else { continue };
+        let (installation, service) = polling.next_round(operator, version).await;
         let (cluster, plans) = (installation.cluster, plans.state());
-        let generations: BTreeSet<_> = plans.iter().map(|one| (one.uid(), one.metadata.generation)).collect();
-        let is_edited = seen.replace((generations, cluster.spec.backup_targets.clone())) != seen;
-        if is_edited || synced.elapsed() >= RESYNC_INTERVAL {
-            noted(operator, controller.round(operator, &cluster, &service, &plans, claims).await);
-            synced = Instant::now();
-        }
+        noted(operator, controller.round(operator, &cluster, &service, &plans, claims).await);
     }
 }
 
