@@ -1,4 +1,7 @@
 //! The crates in the `holdfast` binary, and the notices that their licenses require beside every copy of it.
+//!
+//! cargo-about keeps only files that match a known license. It would drop NOTICE files, such as that of `parquet`, which
+//! section 4(d) of Apache-2.0 requires: <https://github.com/EmbarkStudios/cargo-about/issues/195>.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

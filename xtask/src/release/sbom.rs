@@ -1,4 +1,7 @@
 //! The software bill of materials, in the format of <https://cyclonedx.org/docs/1.5/json/>.
+//!
+//! cargo-cyclonedx knows only crates, so the images and their Debian packages would still need most of this code. It also takes
+//! the crates from `cargo metadata`, which includes those that only the features of tests need.
 
 use std::collections::BTreeMap;
 use std::fs;
