@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use clock::Clock;
 use namespace::{
-    Answer, Envelope, LeaseRequest, LeaseResponse, PARTITIONS_MAX, Partitions, Query, Reply, VolumeInfo,
+    Answer, AnswerError, Envelope, LeaseRequest, LeaseResponse, PARTITIONS_MAX, Partitions, Query, Reply,
+    VolumeInfo,
 };
 use parking_lot::Mutex;
 use request_id::{RequestId, warn_limited};
@@ -117,7 +118,7 @@ impl MetaService for Remote {
         Box::pin(async move {
             match inner.ask(Request::Lease(request)).await?.1 {
                 Response::Lease(response) => Ok(response),
-                other => Err(wrong(&other)),
+                other => Err(wrong("a lease request", &other)),
             }
         })
     }
@@ -144,7 +145,7 @@ impl Inner {
             Response::ReadOnly(why) => why,
             // The partition no longer exists.
             Response::Elsewhere(_) => None,
-            other => return Err(wrong(&other)),
+            other => return Err(wrong("a query for its free space", &other)),
         };
         self.note_read_only(partition, why.clone());
         why.map_or(Ok(()), |why| Err(CallError::ReadOnly(why)))
@@ -157,7 +158,7 @@ impl Inner {
             Ok(Response::ReadOnly(why)) => why.map_or(Ok(()), |why| Err(CallError::ReadOnly(why))),
             // Release 0.1 cannot tell whether any of its reserve is left.
             Ok(Response::Elsewhere(_)) | Err(CallError::Refused(_)) => self.check_room().await,
-            Ok(other) => Err(wrong(&other)),
+            Ok(other) => Err(wrong("a query for its reserve", &other)),
             Err(error) => Err(error),
         }
     }
@@ -172,14 +173,14 @@ impl Inner {
                 self.note_read_only(partition, read_only);
                 Ok(reply)
             }
-            (_, other) => Err(wrong(&other)),
+            (_, other) => Err(wrong("a command", &other)),
         }
     }
 
     async fn read(&self, query: Query) -> Result<Answer, CallError> {
         match self.ask(Request::Read(query)).await?.1 {
             Response::Answer(answer) => Ok(answer),
-            other => Err(wrong(&other)),
+            other => Err(wrong("a query", &other)),
         }
     }
 
@@ -288,9 +289,8 @@ impl Inner {
     }
 }
 
-fn wrong(response: &Response) -> CallError {
-    let what = std::mem::discriminant(response);
-    CallError::Refused(format!("unexpected response: {what:?}"))
+fn wrong(request: &'static str, response: &Response) -> CallError {
+    CallError::Refused(AnswerError::mismatch(request, response).to_string())
 }
 
 #[cfg(test)]
