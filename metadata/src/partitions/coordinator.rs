@@ -165,6 +165,11 @@ impl Coordinator {
         Some(self.routes.division()).filter(|division| division.of(volume) != 0)
     }
 
+    /// Whether the cluster has servers outside set 0.
+    pub(crate) fn has_sets(&self) -> bool {
+        !self.table.lock().sets.is_empty()
+    }
+
     /// Ends the tasks, and fails the calls that are under way.
     pub(crate) async fn stop(&self) {
         let mut tasks = std::mem::take(&mut *self.tasks.lock());

@@ -22,11 +22,6 @@ const TARGET_TIMEOUT: Duration = Duration::from_secs(2);
 const CLEANUP_MAX: Duration = Duration::from_secs(10);
 
 impl Coordinator {
-    /// Whether the cluster has servers outside set 0.
-    pub(crate) fn has_sets(&self) -> bool {
-        !self.table.lock().sets.is_empty()
-    }
-
     /// Answers `holdfast metadata servers`.
     pub(crate) async fn change_servers(
         &self,

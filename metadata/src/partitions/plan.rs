@@ -5,6 +5,7 @@ mod tests;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use meta_raft::Roster;
 use types::ByteSize;
@@ -27,7 +28,7 @@ pub(super) struct Facts {
     /// The last roster of each partition.
     pub(super) rosters: BTreeMap<u8, Roster>,
     /// The servers that are up.
-    pub(super) servers: BTreeMap<String, Poll>,
+    pub(super) servers: BTreeMap<String, Arc<Poll>>,
     /// Whether the servers have had the time to delete the replicas that have moved away.
     pub(super) is_quiet: bool,
 }

@@ -3,8 +3,6 @@
 //! It also compares the generations of partition 0. A set keeps its majority through a restore on set 0, so only this stops it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -21,6 +19,7 @@ use super::host::Host;
 use super::local;
 use super::stored::Stored;
 use super::table::Table;
+use crate::backup::headroom::bytes_below;
 
 /// The timeout of a poll.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -119,7 +118,7 @@ impl Host {
         let stored = local::stored(&self.data)?;
         sizes.retain(|partition, (at, _)| stored.contains(partition) && at.elapsed() < SIZES_VALID);
         for partition in stored {
-            let measure = || (Instant::now(), size_of_tree(&local::directory(&self.data, partition)));
+            let measure = || (Instant::now(), bytes_below(&local::directory(&self.data, partition)));
             sizes.entry(partition).or_insert_with(measure);
         }
         let (free, least) = (self.options.free.free(&self.data)?, self.options.read_only_below);
@@ -200,17 +199,6 @@ pub(crate) async fn belongs_outside(who: &Arc<Credentials>, seeds: &[String], ad
         }
     }
     false
-}
-
-/// The bytes that the files below a directory take. Files come and go meanwhile, so errors count as nothing.
-fn size_of_tree(path: &Path) -> u64 {
-    let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
-    let size = |entry: std::fs::DirEntry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => size_of_tree(&entry.path()),
-        Ok(metadata) => metadata.blocks() * 512,
-        Err(_) => 0,
-    };
-    entries.map(size).sum()
 }
 
 /// Polls until the host is dropped.

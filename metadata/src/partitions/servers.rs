@@ -1,6 +1,7 @@
 //! What the main leader hears from the metadata servers, what it answers them, and their part of the status document.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use meta_raft::Roster;
@@ -29,7 +30,7 @@ const REMEMBERED_MAX: usize = 4 * SERVERS_MAX;
 /// The last poll of each server, by its address.
 pub(super) struct Servers {
     began: Instant,
-    heard: Mutex<BTreeMap<String, (Instant, Poll)>>,
+    heard: Mutex<BTreeMap<String, (Instant, Arc<Poll>)>>,
 }
 
 impl Default for Servers {
@@ -38,14 +39,14 @@ impl Default for Servers {
     }
 }
 
-fn is_up((at, poll): &(Instant, Poll)) -> bool {
+fn is_up((at, poll): &(Instant, Arc<Poll>)) -> bool {
     at.elapsed() < AWAY_AFTER && !poll.disk.is_hung()
 }
 
 impl Servers {
     pub(super) fn note(&self, poll: Poll) {
         let mut heard = self.heard.lock();
-        heard.insert(poll.address.clone(), (Instant::now(), poll));
+        heard.insert(poll.address.clone(), (Instant::now(), Arc::new(poll)));
         if heard.len() > REMEMBERED_MAX
             && let Some(oldest) = heard.iter().min_by_key(|(_, (at, _))| *at).map(|(key, _)| key.clone())
         {
@@ -53,10 +54,10 @@ impl Servers {
         }
     }
 
-    pub(super) fn up(&self) -> BTreeMap<String, Poll> {
+    pub(super) fn up(&self) -> BTreeMap<String, Arc<Poll>> {
         let heard = self.heard.lock();
         let up = heard.iter().filter(|(_, last)| is_up(last));
-        up.map(|(address, (_, poll))| (address.clone(), poll.clone())).collect()
+        up.map(|(address, (_, poll))| (address.clone(), Arc::clone(poll))).collect()
     }
 
     /// Whether a server is known to be away. A new leader has not heard any yet.

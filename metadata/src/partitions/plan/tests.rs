@@ -2,7 +2,7 @@
 
 use meta_raft::Roster;
 
-use super::{Facts, Home, Poll, Table, advance, moves, new_target};
+use super::{Arc, Facts, Home, Poll, Table, advance, moves, new_target};
 
 fn set(number: u8) -> Vec<String> {
     (0..3).map(|server| format!("s{number:02}-{server}:7")).collect()
@@ -15,7 +15,7 @@ struct World {
 
 impl World {
     fn new(count: u8) -> World {
-        let server = Poll { level: 3, spare_bytes: 100, ..Poll::default() };
+        let server = Arc::new(Poll { level: 3, spare_bytes: 100, ..Poll::default() });
         let facts = Facts {
             count,
             level: 3,
@@ -115,7 +115,7 @@ fn a_move_ends_only_with_a_complete_roster_of_its_own_target() {
 fn no_move_begins_against_an_obstacle_and_the_status_names_it() {
     type Fault = fn(&mut World);
     fn server(world: &mut World, number: u8) -> &mut Poll {
-        world.facts.servers.get_mut(&set(number)[1]).unwrap()
+        Arc::make_mut(world.facts.servers.get_mut(&set(number)[1]).unwrap())
     }
     let faults: [(Fault, &str); 7] = [
         (|world| world.table.paused = true, "--resume"),
