@@ -75,6 +75,9 @@ impl Host {
                 if home.rests_on(0) { Vec::new() } else { table.servers_of(partition, &first_set) };
             main.sources().place(partition, home.set, addresses);
         }
+        if table.sets.is_empty() {
+            main.sources().end_spread();
+        }
         let mut directory = self.directory.lock();
         (directory.table, directory.first_set) = (table, first_set);
         Some(row)

@@ -66,7 +66,6 @@ impl Sources {
 
     pub(super) fn connect(&self, transport: Transport, own: &str, is_forced: bool) {
         let is_forced = is_forced && !own.is_empty();
-        self.is_spread.fetch_or(is_forced, Ordering::Relaxed);
         self.network.get_or_init(|| Network { transport, own: own.to_owned(), is_forced });
     }
 
@@ -79,9 +78,18 @@ impl Sources {
         (place.set, place.addresses) = (set, addresses);
     }
 
-    /// Whether any partition has been remote since this process began.
+    /// Notes that the cluster has only set 0.
+    pub(crate) fn end_spread(&self) {
+        self.is_spread.store(false, Ordering::Relaxed);
+    }
+
+    /// Whether any partition has been remote since the cluster last had only set 0. So it does not change with each move.
     pub(crate) fn is_spread(&self) -> bool {
-        self.is_spread.load(Ordering::Relaxed)
+        self.is_forced() || self.is_spread.load(Ordering::Relaxed)
+    }
+
+    fn is_forced(&self) -> bool {
+        self.network.get().is_some_and(|network| network.is_forced)
     }
 
     /// The set that a partition lives on.
@@ -90,7 +98,7 @@ impl Sources {
     }
 
     pub(super) fn is_remote(&self, partition: u8) -> bool {
-        self.network.get().is_some_and(|network| network.is_forced)
+        self.is_forced()
             || self.places.lock().get(&partition).is_some_and(|place| !place.addresses.is_empty())
     }
 

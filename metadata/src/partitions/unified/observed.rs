@@ -1,7 +1,8 @@
 //! The partitions, as one bucket sync has seen them.
 //!
 //! With one set of servers it observes this process's replicas. With several it follows all partitions from afar, also those that
-//! have a replica here, so that a move changes only which server answers.
+//! have a replica here, so that a move changes only which server answers. The bucket sync is replaced when the first
+//! partition leaves set 0, and when the last further set is removed.
 //!
 //! An observer misses the rows of a snapshot that a replica installs, and those of a replica that is opened later. A follower misses
 //! those that no ring has any more. The bucket sync is then replaced, as by a new leader. Until that happens all its calls fail, so
@@ -85,7 +86,7 @@ impl Origin {
     /// Whether it still shows every batch of the partition. `main` is the replica of partition 0.
     fn is_intact(&self, main: &Replica, partition: u8) -> bool {
         match self {
-            Origin::Distant(distant) => !distant.follower.has_gap(),
+            Origin::Distant(distant) => main.sources().is_spread() && !distant.follower.has_gap(),
             _ if main.sources().is_spread() => false,
             Origin::Local(replica, installed) => main
                 .siblings()
