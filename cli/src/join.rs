@@ -99,7 +99,7 @@ pub fn prepare(data: &Path, args: &JoinArgs, role: Role) -> anyhow::Result<Membe
                     data.display()
                 );
             }
-            join(&membership, &token, role, &node, existing.map(|identity| identity.cluster), PATIENCE)?;
+            join(data, &token, role, &node, existing.map(|identity| identity.cluster), PATIENCE)?;
         }
         (Some(name), token) => {
             ensure!(
@@ -111,7 +111,7 @@ pub fn prepare(data: &Path, args: &JoinArgs, role: Role) -> anyhow::Result<Membe
             );
             // A service keeps its flags. It must start although its token has expired, or the file is gone.
             if let Some(token) = token
-                && let Err(error) = join_if_new(&membership, token, &name)
+                && let Err(error) = join_if_new(data, token, &name)
             {
                 tracing::warn!(
                     error = format!("{error:#}"),
@@ -132,7 +132,7 @@ pub fn rejoin(data: &Path, token: &Secret) -> anyhow::Result<Name> {
     let name = name.with_context(|| {
         format!("{} has not joined a cluster; start its process with --join", data.display())
     })?;
-    join(&membership, &read_token(token)?, name.role, &name.node, Some(name.cluster), PATIENCE)?;
+    join(data, &read_token(token)?, name.role, &name.node, Some(name.cluster), PATIENCE)?;
     Ok(name)
 }
 
@@ -152,25 +152,26 @@ pub fn default_address(data: &Path, port: u16) -> anyhow::Result<SocketAddr> {
     Ok((found.context("cannot determine this machine's address; set --listen")?.ip(), port).into())
 }
 
-fn join_if_new(membership: &Membership, token: &Secret, name: &Name) -> anyhow::Result<()> {
+fn join_if_new(data: &Path, token: &Secret, name: &Name) -> anyhow::Result<()> {
     let token = read_token(token)?;
-    if membership.has_used(&token.id)? {
+    if Membership::of(data).has_used(&token.id)? {
         return Ok(());
     }
-    join(membership, &token, name.role, &name.node, Some(name.cluster), Duration::ZERO)
+    join(data, &token, name.role, &name.node, Some(name.cluster), Duration::ZERO)
 }
 
 fn join(
-    membership: &Membership,
+    data: &Path,
     token: &Token,
     role: Role,
     node: &str,
     cluster: Option<Uuid>,
     patience: Duration,
 ) -> anyhow::Result<()> {
+    let (membership, generation) = (Membership::of(data), metadata::server::further_generation(data));
     let (runtime, began, mut is_logged) = (on_this_thread()?, Instant::now(), false);
     loop {
-        match runtime.block_on(membership.join(token, role, node, cluster)) {
+        match runtime.block_on(membership.join(token, role, node, cluster, generation)) {
             Err(error @ JoinError::Unreachable(_)) if began.elapsed() < patience => {
                 if !std::mem::replace(&mut is_logged, true) {
                     tracing::warn!(%error, "cannot join yet; retrying for {} s", patience.as_secs());

@@ -53,6 +53,7 @@ use tokio::sync::RwLock;
 use volumes::locks;
 use volumes::sessions::{self, NodeState};
 
+pub use self::further::further_generation;
 use crate::backend::to_its_end;
 use crate::backend::{replicas, report as about};
 use crate::partitions::{Base, Host};

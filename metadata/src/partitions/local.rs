@@ -20,7 +20,7 @@ pub(crate) fn directory(data: &Path, partition: u8) -> PathBuf {
 }
 
 /// The partitions that have a replica in a data directory.
-pub(super) fn stored(data: &Path) -> io::Result<Vec<u8>> {
+pub(crate) fn stored(data: &Path) -> io::Result<Vec<u8>> {
     let mut found = Vec::new();
     for partition in 1..PARTITIONS_MAX {
         if Folder::of(&directory(data, partition)).path.try_exists()? {

@@ -40,7 +40,7 @@ use uuid::Uuid;
 use super::peers::ReplicaAddresses;
 use super::{CONNECTIONS_MAX, ServerOptions, directories, superseded};
 use crate::backend::report::with_hung_disks;
-use crate::partitions::{Base, Host, Stored, belongs_outside};
+use crate::partitions::{Base, Host, Stored, belongs_outside, local};
 use crate::{Options, Service, owner};
 
 /// How long the first check-in waits for the main leader to accept this server, which may need a new certificate for that.
@@ -54,6 +54,13 @@ type Refusable<'a, T> = Pending<'a, Result<T, String>>;
 /// Whether this is the data directory of a server outside set 0.
 pub(crate) fn is_further(data: &Path) -> bool {
     Stored::path(data).exists()
+}
+
+/// The generation of the partitions that a server outside set 0 has in `data`. `None` for any other directory, and for one
+/// without partitions, which may join any generation.
+pub fn further_generation(data: &Path) -> Option<u32> {
+    let stored = Stored::read(data).ok()?;
+    local::stored(data).is_ok_and(|partitions| !partitions.is_empty()).then_some(stored.generation)
 }
 
 /// Whether a server that has joined by token, and has no `--replicas`, is outside set 0. An empty one asks the main leader.

@@ -33,9 +33,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long the first leadership of a process waits for the answers before it serves.
 const FIRST_WAIT: Duration = Duration::from_millis(250);
 
-/// The way out. A server that is given a new token joins, and so takes its name, before it can learn of the restore.
-const START_EMPTY: &str = "start it with an empty data directory; if it joins by token, first free its name with `holdfast cert \
-     forget NODE` on the leader";
+/// The way out.
+const START_EMPTY: &str = "start it with an empty data directory";
 
 /// The answer to [`QUESTION`].
 pub fn answer(replica: &Replica) -> Option<Vec<u8>> {

@@ -41,7 +41,8 @@ impl Issuer {
         }
         self.must_not_be_revoked(&join.node)?;
         let before: MemberRecord = driver.record(&key).unwrap_or_default();
-        let role = token.admit(&join, &before, &ca, driver.wall()).map_err(never)?;
+        let generation = self.replica.generation().map_err(later)?.0;
+        let role = token.admit(&join, &before, &ca, generation, driver.wall()).map_err(never)?;
         if before.owner.is_none() {
             let members = self.members(&memory);
             // A process with copied files has no secret. It is restarted to join, so its reports must have stopped.

@@ -87,12 +87,14 @@ impl TokenRecord {
         }
     }
 
-    /// Counts a use and returns the role to certify. `member` is the present record of the name.
+    /// Counts a use and returns the role to certify. `member` is the present record of the name, and `generation` that of
+    /// the rows.
     pub fn admit(
         &mut self,
         join: &Join,
         member: &MemberRecord,
         ca: &CaState,
+        generation: u32,
         now: u64,
     ) -> Result<Role, String> {
         let (id, owner) = (&join.token, Some(hash(&join.secret)));
@@ -120,6 +122,12 @@ impl TokenRecord {
                 ));
             }
         };
+        // Such a server is about to stop, and its empty successor needs the name.
+        if join.generation.is_some_and(|theirs| theirs < generation) {
+            return Err("the data directory has the metadata from before a restore or recovery; start this server with an \
+                        empty one"
+                .to_owned());
+        }
         if member.owner.is_some() && member.owner != owner {
             return Err(name_is_taken(&join.node, &join.role));
         }
@@ -145,6 +153,7 @@ mod tests {
             role: role.into(),
             node: node.into(),
             cluster: None,
+            generation: None,
             is_member: false,
             secret,
             public_key: Vec::new(),
@@ -163,14 +172,15 @@ mod tests {
             (first.clone(), &free, &ca, 10, Err("has expired"), 0),
             (first.clone(), &free, &rotated, 9, Err("predates a rotation"), 0),
             (join("metadata", "a", "1"), &free, &ca, 9, Err("not for the role metadata"), 0),
-            (first.clone(), &free, &ca, 9, Ok(Role::Agent), 1),
+            (Join { generation: Some(4), ..first.clone() }, &free, &ca, 9, Err("before a restore"), 0),
+            (Join { generation: Some(5), ..first.clone() }, &free, &ca, 9, Ok(Role::Agent), 1),
             (first.clone(), &free, &ca, 9, Ok(Role::Agent), 1),
             (join("agent", "a", "2"), &owned, &ca, 9, Err("cert forget a"), 1),
             (join("client", "b", "2"), &free, &ca, 9, Ok(Role::Operator), 2),
             (join("client", "c", "2"), &free, &ca, 9, Err("no uses left"), 2),
             (first.clone(), &owned, &ca, 9, Ok(Role::Agent), 2),
         ] {
-            match (token.admit(&join, member, ca, now), expected) {
+            match (token.admit(&join, member, ca, 5, now), expected) {
                 (Err(why), Err(part)) => assert!(why.contains(part), "{why}"),
                 (got, expected) => assert_eq!(got, expected.map_err(str::to_owned)),
             }

@@ -26,8 +26,8 @@ const QUIET: Duration = Duration::from_secs(15);
 const LAST_RESORT: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Membership {
-    /// Joins with a token, durably. `cluster` is the cluster whose data the directory contains, if any. Repeating an
-    /// attempt that failed does not count as another use.
+    /// Joins with a token, durably. `cluster` is the cluster whose data the directory contains, if any; for
+    /// `generation`, see [`Join::generation`]. Repeating an attempt that failed does not count as another use.
     #[border::boxed]
     pub async fn join(
         &self,
@@ -35,6 +35,7 @@ impl Membership {
         role: Role,
         node: &str,
         cluster: Option<Uuid>,
+        generation: Option<u32>,
     ) -> Result<(), JoinError> {
         let key = PendingEnrollment::new(String::new())?;
         let join = Join {
@@ -43,6 +44,7 @@ impl Membership {
             role: role.to_string(),
             node: node.to_owned(),
             cluster,
+            generation,
             is_member: self.name()?.is_some(),
             secret: self.read_or_create()?.secret,
             public_key: key.public_key().to_vec(),

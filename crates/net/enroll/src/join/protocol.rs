@@ -59,6 +59,9 @@ pub struct Join {
     pub node: String,
     /// The cluster whose data the directory contains, if any.
     pub cluster: Option<Uuid>,
+    /// The generation of the partitions in the directory, if it is that of a metadata server outside set 0 and has any.
+    #[serde(default)]
+    pub generation: Option<u32>,
     /// Whether the directory has joined before.
     pub is_member: bool,
     /// The secret of the data directory. It tells a repeated request from that of another machine with the same name.

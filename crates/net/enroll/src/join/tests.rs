@@ -92,12 +92,12 @@ async fn no_secret_goes_to_a_server_of_another_ca() {
     let (own, public) = (other.authority.certificate(), ours.authority.certificate());
     for offered in [own.to_owned(), public.to_owned(), format!("{public}{own}")] {
         std::fs::write(other.dir.path().join("ca.crt"), offered).unwrap();
-        let joined = membership.join(&token, Role::Agent, "a", None).await;
+        let joined = membership.join(&token, Role::Agent, "a", None, None).await;
         assert!(matches!(joined, Err(JoinError::OtherAuthority(_))), "{joined:?}");
         assert_eq!(membership.name().unwrap(), None);
     }
     token.addresses.push(ours.at.clone());
-    membership.join(&token, Role::Agent, "a", None).await.unwrap();
+    membership.join(&token, Role::Agent, "a", None, None).await.unwrap();
     assert!(other.calls.lock().is_empty());
 }
 
@@ -106,7 +106,7 @@ async fn an_expired_certificate_is_renewed_with_the_secret_of_the_directory() {
     let (leader, data) = (leader().await, tempfile::tempdir().unwrap());
     let (membership, name) = (Membership::of(data.path()), name(&leader.authority, Role::Agent));
     let token = Token::new(leader.authority.fingerprints(), vec![leader.at.clone()]).unwrap();
-    membership.join(&token, Role::Agent, "a", None).await.unwrap();
+    membership.join(&token, Role::Agent, "a", None, None).await.unwrap();
     membership.ready(&name).await.unwrap();
     expire(&membership, &leader.authority, &name);
     membership.ready(&name).await.unwrap();
