@@ -177,9 +177,9 @@ impl Backend {
     }
 
     /// Takes the permit for a backup. Further backups are rejected until it is dropped.
-    pub fn take_turn(&self) -> Result<OwnedSemaphorePermit, String> {
+    pub fn take_turn(&self) -> anyhow::Result<OwnedSemaphorePermit> {
         let busy = "another backup is in progress; wait for it to finish";
-        Arc::clone(&self.backups).try_acquire_owned().map_err(|_| busy.to_string())
+        Arc::clone(&self.backups).try_acquire_owned().ok().context(busy)
     }
 }
 

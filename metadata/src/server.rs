@@ -28,7 +28,7 @@ use clock::{Clock, SystemClock};
 use daemon::activity::Activity;
 use daemon::certificate::with_certificate;
 use daemon::data_dir::{DataDir, admin_socket, socket_path};
-use daemon::http::{self, StatusSnapshot, StatusSource};
+use daemon::http::{self, RequestError, Requested, StatusSnapshot, StatusSource};
 use daemon::member::{EnrollOptions, credentials};
 use daemon::metrics::VolumeUsage;
 use daemon::rejections::Refusals;
@@ -430,16 +430,16 @@ impl StatusSource for MetadataPages {
         Some(self)
     }
 
-    fn locks(&self) -> Pin<Box<dyn Future<Output = Result<Vec<LockReport>, String>> + Send + '_>> {
+    fn locks(&self) -> Requested<'_, Vec<LockReport>> {
         Box::pin(async move {
             let leading = self.leading.read().await;
-            let Some(Leading { backend, nodes, .. }) = &*leading else { return Err(self.elsewhere()) };
-            let volumes = backend.service.volumes().map_err(|error| error.to_string())?;
+            let Some(Leading { backend, nodes, .. }) = &*leading else {
+                return Err(RequestError::Elsewhere(self.elsewhere()));
+            };
+            let volumes = backend.service.volumes().map_err(|error| anyhow!("{error}"))?;
             let there = volumes.into_iter().filter(|volume| !volume.is_deleted());
             let named = there.map(|volume| (String::from_utf8_lossy(&volume.name).into_owned(), volume.id));
-            locks::of_volumes(backend.inspected().as_ref(), named, |node| nodes.name_of(node))
-                .await
-                .map_err(|error| format!("{error:#}"))
+            Ok(locks::of_volumes(backend.inspected().as_ref(), named, |node| nodes.name_of(node)).await?)
         })
     }
 
@@ -491,64 +491,65 @@ impl StatusSource for MetadataPages {
         })
     }
 
-    fn checkpoint(&self) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
-        Box::pin(async move { self.replica.sync().await.map_err(|stopped| stopped.to_string()) })
+    fn checkpoint(&self) -> Requested<'_, ()> {
+        Box::pin(async move { Ok(self.replica.sync().await.map_err(|stopped| anyhow!("{stopped}"))?) })
     }
 
-    fn backup(&self) -> Pin<Box<dyn Future<Output = Result<Streamed, String>> + Send + '_>> {
+    fn backup(&self) -> Requested<'_, Streamed> {
         Box::pin(async move {
             let begun = {
                 let (dir, leading) = (self.dir.read().await, self.leading.read().await);
-                let Some(Leading { backend, .. }) = &*leading else { return Err(self.elsewhere()) };
+                let Some(Leading { backend, .. }) = &*leading else {
+                    return Err(RequestError::Elsewhere(self.elsewhere()));
+                };
                 backend.backup(&dir, backend.take_turn()?)
             };
-            begun.await.map_err(|error| format!("{error:#}"))
+            Ok(begun.await?)
         })
     }
 
-    fn sessions(&self) -> Pin<Box<dyn Future<Output = Result<Vec<SessionReport>, String>> + Send + '_>> {
+    fn sessions(&self) -> Requested<'_, Vec<SessionReport>> {
         Box::pin(async move {
             let leading = self.leading.read().await;
             let Some(Leading { backend, nodes, .. }) = &*leading else {
-                return Err(self.elsewhere());
+                return Err(RequestError::Elsewhere(self.elsewhere()));
             };
             let state = |node| NodeState { name: backend.node_name(node), silent: Some(nodes.silent(node)) };
-            let listed = sessions::list(backend.inspected().as_ref(), &state)
-                .await
-                .map_err(|error| format!("{error:#}"))?;
+            let listed = sessions::list(backend.inspected().as_ref(), &state).await?;
             Ok(backend.with_leases(listed).await)
         })
     }
 
-    fn evict(&self, id: String) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+    fn evict(&self, id: String) -> Requested<'_, ()> {
         Box::pin(async move {
             let leading = self.leading.read().await;
-            let Some(Leading { service, evicting, .. }) = &*leading else { return Err(self.elsewhere()) };
-            let found = sessions::find(service.as_ref(), &id).await;
-            let (volume, session) = found.map_err(|error| format!("{error:#}"))?;
-            evicting.evict(volume, session).await.map_err(|error| error.to_string())
+            let Some(Leading { service, evicting, .. }) = &*leading else {
+                return Err(RequestError::Elsewhere(self.elsewhere()));
+            };
+            let (volume, session) = sessions::find(service.as_ref(), &id).await?;
+            Ok(evicting.evict(volume, session).await.map_err(|error| anyhow!("{error}"))?)
         })
     }
 
-    fn leave(&self, gone: Vec<String>) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+    fn leave(&self, gone: Vec<String>) -> Requested<'_, ()> {
         Box::pin(async move {
             let (_, all) = self.replica.replicas();
             let find = |meant: &String| {
                 let is_it = |one: &&Member| replicas::is_meant(one, meant);
                 let found = all.iter().find(is_it).map(|one| one.id);
                 found.ok_or_else(|| {
-                    format!("replica {meant} not found; `holdfast metadata replicas` lists the replicas")
+                    anyhow!("replica {meant} not found; `holdfast metadata replicas` lists the replicas")
                 })
             };
-            let ids = gone.iter().map(find).collect::<Result<Vec<u64>, String>>()?;
+            let ids = gone.iter().map(find).collect::<anyhow::Result<Vec<u64>>>()?;
             let (leaving, staying): (Vec<Member>, Vec<Member>) =
                 all.into_iter().partition(|one| ids.contains(&one.id));
             let is_vacated = |address: &String| staying.iter().all(|one| one.address != *address);
             let vacated: Vec<String> =
                 leaving.into_iter().map(|one| one.address).filter(is_vacated).collect();
             // Partition 0 comes last, so that the command can be repeated after a failure.
-            self.replica.leave_partitions(&vacated).await?;
-            self.replica.leave(ids).await.map_err(|error| error.to_string())
+            self.replica.leave_partitions(&vacated).await.map_err(anyhow::Error::msg)?;
+            Ok(self.replica.leave(ids).await.map_err(|error| anyhow!("{error}"))?)
         })
     }
 }

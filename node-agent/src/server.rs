@@ -13,7 +13,7 @@ use daemon::activity::Activity;
 use daemon::certificate::with_certificate;
 use daemon::data_dir::{DataDir, SetupState, admin_socket, socket_path};
 use daemon::filesystems;
-use daemon::http::{self, QUOTAS_ELSEWHERE, StatusSnapshot, StatusSource};
+use daemon::http::{self, QUOTAS_ELSEWHERE, RequestError, Requested, StatusSnapshot, StatusSource};
 use daemon::member::{ClusterOptions, EnrollOptions, Member};
 use daemon::rejections::Refusals;
 use daemon::signals::Signals;
@@ -285,9 +285,8 @@ struct AgentPages {
 type Later<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The error for requests that only the metadata server can handle.
-fn elsewhere<T>() -> Result<T, String> {
-    Err("this process only serves disks; use the --data directory of `holdfast metadata serve`".to_string())
-}
+const ELSEWHERE: &str =
+    "this process only serves disks; use the --data directory of `holdfast metadata serve`";
 
 impl StatusSource for AgentPages {
     fn gather(&self) -> Later<'_, Option<StatusSnapshot>> {
@@ -331,11 +330,11 @@ impl StatusSource for AgentPages {
         Box::pin(std::future::ready(Some(Err(anyhow!(QUOTAS_ELSEWHERE)))))
     }
 
-    fn checkpoint(&self) -> Later<'_, Result<(), String>> {
+    fn checkpoint(&self) -> Requested<'_, ()> {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    fn backup(&self) -> Later<'_, Result<Streamed, String>> {
-        Box::pin(std::future::ready(elsewhere()))
+    fn backup(&self) -> Requested<'_, Streamed> {
+        RequestError::elsewhere(ELSEWHERE)
     }
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use anyhow::anyhow;
 use daemon::certificate::with_certificate;
-use daemon::http::{StatusSnapshot, StatusSource};
+use daemon::http::{RequestError, Requested, StatusSnapshot, StatusSource};
 use daemon::stream::Streamed;
 use one_way::BoxFuture;
 use status::problem::{Code, Problem};
@@ -49,11 +49,11 @@ impl StatusSource for ReplicatorPages {
         Box::pin(async { Some(Err(anyhow!(ELSEWHERE))) })
     }
 
-    fn checkpoint(&self) -> BoxFuture<'_, Result<(), String>> {
+    fn checkpoint(&self) -> Requested<'_, ()> {
         Box::pin(async { Ok(()) })
     }
 
-    fn backup(&self) -> BoxFuture<'_, Result<Streamed, String>> {
-        Box::pin(async { Err(ELSEWHERE.to_owned()) })
+    fn backup(&self) -> Requested<'_, Streamed> {
+        RequestError::elsewhere(ELSEWHERE)
     }
 }

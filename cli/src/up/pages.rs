@@ -6,11 +6,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
 
+use anyhow::anyhow;
 use client::OpStats;
 use client::holder_link::Link;
 use client::volume_server::{Engine, MountsGuard};
 use daemon::certificate::with_certificate;
-use daemon::http::{StatusSnapshot, StatusSource};
+use daemon::http::{RequestError, Requested, StatusSnapshot, StatusSource};
 use daemon::metrics::VolumeUsage;
 use daemon::stream::Streamed;
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
@@ -119,16 +120,14 @@ impl StatusSource for LivePages {
         Some(self)
     }
 
-    fn locks(&self) -> Pin<Box<dyn Future<Output = Result<Vec<LockReport>, String>> + Send + '_>> {
+    fn locks(&self) -> Requested<'_, Vec<LockReport>> {
         Box::pin(async move {
-            let parts = self.parts().await.ok_or("stopping")?;
+            let parts = self.parts().await.ok_or(RequestError::Stopping)?;
             // A volume may have several mounts here.
             let all = parts.mounts.all();
             let volumes: BTreeMap<String, VolumeId> =
                 all.iter().map(|one| (one.name.clone(), one.volume)).collect();
-            locks::of_volumes(parts.service.as_ref(), volumes, parts.gateway_names())
-                .await
-                .map_err(|error| format!("{error:#}"))
+            Ok(locks::of_volumes(parts.service.as_ref(), volumes, parts.gateway_names()).await?)
         })
     }
 
@@ -146,20 +145,20 @@ impl StatusSource for LivePages {
         })
     }
 
-    fn checkpoint(&self) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+    fn checkpoint(&self) -> Requested<'_, ()> {
         Box::pin(async move {
-            let parts = self.parts().await.ok_or("stopping")?;
+            let parts = self.parts().await.ok_or(RequestError::Stopping)?;
             match &parts.backend {
-                Some(backend) => backend.service.sync().await.map_err(|error| error.to_string()),
+                Some(backend) => Ok(backend.service.sync().await.map_err(|error| anyhow!("{error}"))?),
                 None => Ok(()),
             }
         })
     }
 
-    fn sessions(&self) -> Pin<Box<dyn Future<Output = Result<Vec<SessionReport>, String>> + Send + '_>> {
+    fn sessions(&self) -> Requested<'_, Vec<SessionReport>> {
         Box::pin(async move {
-            let parts = self.parts().await.ok_or("stopping")?;
-            let backend = parts.backend.as_ref().ok_or(ELSEWHERE)?;
+            let parts = self.parts().await.ok_or(RequestError::Stopping)?;
+            let backend = parts.backend.as_ref().ok_or_else(elsewhere)?;
             let here = |node| match &parts.gateways {
                 Some(gateways) if node != parts.dir.identity().node => NodeState {
                     name: gateways.nodes.name_of(node),
@@ -168,22 +167,22 @@ impl StatusSource for LivePages {
                 _ => NodeState { name: Some("this one".to_string()), silent: None },
             };
             let listed = sessions::list(parts.service.as_ref(), &here).await;
-            Ok(backend.with_leases(listed.map_err(|error| format!("{error:#}"))?).await)
+            Ok(backend.with_leases(listed?).await)
         })
     }
 
-    fn evict(&self, id: String) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+    fn evict(&self, id: String) -> Requested<'_, ()> {
         Box::pin(async move {
-            let parts = self.parts().await.ok_or("stopping")?;
-            parts.backend.as_ref().ok_or(ELSEWHERE)?;
-            sessions::evict(parts.service.as_ref(), &id).await.map_err(|error| format!("{error:#}"))
+            let parts = self.parts().await.ok_or(RequestError::Stopping)?;
+            parts.backend.as_ref().ok_or_else(elsewhere)?;
+            Ok(sessions::evict(parts.service.as_ref(), &id).await?)
         })
     }
 
-    fn backup(&self) -> Pin<Box<dyn Future<Output = Result<Streamed, String>> + Send + '_>> {
+    fn backup(&self) -> Requested<'_, Streamed> {
         Box::pin(async move {
-            let parts = self.parts().await.ok_or("stopping")?;
-            let backend = parts.backend.as_ref().ok_or(ELSEWHERE)?;
+            let parts = self.parts().await.ok_or(RequestError::Stopping)?;
+            let backend = parts.backend.as_ref().ok_or_else(elsewhere)?;
             let turn = backend.take_turn()?;
             for one in parts.mounts.all() {
                 if let Err(error) = one.mount.flush().await.map_err(anyhow::Error::new) {
@@ -196,9 +195,13 @@ impl StatusSource for LivePages {
                     );
                 }
             }
-            backend.backup(&parts.dir, turn).await.map_err(|error| format!("{error:#}"))
+            Ok(backend.backup(&parts.dir, turn).await?)
         })
     }
+}
+
+fn elsewhere() -> RequestError {
+    RequestError::Elsewhere(ELSEWHERE.to_owned())
 }
 
 /// The error for requests that only the metadata server can handle.

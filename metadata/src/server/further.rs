@@ -13,7 +13,7 @@ use daemon::activity::{Activity, ActivityMeter};
 use daemon::api::{Claims, Managed, Manager};
 use daemon::certificate::with_certificate;
 use daemon::data_dir::{SetupState, admin_socket, socket_path};
-use daemon::http::{self, StatusSnapshot, StatusSource};
+use daemon::http::{self, RequestError, Requested, StatusSnapshot, StatusSource};
 use daemon::rejections::Refusals;
 use daemon::signals::Signals;
 use daemon::starting::Starting;
@@ -47,9 +47,6 @@ use crate::{Options, Service, owner};
 const CONFIRMATION_WAIT: Duration = Duration::from_secs(10);
 
 type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-
-/// The form in which [`StatusSource`] returns a refusal.
-type Refusable<'a, T> = Pending<'a, Result<T, String>>;
 
 /// Whether this is the data directory of a server outside set 0.
 pub(crate) fn is_further(data: &Path) -> bool {
@@ -205,10 +202,6 @@ impl Further {
         format!("this metadata server is not in set 0; run the command on the leader of set 0{at}")
     }
 
-    fn refuse<T: Send + 'static>(&self) -> Refusable<'_, T> {
-        Box::pin(std::future::ready(Err(self.elsewhere())))
-    }
-
     fn fail<T: Send + 'static>(&self) -> Managed<'_, T> {
         Box::pin(std::future::ready(Err(anyhow!(self.elsewhere()))))
     }
@@ -343,32 +336,32 @@ impl StatusSource for Further {
         Box::pin(std::future::ready(AdminAnswer::refused(self.elsewhere())))
     }
 
-    fn checkpoint(&self) -> Refusable<'_, ()> {
+    fn checkpoint(&self) -> Requested<'_, ()> {
         Box::pin(async {
             for (_, replica) in self.host.replicas() {
-                replica.sync().await.map_err(|stopped| stopped.to_string())?;
+                replica.sync().await.map_err(|stopped| anyhow!("{stopped}"))?;
             }
             Ok(())
         })
     }
 
-    fn backup(&self) -> Refusable<'_, Streamed> {
-        self.refuse()
+    fn backup(&self) -> Requested<'_, Streamed> {
+        RequestError::elsewhere(&self.elsewhere())
     }
 
-    fn locks(&self) -> Refusable<'_, Vec<LockReport>> {
-        self.refuse()
+    fn locks(&self) -> Requested<'_, Vec<LockReport>> {
+        RequestError::elsewhere(&self.elsewhere())
     }
 
-    fn sessions(&self) -> Refusable<'_, Vec<SessionReport>> {
-        self.refuse()
+    fn sessions(&self) -> Requested<'_, Vec<SessionReport>> {
+        RequestError::elsewhere(&self.elsewhere())
     }
 
-    fn evict(&self, _: String) -> Refusable<'_, ()> {
-        self.refuse()
+    fn evict(&self, _: String) -> Requested<'_, ()> {
+        RequestError::elsewhere(&self.elsewhere())
     }
 
-    fn leave(&self, _: Vec<String>) -> Refusable<'_, ()> {
-        self.refuse()
+    fn leave(&self, _: Vec<String>) -> Requested<'_, ()> {
+        RequestError::elsewhere(&self.elsewhere())
     }
 }

@@ -216,7 +216,7 @@ impl Metadata for RpcHandlers {
         let pages = self.pages.get().and_then(Weak::upgrade);
         Box::pin(async move {
             match &pages {
-                Some(pages) => pages.leave(replicas).await,
+                Some(pages) => pages.leave(replicas).await.map_err(|error| error.to_string()),
                 None => Err("the service is starting or stopping".to_owned()),
             }
         })

@@ -47,6 +47,30 @@ pub struct StatusSnapshot {
     pub operations: Vec<(String, Vec<OpStats>)>,
 }
 
+/// Why a [`StatusSource`] has not carried out a request.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    /// The process is shutting down.
+    #[error("stopping")]
+    Stopping,
+    /// Only another process can carry it out. The text says which.
+    #[error("{0}")]
+    Elsewhere(String),
+    /// This process has tried.
+    #[error("{0:#}")]
+    Failed(#[from] anyhow::Error),
+}
+
+impl RequestError {
+    /// The immediate result of a request that belongs [elsewhere](RequestError::Elsewhere).
+    pub fn elsewhere<T: Send + 'static>(why: &str) -> Requested<'static, T> {
+        Box::pin(std::future::ready(Err(RequestError::Elsewhere(why.to_owned()))))
+    }
+}
+
+/// The result of a request to a [`StatusSource`].
+pub type Requested<'a, T> = Pin<Box<dyn Future<Output = Result<T, RequestError>> + Send + 'a>>;
+
 /// Where the pages take it from.
 pub trait StatusSource: Send + Sync + 'static {
     /// What they show now; `None` while everything stops.
@@ -78,34 +102,34 @@ pub trait StatusSource: Send + Sync + 'static {
         Box::pin(std::future::ready(AdminAnswer::refused(NO_METADATA)))
     }
 
-    /// Makes the metadata rows durable now, so that the next start is quick. An error says why not, in a sentence.
-    fn checkpoint(&self) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>>;
+    /// Makes the metadata rows durable now, so that the next start is quick.
+    fn checkpoint(&self) -> Requested<'_, ()>;
 
-    /// Begins a backup of the metadata. An error says why not, in a sentence.
-    fn backup(&self) -> Pin<Box<dyn Future<Output = Result<Streamed, String>> + Send + '_>>;
+    /// Begins a backup of the metadata.
+    fn backup(&self) -> Requested<'_, Streamed>;
 
-    /// The locks of programs on files. An error says why they are not known, in a sentence.
-    fn locks(&self) -> Pin<Box<dyn Future<Output = Result<Vec<LockReport>, String>> + Send + '_>> {
+    /// The locks of programs on files.
+    fn locks(&self) -> Requested<'_, Vec<LockReport>> {
         let why = "this process does not track locks; use the --data directory of `holdfast up` or `holdfast \
              metadata serve`";
-        Box::pin(std::future::ready(Err(why.to_string())))
+        RequestError::elsewhere(why)
     }
 
-    /// Lists the open sessions. An error says why not, in a sentence.
-    fn sessions(&self) -> Pin<Box<dyn Future<Output = Result<Vec<SessionReport>, String>> + Send + '_>> {
-        Box::pin(std::future::ready(Err(NO_METADATA.to_string())))
+    /// Lists the open sessions.
+    fn sessions(&self) -> Requested<'_, Vec<SessionReport>> {
+        RequestError::elsewhere(NO_METADATA)
     }
 
-    /// Ends the session with this id. An error says why not, in a sentence.
-    fn evict(&self, _session: String) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
-        Box::pin(std::future::ready(Err(NO_METADATA.to_string())))
+    /// Ends the session with this id.
+    fn evict(&self, _session: String) -> Requested<'_, ()> {
+        RequestError::elsewhere(NO_METADATA)
     }
 
-    /// Takes replicas out of the metadata's group. An error says why not, in a sentence.
-    fn leave(&self, _replicas: Vec<String>) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+    /// Takes replicas out of the metadata's group.
+    fn leave(&self, _replicas: Vec<String>) -> Requested<'_, ()> {
         let why = "this process is not a metadata replica of a cluster; use the --data directory of `holdfast \
              metadata serve`";
-        Box::pin(std::future::ready(Err(why.to_string())))
+        RequestError::elsewhere(why)
     }
 }
 
@@ -297,7 +321,8 @@ pub const QUOTAS_ELSEWHERE: &str = "this process does not manage quotas; use the
 #[cfg(test)]
 mod tests {
     use super::{
-        Page, QuotaRequest, Report, StatusSnapshot, StatusSource, Streamed, bind_admin, serve_admin,
+        Page, QuotaRequest, Report, Requested, StatusSnapshot, StatusSource, Streamed, bind_admin,
+        serve_admin,
     };
     use crate::admin_client::{self, is_served};
     use crate::fixtures::{blank_report, job};
@@ -371,11 +396,11 @@ mod tests {
             }))
         }
 
-        fn checkpoint(&self) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+        fn checkpoint(&self) -> Requested<'_, ()> {
             Box::pin(std::future::ready(Ok(())))
         }
 
-        fn backup(&self) -> Pin<Box<dyn Future<Output = Result<Streamed, String>> + Send + '_>> {
+        fn backup(&self) -> Requested<'_, Streamed> {
             let (parts, body) = streamed();
             let sent = self.0.fetch_add(1, Ordering::Relaxed);
             tokio::spawn(async move {
@@ -387,7 +412,11 @@ mod tests {
                     parts.fail(std::io::Error::other("the rows cannot be read")).await;
                 }
             });
-            Box::pin(std::future::ready(if sent < 2 { Ok(body) } else { Err("another one".into()) }))
+            Box::pin(std::future::ready(if sent < 2 {
+                Ok(body)
+            } else {
+                Err(anyhow::anyhow!("another one").into())
+            }))
         }
     }
 
