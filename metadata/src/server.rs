@@ -10,6 +10,7 @@ mod issuer;
 mod joining;
 mod leader;
 mod level;
+mod lists;
 mod peers;
 mod replica_nodes;
 pub mod standalone;
@@ -46,12 +47,13 @@ use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::partitions::PartitionReport;
 use status::problem::{CAUSE, Code, Problem};
 use status::quota::{Page, QuotaRequest};
+use status::snapshot::SnapshotRequest;
+use status::volume::VolumeRequest;
 use status::volume_backup::{PlanChange, VolumeBackupRequest};
 use status::{LockReport, MetadataReport, Report, SessionReport};
 use store::DiskId;
 use tokio::sync::RwLock;
-use volumes::locks;
-use volumes::sessions::{self, NodeState};
+use volumes::sessions;
 
 pub use self::further::further_generation;
 use crate::backend::to_its_end;
@@ -430,17 +432,8 @@ impl StatusSource for MetadataPages {
         Some(self)
     }
 
-    fn locks(&self) -> Requested<'_, Vec<LockReport>> {
-        Box::pin(async move {
-            let leading = self.leading.read().await;
-            let Some(Leading { backend, nodes, .. }) = &*leading else {
-                return Err(RequestError::Elsewhere(self.elsewhere()));
-            };
-            let volumes = backend.service.volumes().map_err(|error| anyhow!("{error}"))?;
-            let there = volumes.into_iter().filter(|volume| !volume.is_deleted());
-            let named = there.map(|volume| (String::from_utf8_lossy(&volume.name).into_owned(), volume.id));
-            Ok(locks::of_volumes(backend.inspected().as_ref(), named, |node| nodes.name_of(node)).await?)
-        })
+    fn locks(&self, volume: Option<String>) -> Requested<'_, Vec<LockReport>> {
+        Box::pin(self.list_locks(volume))
     }
 
     fn admin(&self, call: AdminCall) -> Pin<Box<dyn Future<Output = AdminAnswer> + Send + '_>> {
@@ -486,6 +479,13 @@ impl StatusSource for MetadataPages {
                     })
                     .await
                 }
+                AdminRequest::Snapshot(SnapshotRequest::List { volume: None })
+                | AdminRequest::Volume(VolumeRequest::List) => {
+                    lists::explain_refusal(admin.call(call).await, partitions.list_advice())
+                }
+                AdminRequest::Volume(VolumeRequest::ListDeleted) => {
+                    self.explain_trash(admin.call(call).await).await
+                }
                 _ => admin.call(call).await,
             }
         })
@@ -508,16 +508,8 @@ impl StatusSource for MetadataPages {
         })
     }
 
-    fn sessions(&self) -> Requested<'_, Vec<SessionReport>> {
-        Box::pin(async move {
-            let leading = self.leading.read().await;
-            let Some(Leading { backend, nodes, .. }) = &*leading else {
-                return Err(RequestError::Elsewhere(self.elsewhere()));
-            };
-            let state = |node| NodeState { name: backend.node_name(node), silent: Some(nodes.silent(node)) };
-            let listed = sessions::list(backend.inspected().as_ref(), &state).await?;
-            Ok(backend.with_leases(listed).await)
-        })
+    fn sessions(&self, volume: Option<String>) -> Requested<'_, Vec<SessionReport>> {
+        Box::pin(self.list_sessions(volume))
     }
 
     fn evict(&self, id: String) -> Requested<'_, ()> {

@@ -12,16 +12,21 @@ use crate::args::{LockArgs, LockWhat};
 use crate::output::{print, print_line};
 use crate::server::Server;
 use crate::table::Table;
+use crate::volume::{limit, limited};
 
 /// Shows locks.
 pub fn run(args: &LockArgs) -> anyhow::Result<ExitCode> {
     let (server, runtime) = (Server::of(&args.server)?, on_this_thread()?);
-    let locks: Vec<LockReport> = runtime.block_on(server.fetch(routes::LOCKS))?;
+    let LockWhat::List { volume, .. } = &args.what;
+    let volume = runtime.block_on(limit(&server, volume.as_deref()))?;
+    let mut locks: Vec<LockReport> =
+        runtime.block_on(server.fetch(&limited(routes::LOCKS, volume.as_deref())))?;
+    locks.retain(|lock| volume.as_ref().is_none_or(|volume| *volume == lock.volume));
     match args.what {
-        LockWhat::List { json: true } => {
+        LockWhat::List { json: true, .. } => {
             print_line(admin_api::exact::to_string(&locks).context("cannot encode the lock list")?)?;
         }
-        LockWhat::List { json: false } => print(
+        LockWhat::List { json: false, .. } => print(
             runtime.block_on(server.with_claims(for_people(&locks), locks.iter().map(|one| &one.volume)))?,
         )?,
     }

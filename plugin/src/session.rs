@@ -16,16 +16,30 @@ use crate::confirm::Question;
 use crate::output::{print, print_line};
 use crate::server::{Server, print_json};
 use crate::table::Table;
+use crate::volume::{limit, limited};
 
 /// Lists the sessions, or ends one.
 pub fn run(args: &SessionArgs) -> anyhow::Result<ExitCode> {
     let (server, runtime) = (Server::of(&args.server)?, on_this_thread()?);
-    let text = runtime.block_on(server.get(SESSIONS)).context("cannot list the sessions")?;
-    let sessions: Vec<SessionReport> =
+    let volume = match &args.what {
+        SessionWhat::List { volume, .. } => runtime.block_on(limit(&server, volume.as_deref()))?,
+        SessionWhat::Show { id, .. } | SessionWhat::Evict { id, .. } => {
+            id.split_once('/').map(|(volume, _)| volume.to_owned())
+        }
+    };
+    let text = runtime
+        .block_on(server.get(&limited(SESSIONS, volume.as_deref())))
+        .context("cannot list the sessions")?;
+    let mut sessions: Vec<SessionReport> =
         serde_json::from_str(&text).context("cannot parse the session list")?;
+    let listed = sessions.len();
+    sessions.retain(|session| volume.as_ref().is_none_or(|volume| *volume == session.volume));
     match &args.what {
         // The response is not parsed: a newer server may report fields that this binary does not know.
-        SessionWhat::List { json: true, .. } => print_line(admin_api::exact::add(&text))?,
+        SessionWhat::List { json: true, .. } if sessions.len() == listed => {
+            print_line(admin_api::exact::add(&text))?
+        }
+        SessionWhat::List { json: true, .. } => print_json(&sessions)?,
         SessionWhat::List { .. } => {
             print(
                 runtime

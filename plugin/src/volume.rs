@@ -98,6 +98,23 @@ pub(crate) async fn find(server: &Server, name: &str) -> anyhow::Result<Option<V
     Ok(volumes.into_iter().find(|volume| volume.name == name))
 }
 
+/// The name of the volume to which the user limits a list. It fails if the server knows that there is none.
+pub(crate) async fn limit(server: &Server, name: Option<&str>) -> anyhow::Result<Option<String>> {
+    let Some(name) = name else { return Ok(None) };
+    let name = server.volume(name).await?;
+    // A client lists its locks, but cannot look up volumes.
+    if matches!(find(server, &name).await, Ok(None)) {
+        bail!("volume {name} does not exist; {} shows the volumes", server.command("volume list"));
+    }
+    Ok(Some(name))
+}
+
+/// The route of a list, limited to one volume if that is given. Release 0.3 returns the whole list all the same.
+pub(crate) fn limited(route: &str, volume: Option<&str>) -> String {
+    volume
+        .map_or_else(|| route.to_owned(), |volume| format!("{route}?volume={}", admin_api::url_part(volume)))
+}
+
 /// Fails if the server would ignore the placement of a clone. Release 0.2 supports only feature level 1.
 async fn require_placement(server: &Server) -> anyhow::Result<()> {
     let level = server.report().await?.metadata.map(|metadata| metadata.supported_level);

@@ -120,13 +120,14 @@ impl StatusSource for LivePages {
         Some(self)
     }
 
-    fn locks(&self) -> Requested<'_, Vec<LockReport>> {
+    fn locks(&self, volume: Option<String>) -> Requested<'_, Vec<LockReport>> {
         Box::pin(async move {
             let parts = self.parts().await.ok_or(RequestError::Stopping)?;
             // A volume may have several mounts here.
             let all = parts.mounts.all();
-            let volumes: BTreeMap<String, VolumeId> =
+            let mut volumes: BTreeMap<String, VolumeId> =
                 all.iter().map(|one| (one.name.clone(), one.volume)).collect();
+            volumes.retain(|name, _| volume.as_ref().is_none_or(|volume| volume == name));
             Ok(locks::of_volumes(parts.service.as_ref(), volumes, parts.gateway_names()).await?)
         })
     }
@@ -155,7 +156,7 @@ impl StatusSource for LivePages {
         })
     }
 
-    fn sessions(&self) -> Requested<'_, Vec<SessionReport>> {
+    fn sessions(&self, volume: Option<String>) -> Requested<'_, Vec<SessionReport>> {
         Box::pin(async move {
             let parts = self.parts().await.ok_or(RequestError::Stopping)?;
             let backend = parts.backend.as_ref().ok_or_else(elsewhere)?;
@@ -166,7 +167,7 @@ impl StatusSource for LivePages {
                 },
                 _ => NodeState { name: Some("this one".to_string()), silent: None },
             };
-            let listed = sessions::list(parts.service.as_ref(), &here).await;
+            let listed = sessions::list(parts.service.as_ref(), volume.as_deref(), &here).await;
             Ok(backend.with_leases(listed?).await)
         })
     }

@@ -158,6 +158,20 @@ impl Coordinator {
         replicas::lacking(&all, &self.irreplaceable())
     }
 
+    /// What to do about a failed list of all volumes, if one of several sets has a partition without a leader.
+    pub(crate) fn list_advice(&self) -> Option<String> {
+        let table = Some(self.table.lock().clone()).filter(|table| !table.sets.is_empty())?;
+        let down = self.routes.in_use().iter().filter(|link| !link.is_up());
+        let sets: BTreeSet<u8> = down.map(|link| table.home(link.number).set).collect();
+        let sets: Vec<String> = sets.iter().map(|set| format!("set {set}")).collect();
+        (!sets.is_empty()).then(|| {
+            format!(
+                "the full list needs {} of the metadata servers, so name a volume of the other sets",
+                sets.join(" and ")
+            )
+        })
+    }
+
     /// The servers of the partitions that have no leader, or are about to lose it.
     pub(crate) fn irreplaceable(&self) -> BTreeSet<String> {
         let (table, first_set) = (self.table.lock().clone(), self.around.replica.voter_addresses());

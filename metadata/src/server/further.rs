@@ -349,11 +349,11 @@ impl StatusSource for Further {
         RequestError::elsewhere(&self.elsewhere())
     }
 
-    fn locks(&self) -> Requested<'_, Vec<LockReport>> {
+    fn locks(&self, _: Option<String>) -> Requested<'_, Vec<LockReport>> {
         RequestError::elsewhere(&self.elsewhere())
     }
 
-    fn sessions(&self) -> Requested<'_, Vec<SessionReport>> {
+    fn sessions(&self, _: Option<String>) -> Requested<'_, Vec<SessionReport>> {
         RequestError::elsewhere(&self.elsewhere())
     }
 

@@ -22,6 +22,10 @@ pub enum LockWhat {
     ///
     /// Covers volumes with several mounts. The kernel manages the locks of other volumes; see /proc/locks.
     List {
+        /// List only the locks of this volume.
+        #[arg(value_name = "VOLUME")]
+        volume: Option<String>,
+
         /// Print JSON instead of a table.
         #[arg(long)]
         json: bool,

@@ -17,8 +17,12 @@ pub struct SessionArgs {
 /// The subcommands of `session`.
 #[derive(Subcommand, Debug)]
 pub enum SessionWhat {
-    /// List the mounts of all volumes, with each node's last heartbeat.
+    /// List the mounts of volumes, with each node's last heartbeat.
     List {
+        /// List only the mounts of this volume.
+        #[arg(value_name = "VOLUME")]
+        volume: Option<String>,
+
         /// Print JSON instead of a table.
         #[arg(long)]
         json: bool,

@@ -90,7 +90,13 @@ fn former_name(volume: &VolumeReport) -> &str {
 }
 
 async fn find_in_trash(server: &Server, name: &str) -> anyhow::Result<VolumeReport> {
-    let (mut found, claims) = (list(server, true).await?, super::claims::former(server).await?);
+    // A full name needs only its own metadata partition.
+    let mut found = if name.contains('~') {
+        Vec::from_iter(find(server, name).await?)
+    } else {
+        list(server, true).await?
+    };
+    let claims = super::claims::former(server).await?;
     let was_claimed = |volume: &VolumeReport| claims.get(&volume.id).is_some_and(|claim| claim == name);
     found.retain(|volume| {
         volume.deleted_at.is_some()

@@ -26,9 +26,18 @@ const ABANDONED: Duration = Duration::from_secs(30);
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
 enum Step {
-    Get { path: String },
-    Post { path: String, body: String },
-    Next { ticket: u64 },
+    Get {
+        path: String,
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        query: String,
+    },
+    Post {
+        path: String,
+        body: String,
+    },
+    Next {
+        ticket: u64,
+    },
 }
 
 struct Unfinished {
@@ -51,7 +60,9 @@ impl Forwarded {
     ) -> Vec<u8> {
         self.unfinished().retain(|_, one| one.since.elapsed() < ABANDONED);
         let part = match serde_json::from_slice(message) {
-            Ok(Step::Get { path }) => self.part(serve(Call::get(&path)).await, Bytes::new()).await,
+            Ok(Step::Get { path, query }) => {
+                self.part(serve(Call { query, ..Call::get(&path) }).await, Bytes::new()).await
+            }
             Ok(Step::Post { path, body }) => {
                 let call = Call { method: Method::POST, body: body.into(), ..Call::get(&path) };
                 self.part(serve(call).await, Bytes::new()).await
@@ -102,7 +113,7 @@ where
 {
     let ask = move |step: Step| exchange(serde_json::to_vec(&step).expect("a step serializes to JSON"));
     let first = match call.method {
-        Method::GET => Step::Get { path: call.path },
+        Method::GET => Step::Get { path: call.path, query: call.query },
         _ => Step::Post { path: call.path, body: String::from_utf8_lossy(&call.body).into_owned() },
     };
     let (mut ticket, mut part) = decode(ask(first).await?)?;

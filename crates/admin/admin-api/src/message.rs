@@ -13,6 +13,7 @@ use status::api::ErrorBody;
 use status::problem::Code;
 
 use crate::exact;
+use crate::paging::decoded;
 use crate::stream::Streamed;
 
 const JSON: &str = "application/json";
@@ -41,6 +42,17 @@ impl Call {
     /// A GET request.
     pub fn get(path: &str) -> Call {
         Call { method: Method::GET, path: path.to_owned(), query: String::new(), body: Bytes::new() }
+    }
+
+    /// A GET request for a list, limited to one volume if that is given. Release 0.3 returns the whole list all the same.
+    pub(crate) fn list(path: &str, volume: Option<&str>) -> Call {
+        let query = volume.map(|volume| format!("volume={}", url_part(volume))).unwrap_or_default();
+        Call { query, ..Call::get(path) }
+    }
+
+    /// The volume to which the query limits a list.
+    pub fn volume(&self) -> Option<String> {
+        self.query.split('&').find_map(|pair| pair.strip_prefix("volume=")).map(decoded)
     }
 
     /// A POST request with a JSON body.

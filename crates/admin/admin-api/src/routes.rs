@@ -16,7 +16,7 @@ pub const STATUS: &str = "/status";
 /// Lists, sets and removes quotas.
 pub const QUOTA: &str = "/quota";
 
-/// Lists locks on files.
+/// Lists locks on files: of all volumes, or with `?volume=NAME` of one.
 pub const LOCKS: &str = "/locks";
 
 /// A backup of the metadata.
@@ -31,7 +31,7 @@ pub const ADMIN: &str = "/admin";
 /// Retires a disk, for callers of release 0.1; the disk's ID follows.
 pub const FAIL_DISK: &str = "/disks/fail/";
 
-/// Lists the open sessions of all volumes.
+/// Lists the open sessions: of all volumes, or with `?volume=NAME` of one.
 pub const SESSIONS: &str = "/sessions";
 
 /// Ends a session; its id follows.

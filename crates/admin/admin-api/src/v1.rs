@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use hyper::{Method, StatusCode};
+use serde::de::DeserializeOwned;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::api::{Access, BackupFile, Eviction, WhoAmI};
 use status::finding::{Listing, Severity};
@@ -13,7 +14,7 @@ use status::snapshot::SnapshotRequest;
 use status::{LockReport, SessionReport};
 
 use crate::api::{Api, Caller, Installation, authorize, no_route};
-use crate::message::{Call, HttpError, Reply, json};
+use crate::message::{Call, HttpError, Reply, json, parse};
 use crate::paging::{Parameters, decoded};
 use crate::rights::Need;
 use crate::routes::{BACKUPS, EVICT, LOCKS, OVERVIEW_OF, SESSIONS};
@@ -52,9 +53,19 @@ impl Api {
         }
     }
 
+    /// A list that includes the entries of `volume`, or those of all volumes.
+    async fn fetch_list<T: DeserializeOwned>(
+        &self,
+        route: &str,
+        volume: Option<&str>,
+    ) -> Result<Vec<T>, HttpError> {
+        parse(self.backend().send(Call::list(route, volume)).await?).await
+    }
+
     /// Refuses if the session belongs to another node. A new volume with the same name uses the same session IDs.
     async fn check_session(&self, id: &str, node: &str) -> Result<(), HttpError> {
-        let sessions: Vec<SessionReport> = self.fetch(SESSIONS).await?;
+        let volume = id.split_once('/').map(|(volume, _)| volume);
+        let sessions: Vec<SessionReport> = self.fetch_list(SESSIONS, volume).await?;
         let why = match sessions.iter().find(|session| session.id == id) {
             Some(session) if session.node == node => return Ok(()),
             Some(session) => format!("session {id} belongs to {}, not to {node}", session.node),
@@ -150,12 +161,12 @@ impl Api {
                 asked.page(&snapshots, |one| format!("{} {:020}", one.volume, one.number))
             }
             "sessions" => {
-                let mut sessions: Vec<SessionReport> = self.fetch(SESSIONS).await?;
+                let mut sessions: Vec<SessionReport> = self.fetch_list(SESSIONS, volume.as_deref()).await?;
                 sessions.retain(|session| is_asked(&session.volume));
                 asked.page(&sessions, |session| session.id.clone())
             }
             "locks" => {
-                let mut locks: Vec<LockReport> = self.fetch(LOCKS).await?;
+                let mut locks: Vec<LockReport> = self.fetch_list(LOCKS, volume.as_deref()).await?;
                 locks.retain(|lock| is_asked(&lock.volume));
                 asked.page(&locks, |lock| format!("{} {:020}", lock.volume, lock.ino))
             }

@@ -108,15 +108,15 @@ pub trait StatusSource: Send + Sync + 'static {
     /// Begins a backup of the metadata.
     fn backup(&self) -> Requested<'_, Streamed>;
 
-    /// The locks of programs on files.
-    fn locks(&self) -> Requested<'_, Vec<LockReport>> {
+    /// The locks of programs on files, in the volume with this name or in all.
+    fn locks(&self, _volume: Option<String>) -> Requested<'_, Vec<LockReport>> {
         let why = "this process does not track locks; use the --data directory of `holdfast up` or `holdfast \
              metadata serve`";
         RequestError::elsewhere(why)
     }
 
-    /// Lists the open sessions.
-    fn sessions(&self) -> Requested<'_, Vec<SessionReport>> {
+    /// Lists the open sessions of the volume with this name, or of all.
+    fn sessions(&self, _volume: Option<String>) -> Requested<'_, Vec<SessionReport>> {
         RequestError::elsewhere(NO_METADATA)
     }
 
@@ -260,7 +260,7 @@ pub async fn answer(call: Call, pages: &dyn StatusSource, admin: bool) -> Reply 
         (&Method::POST, ADMIN) if admin => {
             (StatusCode::OK, "application/json", crate::admin::answer(Some(pages), &call.body).await)
         }
-        (&Method::GET, LOCKS) if admin => match pages.locks().await {
+        (&Method::GET, LOCKS) if admin => match pages.locks(call.volume()).await {
             Ok(locks) => match serde_json::to_string(&locks) {
                 Ok(body) => (StatusCode::OK, "application/json", body),
                 Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, text, format!("{error}\n")),
@@ -275,7 +275,7 @@ pub async fn answer(call: Call, pages: &dyn StatusSource, admin: bool) -> Reply 
             Ok(()) => (StatusCode::OK, text, String::new()),
             Err(why) => (StatusCode::CONFLICT, text, format!("{why}\n")),
         },
-        (&Method::GET, SESSIONS) if admin => match pages.sessions().await {
+        (&Method::GET, SESSIONS) if admin => match pages.sessions(call.volume()).await {
             Ok(sessions) => match serde_json::to_string(&sessions) {
                 Ok(body) => (StatusCode::OK, "application/json", body),
                 Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, text, format!("{error}\n")),

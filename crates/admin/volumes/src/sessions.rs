@@ -21,14 +21,15 @@ pub struct NodeState {
     pub silent: Option<Duration>,
 }
 
-/// The open sessions of all volumes, by volume.
+/// The open sessions of the volume with the name `only`, or of all, by volume.
 #[border::boxed]
 pub async fn list(
     service: &dyn MetaService,
+    only: Option<&str>,
     state_of: &(dyn Fn(u64) -> NodeState + Send + Sync),
 ) -> anyhow::Result<Vec<SessionReport>> {
     let mut reports = Vec::new();
-    for VolumeInfo { id, name, .. } in volumes(service).await? {
+    for VolumeInfo { id, name, .. } in selected(service, only).await? {
         let volume = String::from_utf8_lossy(&name).into_owned();
         for open in of_volume(service, id).await? {
             let NodeState { name, silent } = state_of(open.info.node);
@@ -53,7 +54,8 @@ pub(crate) async fn of_volume(
     service: &dyn MetaService,
     volume: VolumeId,
 ) -> anyhow::Result<Vec<OpenSession>> {
-    let rows = service.read_rows(sessions_of(volume)).await.context("cannot list the sessions")?;
+    let rows =
+        service.read_rows(sessions_of(volume)).await.context("cannot read the sessions of a volume")?;
     open_sessions(volume, &rows).context("cannot decode the sessions")
 }
 
@@ -61,6 +63,12 @@ pub(crate) async fn of_volume(
 pub async fn volumes(service: &dyn MetaService) -> anyhow::Result<Vec<VolumeInfo>> {
     let all = service.read_volumes(Query::Volumes).await.context("cannot list the volumes")?;
     Ok(all.into_iter().filter(|volume| !volume.is_deleted()).collect())
+}
+
+/// As [`volumes`], or only the one with this name. That needs no other metadata partition than its own.
+pub async fn selected(service: &dyn MetaService, only: Option<&str>) -> anyhow::Result<Vec<VolumeInfo>> {
+    let Some(name) = only else { return volumes(service).await };
+    Ok(Vec::from_iter(volume_named(service, name).await?.filter(|volume| !volume.is_deleted())))
 }
 
 /// The session with this id.

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::Value;
 use tooling::{shell, tree};
 
@@ -15,6 +15,12 @@ const PAUSED: u8 = 1;
 
 /// A volume in it that has one copy.
 const SINGLE: &str = "single";
+
+/// A volume of another set that is in the trash.
+const DELETED: &str = "deleted";
+
+/// One that only the second client mounts.
+const EVICTED: &str = "evicted";
 
 /// Runs the test on three sets: set 0, the paused one, and another.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
@@ -29,6 +35,10 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
             lab.set_servers(9)?;
             create(&lab, &volume(2), 2, "replica:2")?;
             create(&lab, SINGLE, PAUSED, "replica:1")?;
+            create(&lab, DELETED, 2, "replica:2")?;
+            lab.ask_leader(&["volume", "delete", DELETED, "--yes"])?;
+            create(&lab, EVICTED, 2, "replica:2")?;
+            lab.start_client(2, &[EVICTED.to_owned()], &[])?;
             pause(&mut lab)?;
             lab.down()
         },
@@ -73,6 +83,7 @@ fn pause(lab: &mut Lab) -> anyhow::Result<()> {
 fn while_paused(lab: &mut Lab, others: [&std::path::PathBuf; 2]) -> anyhow::Result<()> {
     others.iter().try_for_each(|mount| write_set(mount, "meanwhile"))?;
     reports_nothing_as_safe(lab, false).context("on the leader that has known the volumes")?;
+    serves_single_volumes(lab)?;
 
     // A new leader has never read the partition, and sweeps the disks at once.
     let logs = |lab: &Lab| -> usize {
@@ -125,6 +136,43 @@ fn reports_nothing_as_safe(lab: &Lab, may_be_restarted: bool) -> anyhow::Result<
         println!("nodes: {args:?} says: {}", printed.lines().last().unwrap_or_default());
         ensure!(!has_succeeded, "{args:?} has succeeded without a partition: {printed}");
     }
+    Ok(())
+}
+
+/// Lists of all volumes fail with advice that works.
+fn serves_single_volumes(lab: &Lab) -> anyhow::Result<()> {
+    let fails_with_advice = |args: &[&str]| {
+        let (has_succeeded, told) = attempt(lab, args)?;
+        let has_advice = told.contains("needs set 1 of the metadata servers, so name a volume");
+        ensure!(!has_succeeded && has_advice, "{args:?} says: {told}");
+        anyhow::Ok(told)
+    };
+    for what in ["session", "lock", "snapshot"] {
+        fails_with_advice(&[what, "list"])?;
+        for healthy in [volume(0), volume(2)] {
+            lab.ask_leader(&[what, "list", &healthy])?;
+        }
+        let (has_succeeded, told) = attempt(lab, &[what, "list", SINGLE])?;
+        ensure!(!has_succeeded, "`{what} list` has succeeded for a volume of the paused set: {told}");
+    }
+
+    let sessions: Vec<Value> =
+        serde_json::from_str(&lab.ask_leader(&["session", "list", EVICTED, "--json"])?)?;
+    let [session] = &sessions[..] else { bail!("one mount has the sessions {sessions:?}") };
+    let id = session["id"].as_str().context("a session has no ID")?;
+    lab.ask_leader(&["session", "show", id])?;
+    lab.ask_leader(&["session", "evict", id, "--yes"])?;
+    let left = lab.ask_leader(&["session", "list", EVICTED, "--json"])?;
+    ensure!(!left.contains(id), "the evicted session is still there: {left}");
+
+    let told = fails_with_advice(&["volume", "list", "--deleted"])?;
+    let name = told.split_whitespace().find(|word| word.starts_with(&format!("{DELETED}~")));
+    lab.ask_leader(&[
+        "volume",
+        "purge",
+        name.with_context(|| format!("no deleted volume in: {told}"))?,
+        "--yes",
+    ])?;
     Ok(())
 }
 
