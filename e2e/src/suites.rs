@@ -286,6 +286,7 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::metadata-servers", Full, |_, tally| {
             kubernetes::full(tally, 3, &["metadata-servers"])
         }),
+        exclusive("cluster::recover-sets", Full, |_, tally| kubernetes::full(tally, 3, &["recover-sets"])),
         exclusive("cluster::gateways", Full, |_, tally| kubernetes::full(tally, 3, &["gateways"])),
         exclusive("cluster::replication", Full, |_, tally| kubernetes::full(tally, 3, &["replication"])),
         exclusive("cluster::monitoring", Full, |_, tally| kubernetes::monitoring(tally)),

@@ -43,6 +43,7 @@ mod plugin;
 mod policies;
 mod published;
 mod rebuild;
+mod recover_sets;
 mod reinstall;
 mod replication;
 mod restore;
@@ -154,6 +155,7 @@ const LONG: &[(&str, Check)] = &[
     ("arenas", arenas::run),
     ("partitions", partitions::run),
     ("metadata-servers", metadata_servers::run),
+    ("recover-sets", recover_sets::run),
     ("scale", scale::run),
 ];
 

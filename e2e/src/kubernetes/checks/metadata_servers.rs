@@ -17,9 +17,9 @@ use crate::kubernetes::cluster::Cluster;
 use crate::kubernetes::{NAMESPACE, release};
 
 const TEST: &str = "metadata-servers";
-const CLASS: &str = "holdfast-e2e-spread";
-const PARTITIONS: usize = 4;
-const SET_SIZE: usize = 3;
+pub(super) const CLASS: &str = "holdfast-e2e-spread";
+pub(super) const PARTITIONS: usize = 4;
+pub(super) const SET_SIZE: usize = 3;
 
 /// The deadline of each step.
 const STEP_MAX: Duration = Duration::from_secs(180);
@@ -34,8 +34,7 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
         return Ok(nodes::no_lab_of_three());
     }
     let began = Instant::now();
-    set(cluster, &format!("partitions={PARTITIONS}"))?;
-    wait_settled(cluster, 1)?;
+    add_partitions(cluster)?;
     let namespace = Namespace::make(cluster, TEST)?;
     let writers = start_writers(cluster, image)?;
     let step = |what: &str, act: &dyn Fn() -> anyhow::Result<()>| {
@@ -61,19 +60,25 @@ fn set(cluster: &Cluster, value: &str) -> anyhow::Result<()> {
     release::upgrade(cluster, &["--reuse-values", &format!("--set=cluster.metadata.{value}")])
 }
 
+/// Adds the partitions, and a StorageClass that spreads the claims of a namespace over them.
+pub(super) fn add_partitions(cluster: &Cluster) -> anyhow::Result<()> {
+    set(cluster, &format!("partitions={PARTITIONS}"))?;
+    let class = json!({
+        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": CLASS},
+        "provisioner": "csi.holdfast.io", "parameters": {"spreadMetadata": "true"},
+    });
+    cluster.feed(&["apply", "--filename=-"], class.to_string().as_bytes())?;
+    wait_settled(cluster, 1)
+}
+
 /// The partitions, as the leader reports them.
-fn partitions(cluster: &Cluster) -> anyhow::Result<Vec<Value>> {
+pub(super) fn partitions(cluster: &Cluster) -> anyhow::Result<Vec<Value>> {
     let status = ours::status(cluster, Part::Metadata)?;
     Ok(status["metadata"]["partitions"]["partitions"].as_array().cloned().unwrap_or_default())
 }
 
 /// Starts a pod for each partition, all in one namespace.
 fn start_writers<'a>(cluster: &'a Cluster, image: &str) -> anyhow::Result<Vec<Load<'a>>> {
-    let class = json!({
-        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": CLASS},
-        "provisioner": "csi.holdfast.io", "parameters": {"spreadMetadata": "true"},
-    });
-    cluster.feed(&["apply", "--filename=-"], class.to_string().as_bytes())?;
     // Without the sleep, the writers would take the processor from the servers of a small lab.
     let script = include_str!("load/lines.sh").replace("\ndone", "\n  sleep 0.1\ndone");
     let scripts: Vec<_> =
@@ -102,7 +107,7 @@ fn longest_pause(writers: &[Load<'_>], act: &dyn Fn() -> anyhow::Result<()>) -> 
 }
 
 /// Waits until the Cluster is Ready with so many sets, each with its share of the partitions and three voters for each.
-fn wait_settled(cluster: &Cluster, sets: usize) -> anyhow::Result<()> {
+pub(super) fn wait_settled(cluster: &Cluster, sets: usize) -> anyhow::Result<()> {
     let (servers, mut last) = (sets * SET_SIZE, String::new());
     let state =
         "--output=jsonpath={.status.phase} {.status.metadata} {.status.metadataPartitions} {.status.message}";
@@ -129,7 +134,7 @@ fn wait_settled(cluster: &Cluster, sets: usize) -> anyhow::Result<()> {
 }
 
 /// Changes the number of sets, which must restart no server of set 0.
-fn resize(cluster: &Cluster, sets: usize) -> anyhow::Result<()> {
+pub(super) fn resize(cluster: &Cluster, sets: usize) -> anyhow::Result<()> {
     let first_set =
         || anyhow::Ok(ours::pods(cluster, Part::Metadata)?.into_iter().take(SET_SIZE).collect::<Vec<Pod>>());
     let before = first_set()?;

@@ -78,10 +78,12 @@ pub(super) fn wait_clean(cluster: &Cluster) -> anyhow::Result<()> {
     })
 }
 
-/// The commands in the numbered steps of a section of the manual.
+/// The commands in the numbered steps of a section or subsection of the manual.
 pub(super) fn commands(page: &str, title: &str) -> anyhow::Result<String> {
     let text = fs::read_to_string(tree::root().join(page)).with_context(|| format!("read {page}"))?;
-    let section = text.split("\n## ").find(|section| section.starts_with(title));
+    let sections = || text.split("\n## ");
+    let subsections = sections().flat_map(|section| section.split("\n### "));
+    let section = sections().chain(subsections).find(|section| section.starts_with(title));
     let blocks = section.context("the manual has no such section")?.split("```").skip(1).step_by(2);
     let lines: Vec<&str> =
         blocks.flat_map(str::lines).map(|line| line.strip_prefix("   ").unwrap_or(line)).collect();
