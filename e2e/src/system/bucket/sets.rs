@@ -66,8 +66,9 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 
 /// Runs their variants.
 pub fn variants(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let cases: [Case; 5] = [
+    let cases: [Case; 6] = [
         SPREAD,
+        ("the bucket sync returns to local replicas when the second set is removed", shrink),
         ("a cluster is recovered in the middle of a move", recover_in_a_move),
         ("a restore from the bucket keeps the partitions", restore_from_bucket),
         ("a restore into one partition has all files, and the old set is refused", one_partition),
@@ -251,6 +252,24 @@ fn spread(world: &mut World) -> anyhow::Result<()> {
     world.write_files()?;
     world.homes = homes(&world.lab)?;
     ensure!(world.homes.len() == 9 && world.homes["clone-3"] == 3, "{:?}", world.homes);
+    world.new_point()
+}
+
+/// Ends with two sets again.
+fn shrink(world: &mut World) -> anyhow::Result<()> {
+    let restarts = |lab: &Lab| -> usize {
+        let log = |name: &str| fs::read_to_string(lab.home(name).join("log")).unwrap_or_default();
+        FIRST.iter().map(|name| log(name).matches("the bucket sync starts again").count()).sum()
+    };
+    let before = restarts(&world.lab);
+    world.lab.request_servers(3)?;
+    world.write_files()?;
+    world.lab.wait_for_servers(3)?;
+    until(BACKGROUND_MAX, "a new bucket sync", || Ok(restarts(&world.lab) > before))?;
+    world.write_files()?;
+    world.new_point()?;
+    world.lab.request_servers(6)?;
+    world.settle()?;
     world.new_point()
 }
 
