@@ -73,8 +73,9 @@ impl LoopDevice {
 
     /// The number of requests that have been issued and not completed.
     pub fn in_flight(&self) -> anyhow::Result<u64> {
-        let counts = sysfs::attribute(&self.path, "inflight").context("count the requests in flight")?;
-        counts.split_whitespace().map(|count| Ok(count.parse::<u64>()?)).sum()
+        // The attribute `inflight` leaves out a flush.
+        let stat = sysfs::attribute(&self.path, "stat").context("count the requests in flight")?;
+        Ok(stat.split_whitespace().nth(8).context("find the requests in flight")?.parse()?)
     }
 
     /// Detaches the device, and waits until the kernel has closed its file.
