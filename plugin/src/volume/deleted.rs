@@ -32,7 +32,11 @@ pub(super) async fn delete(server: &Server, target: &VolumeTarget, yes: bool) ->
     }
     question(&volume, name, volume.trash_retention_seconds == 0).ask(yes)?;
     change(server, target, VolumeChange::Delete { id: volume.id, purge: false }).await?;
-    let deleted = find(server, &format!("{name}~{}", volume.id)).await?;
+    let deleted = match find(server, &format!("{name}~{}", volume.id)).await {
+        // As after a purge.
+        Err(_) if volume.trash_retention_seconds == 0 => None,
+        found => found?,
+    };
     match deleted.as_ref().and_then(|deleted| Some((deleted.trash_seconds_left?, deleted.early_purge))) {
         Some((left, early_purge)) => print_line(format_args!(
             "{name}: moved to the trash {}; {} recovers it{}",
@@ -73,7 +77,9 @@ pub(super) async fn purge(server: &Server, target: &VolumeTarget, yes: bool) -> 
     // No claim and no resource refers to a volume in the trash.
     let target = VolumeTarget { name: volume.name.clone(), bypass_kubernetes: true };
     change(server, &target, VolumeChange::Delete { id: volume.id, purge: true }).await?;
-    print_gone(&volume.name, find(server, &volume.name).await?.as_ref())
+    // That nothing is left is known only if every metadata partition answers, but the purge has succeeded all the same.
+    let rest = find(server, &volume.name).await.unwrap_or_default();
+    print_gone(&volume.name, rest.as_ref())
 }
 
 /// `rest` is what remains of the volume. The snapshots of its backup plans have gone with it.
