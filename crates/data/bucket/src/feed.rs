@@ -282,6 +282,11 @@ impl Feed {
         self.cut.as_ref().is_some_and(|cut| cut.waiting.contains_key(&id) || cut.dead.contains_key(&id))
     }
 
+    /// Whether the cut keeps dead extents on the disks.
+    pub(crate) fn spares_dead(&self) -> bool {
+        self.cut.as_ref().is_some_and(|cut| !cut.dead.is_empty())
+    }
+
     /// Whether the cut still waits for any extent.
     pub(crate) fn is_waiting(&self) -> bool {
         self.cut.as_ref().is_some_and(|cut| !cut.waiting.is_empty() || !cut.dead.is_empty())

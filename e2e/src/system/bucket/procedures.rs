@@ -75,7 +75,9 @@ fn trash_in_outage(dir: &Path, s3: &S3) -> anyhow::Result<()> {
     s3.set_fault(Some(Fault::NoBlobs));
     write_synced(&mount.join("file"), &bytes)?;
     served.stop()?;
-    let up = with_bucket(dir, s3)?;
+    let mut up = with_bucket(dir, s3)?;
+    // With the default objective, a recovery point still waits for the volume's data when it is purged.
+    up.args.retain(|arg| arg != super::RPO);
     let (began, served) = (Instant::now(), up.start()?);
     up.ask("volume delete data --yes")?;
     write_synced(&served.mount().join("file"), &bytes)?;

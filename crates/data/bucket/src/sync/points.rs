@@ -289,7 +289,11 @@ impl Shared {
                 Some(_) => {}
                 None => rows_went = now,
             }
-            if lacks_data && now > data_went + if of_data.is_some() { patience } else { STALLED } {
+            // The trash gives way to writers once uploads are stalled, and they wait only seconds for its space.
+            let is_stalled = self.parts.driver.offload().is_stalled;
+            let is_in_the_way = is_stalled && self.feed().spares_dead();
+            let is_late = now > data_went + if of_data.is_some() { patience } else { STALLED };
+            if lacks_data && (is_late || is_in_the_way) {
                 let why = "some data cannot be uploaded, because its disks are unavailable";
                 return Err(Trouble::Passing(of_data.unwrap_or(why.into())));
             }
