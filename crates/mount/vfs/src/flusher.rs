@@ -81,6 +81,8 @@ impl Closed {
 pub(crate) struct Flusher {
     /// The flusher will run again within a second without being woken.
     looks_soon: AtomicBool,
+    /// The arena has refused a write since the last round. A small one can do so below [`PRESSURE`].
+    pub(crate) is_awaited: AtomicBool,
     closed: Mutex<Closed>,
     /// Inodes whose atime is to be stored.
     touched: Mutex<BTreeSet<Ino>>,
@@ -123,8 +125,8 @@ pub struct FlushAllError {
 impl Vfs {
     /// Flushes buffered writes in the background until `stop` resolves. A file is flushed when its oldest
     /// write is a second old, when it is closed, or when it has much buffered data. Files with intents are
-    /// flushed when the intent log fills up, and all files while the arena is nearly full. A failed flush is
-    /// retried with backoff.
+    /// flushed when the intent log fills up, and all files while the arena is nearly full or a write waits for
+    /// it. A failed flush is retried with backoff.
     ///
     /// On stopping it finishes the flushes that were due, but starts no others; see
     /// [`Vfs::flush_everything`]. Dropping the future is safe: a later flush redoes any unfinished work.
@@ -225,7 +227,7 @@ impl Vfs {
             self.give_up(errno);
             return None;
         }
-        let pressure = self.is_under_pressure();
+        let pressure = self.flusher.is_awaited.swap(false, Ordering::SeqCst) || self.is_under_pressure();
         let closed = self.flusher.closed().take(pressure, self.volume.clock.elapsed());
         let dirty = self.arena.dirty(ROUND);
         let is_due = |one: &&Summary| pressure || self.is_streaming(one) || self.age(one) >= AGE_MAX;

@@ -19,6 +19,7 @@ mod direct;
 mod fallocate;
 
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use arena::{AcceptError, RECORD_MAX};
@@ -268,7 +269,9 @@ impl Vfs {
                 }
             }
             Err(error) => {
-                if !matches!(error, AcceptError::ArenaFull) {
+                if matches!(error, AcceptError::ArenaFull) {
+                    self.flusher.is_awaited.store(true, Ordering::SeqCst);
+                } else {
                     tracing::error!(ino = node.ino.0, %error, "cannot buffer a write");
                 }
                 return Err(errno::of_accept(&error).map_or(Refused::Arena, Refused::Failed));

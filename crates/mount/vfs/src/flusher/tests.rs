@@ -1,9 +1,13 @@
-//! Tests the flusher while the flush of one file is stuck.
+//! Tests the flusher while the flush of one file is stuck, or other mounts have taken the memory.
 
 use std::pin::pin;
 
+use arena::Arena;
+use budget::Budget;
+use futures_util::FutureExt;
 use types::Ino;
 
+use super::Running;
 use crate::tests::bench::Bench;
 
 async fn until_flushed(bench: &Bench, ino: Ino) {
@@ -42,4 +46,24 @@ async fn a_file_whose_flush_is_stuck_holds_up_no_later_one() {
         () = &mut flusher => unreachable!("it is never stopped"),
         () = others => {}
     }
+}
+
+#[tokio::test]
+async fn a_write_that_waits_for_a_small_arena_starts_a_flush_at_once() {
+    let (bench, data) = (Bench::new().await, vec![1; 1 << 20]);
+    bench.arena.share(&Budget::alone(Arena::LEAST));
+    let (ino, handle) = bench.create("file").await;
+    bench.write(ino, handle, 0, &data[..100_000]).await.expect("accepted");
+    bench.write(ino, handle, 1 << 20, &data).await.expect("accepted");
+    let mut running = Running::new(&bench.vfs);
+    bench.vfs.flush_round(&mut running).await;
+    assert!(!running.contains(ino), "the file is due by itself");
+
+    let mut write = pin!(bench.write(ino, handle, 2 << 20, &data));
+    for _ in 0..10 {
+        tokio::task::yield_now().await;
+        assert!(write.as_mut().now_or_never().is_none(), "the arena had room");
+    }
+    bench.vfs.flush_round(&mut running).await;
+    assert!(running.contains(ino));
 }
