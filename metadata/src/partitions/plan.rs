@@ -3,7 +3,6 @@
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -33,30 +32,10 @@ pub(super) struct Facts {
     pub(super) is_quiet: bool,
 }
 
-/// The moves that spread `count` partitions evenly after the running one, each with its target. Set 0 gets the fewest, since its
-/// leader has other work.
+/// The moves that spread `count` partitions evenly after the running one, each with its target.
 pub(super) fn moves(table: &Table, count: u8) -> Vec<(u8, u8)> {
-    let (staying, count) = (usize::from(table.staying()), usize::from(count));
-    let mut stored = vec![Vec::new(); table.sets.len() + 1];
-    for partition in 0..count as u8 {
-        if let Some(set) = stored.get_mut(usize::from(table.home(partition).destination())) {
-            set.push(partition);
-        }
-    }
-    let mut shares = vec![0; stored.len()];
-    shares[..staying].fill(count / staying);
-    // The remainder goes to the sets that have the most already, which saves moves.
-    let mut fullest: Vec<usize> = (1..staying).collect();
-    fullest.sort_by_key(|set| Reverse(stored[*set].len()));
-    fullest.into_iter().take(count % staying).for_each(|set| shares[set] += 1);
-    // Partition 0 comes first in its set, and never moves.
-    shares[0] = shares[0].max(1);
-    let sets = || stored.iter().zip(&shares);
-    let surplus = sets().rev().flat_map(|(has, share)| has.iter().skip(*share).rev().copied());
-    let vacancies = (0u8..)
-        .zip(sets())
-        .flat_map(|(set, (has, share))| std::iter::repeat_n(set, share.saturating_sub(has.len())));
-    surplus.zip(vacancies).collect()
+    let homes: Vec<u8> = (0..count).map(|partition| table.home(partition).destination()).collect();
+    status::spread::moves(&homes, table.staying())
 }
 
 /// Takes the next step in the table: it ends, reverses or begins a move, or drops an empty set. Returns what it waits for.

@@ -29,7 +29,7 @@
 //! | `metadata_disk` | the disk under a metadata replica: its latency, and whether it hangs |
 //! | `lag` | a metadata replica that stays behind its leader |
 //! | `disk_file` | the warning that a disk file is nearly full, although its filesystem has room |
-//! | `partitions`, `servers` | the partitions of the metadata; the sets of servers that store them |
+//! | `partitions`, `servers`, `spread` | the partitions of the metadata; the sets of servers that store them; which set gets which |
 //! | `stretch` | two data centers with a witness: the setting, its state and its weaknesses |
 //! | `quota` | the quota request and its response |
 //! | `admin` | requests that move data, jobs and storage nodes |
@@ -87,6 +87,7 @@ mod sessions;
 pub mod sizing;
 pub mod snapshot;
 pub mod space;
+pub mod spread;
 pub mod stretch;
 pub mod text;
 pub mod token;

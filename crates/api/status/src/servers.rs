@@ -59,13 +59,6 @@ pub struct ServerReport {
     pub disk: Option<MetadataDisk>,
 }
 
-impl ServersReport {
-    /// The number of servers in all sets.
-    pub fn count(&self) -> usize {
-        self.sets.iter().map(|set| set.servers.len()).sum()
-    }
-}
-
 impl MetadataReport {
     /// The sets other than set 0.
     pub fn further_sets(&self) -> impl Iterator<Item = &SetReport> {

@@ -80,7 +80,10 @@ fn any_change_ends_evenly_with_the_fewest_on_set_0_after_the_announced_moves() {
             for sets in [before, after] {
                 world.want(sets);
                 let announced = moves(&world.table, count).len();
+                let homes = |world: &World| Vec::from_iter((0..count).map(|one| world.table.home(one).set));
+                let predicted = status::spread::outcome(&homes(&world), sets);
                 assert_eq!(world.settle(), announced);
+                assert_eq!(homes(&world), predicted);
                 let counts = world.counts();
                 assert_eq!((counts.len(), counts.iter().sum::<usize>()), (sets.into(), count.into()));
                 assert!(counts.iter().all(|has| (counts[0]..=counts[0] + 1).contains(has)), "{counts:?}");

@@ -39,6 +39,33 @@ fn no_server_is_to_be_replaced_while_its_partition_has_no_majority() {
 }
 
 #[test]
+fn the_advised_number_of_servers_parts_the_busy_partitions() {
+    for (homes, running, words) in [
+        ([0, 0, 0, 0], [2, 2, 45, 45], "servers to 6"),
+        ([0, 0, 0, 0], [2, 45, 2, 45], "servers to 12"),
+        ([0, 1, 0, 1], [45, 2, 45, 2], "servers to 9"),
+        ([0, 1, 0, 1], [2, 45, 2, 45], "servers to 12"),
+        ([0, 1, 1, 1], [2, 45, 45, 2], "until the planned moves have ended"),
+        ([0, 1, 0, 1], [0, 5, 0, 5], "more processor time"),
+    ] {
+        let (mut partitions, mut loads) = (Vec::new(), Vec::new());
+        for (number, (set, running)) in homes.into_iter().zip(running).enumerate() {
+            let waiting = if running > 2 { 90 - running } else { 0 };
+            loads.push(json!({"partition": number, "running_percent": running, "waiting_percent": waiting}));
+            partitions.push(
+                json!({"number": number, "state": "serving", "volumes": 1, "applied": 0, "replicas": [], "set": set}),
+            );
+        }
+        let sets = Vec::from_iter((0..=homes[3]).map(|number| set(number, &[], &[true; 3])));
+        let mut world = World::healthy();
+        world.metadata().partitions =
+            parsed(json!({"count": 4, "wanted": 4, "partitions": partitions, "servers": {"sets": sets}}));
+        world.metadata().loads = parsed(json!(loads));
+        assert_eq!(advice(&world).matches(words).count(), 2, "{homes:?} {running:?}: {}", advice(&world));
+    }
+}
+
+#[test]
 fn a_forgotten_pause_and_an_enlarged_set_0_are_found() {
     let paused = world(&json!({"paused": true, "moves_left": 1}), &[]);
     assert!(advice(&paused).starts_with("resume the moves") && paused.on_kubernetes().is_empty());

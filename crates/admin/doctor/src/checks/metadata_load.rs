@@ -7,7 +7,8 @@ use status::MetadataReport;
 use status::finding::Severity::Hint;
 use status::partitions::{LeaderLoad, PartitionReport};
 use status::problem::Code;
-use status::servers::{SERVERS_MAX, ServersReport};
+use status::servers::SERVERS_MAX;
+use status::spread;
 
 use super::Draft;
 use crate::Facts;
@@ -18,7 +19,7 @@ const BUSY_PERCENT: u8 = 80;
 /// A leader that waits this much for a core is limited by its server.
 const WAITING_PERCENT: u8 = 25;
 
-/// A partition below this load has room for more volumes, and takes little from the others on its servers.
+/// A partition below this load has room for more volumes. Partitions that together run less take little from their servers.
 const IDLE_PERCENT: u8 = 30;
 
 const PARTITIONS_MAX: usize = 16;
@@ -59,24 +60,45 @@ fn partition_count(metadata: &MetadataReport) -> usize {
     metadata.partitions.as_ref().map_or(1, |all| all.count.into())
 }
 
+/// The number of sets that are not being emptied.
+fn set_count(metadata: &MetadataReport) -> u8 {
+    1 + metadata.further_sets().filter(|set| !set.leaving).count() as u8
+}
+
+/// The fewest sets, from the present ones to `most`, on which the leader's plan takes away at least half of the work that shares
+/// a partition's servers. `None` also if there is little such work.
+fn sets_that_relieve(metadata: &MetadataReport, number: u8, most: u8) -> Option<u8> {
+    // A neighbor's own waiting takes no core from anyone.
+    let beside = |homes: &[u8]| -> u32 {
+        let set_of = |partition: u8| homes.get(usize::from(partition));
+        let others = metadata.loads.iter().filter(|other| other.partition != number);
+        let neighbors = others.filter(|other| set_of(other.partition) == set_of(number));
+        neighbors.map(|other| u32::from(other.running_percent)).sum()
+    };
+    let all = || metadata.partitions.iter().flat_map(|all| all.partitions.iter().take(all.count.into()));
+    let now = beside(&Vec::from_iter(all().map(|one| one.set)));
+    if now < u32::from(IDLE_PERCENT) {
+        return None;
+    }
+    let homes: Vec<u8> = all().map(|one| one.target.unwrap_or(one.set)).collect();
+    (set_count(metadata)..=most).find(|sets| 2 * beside(&spread::outcome(&homes, *sets)) <= now)
+}
+
 /// The advice and the command for a leader that waits for a core.
 fn more_cores(facts: &Facts<'_>, metadata: &MetadataReport, number: u8) -> (String, String) {
-    let set_of = |number: u8| partition(metadata, number).map_or(0, |one| one.set);
-    let has_busy_neighbor = metadata.loads.iter().any(|other| {
-        other.partition != number
-            && set_of(other.partition) == set_of(number)
-            && other.busy_percent() >= IDLE_PERCENT
-    });
     let size = usize::try_from(metadata.copies).unwrap_or(0);
-    let listed = metadata.partitions.as_ref().and_then(|all| all.servers.as_ref());
-    let servers = listed.map_or(size, ServersReport::count) + size;
     let is_stretched =
         facts.leader().and_then(|report| report.placement.as_ref()).is_some_and(|it| it.stretch.is_some());
-    let can_add = size >= 3 && !is_stretched && servers <= SERVERS_MAX.min(size * partition_count(metadata));
-    if !(has_busy_neighbor && can_add) {
+    let most = if size < 3 || is_stretched { 1 } else { partition_count(metadata).min(SERVERS_MAX / size) };
+    let Some(sets) = sets_that_relieve(metadata, number, most as u8) else {
         let advice = "give the metadata servers more processor time: lift their CPU limit, or move other work off their nodes";
         return (advice.into(), facts.holdfast("metadata partitions"));
+    };
+    if sets == set_count(metadata) {
+        let advice = "other busy partitions share its servers until the planned moves have ended; check that those go on";
+        return (advice.into(), facts.holdfast("metadata servers"));
     }
+    let servers = usize::from(sets) * size;
     let advice = format!(
         "other busy partitions share its servers; raise the metadata servers to {servers}, on further nodes"
     );
