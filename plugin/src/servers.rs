@@ -106,6 +106,9 @@ fn swap(report: &PartitionsReport) -> Option<String> {
     let sets = &report.servers.as_ref()?.sets;
     report.partitions.iter().filter(|one| one.set > 0 && one.target.is_none()).find_map(|one| {
         let servers = &sets.iter().find(|set| set.number == one.set)?.servers;
+        if one.voters.is_empty() {
+            return Some(format!("the voters of partition {} are unknown until it has a leader", one.number));
+        }
         let wanted: BTreeSet<&str> = servers.iter().map(|server| server.address.as_str()).collect();
         let voters: BTreeSet<&str> = one.voters.iter().map(String::as_str).collect();
         (voters != wanted).then(|| {
@@ -171,7 +174,7 @@ pub fn table(report: &ServersReport) -> Table {
 mod tests {
     use serde_json::{Value, json};
 
-    use super::is_finished;
+    use super::{is_finished, swap};
 
     /// Partition 1 is on set 1, whose only server is `d`, and has this voter.
     fn outcome(
@@ -186,6 +189,15 @@ mod tests {
         let report = serde_json::from_value(report).expect("a report");
         let sets: Option<Vec<_>> = wanted.map(|all| all.iter().map(|one| vec![(*one).to_owned()]).collect());
         is_finished(&report, sets.as_deref(), wanted.is_none()).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_partition_without_a_leader_is_not_said_to_change_its_voters() {
+        let partition = json!({"number": 1, "state": "unavailable", "volumes": 0, "applied": 0, "replicas": [], "set": 1});
+        let servers = json!({"sets": [{"number": 1, "servers": [{"address": "d"}]}]});
+        let report = json!({"count": 2, "wanted": 2, "partitions": [partition], "servers": servers});
+        let told = swap(&serde_json::from_value(report).expect("a report"));
+        assert_eq!(told.as_deref(), Some("the voters of partition 1 are unknown until it has a leader"));
     }
 
     #[test]

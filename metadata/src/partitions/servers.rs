@@ -133,6 +133,8 @@ impl Coordinator {
             let partitions: Vec<u8> =
                 (0..count).filter(|partition| table.home(*partition).set == number).collect();
             for ServerReport { address, partitions, .. } in &mut servers {
+                // A server deletes a replica a moment after its partition has left.
+                partitions.retain(|one| table.home(*one).involves(number));
                 // Its directory exists before it has any rows.
                 partitions
                     .retain(|one| rosters.get(one).is_none_or(|roster| !roster.waits_for.contains(address)));
