@@ -7,20 +7,22 @@ use admin_api::routes;
 use anyhow::Context;
 use local_server::runtime::on_this_thread;
 use status::LockReport;
+use status::volume::AVAILABLE;
 
 use crate::args::{LockArgs, LockWhat};
 use crate::output::{print, print_line};
 use crate::server::Server;
 use crate::table::Table;
-use crate::volume::{limit, limited};
+use crate::volume::{limit, limited, or_available};
 
 /// Shows locks.
 pub fn run(args: &LockArgs) -> anyhow::Result<ExitCode> {
     let (server, runtime) = (Server::of(&args.server)?, on_this_thread()?);
-    let LockWhat::List { volume, .. } = &args.what;
+    let LockWhat::List { volume, json } = &args.what;
     let volume = runtime.block_on(limit(&server, volume.as_deref()))?;
-    let mut locks: Vec<LockReport> =
-        runtime.block_on(server.fetch(&limited(routes::LOCKS, volume.as_deref())))?;
+    let full = runtime.block_on(server.fetch::<Vec<LockReport>>(&limited(routes::LOCKS, volume.as_deref())));
+    let (route, may_lack) = (limited(routes::LOCKS, Some(AVAILABLE)), volume.is_none() && !json);
+    let (mut locks, outcome) = runtime.block_on(or_available(full, may_lack, server.fetch(&route)))?;
     locks.retain(|lock| volume.as_ref().is_none_or(|volume| *volume == lock.volume));
     match args.what {
         LockWhat::List { json: true, .. } => {
@@ -30,7 +32,7 @@ pub fn run(args: &LockArgs) -> anyhow::Result<ExitCode> {
             runtime.block_on(server.with_claims(for_people(&locks), locks.iter().map(|one| &one.volume)))?,
         )?,
     }
-    Ok(ExitCode::SUCCESS)
+    outcome.map(|()| ExitCode::SUCCESS)
 }
 
 fn for_people(locks: &[LockReport]) -> Table {

@@ -9,6 +9,7 @@ use local_server::runtime::on_this_thread;
 use status::admin::AdminAnswer;
 use status::api::Eviction;
 use status::text::{count, span};
+use status::volume::AVAILABLE;
 use status::{LateCause, LateHolderReport, SessionReport};
 
 use crate::args::{SessionArgs, SessionWhat};
@@ -16,7 +17,7 @@ use crate::confirm::Question;
 use crate::output::{print, print_line};
 use crate::server::{Server, print_json};
 use crate::table::Table;
-use crate::volume::{limit, limited};
+use crate::volume::{limit, limited, or_available};
 
 /// Lists the sessions, or ends one.
 pub fn run(args: &SessionArgs) -> anyhow::Result<ExitCode> {
@@ -27,11 +28,14 @@ pub fn run(args: &SessionArgs) -> anyhow::Result<ExitCode> {
             id.split_once('/').map(|(volume, _)| volume.to_owned())
         }
     };
-    let text = runtime
-        .block_on(server.get(&limited(SESSIONS, volume.as_deref())))
-        .context("cannot list the sessions")?;
-    let mut sessions: Vec<SessionReport> =
-        serde_json::from_str(&text).context("cannot parse the session list")?;
+    let mut text = String::new();
+    let full = runtime.block_on(async {
+        text = server.get(&limited(SESSIONS, volume.as_deref())).await.context("cannot list the sessions")?;
+        serde_json::from_str::<Vec<SessionReport>>(&text).context("cannot parse the session list")
+    });
+    let may_lack = matches!(args.what, SessionWhat::List { volume: None, json: false });
+    let route = limited(SESSIONS, Some(AVAILABLE));
+    let (mut sessions, outcome) = runtime.block_on(or_available(full, may_lack, server.fetch(&route)))?;
     let listed = sessions.len();
     sessions.retain(|session| volume.as_ref().is_none_or(|volume| *volume == session.volume));
     match &args.what {
@@ -57,6 +61,7 @@ pub fn run(args: &SessionArgs) -> anyhow::Result<ExitCode> {
                 print_line("\nContended in the last seconds, and therefore not cached:")?;
                 print(contended(&sessions))?;
             }
+            outcome?;
         }
         SessionWhat::Show { id, json: true } => print_json(find(&sessions, id)?)?,
         SessionWhat::Show { id, json: false } => print(table(std::slice::from_ref(find(&sessions, id)?)))?,

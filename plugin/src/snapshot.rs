@@ -9,6 +9,7 @@ use local_server::runtime::on_this_thread;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::damage::SnapshotData;
 use status::snapshot::{ChangedFile, SnapshotReport, SnapshotRequest};
+use status::volume::AVAILABLE;
 use types::{ByteSize, calendar};
 
 use crate::args::{SnapshotArgs, SnapshotName, SnapshotWhat};
@@ -38,13 +39,15 @@ pub fn run(args: &SnapshotArgs) -> anyhow::Result<ExitCode> {
                 show(&server, &taken, *json).await
             }
             SnapshotWhat::List { volume, json } => {
-                let listed = snapshots(&server, SnapshotRequest::List { volume: volume.clone() }).await?;
+                let full = snapshots(&server, SnapshotRequest::List { volume: volume.clone() }).await;
+                let available = snapshots(&server, SnapshotRequest::List { volume: Some(AVAILABLE.into()) });
+                let (listed, outcome) = volume::or_available(full, volume.is_none() && !json, available).await?;
                 let unchecked = listed.iter().filter(|one| !one.deleted && one.data == SnapshotData::Unchecked).count();
                 if unchecked > 0 && !json {
                     let (snapshots, fsck) = (count(unchecked as u64, "snapshot"), server.command("fsck"));
                     note(format_args!("not checked yet: whether {snapshots} can be read; {fsck} checks that now"));
                 }
-                show(&server, &listed, *json).await
+                show(&server, &listed, *json).await.and(outcome)
             }
             SnapshotWhat::Show { snapshot, json: true } => print_json(&find(&server, snapshot).await?),
             SnapshotWhat::Show { snapshot, json: false } => show(&server, &[find(&server, snapshot).await?], false).await,

@@ -80,7 +80,10 @@ pub fn run(args: &VolumeArgs) -> anyhow::Result<ExitCode> {
 
 /// The volumes that are in use, or the deleted ones.
 pub(crate) async fn list(server: &Server, deleted: bool) -> anyhow::Result<Vec<VolumeReport>> {
-    let request = if deleted { VolumeRequest::ListDeleted } else { VolumeRequest::List };
+    ask_list(server, if deleted { VolumeRequest::ListDeleted } else { VolumeRequest::List }).await
+}
+
+async fn ask_list(server: &Server, request: VolumeRequest) -> anyhow::Result<Vec<VolumeReport>> {
     match server.ask(AdminRequest::Volume(request)).await? {
         AdminAnswer::Volumes { volumes } => Ok(volumes),
         _ => bail!(UNEXPECTED),
@@ -107,6 +110,23 @@ pub(crate) async fn limit(server: &Server, name: Option<&str>) -> anyhow::Result
         bail!("volume {name} does not exist; {} shows the volumes", server.command("volume list"));
     }
     Ok(Some(name))
+}
+
+/// The entries of `full` and success. If that list has failed and `may_lack` is set, those of `available` and the failure instead.
+/// The command returns it after printing them, so that no script takes them for everything.
+pub(crate) async fn or_available<T>(
+    full: anyhow::Result<Vec<T>>,
+    may_lack: bool,
+    available: impl Future<Output = anyhow::Result<Vec<T>>>,
+) -> anyhow::Result<(Vec<T>, anyhow::Result<()>)> {
+    match full {
+        Ok(all) => Ok((all, Ok(()))),
+        Err(error) if may_lack => match available.await {
+            Ok(some) => Ok((some, Err(error.context("the list is incomplete")))),
+            Err(_) => Err(error),
+        },
+        Err(error) => Err(error),
+    }
 }
 
 /// The route of a list, limited to one volume if that is given. Release 0.3 returns the whole list all the same.
@@ -160,6 +180,7 @@ fn snapshots(volume: &VolumeReport) -> String {
 fn notes(volume: &VolumeReport) -> String {
     let flags = [
         (volume.unread, "last known figures: its partition cannot be read"),
+        (volume.stale, "possibly outdated: its partition has no leader"),
         (volume.source_unflushed, "lacks a mount's unsynced writes"),
         (volume.block, "block"),
         (volume.read_only, "read-only"),

@@ -127,6 +127,7 @@ impl StatusSource for LivePages {
             let all = parts.mounts.all();
             let mut volumes: BTreeMap<String, VolumeId> =
                 all.iter().map(|one| (one.name.clone(), one.volume)).collect();
+            let volume = volume.filter(|volume| volume != status::volume::AVAILABLE);
             volumes.retain(|name, _| volume.as_ref().is_none_or(|volume| volume == name));
             Ok(locks::of_volumes(parts.service.as_ref(), volumes, parts.gateway_names()).await?)
         })

@@ -253,7 +253,7 @@ impl Coordinator {
             indexes.push(index.ok_or_else(|| {
                 let number = link.number;
                 let why = match self.around.replica.source(number).is_remote() {
-                    true => format!("metadata partition {number} has no leader"),
+                    true => link.leaderless(),
                     false => format!("the leader's replica of metadata partition {number} is not up to date"),
                 };
                 format!("{why}; see `holdfast metadata partitions`")
@@ -277,6 +277,7 @@ impl Coordinator {
             let table = self.table.lock().clone();
             self.wire.update(&self.around.replica, &table);
             let (division, links) = (self.routes.division(), self.routes.wanted());
+            links.iter().for_each(|link| link.set.store(table.home(link.number).set, Ordering::Relaxed));
             while contacts.len() > links.len()
                 && let Some(mut withdrawn) = contacts.pop()
             {

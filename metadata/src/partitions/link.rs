@@ -1,7 +1,7 @@
 //! The main leader's calls to one other partition. They wait through an election, and fail at once while the partition is down.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 use std::time::Instant;
 
 use meta_client::{CallError, MetaFuture, MetaService};
@@ -52,6 +52,8 @@ pub(super) struct Link {
     pub(super) contact: watch::Sender<Contact>,
     /// It may lack the last registration of a node.
     pub(super) lacks_nodes: AtomicBool,
+    /// The set of servers that stores it, for messages.
+    pub(super) set: AtomicU8,
     /// Its open layout is at least this one.
     layout: AtomicU32,
     /// Without and with fencing.
@@ -65,6 +67,7 @@ impl Link {
             number,
             contact: watch::Sender::default(),
             lacks_nodes: AtomicBool::new(true),
+            set: AtomicU8::new(0),
             layout: AtomicU32::new(0),
             clients: [false, true].map(|fences| std::array::from_fn(|_| connect(fences))),
         })
@@ -105,7 +108,16 @@ impl Link {
     }
 
     pub(super) fn unavailable(&self) -> CallError {
-        CallError::Lost(format!("metadata partition {} has no leader", self.number))
+        CallError::Lost(self.leaderless())
+    }
+
+    /// Says that it has no leader, and names its set unless that is set 0.
+    pub(super) fn leaderless(&self) -> String {
+        let why = format!("metadata partition {} has no leader", self.number);
+        match self.set.load(Ordering::Relaxed) {
+            0 => why,
+            set => format!("{why} in set {set} of the metadata servers"),
+        }
     }
 }
 

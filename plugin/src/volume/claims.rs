@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use operator::Tunnel;
 use serde::Serialize;
-use status::volume::VolumeReport;
+use status::volume::{VolumeReport, VolumeRequest};
 use types::{ByteSize, NewSize};
 
-use super::{deleted, find, list, table};
+use super::{ask_list, deleted, find, list, or_available, table};
 use crate::advice::keep_context;
 use crate::args::VolumeTarget;
 use crate::job::Watch;
@@ -37,7 +37,9 @@ pub(super) async fn former(server: &Server) -> anyhow::Result<BTreeMap<u32, Stri
 }
 
 pub(super) async fn print_list(server: &Server, of_deleted: bool, json: bool) -> anyhow::Result<()> {
-    let mut volumes = list(server, of_deleted).await?;
+    let (full, available) =
+        (list(server, of_deleted).await, ask_list(server, VolumeRequest::ListAvailableDeleted));
+    let (mut volumes, outcome) = or_available(full, of_deleted && !json, available).await?;
     let claims = if of_deleted {
         former(server).await?
     } else {
@@ -52,7 +54,8 @@ pub(super) async fn print_list(server: &Server, of_deleted: bool, json: bool) ->
         ));
     }
     let table = if of_deleted { deleted::table(&volumes) } else { table(&volumes) };
-    print(table.led_by("CLAIM", claims.collect()))
+    print(table.led_by("CLAIM", claims.collect()))?;
+    outcome
 }
 
 /// The expansion of a claim, which the command makes with the user's own permissions.

@@ -1,10 +1,10 @@
 //! Deleted volumes: `holdfast volume delete`, `undelete`, `purge` and `list --deleted`.
 
 use anyhow::{Context, bail, ensure};
-use status::volume::{EarlyPurge, VolumeChange, VolumeReport};
+use status::volume::{EarlyPurge, VolumeChange, VolumeReport, VolumeRequest};
 use types::ByteSize;
 
-use super::{change, find, list, snapshots};
+use super::{ask_list, change, find, list, or_available, snapshots};
 use crate::args::VolumeTarget;
 use crate::confirm::Question;
 use crate::output::print_line;
@@ -64,7 +64,8 @@ pub(super) async fn undelete(
     target: &VolumeTarget,
     new_name: Option<&str>,
 ) -> anyhow::Result<()> {
-    let volume = find_in_trash(server, &target.name).await?;
+    // The server needs every partition for the new name, and says so.
+    let (volume, _) = find_in_trash(server, &target.name).await?;
     let name = new_name.unwrap_or(former_name(&volume)).to_owned();
     let target = VolumeTarget { name, bypass_kubernetes: target.bypass_kubernetes };
     change(server, &target, VolumeChange::Undelete { id: volume.id }).await?;
@@ -72,7 +73,14 @@ pub(super) async fn undelete(
 }
 
 pub(super) async fn purge(server: &Server, target: &VolumeTarget, yes: bool) -> anyhow::Result<()> {
-    let volume = find_in_trash(server, &target.name).await?;
+    let (volume, searched) = find_in_trash(server, &target.name).await?;
+    searched.with_context(|| {
+        let purge = server.command(&format!("volume purge {}", volume.name));
+        format!(
+            "cannot tell whether only one deleted volume was called {}; if you mean this one, run {purge}",
+            target.name
+        )
+    })?;
     question(&volume, &target.name, true).ask(yes)?;
     // No claim and no resource refers to a volume in the trash.
     let target = VolumeTarget { name: volume.name.clone(), bypass_kubernetes: true };
@@ -95,12 +103,14 @@ fn former_name(volume: &VolumeReport) -> &str {
     volume.name.split_once('~').map_or(&volume.name, |(name, _)| name)
 }
 
-async fn find_in_trash(server: &Server, name: &str) -> anyhow::Result<VolumeReport> {
+/// The deleted volume with this name, and an error if only a part of the trash could be searched.
+async fn find_in_trash(server: &Server, name: &str) -> anyhow::Result<(VolumeReport, anyhow::Result<()>)> {
     // A full name needs only its own metadata partition.
-    let mut found = if name.contains('~') {
-        Vec::from_iter(find(server, name).await?)
+    let (mut found, searched) = if name.contains('~') {
+        (Vec::from_iter(find(server, name).await?), Ok(()))
     } else {
-        list(server, true).await?
+        let available = ask_list(server, VolumeRequest::ListAvailableDeleted);
+        or_available(list(server, true).await, true, available).await?
     };
     let claims = super::claims::former(server).await?;
     let was_claimed = |volume: &VolumeReport| claims.get(&volume.id).is_some_and(|claim| claim == name);
@@ -114,12 +124,11 @@ async fn find_in_trash(server: &Server, name: &str) -> anyhow::Result<VolumeRepo
         "several volumes in the trash were called {name}; choose one of {}",
         names.join(", ")
     );
-    found.pop().with_context(|| {
-        format!(
-            "volume {name} is not in the trash; {} shows what is",
-            server.command("volume list --deleted")
-        )
-    })
+    let Some(volume) = found.pop() else {
+        searched?;
+        bail!("volume {name} is not in the trash; {} shows what is", server.command("volume list --deleted"));
+    };
+    Ok((volume, searched))
 }
 
 /// The question before a deletion. The user must type the name unless the trash keeps the volume.

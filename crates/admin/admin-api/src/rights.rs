@@ -43,7 +43,10 @@ pub(crate) fn need_of(request: &AdminRequest) -> Need {
         | AdminRequest::Replication(ReplicationRequest::Status)
         | AdminRequest::Scrub(ScrubRequest::Show)
         | AdminRequest::Volume(
-            VolumeRequest::List | VolumeRequest::ListDeleted | VolumeRequest::Find { .. },
+            VolumeRequest::List
+            | VolumeRequest::ListDeleted
+            | VolumeRequest::ListAvailableDeleted
+            | VolumeRequest::Find { .. },
         )
         | AdminRequest::Snapshot(SnapshotRequest::List { .. }) => Need::View,
         AdminRequest::UpdateNodes { nodes } if nodes.is_empty() => Need::View,

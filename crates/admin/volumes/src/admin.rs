@@ -72,6 +72,7 @@ impl VolumeAdmin<'_> {
         let answer = match request {
             VolumeRequest::List => self.list(false).await,
             VolumeRequest::ListDeleted => self.list(true).await,
+            VolumeRequest::ListAvailableDeleted => self.list_available_deleted().await,
             VolumeRequest::Find { name } => self.list_named(&name).await,
             VolumeRequest::TrashOwners { owners } => {
                 if let Some(known) = self.trash_owners {
@@ -102,6 +103,12 @@ impl VolumeAdmin<'_> {
         self.listing(volumes).await
     }
 
+    async fn list_available_deleted(&self) -> anyhow::Result<AdminAnswer> {
+        let mut volumes = catalog::available(self.service).await?;
+        volumes.retain(VolumeInfo::is_deleted);
+        self.listing(volumes).await
+    }
+
     async fn list_named(&self, name: &str) -> anyhow::Result<AdminAnswer> {
         let volume = volume_named(self.service, name).await?.filter(VolumeInfo::holds_data);
         self.listing(Vec::from_iter(volume)).await
@@ -117,6 +124,7 @@ impl VolumeAdmin<'_> {
                     held_bytes: measurement.as_ref().map_or(0, |measurement| measurement.space.total),
                     held_age_seconds: age_seconds,
                     held_pending: measurement.is_none(),
+                    stale: !self.service.is_reachable(row.id),
                     ..self.describe(&entry).await?
                 }))
             };

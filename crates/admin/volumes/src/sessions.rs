@@ -8,6 +8,7 @@ use namespace::{
     Answer, Command, Envelope, OpenSession, Query, SessionInfo, VolumeInfo, open_sessions, sessions_of,
 };
 use status::SessionReport;
+use status::volume::AVAILABLE;
 use types::{SessionId, VolumeId};
 
 use crate::calls::done;
@@ -65,9 +66,13 @@ pub async fn volumes(service: &dyn MetaService) -> anyhow::Result<Vec<VolumeInfo
     Ok(all.into_iter().filter(|volume| !volume.is_deleted()).collect())
 }
 
-/// As [`volumes`], or only the one with this name. That needs no other metadata partition than its own.
+/// As [`volumes`], or only the one with this name. That needs no other metadata partition than its own. The name may be
+/// [`AVAILABLE`].
 pub async fn selected(service: &dyn MetaService, only: Option<&str>) -> anyhow::Result<Vec<VolumeInfo>> {
     let Some(name) = only else { return volumes(service).await };
+    if name == AVAILABLE {
+        return Ok(volumes(service).await?.into_iter().filter(|one| service.is_reachable(one.id)).collect());
+    }
     Ok(Vec::from_iter(volume_named(service, name).await?.filter(|volume| !volume.is_deleted())))
 }
 

@@ -10,6 +10,8 @@ pub enum VolumeRequest {
     List,
     /// Lists the deleted volumes that still hold data.
     ListDeleted,
+    /// As `ListDeleted`, without the metadata partitions that have no leader. Release 0.3 refuses this request.
+    ListAvailableDeleted,
     /// Lists one volume, or none if there is no such volume. Older releases refuse this request.
     Find {
         /// Its name, which is `NAME~ID` if it is deleted.
@@ -98,6 +100,9 @@ pub enum VolumeChange {
     },
 }
 
+/// In place of a volume's name, it limits a list of sessions, locks or snapshots to the metadata partitions that have a leader.
+pub const AVAILABLE: &str = "*";
+
 /// A volume.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct VolumeReport {
@@ -112,6 +117,9 @@ pub struct VolumeReport {
     /// unknown.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unread: bool,
+    /// Its partition has no leader, so the report comes from a replica that may lag.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stale: bool,
     /// It is a block volume: it has one file, which is used as a device.
     #[serde(default)]
     pub block: bool,

@@ -88,7 +88,13 @@ impl Router {
             }
             pending = others;
         }
-        failure.map_or(Ok(None), Err)
+        match failure {
+            None => Ok(None),
+            Some(CallError::Lost(why)) => {
+                Err(CallError::Lost(format!("{why}, and the name may be in use there")))
+            }
+            Some(error) => Err(error),
+        }
     }
 
     /// A list of volumes. Those of a partition that is down are the last known ones, except as [`Access::Driver`] says.

@@ -219,7 +219,12 @@ async fn while_a_partition_is_down_the_others_serve_and_no_name_is_taken() {
         assert!(matches!(named(Access::Fenced, "up").await, Ok(Answer::Volume(_))));
         assert!(named(Access::Fenced, "down").await.is_err() && named(Access::Fenced, "none").await.is_err());
         assert_eq!(named(Access::Inspection, "down").await.is_ok(), has_replicas);
-        assert!(cluster.create("down", Tier::Local, Affinity::Partition(2)).await.is_err());
+        cluster.routes.link(1).expect("a link").set.store(4, std::sync::atomic::Ordering::Relaxed);
+        let why = "metadata partition 1 has no leader in set 4 of the metadata servers, and the name may be in use there";
+        assert_eq!(
+            cluster.create("down", Tier::Local, Affinity::Partition(2)).await,
+            Err(CallError::Lost(why.into()))
+        );
 
         let all = has_replicas.then_some("down old up");
         assert_eq!(cluster.names(Access::Fenced, Query::Volumes).await.ok().as_deref(), all);

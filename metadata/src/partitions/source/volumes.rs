@@ -62,6 +62,24 @@ struct Cached {
     failure: Option<Unread>,
 }
 
+impl Cached {
+    fn answer(&self, query: &Query) -> Option<Answer> {
+        let mut volumes = self.read_at.map(|_| self.volumes.values())?;
+        // A volume that is not among them may exist all the same.
+        match query {
+            Query::Volumes => Some(Answer::Volumes(volumes.cloned().collect())),
+            Query::VolumesAfter { after, max } => Some(Answer::Volumes(
+                volumes.filter(|one| one.id > *after).take(*max as usize).cloned().collect(),
+            )),
+            Query::Volume { volume } => self.volumes.get(volume).cloned().map(Answer::Volume),
+            Query::VolumeByName { name } => {
+                volumes.find(|one| one.name == *name).cloned().map(Answer::Volume)
+            }
+            _ => None,
+        }
+    }
+}
+
 impl Cache {
     fn of(&self, partition: u8) -> &Mutex<Cached> {
         &self.0[usize::from(partition)]
@@ -106,27 +124,13 @@ impl Running {
 }
 
 impl Source {
-    /// Answers from any replica, however stale. If none can be reached, it answers what the last known volumes tell.
+    /// Answers from any replica, however stale, unless the last known volumes are newer and tell the answer.
     pub(crate) async fn peek_stale(&self, query: &Query) -> Option<Answer> {
-        let (sources, partition) = (&self.servers.sources, self.servers.partition);
-        if !self.is_silent()
-            && let Ok(answer) = self.peek(Need::index(0), query).await
-        {
-            return Some(answer.value);
-        }
-        let cached = sources.cache.of(partition).lock();
-        let mut volumes = cached.read_at.map(|_| cached.volumes.values())?;
-        // A volume that is not among them may exist all the same.
-        match query {
-            Query::Volumes => Some(Answer::Volumes(volumes.cloned().collect())),
-            Query::VolumesAfter { after, max } => Some(Answer::Volumes(
-                volumes.filter(|one| one.id > *after).take(*max as usize).cloned().collect(),
-            )),
-            Query::Volume { volume } => cached.volumes.get(volume).cloned().map(Answer::Volume),
-            Query::VolumeByName { name } => {
-                volumes.find(|one| one.name == *name).cloned().map(Answer::Volume)
-            }
-            _ => None,
+        let peeked = if self.is_silent() { None } else { self.peek(Need::index(0), query).await.ok() };
+        let cached = self.servers.sources.cache.of(self.servers.partition).lock();
+        match peeked {
+            Some(answer) if answer.index >= cached.index => Some(answer.value),
+            older => cached.answer(query).or(older.map(|answer| answer.value)),
         }
     }
 

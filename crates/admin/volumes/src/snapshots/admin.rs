@@ -6,10 +6,11 @@ use namespace::{
 };
 use status::admin::AdminAnswer;
 use status::snapshot::{ChangedFile, SnapshotReport, SnapshotRequest};
+use status::volume::AVAILABLE;
 use types::Errno;
 use volume_api::{ErrorCode, Refusal};
 
-use super::catalog::Entry;
+use super::catalog::{self, Entry};
 use super::held::{FigureReader, Figures, Measurements};
 use super::{Done, refused, taking, text, unavailable, unexpected};
 use crate::admin::InstallationInfo;
@@ -54,6 +55,9 @@ impl SnapshotAdmin<'_> {
                 if self.installation.is_kubernetes =>
             {
                 Err(Refusal::new(ErrorCode::Invalid, MANAGED))
+            }
+            SnapshotRequest::List { volume: Some(name) } if name == AVAILABLE => {
+                self.list(Entry::of_each(service, catalog::available(service).await?).await?).await
             }
             SnapshotRequest::List { volume: Some(name) } => {
                 self.list(vec![Entry::named(service, name).await?]).await

@@ -49,8 +49,12 @@ impl Entry {
 
     /// All volumes whose data may still be read, by name.
     pub(crate) async fn all(service: &dyn MetaService) -> Done<Vec<Entry>> {
+        Entry::of_each(service, volumes(service).await?).await
+    }
+
+    pub(crate) async fn of_each(service: &dyn MetaService, volumes: Vec<VolumeInfo>) -> Done<Vec<Entry>> {
         let mut entries = Vec::new();
-        for volume in volumes(service).await? {
+        for volume in volumes {
             entries.extend(Entry::of(service, volume).await?);
             tokio::task::coop::consume_budget().await;
         }
@@ -118,4 +122,9 @@ pub(crate) async fn volumes(service: &dyn MetaService) -> Done<Vec<VolumeInfo>> 
     let volumes =
         service.read(Query::Volumes).await.map_err(unavailable)?.into_volumes().map_err(unexpected)?;
     Ok(volumes.into_iter().filter(VolumeInfo::holds_data).collect())
+}
+
+/// As [`volumes`], without those of partitions that have no leader.
+pub(crate) async fn available(service: &dyn MetaService) -> Done<Vec<VolumeInfo>> {
+    Ok(volumes(service).await?.into_iter().filter(|volume| service.is_reachable(volume.id)).collect())
 }

@@ -139,7 +139,7 @@ fn reports_nothing_as_safe(lab: &Lab, may_be_restarted: bool) -> anyhow::Result<
     Ok(())
 }
 
-/// Lists of all volumes fail with advice that works.
+/// Lists of all volumes show what they can, and fail with advice that works.
 fn serves_single_volumes(lab: &Lab) -> anyhow::Result<()> {
     let fails_with_advice = |args: &[&str]| {
         let (has_succeeded, told) = attempt(lab, args)?;
@@ -148,7 +148,9 @@ fn serves_single_volumes(lab: &Lab) -> anyhow::Result<()> {
         anyhow::Ok(told)
     };
     for what in ["session", "lock", "snapshot"] {
-        fails_with_advice(&[what, "list"])?;
+        let told = fails_with_advice(&[what, "list"])?;
+        let has_others = what != "session" || told.contains(&format!("{EVICTED}/"));
+        ensure!(told.contains("the list is incomplete") && has_others, "`{what} list` says: {told}");
         for healthy in [volume(0), volume(2)] {
             lab.ask_leader(&[what, "list", &healthy])?;
         }
@@ -165,14 +167,20 @@ fn serves_single_volumes(lab: &Lab) -> anyhow::Result<()> {
     let left = lab.ask_leader(&["session", "list", EVICTED, "--json"])?;
     ensure!(!left.contains(id), "the evicted session is still there: {left}");
 
+    let source = volume(2);
+    for args in [&["create", "new"][..], &["clone", &source, "new"][..], &["undelete", DELETED][..]] {
+        let (has_succeeded, told) = attempt(lab, &[&["volume"][..], args].concat())?;
+        let names_set = told.contains("set 1 of the metadata servers, and the name may be in use there");
+        ensure!(!has_succeeded && names_set, "{args:?} says: {told}");
+    }
+
     let told = fails_with_advice(&["volume", "list", "--deleted"])?;
     let name = told.split_whitespace().find(|word| word.starts_with(&format!("{DELETED}~")));
-    lab.ask_leader(&[
-        "volume",
-        "purge",
-        name.with_context(|| format!("no deleted volume in: {told}"))?,
-        "--yes",
-    ])?;
+    let name = name.with_context(|| format!("no deleted volume in: {told}"))?;
+    ensure!(told.contains("in the trash for"), "the trash is not shown: {told}");
+    let told = fails_with_advice(&["volume", "purge", DELETED, "--yes"])?;
+    ensure!(told.contains(&format!("volume purge {name}")), "`volume purge` says: {told}");
+    lab.ask_leader(&["volume", "purge", name, "--yes"])?;
     Ok(())
 }
 
