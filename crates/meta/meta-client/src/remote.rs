@@ -7,6 +7,7 @@
 //!
 //! A client assumes that there is one partition until a response says otherwise.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -71,8 +72,8 @@ struct Inner {
     /// For each partition, the ticket number of the last command without a slot. The lock is held while that
     /// command is in flight.
     last: [AsyncMutex<u64>; PARTITIONS_MAX as usize],
-    /// A partition that refuses changes, and why, by its last response.
-    read_only: Mutex<Option<(u8, String)>>,
+    /// The partitions that refuse changes, and why, by their last responses.
+    read_only: Mutex<BTreeMap<u8, String>>,
     /// Counts the requests that are being retried: each holds a clone.
     retried: Arc<()>,
 }
@@ -91,9 +92,10 @@ impl MetaService for Remote {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
         let inner = Arc::clone(&self.0);
         Box::pin(async move {
+            let partition = inner.partition_of(envelope.volume());
             match envelope.command.is_essential() {
-                true => inner.check_reserve().await?,
-                false => inner.check_room().await?,
+                true => inner.check_reserve(partition).await?,
+                false => inner.check_room(partition).await?,
             }
             inner.call(envelope).await
         })
@@ -104,13 +106,17 @@ impl MetaService for Remote {
         Box::pin(async move { inner.call(envelope).await })
     }
 
-    fn check_reserve(&self) -> MetaFuture<()> {
+    fn check_reserve(&self, volume: VolumeId) -> MetaFuture<()> {
         let inner = Arc::clone(&self.0);
-        Box::pin(async move { inner.check_reserve().await })
+        Box::pin(async move { inner.check_reserve(inner.partition_of(Some(volume))).await })
     }
 
     fn read_only(&self) -> Option<String> {
-        self.0.read_only.lock().clone().map(|(_, why)| why)
+        self.0.read_only(0)
+    }
+
+    fn read_only_for(&self, volume: VolumeId) -> Option<String> {
+        self.0.read_only(self.0.partition_of(Some(volume)))
     }
 
     fn lease(&self, request: LeaseRequest) -> MetaFuture<LeaseResponse> {
@@ -137,10 +143,12 @@ impl MetaService for Remote {
 }
 
 impl Inner {
-    /// Fails if a partition that was read-only still is. This check must come before the command is sent:
+    /// Fails if the partition was read-only and still is. This check must come before the command is sent:
     /// once it is sent, a duplicate may be applied later, so it can no longer be reported as refused.
-    async fn check_room(&self) -> Result<(), CallError> {
-        let Some(partition) = self.read_only_partition() else { return Ok(()) };
+    async fn check_room(&self, partition: u8) -> Result<(), CallError> {
+        if self.read_only(partition).is_none() {
+            return Ok(());
+        }
         let why = match self.ask_in(partition, &Request::Room).await? {
             Response::ReadOnly(why) => why,
             // The partition no longer exists.
@@ -152,12 +160,14 @@ impl Inner {
     }
 
     /// As [`Inner::check_room`], for a command that may use the reserve of a read-only service.
-    async fn check_reserve(&self) -> Result<(), CallError> {
-        let Some(partition) = self.read_only_partition() else { return Ok(()) };
+    async fn check_reserve(&self, partition: u8) -> Result<(), CallError> {
+        if self.read_only(partition).is_none() {
+            return Ok(());
+        }
         match self.ask_in(partition, &Request::Reserve).await {
             Ok(Response::ReadOnly(why)) => why.map_or(Ok(()), |why| Err(CallError::ReadOnly(why))),
             // Release 0.1 cannot tell whether any of its reserve is left.
-            Ok(Response::Elsewhere(_)) | Err(CallError::Refused(_)) => self.check_room().await,
+            Ok(Response::Elsewhere(_)) | Err(CallError::Refused(_)) => self.check_room(partition).await,
             Ok(other) => Err(wrong("a query for its reserve", &other)),
             Err(error) => Err(error),
         }
@@ -225,7 +235,7 @@ impl Inner {
     async fn ask(&self, mut request: Request) -> Result<(u8, Response), CallError> {
         let (volume, mut backoff) = (request.volume(), None);
         loop {
-            let partition = volume.map_or(0, |volume| self.partitions.lock().of(volume));
+            let partition = self.partition_of(volume);
             let mut turn = None;
             if let Request::Numbered(ticket, _) = &mut request {
                 let last = turn.insert(self.last[usize::from(partition)].lock().await);
@@ -276,16 +286,20 @@ impl Inner {
         }
     }
 
-    fn read_only_partition(&self) -> Option<u8> {
-        self.read_only.lock().as_ref().map(|(partition, _)| *partition)
+    fn partition_of(&self, volume: Option<VolumeId>) -> u8 {
+        volume.map_or(0, |volume| self.partitions.lock().of(volume))
+    }
+
+    fn read_only(&self, partition: u8) -> Option<String> {
+        self.read_only.lock().get(&partition).cloned()
     }
 
     fn note_read_only(&self, partition: u8, why: Option<String>) {
         let mut told = self.read_only.lock();
         match why {
-            Some(why) => *told = Some((partition, why)),
-            None => drop(told.take_if(|(full, _)| *full == partition)),
-        }
+            Some(why) => told.insert(partition, why),
+            None => told.remove(&partition),
+        };
     }
 }
 

@@ -31,7 +31,7 @@ pub enum CallError {
 /// Where a new volume goes, if the metadata has several partitions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Affinity {
-    /// Any partition, chosen round-robin.
+    /// Any partition that has space, chosen round-robin.
     #[default]
     Any,
     /// The partition of this volume.
@@ -54,16 +54,21 @@ pub trait MetaService: Send + Sync + 'static {
         self.call(envelope)
     }
 
-    /// Fails with [`CallError::ReadOnly`] if a promised command would have to wait for space. Only a remote service makes it
-    /// wait; the others refuse the command itself.
-    fn check_reserve(&self) -> MetaFuture<()> {
+    /// Fails with [`CallError::ReadOnly`] if a promised command for the volume would have to wait for space. Only a remote service
+    /// makes it wait; the others refuse the command itself.
+    fn check_reserve(&self, _volume: VolumeId) -> MetaFuture<()> {
         Box::pin(std::future::ready(Ok(())))
     }
 
     /// The reason why the service currently refuses commands that were not promised, or `None` if it is
-    /// writable.
+    /// writable. A service that reaches several partitions answers for partition 0.
     fn read_only(&self) -> Option<String> {
         None
+    }
+
+    /// As [`MetaService::read_only`], for the partition of a volume. Partitions on different servers do not share their space.
+    fn read_only_for(&self, _volume: VolumeId) -> Option<String> {
+        self.read_only()
     }
 
     /// Runs a query. The answer reflects every command whose reply arrived before this call.

@@ -273,9 +273,9 @@ impl Session {
         }
     }
 
-    /// Why the service is read-only, according to its last reply.
+    /// Why the volume's partition is read-only, according to its last reply.
     pub(crate) fn read_only(&self) -> Option<String> {
-        self.inner.service.read_only()
+        self.inner.service.read_only_for(self.inner.info.volume)
     }
 
     /// Fails while the service is read-only. Sends a command that is not essential and changes nothing.
@@ -432,7 +432,7 @@ impl Inner {
         );
         // Check before the first attempt, because afterwards the command may have been applied.
         if is_promised && !self.promises.load(Ordering::Relaxed) {
-            self.service.check_reserve().await?;
+            self.service.check_reserve(self.info.volume).await?;
         }
         let send = || match is_promised || is_unlock || self.promises.load(Ordering::Relaxed) {
             true => self.service.call_promised(envelope.clone()),

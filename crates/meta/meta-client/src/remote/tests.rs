@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use arena::{Arena, Owner};
 use clock::SystemClock;
 use futures_util::future::join_all;
-use namespace::{Answer, Command, Cred, Envelope, NewKind, Query, Reply, encode_answer};
+use namespace::{Answer, Command, Cred, Envelope, NewKind, Partitions, Query, Reply, encode_answer};
 use parking_lot::Mutex;
 use test_support::settings::histories;
-use types::{Ino, VolumeId};
+use types::{Ino, SessionId, VolumeId};
 
 use super::{NAMES, Remote, VOLUMES, Wire, WireError, WireFuture};
 use crate::memory::{Fault, MemoryService};
@@ -272,6 +272,49 @@ async fn deletions_fail_instead_of_waiting_once_the_reserve_is_used_up() {
         }
         let reply = session.call(unlink()).await;
         assert!(matches!(reply, Ok(Reply::Removed(_))), "{reply:?}");
+    }
+}
+
+/// Two partitions, of which this one is out of space.
+struct OneFull(u8);
+
+impl Wire for OneFull {
+    fn ask(&self, request: Vec<u8>) -> WireFuture {
+        self.ask_partition(0, request)
+    }
+
+    fn ask_partition(&self, partition: u8, request: Vec<u8>) -> WireFuture {
+        let layout = Partitions { own: 0, count: 2, wanted: 2, first: VolumeId(16) };
+        let read_only = (partition == self.0).then(|| "full".to_owned());
+        let response = match Request::from_bytes(&request).expect("a request").volume() {
+            None => Response::ReadOnly(read_only),
+            Some(volume) if layout.of(volume) != partition => Response::Elsewhere(layout),
+            Some(_) => Response::Reply { reply: Reply::Done, read_only },
+        };
+        Box::pin(std::future::ready(Ok(response.to_bytes())))
+    }
+}
+
+#[tokio::test]
+async fn a_full_partition_refuses_only_its_own_volumes() {
+    let volumes = [VolumeId(16), VolumeId(17)];
+    for full in [0, 1] {
+        let service = Remote::new(Arc::new(OneFull(full)), Arc::new(SystemClock::new()));
+        let settle = |volume| {
+            let command = Command::Settle { volume, session: SessionId(1), settled: 0 };
+            service.call(Envelope { slot: None, command })
+        };
+        for volume in volumes.into_iter().rev() {
+            assert_eq!(settle(volume).await, Ok(Reply::Done), "the client did not know yet");
+        }
+        for (partition, volume) in (0u8..).zip(volumes) {
+            let is_refused = [
+                settle(volume).await.is_err(),
+                service.check_reserve(volume).await.is_err(),
+                service.read_only_for(volume).is_some(),
+            ];
+            assert_eq!(is_refused, [partition == full; 3], "partition {partition} while {full} is full");
+        }
     }
 }
 
