@@ -3,10 +3,10 @@
 //! While the service is busy or short of space, mounts are told to write synced data to the disks directly. These limits never
 //! refuse an intent that is already on its way.
 //!
-//! Each leader keeps its volumes within the rate, and pauses only those above an equal share. The rate limit here pauses all volumes,
-//! and is the backstop for clients that do not follow that advice, and for the sum of the partitions on one set of servers.
+//! Each leader keeps its volumes within the rate, and pauses only those above an equal share. The limits here pause all volumes of a
+//! set of servers, through the same advice. Once that is every set, the cluster map says so, which older clients follow too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
@@ -47,15 +47,23 @@ impl Bucket {
 struct OtherSets(BTreeMap<u8, Bucket>);
 
 impl OtherSets {
-    /// As [`Bucket::holds`], for the counts of all sets.
-    fn hold(&mut self, rate: u64, counts: BTreeMap<u8, u64>, elapsed: Duration) -> bool {
-        let mut all_hold = true;
+    /// Takes the counts of all sets. Returns those that have used up their burst.
+    fn flooded(&mut self, rate: u64, counts: BTreeMap<u8, u64>, elapsed: Duration) -> BTreeSet<u8> {
+        let mut flooded = BTreeSet::new();
         for (set, counted) in counts {
-            all_hold &=
-                self.0.entry(set).or_insert(Bucket { rate, filled: 0, counted }).holds(counted, elapsed);
+            if !self.0.entry(set).or_insert(Bucket { rate, filled: 0, counted }).holds(counted, elapsed) {
+                flooded.insert(set);
+            }
         }
-        all_hold
+        flooded
     }
+}
+
+/// The sets that take no intents, given the set of each partition and whether it has room. `None` if no set takes any.
+fn paused_sets(rooms: &[(u8, bool)], flooded: &BTreeSet<u8>) -> Option<BTreeSet<u8>> {
+    let lacking = rooms.iter().filter(|(set, has_room)| !has_room || flooded.contains(set));
+    let paused: BTreeSet<u8> = lacking.map(|(set, _)| *set).collect();
+    rooms.iter().any(|(set, _)| !paused.contains(set)).then_some(paused)
 }
 
 /// Keeps the driver informed, which passes the decision on to the mounts. Ends with the service.
@@ -65,10 +73,12 @@ pub(super) async fn watch(service: Weak<Service>, driver: Weak<Driver>, rate: u6
     let mut others = OtherSets::default();
     while let Some((service, driver)) = service.upgrade().zip(driver.upgrade()) {
         let elapsed = std::mem::replace(&mut last, Instant::now()).elapsed();
-        let others_hold = others.hold(rate, service.loads().intent_bytes(), elapsed);
-        driver.admit_intents(
-            bucket.admits(&service.stats(), elapsed) && others_hold && service.loads().have_room(),
-        );
+        let flooded = others.flooded(rate, service.loads().intent_bytes(), elapsed);
+        let mut rooms = service.loads().rooms();
+        rooms.push((0, bucket.admits(&service.stats(), elapsed)));
+        let paused = paused_sets(&rooms, &flooded);
+        driver.admit_intents(paused.is_some());
+        service.loads().pause(paused.unwrap_or_default());
         drop((service, driver));
         clock::sleep_aligned(POLL).await;
     }
@@ -78,7 +88,7 @@ pub(super) async fn watch(service: Weak<Service>, driver: Weak<Driver>, rate: u6
 mod tests {
     use std::time::Duration;
 
-    use super::{Bucket, OtherSets, ServiceStats};
+    use super::{BTreeSet, Bucket, OtherSets, ServiceStats, paused_sets};
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -95,9 +105,21 @@ mod tests {
     #[test]
     fn each_set_has_the_whole_rate() {
         let mut sets = OtherSets::default();
-        let mut hold = |first, second| sets.hold(100, [(1, first), (2, second)].into(), SECOND);
-        assert!((0..20).all(|seconds| hold(seconds * 100, seconds * 100)));
-        assert!(!hold(2_000, 3_000));
+        let mut flooded = |first, second| sets.flooded(100, [(1, first), (2, second)].into(), SECOND);
+        assert!((0..20).all(|seconds| flooded(seconds * 100, seconds * 100).is_empty()));
+        assert_eq!(flooded(2_000, 3_000), BTreeSet::from([2]));
+    }
+
+    #[test]
+    fn a_set_without_room_pauses_only_itself() {
+        let paused = |rooms: &[(u8, bool)], flooded: &[u8]| {
+            paused_sets(rooms, &flooded.iter().copied().collect()).map(Vec::from_iter)
+        };
+        assert_eq!(paused(&[(0, true), (1, true), (1, false), (2, true)], &[]), Some(vec![1]));
+        assert_eq!(paused(&[(0, false), (1, true), (2, true)], &[2]), Some(vec![0, 2]));
+        assert_eq!(paused(&[(0, true)], &[1]), Some(vec![]), "a set that was removed");
+        assert_eq!(paused(&[(0, true), (0, false)], &[]), None);
+        assert_eq!(paused(&[(0, false), (1, true)], &[1]), None);
     }
 
     #[test]

@@ -106,6 +106,8 @@ impl Backend {
             let background = self.route(Arc::clone(&service), Access::Background);
             self.meter.start(background, Arc::clone(budget), self.snapshots.measurements());
             let (server, driver) = (LeaseServer::start(service), Arc::clone(&self.driver));
+            let main = Arc::downgrade(&self.service);
+            server.pause_intents_while(move || main.upgrade().is_some_and(|main| main.loads().is_paused(0)));
             let space = move || volumes::DiskSpace::of(&driver);
             let meter = Arc::downgrade(&self.meter);
             self.driver.set_meter(move |volume| Some(meter.upgrade()?.of(volume)?.stored_bytes));

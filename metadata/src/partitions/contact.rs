@@ -90,6 +90,7 @@ async fn exchange(coordinator: &Coordinator, link: &Link, is_ready: bool) -> Res
         main_generation: around.replica.generation().map_err(|error| error.to_string())?.0,
         is_ready,
         other_trash: around.replica.running().trash_beside(link.number),
+        pauses_intents: around.replica.running().pauses_intents_of(link.number),
         silences: standings.heard.iter().map(|(node, silence)| (*node, silence.as_millis() as u64)).collect(),
         other_silence: standings.others.as_millis() as u64,
         refused: standings.refused.into_iter().collect(),

@@ -33,6 +33,8 @@ pub(super) struct Briefing {
     pub(super) successor: Option<String>,
     /// The bytes in the trash of the other partitions, whose volumes use the same disks.
     pub(super) other_trash: u64,
+    /// Whether the partition's set has no room for intents, while other sets have.
+    pub(super) pauses_intents: bool,
     /// The version of the nodes' grants. A main leader of release 0.3 has none.
     pub(super) grants_version: Option<GrantsVersion>,
     /// The grants, unless the partition has reported that version.

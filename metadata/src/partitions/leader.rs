@@ -125,6 +125,10 @@ impl PartitionLeader {
         }));
         let named = Arc::clone(&known);
         leases.name_nodes(move |node| named.lock().names.get(&node).cloned());
+        let paused = Arc::clone(&known);
+        leases.pause_intents_while(move || {
+            paused.lock().briefing.as_ref().is_some_and(|(_, told)| told.pauses_intents)
+        });
         let fencing = Fencing::new(leases.clone(), move |node| asked.lock().silence(node));
         let watched = Arc::clone(&fencing);
         let gate = Arc::<Gate>::default();

@@ -1,6 +1,6 @@
 //! What the other partitions' leaders report to the main leader about resources that they share: the intent rate, and the trash.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use super::exchange::Standing;
 use crate::running::Running;
 
-/// A partition that has been silent for this long no longer pauses the intents of the others.
+/// A partition that has been silent for this long no longer pauses the intents of its set.
 const SHORTAGE_VALID: Duration = Duration::from_secs(6);
 
 /// See the module.
@@ -20,10 +20,19 @@ pub(crate) struct Loads(Mutex<Reported>);
 struct Reported {
     /// The bytes of the intents that were logged, by set. Those of set 0 are counted with partition 0.
     intent_bytes: BTreeMap<u8, u64>,
-    /// The partitions that have no room for intents, with the time of their report.
-    short: BTreeMap<u8, Instant>,
+    /// By partition.
+    rooms: BTreeMap<u8, Room>,
+    /// The sets whose leaders advise their mounts against the intent log.
+    paused: BTreeSet<u8>,
     /// By partition.
     trash_bytes: BTreeMap<u8, u64>,
+}
+
+/// Whether a partition has room for intents.
+struct Room {
+    reported: Instant,
+    set: u8,
+    is_enough: bool,
 }
 
 impl Loads {
@@ -32,9 +41,20 @@ impl Loads {
         self.0.lock().intent_bytes.clone()
     }
 
-    /// Whether all partitions that answer have room for intents.
-    pub(crate) fn have_room(&self) -> bool {
-        self.0.lock().short.values().all(|at| at.elapsed() >= SHORTAGE_VALID)
+    /// For each partition that answers, its set and whether it has room for intents.
+    pub(crate) fn rooms(&self) -> Vec<(u8, bool)> {
+        let all = self.0.lock();
+        let recent = all.rooms.values().filter(|room| room.reported.elapsed() < SHORTAGE_VALID);
+        recent.map(|room| (room.set, room.is_enough)).collect()
+    }
+
+    /// Pauses the intents of exactly these sets.
+    pub(crate) fn pause(&self, sets: BTreeSet<u8>) {
+        self.0.lock().paused = sets;
+    }
+
+    pub(crate) fn is_paused(&self, set: u8) -> bool {
+        self.0.lock().paused.contains(&set)
     }
 }
 
@@ -52,6 +72,11 @@ impl Running {
         others.map(|(_, bytes)| *bytes).fold(own, u64::saturating_add)
     }
 
+    /// Whether the intents of a partition's set are paused. Call it on partition 0.
+    pub(super) fn pauses_intents_of(&self, partition: u8) -> bool {
+        self.loads.is_paused(self.sources.set_of(partition))
+    }
+
     /// Takes in the answer of a partition's leader. Call it on partition 0.
     pub(super) fn note_load(&self, partition: u8, standing: &Standing) {
         let local = || Some(self.siblings.filled(partition)?.running().trash_bytes());
@@ -62,10 +87,8 @@ impl Running {
         } else {
             *reported.intent_bytes.entry(set).or_default() += standing.intent_bytes;
         }
-        match standing.is_log_full || standing.read_only.is_some() {
-            true => reported.short.insert(partition, Instant::now()),
-            false => reported.short.remove(&partition),
-        };
+        let is_enough = !standing.is_log_full && standing.read_only.is_none();
+        reported.rooms.insert(partition, Room { reported: Instant::now(), set, is_enough });
         reported.trash_bytes.extend(trash.map(|bytes| (partition, bytes)));
         drop(reported);
         self.other_trash.store(self.trash_beside(0), Ordering::Relaxed);

@@ -22,9 +22,10 @@ impl Volume {
             Some(demand) => Some(self.share(session, demand).await?),
             None => None,
         };
+        let pauses_all = self.common.intents_paused.get().is_some_and(|is_paused| is_paused());
         let (now, traffic) = (self.common.now(), self.common.traffic.lock());
         let (is_contended, pauses_intents) =
-            (traffic.is_contended(self.id, now), traffic.pauses_intents(self.id));
+            (traffic.is_contended(self.id, now), pauses_all || traffic.pauses_intents(self.id));
         Ok(LeaseResponse::Pace(Pace { volume, shares, is_contended, pauses_intents }))
     }
 

@@ -42,6 +42,9 @@ pub(crate) struct Server {
 /// Returns the name of a node, if it is known.
 type NodeNames = Box<dyn Fn(u64) -> Option<String> + Send + Sync>;
 
+/// Returns whether no volume should use the intent log.
+type IntentsPaused = Box<dyn Fn() -> bool + Send + Sync>;
+
 /// What all volumes share.
 pub(crate) struct Common {
     pub(crate) service: Arc<dyn MetaService>,
@@ -52,6 +55,7 @@ pub(crate) struct Common {
     /// The feature level is known to allow scopes.
     pub(crate) has_scopes: AtomicBool,
     node_names: OnceLock<NodeNames>,
+    pub(crate) intents_paused: OnceLock<IntentsPaused>,
     /// The last reading of the real clock, and the lease time that it corresponded to.
     clock: Mutex<(Instant, Duration)>,
 }
@@ -85,12 +89,26 @@ impl LeaseServer {
     /// Wraps a service that has just become the leader. Needs a tokio runtime with a timer.
     pub fn start(service: Arc<dyn MetaService>) -> Arc<LeaseServer> {
         let (leader, clock) = (RandomState::new().hash_one(0), Mutex::new((Instant::now(), Duration::ZERO)));
-        let (counters, has_scopes, node_names) = Default::default();
+        let (counters, has_scopes, node_names, intents_paused) = Default::default();
         let traffic = Mutex::new(Traffic::new(intent_rate()));
-        let common = Arc::new(Common { service, leader, counters, traffic, has_scopes, node_names, clock });
+        let common = Arc::new(Common {
+            service,
+            leader,
+            counters,
+            traffic,
+            has_scopes,
+            node_names,
+            intents_paused,
+            clock,
+        });
         let server = Arc::new(Server { common, volumes: Mutex::default() });
         tokio::spawn(tick(Arc::downgrade(&server)));
         Arc::new(LeaseServer(server))
+    }
+
+    /// Advises all mounts against the intent log while `is_paused` returns true. Only the first call has an effect.
+    pub fn pause_intents_while(&self, is_paused: impl Fn() -> bool + Send + Sync + 'static) {
+        let _ = self.0.common.intents_paused.set(Box::new(is_paused));
     }
 
     /// The counters, and the totals of all volumes' leases.
