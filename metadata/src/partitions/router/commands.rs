@@ -138,10 +138,23 @@ impl Router {
         let division = self.routes.division();
         let count = usize::from(division.count);
         match affinity {
-            Affinity::Any => (self.routes.turn.fetch_add(1, Ordering::Relaxed) % count) as u8,
+            Affinity::Any => {
+                let next = || (self.routes.turn.fetch_add(1, Ordering::Relaxed) % count) as u8;
+                std::iter::repeat_with(next)
+                    .take(count)
+                    .find(|partition| self.has_room(*partition))
+                    .unwrap_or(0)
+            }
             Affinity::Beside(volume) => division.of(*volume),
             Affinity::Key(key) => (xxhash_rust::xxh3::xxh3_64(key.as_bytes()) % count as u64) as u8,
             Affinity::Partition(partition) => *partition,
+        }
+    }
+
+    fn has_room(&self, partition: u8) -> bool {
+        match self.routes.link(partition) {
+            Some(link) => link.contact.borrow().refusal(false).is_none(),
+            None => self.of(0).read_only().is_none(),
         }
     }
 

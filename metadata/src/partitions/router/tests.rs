@@ -284,4 +284,7 @@ async fn a_partition_without_space_refuses_commands_at_once() {
     report(None);
     assert_eq!(cluster.create("w", Tier::Local, Affinity::Partition(1)).await, refused);
     assert_eq!(cluster.call(Command::DeleteVolume { volume }).await, Ok(Reply::Done), "it frees space");
+    for name in ["a", "b", "c", "d"] {
+        assert_ne!(cluster.routes.division().of(cluster.volume(name, Affinity::Any).await), 1);
+    }
 }
