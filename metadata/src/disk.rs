@@ -3,11 +3,13 @@
 //! | module | has |
 //! |---|---|
 //! | `meter` | the latency of the log's writes, and the probation of a disk |
+//! | `probe` | the writes that show a hang while no log is written |
 //! | `group` | the comparison with the other replicas, and the transfer of leadership |
 //! | `watchdog` | the thread that ends a leadership while Raft's own thread is blocked |
 
 pub(crate) mod group;
 mod meter;
+mod probe;
 pub(crate) mod watchdog;
 
 use std::os::unix::fs::MetadataExt;
@@ -24,13 +26,15 @@ use self::meter::Meter;
 /// A leader gives way once a write has waited for this many milliseconds.
 const STALLED_MS: u64 = 3_000;
 
-/// The disk of a metadata process, which all its partitions share. No method but `of` touches it.
+/// The disk of a metadata process, which all its partitions share. Only `of` and the probe's own thread touch it.
 pub(crate) struct Disk {
     path: String,
     device: Option<String>,
     node: OnceLock<String>,
     opened: Instant,
     meter: Mutex<Meter>,
+    /// Set while the probe's thread runs. Each [`probe::Probing`] has a clone.
+    probed: Mutex<Option<Arc<()>>>,
     #[cfg(test)]
     pub(crate) fault: crate::replica::tests::disk::Fault,
 }
@@ -44,6 +48,7 @@ impl Disk {
             node: OnceLock::new(),
             opened: Instant::now(),
             meter: Mutex::default(),
+            probed: Mutex::default(),
             #[cfg(test)]
             fault: Default::default(),
         }

@@ -67,6 +67,7 @@ impl Replica {
             return Ok(self.disks().answer());
         }
         self.lags().note_received(&request);
+        let _probing = meta_raft::transfer_of(&request).map(|_| self.disks().own.probing());
         self.0.partition.answer(request).await
     }
 

@@ -23,6 +23,11 @@ pub fn run(server: &ServerArg, count: Option<u8>, json: bool, yes: bool) -> anyh
     } else {
         print(table(&report))?;
         report.partitions.iter().flat_map(|one| &one.problem).for_each(note);
+        for one in &report.partitions {
+            one.read_only
+                .iter()
+                .for_each(|why| note(format!("partition {} is read-only: {why}", one.number)));
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -61,7 +66,7 @@ pub fn table(report: &PartitionsReport) -> Table {
                 Some(target) => format!("{} to {target}", one.set),
                 None => one.set.to_string(),
             },
-            one.state.to_string(),
+            if one.read_only.is_some() { "read-only".into() } else { one.state.to_string() },
             one.leader.clone().filter(|address| !address.is_empty()).unwrap_or_else(|| "-".into()),
             if one.replicas.is_empty() { "-".into() } else { format!("{up} of {}", one.replicas.len()) },
             one.volumes.to_string(),

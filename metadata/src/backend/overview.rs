@@ -141,6 +141,8 @@ impl Survey {
 fn health(report: &Report) -> Health {
     let mut replicas = report.metadata.iter().flat_map(|metadata| &metadata.replicas);
     let partitions = || partitions(report).iter();
+    let lacks_a_server =
+        |problem: &Problem| matches!(problem.code, Code::ReplicaAway | Code::MetadataDiskHung);
     match report.state {
         UpState::Ready if partitions().any(is_down) => Health::Failed,
         UpState::Ready
@@ -154,9 +156,7 @@ fn health(report: &Report) -> Health {
         UpState::Ready if report.data.at_risk || replicas.any(|one| one.state == ReplicaState::Away) => {
             Health::Degraded
         }
-        UpState::Ready if report.problems.iter().any(|problem| problem.code == Code::ReplicaAway) => {
-            Health::Degraded
-        }
+        UpState::Ready if report.problems.iter().any(lacks_a_server) => Health::Degraded,
         UpState::Ready => Health::Healthy,
         UpState::Failed | UpState::ReadOnly | UpState::Waiting => Health::Failed,
         UpState::Starting | UpState::Unknown => Health::Unknown,

@@ -258,6 +258,27 @@ pub fn with_hung_disks(report: Report) -> Report {
     Report { state: if is_own { UpState::Failed } else { report.state }, ..report }.with_problems(problems)
 }
 
+/// Adds the partitions other than 0 that are read-only, with one problem for each set of servers.
+pub(crate) fn with_read_only_partitions(report: Report) -> Report {
+    let mut sets = BTreeMap::<u8, (Vec<u8>, String)>::new();
+    for one in report.read_only_partitions() {
+        let first = || (Vec::new(), one.read_only.clone().unwrap_or_default());
+        sets.entry(one.set).or_insert_with(first).0.push(one.number);
+    }
+    // The state already explains the set of partition 0.
+    sets.retain(|_, (partitions, _)| !partitions.contains(&0));
+    if sets.is_empty() {
+        return report;
+    }
+    let problems = sets.into_values().map(|(partitions, why)| {
+        let message = format!("metadata partition {} is read-only: {why}", status::text::listed(&partitions));
+        status::problem::Problem::new(status::problem::Code::MetadataReadOnly, message)
+    });
+    let state = if report.state == UpState::Ready { UpState::ReadOnly } else { report.state };
+    let problems: Vec<_> = problems.chain(report.problems).collect();
+    Report { state, problems: Vec::new(), ..report }.with_problems(problems)
+}
+
 /// The status of the metadata service with the volumes that there are.
 pub fn with_volumes(report: MetadataReport, backend: &Backend) -> MetadataReport {
     let (mut volumes, mut volumes_deleted) = (0, 0);

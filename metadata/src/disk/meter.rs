@@ -35,7 +35,7 @@ struct Second {
 
 #[derive(Default)]
 pub(super) struct Meter {
-    /// When the unfinished writes began. Each partition has at most one.
+    /// When the unfinished writes began. Each partition has at most one, and so has the probe.
     waiting: Vec<Duration>,
     /// The newest comes first.
     seconds: VecDeque<Second>,
@@ -49,10 +49,15 @@ impl Meter {
         self.waiting.push(now);
     }
 
-    pub(super) fn end(&mut self, began: Duration, now: Duration) {
+    /// Ends a write whose latency does not count.
+    pub(super) fn forget(&mut self, began: Duration) {
         if let Some(at) = self.waiting.iter().position(|other| *other == began) {
             self.waiting.swap_remove(at);
         }
+    }
+
+    pub(super) fn end(&mut self, began: Duration, now: Duration) {
+        self.forget(began);
         let (number, took) = (now.as_secs(), now.saturating_sub(began));
         match self.seconds.front_mut().filter(|second| second.number == number) {
             Some(second) => (second.writes, second.total) = (second.writes + 1, second.total + took),

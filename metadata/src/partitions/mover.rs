@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use meta_client::CallError;
 use namespace::{Command, PlacementChange, Target};
+use status::ReplicaState;
 use status::admin::AdminAnswer;
+use status::lag::LagState;
 use types::Feature;
 
 use super::contact::{self, INTERVAL};
@@ -20,6 +22,9 @@ const TARGET_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long an empty set stays listed, so that its servers delete their replicas before they are stopped.
 const CLEANUP_MAX: Duration = Duration::from_secs(10);
+
+/// How long a target may take no part in a move before that is reported.
+const UNREACHED_MAX: Duration = Duration::from_secs(30);
 
 impl Coordinator {
     /// Answers `holdfast metadata servers`.
@@ -109,13 +114,18 @@ impl Coordinator {
 
     /// Moves partitions until it is dropped.
     pub(super) async fn keep_moving(&self) {
-        let mut changed = Instant::now();
+        let (mut changed, mut reached) = (Instant::now(), Instant::now());
         loop {
             clock::sleep_aligned(INTERVAL).await;
             if self.routes.wanted().is_empty() && self.table.lock().serial == 0 {
                 continue;
             }
-            let facts = Facts { is_quiet: changed.elapsed() >= CLEANUP_MAX, ..self.facts() };
+            let unreached = self.unreached_target();
+            if unreached.is_none() {
+                reached = Instant::now();
+            }
+            let unreached = unreached.filter(|_| reached.max(changed).elapsed() >= UNREACHED_MAX);
+            let facts = Facts { is_quiet: changed.elapsed() >= CLEANUP_MAX, unreached, ..self.facts() };
             match self.advance(&facts).await {
                 Ok(true) => changed = Instant::now(),
                 Ok(false) => {}
@@ -126,6 +136,23 @@ impl Coordinator {
             }
             self.send_targets(&facts).await;
         }
+    }
+
+    /// A target of the running move that has not joined the partition or does not respond to it, unless rows are being sent.
+    fn unreached_target(&self) -> Option<String> {
+        let table = self.table.lock().clone();
+        let (partition, home) = table.moving()?;
+        let members = self.groups().into_iter().find(|one| one.number == partition)?.replicas;
+        if members.iter().filter_map(|one| one.lag).any(|lag| lag.state == LagState::Receiving) {
+            return None;
+        }
+        let targets = match home.destination() {
+            0 => self.around.replica.voter_addresses(),
+            set => table.addresses(set).to_vec(),
+        };
+        let responds =
+            |at: &String| members.iter().any(|one| one.address == *at && one.state != ReplicaState::Away);
+        targets.into_iter().find(|at| !responds(at))
     }
 
     async fn advance(&self, facts: &Facts) -> Result<bool, CallError> {
@@ -169,6 +196,7 @@ impl Coordinator {
             is_stretched: self.driver().is_stretched(),
             first_set: self.around.replica.voter_addresses(),
             servers: self.servers.up(),
+            hung: self.servers.hung(),
             rosters: self.rosters(),
             ..Facts::default()
         };

@@ -28,6 +28,10 @@ pub(super) struct Facts {
     pub(super) rosters: BTreeMap<u8, Roster>,
     /// The servers that are up.
     pub(super) servers: BTreeMap<String, Arc<Poll>>,
+    /// The servers whose disk hangs.
+    pub(super) hung: BTreeSet<String>,
+    /// A target of the running move that the partition's leader has not reached for some time.
+    pub(super) unreached: Option<String>,
     /// Whether the servers have had the time to delete the replicas that have moved away.
     pub(super) is_quiet: bool,
 }
@@ -99,7 +103,12 @@ fn continue_move(table: &mut Table, facts: &Facts, partition: u8, home: Home) ->
     }
     let advice =
         if home.is_reversed { "" } else { "; `holdfast metadata servers --cancel-move` reverses the move" };
-    let why = obstacle(table, facts, partition, target)?;
+    let why = obstacle(table, facts, partition, target).or_else(|| {
+        let address = facts.unreached.as_ref()?;
+        Some(format!(
+            "the partition's leader does not reach the server at {address}; check its log and the network"
+        ))
+    })?;
     Some(format!("the move of partition {partition} to set {target} waits: {why}{advice}"))
 }
 
@@ -125,11 +134,19 @@ fn obstacle(table: &Table, facts: &Facts, partition: u8, target: u8) -> Option<S
     let copies = facts.servers.values().filter_map(|server| server.partitions.get(&partition));
     let bytes = copies.copied().max().unwrap_or(0);
     servers_in(table, facts, target)?.into_iter().find_map(|address| {
+        if facts.hung.contains(&address) {
+            return Some(format!("the disk of the server at {address} hangs; repair it"));
+        }
         let Some(server) = facts.servers.get(&address) else {
             return Some(format!("the server at {address} does not respond; start it"));
         };
         if server.level < facts.level {
             return Some(format!("the server at {address} runs an older release"));
+        }
+        if server.is_short {
+            return Some(format!(
+                "the server at {address} is short of space; free up space on its filesystem"
+            ));
         }
         // One that has begun needs only the rest.
         let needed = bytes.saturating_sub(server.partitions.get(&partition).copied().unwrap_or(0));

@@ -122,13 +122,16 @@ impl Host {
             sizes.entry(partition).or_insert_with(measure);
         }
         let (free, least) = (self.options.free.free(&self.data)?, self.options.read_only_below);
+        // A replica that falls short releases its reserve, which lifts the free space above the threshold again.
+        let mut replicas = self.replicas().into_iter().map(|(_, replica)| replica).chain(self.main.clone());
+        let is_short = free < least || replicas.any(|replica| replica.is_short_of_space(replica.id()));
         Ok(Poll {
             address: self.address.clone(),
             has_main: self.main.is_some(),
             level: namespace::FEATURE_LEVEL,
             partitions: sizes.iter().map(|(partition, (_, bytes))| (*partition, *bytes)).collect(),
             spare_bytes: free.saturating_sub(2 * least),
-            is_short: free < least,
+            is_short,
             resident_bytes: daemon::sizing::describe().resident_bytes,
             disk: self.disk.report(),
         })
@@ -175,7 +178,7 @@ impl Host {
         let (table, first_set) = (directions.table.clone(), directions.first_set.clone());
         let now = Stored { generation, address: self.address.clone(), table, first_set };
         if self.directory.lock().stored(&self.address) != now {
-            let (data, stored) = (self.data.clone(), now.clone());
+            let (data, stored, _probing) = (self.data.clone(), now.clone(), self.disk.probing());
             tokio::task::spawn_blocking(move || stored.write(&data)).await??;
             self.directory.lock().load(now);
         }

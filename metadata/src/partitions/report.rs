@@ -1,5 +1,6 @@
 //! The partitions in the status document.
 
+use meta_client::MetaService;
 use status::partitions::{LeaderLoad, PartitionReport, PartitionState, PartitionsReport};
 use status::{MetadataReport, ReplicaReport, ReplicaState};
 
@@ -37,6 +38,7 @@ impl Coordinator {
             target: None,
             voters: self.around.replica.voter_addresses(),
             problem: None,
+            read_only: self.around.service.read_only(),
         };
         let table = self.table.lock().clone();
         let others = self.routes.wanted().iter().map(|link| {
@@ -163,6 +165,7 @@ fn describe(link: &Link, is_in_use: bool, expected: &[String]) -> PartitionRepor
         volumes: 0,
         applied: link.contact.borrow().standing.as_ref().map_or(0, |(_, last)| last.applied),
         voters: standing.as_ref().map(|standing| standing.voters.clone()).unwrap_or_default(),
+        read_only: standing.as_ref().filter(|_| is_in_use).and_then(|standing| standing.read_only.clone()),
         replicas: standing.map(|standing| standing.replicas).unwrap_or_default(),
         set: 0,
         target: None,

@@ -60,6 +60,16 @@ impl Servers {
         up.map(|(address, (_, poll))| (address.clone(), Arc::clone(poll))).collect()
     }
 
+    /// The servers whose last poll has reported a hung disk.
+    pub(super) fn hung(&self) -> BTreeSet<String> {
+        let heard = self.heard.lock();
+        heard
+            .iter()
+            .filter(|(_, (_, poll))| poll.disk.is_hung())
+            .map(|(address, _)| address.clone())
+            .collect()
+    }
+
     /// Whether a server is known to be away. A new leader has not heard any yet.
     fn is_away(&self, address: &str) -> bool {
         self.heard.lock().get(address).map_or(self.began.elapsed() >= AWAY_AFTER, |last| !is_up(last))

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::problem::{Code, Problem};
 
-use crate::ReplicaReport;
+use crate::{ReplicaReport, Report, UpState};
 
 /// The partitions of the metadata, as the leader of partition 0 knows them.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -47,6 +47,9 @@ pub struct PartitionReport {
     /// What is wrong with it and what to do, if anything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// Why it accepts only deletions, if its servers are short of space.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_only: Option<String>,
 }
 
 fn is_first_set(set: &u8) -> bool {
@@ -106,5 +109,19 @@ impl PartitionReport {
             _ => Code::PartitionDegraded,
         };
         Some(Problem::new(code, self.problem.as_ref()?).about(self.number))
+    }
+}
+
+impl Report {
+    /// The partitions that report a lack of space. There are none in a cluster with only one partition.
+    pub fn read_only_partitions(&self) -> impl Iterator<Item = &PartitionReport> {
+        let all = self.metadata.iter().flat_map(|metadata| &metadata.partitions);
+        all.flat_map(|all| &all.partitions).filter(|one| one.read_only.is_some())
+    }
+
+    /// Whether the volumes of a partition accept only deletions. That is true of all if the state is `read-only` and names none.
+    pub fn is_read_only(&self, partition: u8) -> bool {
+        self.read_only_partitions().any(|one| one.number == partition)
+            || self.state == UpState::ReadOnly && self.read_only_partitions().next().is_none()
     }
 }

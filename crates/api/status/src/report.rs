@@ -541,11 +541,13 @@ pub struct ReplicaReport {
 
 impl Report {
     /// Whether the process does its work. The metadata leader of a cluster does so even if volumes with one copy are unavailable:
-    /// their owners have accepted that, and a leader that is not ready would hold up every update and drain.
+    /// their owners have accepted that, and a leader that is not ready would hold up every update and drain. The same holds if only
+    /// other partitions than its own are read-only.
     pub fn is_serving(&self) -> bool {
         let leads_cluster = self.placement.as_ref().is_some_and(|placement| !placement.nodes.is_empty());
         let lacks_only_single_copies = (self.data.copies_now, self.data.copies) == (0, 1);
         self.state == UpState::Ready
+            || (self.state == UpState::ReadOnly && !self.is_read_only(0))
             || (self.state == UpState::Failed && leads_cluster && lacks_only_single_copies)
     }
 

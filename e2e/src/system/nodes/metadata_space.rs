@@ -16,7 +16,7 @@ use crate::harness::wait::until;
 use crate::system::filesystem;
 
 /// Less than a replica needs.
-const LEFT: u64 = 40 << 20;
+pub(super) const LEFT: u64 = 40 << 20;
 
 const REPLICAS: [&str; 3] = ["metadata-1", "metadata-2", "metadata-3"];
 
@@ -41,10 +41,11 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
             return Ok(());
         }
     }
-    lab.down()
+    lab.down()?;
+    super::servers::disks::run(run, tally)
 }
 
-fn put(path: &Path) -> io::Result<()> {
+pub(super) fn put(path: &Path) -> io::Result<()> {
     let mut file = File::create(path)?;
     file.write_all(&[7; 8192])?;
     file.sync_all()
@@ -59,12 +60,12 @@ fn put_attributes(path: &Path) -> io::Result<()> {
     file.sync_all()
 }
 
-fn is_full(result: &io::Result<()>) -> bool {
+pub(super) fn is_full(result: &io::Result<()>) -> bool {
     result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull)
 }
 
 /// Fills the filesystem of a replica, which must not be the machine's.
-fn fill(lab: &Lab, name: &str, left: u64) -> anyhow::Result<()> {
+pub(super) fn fill(lab: &Lab, name: &str, left: u64) -> anyhow::Result<()> {
     let data = lab.data(name)?;
     ensure!(
         fs::metadata(data)?.dev() != fs::metadata(lab.home(name))?.dev(),
@@ -84,7 +85,7 @@ fn fill_further(lab: &Lab, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn free(lab: &Lab, name: &str) -> anyhow::Result<()> {
+pub(super) fn free(lab: &Lab, name: &str) -> anyhow::Result<()> {
     fs::remove_file(lab.data(name)?.join(filesystem::FILLER)).context("free the space")
 }
 

@@ -1,5 +1,6 @@
 //! Sets of metadata servers: partitions move to further servers, which then do the work for their volumes.
 
+pub mod disks;
 pub mod moves;
 pub mod paused;
 pub mod work;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use status::Report;
 use status::admin::{FileFault, JobKind, Policy};
 use status::damage::{Condition, StoredData};
 use status::members::{Member, MemberRole, MountStats, STALLED_SECONDS, Traffic};
@@ -9,7 +10,6 @@ use status::overview::{Claim, ClaimMount, Health};
 use status::problem::{self, Code, Problem};
 use status::text::listed;
 use status::volume::VolumeReport;
-use status::{Report, UpState};
 use types::{Redundancy, VolumeOptions};
 
 use super::{Copies, is_down, partitions, verdict};
@@ -112,7 +112,7 @@ impl<'a> Facts<'a> {
         problems.extend(policy.stored.as_ref().and_then(stored_problem));
         problems.extend(policy.stored.as_ref().and_then(placement_problem));
         problems.extend(mounts.iter().filter_map(|mount| self.mount_problem(mount)));
-        if self.report.state == UpState::ReadOnly {
+        if self.report.is_read_only(details.partition) {
             problems
                 .push((Health::Failed, Problem::new(Code::MetadataReadOnly, "the metadata is read-only")));
         }

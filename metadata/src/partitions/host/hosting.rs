@@ -160,6 +160,7 @@ impl Host {
         let (path, options) = (local::directory(&self.data, partition), self.options.clone());
         let disk = Arc::clone(&self.disk);
         let open = move || {
+            let _probing = disk.probing();
             if !Service::exists(&path) {
                 create(&path, &options, is_new)
                     .with_context(|| format!("cannot create {}", path.display()))?;

@@ -120,12 +120,14 @@ fn no_move_begins_against_an_obstacle_and_the_status_names_it() {
     fn server(world: &mut World, number: u8) -> &mut Poll {
         Arc::make_mut(world.facts.servers.get_mut(&set(number)[1]).unwrap())
     }
-    let faults: [(Fault, &str); 7] = [
+    let faults: [(Fault, &str); 9] = [
         (|world| world.table.paused = true, "--resume"),
         (|world| world.facts.is_stretched = true, "stretch mode"),
         (|world| world.facts.members.clear(), "no leader"),
         (|world| world.facts.first_set.truncate(1), "but set 0 has 1"),
         (|world| drop(world.facts.servers.remove(&set(1)[1])), "s01-1:7 does not respond"),
+        (|world| world.facts.hung = set(1).into_iter().collect(), "s01-0:7 hangs"),
+        (|world| server(world, 1).is_short = true, "s01-1:7 is short of space"),
         (|world| server(world, 1).level = 2, "older release"),
         (|world| server(world, 0).partitions = [(1, 101)].into(), "more free space"),
     ];
@@ -136,6 +138,15 @@ fn no_move_begins_against_an_obstacle_and_the_status_names_it() {
         let (has_changed, waiting) = world.step();
         assert!(!has_changed && waiting.as_ref().is_some_and(|why| why.contains(expected)), "{waiting:?}");
     }
+}
+
+#[test]
+fn a_running_move_names_a_target_that_takes_no_part() {
+    let mut world = World::new(2);
+    world.want(2);
+    world.step();
+    world.facts.unreached = set(1).pop();
+    assert!(world.step().1.is_some_and(|why| why.contains("does not reach the server at s01-2:7")));
 }
 
 #[test]

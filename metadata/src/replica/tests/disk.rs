@@ -27,6 +27,13 @@ enum Kind {
 pub(crate) struct Fault(Mutex<Option<Kind>>);
 
 impl Fault {
+    /// Blocks a thread that has no runtime while the disk hangs.
+    pub(crate) fn block(&self) {
+        while matches!(*self.0.lock(), Some(Kind::Blocks | Kind::Waits)) {
+            std::thread::sleep(STEP);
+        }
+    }
+
     pub(crate) async fn strike(&self) {
         loop {
             let kind = *self.0.lock();
@@ -117,4 +124,15 @@ async fn the_only_replica_reports_its_hung_disk_and_keeps_its_callers() {
     assert!(!*replica.stalled().borrow() && service.read(Query::Volumes).await.is_ok());
     drop(sick);
     assert!(waiting.await.is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_writes_no_log_is_seen_to_hang_while_it_is_probed() {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = Arc::new(crate::disk::Disk::of(folder.path()));
+    *disk.fault.0.lock() = Some(Kind::Blocks);
+    let _probing = disk.probing();
+    until("hung", || disk.report().is_hung()).await;
+    *disk.fault.0.lock() = None;
+    until("responding", || !disk.report().is_hung()).await;
 }

@@ -141,8 +141,8 @@ pub const ALL: &[Fault] = &[
         w.metadata().replicas[2].short_of_space = true;
     }),
     ("quorum Warning [db]", "metadata servers", |w| further_server(w, json!({"up": false}))),
-    ("space Warning [db web]", "df -h", |w| further_server(w, json!({"up": true, "short_of_space": true}))),
-    ("metadata-disks Warning [db web]", "ssh n5 iostat", |w| {
+    ("space Warning [db]", "df -h", |w| further_server(w, json!({"up": true, "short_of_space": true}))),
+    ("metadata-disks Warning [db]", "ssh n5 iostat", |w| {
         further_server(w, json!({"up": true, "disk": {"node": "n5", "state": "slow"}}))
     }),
     ("metadata-load Hint [db]", "cluster.metadata.partitions=3", |w| load(w, 2, &[(80, 0)])),

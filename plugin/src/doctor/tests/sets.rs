@@ -1,8 +1,9 @@
 //! The advice about sets of metadata servers.
 
 use serde_json::{Value, json};
-use status::ReplicaState;
+use status::finding::Severity;
 use status::overview::Platform;
+use status::{ReplicaState, UpState};
 
 use super::{World, parsed};
 
@@ -73,4 +74,32 @@ fn a_forgotten_pause_and_an_enlarged_set_0_are_found() {
         let sets = json!({"sets": [set(0, &[0], &[true; 5][..voters]), set(1, &[1], &[true; 3])]});
         assert_eq!(advice(&world(&sets, &[])).contains("metadata remove"), is_found);
     }
+}
+
+#[test]
+fn a_full_set_is_a_failure_of_its_own_claims() {
+    let full = json!({"number": 1, "state": "serving", "volumes": 1, "applied": 0, "replicas": [], "set": 1, "read_only": "full"});
+    let mut world = world(&json!({"sets": [set(1, &[1], &[true; 3])]}), &[full]);
+    world.volume().partition = 1;
+    (world.report().state, world.report().why) = (UpState::ReadOnly, Some("full".into()));
+    assert!(world.report().is_serving(), "the leader of set 0 stays ready");
+    let found = world.elsewhere(Platform::Cluster);
+    assert!(found[0].summary.starts_with("metadata partition 1 is read-only"), "{found:?}");
+    assert_eq!((found[0].severity, found[0].claims.len()), (Severity::Failure, 1));
+}
+
+#[test]
+fn a_server_with_a_hung_disk_is_not_to_be_restarted() {
+    let mut set = set(1, &[1], &[true, true, false]);
+    set["servers"][2]["disk"] = json!({"state": "hung"});
+    let mut world = world(&json!({"sets": [set]}), &[]);
+    world.volume().partition = 1;
+    assert!(advice(&world).contains("repair") && !advice(&world).contains("restart the server"));
+    assert!(world.elsewhere(Platform::Cluster).iter().all(|finding| finding.claims.len() == 1));
+}
+
+#[test]
+fn a_move_that_waits_is_found() {
+    let waiting = world(&json!({"moves_left": 1, "waiting": "no space"}), &[]);
+    assert!(waiting.elsewhere(Platform::Cluster).iter().any(|finding| finding.cause == "no space"));
 }

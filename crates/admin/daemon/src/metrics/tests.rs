@@ -191,6 +191,7 @@ fn full() -> Report {
         target: None,
         voters: Vec::new(),
         problem: None,
+        read_only: None,
     };
     let partitions = Some(status::partitions::PartitionsReport {
         count: 2,

@@ -11,6 +11,7 @@ use status::{DiskReport, DiskState, Report, UpState, released};
 use types::ByteSize;
 
 use super::metadata::place_of;
+use super::metadata_sets::claims_of_server;
 use super::{Draft, Part, failure_if, percent, redundancy};
 use crate::Facts;
 
@@ -255,29 +256,45 @@ pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Draft>) {
 
 fn metadata_space(facts: &Facts<'_>, report: &Report, found: &mut Vec<Draft>) {
     let replicas: Vec<_> = report.metadata.iter().flat_map(status::MetadataReport::all_servers).collect();
-    let short = replicas.iter().filter(|replica| replica.short_of_space);
-    let nodes: Vec<&str> = short.map(|replica| place_of(facts, replica)).collect();
-    let (severity, summary, cause) = match (report.state, &report.why) {
+    let short = || replicas.iter().filter(|replica| replica.short_of_space);
+    let nodes: Vec<&str> = short().map(|replica| place_of(facts, replica)).collect();
+    let (severity, summary, cause, claims) = match (report.state, &report.why) {
         (UpState::ReadOnly, Some(why)) => {
-            (Failure, "the metadata is read-only; only deletions work", why.clone())
+            let (summary, claims) = read_only_extent(facts, report);
+            (Failure, summary, why.clone(), claims)
         }
         _ if nodes.is_empty() => return,
         _ => (
             Warning,
-            "a metadata replica is short of space",
+            "a metadata replica is short of space".to_owned(),
             format!("its filesystem is nearly full on {}", listed(&nodes)),
+            short().flat_map(|one| claims_of_server(facts, |server| server.address == one.address)).collect(),
         ),
     };
     found.push(Draft {
         code: if severity == Failure { Code::MetadataReadOnly } else { Code::ReplicaShortOfSpace },
         severity,
-        summary: summary.into(),
+        summary,
         cause,
-        advice: "free 192 MiB on that filesystem; see docs/troubleshooting.md#full-metadata-filesystem"
+        advice: "free 192 MiB on that filesystem, and 64 MiB for each further partition on it; see \
+                 docs/troubleshooting.md#full-metadata-filesystem"
             .into(),
         command: nodes.first().map_or("df -h".into(), |node| facts.on_node(node, "df -h")),
-        claims: facts.all_claims(),
+        claims,
     });
+}
+
+/// How much of the metadata is read-only, and the claims in that part.
+fn read_only_extent(facts: &Facts<'_>, report: &Report) -> (String, Vec<String>) {
+    let in_use = report.metadata.as_ref().and_then(|all| all.partitions.as_ref()).map_or(1, |all| all.count);
+    let full: Vec<u8> = (0..in_use).filter(|partition| report.is_read_only(*partition)).collect();
+    if full.len() == usize::from(in_use) {
+        return ("the metadata is read-only; only deletions work".into(), facts.all_claims());
+    }
+    (
+        format!("metadata partition {} is read-only; only deletions work on its volumes", listed(&full)),
+        facts.claims(|claim| claim.details.as_ref().is_some_and(|volume| full.contains(&volume.partition))),
+    )
 }
 
 fn has_one_copy(claim: &Claim) -> bool {

@@ -84,7 +84,7 @@ pub(super) fn away_replicas(facts: &Facts<'_>) -> Vec<(Part, Draft)> {
         let cause = format!("the replica on {} does not answer the leader", node.unwrap_or(&replica.address));
         let mut draft = missing_votes(facts, voters - away().count(), voters, cause, command);
         if replica.has_hung_disk() {
-            draft.advice = "its disk hangs; repair that first".into();
+            draft.advice = metadata_sets::REPAIR_DISK.into();
             draft.command = facts.holdfast("doctor --check metadata-disks");
         } else if metadata_sets::has_unavailable_partition(metadata, 0) {
             draft.advice = RESTORE_MAJORITY.into();
@@ -103,7 +103,7 @@ pub(super) fn quorum(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let lacking = || metadata.further_sets().filter(|set| set.servers.iter().any(|server| !server.up));
     found.extend(lacking().map(|set| metadata_sets::away(facts, metadata, set)));
     found.extend(metadata_sets::paused(facts, metadata));
-    found.extend(metadata_sets::uneven(facts, metadata));
+    found.extend(metadata_sets::uneven(facts, metadata).or_else(|| metadata_sets::waiting(facts, metadata)));
     // A server that is away is missing from every partition of its set.
     let is_explained = |one: &&PartitionReport| {
         one.state == PartitionState::Serving

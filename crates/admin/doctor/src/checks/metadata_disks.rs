@@ -2,6 +2,7 @@
 
 use status::metadata_disk::PAGE;
 
+use super::metadata_sets::claims_of_server;
 use super::{Draft, failure_if};
 use crate::Facts;
 
@@ -28,7 +29,7 @@ pub(super) fn disks(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             cause: cause.into(),
             advice: format!("{advice}; see {PAGE}"),
             command: disk.node.as_ref().map_or(command.into(), |node| facts.on_node(node, command)),
-            claims: facts.all_claims(),
+            claims: claims_of_server(facts, |server| server.disk.as_ref() == Some(disk)),
         });
     }
 }

@@ -4,7 +4,7 @@ use status::MetadataReport;
 use status::finding::Severity::Warning;
 use status::partitions::PartitionState;
 use status::problem::Code;
-use status::servers::{ServersReport, SetReport};
+use status::servers::{ServerReport, ServersReport, SetReport};
 use status::text::{count, listed};
 
 use super::Draft;
@@ -20,13 +20,37 @@ pub(super) fn has_unavailable_partition(metadata: &MetadataReport, set: u8) -> b
     all.any(|one| one.state == PartitionState::Unavailable && (one.set == set || one.target == Some(set)))
 }
 
+/// The advice for a server that is away because its disk hangs.
+pub(super) const REPAIR_DISK: &str = "its disk hangs; repair that first";
+
+fn claims_of_set(facts: &Facts<'_>, set: &SetReport) -> Vec<String> {
+    facts.claims(|claim| {
+        claim.details.as_ref().is_some_and(|volume| set.partitions.contains(&volume.partition))
+    })
+}
+
+/// The claims that depend on a server: those of its set, or all if it is in set 0.
+pub(super) fn claims_of_server(facts: &Facts<'_>, is_meant: impl Fn(&ServerReport) -> bool) -> Vec<String> {
+    let mut further = facts.metadata().into_iter().flat_map(MetadataReport::further_sets);
+    match further.find(|set| set.servers.iter().any(&is_meant)) {
+        Some(set) => claims_of_set(facts, set),
+        None => facts.all_claims(),
+    }
+}
+
 /// A set other than 0 with servers that are away. A partition that has lost its leader with them has a finding of its own.
 pub(super) fn away(facts: &Facts<'_>, metadata: &MetadataReport, set: &SetReport) -> Draft {
-    let away = set.servers.iter().filter(|server| !server.up);
-    let away: Vec<&String> = away.map(|server| server.node.as_ref().unwrap_or(&server.address)).collect();
-    let (up, all) = (set.servers.len() - away.len(), set.servers.len());
+    let away = |is_hung: bool| -> Vec<&String> {
+        let away = set.servers.iter().filter(|server| !server.up);
+        let away = away.filter(|server| server.disk.as_ref().is_some_and(|disk| disk.is_hung()) == is_hung);
+        away.map(|server| server.node.as_ref().unwrap_or(&server.address)).collect()
+    };
+    let (silent, hung) = (away(false), away(true));
+    let (up, all) = (set.servers.len() - silent.len() - hung.len(), set.servers.len());
     let lacks_majority = 2 * up <= all && !set.partitions.is_empty();
-    let advice = if lacks_majority || has_unavailable_partition(metadata, set.number) {
+    let advice = if silent.is_empty() {
+        REPAIR_DISK
+    } else if lacks_majority || has_unavailable_partition(metadata, set.number) {
         "start the servers with their data, and nothing is lost; do not empty them; only if their data is gone, see \
          docs/troubleshooting.md#recover-several-sets"
     } else if set.partitions.is_empty() {
@@ -34,17 +58,40 @@ pub(super) fn away(facts: &Facts<'_>, metadata: &MetadataReport, set: &SetReport
     } else {
         "restart the server; to replace it, see docs/operate/metadata-servers.md#replace-a-server"
     };
+    let (cause, command) = match silent.is_empty() {
+        true => (format!("a write does not end on {}", listed(hung)), "doctor --check metadata-disks"),
+        false => {
+            (format!("the leader does not hear from the server on {}", listed(silent)), "metadata servers")
+        }
+    };
     Draft {
         code: Code::ReplicaAway,
         severity: Warning,
         summary: format!("{up} of the {all} metadata servers of set {} are serving", set.number),
-        cause: format!("the leader does not hear from the server on {}", listed(away)),
+        cause,
         advice: advice.into(),
-        command: facts.holdfast("metadata servers"),
-        claims: facts.claims(|claim| {
-            claim.details.as_ref().is_some_and(|volume| set.partitions.contains(&volume.partition))
-        }),
+        command: facts.holdfast(command),
+        claims: claims_of_set(facts, set),
     }
+}
+
+/// A move that cannot begin or go on. A pause and a server that is away have findings of their own.
+pub(super) fn waiting(facts: &Facts<'_>, metadata: &MetadataReport) -> Option<Draft> {
+    let (sets, partitions) = (sets(metadata)?, &metadata.partitions.as_ref()?.partitions);
+    let (why, is_moving) = (sets.waiting.as_ref()?, partitions.iter().any(|one| one.target.is_some()));
+    let is_one_away = sets.sets.iter().flat_map(|set| &set.servers).any(|server| !server.up);
+    if sets.paused && !is_moving || is_one_away {
+        return None;
+    }
+    Some(Draft {
+        code: Code::PartitionDegraded,
+        severity: Warning,
+        summary: "a metadata partition cannot move to other servers".into(),
+        cause: why.clone(),
+        advice: "remove the cause, and the move continues by itself".into(),
+        command: facts.holdfast("metadata servers"),
+        claims: Vec::new(),
+    })
 }
 
 /// A pause that holds up moves. On Kubernetes, the operator ends it.

@@ -6,6 +6,7 @@ use status::problem::Code;
 
 use super::Draft;
 use super::metadata::place_of;
+use super::metadata_sets::claims_of_server;
 use crate::Facts;
 
 pub(super) fn stuck(facts: &Facts<'_>, found: &mut Vec<Draft>) {
@@ -32,7 +33,7 @@ pub(super) fn stuck(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             cause: cause.into(),
             advice: advice.into(),
             command: facts.on_node(node, command),
-            claims: facts.all_claims(),
+            claims: claims_of_server(facts, |server| server.address == replica.address),
         });
     }
 }

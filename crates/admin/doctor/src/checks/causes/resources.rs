@@ -8,7 +8,7 @@ use status::overview::Claim;
 use status::problem::Code;
 use status::text::listed;
 use status::volume_backup::{PlanReport, PlanState, VolumeBackupsReport};
-use status::{ReplicaReport, Report};
+use status::{MetadataReport, ReplicaReport, Report};
 use types::{DeviceClass, VolumeOptions};
 
 use super::Cause;
@@ -18,12 +18,12 @@ use crate::checks::{Observation, Part};
 
 pub(super) fn all(facts: &Facts<'_>, observed: &[Observation]) -> Vec<Cause> {
     let Some(report) = facts.leader() else { return Vec::new() };
-    let replicas = report.metadata.as_ref().map_or(&[][..], |metadata| &metadata.replicas);
+    let replicas = report.metadata.as_ref().map(MetadataReport::all_servers).unwrap_or_default();
     let cause_at = |at: usize| match observed[at].draft.code {
         Code::LowSpace => Some(full_disks(facts, report, observed, at)),
         Code::BucketBehind => Some(bucket(facts, report, observed, at)),
         Code::VolumeBackupFailing => backup_target(facts, report.volume_backups.as_ref()?, observed, at),
-        Code::MetadataDiskHung => Some(hung_metadata_disk(replicas, observed, at)),
+        Code::MetadataDiskHung => Some(hung_metadata_disk(&replicas, observed, at)),
         Code::ReplicaShortOfSpace => {
             let is_reason = replicas.iter().all(|replica| replica.short_of_space || !replica.is_stuck());
             Some(Cause::at(observed, at, |found| is_reason && found.draft.code == Code::ReplicaStuck))
