@@ -360,12 +360,17 @@ impl SharedMount {
         };
         let Some(old) = pages.with_file(id, grown_from).flatten() else { return };
         // A write of this mount may not have dropped its pages yet, and they have zeros behind the old end.
-        let mut notices = vec![Notice::Pages(id.0, old..attr.size)];
+        let (before, growth) = (Notice::Pages(id.0, old..attr.size), Notice::Size(id.0, attr.size));
+        // The kernel's size may be larger instead, from before a truncation. A short fill would lower it, but one that these
+        // notices overtake leaves a page of zeros.
+        let after = Notice::Pages(id.0, attr.size..FILE_SIZE_MAX);
         if self.may_have_dirty_pages(id.ino()) {
-            Box::pin(self.notify_unless_stalled(id.ino(), std::mem::take(&mut notices))).await;
+            Box::pin(self.notify_unless_stalled(id.ino(), vec![before])).await;
+            (self.notify)(vec![growth]).await;
+            Box::pin(self.notify_unless_stalled(id.ino(), vec![after])).await;
+        } else {
+            (self.notify)(vec![before, growth, after]).await;
         }
-        notices.push(Notice::Size(id.0, attr.size));
-        (self.notify)(notices).await;
         // Noted only now, so that no other reply relies on a notice that is still under way.
         pages.with_file(id, |file| file.size = if file.size == old { attr.size } else { file.size });
     }

@@ -176,6 +176,25 @@ async fn the_reply_that_reports_a_truncation_comes_without_a_notice_of_growth() 
     assert!(!opens_direct().await);
 }
 
+/// After a failover, the engine announces any size as growth, although the kernel may have a larger one.
+#[tokio::test(start_paused = true)]
+async fn a_notice_of_growth_leaves_no_page_at_or_behind_the_end() {
+    let world = World::new().with_leases();
+    let (writer, obeyed) = (world.mount().await, Arc::new(Mutex::new(Vec::new())));
+    let all = Arc::clone(&obeyed);
+    *world.page_cache.lock() = Some(Arc::new(move |notices| {
+        all.lock().extend(notices);
+        Box::pin(std::future::ready(Vec::new()))
+    }));
+    let (reader, (ino, _)) = (world.mount().await, writer.create("file").await);
+    let flags = OpenFlags { read: true, ..OpenFlags::default() };
+    reader.run(Op::Open { ino, flags }).await.expect("open");
+    assert_eq!(writer.write(ino, 0, &pattern(7_000, 1)).await, Ok(7_000));
+    assert_eq!(size_in(&reader, Op::GetAttr { ino }).await, 7_000);
+    let last = [Notice::Size(ino, 7_000), Notice::Pages(ino, 7_000..types::FILE_SIZE_MAX)];
+    assert!(obeyed.lock().ends_with(&last), "{:?}", obeyed.lock());
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_read_ahead_that_finds_the_file_truncated_is_refused_once() {
     let world = World::new().with_leases();
