@@ -180,7 +180,11 @@ impl AgentServer {
             (self.rejected)(Rejection::NoSession);
             warn_limited!(%peer, volume, call = kind::name(kind), "refused a call for a volume that its node may not use");
         };
-        match self.grants.ask(claim).await {
+        let verdict = match kind {
+            kind::PUT => self.grants.ask_for_put(claim).await,
+            _ => self.grants.ask(claim).await,
+        };
+        match verdict {
             Some(Verdict::Allowed) => Ok(()),
             Some(Verdict::NoSession) => {
                 note_refusal();

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use rpc::{CallError, Link, Message, RefusedCode, RetryPolicy};
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 
 use super::messages::{AccessCall, AccessDone, ClaimHead, Position};
 use super::{CLAIMS_MAX, Claim, Verdict};
@@ -45,6 +46,8 @@ struct State {
     doubtful: HashSet<Claim>,
     /// Claims without a grant, and the calls that wait for them.
     waiting: HashMap<Claim, Vec<oneshot::Sender<Verdict>>>,
+    /// Claims for which a put has waited in vain, with the time when the last one failed.
+    overdue: HashMap<Claim, Instant>,
     /// Counts the heartbeats that reported a change.
     changes: u64,
 }
@@ -76,6 +79,27 @@ impl Grants {
         let verdict = self.state.lock().wait_for(claim);
         self.has_questions.notify_one();
         tokio::time::timeout(VERDICT_WITHIN, verdict).await.ok()?.ok()
+    }
+
+    /// As [`Grants::ask`], for a put. A waiting put holds up the other writes on its link, so once one has waited in vain, those
+    /// that follow it fail at once. They still repeat the question.
+    pub(crate) async fn ask_for_put(&self, claim: Claim) -> Option<Verdict> {
+        let is_overdue =
+            self.state.lock().overdue.get(&claim).is_some_and(|at| at.elapsed() < VERDICT_WITHIN);
+        if is_overdue {
+            drop(self.state.lock().wait_for(claim.clone()));
+            self.has_questions.notify_one();
+        } else if let Some(verdict) = self.ask(claim.clone()).await {
+            return Some(verdict);
+        }
+        let overdue = &mut self.state.lock().overdue;
+        if !is_overdue {
+            overdue.retain(|_, at| at.elapsed() < VERDICT_WITHIN);
+            overdue.insert(claim, Instant::now());
+        } else if let Some(at) = overdue.get_mut(&claim) {
+            *at = Instant::now();
+        }
+        None
     }
 
     /// The position to send with the next heartbeat.
@@ -177,6 +201,7 @@ impl State {
                 self.waiting.entry(claim).or_default().extend(waiters);
                 continue;
             }
+            self.overdue.remove(&claim);
             for waiter in waiters {
                 // The call may have timed out.
                 let _ = waiter.send(*verdict);
@@ -205,7 +230,7 @@ mod tests {
     use identity::{Name, Role};
     use types::VolumeId;
 
-    use super::{Claim, HereDone, Position, Question, State, Verdict};
+    use super::{Claim, Grants, HereDone, Instant, Position, Question, State, VERDICT_WITHIN, Verdict};
 
     fn claim(volume: u32) -> Claim {
         let peer = Name { cluster: uuid::Uuid::nil(), role: Role::Client, node: "a".into() };
@@ -248,6 +273,32 @@ mod tests {
         state.answered(question, &verdicts);
         assert_eq!((first.try_recv().ok(), second.try_recv().ok()), (None, Some(Verdict::Allowed)));
         assert_eq!(claims(&state.next_question()), [claim(1)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_first_put_waits_for_a_verdict_that_does_not_come() {
+        let grants = Grants::default();
+        let waits = async |volume| {
+            let began = Instant::now();
+            assert_eq!(grants.ask_for_put(claim(volume)).await, None);
+            began.elapsed() >= VERDICT_WITHIN
+        };
+        let answer = |verdict| {
+            let mut state = grants.state.lock();
+            let question = state.next_question();
+            assert_eq!(claims(&question), [claim(1)]);
+            state.answered(question, &[verdict]);
+        };
+        assert!(waits(1).await);
+        for _ in 0..3 {
+            answer(Verdict::Unknown);
+            tokio::time::sleep(VERDICT_WITHIN / 2).await;
+            assert!(!waits(1).await);
+        }
+        answer(Verdict::NoSession);
+        assert!(waits(1).await, "the next put must be able to get the refusal");
+        assert!(waits(2).await);
+        assert!(waits(1).await, "the last put has failed long ago");
     }
 
     #[test]
