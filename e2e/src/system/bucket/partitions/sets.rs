@@ -93,8 +93,8 @@ fn partition_on(lab: &Lab, set: usize) -> anyhow::Result<u8> {
 fn moves(World { lab, further, .. }: &mut World) -> anyhow::Result<()> {
     *further = &FURTHER;
     write_synced(&lab.mount(4).join("second"), &content(6, SIZE))?;
-    // The first move ends the observation of local replicas.
-    without_gaps(lab, "moves", 1, |lab| {
+    // Each change of the sets switches between local replicas and feeds. The second move of each must cause no restart.
+    without_gaps(lab, "moves", 3, |lab| {
         [6, 3, 6]
             .into_iter()
             .try_for_each(|total| lab.set_servers(total).and_then(|()| new_point(lab).map(drop)))
