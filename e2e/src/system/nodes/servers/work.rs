@@ -83,13 +83,14 @@ fn measure(run: &Run, total: u8) -> anyhow::Result<[(u64, u64); 3]> {
     let volumes: Vec<String> = (0..PARTITIONS).map(volume).collect();
     lab.start_client(1, &volumes, &[])?;
     let before = counts(&lab, total)?;
-    work_on(&lab, &volumes, run.seed)?;
+    on_each(&lab, &volumes, run.seed, create_files)?;
+    // The rows of random writes come and go with background work, whose timing differs between the sets.
+    let with_files = counts(&lab, total)?;
+    on_each(&lab, &volumes, run.seed, overwrite_table)?;
     lab.remove_client(1)?;
     let after = counts(&lab, total)?;
-    let done: Vec<[u64; 3]> = before
-        .iter()
-        .zip(after)
-        .map(|(before, now)| [now[0] - before[0], now[1] - before[1], now[2]])
+    let done: Vec<[u64; 3]> = (0..usize::from(total))
+        .map(|at| [after[at][0] - before[at][0], after[at][1] - before[at][1], with_files[at][2]])
         .collect();
     println!("nodes: {total} servers: the {COUNTS:?} of each are {done:?}");
     lab.down()?;
@@ -120,8 +121,13 @@ fn counts(lab: &Lab, total: u8) -> anyhow::Result<Vec<[u64; 3]>> {
     })
 }
 
-/// Does the fixed work on these volumes of the first client, all at once.
-fn work_on(lab: &Lab, volumes: &[String], seed: u64) -> anyhow::Result<()> {
+/// Does `work` on these volumes of the first client, all at once.
+fn on_each(
+    lab: &Lab,
+    volumes: &[String],
+    seed: u64,
+    work: fn(&Path, u64) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     std::thread::scope(|scope| {
         let mounts = volumes.iter().map(|volume| lab.mount(1).join(volume));
         let workers: Vec<_> = mounts.map(|mount| scope.spawn(move || work(&mount, seed))).collect();
@@ -129,15 +135,23 @@ fn work_on(lab: &Lab, volumes: &[String], seed: u64) -> anyhow::Result<()> {
     })
 }
 
-fn work(mount: &Path, seed: u64) -> anyhow::Result<()> {
+fn create_files(mount: &Path, seed: u64) -> anyhow::Result<()> {
+    let mut random = Random::new(seed);
+    fs::create_dir(mount.join("files"))?;
+    for number in 0..SYNCS {
+        let content = random::content(random.draw(), PAGE / 2);
+        let mut file = File::create(mount.join(format!("files/{number}")))?;
+        file.write_all(&content).and_then(|()| file.sync_all()).context("create a file")?;
+    }
+    Ok(())
+}
+
+fn overwrite_table(mount: &Path, seed: u64) -> anyhow::Result<()> {
     let (mut random, table) = (Random::new(seed), File::create(mount.join("table"))?);
     table.write_all_at(&random::content(seed, PAGES as usize * PAGE), 0)?;
     table.sync_all()?;
-    fs::create_dir(mount.join("files"))?;
-    for number in 0..SYNCS {
+    for _ in 0..SYNCS {
         let page = random::content(random.draw(), PAGE);
-        let mut file = File::create(mount.join(format!("files/{number}")))?;
-        file.write_all(&page[..PAGE / 2]).and_then(|()| file.sync_all()).context("create a file")?;
         table.write_all_at(&page, random.below(PAGES) * PAGE as u64)?;
         table.sync_data().context("sync a random write")?;
     }
@@ -183,7 +197,10 @@ fn first_set_share(run: &Run, has_bucket: bool) -> anyhow::Result<f64> {
         std::thread::sleep(IDLE);
         Ok(())
     })?;
-    let busy = received_during(&lab, || work_on(&lab, &volumes, run.seed))?;
+    let busy = received_during(&lab, || {
+        on_each(&lab, &volumes, run.seed, create_files)?;
+        on_each(&lab, &volumes, run.seed, overwrite_table)
+    })?;
     let share = 100.0 * (busy[0] - idle[0]) / (busy[1] - idle[1]);
     let with = if has_bucket { "with" } else { "without" };
     println!(
