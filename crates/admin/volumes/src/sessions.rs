@@ -13,6 +13,7 @@ use types::{SessionId, VolumeId};
 
 use crate::calls::done;
 use crate::create::volume_named;
+use crate::snapshots::catalog;
 
 /// What is known of a session's node.
 pub struct NodeState {
@@ -71,7 +72,7 @@ pub async fn volumes(service: &dyn MetaService) -> anyhow::Result<Vec<VolumeInfo
 pub async fn selected(service: &dyn MetaService, only: Option<&str>) -> anyhow::Result<Vec<VolumeInfo>> {
     let Some(name) = only else { return volumes(service).await };
     if name == AVAILABLE {
-        return Ok(volumes(service).await?.into_iter().filter(|one| service.is_reachable(one.id)).collect());
+        return Ok(catalog::available(service).await?.into_iter().filter(|one| !one.is_deleted()).collect());
     }
     Ok(Vec::from_iter(volume_named(service, name).await?.filter(|volume| !volume.is_deleted())))
 }
