@@ -102,7 +102,8 @@ fn bad_settings(east: Site<'_>) -> anyhow::Result<()> {
     for (command, why) in [
         (format!("site add self {TEST_DIR}/east.json").as_str(), "own ID"),
         (&format!("site add twin {TEST_DIR}/west.json"), "already known as site west"),
-        ("site add junk /dev/zero", "not the output"),
+        ("site add junk /dev/zero", "larger than"),
+        ("site add junk /dev/null", "not the output"),
         ("site set west --bandwidth-limit 1KiB", "at least"),
         ("site remove west", "replication shop uses"),
         ("replication create A/b db --site west --role primary", "invalid name"),
