@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use identity::Credentials;
 use meta_raft::Roster;
@@ -137,21 +138,49 @@ impl Host {
         })
     }
 
-    async fn poll(&self, peers: &Replicas, mut queue: VecDeque<String>, poll: &Poll) -> anyhow::Result<()> {
-        let own = match &self.main {
+    fn own_generation(&self) -> anyhow::Result<u32> {
+        Ok(match &self.main {
             Some(main) => main.generation()?.0,
             None => self.directory.lock().generation,
-        };
-        let channel = Channel::Server { call: ServerCall::Table, generation: own.into() };
-        let (body, mut asked) = (serde_json::to_vec(poll)?, BTreeSet::new());
+        })
+    }
+
+    /// Awaits work that a hung disk blocks. Meanwhile it repeats the `last` poll with the hang, or the server would only seem away.
+    async fn reporting_hangs<T>(
+        &self,
+        peers: &Replicas,
+        last: Option<&(u32, Poll)>,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let (mut work, mut probing) = (std::pin::pin!(work), None);
+        loop {
+            if let Ok(done) = tokio::time::timeout(TIMEOUT, &mut work).await {
+                return done;
+            }
+            probing.get_or_insert_with(|| self.disk.probing());
+            let disk = self.disk.report();
+            // An old poll is harmless only with a hang, because the server then does not count as up.
+            if let Some((generation, last)) = last.filter(|_| disk.is_hung()) {
+                let (poll, addresses) = (Poll { disk, ..last.clone() }, BTreeSet::from_iter(self.to_ask()));
+                join_all(addresses.iter().map(|address| ask(peers, address, (*generation).into(), &poll)))
+                    .await;
+            }
+        }
+    }
+
+    async fn poll(
+        &self,
+        peers: &Replicas,
+        mut queue: VecDeque<String>,
+        own: u32,
+        poll: &Poll,
+    ) -> anyhow::Result<()> {
+        let mut asked = BTreeSet::new();
         while let Some(address) = queue.pop_front() {
             if !asked.insert(address.clone()) {
                 continue;
             }
-            let answer =
-                peers.ask(&address, PartitionCall { partition: 0, channel, body: body.clone() }, TIMEOUT);
-            let answer = answer.await.ok().and_then(|answer| serde_json::from_slice::<Answer>(&answer).ok());
-            match answer {
+            match ask(peers, &address, own.into(), poll).await {
                 Some(answer) if answer.generation > own && !poll.has_main && !poll.partitions.is_empty() => {
                     self.superseded.send_replace(Some(address));
                     return Ok(());
@@ -186,17 +215,22 @@ impl Host {
     }
 }
 
+/// Sends a poll from a server with this generation of partition 0.
+async fn ask(peers: &Replicas, address: &str, generation: u64, poll: &Poll) -> Option<Answer> {
+    let channel = Channel::Server { call: ServerCall::Table, generation };
+    let body = serde_json::to_vec(poll).expect("a poll serializes to JSON");
+    let answer = peers.ask(address, PartitionCall { partition: 0, channel, body }, TIMEOUT).await;
+    serde_json::from_slice(&answer.ok()?).ok()
+}
+
 /// Asks whether the empty server at `address` belongs outside set 0. False if no leader at `seeds` answers.
 pub(crate) async fn belongs_outside(who: &Arc<Credentials>, seeds: &[String], address: &str) -> bool {
     let peers = Replicas::new(Arc::clone(who), Limits::default());
+    let poll = Poll::default();
     // No leader has this generation, so it does not count the caller as a server.
-    let channel = Channel::Server { call: ServerCall::Table, generation: u64::MAX };
-    let body = serde_json::to_vec(&Poll::default()).expect("a poll serializes to JSON");
-    let call = || PartitionCall { partition: 0, channel, body: body.clone() };
     let mut answers: FuturesUnordered<_> =
-        seeds.iter().map(|seed| peers.ask(seed, call(), TIMEOUT)).collect();
+        seeds.iter().map(|seed| ask(&peers, seed, u64::MAX, &poll)).collect();
     while let Some(answer) = answers.next().await {
-        let answer = answer.ok().and_then(|answer| serde_json::from_slice::<Answer>(&answer).ok());
         if let Some(directions) = answer.and_then(|answer| answer.directions) {
             return directions.table.keeps_outside(address, &directions.first_set);
         }
@@ -206,19 +240,26 @@ pub(crate) async fn belongs_outside(who: &Arc<Credentials>, seeds: &[String], ad
 
 /// Polls until the host is dropped.
 pub(super) async fn keep_polling(host: Weak<Host>) {
-    let (mut peers, mut sizes) = (None, BTreeMap::new());
+    let (mut peers, mut sizes, mut last) = (None, BTreeMap::new(), None);
     while let Some(host) = host.upgrade() {
         let queue = host.to_ask();
         if !queue.is_empty() {
-            let peers = peers.get_or_insert_with(|| Replicas::new(Arc::clone(&host.who), Limits::default()));
+            let peers =
+                &*peers.get_or_insert_with(|| Replicas::new(Arc::clone(&host.who), Limits::default()));
             let describing = Arc::clone(&host);
             let described = tokio::task::spawn_blocking(move || (describing.describe(&mut sizes), sizes));
-            let Ok((poll, measured)) = described.await else { return };
-            sizes = measured;
-            let polled = match poll {
-                Ok(poll) => host.poll(peers, queue, &poll).await,
-                Err(error) => Err(error.into()),
+            let Ok((poll, measured)) = host.reporting_hangs(peers, last.as_ref(), described).await else {
+                return;
             };
+            sizes = measured;
+            let polled =
+                match poll.map_err(anyhow::Error::from).and_then(|poll| Ok((host.own_generation()?, poll))) {
+                    Ok(now) => {
+                        let now = &*last.insert(now);
+                        host.reporting_hangs(peers, Some(now), host.poll(peers, queue, now.0, &now.1)).await
+                    }
+                    Err(error) => Err(error),
+                };
             if let Err(error) = polled {
                 let error = format!("{error:#}");
                 request_id::warn_limited!(error, "cannot follow the table of metadata servers");

@@ -11,13 +11,26 @@ use crate::harness::cluster::while_disks_hang;
 use crate::harness::wait;
 use crate::system::nodes::metadata_space::{LEFT, fill, free, is_full, put};
 
-/// Runs the test on a cluster of its own.
+/// The server whose disk hangs.
+const SICK: &str = "metadata-6";
+
+/// Runs each test on a cluster of its own.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     tally.test("nodes", "hung and full disks in set 1 are reported, and affect only its volumes", || {
         let mut lab = start(&run.scratch("set-disks")?, Shape { plain_disks: false, ..shape() }, 2)?;
         lab.start_client(1, &[volume(0), volume(1)], &[])?;
         hung_target(&mut lab)?;
         full_set(&lab)?;
+        lab.down()
+    });
+    tally.test("nodes", "a disk that hangs before its server has stored the table is reported", || {
+        let mut lab = start(&run.scratch("table-disk")?, Shape { plain_disks: false, ..shape() }, 2)?;
+        lab.start_servers(6)?;
+        while_disks_hang(&[lab.home(SICK)], || {
+            lab.request_servers(6)?;
+            await_finding(&lab, "metadata-disks", "hangs")
+        })?;
+        await_home(&lab, 1, 1)?;
         lab.down()
     });
     Ok(())
@@ -36,7 +49,6 @@ fn await_finding(lab: &Lab, check: &str, words: &str) -> anyhow::Result<()> {
 
 /// The disk hangs before the new replica has written to its log.
 fn hung_target(lab: &mut Lab) -> anyhow::Result<()> {
-    const SICK: &str = "metadata-6";
     lab.start_servers(6)?;
     lab.request_servers(6)?;
     let lab = &*lab;
