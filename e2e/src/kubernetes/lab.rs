@@ -253,6 +253,14 @@ impl Lab {
         &self.dir
     }
 
+    /// Copies the logs of Kubernetes and of the pods that still exist into a directory.
+    pub fn copy_logs(&self, to: &Path) -> anyhow::Result<()> {
+        let of_nodes = self.nodes()?.into_iter().map(|node| format!("node{node}/var/log"));
+        let mut copy = Command::new("cp");
+        copy.current_dir(&self.dir).args(["--recursive", "--parents", "log"]).args(of_nodes).arg(to);
+        shell::read(&mut copy).map(drop)
+    }
+
     /// Where the lab's images are written.
     pub fn images(&self) -> PathBuf {
         self.dir.join("images")

@@ -69,6 +69,11 @@ fn run(tally: &mut Tally, up: &Up, checks: &[&str]) -> anyhow::Result<()> {
         }
         Ok(())
     });
+    if (tested.is_err() || tally.failed() > 0)
+        && let Err(error) = Lab::in_folder(dir).and_then(|lab| lab.copy_logs(&tree::scratch()?))
+    {
+        println!("cluster: cannot keep the lab's logs: {error:#}");
+    }
     let stopped = if dir.exists() { super::down(dir) } else { Ok(()) };
     tested.and(stopped)
 }

@@ -205,11 +205,13 @@ pub fn disks_here(cluster: &Cluster) -> anyhow::Result<usize> {
 
 /// Waits until every disk is there, and every file has its copies.
 pub fn wait_whole(cluster: &Cluster) -> anyhow::Result<()> {
-    wait::until(WHOLE_MAX, "had all files their copies", || {
-        let status = status(cluster, Part::Metadata)?;
-        let mut disks = status["disks"].as_array().into_iter().flatten();
-        Ok(disks.all(|disk| disk["state"] == "ok") && status["data"]["at_risk"] == false)
-    })
+    let mut last = Value::Null;
+    let whole = wait::until(WHOLE_MAX, "had all files their copies", || {
+        last = status(cluster, Part::Metadata)?;
+        let mut disks = last["disks"].as_array().into_iter().flatten();
+        Ok(disks.all(|disk| disk["state"] == "ok") && last["data"]["at_risk"] == false)
+    });
+    whole.with_context(|| format!("the data is {}, on the disks {}", last["data"], last["disks"]))
 }
 
 /// Numbers of the client's processes of these kinds: `up`, `holder`, `engine`.
