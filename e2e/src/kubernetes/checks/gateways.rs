@@ -118,7 +118,11 @@ fn interrupt(guest: &Guest, what: &str, fault: impl FnOnce() -> anyhow::Result<(
     )?;
     for _ in 0..2 {
         let way = writers.line()?;
-        ensure!(way == "nfs" || way == "smb", "a write failed after {what}: {way}");
+        ensure!(
+            way == "nfs" || way == "smb",
+            "a write failed after {what}: {way}; the client's kernel says:\n{}",
+            guest.run("dmesg | tail -20")?
+        );
         println!("gateways: {way} resumed {:.1} s after {what}", began.elapsed().as_secs_f64());
     }
     writers.finish().map(drop)
