@@ -302,6 +302,29 @@ impl Driver {
         self.publish();
     }
 
+    /// The disks that were [gone](Driver::gone) before this driver started, given all those of a node's first report. Without a
+    /// blank disk among those there are none: the others may only be late, and nothing could take their place yet.
+    pub fn replaced_on(&self, node: &str, reported: &[DiskId]) -> Vec<DiskId> {
+        let state = self.state();
+        let has_slot = |disk: &DiskId| {
+            state.groups.iter().flat_map(|group| &group.slots).any(|slot| slot.disk == disk.0)
+        };
+        if reported.iter().all(has_slot) {
+            return Vec::new();
+        }
+        let mut disks: Vec<DiskId> = self
+            .records()
+            .disks
+            .iter()
+            .filter(|(_, record)| record.node == node)
+            .map(|(disk, _)| *disk)
+            .collect();
+        disks.retain(|disk| {
+            !reported.contains(disk) && has_slot(disk) && self.presence().node(*disk).is_none()
+        });
+        disks
+    }
+
     /// The most copies that a volume can have: the number of nodes with a disk that is not retired, absent nodes included.
     pub async fn nodes(&self) -> Result<usize, DriverError> {
         let disks = self.disk_nodes().await?.into_iter();

@@ -80,6 +80,8 @@ pub(crate) struct Presence {
     last_report: Duration,
     /// Disks that clients could not write to and that were not seen since the start.
     missed: BTreeSet<DiskId>,
+    /// Disks that were removed from a node that is still alive, perhaps before the start.
+    gone: BTreeSet<DiskId>,
     /// The last report about each disk's class. The first one precedes the disk's arrival.
     classes: BTreeMap<DiskId, ClassReport>,
 }
@@ -91,8 +93,6 @@ struct Seen {
     store: Option<Arc<dyn FragmentStore>>,
     /// Suspected to have failed: a client could not write to it, and it did not answer a probe.
     is_suspected: bool,
-    /// Whether the disk was removed from a node that is still alive.
-    is_gone: bool,
     /// When the disk last worked.
     useful: Duration,
     /// Whether the disk may hold fragments of groups in which it no longer has a slot.
@@ -117,8 +117,8 @@ impl Seen {
 
 impl Presence {
     pub(crate) fn new(patience: Option<AbsenceTimeouts>, started: Duration) -> Presence {
-        let (disks, missed, classes) = Default::default();
-        Presence { patience, started, last_report: started, disks, missed, classes }
+        let (disks, missed, gone, classes) = Default::default();
+        Presence { patience, started, last_report: started, disks, missed, gone, classes }
     }
 
     pub(crate) fn class(&self, disk: DiskId) -> Option<ClassReport> {
@@ -147,7 +147,6 @@ impl Presence {
             node: node.to_string(),
             store: Some(store),
             is_suspected: false,
-            is_gone: false,
             useful: now,
             is_unclean: true,
             is_retired: false,
@@ -160,6 +159,7 @@ impl Presence {
             self.last_report = now;
         }
         self.missed.remove(&disk);
+        self.gone.remove(&disk);
         true
     }
 
@@ -175,9 +175,7 @@ impl Presence {
     /// The disk was removed from its node, which is alive.
     pub(crate) fn gone(&mut self, disk: DiskId, now: Duration) {
         self.left(&[disk], now);
-        if let Some(seen) = self.disks.get_mut(&disk) {
-            seen.is_gone = true;
-        }
+        self.gone.insert(disk);
     }
 
     /// Marks a disk as retired. While it stays connected, it may still supply the last good copy of an extent.
@@ -191,6 +189,7 @@ impl Presence {
     pub(crate) fn forget(&mut self, disk: DiskId) {
         self.disks.retain(|known, seen| *known != disk || seen.store.is_some());
         self.missed.remove(&disk);
+        self.gone.remove(&disk);
         self.classes.remove(&disk);
     }
 
@@ -351,7 +350,7 @@ impl Presence {
     }
 
     pub(crate) fn is_gone(&self, disk: DiskId) -> bool {
-        self.disks.get(&disk).is_some_and(|seen| seen.is_gone)
+        self.gone.contains(&disk)
     }
 
     pub(crate) fn away_for(&self, disk: DiskId, now: Duration) -> Duration {

@@ -103,6 +103,8 @@ struct Agent {
 
 /// What a heartbeat has changed.
 struct Changes {
+    /// It is the node's first heartbeat to this leader.
+    is_first: bool,
     /// Disks that are new on the node, or can be reached again.
     arrived: Vec<(DiskId, Arc<RemoteStore>)>,
     /// Disks that the node no longer has.
@@ -214,8 +216,13 @@ impl Nodes {
         {
             return Ok(agent.twins.warning(&peer.node).into_iter().collect());
         }
-        let Changes { arrived, gone, restarted, has_served, duplicates } =
+        let Changes { is_first, arrived, mut gone, restarted, has_served, duplicates } =
             self.note(&peer.node, process, &said);
+        if is_first {
+            gone.extend(
+                self.driver.replaced_on(&peer.node, &Vec::from_iter(said.iter().map(|(disk, _)| *disk))),
+            );
+        }
         restarted.into_iter().for_each(|disk| self.driver.restarted(disk));
         for disk in gone {
             tracing::warn!(%disk, node = peer.node, "a disk was removed from its node");
@@ -337,7 +344,8 @@ impl Nodes {
             store.says(*said);
             arrived.push((*disk, Arc::clone(store)));
         }
-        Changes { arrived, gone: missing, restarted, has_served, duplicates: taken.into_values().collect() }
+        let duplicates = taken.into_values().collect();
+        Changes { is_first: is_new, arrived, gone: missing, restarted, has_served, duplicates }
     }
 
     /// Notes any call of a client as its heartbeat.

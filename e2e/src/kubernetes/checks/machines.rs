@@ -28,7 +28,9 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     let Some(lab) = cluster.lab() else {
         return Ok(Outcome::Skipped("the cluster is no lab of this machine".to_owned()));
     };
-    let nodes = nodes::names(cluster)?;
+    let (mut nodes, (leader, _)) = (nodes::names(cluster)?, ours::leader(cluster)?);
+    // The next leader has never seen the disk of the node that is wiped.
+    nodes.sort_by_key(|node| *node == leader.node);
     let [first, one, other] = &nodes[..] else {
         return Ok(Outcome::Skipped(format!("the cluster has {} nodes, not 3", nodes.len())));
     };

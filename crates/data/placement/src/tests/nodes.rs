@@ -365,6 +365,23 @@ async fn a_blank_disk_of_the_same_node_takes_the_place_of_one_that_is_gone_at_on
 }
 
 #[tokio::test]
+async fn a_new_leader_finds_the_disk_that_a_blank_one_has_replaced() {
+    let mut nodes = Nodes::new(3, &[10, 12, 20, 30]).await;
+    nodes.driver.raise_level(1).await.expect("raised");
+    nodes.pass(SECOND).await;
+    nodes.restart(3).await;
+    nodes.arrive(20).await;
+    nodes.arrive(30).await;
+    assert_eq!(nodes.driver.replaced_on("node1", &[id(12)]), [], "the other disk may be late");
+    assert_eq!(nodes.driver.replaced_on("node1", &[id(11), id(12)]), [id(10)]);
+    nodes.driver.gone(id(10));
+    nodes.disks.insert(11, Arc::new(MemoryStore::new(64 << 20)));
+    nodes.arrive(11).await;
+    assert_eq!(nodes.state(10), []);
+    assert!(nodes.state(11).contains(&Filling));
+}
+
+#[tokio::test]
 async fn a_disk_that_has_data_waits_before_it_takes_the_place_of_one_that_is_gone() {
     let nodes = Nodes::new(2, &[10, 11, 20]).await;
     nodes.driver.gone(id(10));

@@ -123,6 +123,11 @@ fn heartbeat(world: &Arc<World>, driver: &Arc<Driver>, caller: &Caller, node: us
         let detected = world.state().disks[*disk].detected;
         detected.into_iter().for_each(|class| driver.note_class(id(*disk), class, false));
     }
+    if agent.life.is_none() {
+        let name = world.state().nodes[node].name.clone();
+        let reported = Vec::from_iter(disks.iter().map(|disk| id(*disk)));
+        driver.replaced_on(&name, &reported).into_iter().for_each(|disk| driver.gone(disk));
+    }
     if agent.life.replace(life).is_some_and(|before| before != life) {
         disks.iter().for_each(|disk| driver.restarted(id(*disk)));
     }
