@@ -97,38 +97,56 @@ const STRETCHED: &[&str] = &[
 /// What a history on two sets of metadata servers has in addition.
 const WITH_SETS: [&str; 4] = ["move a partition", "move a partition", "crash a set", "crash a set"];
 
-/// Runs the guard and the short history, and beyond the gate whole histories.
-pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+/// Runs the guard and the short history, and beyond the gate one in stretch mode.
+pub fn short(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     tally.test("mixed", "every command is mixed in or excluded", actions::guard);
-    let mut totals = BTreeMap::new();
-    tally.test("mixed", "a loss is reported exactly, and false reports are caught", || {
-        let mut history = History::start(run, "short", run.seed, false, 1)?;
-        history.play(SHORT)?;
-        planted::catch_all(&history.world)?;
-        history.end(&mut totals)
-    });
-    if run.full {
-        tally.test("mixed", "upkeep in stretch mode", || {
-            let mut history = History::start(run, "stretched", run.seed, false, 5)?;
-            history.play(STRETCHED)?;
-            history.end(&mut totals)
+    with_totals(|totals| {
+        tally.test("mixed", "a loss is reported exactly, and false reports are caught", || {
+            let mut history = History::start(run, "short", run.seed, false, 1)?;
+            history.play(SHORT)?;
+            planted::catch_all(&history.world)?;
+            history.end(totals)
         });
+        if run.full {
+            tally.test("mixed", "upkeep in stretch mode", || {
+                let mut history = History::start(run, "stretched", run.seed, false, 5)?;
+                history.play(STRETCHED)?;
+                history.end(totals)
+            });
+        }
+    })
+}
+
+/// Plays a history with every action, and in the long tier those of further seeds.
+pub fn whole(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    with_totals(|totals| {
         // One test, so that its name repeats a failure with any seed.
         tally.test("mixed", "whole histories", || {
             let (began, mut seeds) = (Instant::now(), 0);
             while run.count(seeds < 1, began.elapsed() < LONG) {
                 let seed = run.seed.wrapping_add(seeds);
-                let again =
-                    || format!("to repeat it: cargo xtask test mixed::whole-histories --full --seed {seed}");
-                whole_history(run, seed, false, &mut totals).with_context(again)?;
+                let again = || format!("to repeat it: cargo xtask test mixed::whole --full --seed {seed}");
+                whole_history(run, seed, false, totals).with_context(again)?;
                 seeds += 1;
             }
             Ok(())
         });
+    })
+}
+
+/// Plays a history with every action on two sets of metadata servers.
+pub fn on_sets(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    with_totals(|totals| {
         tally.test("mixed", "a history on six metadata servers", || {
-            whole_history(run, run.seed, true, &mut totals)
+            whole_history(run, run.seed, true, totals)
         });
-    }
+    })
+}
+
+/// Prints how often the histories of `play` have reached each state.
+fn with_totals(play: impl FnOnce(&mut BTreeMap<&'static str, u64>)) -> anyhow::Result<()> {
+    let mut totals = BTreeMap::new();
+    play(&mut totals);
     println!("mixed: in total: {totals:?}");
     Ok(())
 }
