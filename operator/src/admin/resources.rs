@@ -177,7 +177,8 @@ async fn plan_resize(
 async fn plan_volume(operator: &Operator, name: &str, change: &VolumeChange) -> Result<Edit, HttpError> {
     match change {
         VolumeChange::Clone { read_only: true, .. } => Err(HttpError::refused(
-            "on Kubernetes, a read-only clone is a ReadOnlyMany claim with a dataSource, or a Volume with spec.readOnly",
+            "leave out --read-only; on Kubernetes, a read-only clone needs a ReadOnlyMany claim with a dataSource, or a Volume \
+             with spec.source and spec.readOnly",
         )),
         VolumeChange::Create { .. } | VolumeChange::Clone { .. } | VolumeChange::Undelete { .. } => {
             Ok(resource_of(operator, name).await?.map_or(Edit::Adopt, |_| Edit::Nothing))
