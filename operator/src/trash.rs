@@ -150,6 +150,15 @@ pub async fn record(
     }
 }
 
+/// The access modes that the volume `id` had before its deletion. Empty without a record.
+pub async fn access_modes(id: u32, operator: &Operator) -> Result<Vec<AccessMode>, ApiError> {
+    // The operator may list ConfigMaps, but not get them.
+    let found = trimmed(&records(operator), ListParams::default().labels(&format!("{LABEL}={id}"))).await;
+    let found = found.map_err(|why| ApiError::new::<ConfigMap>("list", "objects in this namespace", why))?;
+    let modes = found.into_iter().find_map(|record| record.data?.remove("accessModes"));
+    Ok(modes.and_then(|list| serde_json::from_str(&list).ok()).unwrap_or_default())
+}
+
 /// Removes the record of a volume that was recovered. After a failure, [`prune`] removes it.
 pub async fn forget(id: u32, operator: &Operator) {
     if let Err(error) = delete(&records(operator), &name(id)).await {

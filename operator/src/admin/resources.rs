@@ -5,7 +5,7 @@
 //! something that belongs to a claim, a Snapshot or a Node is refused, with the command that edits that object.
 
 use admin_api::{Call, HttpError, parse, routes, shell_word};
-use k8s_api::{Cluster, OptionFields, Quantity, Snapshot, Volume, VolumeSpec};
+use k8s_api::{AccessMode, Cluster, OptionFields, Quantity, Snapshot, Volume, VolumeSpec};
 use kube::ResourceExt;
 use kube::api::{ListParams, PostParams};
 use serde_json::{Value, json};
@@ -26,7 +26,7 @@ use crate::cache::list;
 use crate::replication::commands;
 use crate::snapshot::label;
 use crate::volume::NUMBER;
-use crate::{Operator, volume_backup};
+use crate::{Operator, trash, volume_backup};
 
 /// What follows a change that the leader has made.
 enum Edit {
@@ -35,8 +35,8 @@ enum Edit {
     Volume(String, Value),
     /// Merge these fields into the Cluster's `spec.scrub`.
     Scrub(Value),
-    /// Create a Volume for the new volume.
-    Adopt,
+    /// Create a Volume with these access modes for the new or recovered volume.
+    Adopt(Vec<AccessMode>),
     /// Make the Site or the Replication agree.
     Replication(ReplicationRequest),
     /// If the answer lists backup targets, compare them with those of this Cluster.
@@ -53,9 +53,14 @@ pub(super) async fn carry_out(operator: &Operator, mut call: AdminCall) -> Resul
             patch_spec::<Cluster>(operator, &cluster(operator).await?.name_any(), json!({"scrub": scrub}))
                 .await
         }
-        (Edit::Adopt, AdminAnswer::Volume(volume)) => {
+        (Edit::Adopt(access_modes), AdminAnswer::Volume(volume)) => {
             let capacity = Quantity::Text(quantity(volume.size_bytes));
-            let spec = VolumeSpec { capacity, volume_id: Some(volume.id.into()), ..VolumeSpec::default() };
+            let spec = VolumeSpec {
+                capacity,
+                access_modes,
+                volume_id: Some(volume.id.into()),
+                ..VolumeSpec::default()
+            };
             let created =
                 operator.api().create(&PostParams::default(), &Volume::new(&volume.name, spec)).await;
             created.map(drop).map_err(|why| ApiError::new::<Volume>("create", &volume.name, why))
@@ -67,7 +72,7 @@ pub(super) async fn carry_out(operator: &Operator, mut call: AdminCall) -> Resul
             volume_backup::targets::correct_report(operator, &resource, report).await;
             Ok(())
         }
-        (Edit::Nothing | Edit::Adopt | Edit::Replication(_) | Edit::BackupTargets(_), _) => Ok(()),
+        (Edit::Nothing | Edit::Adopt(_) | Edit::Replication(_) | Edit::BackupTargets(_), _) => Ok(()),
     };
     edited.map(|()| answer).map_err(|error| {
         HttpError::unavailable(format!("the change was made, but its resource does not show it: {error}; repeat the command, or edit the resource"))
@@ -181,7 +186,13 @@ async fn plan_volume(operator: &Operator, name: &str, change: &VolumeChange) -> 
              with spec.source and spec.readOnly",
         )),
         VolumeChange::Create { .. } | VolumeChange::Clone { .. } | VolumeChange::Undelete { .. } => {
-            Ok(resource_of(operator, name).await?.map_or(Edit::Adopt, |_| Edit::Nothing))
+            let modes = match change {
+                VolumeChange::Undelete { id } => {
+                    trash::access_modes(*id, operator).await.map_err(HttpError::unavailable)?
+                }
+                _ => Vec::new(),
+            };
+            Ok(resource_of(operator, name).await?.map_or(Edit::Adopt(modes), |_| Edit::Nothing))
         }
         // `plan_modify` deals with the last two.
         VolumeChange::Flatten | VolumeChange::Set { .. } | VolumeChange::Resize { .. } => Ok(Edit::Nothing),

@@ -65,6 +65,12 @@ says /uploads admin quota set /uploads --in plugin-copy --inodes 9
 says 3.0 admin volume resize plugin-copy --size 3GiB
 says '^3Gi$' field volumes.holdfast.io/plugin-copy .spec.capacity
 says . admin volume set plugin-copy --trash-retention 1h
+system patch volumes.holdfast.io/plugin-copy --type=merge --patch '{"spec": {"accessModes": ["ReadWriteMany"]}}'
+says trash admin volume delete plugin-copy --yes
+await refuses NotFound system get volumes.holdfast.io/plugin-copy
+says . admin volume undelete plugin-copy
+says ReadWriteMany field volumes.holdfast.io/plugin-copy .spec.accessModes
+await says 'kind: PersistentVolumeClaim' admin operator pv plugin-copy
 says trash admin volume delete plugin-copy --yes
 await refuses NotFound system get volumes.holdfast.io/plugin-copy
 says deleted admin volume purge plugin-copy --yes
