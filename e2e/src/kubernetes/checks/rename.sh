@@ -15,7 +15,6 @@ EOF
 }
 
 write() {
-    kubectl create namespace "$NAMESPACE"
     apps apply --filename - <<EOF
 apiVersion: v1
 kind: PersistentVolumeClaim

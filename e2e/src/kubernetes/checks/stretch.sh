@@ -16,7 +16,6 @@ turn_on() {
 }
 
 start_app() {
-    kubectl create namespace "$NAMESPACE"
     apps apply --filename - <<EOF
 apiVersion: v1
 kind: PersistentVolumeClaim
