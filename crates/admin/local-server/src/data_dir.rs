@@ -152,6 +152,8 @@ pub fn inspect(path: &Path) -> anyhow::Result<Found> {
             IDENTITY => return read_identity(path).map(Found::Ours),
             // What a first start leaves before it has an identity, and what a fresh filesystem holds.
             LOCK | IDENTITY_NEW | enroll::join::DIRECTORY | "lost+found" => {}
+            // A process that outlives the loss of its directory creates this cache again.
+            "bucket-cache" => {}
             other => others.push(other.to_string()),
         }
     }
@@ -418,6 +420,13 @@ mod tests {
         assert!(held.contains(&format!("in use by process {}", std::process::id())), "{held}");
         drop(dir);
         assert_eq!(DataDir::open(&path).expect("free again").identity().state, SetupState::Ready);
+    }
+
+    #[test]
+    fn a_directory_with_only_the_cache_of_the_bucket_is_blank() {
+        let tmp = tempfile::tempdir().expect("a folder");
+        fs::create_dir(tmp.path().join("bucket-cache")).expect("made");
+        assert!(matches!(inspect(tmp.path()), Ok(Found::Blank)));
     }
 
     #[test]
