@@ -1,6 +1,6 @@
 //! A database with a daily snapshot that never rests, on disks that are 60 % full of live data.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use tooling::tree;
 
 use super::workload::Workload;
@@ -40,7 +40,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 fn play(world: &mut World, days: u32, has_backups: bool) -> anyhow::Result<()> {
     let mut fullest = 0;
     while world.day < days {
-        world.play_day()?;
+        world.play_day().with_context(|| space_report(world).unwrap_or_default())?;
         if has_backups {
             world.back_up_metadata()?;
         }
@@ -58,4 +58,10 @@ fn play(world: &mut World, days: u32, has_backups: bool) -> anyhow::Result<()> {
     ensure!(copied <= 3.0, "too much was copied");
     world.cluster.unmount(WRITER)?;
     world.compare_all()
+}
+
+/// What takes the space.
+fn space_report(world: &World) -> anyhow::Result<String> {
+    let ((used, all), metadata) = (world.disk_space()?, world.status()?.metadata.context("no metadata")?);
+    Ok(format!("{used} of {all} bytes are used; {:?}; {:?}", metadata.data_size, metadata.backup_protection))
 }
