@@ -30,7 +30,7 @@ await says 'pods: +db' admin volume describe "$claim"
 volume=$(kubectl --namespace "$NAMESPACE" get pvc db --output 'jsonpath={.spec.volumeName}')
 says '^2Gi$' kubectl --namespace "$NAMESPACE" get pvc db --output 'jsonpath={.spec.resources.requests.storage}'
 says '^lz4$' field "volumes.holdfast.io/$volume" .spec.compression
-says 'holdfast-admin \(.+set-reduction' system get events --field-selector reason=AdminChange
+says 'holdfast-admin \(.+modify-volume' system get events --field-selector reason=AdminChange
 says 'intact backup' admin metadata verify holdfast.meta
 says '"backup_age_seconds":[0-9]' admin status --json
 await says "$claim .* [1-9][0-9]* +[0-9.]+ ms" admin top
