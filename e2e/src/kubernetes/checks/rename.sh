@@ -44,4 +44,7 @@ follow_manual() {
     fill app 8
     await lies_on data node5 8
     await has "volumes.holdfast.io/$volume" .status.health Healthy
+    # The new PersistentVolume would outlast the namespace.
+    apps delete pod/app pvc/data
+    kubectl delete pv "holdfast-$volume"
 }
