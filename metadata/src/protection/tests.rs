@@ -213,14 +213,18 @@ async fn nothing_is_logged_below_the_feature_level() {
 async fn full_disks_pause_rewrites_and_end_no_protection() {
     let bench = Bench::new();
     bench.take(1, 7).await;
-    for (free, each) in [(TOTAL, TOTAL / 10), (TOTAL / 20, 0), (TOTAL / 2, TOTAL / 10)] {
+    for (free, each) in [(TOTAL, TOTAL / 10), (0, 0), (TOTAL / 2, TOTAL / 10)] {
         bench.cluster.free.store(free, Ordering::Relaxed);
         assert_eq!(bench.after(0).await, [1]);
         assert_eq!((bench.holds(0).await.limit, bench.holds(1).await.limit), (each, each));
         assert_eq!(bench.protector.summary().unwrap().rewrites_paused, each == 0);
     }
+}
+
+#[test]
+fn holds_leave_a_tenth_of_the_disks_or_half_of_what_is_left() {
     let of = |free, held| limit(Space { total: 100, free }, held);
-    assert_eq!([of(50, 4), of(7, 4), of(5, 4), of(0, 4)], [20, 6, 4, 0]);
+    assert_eq!([of(50, 4), of(21, 4), of(12, 4), of(4, 0), of(0, 4)], [20, 15, 8, 2, 2]);
 }
 
 #[tokio::test]

@@ -26,16 +26,20 @@ pub(super) const REPORTS_WITHIN: u64 = 900;
 /// of a day, this lets a tenth of the data change daily on disks that are 60 % full.
 const SHARE_DIVISOR: u64 = 5;
 
-/// Holds leave this fraction of the disks free.
-const RESERVE_DIVISOR: u64 = 20;
+/// Holds leave this fraction of the disks free, for what is written until their backups are released.
+const RESERVE_DIVISOR: u64 = 10;
 
 /// The most backups of one partition whose release takes a step in one round.
 const RELEASES_MAX: usize = 16;
 
 /// The most bytes that may be held, when `held` of the used ones are.
+///
+/// On fuller disks, holds and writes get half each. Without holds, nothing that a backup refers to is repacked, and since each
+/// backup follows another, the dead bytes would stay forever.
 pub(super) fn limit(space: Space, held: u64) -> u64 {
-    let room = held.saturating_add(space.free).saturating_sub(space.total / RESERVE_DIVISOR);
-    room.min(space.total / SHARE_DIVISOR)
+    let available = held.saturating_add(space.free);
+    let reserve = (space.total / RESERVE_DIVISOR).min(available.div_ceil(2));
+    (available - reserve).min(space.total / SHARE_DIVISOR)
 }
 
 impl Protector {

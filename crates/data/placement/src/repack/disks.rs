@@ -110,7 +110,7 @@ impl<'a> Targets<'a> {
             usable.clone().find(|group| group.id == from.id).or_else(|| usable.next())
         });
         // Without a whole group, the carrier has as few copies as new writes have. That is better than refusing those.
-        let is_last_resort = self.effort > Effort::Normal
+        let is_last_resort = self.effort >= Effort::Short
             && !from.is_closed
             && from.redundancy() == scheme
             && (!scheme.is_coded() || view.is_whole(from));

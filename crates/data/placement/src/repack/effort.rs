@@ -47,6 +47,9 @@ pub(super) enum Effort {
     Relaxed,
     /// Waste may be a fifth of the needed bytes.
     Normal,
+    /// Less than a third of a disk is free. Waste may still be a fifth, but repacking no longer yields to clients. It could not
+    /// catch up later, because what a metadata backup refers to is freed only when that backup is released.
+    Prompt,
     /// Less than an eighth of a disk is free. Waste may be a tenth.
     Short,
     /// Less than a sixteenth is free. Whatever gains anything is repacked.
@@ -58,6 +61,7 @@ impl Effort {
         match () {
             () if space.free < space.total / 16 => Effort::Full,
             () if space.free < space.total / 8 => Effort::Short,
+            () if space.free < space.total / 3 => Effort::Prompt,
             () if space.free < space.total / 2 => Effort::Normal,
             () => Effort::Relaxed,
         }
@@ -80,7 +84,7 @@ impl Effort {
         let needed = space.stored.saturating_sub(space.dead);
         let tolerated = match self {
             Effort::Relaxed => needed,
-            Effort::Normal => needed / 5,
+            Effort::Normal | Effort::Prompt => needed / 5,
             Effort::Short => needed / 10,
             Effort::Full => needed / 32,
         };
