@@ -431,7 +431,20 @@ fn assess_serving(
     if let Some((message, next)) = larger {
         return assessment(ClusterPhase::Ready, "NearFull", message, Some(next));
     }
-    assessment(ClusterPhase::Ready, "Serving", quorum::serving(&observed.sets), None)
+    let next = outgrown_redundancy(cluster, observed, all);
+    assessment(ClusterPhase::Ready, "Serving", quorum::serving(&observed.sets), next)
+}
+
+/// Advice for a cluster whose first volume has fixed a default that is too low for its present nodes.
+fn outgrown_redundancy(cluster: &Cluster, observed: &Observed, nodes: usize) -> Option<String> {
+    let default = redundancy(cluster, observed, nodes).filter(|_| cluster.spec.redundancy.is_none())?;
+    let possible = nodes.min(COPIES_DEFAULT_MAX);
+    (usize::from(types::copies(&default)?) < possible).then(|| {
+        format!(
+            "new volumes get {default}, because the cluster had fewer nodes at its first volume; set the \
+             chart value cluster.redundancy to replica:{possible}, or to {default} to keep it"
+        )
+    })
 }
 
 #[cfg(test)]

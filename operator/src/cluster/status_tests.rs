@@ -333,8 +333,11 @@ fn copies_follow_the_nodes_until_there_is_a_volume() {
         |cluster: &Cluster, has_volumes| of(cluster, &Observed { has_volumes, ..serving() }).redundancy;
     assert_eq!(redundancy(&cluster, false).as_deref(), Some("replica:3"));
     assert_eq!(redundancy(&cluster, true).as_deref(), Some("replica:1"));
+    let advice = |cluster: &Cluster| of(cluster, &Observed { has_volumes: true, ..serving() }).next_action;
+    assert!(advice(&cluster).is_some_and(|next| next.contains("cluster.redundancy to replica:3")));
     cluster.spec.redundancy = Some("replica:2".into());
     assert_eq!(redundancy(&cluster, true).as_deref(), Some("replica:2"));
+    assert_eq!(advice(&cluster), None);
 }
 
 #[test]
