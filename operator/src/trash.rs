@@ -14,6 +14,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::{ListParams, ObjectMeta, PostParams};
 use kube::{Api, ResourceExt};
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::kubernetes::DeletedClaim;
@@ -153,10 +154,12 @@ pub async fn record(
 /// The access modes that the volume `id` had before its deletion. Empty without a record.
 pub async fn access_modes(id: u32, operator: &Operator) -> Result<Vec<AccessMode>, ApiError> {
     // The operator may list ConfigMaps, but not get them.
-    let found = trimmed(&records(operator), ListParams::default().labels(&format!("{LABEL}={id}"))).await;
-    let found = found.map_err(|why| ApiError::new::<ConfigMap>("list", "objects in this namespace", why))?;
-    let modes = found.into_iter().find_map(|record| record.data?.remove("accessModes"));
-    Ok(modes.and_then(|list| serde_json::from_str(&list).ok()).unwrap_or_default())
+    let found = labeled(&records(operator), &format!("{LABEL}={id}")).await?;
+    Ok(found.into_iter().find_map(|record| modes_in(&record.data?)).unwrap_or_default())
+}
+
+fn modes_in<T: DeserializeOwned>(record: &BTreeMap<String, String>) -> Option<Vec<T>> {
+    serde_json::from_str(record.get("accessModes")?).ok()
 }
 
 /// Removes the record of a volume that was recovered. After a failure, [`prune`] removes it.
@@ -168,18 +171,15 @@ pub async fn forget(id: u32, operator: &Operator) {
 
 /// The former claim of each volume in the trash that had one.
 pub async fn claims(client: kube::Client, namespace: &str) -> Result<Vec<DeletedClaim>, ApiError> {
-    let all =
-        trimmed(&Api::<ConfigMap>::namespaced(client, namespace), ListParams::default().labels(LABEL)).await;
-    let all = all.map_err(|why| ApiError::new::<ConfigMap>("list", "objects in this namespace", why))?;
+    let all = labeled(&Api::namespaced(client, namespace), LABEL).await?;
     let claim = |mut data: BTreeMap<String, String>| {
+        let access_modes = modes_in(&data).unwrap_or_default();
         let mut field = |name: &str| data.remove(name).filter(|value| !value.is_empty());
         Some(DeletedClaim {
             volume_id: field("volumeID")?.parse().ok()?,
             claim: field("claim")?,
             storage_class: field("storageClass"),
-            access_modes: field("accessModes")
-                .and_then(|list| serde_json::from_str(&list).ok())
-                .unwrap_or_default(),
+            access_modes,
         })
     };
     Ok(all.into_iter().filter_map(|record| claim(record.data?)).collect())
@@ -216,9 +216,12 @@ async fn prune_once(operator: &Operator) -> anyhow::Result<()> {
 }
 
 async fn list(operator: &Operator) -> Result<Vec<String>, ApiError> {
-    let all = trimmed(&records(operator), ListParams::default().labels(LABEL)).await;
-    let all = all.map_err(|why| ApiError::new::<ConfigMap>("list", "objects in this namespace", why))?;
-    Ok(all.iter().map(ResourceExt::name_any).collect())
+    Ok(labeled(&records(operator), LABEL).await?.iter().map(ResourceExt::name_any).collect())
+}
+
+async fn labeled(records: &Api<ConfigMap>, selector: &str) -> Result<Vec<ConfigMap>, ApiError> {
+    let found = trimmed(records, ListParams::default().labels(selector)).await;
+    found.map_err(|why| ApiError::new::<ConfigMap>("list", "objects in this namespace", why))
 }
 
 async fn remove_except(operator: &Operator, names: Vec<String>, kept: &[String]) -> Result<(), ApiError> {
