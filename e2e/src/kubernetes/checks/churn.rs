@@ -138,7 +138,7 @@ fn reclaimed(cluster: &Cluster, is_expected: impl Fn(&Left) -> bool) -> anyhow::
     found.with_context(|| format!("there are {}", last.unwrap_or_default()))
 }
 
-/// What there is, and how many deleted volumes still take space.
+/// What there is, and how many deleted volumes still take space outside the trash.
 fn read(service: &Value, client: &Value) -> Option<(Left, u64)> {
     let metadata = &service["metadata"];
     let free = service["disks"].as_array()?.iter().map(|disk| disk["free_bytes"].as_u64());
@@ -147,5 +147,6 @@ fn read(service: &Value, client: &Value) -> Option<(Left, u64)> {
         mounts: client["mounts"].as_array()?.len(),
         free_bytes: free.sum::<Option<u64>>()?,
     };
-    Some((left, metadata["volumes_deleted"].as_u64()?))
+    let trashed = metadata["snapshots"]["trashed_volumes"].as_u64()?;
+    Some((left, metadata["volumes_deleted"].as_u64()?.saturating_sub(trashed)))
 }
