@@ -20,7 +20,7 @@ start() {
   shift
   stop "$name"
   case $name in
-    agent) arguments="agent --capacity 256MiB --listen $ADDRESS:7401" ;;
+    agent) arguments="agent --allow-volatile --capacity 256MiB --listen $ADDRESS:7401" ;;
     client) arguments="up --redundancy replica:1 --mount /mnt/v --metrics 127.0.0.1:7490" ;;
   esac
   : > "$name.out"
