@@ -42,6 +42,9 @@ const FULL_BELOW: u64 = 64 << 20;
 const WINDOW: Duration = Duration::from_secs(3);
 const WINDOWS_AHEAD: u64 = 20;
 
+/// Disks report their free space once a second, so a write may show only this much later.
+const REPORT_DELAY: Duration = Duration::from_secs(2);
+
 /// A volume with less than this part of the trash is purged last.
 const NEGLIGIBLE_DIVISOR: u64 = 100;
 
@@ -120,21 +123,31 @@ fn minimum(area: &UsableSpace) -> u64 {
 }
 
 /// The space of the disks during the last [`WINDOW`].
-#[derive(Default)]
-struct Samples(VecDeque<(Instant, Space)>);
+struct Samples {
+    began: Instant,
+    taken: VecDeque<(Instant, Space)>,
+}
 
 impl Samples {
+    fn new() -> Samples {
+        Samples { began: Instant::now(), taken: VecDeque::new() }
+    }
+
     /// Adds a sample, and returns the bytes that were written since the oldest.
     fn written(&mut self, now: Space) -> u64 {
-        while self.0.get(1).is_some_and(|(at, _)| at.elapsed() >= WINDOW) {
-            self.0.pop_front();
+        // The first reports may still show the last writes to the volume that has just been deleted.
+        if self.began.elapsed() < REPORT_DELAY {
+            return 0;
         }
-        self.0.push_back((Instant::now(), now));
+        while self.taken.get(1).is_some_and(|(at, _)| at.elapsed() >= WINDOW) {
+            self.taken.pop_front();
+        }
+        self.taken.push_back((Instant::now(), now));
         // A disk that leaves or returns changes only one of the two figures in this direction.
         let used = |space: Space| space.total.saturating_sub(space.free);
         let since =
             |then: Space| then.free.saturating_sub(now.free).min(used(now).saturating_sub(used(then)));
-        self.0.iter().map(|(_, then)| since(*then)).max().unwrap_or(0)
+        self.taken.iter().map(|(_, then)| since(*then)).max().unwrap_or(0)
     }
 }
 
@@ -164,8 +177,8 @@ pub(super) async fn make_room(
         let mut victim = None;
         for area in disks.short_areas() {
             let Some(entry) = trash.next_to_purge(&disks, area, owners) else { continue };
-            let own =
-                samples.entry(area.area.clone()).or_insert(earlier.remove(&area.area).unwrap_or_default());
+            let own = earlier.remove(&area.area).unwrap_or_else(Samples::new);
+            let own = samples.entry(area.area.clone()).or_insert(own);
             let ahead = own.written(area.available).saturating_mul(WINDOWS_AHEAD);
             let (free, minimum) = (area.available.free, minimum(area));
             let patience = if free < minimum / 2 { FREEING_WHEN_URGENT } else { FREEING };

@@ -326,6 +326,20 @@ async fn the_oldest_volume_in_the_trash_gives_way_only_when_writes_need_the_spac
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_late_report_of_its_own_last_writes_does_not_purge_a_volume() {
+    let (world, free) = (World::new(), Arc::new(AtomicU64::new(6 << 30)));
+    let volume = world.used_volume("a").await;
+    assert_eq!(world.ask(Request::Delete { volume }).await, Ok(Answer::Done));
+    let _keeper = world.keeper(&free);
+    for (after, stays) in [(1, true), (10, false)] {
+        sleep(Duration::from_secs(after)).await;
+        free.fetch_sub(200 * MIB, Ordering::Relaxed);
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(world.is_trashed(volume).await, stays);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_volume_that_expires_first_gives_way_first() {
     let world = World::new();
     let (weekly, daily) = (world.used_volume("a").await, world.used_volume("b").await);
