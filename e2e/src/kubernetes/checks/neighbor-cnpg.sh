@@ -68,7 +68,8 @@ start_writer() {
     local node
     node=$(node_of_primary)
     primary db > old-primary
-    kubectl cordon "$node"
+    # A cordon would make the operator move the primary.
+    kubectl taint node "$node" holdfast.test/avoid:NoSchedule
     kubectl --namespace cnpg-system delete pods --field-selector "spec.nodeName=$node"
     apps apply --filename - <<EOF
 apiVersion: v1
@@ -90,7 +91,7 @@ spec:
 EOF
     apps wait pod/writer --for=condition=Ready --timeout=4m
     kubectl --namespace cnpg-system rollout status deployment --timeout=4m
-    kubectl uncordon "$node"
+    kubectl taint node "$node" holdfast.test/avoid:NoSchedule-
     await apps wait clusters.postgresql.cnpg.io/db --for='jsonpath={.status.readyInstances}=3' --timeout=1s
     await has_commits 20
 }
