@@ -22,15 +22,20 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     }
     for (number, (title, workload, has_backups)) in tests.into_iter().enumerate() {
         tally.test(STAGE, title, || {
+            // The limit on holds follows the free space within three seconds. On the smallest disks, a day takes only one.
+            let (capacity, days) = match has_backups {
+                true => (640 * MIB, run.size(20, 20, 120)),
+                false => (256 * MIB, run.size(20, 60, 365)),
+            };
             let mut world =
-                World::start(run.scratch(&format!("crowded-{number}"))?, &tree::holdfast(), 256 * MIB)?;
+                World::start(run.scratch(&format!("crowded-{number}"))?, &tree::holdfast(), capacity)?;
             // The snapshot adds up to a tenth.
             let bytes = world.disk_space()?.1 / 3 * 60 / 110 / MIB * MIB;
             world.fill(
                 vec![Case { name: "db".into(), workload, storage: THREE_COPIES, bytes, keeps: 1 }],
                 run.seed,
             )?;
-            play(&mut world, run.size(20, 60, 365), has_backups)?;
+            play(&mut world, days, has_backups)?;
             world.cluster.lab.down()
         });
     }
