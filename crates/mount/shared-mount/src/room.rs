@@ -30,7 +30,7 @@ impl Removed {
 }
 
 impl SharedMount {
-    /// Whether the space of removed files is still being reclaimed. If so, it waits briefly before returning.
+    /// Whether the space of removed files is still being reclaimed, or not yet reported. If so, it waits briefly before returning.
     async fn wait_for_reclaim(&self, tries: u32) -> Result<bool, Errno> {
         let given_up = self.give_up_forgotten().await?;
         let volume = self.vfs.volume_info().await?;
@@ -39,7 +39,8 @@ impl SharedMount {
             || volume.leaving > 0
             || volume.dead > 0 && (tries == 0 || self.vfs.are_disks_short())
             || self.removed.may_come()
-            || self.bytes_being_released().await? > 0;
+            || self.bytes_being_released().await? > 0
+            || self.vfs.are_disks_short() && self.vfs.awaits_report(tries);
         if comes {
             self.clock.sleep(WAIT).await;
         }

@@ -12,7 +12,7 @@
 //! 2. It flushes all buffered writes, which replaces their pessimistic charges with their real usage. It also
 //!    subtracts the blocks that the write only overwrites.
 //! 3. It repeats step 2 for as long as space may still appear: from reclaim after a deletion, from other
-//!    mounts' reservations, from compaction, or from offloading to the bucket.
+//!    mounts' reservations, from compaction, from offloading to the bucket, or with the disks' next report.
 //!
 //! Compaction, offloading and other mounts free only disk space, so they are not waited for if the volume's
 //! size or a quota is the limit.
@@ -150,7 +150,7 @@ impl Vfs {
         }
         let mut hurry = None;
         let (walks, mut waits, mut has_waited) = (self.compaction.walks(), 0, false);
-        let mut round = 0;
+        let (mut round, mut announced_in) = (0_u32, 0);
         while round < WAITS_MAX {
             let flushed = self.flush_everything().await;
             let (shrank, epoch) = (self.space.take_shrank(), self.volume.allowances.epoch());
@@ -181,6 +181,9 @@ impl Vfs {
             let is_announced = round < ANNOUNCED_WAITS
                 && (self.volume.extents.offloads()
                     || self.space.last_known().is_some_and(|volume| volume.dead > 0));
+            if is_announced {
+                announced_in = round;
+            }
             let comes = self.space.others_shrank() || !has_waited && self.space.has_rivals() || is_announced;
             // Other users may delete files all the time, which frees nothing of this owner's quota.
             let shrank = shrank && (!has_waited || owners_have_room(growth));
@@ -190,7 +193,10 @@ impl Vfs {
             // Compaction frees only disk space; it reduces neither the volume's usage nor a quota's.
             let may_come = only_disks_are_full && self.compaction.may_find_room();
             let has_walked_enough = self.compaction.walks() > walks + WALKS_MAX;
-            if waits == 0 && !may_come || has_walked_enough && !(only_disks_are_full && is_announced) {
+            let is_hopeless =
+                waits == 0 && !may_come || has_walked_enough && !(only_disks_are_full && is_announced);
+            if is_hopeless && !(only_disks_are_full && self.awaits_report(round.saturating_sub(announced_in)))
+            {
                 // If the flush failed for another reason, report that error instead.
                 return Err(flushed.err().map_or(self.no_room_errno(&charge, growth), |failed| failed.errno));
             }
@@ -201,6 +207,11 @@ impl Vfs {
             self.volume.clock.sleep(RECLAIM_WAIT).await;
         }
         Err(self.no_room_errno(&charge, charge.growth))
+    }
+
+    /// Whether a call that has found the disks full `waits` times in a row should wait for their next report.
+    pub fn awaits_report(&self, waits: u32) -> bool {
+        self.space.awaits_report(waits, self.volume.clock.elapsed())
     }
 
     fn quotas_have_room(&self, charge: &Charge, growth: u64) -> bool {

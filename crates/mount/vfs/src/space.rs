@@ -42,6 +42,9 @@ pub(crate) const LOOKS: u32 = 4;
 pub(crate) const RECLAIM_WAITS: u32 = 20;
 pub(crate) const RECLAIM_WAIT: Duration = Duration::from_millis(100);
 
+/// For this long after a call was refused for full disks, the next ones do not wait for the disks' reports.
+const STILL_FULL: Duration = Duration::from_secs(5);
+
 /// The most compaction walks that a write waits for. While others write, compaction might find work forever.
 pub(crate) const WALKS_MAX: u64 = 8;
 
@@ -74,6 +77,8 @@ struct Known {
     /// [`Space::others_shrank`].
     shrinks: u64,
     others: u64,
+    /// When a call was last refused because the disks were full.
+    refused_at: Option<Duration>,
 }
 
 /// A space reservation for buffered writes, in bytes.
@@ -333,6 +338,19 @@ impl Space {
         let mut known = self.known();
         let others = self.reservations.shared().shrinks - known.shrinks;
         std::mem::replace(&mut known.others, others) != others
+    }
+
+    /// Whether a call that has found the disks full `waits` times in a row waits again. If not, it must fail.
+    ///
+    /// Space that is freed on another node shows up to two seconds later. The first refusal waits that long, and those that follow it
+    /// are prompt.
+    pub(crate) fn awaits_report(&self, waits: u32, now: Duration) -> bool {
+        let mut known = self.known();
+        let awaits = waits < RECLAIM_WAITS && known.refused_at.is_none_or(|at| now > at + STILL_FULL);
+        if !awaits {
+            known.refused_at = Some(now);
+        }
+        awaits
     }
 
     /// The space reserved for this mount's buffered writes.

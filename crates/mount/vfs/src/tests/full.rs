@@ -3,8 +3,10 @@
 
 use random::Random;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 use test_support::settings::{by_tier, histories};
 
+use clock::Clock;
 use extents::memory::MemoryStore;
 use futures_util::future::join_all;
 use namespace::{Answer, Command, FallocateMode, Query, Reply};
@@ -220,4 +222,20 @@ async fn what_was_accepted_fits_and_what_does_not_fit_is_refused() {
     for seed in histories(0..8) {
         play(seed).await;
     }
+}
+
+#[tokio::test]
+async fn only_the_first_of_several_refusals_waits_for_the_next_report_of_the_disks() {
+    const DISK: u64 = 64 << 20;
+    let bench = Bench::sized(Sizes { limit: 1 << 30, disk: DISK, arena: 32 << 20 }).await;
+    let (ino, handle) = bench.create("file").await;
+    bench.store.set_used_by_others(DISK);
+    let mut seconds = Vec::new();
+    for pause in [0, 4, 4, 6] {
+        bench.clock.advance(Duration::from_secs(pause));
+        let began = bench.clock.elapsed();
+        assert_eq!(bench.write(ino, handle, 0, &[1; 10_000]).await, Err(Errno::ENOSPC));
+        seconds.push((bench.clock.elapsed() - began).as_secs());
+    }
+    assert_eq!(seconds, [2, 0, 0, 2]);
 }
