@@ -25,7 +25,8 @@ const WORKS_WITHIN: Duration = Duration::from_secs(60);
 /// The size of the thin device, which is more than the disks hold.
 const DEVICE: u64 = 1 << 30;
 
-type Remedy = (&'static str, fn(&mut World) -> anyhow::Result<()>);
+/// A title, and a test that takes the seed of the run.
+type Remedy = (&'static str, fn(&mut World, u64) -> anyhow::Result<()>);
 
 /// The gate has the first.
 const REMEDIES: [Remedy; 8] = [
@@ -47,7 +48,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         tally.test(STAGE, title, || {
             let mut world =
                 World::start(run.scratch(&format!("remedy-{number}"))?, &tree::holdfast(), 256 * MIB)?;
-            remedy(&mut world)?;
+            remedy(&mut world, run.seed)?;
             world.cluster.lab.down()
         });
     }
@@ -87,11 +88,11 @@ fn doctor_says(world: &World, check: &str, words: &str) -> anyhow::Result<()> {
 }
 
 /// Fills the disks with random writes to a thin device, so that each extent has pages from all over it.
-fn fill_device(world: &mut World, (flags, _): Storage) -> anyhow::Result<File> {
+fn fill_device(world: &mut World, (flags, _): Storage, seed: u64) -> anyhow::Result<File> {
     world.cluster.create_sized("vm", DEVICE, &format!("--block {flags}"))?;
     world.mount(WRITER, vec!["vm".to_owned()])?;
     let device = File::options().write(true).open(world.path(WRITER, "vm").join("disk.img"))?;
-    let mut random = Random::new(1);
+    let mut random = Random::new(seed);
     runs_full((1..DEVICE >> 14).try_for_each(|done| {
         device.write_all_at(&content(done, 16 << 10), random.below(DEVICE >> 14) << 14)?;
         if done % 64 == 0 { device.sync_data() } else { Ok(()) }
@@ -110,22 +111,22 @@ fn refill(device: &File) -> io::Result<()> {
     device.sync_data()
 }
 
-fn discard(world: &mut World) -> anyhow::Result<()> {
-    let device = fill_device(world, THREE_COPIES)?;
+fn discard(world: &mut World, seed: u64) -> anyhow::Result<()> {
+    let device = fill_device(world, THREE_COPIES, seed)?;
     doctor_says(world, "space", "the disks hold files")?;
     discard_most(&device)?;
     works(|| refill(&device))
 }
 
-fn discard_degraded(world: &mut World) -> anyhow::Result<()> {
-    let device = fill_device(world, CODED)?;
+fn discard_degraded(world: &mut World, seed: u64) -> anyhow::Result<()> {
+    let device = fill_device(world, CODED, seed)?;
     world.cluster.lab.shut_down(&target("agent-3")?)?;
     discard_most(&device)?;
     works(|| refill(&device))
 }
 
-fn release_backups(world: &mut World) -> anyhow::Result<()> {
-    let device = fill_device(world, THREE_COPIES)?;
+fn release_backups(world: &mut World, seed: u64) -> anyhow::Result<()> {
+    let device = fill_device(world, THREE_COPIES, seed)?;
     world.back_up_metadata()?;
     discard_most(&device)?;
     runs_full(refill(&device))?;
@@ -134,11 +135,11 @@ fn release_backups(world: &mut World) -> anyhow::Result<()> {
     works(|| refill(&device))
 }
 
-fn delete_snapshot(world: &mut World) -> anyhow::Result<()> {
+fn delete_snapshot(world: &mut World, seed: u64) -> anyhow::Result<()> {
     let workload = Workload::Database { is_skewed: false };
     world.fill(
         vec![Case { name: "db".into(), workload, storage: THREE_COPIES, bytes: 96 * MIB, keeps: 1 }],
-        1,
+        seed,
     )?;
     world.play_day()?;
     runs_full(world.volumes[0].application.overwrite(1 << 16, false))?;
@@ -159,7 +160,7 @@ fn fill_volume(world: &mut World, client: u8, name: &str, flags: &str) -> anyhow
     Ok(file)
 }
 
-fn add_nodes(world: &mut World) -> anyhow::Result<()> {
+fn add_nodes(world: &mut World, _seed: u64) -> anyhow::Result<()> {
     let filler = fill_volume(world, WRITER, "data", THREE_COPIES.0)?;
     doctor_says(world, "space", "add a disk")?;
     (4..=6).try_for_each(|number| world.cluster.add_agent(number))?;
@@ -167,7 +168,7 @@ fn add_nodes(world: &mut World) -> anyhow::Result<()> {
 }
 
 /// One new node is too few for three copies, until data has moved to it.
-fn rebalance(world: &mut World) -> anyhow::Result<()> {
+fn rebalance(world: &mut World, _seed: u64) -> anyhow::Result<()> {
     let filler = fill_volume(world, WRITER, "data", THREE_COPIES.0)?;
     world.cluster.add_agent(4)?;
     doctor_says(world, "space", "disk rebalance")?;
@@ -175,7 +176,7 @@ fn rebalance(world: &mut World) -> anyhow::Result<()> {
     works(|| write(&filler.with_file_name("more"), 16))
 }
 
-fn trash_on_a_node(world: &mut World) -> anyhow::Result<()> {
+fn trash_on_a_node(world: &mut World, _seed: u64) -> anyhow::Result<()> {
     for (name, node) in [("elsewhere", 2), ("old", 1), ("new", 1)] {
         world.cluster.create(name, &format!("--locality strict --node node-{node}"))?;
         world.mount(node, vec![name.to_owned()])?;
@@ -188,7 +189,7 @@ fn trash_on_a_node(world: &mut World) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn full_node(world: &mut World) -> anyhow::Result<()> {
+fn full_node(world: &mut World, _seed: u64) -> anyhow::Result<()> {
     world.cluster.add_agent(4)?;
     world.cluster.create("other", THREE_COPIES.0)?;
     world.mount(WRITER, vec!["other".to_owned()])?;

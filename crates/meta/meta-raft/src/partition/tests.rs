@@ -5,6 +5,7 @@ use std::time::Duration;
 use clock::{Clock, SimClock};
 use namespace::{Batch, Command, Entry, Envelope, Reply, Rows, RowsError, Write};
 use openraft_rt::AsyncRuntime;
+use test_support::settings::vary;
 use types::{Nanos, VolumeId};
 
 use super::{CheckpointPolicy, ONLY, OpenError, Partition, Setup, Unanswered, open};
@@ -86,7 +87,14 @@ async fn start(
     .await
 }
 
-fn simulate<T>(seed: u64, main: impl Future<Output = T>) -> T {
+/// Plays the history `gate` in the gate, and another one with `--seed`.
+fn simulate<T>(gate: u64, main: impl Future<Output = T>) -> T {
+    println!("history {gate} with --seed {}", test_support::settings::seed());
+    simulate_history(vary(gate), main)
+}
+
+/// For a seed that `--seed` has already moved.
+fn simulate_history<T>(seed: u64, main: impl Future<Output = T>) -> T {
     Executor::simulated(seed, SimClock::new(Nanos(0))).run(main)
 }
 
@@ -253,9 +261,9 @@ fn trace(seed: u64) -> (Vec<crate::log::Recovered>, Vec<Reply>, Duration) {
 
 #[test]
 fn one_seed_gives_one_trace_of_the_whole_adapter() {
-    let first = trace(42);
+    let first = trace(vary(42));
     for _ in 0..3 {
-        assert!(trace(42) == first, "the same seed must give the same log, replies and time");
+        assert!(trace(vary(42)) == first, "the same seed must give the same log, replies and time");
     }
     assert!((1..5).any(|seed| trace(seed).1 != first.1), "another seed gives another order");
 }

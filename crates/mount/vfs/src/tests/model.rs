@@ -5,6 +5,7 @@ use namespace::{FallocateMode, NewKind, SetAttr, SetTime};
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, prop_oneof};
 use proptest::test_runner::{Config, TestRunner};
+use test_support::settings::by_tier;
 use types::{Errno, Ino, Nanos};
 
 use super::bench::{Bench, Sizes};
@@ -343,7 +344,7 @@ async fn play(steps: &[Step]) {
 #[test]
 fn files_are_arrays_of_bytes() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-    let config = Config { cases: 48, failure_persistence: None, ..Config::default() };
+    let config = Config { cases: by_tier(48, 240), failure_persistence: None, ..Config::default() };
     // A failure is shrunk and printed with its steps, which repeat it without a seed.
     let mut runner = TestRunner::new(config);
     let result = runner.run(&vec(step(), 1..60), |steps| {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use namespace::{Answer, Pace, Query};
 use random::Random;
 use store::FragmentStore;
+use test_support::settings::vary;
 use tokio::time::{Instant, sleep};
 use types::{BLOCK, Ino};
 
@@ -70,7 +71,7 @@ impl Rig {
 /// The offsets of `count` pages of a file of `bytes`, of which no two adjoin, in random order.
 fn scattered(count: usize, bytes: u64) -> Vec<u64> {
     let (mut pages, mut random): (Vec<u64>, _) =
-        ((0..bytes).step_by(2 * BLOCK as usize).collect(), Random::new(7));
+        ((0..bytes).step_by(2 * BLOCK as usize).collect(), Random::new(vary(7)));
     (0..count).map(|_| pages.swap_remove(random.below(pages.len() as u64) as usize)).collect()
 }
 

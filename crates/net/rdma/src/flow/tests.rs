@@ -6,7 +6,7 @@ use std::io::{self, IoSlice};
 use std::rc::Rc;
 
 use random::Random;
-use test_support::settings::histories;
+use test_support::settings::{histories, vary};
 
 use super::{BUFFERS, CREDITS, Completion, Flow, Queues};
 
@@ -164,7 +164,7 @@ fn every_schedule_delivers_both_streams_and_never_lacks_a_buffer() {
 #[test]
 fn a_reader_that_stalls_stops_only_its_own_direction() {
     let mut ends = [1, 2].map(|seed| End::new(random::content(seed, 5_000)));
-    settle(&mut ends, &[0, 2, 3, 4, 5, 6, 7, 8, 9], &mut Random::new(1));
+    settle(&mut ends, &[0, 2, 3, 4, 5, 6, 7, 8, 9], &mut Random::new(vary(1)));
     assert!(ends[1].read == ends[0].content);
     assert!((1..=CREDITS * (BUFFER_BYTES - 4)).contains(&ends[1].written));
 }

@@ -171,6 +171,7 @@ impl Windows {
 #[cfg(test)]
 mod tests {
     use random::Random;
+    use test_support::settings::vary;
     use types::EXTENT_MAX;
 
     use super::{Piece, Source, Windows};
@@ -198,7 +199,7 @@ mod tests {
 
     #[test]
     fn windows_behave_like_one_sorted_list() {
-        let mut random = Random::new(1);
+        let mut random = Random::new(vary(1));
         let (mut windows, mut model) = (Windows::default(), Vec::<Piece>::new());
         for _ in 0..3_000 {
             let start = random.below(320) * EXTENT_MAX / 8;

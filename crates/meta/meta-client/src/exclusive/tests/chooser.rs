@@ -6,6 +6,7 @@ use namespace::{
     Command, Commit, Content, ExtentRow, FallocateMode, NewKind, Query, RenameMode, Reply, Segment, SetAttr,
     SetTime, XattrMode,
 };
+use test_support::settings::vary;
 use types::{Dseq, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos};
 
 use super::{ROOT, Random, VOLUME};
@@ -148,7 +149,7 @@ impl Chooser {
 /// The check for journal space relies on the weight being an upper bound.
 #[test]
 fn no_command_is_longer_than_its_weight() {
-    let mut chooser = Chooser::new(1);
+    let mut chooser = Chooser::new(vary(1));
     for n in 0..2000 {
         let command = chooser.next(types::SessionId(1));
         chooser.grants.entry(Ino(n % 9)).or_insert((Grant(1), 0));

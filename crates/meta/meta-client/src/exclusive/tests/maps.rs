@@ -13,7 +13,7 @@ use namespace::{
     SetAttr,
 };
 use random::Random;
-use test_support::settings::histories;
+use test_support::settings::{histories, vary};
 use tokio::sync::watch;
 use types::{BLOCK, Codec, Dseq, EXTENT_MAX, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos};
 
@@ -384,7 +384,7 @@ async fn an_aged_map_takes_one_miss_for_each_window_and_16_bytes_for_each_piece(
     const SEGMENTS: u64 = 4_096;
     const WINDOWS: u64 = 2 * SEGMENTS * BLOCK / EXTENT_MAX;
     let read_at_random = async |mounted: &Mounted| {
-        let mut random = Random::new(1);
+        let mut random = Random::new(vary(1));
         for number in (0..2_000).map(|_| random.below(2 * SEGMENTS)) {
             assert_eq!(mounted.segments(block(number)).await.len() as u64, 1 - number % 2);
         }

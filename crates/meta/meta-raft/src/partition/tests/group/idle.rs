@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
+use test_support::settings::by_tier;
 
 use super::{Wire, leader, simulate, three, write};
 use crate::partition::lead::LEASE;
@@ -10,8 +11,8 @@ use crate::runtime::{Rt, now, wakeups};
 
 #[test]
 fn an_idle_group_wakes_for_little_but_its_heartbeats_and_elects_as_soon_as_it_may() {
-    for seed in 1..=5 {
-        simulate(seed, async {
+    for history in 1..=by_tier(5, 25) {
+        simulate(history, async {
             let wire = Wire::default();
             let (mut machines, parts) = three(&wire).await;
             let all: Vec<_> = parts.iter().collect();
@@ -25,7 +26,7 @@ fn an_idle_group_wakes_for_little_but_its_heartbeats_and_elects_as_soon_as_it_ma
             Rt::sleep(Duration::from_secs(10)).await;
             // Each second has 8 heartbeats, and up to 4 checks on each follower. openraft's timers would add 150.
             let woken = wakeups() - before;
-            assert!((70..=180).contains(&woken), "{woken} wake-ups in 10 s with seed {seed}");
+            assert!((70..=180).contains(&woken), "{woken} wake-ups in 10 s in history {history}");
             assert!(parts[first].is_certain(term));
 
             machines[first].crash(&wire);

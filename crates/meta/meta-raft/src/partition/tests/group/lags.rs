@@ -10,7 +10,7 @@ use super::{ADDRESSES, Machine, ONLY, Wire, leader, three, until, write};
 use crate::log::MemoryLog;
 use crate::message::{Candidate, End, Head, Part, Request, Response};
 use crate::partition::Partition;
-use crate::partition::tests::{CheckpointPolicy, count, lazy, simulate};
+use crate::partition::tests::{CheckpointPolicy, count, lazy, simulate, simulate_history};
 use crate::record::{Ballot, Payload, Position};
 use crate::runtime::{Rt, now};
 use crate::sim_rows::SimRows;
@@ -128,7 +128,7 @@ fn a_snapshot_is_not_installed_over_entries_that_arrive_while_it_is_checked() {
     for seed in histories(0..100) {
         // Vary when the entries arrive, from before the snapshot's first check until after its installation.
         let turns = 2 + seed % 10;
-        simulate(seed, async {
+        simulate_history(seed, async {
             let lone = LoneFollower::new().await;
             let is_answered = std::cell::Cell::new(false);
             let snapshot = async {
@@ -205,7 +205,7 @@ fn no_caller_is_redirected_to_a_silent_leader() {
 #[test]
 fn a_member_says_that_it_is_one_from_its_start_on() {
     for seed in histories(0..8) {
-        simulate(seed, async {
+        simulate_history(seed, async {
             let wire = Wire::default();
             let (mut machines, parts) = three(&wire).await;
             write(&parts.iter().collect::<Vec<_>>(), 7, 1).await;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use namespace::Reply;
 use openraft_rt::AsyncRuntime;
+use test_support::settings::by_tier;
 
 use super::{ADDRESSES, Machine, Wire, count, lazy, leader, put, simulate, until, write};
 use crate::message::{Request, Response};
@@ -102,10 +103,14 @@ async fn propose_every(interval: Duration, commands: u64, bytes: usize, jitter: 
 
 #[test]
 fn eight_small_commands_take_one_round_trip_each_even_if_their_appends_are_swapped() {
-    for (seed, jitter) in (1..).zip([0, 5, 5, 5]) {
-        simulate(seed, async move {
+    for (history, jitter) in (1..).zip([0, 5, 5, 5]) {
+        simulate(history, async move {
             let cost = propose(8, 12, Duration::from_millis(jitter)).await;
-            assert_eq!(cost, Cost { trips: vec![1; 8], entries_sent: 2 * 8, conflicts: 0 }, "seed {seed}");
+            assert_eq!(
+                cost,
+                Cost { trips: vec![1; 8], entries_sent: 2 * 8, conflicts: 0 },
+                "history {history}"
+            );
         });
     }
 }
@@ -131,10 +136,10 @@ fn only_two_large_entries_are_in_flight() {
 /// A follower of release 0.3 refuses every append that comes early, as a newer one does after its short wait.
 #[test]
 fn appends_that_are_refused_as_early_are_sent_again() {
-    for seed in 1..=5 {
-        simulate(seed, async move {
+    for history in 1..=by_tier(5, 25) {
+        simulate(history, async move {
             let Cost { conflicts, .. } = propose(300, 12, Duration::from_millis(70)).await;
-            assert!(conflicts > 0, "seed {seed}");
+            assert!(conflicts > 0, "history {history}");
         });
     }
 }
