@@ -63,7 +63,7 @@ const CHECKS: &[Check] = &[
     ("lints", lints),
     ("invariants", invariants_guarded),
     ("semantics", semantics_guarded),
-    ("areas", || Ok(changed::unknown_suites(catalog::load()?))),
+    ("areas", || Ok(changed::check_areas(catalog::load()?))),
 ];
 
 /// Runs the checks and prints everything that is wrong, which makes it an error.

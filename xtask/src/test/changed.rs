@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tooling::suite::Tier;
 use tooling::tree;
 
-pub use self::areas::unknown_suites;
+pub use self::areas::check_areas;
 use self::areas::{Area, Reach};
 use self::files::Change;
 use super::catalog::{Entry, Kind};
@@ -70,16 +70,20 @@ fn choose(
     durations: &Durations,
     tier: Tier,
 ) -> Choice {
-    let (mut chosen, later): (Reasons, Reasons) = related(catalog, crates, changes)
-        .into_iter()
-        .partition(|(at, _)| catalog[*at].suite.tier <= tier.max(Tier::Smoke));
+    let close = related(catalog, crates, changes);
+    let mut all = distantly_related(catalog, changes);
+    all.extend(close.clone());
+    let (mut chosen, later): (Reasons, Reasons) = all.into_iter().partition(|(at, _)| {
+        catalog[*at].suite.tier <= if close.contains_key(at) { tier.max(Tier::Smoke) } else { tier }
+    });
     let seconds = |suites: &Reasons| shards::seconds(suites.keys().map(|at| &catalog[*at]), durations, tier);
     let budget = BUDGET.max(seconds(&chosen) + EXTRA_MIN);
-    // First the suites that are named like a changed file, then the short ones.
+    // First the listed suites. Within each group, first those that are named like a changed file, then the short ones.
     let mut later = Vec::from_iter(later);
     later.sort_by_cached_key(|(at, _)| {
         let name = &catalog[*at].suite.name;
-        (!changes.iter().any(|change| is_namesake(name, &change.path)), durations.of(name, tier))
+        let is_named = changes.iter().any(|change| is_namesake(name, &change.path));
+        (!close.contains_key(at), !is_named, durations.of(name, tier))
     });
     let mut left_out = Reasons::new();
     for (at, reason) in later {
@@ -96,13 +100,28 @@ fn choose(
     Choice { chosen, left_out }
 }
 
-/// The suites of all tiers that the changes can affect.
+/// How far a change reaches.
+fn reach_of(Change { path, package, .. }: &Change) -> Reach {
+    // Nothing tells what a file of an unknown or deleted crate was used for.
+    if package.is_none() && path.ends_with(".rs") { Reach::Everything } else { Area::of(path).reach }
+}
+
+/// All suites after the gate, if a change reaches beyond its listed suites.
+fn distantly_related(catalog: &[Entry], changes: &[Change]) -> Reasons {
+    let Some(change) = changes.iter().find(|change| reach_of(change) != Reach::Listed) else {
+        return Reasons::new();
+    };
+    let later = catalog.iter().enumerate().filter(|(_, entry)| entry.suite.tier > Tier::Gate);
+    later.map(|(at, _)| (at, format!("as {} can affect any system test", change.path))).collect()
+}
+
+/// The suites of all tiers that the changes are most likely to affect.
 fn related(catalog: &[Entry], crates: &[Crate], changes: &[Change]) -> Reasons {
     let mut reasons = Reasons::new();
-    for Change { path, package, readers } in changes {
+    for change in changes {
+        let Change { path, package, readers } = change;
         let (area, affected) = (Area::of(path), affected(crates, package.as_deref()));
-        // Nothing tells what a file of an unknown or deleted crate was used for.
-        let reach = if package.is_none() && path.ends_with(".rs") { Reach::Everything } else { area.reach };
+        let reach = reach_of(change);
         for (at, Entry { suite, kind, .. }) in catalog.iter().enumerate() {
             let is_gate = suite.tier == Tier::Gate;
             let reason = match kind {

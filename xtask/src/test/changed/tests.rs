@@ -3,7 +3,7 @@ use std::fs;
 use tooling::suite::Suite;
 use tooling::suite::Tier::{self, Full, Gate, Smoke};
 
-use super::{Durations, Entry, Kind, Reasons, choose, dev_build, files};
+use super::{Durations, Entry, Kind, Reasons, check_areas, choose, dev_build, files};
 
 /// The suites that are chosen and left out for a file of this workspace.
 fn choice(path: &str, tier: Tier) -> anyhow::Result<[String; 2]> {
@@ -22,6 +22,7 @@ fn choice(path: &str, tier: Tier) -> anyhow::Result<[String; 2]> {
         ("cluster::smoke", Smoke),
         ("cluster::doctor", Full),
         ("cluster::snapshots", Full),
+        ("cluster::kms", Full),
     ];
     catalog.extend(system.map(|(name, tier)| entry(name, tier, Kind::System)));
     let (crates, durations) = (dev_build::crates()?, Durations::default().with("verify 1 -\ncrash 1 -")?);
@@ -36,8 +37,6 @@ fn a_change_selects_its_dependents_and_its_system_suites() -> anyhow::Result<()>
     for (path, expected) in [
         ("crates/backup/backup/src/lib.rs", "verify unit::backup unit::holdfast volume-backups::lock"),
         ("crates/testing/memory-store/data.bin", "verify unit::backup"),
-        ("crates/mount/fuse/src/deleted.rs", "verify unit::holdfast crash"),
-        ("e2e/src/system/volume_backups/lock.rs", "verify crash volume-backups::lock"),
         ("CONTRIBUTING.md", "verify"),
     ] {
         assert_eq!(choice(path, Gate)?, [expected, ""], "{path}");
@@ -47,18 +46,50 @@ fn a_change_selects_its_dependents_and_its_system_suites() -> anyhow::Result<()>
 }
 
 #[test]
-fn an_unknown_file_selects_all_that_ci_runs() -> anyhow::Result<()> {
-    let all = "verify unit::types unit::backup unit::operator unit::holdfast crash cluster::smoke";
-    for path in ["Cargo.lock", "new/file", "crates/testing/deleted/src/lib.rs"] {
-        assert_eq!(choice(path, Gate)?[0], all, "{path}");
+fn a_change_to_the_core_is_related_to_the_whole_full_tier() -> anyhow::Result<()> {
+    let later = "cluster::doctor cluster::snapshots cluster::kms";
+    for (path, first) in [
+        ("crates/mount/fuse/src/deleted.rs", "verify unit::holdfast"),
+        ("e2e/src/system/volume_backups/lock.rs", "verify"),
+    ] {
+        let chosen = format!("{first} crash volume-backups::lock cluster::smoke");
+        assert_eq!(choice(path, Gate)?, [chosen.as_str(), later], "{path}");
+        assert_eq!(choice(path, Full)?, [format!("{chosen} {later}"), String::new()], "{path}");
     }
     Ok(())
 }
 
 #[test]
+fn an_unknown_file_selects_all_that_ci_runs() -> anyhow::Result<()> {
+    let all = "verify unit::types unit::backup unit::operator unit::holdfast crash volume-backups::lock cluster::smoke";
+    for path in ["Cargo.lock", "new/file", "crates/testing/deleted/src/lib.rs"] {
+        assert_eq!(choice(path, Gate)?, [all, "cluster::doctor cluster::snapshots cluster::kms"], "{path}");
+    }
+    Ok(())
+}
+
+#[test]
+fn listed_suites_get_the_time_first() -> anyhow::Result<()> {
+    let [chosen, left_out] = choice("crates/admin/kms/src/lib.rs", Gate)?;
+    assert!(chosen.ends_with("crash cluster::smoke cluster::kms"), "{chosen}");
+    assert_eq!(left_out, "volume-backups::lock cluster::doctor cluster::snapshots");
+    assert!(choice("docs/use/kms.md", Gate)?[0].ends_with(" cluster::kms"));
+    Ok(())
+}
+
+#[test]
+fn each_suite_of_the_full_tier_needs_an_area() {
+    let catalog = [("nodes::new", Full), ("unlisted-short", Gate), ("unlisted-slow", Full)]
+        .map(|(name, tier)| Entry { suite: Suite::new(name, tier), kind: Kind::System, number: 0 });
+    let findings = check_areas(&catalog).join("\n");
+    let is_found = ["nodes::new", "unlisted-short", "unlisted-slow"].map(|name| findings.contains(name));
+    assert_eq!(is_found, [false, false, true]);
+}
+
+#[test]
 fn the_time_goes_to_the_closest_suite_and_the_others_are_named() -> anyhow::Result<()> {
     let chosen = "verify unit::operator unit::holdfast cluster::smoke cluster::snapshots";
-    assert_eq!(choice("operator/src/snapshot.rs", Gate)?, [chosen, "cluster::doctor"]);
+    assert_eq!(choice("operator/src/snapshot.rs", Gate)?, [chosen, "cluster::doctor cluster::kms"]);
     assert_eq!(choice("operator/src/snapshot.rs", Full)?[1], "");
     Ok(())
 }
