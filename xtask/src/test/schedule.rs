@@ -7,6 +7,9 @@ use parking_lot::Mutex;
 /// A lane starts further jobs within one turn for this long. Otherwise each short job would queue behind others' long ones.
 const TURN_MIN: Duration = Duration::from_secs(60);
 
+/// The background holds the machine's only turn for builds. If it starved, all other builds would wait for it.
+const BACKGROUND_NICE: i32 = 5;
+
 /// Runs `jobs` in order, up to `lanes` at a time, each within a turn. An exclusive job runs alone.
 pub fn run<'a, T: Sync, Turn>(
     jobs: &'a [T],
@@ -38,12 +41,12 @@ pub fn run<'a, T: Sync, Turn>(
     Ok(())
 }
 
-/// Runs both functions at once: `background`, and the processes that it starts, at the lowest priority.
+/// Runs both functions at once: `background`, and the processes that it starts, at a lower priority.
 pub fn with_background<T>(background: impl FnOnce() + Send, foreground: impl FnOnce() -> T) -> T {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             // On Linux this affects only the calling thread. Lowering one's own priority is always allowed.
-            let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), 19);
+            let _ = rustix::process::nice(BACKGROUND_NICE);
             background();
         });
         foreground()

@@ -39,7 +39,8 @@ pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut St
     if !run.is_serial && !one.entry.suite.exclusive {
         command.stdout(file.try_clone()?).stderr(file);
     }
-    let status = turn::share(&mut command).stdin(Stdio::null()).status().context("start the suite")?;
+    let mut suite = turn::spawn(command.stdin(Stdio::null())).context("start the suite")?;
+    let status = suite.wait().context("wait for the suite")?;
 
     output.push_str(&String::from_utf8_lossy(&fs::read(&log).context("read the log")?));
     let results = serde_json::from_slice(&fs::read(&report).context("read the report")?).ok();

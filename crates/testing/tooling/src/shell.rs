@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 
 use anyhow::{Context, bail};
 
@@ -45,7 +45,8 @@ pub fn turn_for(command: &Command) -> anyhow::Result<Option<Turn>> {
 /// Runs with our own output; an exit other than 0 is an error.
 pub fn run(command: &mut Command) -> anyhow::Result<()> {
     let _turn = turn_for(command)?;
-    let status = turn::share(command).status().with_context(|| format!("start `{}`", shown(command)))?;
+    let status = turn::spawn(command).and_then(|mut child| child.wait());
+    let status = status.with_context(|| format!("start `{}`", shown(command)))?;
     if !status.success() {
         bail!("`{}` failed: {status}", shown(command));
     }
@@ -54,8 +55,14 @@ pub fn run(command: &mut Command) -> anyhow::Result<()> {
 
 /// Runs and keeps the output, whatever the exit.
 pub fn output(command: &mut Command) -> anyhow::Result<Output> {
-    let _turn = turn_for(command)?;
-    turn::share(command).stdin(Stdio::null()).output().with_context(|| format!("start `{}`", shown(command)))
+    let build_turn = turn_for(command)?;
+    command.stdin(Stdio::null());
+    let output = if build_turn.is_some() {
+        turn::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped())).and_then(Child::wait_with_output)
+    } else {
+        turn::share(command).output()
+    };
+    output.with_context(|| format!("start `{}`", shown(command)))
 }
 
 /// Runs and returns standard output; an exit other than 0 is an error that carries all that was printed.

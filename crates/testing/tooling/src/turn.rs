@@ -5,10 +5,10 @@
 
 mod queue;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::marker::PhantomData;
-use std::path::Path;
-use std::process::Command;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
 
 use anyhow::Context;
 
@@ -62,9 +62,11 @@ impl Held {
 
 thread_local! {
     static HELD: Cell<Held> = Cell::new(Held::inherited());
+    /// The files of this thread's tickets.
+    static TICKETS: RefCell<Vec<PathBuf>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The right to run. It ends when it is dropped, or when the process dies.
+/// The right to run. It ends when it is dropped, or when the process and its children from [`spawn`] have died.
 #[must_use]
 pub struct Turn {
     tickets: Vec<Ticket>,
@@ -75,6 +77,10 @@ pub struct Turn {
 impl Drop for Turn {
     fn drop(&mut self) {
         HELD.set(self.held_before);
+        for ticket in &self.tickets {
+            let own = ticket.path();
+            TICKETS.with_borrow_mut(|paths| paths.retain(|path| *path != own));
+        }
     }
 }
 
@@ -101,14 +107,25 @@ fn take_in(directory: &Path, need: Need, purpose: &str) -> anyhow::Result<Turn> 
         let ticket = Ticket::draw(&path, slots, &label).with_context(failed)?;
         let say = |others: &[String]| eprintln!("== {purpose} waits for {}", others.join(", "));
         ticket.wait(capacity, say).with_context(failed)?;
+        TICKETS.with_borrow_mut(|paths| paths.push(ticket.path()));
         turn.tickets.push(ticket);
         HELD.set(queue);
     }
     Ok(turn)
 }
 
-/// Lets a child process use this thread's turns. The functions of [`crate::shell`] do this themselves.
-pub fn share(command: &mut Command) -> &mut Command {
+/// Starts a child process that uses this thread's turns, and keeps them if this process is killed.
+pub fn spawn(command: &mut Command) -> std::io::Result<Child> {
+    let child = share(command).spawn()?;
+    for ticket in TICKETS.with_borrow(Vec::clone) {
+        // The child runs already, and without this only a kill would end its turn early.
+        let _ = queue::lend(&ticket, child.id());
+    }
+    Ok(child)
+}
+
+/// Lets a child process use this thread's turns.
+pub(crate) fn share(command: &mut Command) -> &mut Command {
     match HELD.get() {
         Held::Nothing => command,
         held => command.env(HELD_VARIABLE, held.name()),
@@ -135,6 +152,19 @@ mod tests {
         assert_eq!(of_child()?, "suites\n");
         drop(suite);
         assert_eq!(take(Need::Machine)?.tickets.len(), 2);
+        Ok(())
+    }
+
+    #[test]
+    fn a_child_is_entered_in_each_ticket() -> anyhow::Result<()> {
+        let dir = tempfile::tempdir()?;
+        HELD.set(Held::Nothing);
+        let turn = take_in(dir.path(), Need::Machine, "a test")?;
+        let mut child = super::spawn(Command::new("cat").stdin(std::process::Stdio::piped()))?;
+        child.wait()?;
+        for ticket in &turn.tickets {
+            assert!(std::fs::read_to_string(ticket.path())?.contains(&format!("\n{} ", child.id())));
+        }
         Ok(())
     }
 }
