@@ -16,8 +16,11 @@ use crate::system::{
     volume_backups, ways,
 };
 
-/// Without `--long`, a suite that takes longer than this hangs.
+/// A suite of the gate that takes longer than this hangs.
 const SUITE_MAX: Duration = Duration::from_secs(10 * 60);
+
+/// The same for the full tier, where a suite may fill a shard of 15 minutes. With `--long` there is no limit.
+const FULL_SUITE_MAX: Duration = Duration::from_secs(20 * 60);
 
 /// The same for suites that may have to build Kubernetes first, that run other suites in an emulated guest, or that run xfstests.
 const SLOW_SUITE_MAX: Duration = Duration::from_secs(40 * 60);
@@ -391,8 +394,11 @@ pub fn list() -> anyhow::Result<()> {
 pub fn run(args: Args) -> anyhow::Result<()> {
     let found = suites().into_iter().find(|(suite, _)| suite.name == args.name);
     let (suite, body) = found.with_context(|| format!("there is no suite {}", args.name))?;
-    let limit =
-        if ["cluster", "kernels", "xfstests"].contains(&suite.stage()) { SLOW_SUITE_MAX } else { SUITE_MAX };
+    let limit = match suite.stage() {
+        "cluster" | "kernels" | "xfstests" => SLOW_SUITE_MAX,
+        _ if args.full || suite.tier >= Full => FULL_SUITE_MAX,
+        _ => SUITE_MAX,
+    };
     let _watchdog = (!args.long).then(|| Watchdog::start(suite.name, limit));
     let scratch = tree::scratch()?;
     scratch::remove(&scratch)?;

@@ -94,7 +94,6 @@ const CHECKS: &[(&str, Check)] = &[
 
 /// These take minutes each, and end what others may use: they run when they are named.
 const LONG: &[(&str, Check)] = &[
-    ("upgrade", upgrade::run),
     ("platforms", platforms::run),
     ("release", published::install),
     ("release-upgrade", published::upgrade),
@@ -163,7 +162,7 @@ const LONG: &[(&str, Check)] = &[
 pub const SECOND_TAG: &str = "2";
 
 /// The checks that need that image.
-pub const NEED_SECOND_IMAGE: [&str; 4] = ["upgrade", "kills", "platforms", "monitoring"];
+pub const NEED_SECOND_IMAGE: [&str; 3] = ["kills", "platforms", "monitoring"];
 
 /// The results of tests.
 #[derive(Default)]

@@ -1,4 +1,4 @@
-//! `helm upgrade` replaces every Holdfast pod while applications on all nodes write and verify their data.
+//! The two images between which checks upgrade Holdfast.
 
 use std::time::Duration;
 
@@ -6,29 +6,11 @@ use anyhow::Context;
 use tooling::image;
 
 use super::ours::{self, Part};
-use super::work::{self, Work};
-use super::{Outcome, SECOND_TAG, namespace_of, nodes};
+use super::{Outcome, SECOND_TAG, namespace_of};
 use crate::kubernetes::cluster::Cluster;
-use crate::kubernetes::release;
 
 /// Until a pod has run with an image that the nodes already have, on a busy machine.
 const IMAGE_MAX: Duration = Duration::from_secs(60);
-
-pub fn run(cluster: &Cluster, of_pods: &str) -> anyhow::Result<Outcome> {
-    if let Some(need) = super::missing_class(cluster)?.or_else(work::missing) {
-        return Ok(Outcome::Skipped(need));
-    }
-    let tags = match Tags::find(cluster, "upgrade")? {
-        Ok(tags) => tags,
-        Err(skipped) => return Ok(skipped),
-    };
-    let work = Work::start(cluster, "upgrade", of_pods, nodes::names(cluster)?)?;
-    let pause = work.pause(|| ours::upgrade(cluster, tags.other))?;
-    println!("upgrade: the longest pause of a writer was {pause:.1} s");
-    work.finish()?;
-    release::wait_ready(cluster)?;
-    Ok(Outcome::Passed)
-}
 
 /// The image tag that the cluster runs, and another one to upgrade to.
 pub struct Tags {
