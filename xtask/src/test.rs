@@ -25,8 +25,9 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use parking_lot::Mutex;
+use tooling::go_tools::Module;
 use tooling::suite::{Suite, Tier};
 use tooling::tally::{Tally, counts};
 use tooling::{build, setup, shell, tree, turn};
@@ -43,6 +44,10 @@ use crate::verify;
 
 /// The free space that a run needs in addition to the build.
 const SPACE_MIN: u64 = 8 << 30;
+
+/// The suites that start versitygw, and have no time to build it.
+const NEED_VERSITYGW: [&str; 5] =
+    ["bench", "bucket::outage", "bucket::versitygw", "s3::speed", "volume-backups::versitygw"];
 
 /// Arguments of `test`.
 #[derive(clap::Args, Clone, Debug)]
@@ -68,7 +73,7 @@ pub struct Args {
     pub long: bool,
 
     /// Run what the changes since the main branch, or since COMMIT, can affect. With --full, leave nothing out for time.
-    #[arg(long, value_name = "COMMIT", require_equals = true, conflicts_with_all = ["names", "only"])]
+    #[arg(long, value_name = "COMMIT", require_equals = true, conflicts_with = "only")]
     pub changed: Option<Option<String>>,
 
     /// Run one shard of the full tier, which takes at most 15 minutes after its builds.
@@ -97,6 +102,14 @@ pub struct Args {
 }
 
 impl Args {
+    /// Refuses `--changed main`, which clap reads as the name of a suite.
+    fn check(&self) -> anyhow::Result<()> {
+        if let (Some(_), Some(name)) = (&self.changed, self.names.first()) {
+            bail!("--changed takes no names of suites; to compare with a commit, write --changed={name}");
+        }
+        Ok(())
+    }
+
     fn tier(&self) -> Tier {
         match (self.long, self.full || self.shard.is_some()) {
             (true, _) => Tier::Long,
@@ -129,6 +142,7 @@ struct Run<'a> {
 
 /// Runs the selected suites. A suite that fails does not stop the others.
 pub fn run(args: &Args) -> anyhow::Result<()> {
+    args.check()?;
     if args.shards {
         shards::print(catalog::load()?, &Durations::load()?);
         return Ok(());
@@ -146,7 +160,11 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         return Ok(());
     }
     println!("random choices use seed {}", args.seed);
-    let kept = (args.tier() >= Tier::Full).then(|| results_of_commit(catalog)).transpose()?;
+    let narrowing = results::narrowing_variable();
+    if let Some(variable) = narrowing {
+        println!("{variable} is set, so the times and results of this run are not kept");
+    }
+    let kept = if args.tier() >= Tier::Full { results_of_commit(catalog)? } else { None };
     let run = prepare(args, &selected, &mut timings)?;
 
     let shared = Mutex::new((timings, Vec::new()));
@@ -158,6 +176,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             tally.fail("the suite", format!("{error:#}"));
         }
         if one.tests.is_empty()
+            && narrowing.is_none()
             && let Err(error) = record(args, kept.as_ref(), &one.entry.suite, &tally, began.elapsed())
         {
             tally.fail("the suite", format!("{error:#}"));
@@ -188,12 +207,20 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     conclude(args, catalog, &results, is_whole_tier)
 }
 
-/// Where a run of the full tier keeps its results.
-fn results_of_commit(catalog: &[catalog::Entry]) -> anyhow::Result<Results> {
-    let results = Results::of(&Source::of(tree::root())?.revision());
+/// Where a run of the full tier keeps its results, unless it tests an older binary.
+fn results_of_commit(catalog: &[catalog::Entry]) -> anyhow::Result<Option<Results>> {
+    let source = Source::of(tree::root())?;
+    if std::env::var_os(tree::BINARY_VARIABLE).is_some() && source.is_newer_than(&tree::holdfast())? {
+        println!(
+            "{} is older than the last commit, so this run does not count for a release",
+            tree::BINARY_VARIABLE
+        );
+        return Ok(None);
+    }
+    let results = Results::of(&source.revision());
     let of_tier = catalog.iter().filter(|entry| entry.suite.tier <= Tier::Full);
     results.expect_suites(&of_tier.map(|entry| entry.suite.name.as_str()).collect::<Vec<_>>())?;
-    Ok(results)
+    Ok(Some(results))
 }
 
 /// Keeps the time and the result of a whole suite.
@@ -207,7 +234,7 @@ fn record(
     if tally.is_complete() && suite.tier <= Tier::Full {
         durations::record(&suite.name, args.tier(), took)?;
     }
-    kept.map_or(Ok(()), |kept| kept.record(&suite.name, tally))
+    kept.map_or(Ok(()), |kept| kept.record(&suite.name, &args.flags(), tally))
 }
 
 /// Installs and builds what the selected suites need.
@@ -220,6 +247,10 @@ fn prepare<'a>(args: &'a Args, selected: &[Selected<'_>], timings: &mut Timings)
         stages.extend(system.iter().any(|suite| suite.name.ends_with("::postgres")).then_some("postgres"));
         stages.extend(system.iter().any(|suite| suite.name == "console::browser").then_some("browser"));
         timings.step("setup", || setup::run(&stages))?;
+    }
+    if system.iter().any(|suite| NEED_VERSITYGW.contains(&suite.name.as_str())) {
+        // After an error the suites try again, and report it as their own skip or failure.
+        let _ = timings.step("build of versitygw", || Module::Versitygw.build());
     }
     let is_given = std::env::var_os(tree::BINARY_VARIABLE).is_some();
     let is_release = args.tier() >= Tier::Full || system.iter().any(|suite| suite.needs_release);
@@ -367,5 +398,12 @@ mod tests {
         assert_eq!(args("--full --seed 7").flags(), "--full --seed 7");
         assert_eq!(args("--shard 1/2 --seed 7").flags(), "--full --seed 7");
         assert_eq!(args("--long --full").flags(), "--long --seed 1");
+    }
+
+    #[test]
+    fn a_commit_without_an_equals_sign_gets_a_hint() {
+        let error = args("--changed main").check().expect_err("a name beside --changed");
+        assert!(error.to_string().ends_with("--changed=main"), "{error}");
+        assert!(args("--changed=main").check().is_ok());
     }
 }

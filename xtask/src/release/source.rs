@@ -35,16 +35,21 @@ impl Source {
         format!("{}{}", self.commit, if self.has_changes { "-dirty" } else { "" })
     }
 
-    /// Checks that all files would come from the commit. A binary does not name its commit, so its age must tell.
+    /// Whether a binary was built before the commit. It does not name its commit, so its age must tell.
+    pub fn is_newer_than(&self, binary: &Path) -> anyhow::Result<bool> {
+        let built = fs::metadata(binary).and_then(|file| file.modified());
+        Ok(built.with_context(|| format!("cannot read {}", binary.display()))? < UNIX_EPOCH + self.time)
+    }
+
+    /// Checks that all files would come from the commit.
     pub fn check(&self, binaries: &[PathBuf]) -> anyhow::Result<()> {
         ensure!(
             !self.has_changes,
             "the checkout has uncommitted files: commit or remove them, or pass --trial"
         );
         for binary in binaries {
-            let built = fs::metadata(binary).and_then(|file| file.modified());
             ensure!(
-                built.with_context(|| format!("cannot read {}", binary.display()))? >= UNIX_EPOCH + self.time,
+                !self.is_newer_than(binary)?,
                 "{} is older than the last commit: build it again, or pass --trial",
                 binary.display()
             );

@@ -1,16 +1,34 @@
 //! The results of the full tier for each commit, which a release requires.
 //!
-//! `target/results/COMMIT` has the list of the tier's suites, and a file with the last result of each. The directories of
-//! shards that ran on several machines can be copied into one.
+//! `target/results/COMMIT` has the list of the tier's suites, and a directory for each with its last result for each tier and
+//! seed. The directories of shards that ran on several machines can be copied into one.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use tooling::tally::{Tally, counts};
 use tooling::tree;
 
 const LIST: &str = "suites.txt";
+
+/// These variables make tests check something other than their tier does.
+const NARROWING: [&str; 9] = [
+    "HOLDFAST_DISASTER_CLAIMS",
+    "HOLDFAST_LOAD_RPO",
+    "HOLDFAST_LOAD_SECONDS",
+    "HOLDFAST_MODEL_DEPTH",
+    "HOLDFAST_OUTAGE_SECONDS",
+    "HOLDFAST_SEEDS",
+    "HOLDFAST_SIZE_FILES",
+    "HOLDFAST_STORAGE_TESTS",
+    "HOLDFAST_UPDATE",
+];
+
+/// A variable that is set, and with which neither the times nor the results of this run count.
+pub fn narrowing_variable() -> Option<&'static str> {
+    NARROWING.into_iter().find(|name| std::env::var_os(name).is_some())
+}
 
 /// The results of one commit.
 pub struct Results(PathBuf);
@@ -28,32 +46,46 @@ impl Results {
             .with_context(|| format!("write to {}", self.0.display()))
     }
 
-    /// Records the result of a whole suite.
-    pub fn record(&self, suite: &str, tally: &Tally) -> anyhow::Result<()> {
-        fs::write(self.file(suite), serde_json::to_vec(tally)?).context("record the result")
+    /// Records the result of a whole suite, with the flags that repeat the run. A skip does not replace a failure.
+    pub fn record(&self, suite: &str, flags: &str, tally: &Tally) -> anyhow::Result<()> {
+        let directory = self.directory(suite);
+        let file = directory.join(format!("{}.json", flags.replace("--", "").replace(' ', "-")));
+        if !tally.skipped.is_empty() && read(&file).is_some_and(|(_, last)| last.failed() > 0) {
+            return Ok(());
+        }
+        fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+        fs::write(file, serde_json::to_vec(&(flags, tally))?).context("record the result")
     }
 
-    /// Checks that every suite has passed without a skip.
+    /// Checks that every suite has passed without a skip, and that each failed run has passed since.
     pub fn check(&self) -> anyhow::Result<()> {
         let suites = fs::read_to_string(self.0.join(LIST))
             .with_context(|| format!("{} has no results", self.0.display()))?;
         let mut open = String::new();
         for suite in suites.lines() {
-            match fs::read(self.file(suite)).ok().and_then(|json| serde_json::from_slice::<Tally>(&json).ok())
-            {
-                Some(tally) if tally.is_complete() => {}
-                Some(tally) => open += &format!("\n{suite}: {}", counts([&tally])),
-                None => open += &format!("\n{suite}: has not run"),
+            let files = fs::read_dir(self.directory(suite)).into_iter().flatten().flatten();
+            let runs: Vec<(String, Tally)> = files.filter_map(|file| read(&file.path())).collect();
+            if runs.is_empty() {
+                open += &format!("\n{suite}: has not run");
+            }
+            let has_passed = runs.iter().any(|(_, tally)| tally.is_complete());
+            for (flags, tally) in runs.iter().filter(|(_, tally)| !has_passed || tally.failed() > 0) {
+                open += &format!("\n{suite} {flags}: {}", counts([tally]));
             }
         }
         ensure!(open.is_empty(), "these suites remain:{open}");
         Ok(())
     }
 
-    fn file(&self, suite: &str) -> PathBuf {
+    fn directory(&self, suite: &str) -> PathBuf {
         // GitHub's artifacts cannot have colons in their file names.
-        self.0.join(format!("{}.json", suite.replace("::", ".")))
+        self.0.join(suite.replace("::", "."))
     }
+}
+
+/// The flags and the result of a run.
+fn read(file: &Path) -> Option<(String, Tally)> {
+    serde_json::from_slice(&fs::read(file).ok()?).ok()
 }
 
 #[cfg(test)]
@@ -70,11 +102,20 @@ mod tests {
         skipped.skip("test", "needs a checkout");
         failed.fail("test", "wrong");
         results.expect_suites(&["a::one", "b"])?;
-        results.record("a::one", &passed)?;
+        results.record("a::one", "--full --seed 1", &passed)?;
         assert!(results.check().is_err(), "a missing shard");
-        for (tally, is_accepted) in [(skipped, false), (passed, true), (failed, false)] {
-            results.record("b", &tally)?;
-            assert_eq!(results.check().is_ok(), is_accepted, "{tally:?}");
+        for (flags, tally, is_accepted) in [
+            ("--full --seed 2", &skipped, false),
+            ("--full --seed 1", &passed, true),
+            ("--long --seed 7", &failed, false),
+            ("--long --seed 1", &passed, false),
+            ("--full --seed 7", &passed, false),
+            ("--long --seed 7", &skipped, false),
+            ("--long --seed 7", &passed, true),
+            ("--full --seed 1", &failed, false),
+        ] {
+            results.record("b", flags, tally)?;
+            assert_eq!(results.check().is_ok(), is_accepted, "{flags}: {tally:?}");
         }
         Ok(())
     }

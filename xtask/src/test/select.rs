@@ -35,9 +35,9 @@ pub fn select<'a>(catalog: &'a [Entry], args: &Args) -> anyhow::Result<Vec<Selec
     }
     let mut matches = Vec::new();
     for name in &names {
-        // Pages name a unit test without its stage.
-        let found =
-            [name.clone(), format!("unit::{name}")].into_iter().map(|name| find(catalog, &name, args));
+        // Pages name a unit test without its stage, and a crate with hyphens.
+        let of_crate = format!("unit::{}", name.trim_start_matches("unit::").replace('-', "_"));
+        let found = [name.clone(), of_crate].into_iter().map(|name| find(catalog, &name, args));
         match found.into_iter().find(|found| !found.is_empty()) {
             Some(found) => matches.extend(found),
             None => bail!(
@@ -113,6 +113,7 @@ pub mod tests {
             ("postgres", Full),
             ("cluster::smoke", Smoke),
             ("cluster::drain", Full),
+            ("unit::two_way", Long),
         ];
         let entry =
             |(number, (name, tier))| Entry { suite: Suite::new(name, tier), kind: Kind::System, number };
@@ -133,6 +134,8 @@ pub mod tests {
             ("--only cluster", "cluster::smoke"),
             ("postgres nodes::growth", "nodes::growth postgres"),
             ("vfs::tests::a unit::vfs::tests::b", "unit::vfs tests::a tests::b"),
+            ("two-way", "unit::two_way"),
+            ("unit::two-way::tests::a", "unit::two_way tests::a"),
             ("nodes::heal::a-test nodes::heal", "nodes::heal"),
         ] {
             assert_eq!(selected(line).expect(line), expected, "{line}");
