@@ -41,6 +41,9 @@ pub const LINUX_5_10: OldKernel = OldKernel {
     unsupported: &["a_file_without_a_name_gets_one_or_goes", "a_list_keeps_the_group_of_a_shared_directory"],
 };
 
+/// This test of `semantics` takes over six minutes on an emulated processor. Three smaller ones also cover the kernel's cache of listings.
+const TOO_SLOW: &str = "a_half_read_listing_misses_nothing_and_repeats_nothing";
+
 /// The title of each test, and the suite and the tests that it runs in the guest.
 const PARTS: &[(&str, &str)] = &[
     ("pjdfstest", "pjdfstest::plain"),
@@ -65,7 +68,8 @@ pub fn run(run: &Run, tally: &mut Tally, kernel: &OldKernel) -> anyhow::Result<(
         tally.test(STAGE, title, || run_suite(run, &guest, suite));
     }
     tally.test(STAGE, "semantics", || {
-        let supported = semantics::names().filter(|name| !kernel.unsupported.contains(&name.as_str()));
+        let supported = semantics::names()
+            .filter(|name| name != TOO_SLOW && !kernel.unsupported.contains(&name.as_str()));
         run_suite(run, &guest, &format!("semantics {}", supported.collect::<Vec<_>>().join(" ")))
     });
     if run.long {

@@ -10,7 +10,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use anyhow::{Context, bail, ensure};
 use random::Random;
-use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Uid};
+use rustix::fs::{AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
 
 use super::{Behaviour, Place, open_to_all};
@@ -104,6 +104,7 @@ fn compare(
         let [mut left, mut right] = states();
         let mut is_known = false;
         if here != there || left != right || is_compared {
+            follow_needless_punch(&call, folders)?;
             let bits = put_right(folders, "")?;
             known += bits;
             is_known = bits > 0 && matches!(call, Call::Stat { .. })
@@ -162,6 +163,20 @@ fn put_right(folders: [BorrowedFd<'_>; 2], below: &str) -> anyhow::Result<u64> {
         }
     }
     Ok(bits)
+}
+
+/// Older versions of ext4 keep the set-ID bits if a punched hole lies beyond the end of the file. This clears them as the mount did.
+fn follow_needless_punch(call: &Call, folders: [BorrowedFd<'_>; 2]) -> anyhow::Result<()> {
+    let Call::Open { path, then: Then::Allocate { mode, at, .. }, .. } = call else { return Ok(()) };
+    if let [Ok(here), Ok(there)] = folders.map(|folder| told(folder, path, AtFlags::empty()))
+        && mode.contains(FallocateFlags::PUNCH_HOLE)
+        && *at >= there.4
+        && here.0 != there.0
+        && here.0 == there.0 & (here.0 | !0o6000)
+    {
+        rustix::fs::chmodat(folders[1], path, Mode::from_raw_mode(here.0 & 0o7777), AtFlags::empty())?;
+    }
+    Ok(())
 }
 
 /// Whether a chown that sets nothing was refused in the other folder alone, since it would have taken such a bit.
