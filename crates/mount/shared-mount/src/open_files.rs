@@ -25,6 +25,10 @@ const MAGIC: [u8; 8] = *b"HFOPENS\x01";
 /// The bit of the expiry for [`Expiry::is_gated`]. An engine of release 0.2 reads a late time, and waits for its longest lifetime.
 const GATED: u64 = 1 << 63;
 
+/// The facts from here on are sizes, up to the lowest handle.
+const SIZE_0: u64 = 4;
+const HANDLE_MIN: u64 = 1 << 60;
+
 /// What a record says of a node ID.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fact {
@@ -32,6 +36,8 @@ pub(crate) enum Fact {
     Open(Handle),
     /// The kernel may have pages of it, under this lease.
     Pages(Lease),
+    /// The kernel is certain to know this size of it.
+    Size(u64),
 }
 
 /// A request that was refused with `ESTALE`.
@@ -111,6 +117,7 @@ impl Fact {
             Fact::Pages(Lease::None | Lease::Name) => 1,
             Fact::Pages(Lease::Read) => 2,
             Fact::Pages(Lease::Write) => 3,
+            Fact::Size(size) => size.saturating_add(SIZE_0).min(HANDLE_MIN - 1),
         }
     }
 
@@ -119,6 +126,7 @@ impl Fact {
             1 => Fact::Pages(Lease::None),
             2 => Fact::Pages(Lease::Read),
             3 => Fact::Pages(Lease::Write),
+            SIZE_0..HANDLE_MIN => Fact::Size(word - SIZE_0),
             word => Fact::Open(Handle(word)),
         }
     }
@@ -194,6 +202,13 @@ impl OpenFiles {
         self.add_record(id.0.0, fact.word())
     }
 
+    /// Replaces a record.
+    pub(crate) fn replace(&self, slot: Slot, id: NodeId, fact: Fact) {
+        if let Err(error) = self.write(slot, u128::from(id.0.0) | u128::from(fact.word()) << u64::BITS) {
+            tracing::error!(%error, "cannot update the record of an open file");
+        }
+    }
+
     /// Adds a record of a refusal. It has no node ID, so an engine of release 0.2 treats the record as free.
     pub(crate) fn add_refusal(&mut self, refusal: Refusal) -> Result<Slot, Errno> {
         self.add_record(0, u64::from(refusal.pid) | u64::from(refusal.unique) << u32::BITS)
@@ -257,6 +272,10 @@ mod tests {
         assert_eq!(next.take_found(), kept);
         assert_eq!(next.take_refusals(), [(refused, refusal)]);
         assert_eq!(next.add(id, handle), Ok(closed), "a free record is used again");
+
+        next.replace(closed, id, Fact::Size(5));
+        assert_eq!(Fact::Size(5).word(), 9);
+        assert_eq!(open(&memory, 120).expect("the table").take_found()[0], (closed, id, Fact::Size(5)));
 
         memory.rewind().and_then(|()| memory.write_all(b"HFOPENS\x02")).expect("another version");
         assert!(open(&memory, 120).is_err());

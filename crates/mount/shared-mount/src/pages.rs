@@ -61,6 +61,8 @@ struct File {
     version: Option<u64>,
     /// The file size that the kernel is certain to know.
     size: u64,
+    /// That size in the table. Without it, the next engine would announce any size as growth, which hides a truncation.
+    recorded_size: Option<(u64, Slot)>,
     /// Fills that wait for a lease.
     acquiring: u32,
     /// While the file's pages are being dropped: the page reads that are held back, each with a channel that allows it
@@ -80,6 +82,10 @@ impl File {
         self.handles.iter().any(|(handle, _)| handle.reads() && handle.writes())
     }
 
+    fn is_read(&self) -> bool {
+        self.handles.iter().any(|(handle, _)| handle.reads())
+    }
+
     fn lease(&self) -> Option<Lease> {
         self.leased.map(|(lease, _)| lease)
     }
@@ -97,6 +103,21 @@ impl State {
         Ok(())
     }
 
+    /// Brings the table up to date with a file's size, if anybody reads the file.
+    fn record_size(&mut self, id: NodeId) {
+        let Some(file) = self.files.get_mut(&id) else { return };
+        let slot = match file.recorded_size {
+            Some((size, _)) if size == file.size => return,
+            Some((_, slot)) => {
+                self.table.replace(slot, id, Fact::Size(file.size));
+                Some(slot)
+            }
+            None if file.size > 0 && file.is_read() => self.table.add(id, Fact::Size(file.size)).ok(),
+            None => None,
+        };
+        file.recorded_size = slot.map(|slot| (file.size, slot));
+    }
+
     /// Adds a handle. Returns whether it is the file's only one.
     fn open(&mut self, id: NodeId, handle: Handle, size: u64) -> Result<bool, Errno> {
         let slot = self.table.add(id, Fact::Open(handle))?;
@@ -105,10 +126,12 @@ impl State {
             .entry(id)
             .or_insert_with(|| File { has_old_pages: self.is_resumed, ..File::default() });
         file.handles.push((handle, slot));
-        if file.handles.len() == 1 {
+        let is_first = file.handles.len() == 1;
+        if is_first {
             file.size = size;
         }
-        Ok(file.handles.len() == 1)
+        self.record_size(id);
+        Ok(is_first)
     }
 }
 
@@ -121,6 +144,7 @@ impl Pages {
             let file = files.entry(id).or_insert_with(|| File { has_old_pages: true, ..File::default() });
             match fact {
                 Fact::Open(handle) => file.handles.push((handle, slot)),
+                Fact::Size(size) => (file.size, file.recorded_size) = (size, Some((size, slot))),
                 // There are two records for a moment when a lease changes.
                 Fact::Pages(lease) if file.lease() >= Some(lease) => table.remove(slot),
                 Fact::Pages(lease) => {
@@ -148,6 +172,9 @@ impl Pages {
         let Some(file) = state.files.get_mut(&id) else { return };
         let Some(at) = file.handles.iter().position(|(other, _)| *other == handle) else { return };
         let (_, slot) = file.handles.swap_remove(at);
+        if let Some((_, size)) = file.recorded_size.take_if(|_| file.handles.is_empty()) {
+            state.table.remove(size);
+        }
         state.table.remove(slot);
         if !file.handles.is_empty() {
             return;
@@ -188,7 +215,15 @@ impl Pages {
 
     /// Notes a size that the kernel takes for certain.
     pub(crate) fn note_size(&self, id: NodeId, size: u64) {
-        self.with_file(id, |file| file.size = size);
+        self.resize(id, |file| file.size = size);
+    }
+
+    /// As [`Pages::with_file`], for an action that may change the size.
+    fn resize<T>(&self, id: NodeId, action: impl FnOnce(&mut File) -> T) -> Option<T> {
+        let mut state = self.state();
+        let result = state.files.get_mut(&id).map(action);
+        state.record_size(id);
+        result
     }
 
     fn with_file<T>(&self, id: NodeId, action: impl FnOnce(&mut File) -> T) -> Option<T> {
@@ -351,14 +386,13 @@ impl SharedMount {
     /// invalidation has overtaken, and a read would then end at the old size.
     pub(crate) async fn announce_growth(&self, id: NodeId, attr: &Attr) {
         let Some(pages) = &self.pages else { return };
-        let is_read = |file: &File| file.handles.iter().any(|(handle, _)| handle.reads());
         let grown_from = |file: &mut File| {
-            if attr.size <= file.size || !is_read(file) {
+            if attr.size <= file.size || !file.is_read() {
                 file.size = attr.size;
             }
             Some(file.size).filter(|old| *old < attr.size)
         };
-        let Some(old) = pages.with_file(id, grown_from).flatten() else { return };
+        let Some(old) = pages.resize(id, grown_from).flatten() else { return };
         // A write of this mount may not have dropped its pages yet, and they have zeros behind the old end.
         let (before, growth) = (Notice::Pages(id.0, old..attr.size), Notice::Size(id.0, attr.size));
         // The kernel's size may be larger instead, from before a truncation. A short fill would lower it, but one that these
@@ -372,14 +406,14 @@ impl SharedMount {
             (self.notify)(vec![before, growth, after]).await;
         }
         // Noted only now, so that no other reply relies on a notice that is still under way.
-        pages.with_file(id, |file| file.size = if file.size == old { attr.size } else { file.size });
+        pages.resize(id, |file| file.size = if file.size == old { attr.size } else { file.size });
     }
 
     /// Drops the pages that were filled while a direct write was under way. The kernel now takes the file to reach to `end`.
     pub(crate) async fn drop_written_pages(&self, id: NodeId, range: Range<u64>, end: u64) {
         let Some(pages) = &self.pages else { return };
         // A mapping may have stored bytes past the old end of the file, which must now read as zeros.
-        let old_end = pages.with_file(id, |file| {
+        let old_end = pages.resize(id, |file| {
             let old_end = file.size;
             file.size = old_end.max(end);
             old_end

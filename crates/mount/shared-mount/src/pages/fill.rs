@@ -52,7 +52,7 @@ impl Pages {
         if !self.ends_early(id, &range, filled) {
             return false;
         }
-        self.with_file(id, |file| file.size = file.size.min(range.start + filled as u64));
+        self.resize(id, |file| file.size = file.size.min(range.start + filled as u64));
         range.end - range.start > process::page_size()
     }
 

@@ -176,7 +176,33 @@ async fn the_reply_that_reports_a_truncation_comes_without_a_notice_of_growth() 
     assert!(!opens_direct().await);
 }
 
-/// After a failover, the engine announces any size as growth, although the kernel may have a larger one.
+#[tokio::test(start_paused = true)]
+async fn a_truncation_is_not_taken_for_growth_after_a_failover() {
+    let (world, table) = (World::new(), tempfile::tempfile().expect("a file"));
+    let (writer, announced) = (world.mount().await, Arc::new(Mutex::new(Vec::new())));
+    let connect = || {
+        let sizes = Arc::clone(&announced);
+        *world.page_cache.lock() = Some(Arc::new(move |notices| {
+            sizes.lock().extend(notices.into_iter().filter(|notice| matches!(notice, Notice::Size(..))));
+            Box::pin(std::future::ready(Vec::new()))
+        }));
+        *world.open_files.lock() = Some(table.try_clone().expect("a descriptor"));
+    };
+    connect();
+    let (mut reader, (ino, _)) = (world.mount().await, writer.create("file").await);
+    let flags = OpenFlags { read: true, ..OpenFlags::default() };
+    reader.run(Op::Open { ino, flags }).await.expect("open");
+    for size in [7_000, 3_000, 5_000] {
+        let set = SetAttr { size: Some(size), ..SetAttr::default() };
+        writer.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false }).await.expect("a new size");
+        connect();
+        reader = world.taken_over(reader).await;
+        assert_eq!(size_in(&reader, Op::GetAttr { ino }).await, size);
+    }
+    assert_eq!(*announced.lock(), [Notice::Size(ino, 7_000), Notice::Size(ino, 5_000)]);
+}
+
+/// After an upgrade from release 0.3, the engine announces any size as growth, although the kernel may have a larger one.
 #[tokio::test(start_paused = true)]
 async fn a_notice_of_growth_leaves_no_page_at_or_behind_the_end() {
     let world = World::new().with_leases();
