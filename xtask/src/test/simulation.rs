@@ -19,8 +19,18 @@ const BUGS: &str = "sim-bugs::quick";
 const PLACEMENT_BUGS: &str = "sim-bugs::placement";
 
 /// The clusters of the full tier take longer than a shard, so each of these suites simulates a part.
-const CLUSTERS: [&str; 5] =
-    [PLACEMENT, "sim::placement-2", "sim::placement-3", "sim::placement-4", "sim::placement-5"];
+const CLUSTERS: [&str; 10] = [
+    PLACEMENT,
+    "sim::placement-2",
+    "sim::placement-3",
+    "sim::placement-4",
+    "sim::placement-5",
+    "sim::placement-6",
+    "sim::placement-7",
+    "sim::placement-8",
+    "sim::placement-9",
+    "sim::placement-10",
+];
 
 /// The suites.
 pub fn suites() -> impl Iterator<Item = Suite> {
@@ -52,7 +62,7 @@ pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut St
         PLACEMENT_BUGS => vec![sim::Args { component: Some("placement".into()), ..bugs }],
         name => {
             let part = CLUSTERS.iter().position(|part| *part == name).context("no such simulation")?;
-            let count = by_tier(12, 400, 4_000);
+            let count = by_tier(12, 200, 2_000);
             vec![sim::Args::clusters(count, seed.wrapping_add(part as u64 * count))]
         }
     };
