@@ -103,8 +103,8 @@ impl Disk {
 pub(super) enum Caller {
     /// A mount, which may not delete.
     Mount,
-    /// The leader of a term, until its process has stopped.
-    Leader { term: u64, has_stopped: Arc<AtomicBool> },
+    /// The leader of a term, until its process has stopped. It was elected after so many restores.
+    Leader { term: u64, restores: u64, has_stopped: Arc<AtomicBool> },
 }
 
 /// One caller's connection to a disk.
@@ -136,7 +136,10 @@ impl Link {
 
     fn fate(&self, state: &mut State) -> Fate {
         let is_deposed = match &self.caller {
-            Caller::Leader { has_stopped, .. } if has_stopped.load(Ordering::Relaxed) => {
+            // All metadata replicas are stopped before a restore.
+            Caller::Leader { restores, has_stopped, .. }
+                if *restores != state.restores || has_stopped.load(Ordering::Relaxed) =>
+            {
                 return Fate::CallLost;
             }
             Caller::Leader { term, .. } => *term != state.term,

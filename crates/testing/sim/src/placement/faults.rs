@@ -150,8 +150,8 @@ pub(super) async fn restore(world: Arc<World>) {
         sessions.extend(state.volumes.iter().map(|(volume, _)| (*volume, by_clock)));
         sessions.sort_unstable();
         sessions.dedup();
-        let now = state.now();
-        state.model.restore(files, carriers, now);
+        // Files that were deleted or repacked since come back with whatever is left of their data.
+        (state.model.files, state.model.carriers) = (files, carriers);
         (state.rows, state.is_harmed) = (rows, true);
         state.changes.forget();
         state.restores += 1;

@@ -15,7 +15,7 @@ use super::meta::LeaderService;
 use super::world::World;
 
 /// The milliseconds between two heartbeats of a node.
-pub(super) const BEAT: std::ops::Range<u64> = 200..300;
+const BEAT: std::ops::Range<u64> = 200..300;
 
 /// A node has left after this long without a heartbeat.
 const SILENT: Duration = Duration::from_millis(700);
@@ -79,7 +79,7 @@ async fn lead(world: Arc<World>, term: u64) {
         state.restores
     });
     let has_stopped = Arc::new(AtomicBool::new(false));
-    let caller = Caller::Leader { term, has_stopped: Arc::clone(&has_stopped) };
+    let caller = Caller::Leader { term, restores, has_stopped: Arc::clone(&has_stopped) };
     let mut agents: Vec<Agent> = Vec::new();
     while leads() {
         let mut nodes: Vec<usize> = (0..world.state().nodes.len()).collect();

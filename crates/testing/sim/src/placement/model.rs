@@ -12,9 +12,6 @@ use super::contents::Contents;
 /// The cluster cannot be blamed for a decision that it takes this soon after a fault, which it may not have noticed yet.
 pub(super) const UNNOTICED: Duration = Duration::from_secs(2);
 
-/// The simulated leader from before a restore runs until its next heartbeat.
-const OLD_LEADER_STOPS: Duration = Duration::from_millis(super::leader::BEAT.end);
-
 /// The extent and the number of a file. Deduplicated files share their extent.
 type FileKey = (ExtentId, u64);
 
@@ -61,8 +58,6 @@ struct Copies {
     at: BTreeSet<(usize, FragmentId)>,
     /// When a fault last destroyed one.
     harmed: Option<Duration>,
-    /// When a restore last brought back their file, which had been deleted.
-    returned: Option<Duration>,
     /// What the cluster did wrong, if it is to blame that there is none.
     blame: Option<String>,
 }
@@ -121,20 +116,6 @@ impl Model {
         }
     }
 
-    /// Returns to the files of a backup. Those that were deleted or repacked since come back with whatever is left of their data.
-    pub(super) fn restore(
-        &mut self,
-        files: BTreeMap<FileKey, File>,
-        carriers: BTreeMap<ExtentId, ExtentId>,
-        now: Duration,
-    ) {
-        let used = self.extents();
-        (self.files, self.carriers) = (files, carriers);
-        for id in self.extents().difference(&used) {
-            self.copies.entry(*id).or_default().returned = Some(now);
-        }
-    }
-
     /// Fails if that was the last copy of a file or one shard too many, and no fault explains it.
     pub(super) fn removed(
         &mut self,
@@ -154,10 +135,6 @@ impl Model {
         copies.blame = match cause {
             Cause::Fault => None,
             Cause::Deleted { sent } if copies.harmed.is_some_and(|harmed| harmed + UNNOTICED > sent) => None,
-            // The old leader was right to free the deleted file.
-            Cause::Deleted { sent } if copies.returned.is_some_and(|at| sent <= at + OLD_LEADER_STOPS) => {
-                None
-            }
             Cause::Deleted { .. } => Some(format!("the cluster deleted the last copy {id} from disk {disk}")),
             Cause::Released => {
                 Some(format!("the cluster released disk {disk}, which had the last copy {id}"))
