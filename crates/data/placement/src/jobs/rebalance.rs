@@ -98,9 +98,13 @@ fn disks_in_use(view: &View) -> usize {
     view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk)).count()
 }
 
-fn explain(obstacle: Obstacle) -> String {
+fn explain(view: &View, obstacle: Obstacle) -> String {
     match obstacle {
         Obstacle::Away(disk) => format!("disk {disk} is unavailable; bring it back or replace it"),
+        Obstacle::Drained(node) => format!(
+            "node {0} is drained; if it is to stay, return it to use with `holdfast node undrain {0}`",
+            view.nodes[node].name
+        ),
         Obstacle::Unsteady => {
             "some data lacks copies or is on a drained node; `holdfast status` says what to do".into()
         }
@@ -233,7 +237,7 @@ impl Jobs {
         let obstacle = if has_moves || is_busy { None } else { balance::obstacle(view, &held) };
         let waits_for = match obstacle {
             None if is_busy && !has_moves => Some("rebuilds and drains go first".to_owned()),
-            obstacle => obstacle.map(explain),
+            obstacle => obstacle.map(|obstacle| explain(view, obstacle)),
         };
         let is_done = !has_moves && waits_for.is_none();
         let uneven = if is_done { 0 } else { balance::excess(view) };
@@ -245,7 +249,7 @@ impl Jobs {
         let stalled = &mut self.rebalance.stalled;
         stalled.take_if(|(id, _)| *id != job.id() || moved > 0 || !is_stuck && transfers.is_empty());
         let end = if is_stuck && now >= stalled.get_or_insert((job.id(), now)).1 + PATIENCE {
-            (JobState::Failed, obstacle.map(explain))
+            (JobState::Failed, obstacle.map(|obstacle| explain(view, obstacle)))
         } else if is_done {
             let rest = balance::large_spread(view).map(|points| {
                 let allowed = if held.is_empty() { "" } else { " that the placement of the volumes allows" };

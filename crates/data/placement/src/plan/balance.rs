@@ -24,6 +24,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::GROUPS_MAX;
+use status::admin::NodeState;
 use types::{DeviceClass, GroupId, Redundancy};
 
 use super::targets::{Purpose, Targets, best_substitute, open_groups, room_in_exchange};
@@ -69,6 +70,8 @@ pub(crate) struct SlotMove<'a> {
 pub(crate) enum Obstacle {
     /// This disk does not work, so its usage is unknown.
     Away(store::DiskId),
+    /// The node with this index has data and works, but is drained.
+    Drained(usize),
     /// Some data lacks copies, or is on a disk or node that is being drained.
     Unsteady,
     /// The groups that should get data have no room.
@@ -119,7 +122,13 @@ pub(crate) fn obstacle(view: &View, held: &BTreeSet<GroupId>) -> Option<Obstacle
         return Some(Obstacle::Away(disk.id));
     }
     large_spread(view)?;
-    if view.groups.iter().any(|group| group.bytes > 0 && !group.place.is_pinned && !is_steady(view, group)) {
+    let with_data = || view.groups.iter().filter(|group| group.bytes > 0 && !group.place.is_pinned);
+    let mut disks = with_data().flat_map(|group| group.disks()).map(|disk| &view.disks[disk]);
+    let drained = disks.find(|disk| disk.works && view.node_state(disk) == NodeState::Drained);
+    if let Some(node) = drained.and_then(|disk| disk.node) {
+        return Some(Obstacle::Drained(node));
+    }
+    if with_data().any(|group| !is_steady(view, group)) {
         return Some(Obstacle::Unsteady);
     }
     if !transfers_above(view, START, held).is_empty() {

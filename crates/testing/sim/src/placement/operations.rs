@@ -10,6 +10,7 @@ use status::admin::{
 };
 use uuid::Uuid;
 
+use super::disk::Disk;
 use super::faults::{bring_up, take_down};
 use super::leader::admin;
 use super::model::{Cause, UNNOTICED};
@@ -194,6 +195,32 @@ pub(super) async fn set_intent(world: &World, node: usize, intent: NodeIntent) -
     match admin(world, AdminRequest::UpdateNodes { nodes }).await {
         AdminAnswer::Nodes { nodes } => nodes.into_iter().find(|node| node.name == name),
         other => panic!("unexpected answer {other:?}"),
+    }
+}
+
+/// Undrains the nodes and disks that are to stay. A restore brings back the drains from the time of its backup.
+pub(super) async fn undrain_after_restore(world: &World) {
+    let report = world.driver().await.report();
+    for NodeReport { name, .. } in
+        report.nodes.iter().filter(|node| matches!(node.state, NodeState::Draining | NodeState::Drained))
+    {
+        let stays = world.state().nodes.iter().position(|node| node.name == *name && !node.is_leaving);
+        let Some(node) = stays else { continue };
+        // No drain may begin until the request is answered.
+        world.state().nodes[node].is_leaving = true;
+        world.state().event("nodes undrained after a restore", node);
+        set_intent(world, node, NodeIntent::Stay).await;
+        world.state().nodes[node].is_leaving = false;
+    }
+    for id in report.draining_disks.iter().chain(&report.drained_disks) {
+        let disk = Disk::number(*id.as_bytes());
+        if world.with(|state| state.disks[disk].is_leaving || state.disks[disk].is_destroyed) {
+            continue;
+        }
+        world.state().disks[disk].is_leaving = true;
+        world.state().event("disks undrained after a restore", disk);
+        admin(world, AdminRequest::UndrainDisk { disk: *id }).await;
+        world.state().disks[disk].is_leaving = false;
     }
 }
 

@@ -201,7 +201,8 @@ async fn wait_for_overlap(world: &World) {
 }
 
 /// Waits until the cluster is whole. The administrator only adds capacity, resumes paused jobs, and gives up destroyed
-/// disks that had the last complete copy of a group. See also [`changes::look_after`].
+/// disks that had the last complete copy of a group. See also [`changes::look_after`] and
+/// [`operations::undrain_after_restore`].
 pub(super) async fn recover(
     world: &Arc<World>,
     events: &[JoinHandle<()>],
@@ -223,6 +224,9 @@ pub(super) async fn recover(
             giving_up
                 .entry(disk)
                 .or_insert_with(|| tokio::spawn(operations::give_up(Arc::clone(world), disk)));
+        }
+        if world.state().restores > 0 {
+            operations::undrain_after_restore(world).await;
         }
         if world.state().controls.are_used {
             changes::look_after(world, events.iter().all(JoinHandle::is_finished)).await;

@@ -1,7 +1,7 @@
 //! Jobs on full disks, and jobs that cannot do their work.
 
 use namespace::{ExtentRow, PlacementChange};
-use status::admin::{AdminAnswer, AdminRequest, JobKind, JobReport, JobState};
+use status::admin::{AdminAnswer, AdminRequest, JobKind, JobReport, JobState, NodeIntent, NodeState};
 use store::FragmentStore;
 use types::{Redundancy, VolumeOptions};
 
@@ -116,6 +116,26 @@ async fn a_rebalance_waits_for_a_disk_and_tells_what_it_cannot_even_out() {
     nodes.run(5 * SECOND).await;
     let job = nodes.latest(JobKind::Rebalance);
     assert!(says(&job, JobState::Done, "still differs by 27 percentage points"), "{job:?}");
+}
+
+#[tokio::test]
+async fn a_rebalance_names_the_drained_node_that_it_waits_for() {
+    let (mut nodes, mount, _) = Nodes::with_files(2, &[], 0).await;
+    nodes.add(10, DISK).await;
+    nodes.add(20, DISK).await;
+    for n in 0..40 {
+        mount.file(&format!("f{n}"), &mount.seal().await).await;
+    }
+    nodes.add(30, DISK).await;
+    nodes.drain(2).await;
+    nodes.run(3 * SECOND).await;
+    assert_eq!(nodes.drain(2).await, NodeState::Drained);
+    let job = nodes.job(AdminRequest::Rebalance, 10 * SECOND).await;
+    assert!(says(&job, JobState::Running, "`holdfast node undrain node2`"), "{job:?}");
+    nodes.update(2, Some(NodeIntent::Stay), None).await;
+    nodes.run(MINUTE).await;
+    let job = nodes.latest(JobKind::Rebalance);
+    assert!(job.state == JobState::Done && job.done_bytes > 0, "{job:?}");
 }
 
 #[tokio::test]
