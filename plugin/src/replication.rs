@@ -15,7 +15,7 @@ use status::text::listed;
 use crate::args::{Named, ReplicationArgs, ReplicationWhat as What, SiteRoleArg};
 use crate::confirm::Question;
 use crate::job::Watch;
-use crate::output::{print, print_line};
+use crate::output::{note, print, print_line};
 use crate::server::{Server, UNEXPECTED, print_json};
 use crate::site::ask;
 use crate::table::Table;
@@ -140,8 +140,14 @@ impl Target<'_> {
             let effect = format!("Changes that have not arrived from site {site} will be missing.");
             Question::new(format!("Force this site to be the primary of {name}? {effect}")).ask(yes)?;
         }
-        let after =
-            self.find(self.change(Change::Promote { force_epoch: force.then_some(before.epoch) }).await?)?;
+        let promote = async |force_epoch| self.find(self.change(Change::Promote { force_epoch }).await?);
+        let mut after = promote(force.then_some(before.epoch)).await?;
+        // Each request works for some seconds, and there may be no replicator to continue.
+        while after.state == ReplicationState::Promoting {
+            note("still rolling back an incomplete transfer, or counting the files under quotas");
+            tokio::time::sleep(POLL).await;
+            after = promote(None).await?;
+        }
         let promoted = self.wait(|report| report.role == ReplicationRole::Primary).await?;
         let point = after.last_sync.filter(|_| before.role == ReplicationRole::Secondary);
         let point = point.map(|at| format!(", with the data of {}", time(at))).unwrap_or_default();

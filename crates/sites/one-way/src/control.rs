@@ -61,14 +61,20 @@ pub async fn demote(service: &dyn MetaService, name: &str) -> Result<(), Error> 
 
 /// Makes this site the primary, with the content of its last complete snapshot. Unless the peer was demoted, this takes the current
 /// epoch as `force_epoch`.
+///
+/// A long promotion returns with the role `Promoting`. The replicator continues it, and so does another call.
 #[border::boxed]
 pub async fn promote(
     service: &dyn MetaService,
     name: &str,
     force_epoch: Option<u64>,
 ) -> Result<Replication, Error> {
-    change(service, &SystemClock::new(), name, Action::Promote(force_epoch)).await?;
-    state(service, name).await
+    let changed = change(service, &SystemClock::new(), name, Action::Promote(force_epoch)).await;
+    let state = state(service, name).await?;
+    match changed {
+        Err(error) if error.kind != ErrorKind::Unavailable || state.role != Role::Promoting => Err(error),
+        _ => Ok(state),
+    }
 }
 
 /// Makes this site a secondary whose volumes the peer may replace. Returns the name of the snapshot that keeps their content.
