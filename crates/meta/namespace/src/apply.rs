@@ -39,8 +39,11 @@ pub fn apply(rows: &dyn Rows, entry: &Entry) -> Result<(Batch, Vec<Reply>), Rows
         }
         packing::account::settle(over)
     };
-    // The counts of repacking follow a whole run of commands. A command that reads them begins a new run.
-    let mut runs = entry.commands.chunk_by(|_, next| !packing::needs_counts(&next.command));
+    // The counts of repacking follow a whole run of commands. A command of repacking is a run of its own: it reads them, and a
+    // new carrier must have counted its members before a later command frees them.
+    let mut runs = entry
+        .commands
+        .chunk_by(|one, next| !packing::runs_alone(&one.command) && !packing::runs_alone(&next.command));
     run_all(&mut over, runs.next().unwrap_or_default())?;
     for commands in runs {
         let mut later = Overlay::new(&over);

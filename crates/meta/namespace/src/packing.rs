@@ -143,8 +143,8 @@ pub(crate) fn apply(over: &mut Overlay<'_>, volume: VolumeId, change: &PackingCh
     Ok(Reply::Done)
 }
 
-/// Whether a command must see the counts of all commands before it.
-pub(crate) fn needs_counts(command: &Command) -> bool {
+/// Whether the counts must be brought up to date before and after a command.
+pub(crate) fn runs_alone(command: &Command) -> bool {
     matches!(command, Command::Placement(PlacementChange::Packing { .. }))
 }
 

@@ -15,6 +15,7 @@ mod model;
 mod namespace;
 mod overwrite;
 mod owners;
+mod packing;
 mod partitions;
 mod placement;
 pub(crate) mod projects;
