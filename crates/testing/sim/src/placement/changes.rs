@@ -120,6 +120,15 @@ pub(super) async fn look_after(world: &Arc<World>, are_events_over: bool) {
             set_class(world, at, class).await;
         }
     }
+    // It forgets newer zones too, and in stretch mode a node without a zone gets no data.
+    if world.with(|state| state.restores > 0 && state.controls.has_sites) {
+        for known in driver.report().nodes.into_iter().filter(|node| node.zone.is_empty()) {
+            let node = world.with(|state| state.nodes.iter().position(|node| node.name == known.name));
+            if let Some(node) = node {
+                setup::announce(world, node).await;
+            }
+        }
+    }
 }
 
 impl State {
