@@ -14,7 +14,8 @@ use namespace::{
 };
 use parking_lot::Mutex;
 use store::{DiskId, FragmentStore, StoreFuture};
-use types::{Dseq, Ino, VolumeId};
+use tokio::sync::Notify;
+use types::{Dseq, Ino, VolumeId, VolumeOptions};
 
 use super::contents::Contents;
 use super::disk::{Caller, Disk, Link};
@@ -34,6 +35,8 @@ struct Map {
     /// The name of the mount's node, if that has disks.
     node: Option<Arc<str>>,
     known: Mutex<Known>,
+    /// Wakes the waiting writers in a fixed order before new options do. Those come through a watch channel, whose order is random.
+    new_options: Notify,
 }
 
 #[derive(Default)]
@@ -72,10 +75,16 @@ impl Placement for Map {
     }
 
     fn changed(&self, _: &Arc<Vec<Group>>) -> StoreFuture<bool> {
-        let retry = self.world.clock.sleep(Duration::from_millis(300));
+        let (map, mut retry) = (self.shared(), self.world.clock.sleep(Duration::from_millis(300)));
         Box::pin(async move {
-            retry.await;
-            true
+            loop {
+                tokio::select! {
+                    biased;
+                    // Both waits are cancel safe: the sleep keeps its deadline, and the notification only schedules the task.
+                    () = &mut retry => return true,
+                    () = map.new_options.notified() => {}
+                }
+            }
         })
     }
 
@@ -138,6 +147,7 @@ impl Mount {
             world: Arc::clone(world),
             node: node.map(|node| world.state().nodes[node].name.as_str().into()),
             known: Mutex::default(),
+            new_options: Notify::new(),
         });
         let (reply, options) = world.with(|state| {
             state.unmount(volume);
@@ -154,7 +164,7 @@ impl Mount {
         }
         let mount =
             Arc::new(Mount { world: Arc::clone(world), map, extents, session, sequence: Mutex::new(0) });
-        tokio::spawn(Arc::clone(&mount).follow());
+        tokio::spawn(Arc::clone(&mount).follow(options));
         mount
     }
 
@@ -167,7 +177,7 @@ impl Mount {
     }
 
     /// Follows the groups and the redundancy, and reports the settled mark.
-    async fn follow(self: Arc<Mount>) {
+    async fn follow(self: Arc<Mount>, mut options: VolumeOptions) {
         let SessionInfo { volume, session, .. } = self.session;
         let mut reported = 0;
         loop {
@@ -175,7 +185,11 @@ impl Mount {
             if self.is_over() {
                 return;
             }
-            self.extents.follow(&self.world.with(|state| state.options(volume)));
+            let before = std::mem::replace(&mut options, self.world.with(|state| state.options(volume)));
+            if before != options {
+                self.map.new_options.notify_waiters();
+            }
+            self.extents.follow(&options);
             let settled = self.extents.settled();
             if std::mem::replace(&mut reported, settled) != settled {
                 self.world.state().run(Command::Settle { volume, session, settled });
