@@ -28,8 +28,8 @@ const EXCLUSIVE_FAILURES: &str = include_str!("xfstests/exclusive-failures.txt")
 const SHARED_FAILURES: &str = include_str!("xfstests/shared-failures.txt");
 const EXCLUDED: &str = include_str!("xfstests/excluded.txt");
 
-/// Fewer would mean that xfstests skipped whole groups.
-const PASSED_MIN: usize = 170;
+/// For each part, and 170 in all. Fewer would mean that xfstests skipped whole groups.
+const PASSED_MIN: [usize; PARTS] = [25, 31, 25, 27, 33, 29];
 
 /// The tests are dealt out to this many suites, so that each fits into a shard.
 pub const PARTS: usize = 6;
@@ -90,8 +90,7 @@ pub fn run(run: &Run, tally: &mut Tally, is_shared: bool, part: usize) -> anyhow
     if is_whole {
         let failing = tests.iter().filter(|test| expected.reason(test).is_some()).count();
         println!("xfstests: {passed} passed, {failing} are expected to fail, {not_run} do not apply");
-        // The tests that apply to FUSE are spread unevenly over the parts.
-        let fewest = PASSED_MIN / PARTS * 2 / 3;
+        let fewest = PASSED_MIN[part];
         ensure!(passed >= fewest, "only {passed} tests passed; at least {fewest} must");
     }
     sandbox.check_volumes()
