@@ -95,6 +95,9 @@ impl Jobs {
     /// Why a disk without slots is still needed. Its old copies are deleted once the new ones are verified.
     async fn leftovers(&self, view: &View, disk: &DiskView) -> Result<Option<String>, SweepError> {
         let Some(store) = disk.store.as_ref().filter(|_| disk.works) else {
+            if self.driver.is_data_sought() {
+                return Ok(Some("the disk is unavailable, and the job `restore` may need its data".into()));
+            }
             let mut shared = view.groups.iter().filter(|group| !group.place.is_pinned);
             let is_rebuilding =
                 shared.any(|group| group.receivers().next().is_some() && !view.is_whole(group));

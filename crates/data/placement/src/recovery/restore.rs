@@ -11,12 +11,13 @@ use namespace::ExtentRow;
 use status::admin::JobState;
 use status::text::count;
 use store::DiskId;
-use types::ByteSize;
+use types::{ByteSize, Feature};
 
 use super::rehome::fragments_at_home;
 use super::salvage::Salvage;
 use super::search::{Restoring, Search, Searched};
 use super::{Recovery, each_extent_in};
+use crate::check::is_search_unfinished;
 use crate::cleanup::SweepError;
 use crate::driver::{BY_CLUSTER, Driver, DriverError, Progress};
 use crate::presence::Successors;
@@ -47,6 +48,12 @@ impl Driver {
     /// Whether the job `restore` is running or paused.
     pub(crate) fn is_restoring(&self) -> bool {
         self.records().active_jobs().any(|job| job.goal == Goal::Restore)
+    }
+
+    /// Whether any disk may have the last copy of some data, whatever the slots say. A restore brings back extents that were
+    /// deleted or moved since the backup, and only the search can tell where they are.
+    pub(crate) fn is_data_sought(&self) -> bool {
+        self.has(Feature::Jobs) && is_search_unfinished(self)
     }
 }
 
@@ -167,7 +174,7 @@ impl Recovery {
         Ok((unreadable > 0).then(|| {
             format!(
                 "disk {0} is unavailable and may hold {1} that no other disk has; bring it back, or give it up with \
-                 `holdfast disk fail {0}`",
+                 `holdfast disk fail {0} --accept-data-loss`",
                 disk.id,
                 count(unreadable, "extent")
             )

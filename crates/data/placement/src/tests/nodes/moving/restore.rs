@@ -132,11 +132,19 @@ async fn the_search_waits_for_a_disk_only_while_that_may_hold_missing_data() {
             continue;
         }
         assert!(says(&job, JobState::Running, "is unavailable and may hold 20 extents"), "{job:?}");
+        let disk = uuid(id(30));
+        let fail = |accept_data_loss| AdminRequest::FailDisk { disk, accept_data_loss };
+        let answer = nodes.ask(fail(false)).await;
+        assert!(
+            matches!(&answer, AdminAnswer::Refused { why, .. } if why.contains("the job `restore`")),
+            "{answer:?}"
+        );
+        nodes.ask(AdminRequest::RemoveDisk { disk }).await;
+        nodes.run(10 * SECOND).await;
+        assert!(!nodes.driver.view().disks.iter().any(|disk| disk.is_retired), "the last copies are retired");
         match returns {
             true => nodes.arrive(30).await,
-            false => {
-                _ = nodes.ask(AdminRequest::FailDisk { disk: uuid(id(30)), accept_data_loss: false }).await
-            }
+            false => assert!(matches!(nodes.ask(fail(true)).await, AdminAnswer::Done)),
         }
         nodes.run(10 * SECOND).await;
         assert_eq!(nodes.latest(JobKind::Restore).state, JobState::Done);
