@@ -101,6 +101,7 @@ fn volume(over: &mut Overlay<'_>, id: VolumeId, last: Option<SessionId>) -> Outc
     for session in open {
         sessions::end(over, id, session);
     }
+    crate::packing::commit::fence(over, id, SessionId(session - 1))?;
     crate::fenced::forget_all(over, id)?;
     Ok(SessionId(session))
 }

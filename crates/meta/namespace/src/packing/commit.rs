@@ -29,8 +29,20 @@ pub(super) fn begin(over: &mut Overlay<'_>, id: VolumeId, session: SessionId) ->
     }
     volume.next_session.0 += 1;
     over.put(keys::volume(id), row::value(&volume));
-    over.put(rows::prefix(id, class::TOTALS), row::value(&Totals { session, settled: 1, ..totals }));
+    set_session(over, id, session, totals);
     Ok(())
+}
+
+/// Ends the session of a volume's carriers, so that those without a row are garbage. `unused` is a number that no session gets.
+pub(crate) fn fence(over: &mut Overlay<'_>, id: VolumeId, unused: SessionId) -> Outcome<()> {
+    if let Some(totals) = rows::if_begun(over, id)? {
+        set_session(over, id, unused, totals);
+    }
+    Ok(())
+}
+
+fn set_session(over: &mut Overlay<'_>, id: VolumeId, session: SessionId, totals: Totals) {
+    over.put(rows::prefix(id, class::TOTALS), row::value(&Totals { session, settled: 1, ..totals }));
 }
 
 pub(super) fn commit(
