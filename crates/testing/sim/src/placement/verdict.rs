@@ -111,7 +111,7 @@ fn live_rows(state: &State) -> Result<Vec<ExtentRow>, String> {
     }
 }
 
-/// Checks that writes work, that exactly the files without a copy fail and are listed, and that the rows are consistent.
+/// Checks that writes work, that only files without a copy fail, that exactly those are listed, and that the rows are consistent.
 pub(super) async fn check_files(world: &Arc<World>) -> Result<(), String> {
     let volumes = world.state().volumes.clone();
     let mut lost = BTreeSet::new();
@@ -125,11 +125,12 @@ pub(super) async fn check_files(world: &Arc<World>) -> Result<(), String> {
         for file in &files {
             let (extent, survives) = (file.row.id, world.state().model.survives(file.row.id));
             match world.within(PATIENCE, mount.read(file)).await {
-                Some(Ok(())) => {}
+                Some(Ok(())) if survives => {}
                 Some(Err(error)) if survives => {
                     return Err(format!("a file with a copy cannot be read: {error}"));
                 }
-                Some(Err(_)) => {
+                // A file may lie within the shards that are left of an extent. It cannot be repaired, so it must be listed.
+                Some(_) => {
                     world.state().count("files lost to faults");
                     lost.insert((name.clone(), file.ino.0));
                 }
