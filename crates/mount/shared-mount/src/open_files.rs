@@ -204,7 +204,7 @@ impl OpenFiles {
 
     /// Replaces a record.
     pub(crate) fn replace(&self, slot: Slot, id: NodeId, fact: Fact) {
-        if let Err(error) = self.write(slot, u128::from(id.0.0) | u128::from(fact.word()) << u64::BITS) {
+        if let Err(error) = self.write(slot, id.0.0, fact.word()) {
             tracing::error!(%error, "cannot update the record of an open file");
         }
     }
@@ -216,7 +216,7 @@ impl OpenFiles {
 
     fn add_record(&mut self, id: u64, word: u64) -> Result<Slot, Errno> {
         let slot = self.free.pop().unwrap_or(Slot(self.count));
-        self.write(slot, u128::from(id) | u128::from(word) << u64::BITS).map_err(|error| {
+        self.write(slot, id, word).map_err(|error| {
             tracing::error!(%error, "cannot record an open file");
             Errno::ENOMEM
         })?;
@@ -225,13 +225,14 @@ impl OpenFiles {
     }
 
     pub(crate) fn remove(&mut self, slot: Slot) {
-        match self.write(slot, 0) {
+        match self.write(slot, 0, 0) {
             Ok(()) => self.free.push(slot),
             Err(error) => tracing::error!(%error, "cannot remove the record of an open file"),
         }
     }
 
-    fn write(&self, slot: Slot, record: u128) -> io::Result<()> {
+    fn write(&self, slot: Slot, id: u64, word: u64) -> io::Result<()> {
+        let record = u128::from(id) | u128::from(word) << u64::BITS;
         self.memory.write_all_at(&record.to_le_bytes(), slot.0 * RECORD as u64)
     }
 }

@@ -8,6 +8,7 @@
 mod fill;
 mod hold;
 mod recall;
+mod size;
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -103,21 +104,6 @@ impl State {
         Ok(())
     }
 
-    /// Brings the table up to date with a file's size, if anybody reads the file.
-    fn record_size(&mut self, id: NodeId) {
-        let Some(file) = self.files.get_mut(&id) else { return };
-        let slot = match file.recorded_size {
-            Some((size, _)) if size == file.size => return,
-            Some((_, slot)) => {
-                self.table.replace(slot, id, Fact::Size(file.size));
-                Some(slot)
-            }
-            None if file.size > 0 && file.is_read() => self.table.add(id, Fact::Size(file.size)).ok(),
-            None => None,
-        };
-        file.recorded_size = slot.map(|slot| (file.size, slot));
-    }
-
     /// Adds a handle. Returns whether it is the file's only one.
     fn open(&mut self, id: NodeId, handle: Handle, size: u64) -> Result<bool, Errno> {
         let slot = self.table.add(id, Fact::Open(handle))?;
@@ -211,19 +197,6 @@ impl Pages {
 
     pub(crate) fn is_open(&self, id: NodeId) -> bool {
         self.state().files.get(&id).is_some_and(|file| !file.handles.is_empty())
-    }
-
-    /// Notes a size that the kernel takes for certain.
-    pub(crate) fn note_size(&self, id: NodeId, size: u64) {
-        self.resize(id, |file| file.size = size);
-    }
-
-    /// As [`Pages::with_file`], for an action that may change the size.
-    fn resize<T>(&self, id: NodeId, action: impl FnOnce(&mut File) -> T) -> Option<T> {
-        let mut state = self.state();
-        let result = state.files.get_mut(&id).map(action);
-        state.record_size(id);
-        result
     }
 
     fn with_file<T>(&self, id: NodeId, action: impl FnOnce(&mut File) -> T) -> Option<T> {
@@ -379,53 +352,6 @@ impl SharedMount {
         match self.vfs.client().read_file_head(ino).await.map_err(failed)? {
             Answer::Failed(Errno::EIO) => Err(Errno::EIO),
             _ => Ok(()),
-        }
-    }
-
-    /// Makes sure that the kernel knows that an open file has grown. It discards the attributes of a reply that another reply or an
-    /// invalidation has overtaken, and a read would then end at the old size.
-    pub(crate) async fn announce_growth(&self, id: NodeId, attr: &Attr) {
-        let Some(pages) = &self.pages else { return };
-        let grown_from = |file: &mut File| {
-            if attr.size <= file.size || !file.is_read() {
-                file.size = attr.size;
-            }
-            Some(file.size).filter(|old| *old < attr.size)
-        };
-        let Some(old) = pages.resize(id, grown_from).flatten() else { return };
-        // A write of this mount may not have dropped its pages yet, and they have zeros behind the old end.
-        let (before, growth) = (Notice::Pages(id.0, old..attr.size), Notice::Size(id.0, attr.size));
-        // The kernel's size may be larger instead, from before a truncation. A short fill would lower it, but one that these
-        // notices overtake leaves a page of zeros.
-        let after = Notice::Pages(id.0, attr.size..FILE_SIZE_MAX);
-        if self.may_have_dirty_pages(id.ino()) {
-            Box::pin(self.notify_unless_stalled(id.ino(), vec![before])).await;
-            (self.notify)(vec![growth]).await;
-            Box::pin(self.notify_unless_stalled(id.ino(), vec![after])).await;
-        } else {
-            (self.notify)(vec![before, growth, after]).await;
-        }
-        // Noted only now, so that no other reply relies on a notice that is still under way.
-        pages.resize(id, |file| file.size = if file.size == old { attr.size } else { file.size });
-    }
-
-    /// Drops the pages that were filled while a direct write was under way. The kernel now takes the file to reach to `end`.
-    pub(crate) async fn drop_written_pages(&self, id: NodeId, range: Range<u64>, end: u64) {
-        let Some(pages) = &self.pages else { return };
-        // A mapping may have stored bytes past the old end of the file, which must now read as zeros.
-        let old_end = pages.resize(id, |file| {
-            let old_end = file.size;
-            file.size = old_end.max(end);
-            old_end
-        });
-        let range = range.start.min(old_end.unwrap_or(range.start))..range.end;
-        let notices: Vec<_> = pages
-            .leased(id.ino(), Lease::None)
-            .into_iter()
-            .map(|id| Notice::Pages(id.0, range.clone()))
-            .collect();
-        if !notices.is_empty() {
-            (self.notify)(notices).await;
         }
     }
 
