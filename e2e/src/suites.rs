@@ -36,6 +36,7 @@ fn suites() -> Vec<(Suite, Body)> {
     let measuring = |name: &str, body: Body| {
         (Suite { exclusive: true, needs_release: true, ..Suite::new(name, Full) }, body)
     };
+    let with_versitygw = |(suite, body): (Suite, Body)| (Suite { needs_versitygw: true, ..suite }, body);
     let semantics = Suite { guards: system::semantics::names().collect(), ..Suite::new("semantics", Gate) };
     let mut suites = vec![
         suite("nodes::faults", Gate, nodes::on_one_cluster),
@@ -168,7 +169,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("export::duckdb", Full, system::export::queries::run),
         suite("bucket::one-machine", Gate, |run, tally| system::bucket::run(run, tally, false)),
         suite("bucket::cluster", Gate, system::bucket::in_cluster),
-        suite("bucket::versitygw", Full, |run, tally| system::bucket::run(run, tally, true)),
+        with_versitygw(suite("bucket::versitygw", Full, |run, tally| system::bucket::run(run, tally, true))),
         suite("bucket::procedures", Full, system::bucket::procedures),
         suite("bucket::owner", Full, system::bucket::owner::run),
         suite("bucket::recovery", Full, system::bucket::recovery::run),
@@ -179,16 +180,16 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("bucket::sets", Full, system::bucket::sets::run),
         suite("bucket::sets-variants", Full, system::bucket::sets::variants),
         suite("bucket::stream", Full, system::bucket::stream::run),
-        suite("bucket::outage", Full, system::bucket::long_outage),
+        with_versitygw(suite("bucket::outage", Full, system::bucket::long_outage)),
         suite("bucket::load", Full, system::bucket::load::run),
         suite("volume-backups::cluster", Full, volume_backups::cluster::run),
         suite("volume-backups::one-machine", Gate, |run, tally| {
             volume_backups::one_machine::run(run, tally, false)
         }),
         suite("volume-backups::mount", Gate, volume_backups::mount::run),
-        suite("volume-backups::versitygw", Full, |run, tally| {
+        with_versitygw(suite("volume-backups::versitygw", Full, |run, tally| {
             volume_backups::one_machine::run(run, tally, true)
-        }),
+        })),
         suite("volume-backups::faults", Full, volume_backups::faults::run),
         suite("volume-backups::lock", Full, volume_backups::lock::run),
         suite("volume-backups::damage", Full, volume_backups::damage::run),
@@ -257,9 +258,9 @@ fn suites() -> Vec<(Suite, Body)> {
         measuring("volume-backups::files", volume_backups::files::run),
         measuring("volume-backups::overwrites", volume_backups::overwrites::run),
         measuring("export::large", system::export::queries::large),
-        measuring("s3::speed", system::s3::speed),
+        with_versitygw(measuring("s3::speed", system::s3::speed)),
         measuring("intents", system::intents::run),
-        measuring("bench", system::bench::run),
+        with_versitygw(measuring("bench", system::bench::run)),
         exclusive("cluster::smoke", Smoke, |_, tally| kubernetes::smoke(tally)),
         exclusive("cluster::three-nodes", Full, |_, tally| {
             kubernetes::full(

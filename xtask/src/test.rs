@@ -45,10 +45,6 @@ use crate::verify;
 /// The free space that a run needs in addition to the build.
 const SPACE_MIN: u64 = 8 << 30;
 
-/// The suites that start versitygw, and have no time to build it.
-const NEED_VERSITYGW: [&str; 5] =
-    ["bench", "bucket::outage", "bucket::versitygw", "s3::speed", "volume-backups::versitygw"];
-
 /// Arguments of `test`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
@@ -248,7 +244,7 @@ fn prepare<'a>(args: &'a Args, selected: &[Selected<'_>], timings: &mut Timings)
         stages.extend(system.iter().any(|suite| suite.name == "console::browser").then_some("browser"));
         timings.step("setup", || setup::run(&stages))?;
     }
-    if system.iter().any(|suite| NEED_VERSITYGW.contains(&suite.name.as_str())) {
+    if system.iter().any(|suite| suite.needs_versitygw) {
         // After an error the suites try again, and report it as their own skip or failure.
         let _ = timings.step("build of versitygw", || Module::Versitygw.build());
     }

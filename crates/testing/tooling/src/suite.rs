@@ -33,6 +33,8 @@ pub struct Suite {
     pub needs_release: bool,
     /// It compiles within its time limit, so it cannot wait for another build.
     pub compiles: bool,
+    /// It starts versitygw, and has no time to build it.
+    pub needs_versitygw: bool,
     /// Those of its tests that the documentation may name as guards.
     pub guards: Vec<String>,
 }
@@ -46,6 +48,7 @@ impl Suite {
             exclusive: false,
             needs_release: false,
             compiles: false,
+            needs_versitygw: false,
             guards: Vec::new(),
         }
     }
