@@ -6,6 +6,7 @@ use types::Feature;
 use super::{Answered, refused};
 use crate::driver::{Driver, DriverError};
 use crate::records::{NodeRecord, node_key};
+use crate::view::View;
 
 /// The longest name of a zone, as of a Kubernetes label's value.
 const ZONE_MAX: usize = 63;
@@ -43,13 +44,25 @@ impl Driver {
         self.record(&format!("{CLIENT_ZONE}{node}")).unwrap_or_default()
     }
 
-    /// Sets the zones of nodes without disks, whose reads prefer the copies in their zone.
-    async fn set_client_zones(&self, updates: &[NodeUpdate]) -> Result<(), DriverError> {
+    /// Moves the zone that a node was given before its disks arrived to the record that placement reads. The caller holds `changing`.
+    pub(crate) async fn adopt_client_zone(&self, node: &str) -> Result<(), DriverError> {
+        let zone = self.client_zone(node);
+        if zone.is_empty() {
+            return Ok(());
+        }
+        let known = self.records().nodes.get(node).cloned().unwrap_or_default();
+        if known.zone.is_empty() {
+            self.put_record(&node_key(node), &NodeRecord { zone, ..known }).await?;
+        }
+        self.forget_client_zone(node).await
+    }
+
+    /// Sets the zones of the nodes that have no disks in `view`. Their reads prefer the copies in their zone.
+    async fn set_client_zones(&self, view: &View, updates: &[NodeUpdate]) -> Result<(), DriverError> {
         if !self.has(Feature::Locality) || updates.is_empty() {
             return Ok(());
         }
         let changes: Vec<(&str, &str)> = {
-            let view = self.view();
             let zones =
                 updates.iter().filter_map(|update| Some((update.name.as_str(), update.zone.as_deref()?)));
             // A node that has disks by now keeps its zone in its own record.
@@ -123,7 +136,7 @@ impl Driver {
             self.grant_drains().await?;
         }
         drop(changing);
-        self.set_client_zones(updates).await?;
+        self.set_client_zones(&view, updates).await?;
         Ok(AdminAnswer::Nodes { nodes: self.node_reports(&self.view()) })
     }
 }

@@ -34,6 +34,7 @@ impl Driver {
                 tracing::info!(node = node.name, "a removed node is back");
                 self.set_node_state(&node.name, NodeState::Active, None).await?;
             }
+            self.adopt_client_zone(&node.name).await?;
         }
         let stale: Vec<(String, NodeRecord)> = {
             let records = self.records();

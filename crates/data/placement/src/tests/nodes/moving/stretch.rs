@@ -3,7 +3,7 @@
 use extents::Placement;
 use extents::memory::MemoryStore;
 use namespace::SlotState::{Absent, In};
-use status::admin::{AdminAnswer, AdminRequest, JobKind, JobState, NodeIntent, NodeState};
+use status::admin::{AdminAnswer, AdminRequest, JobKind, JobState, NodeIntent, NodeState, NodeUpdate};
 use status::stretch::{Stretch, StretchChange, StretchReport};
 
 use super::super::{MINUTE, Nodes, SECOND, id};
@@ -297,4 +297,16 @@ async fn the_drained_disk_of_the_witness_is_forgotten_and_its_zone_is_not() {
     assert!(is_listed(&nodes));
     nodes.outlast_timeouts().await;
     assert_eq!((is_listed(&nodes), nodes.driver.zone_of("node9").as_str()), (false, "c"));
+}
+
+#[tokio::test]
+async fn a_node_keeps_the_zone_that_it_was_given_before_its_disks_arrived() {
+    let (mut nodes, _, _) = Nodes::with_files(4, &[10, 20, 50, 60], 1).await;
+    nodes.stretch().await;
+    let update = NodeUpdate { name: "node3".into(), zone: Some("a".into()), intent: None };
+    nodes.ask(AdminRequest::UpdateNodes { nodes: vec![update] }).await;
+    nodes.add(30, 64 << 20).await;
+    nodes.run(2 * SECOND).await;
+    let node = nodes.driver.report().nodes.into_iter().find(|node| node.name == "node3");
+    assert_eq!(node.expect("the node is listed").zone, "a");
 }
