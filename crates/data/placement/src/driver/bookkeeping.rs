@@ -42,9 +42,9 @@ impl Driver {
             unknown.map(|(name, record)| (name.clone(), record.clone())).collect()
         };
         for (name, record) in stale {
-            // The witness's replica still needs the zone of its node.
-            let is_witness = view.stretch.as_ref().is_some_and(|stretch| stretch.witness_zone == record.zone);
-            if is_witness && record.state != NodeState::Removed {
+            // The node may return with its disks, or still have a metadata replica or mounts.
+            let keeps_zone = !record.zone.is_empty() && record.state != NodeState::Removed;
+            if keeps_zone && Feature::Locality.is_in(view.level) {
                 self.set_client_zone(&name, &record.zone).await?;
             }
             self.write_record(&node_key(&name), None).await?;

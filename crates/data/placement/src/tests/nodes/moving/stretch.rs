@@ -310,3 +310,19 @@ async fn a_node_keeps_the_zone_that_it_was_given_before_its_disks_arrived() {
     let node = nodes.driver.report().nodes.into_iter().find(|node| node.name == "node3");
     assert_eq!(node.expect("the node is listed").zone, "a");
 }
+
+#[tokio::test]
+async fn a_node_whose_disks_were_forgotten_returns_into_its_zone() {
+    let (mut nodes, _, _) = Nodes::with_files(4, &[10, 20, 30, 50, 60], 1).await;
+    nodes.stretch().await;
+    let zone = |nodes: &Nodes| {
+        nodes.driver.report().nodes.into_iter().find(|node| node.name == "node3").map(|node| node.zone)
+    };
+    nodes.destroy(30);
+    nodes.outlast_timeouts().await;
+    nodes.run(20 * SECOND).await;
+    assert_eq!(zone(&nodes), None);
+    nodes.add(30, 64 << 20).await;
+    nodes.run(2 * SECOND).await;
+    assert_eq!(zone(&nodes).as_deref(), Some("a"));
+}
