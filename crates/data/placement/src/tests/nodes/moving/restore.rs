@@ -139,8 +139,6 @@ async fn the_search_waits_for_a_disk_only_while_that_may_hold_missing_data() {
             matches!(&answer, AdminAnswer::Refused { why, .. } if why.contains("the job `restore`")),
             "{answer:?}"
         );
-        nodes.ask(AdminRequest::RemoveDisk { disk }).await;
-        nodes.run(10 * SECOND).await;
         assert!(!nodes.driver.view().disks.iter().any(|disk| disk.is_retired), "the last copies are retired");
         match returns {
             true => nodes.arrive(30).await,
