@@ -71,7 +71,13 @@ pub fn cargo(subcommand: &str, packages: &[&str]) -> Command {
     if packages.is_empty() {
         command.arg("--workspace");
     } else {
-        command.args(packages.iter().chain(&[FEATURE_SET]).flat_map(|package| ["--package", package]));
+        // A dependency may have the same name, as `object` has. If the manifests are broken, the command says so itself.
+        let members = workspace().map(|workspace| workspace.packages).unwrap_or_default();
+        for name in packages.iter().chain(&[FEATURE_SET]) {
+            let member = members.iter().find(|member| member.name.as_str() == *name);
+            let version = member.map(|member| format!("@{}", member.version)).unwrap_or_default();
+            command.arg("--package").arg(format!("{name}{version}"));
+        }
     }
     command
 }
