@@ -115,6 +115,9 @@ impl Recovery {
             );
             return Ok(self.driver.end_job(job.id(), JobState::Failed, Some(why)).await?);
         }
+        if let Some(why) = self.driver.search_objection(disk).filter(|_| !accept_data_loss) {
+            return Ok(self.driver.end_job(job.id(), JobState::Failed, Some(why)).await?);
+        }
         if self.driver.running_job(job.id()).is_none() {
             return Ok(());
         }

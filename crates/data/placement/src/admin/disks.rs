@@ -103,11 +103,8 @@ impl Driver {
                  bring one of them back, or use `--accept-data-loss`"
             )));
         }
-        if !accept_data_loss && !find(&self.view(), id)?.is_retired && self.is_data_sought() {
-            return Err(refused(format!(
-                "disk {id} may hold the only copy of some files, because the job `restore` has not found all data yet; \
-                 wait for that job, bring the disk back if it is unavailable, or use `--accept-data-loss`"
-            )));
+        if let Some(why) = self.search_objection(id).filter(|_| !accept_data_loss) {
+            return Err(refused(why));
         }
         match self.retire(id).await {
             Err(DriverError::LastCopy(_)) => {}

@@ -66,7 +66,8 @@ impl Driver {
             || (disk.is_draining && is_outside && disk.absent_for >= OUTSIDE_FORGOTTEN_AFTER)
             || view.node_state(disk) == NodeState::Removed
             || (!disk.is_draining && disk.successors != Successors::None);
-        if is_unused && is_gone {
+        // The search after a restore waits only for disks that are known.
+        if is_unused && is_gone && (disk.is_retired || !self.is_data_sought()) {
             if known.is_some() {
                 self.write_record(&disk_key(disk.id), None).await?;
             }

@@ -20,7 +20,6 @@ use super::{Recovery, each_extent_in};
 use crate::check::is_search_unfinished;
 use crate::cleanup::SweepError;
 use crate::driver::{BY_CLUSTER, Driver, DriverError, Progress};
-use crate::presence::Successors;
 use crate::records::{Goal, Job, RESTORE, RESTORE_COMPLETE};
 use crate::view::{DiskView, GroupView, View};
 
@@ -54,6 +53,18 @@ impl Driver {
     /// deleted or moved since the backup, and only the search can tell where they are.
     pub(crate) fn is_data_sought(&self) -> bool {
         self.has(Feature::Jobs) && is_search_unfinished(self)
+    }
+
+    /// Why `disk fail` needs `--accept-data-loss` for this disk until the search has ended.
+    pub(crate) fn search_objection(&self, disk: DiskId) -> Option<String> {
+        let view = self.view();
+        let is_in_use = view.find_disk(disk).is_some_and(|at| !view.disks[at].is_retired);
+        (is_in_use && self.is_data_sought()).then(|| {
+            format!(
+                "disk {disk} may hold the only copy of some files, because the job `restore` has not found all data yet; \
+                 wait for that job, bring the disk back if it is unavailable, or use `--accept-data-loss`"
+            )
+        })
     }
 }
 
@@ -163,9 +174,8 @@ impl Recovery {
         if search.unplaced.deferred > 0 {
             return Ok(Some("some of the data that was found could not be stored yet; retrying".into()));
         }
-        // The cluster has given up a disk once others have all of its slots.
-        let is_awaited = |disk: &&DiskView| disk.slots > 0 || disk.successors != Successors::Any;
-        let awaited: Vec<&DiskView> = left_out(view, search).filter(is_awaited).collect();
+        // A disk counts even if others have taken over its slots: they were rebuilt without the data that has moved.
+        let awaited: Vec<&DiskView> = left_out(view, search).collect();
         if let Some(disk) = awaited.iter().find(|disk| disk.works) {
             return Ok(Some(format!("disk {} has not been searched yet", disk.id)));
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clock::Clock;
 use futures_util::future::join_all;
 use status::admin::{
-    AdminAnswer, AdminRequest, JobReport, JobState, NodeIntent, NodeReport, NodeState, NodeUpdate,
+    AdminAnswer, AdminRequest, JobKind, JobReport, JobState, NodeIntent, NodeReport, NodeState, NodeUpdate,
 };
 use uuid::Uuid;
 
@@ -134,6 +134,16 @@ async fn fail(world: &World, disk: usize) {
         };
         pull_if_retired(state, disk, cause);
     });
+}
+
+/// The destroyed disks that the job `restore` asks to bring back or to give up.
+pub(super) async fn lost_disks_that_the_search_awaits(world: &World) -> Vec<usize> {
+    let is_search = |job: &JobReport| job.kind == JobKind::Restore && job.state.is_active();
+    let message = jobs(world).await.into_iter().find(is_search).and_then(|job| job.message);
+    let message = message.unwrap_or_default();
+    let state = world.state();
+    let is_awaited = |disk: &Disk| disk.is_destroyed && message.contains(&format!("disk fail {}", disk.id));
+    (0..state.disks.len()).filter(|disk| is_awaited(&state.disks[*disk])).collect()
 }
 
 /// Gives up a destroyed disk as the manual says: first without accepting a loss.

@@ -220,7 +220,8 @@ pub(super) async fn recover(
         // The time of the metadata passes only with its entries, of which a real cluster always has some.
         world.state().run(Command::RegisterNode { node: 1, incarnation: 1 });
         giving_up.retain(|_, task| !task.is_finished());
-        for disk in world.with(|state| state.irreplaceable_disks()) {
+        let awaited = operations::lost_disks_that_the_search_awaits(world).await;
+        for disk in world.with(|state| state.irreplaceable_disks()).into_iter().chain(awaited) {
             giving_up
                 .entry(disk)
                 .or_insert_with(|| tokio::spawn(operations::give_up(Arc::clone(world), disk)));

@@ -10,10 +10,12 @@ use types::{Epoch, ExtentId, FragmentId, FragmentKind, GroupId, LayoutId, Nanos,
 use super::full::{COPY, DISK, says};
 use super::{LEN, MINUTE, Mount, Nodes, SECOND, id};
 use crate::copies;
+use crate::presence::Successors;
 use crate::records::uuid;
 use crate::recovery::Recovery;
 use crate::stats::{Counts, PlacementStats};
 use crate::tests::put;
+use crate::view::DiskView;
 
 impl Nodes {
     /// Small disks with 20 files.
@@ -139,6 +141,10 @@ async fn the_search_waits_for_a_disk_only_while_that_may_hold_missing_data() {
             matches!(&answer, AdminAnswer::Refused { why, .. } if why.contains("the job `restore`")),
             "{answer:?}"
         );
+        assert!(matches!(nodes.ask(AdminRequest::RemoveDisk { disk }).await, AdminAnswer::Job(_)));
+        nodes.run(10 * SECOND).await;
+        let removal = nodes.latest(JobKind::Remove);
+        assert!(says(&removal, JobState::Running, "the job `restore` may need its data"), "{removal:?}");
         assert!(!nodes.driver.view().disks.iter().any(|disk| disk.is_retired), "the last copies are retired");
         match returns {
             true => nodes.arrive(30).await,
@@ -150,6 +156,27 @@ async fn the_search_waits_for_a_disk_only_while_that_may_hold_missing_data() {
             nodes.assert_complete(&mount, &rows).await;
         }
     }
+}
+
+#[tokio::test]
+async fn the_search_waits_for_a_disk_beyond_the_timeout_of_absent_disks() {
+    let (mut nodes, mount, rows) = Nodes::with_small_disks(2, &[10, 20]).await;
+    nodes.add(30, DISK).await;
+    nodes.move_unrecorded(&rows, &[30], 1).await;
+    nodes.driver.left(id(30));
+    nodes.mark_restored();
+    nodes.run(20 * SECOND).await;
+    nodes.clock.advance(11 * MINUTE);
+    nodes.run(20 * SECOND).await;
+    let is_replaced = |disk: &DiskView| disk.slots == 0 && disk.successors == Successors::Any;
+    assert!(nodes.driver.view().disks.iter().any(is_replaced), "the timeout has not passed");
+    let job = nodes.latest(JobKind::Restore);
+    assert!(says(&job, JobState::Running, "is unavailable and may hold 20 extents"), "{job:?}");
+
+    nodes.arrive(30).await;
+    nodes.run(10 * SECOND).await;
+    assert_eq!(nodes.latest(JobKind::Restore).state, JobState::Done);
+    nodes.assert_complete(&mount, &rows).await;
 }
 
 #[tokio::test]
