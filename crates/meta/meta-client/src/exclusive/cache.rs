@@ -227,6 +227,14 @@ impl Cache {
         self.groups.entry(ino).or_default().blocked = seq;
     }
 
+    /// Blocks an inode that the journaled command `seq` releases. Unlike other blocking commands, that one has already
+    /// returned, so queries to the service must wait for it.
+    pub(super) fn release(&mut self, ino: Ino, seq: Seq) {
+        self.block(ino, seq);
+        self.unmap(ino, seq);
+        self.groups.entry(ino).or_default().changed = seq;
+    }
+
     /// Unblocks an inode, because the journaled command `seq` that blocked it was withdrawn and has no
     /// effect.
     pub(super) fn withdraw(&mut self, ino: Ino, seq: Seq) {

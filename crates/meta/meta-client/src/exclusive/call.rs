@@ -183,8 +183,7 @@ impl WriteBackClient {
         state.cache.change(seq, batch);
         self.update_mapped_files(&state, mapped);
         for ino in released {
-            state.cache.block(*ino, seq);
-            state.cache.unmap(*ino, seq);
+            state.cache.release(*ino, seq);
         }
         state.cache.evict(self.queue.acked());
         if state.cache.is_overfull() && Box::pin(self.queue.wait(seq)).await.is_ok() {

@@ -316,6 +316,20 @@ async fn what_is_durable_is_a_prefix_of_what_was_answered() {
     }
 }
 
+#[tokio::test]
+async fn a_released_file_has_no_map_even_before_the_service_knows() {
+    let service = Slow::new(1, false, 1 << 40);
+    let mount = mount(&service, &Arc::new(Hand(AtomicI64::new(1_000_000))), 1 << 20).await;
+    let create = Command::CreateNameless { parent: Ino::ROOT, mode: 0o666, umask: 0, cred: ROOT };
+    let Ok(Reply::Attr(file)) = mount.call(create).await else { panic!("no file was created") };
+    mount.sync().await.expect("a sync");
+    let sent = service.state().journaled.len();
+    mount.call(Command::UnpinAll { inos: vec![file.ino] }).await.expect("released");
+    assert_eq!(service.state().journaled.len(), sent, "the service already has the release");
+    let map = Query::Map { volume: VOLUME, ino: file.ino, start: 0, end: 1, max: 1 };
+    assert_eq!(mount.read(map).await.expect("an answer"), Answer::Failed(Errno::ESTALE));
+}
+
 /// With concurrent callers, the service refuses no command that the mount has acknowledged, and the rows stay
 /// consistent.
 #[tokio::test]
