@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use checksum::crc32c;
 use extents::Extents;
+use namespace::limits::INLINE_MAX;
 use namespace::{Answer, Attr, FileKind, Owner, Query, QuotaState, SnapshotId};
 use types::{Ino, SessionId, VolumeId};
 
@@ -111,7 +112,8 @@ async fn content(metadata: &Metadata, extents: &Extents, volume: VolumeId, attr:
     let (mut preallocated, mut read) = (0, BTreeMap::new());
     for segment in segments {
         let (Some((row, at)), len) = (segment.data, segment.len as usize) else {
-            preallocated += segment.len;
+            // The map of an inline file shows no preallocation, and an encrypted copy of that file is not inline.
+            preallocated += if attr.size > INLINE_MAX { segment.len } else { 0 };
             continue;
         };
         let whole = match read.remove(&row.id) {
