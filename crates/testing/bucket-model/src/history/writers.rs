@@ -7,15 +7,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use bucket::Recovery;
 use clock::Clock;
-use namespace::{Command, MemoryRows};
+use namespace::{Answer, Command, MemoryRows, Query};
 use placement::Ownership;
 use random::Random;
+use status::admin::{AdminCall, AdminRequest};
 use status::bucket::BucketState;
 use tokio::time::Instant;
 use types::{Epoch, Nanos};
+use uuid::Uuid;
 
 use super::checks::PATIENCE;
 use super::{Disk, Start, World, new_disk};
@@ -73,6 +75,22 @@ impl World {
 
     fn duplicate_disk(&self) -> Disk {
         (self.disk.0, Arc::new(self.disk.1.duplicate()))
+    }
+
+    /// A recovery point from before a rebuild names a disk that was lost. Uploads of its data wait until it is given up.
+    async fn give_up_lost_disks(&self) -> anyhow::Result<()> {
+        let began = Instant::now();
+        loop {
+            let Answer::Disks(disks) = self.service.ask(&Query::Disks)? else { bail!("no disks") };
+            let Some(lost) = disks.iter().find(|row| !row.retired && row.disk != self.disk.0.0) else {
+                return Ok(());
+            };
+            let request =
+                AdminRequest::FailDisk { disk: Uuid::from_bytes(lost.disk), accept_data_loss: true };
+            let answer = self.leader.driver.admin(AdminCall { by: "model".into(), request }).await;
+            ensure!(began.elapsed() < PATIENCE, "a lost disk cannot be given up: {answer:?}");
+            self.pass(SETTINGS.rpo).await?;
+        }
     }
 
     /// The service of restored rows.
@@ -334,6 +352,7 @@ impl World {
             let start = Start { service: self.restored(rows, None)?, disk, place, lost };
             let restored = self.start_other(start).await?;
             self.become_other(restored);
+            self.give_up_lost_disks().await?;
             let steps = self.random.below(12) + if variant == 0 { 12 } else { 0 };
             self.work(steps).await?;
         }
