@@ -59,7 +59,7 @@ pub async fn inform(client: &Client, object: ObjectReference, reason: &str, mess
     create(client, object, "Normal", reason, message).await;
 }
 
-/// A failure is only logged, because the event is informational.
+/// Creates an event. A failure is only logged, because the event is informational.
 async fn create(client: &Client, object: ObjectReference, severity: &str, reason: &str, message: String) {
     // Events for cluster-scoped objects go in the default namespace.
     let namespace = object.namespace.clone().unwrap_or_else(|| "default".to_owned());
