@@ -22,8 +22,8 @@ use simulated::Nodes;
 /// The most by which any cost may grow from 50 to 500 nodes.
 const GROWTH_MAX: f64 = 12.0;
 
-/// The most of a core that the idle leader of 500 nodes may use.
-const IDLE_CORES_MAX: f64 = 0.2;
+/// The most traffic of the idle leader of 500 nodes. Its CPU time follows the traffic, but depends on the machine.
+const IDLE_BYTES_PER_SECOND_MAX: f64 = 1.1e6;
 
 /// The deadline of each phase. The longest one is the sweep over all groups.
 const PHASE_MAX: Duration = Duration::from_secs(300);
@@ -42,8 +42,8 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let (small, large) = (measure(run, 50)?, measure(run, 500)?);
     tally.test("nodes", "an idle leader's cost is linear in the nodes", || compare(small.idle, large.idle));
     tally.test("nodes", "it is linear while all disks change", || compare(small.changing, large.changing));
-    tally.test("nodes", "an idle leader of 500 nodes uses a fifth of a core at most", || {
-        ensure!(large.idle.cores <= IDLE_CORES_MAX, "it uses {}", large.idle);
+    tally.test("nodes", "an idle leader of 500 nodes exchanges about 2 kB/s with each at most", || {
+        ensure!(large.idle.bytes_per_second <= IDLE_BYTES_PER_SECOND_MAX, "it uses {}", large.idle);
         Ok(())
     });
     Ok(())
