@@ -11,7 +11,7 @@ use super::full::{COPY, DISK, says};
 use super::{LEN, MINUTE, Mount, Nodes, SECOND, id};
 use crate::copies;
 use crate::presence::Successors;
-use crate::records::uuid;
+use crate::records::{Goal, uuid};
 use crate::recovery::Recovery;
 use crate::stats::{Counts, PlacementStats};
 use crate::tests::put;
@@ -177,6 +177,26 @@ async fn the_search_waits_for_a_disk_beyond_the_timeout_of_absent_disks() {
     nodes.run(10 * SECOND).await;
     assert_eq!(nodes.latest(JobKind::Restore).state, JobState::Done);
     nodes.assert_complete(&mount, &rows).await;
+}
+
+#[tokio::test]
+async fn a_job_that_fails_a_disk_does_not_retire_it_during_a_search() {
+    let (mut nodes, _mount, rows) = Nodes::with_small_disks(2, &[10, 20]).await;
+    nodes.add(30, DISK).await;
+    nodes.move_unrecorded(&rows, &[30], 1).await;
+    nodes.driver.left(id(30));
+    nodes.mark_restored();
+    nodes.run(20 * SECOND).await;
+
+    // `disk fail` is refused now, but its job may have started between two searches.
+    let goal = Goal::Fail { disk: uuid(id(30)), accept_data_loss: false };
+    let changing = nodes.driver.lock_changes().await;
+    nodes.driver.start_job(goal, id(30).to_string(), 0, ("admin", "started".into())).await.expect("a job");
+    drop(changing);
+    nodes.run(10 * SECOND).await;
+    let job = nodes.latest(JobKind::Fail);
+    assert!(says(&job, JobState::Failed, "the job `restore` has not found all data"), "{job:?}");
+    assert!(!nodes.driver.view().disks.iter().any(|disk| disk.is_retired), "the last copies are retired");
 }
 
 #[tokio::test]
