@@ -54,7 +54,7 @@ pub enum JobWhat {
         #[arg(value_name = "JOB")]
         id: u64,
     },
-    /// Resume a paused job.
+    /// Resume a paused job, or a canceled job `restore`.
     Resume {
         /// Number of the job, as shown by `holdfast job list`.
         #[arg(value_name = "JOB")]

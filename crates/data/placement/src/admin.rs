@@ -162,7 +162,8 @@ impl Driver {
         if job.report.state == state {
             return Ok(AdminAnswer::Job(job.report));
         }
-        if !job.report.state.is_active() {
+        let resumes_search = state == JobState::Running && self.canceled_search() == Some(id);
+        if !job.report.state.is_active() && !resumes_search {
             return Err(refused(format!("job {id} has already ended: it is {}", job.report.state)));
         }
         match job.goal {

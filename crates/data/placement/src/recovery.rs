@@ -132,6 +132,10 @@ impl Recovery {
                 "the disk is retired, but some files still lack shards on other unavailable disks; `holdfast fsck` lists them".to_owned()
             }
             0 => "the disk is retired".to_owned(),
+            _ if self.driver.is_data_sought() => format!(
+                "the disk is retired, and {loss} were not found, but the job `restore` may still find them; \
+                 `holdfast fsck` lists the files"
+            ),
             _ => format!("the disk is retired, and {loss} are lost; `holdfast fsck` lists the files"),
         };
         Ok(self.driver.end_job(job.id(), JobState::Done, Some(result)).await?)

@@ -55,6 +55,7 @@ impl Driver {
         let counts = |group: &&GroupView| !group.place.is_pinned && (!group.is_measured || group.bytes > 0);
         let with_only_copy: BTreeSet<usize> =
             view.groups.iter().filter(counts).filter_map(only_node).collect();
+        let is_data_sought = self.is_data_sought();
         let nodes = view.nodes.iter().enumerate().filter(|_| view.is_cluster).map(|(at, node)| {
             let disks = || disks[at].iter().filter(|disk| !disk.is_retired);
             NodeReport {
@@ -63,7 +64,7 @@ impl Driver {
                 state: node.record.state,
                 online: disks().any(|disk| disk.works),
                 disks: disks().map(|disk| uuid(disk.id)).collect(),
-                has_data: disks().any(|disk| disk.slots > 0),
+                has_data: is_data_sought || disks().any(|disk| disk.slots > 0),
                 has_only_copy: with_only_copy.contains(&at),
                 message: match node.record.state {
                     NodeState::Draining => waiting_for.get(&node.name).cloned(),

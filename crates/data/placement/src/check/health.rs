@@ -109,7 +109,7 @@ impl<'a> Probe<'a> {
         };
         let reasons = [
             is_search_unfinished(driver)
-                .then(|| "the job `restore` has not finished; see `holdfast job list`".to_owned()),
+                .then(|| format!("the job `restore` has not finished; {}", driver.search_advice())),
             away(&absent),
             is_searching.then(|| "a disk that has just arrived is still being searched".to_owned()),
             is_bucket_unknown.then(|| BUCKET_UNKNOWN.to_owned()),

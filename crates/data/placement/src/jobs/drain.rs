@@ -96,7 +96,10 @@ impl Jobs {
     async fn leftovers(&self, view: &View, disk: &DiskView) -> Result<Option<String>, SweepError> {
         let Some(store) = disk.store.as_ref().filter(|_| disk.works) else {
             if self.driver.is_data_sought() {
-                return Ok(Some("the disk is unavailable, and the job `restore` may need its data".into()));
+                let advice = self.driver.search_advice();
+                return Ok(Some(format!(
+                    "the disk is unavailable, and the job `restore` may need its data; {advice}"
+                )));
             }
             let mut shared = view.groups.iter().filter(|group| !group.place.is_pinned);
             let is_rebuilding =

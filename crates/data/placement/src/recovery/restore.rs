@@ -55,14 +55,29 @@ impl Driver {
         self.has(Feature::Jobs) && is_search_unfinished(self)
     }
 
+    /// The ID of the last job `restore`, if it was canceled while data is still sought. Unlike other jobs, it can be resumed.
+    pub(crate) fn canceled_search(&self) -> Option<u64> {
+        let last = self.records().jobs.values().rfind(|job| job.goal == Goal::Restore).cloned()?;
+        (last.report.state == JobState::Canceled && self.is_data_sought()).then(|| last.id())
+    }
+
+    /// What the administrator can do about an unfinished search.
+    pub(crate) fn search_advice(&self) -> String {
+        match self.canceled_search() {
+            Some(id) => format!("it was canceled, and `holdfast job resume {id}` continues it"),
+            None => "see `holdfast job list`".to_owned(),
+        }
+    }
+
     /// Why `disk fail` needs `--accept-data-loss` for this disk until the search has ended.
     pub(crate) fn search_objection(&self, disk: DiskId) -> Option<String> {
         let view = self.view();
         let is_in_use = view.find_disk(disk).is_some_and(|at| !view.disks[at].is_retired);
         (is_in_use && self.is_data_sought()).then(|| {
             format!(
-                "disk {disk} may hold the only copy of some files, because the job `restore` has not found all data yet; \
-                 wait for that job, bring the disk back if it is unavailable, or use `--accept-data-loss`"
+                "disk {disk} may hold the only copy of some files, because the job `restore` has not finished ({}); \
+                 let that job end, bring the disk back if it is unavailable, or use `--accept-data-loss`",
+                self.search_advice()
             )
         })
     }

@@ -31,6 +31,17 @@ impl Nodes {
         (nodes, mount, rows)
     }
 
+    /// A restored cluster whose files have moved to disk 30, which is absent.
+    async fn with_search_for_an_absent_disk() -> (Nodes, Mount, Vec<ExtentRow>) {
+        let (mut nodes, mount, rows) = Nodes::with_small_disks(2, &[10, 20]).await;
+        nodes.add(30, DISK).await;
+        nodes.move_unrecorded(&rows, &[30], 1).await;
+        nodes.driver.left(id(30));
+        nodes.mark_restored();
+        nodes.run(20 * SECOND).await;
+        (nodes, mount, rows)
+    }
+
     /// Moves the extents to a group of these disks that the rows do not know, as a job after the backup has done.
     async fn move_unrecorded(&self, rows: &[ExtentRow], disks: &[u8], needed: u8) {
         for row in rows {
@@ -160,12 +171,7 @@ async fn the_search_waits_for_a_disk_only_while_that_may_hold_missing_data() {
 
 #[tokio::test]
 async fn the_search_waits_for_a_disk_beyond_the_timeout_of_absent_disks() {
-    let (mut nodes, mount, rows) = Nodes::with_small_disks(2, &[10, 20]).await;
-    nodes.add(30, DISK).await;
-    nodes.move_unrecorded(&rows, &[30], 1).await;
-    nodes.driver.left(id(30));
-    nodes.mark_restored();
-    nodes.run(20 * SECOND).await;
+    let (mut nodes, mount, rows) = Nodes::with_search_for_an_absent_disk().await;
     nodes.clock.advance(11 * MINUTE);
     nodes.run(20 * SECOND).await;
     let is_replaced = |disk: &DiskView| disk.slots == 0 && disk.successors == Successors::Any;
@@ -181,12 +187,7 @@ async fn the_search_waits_for_a_disk_beyond_the_timeout_of_absent_disks() {
 
 #[tokio::test]
 async fn a_job_that_fails_a_disk_does_not_retire_it_during_a_search() {
-    let (mut nodes, _mount, rows) = Nodes::with_small_disks(2, &[10, 20]).await;
-    nodes.add(30, DISK).await;
-    nodes.move_unrecorded(&rows, &[30], 1).await;
-    nodes.driver.left(id(30));
-    nodes.mark_restored();
-    nodes.run(20 * SECOND).await;
+    let (mut nodes, _mount, _) = Nodes::with_search_for_an_absent_disk().await;
 
     // `disk fail` is refused now, but its job may have started between two searches.
     let goal = Goal::Fail { disk: uuid(id(30)), accept_data_loss: false };
@@ -195,8 +196,47 @@ async fn a_job_that_fails_a_disk_does_not_retire_it_during_a_search() {
     drop(changing);
     nodes.run(10 * SECOND).await;
     let job = nodes.latest(JobKind::Fail);
-    assert!(says(&job, JobState::Failed, "the job `restore` has not found all data"), "{job:?}");
+    assert!(says(&job, JobState::Failed, "the job `restore` has not finished"), "{job:?}");
     assert!(!nodes.driver.view().disks.iter().any(|disk| disk.is_retired), "the last copies are retired");
+}
+
+#[tokio::test]
+async fn a_canceled_search_can_be_resumed() {
+    let (mut nodes, mount, rows) = Nodes::with_search_for_an_absent_disk().await;
+    let job = nodes.latest(JobKind::Restore).id;
+    nodes.ask(AdminRequest::CancelJob { id: job, expected: None }).await;
+    let answer = nodes.ask(AdminRequest::FailDisk { disk: uuid(id(30)), accept_data_loss: false }).await;
+    let advice = format!("`holdfast job resume {job}`");
+    assert!(matches!(&answer, AdminAnswer::Refused { why, .. } if why.contains(&advice)), "{answer:?}");
+
+    nodes.arrive(30).await;
+    assert!(matches!(nodes.ask(AdminRequest::ResumeJob { id: job }).await, AdminAnswer::Job(_)));
+    nodes.run(10 * SECOND).await;
+    assert_eq!(nodes.latest(JobKind::Restore).state, JobState::Done);
+    nodes.assert_complete(&mount, &rows).await;
+    assert!(matches!(nodes.ask(AdminRequest::ResumeJob { id: job }).await, AdminAnswer::Refused { .. }));
+}
+
+#[tokio::test]
+async fn data_that_is_still_sought_is_neither_denied_nor_called_lost() {
+    let (mut nodes, mount, rows) = Nodes::with_small_disks(1, &[10]).await;
+    nodes.add(20, DISK).await;
+    nodes.add(30, DISK).await;
+    nodes.move_unrecorded(&rows, &[30], 1).await;
+    nodes.driver.left(id(10));
+    nodes.driver.left(id(30));
+    nodes.mark_restored();
+    nodes.run(20 * SECOND).await;
+    assert!(nodes.driver.view().disks.iter().any(|disk| disk.id == id(30) && disk.slots == 0));
+    assert!(nodes.driver.report().nodes.iter().all(|node| node.has_data));
+
+    nodes.ask(AdminRequest::FailDisk { disk: uuid(id(10)), accept_data_loss: true }).await;
+    nodes.run(10 * SECOND).await;
+    let job = nodes.latest(JobKind::Fail);
+    assert!(says(&job, JobState::Done, "may still find them"), "{job:?}");
+    nodes.arrive(30).await;
+    nodes.run(10 * SECOND).await;
+    nodes.assert_complete(&mount, &rows).await;
 }
 
 #[tokio::test]
