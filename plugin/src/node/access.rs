@@ -26,7 +26,7 @@ pub async fn revoke(server: &Server, names: &[String], storage: &[NodeReport]) -
                 let remove = server.command(&format!("node remove {name}"));
                 format!("; its disks go offline, and {remove} then starts the rebuild")
             }
-            None if !seen => {
+            None if !seen && storage.iter().all(|node| node.name != *name) => {
                 "; no node of this name has connected recently, so check the spelling".to_owned()
             }
             _ => String::new(),

@@ -7,7 +7,7 @@ use status::admin::{AdminAnswer, AdminRequest, NodeIntent, NodeReport, NodeState
 use status::cache::DropRequest;
 use status::members::{Member, MemberRole, SILENT_SECONDS};
 
-use super::{NO_NODES, print_states, refreshed, update};
+use super::{NO_NODES, intend, print_states, refreshed, update};
 use crate::output::{note, print_line};
 use crate::server::Server;
 use crate::text::escaped;
@@ -39,10 +39,21 @@ pub(super) async fn run(server: &Server, names: &[String], all: &[NodeReport]) -
     let removal =
         |name: &String| NodeUpdate { name: name.clone(), zone: None, intent: Some(NodeIntent::Remove) };
     let storage = refreshed(&update(server, names.iter().map(removal).collect()).await?, storage);
-    if let Some(node) = storage.iter().find(|node| node.state != NodeState::Removed) {
-        bail!("the leader cannot confirm yet that node {} is down; try again in a minute", node.name);
+    let (removed, refused): (Vec<_>, Vec<_>) =
+        storage.into_iter().partition(|node| node.state == NodeState::Removed);
+    print_states(server, &removed)?;
+    if let Some(first) = refused.first() {
+        // The leader drains a node that it cannot remove yet.
+        let was_active = |node: &&NodeReport| {
+            all.iter().any(|before| before.name == node.name && before.state == NodeState::Active)
+        };
+        let stay = refused.iter().filter(was_active).cloned().collect();
+        intend(server, stay, NodeIntent::Stay).await.context("cannot withdraw a refused removal")?;
+        bail!(
+            "the leader cannot confirm yet that node {} is down; try again in a minute",
+            escaped(&first.name)
+        );
     }
-    print_states(server, &storage)?;
     if !others.is_empty()
         && let Some(member) = members(server).await?.iter().find(|member| others.contains(&&member.node))
     {
