@@ -290,6 +290,17 @@ fn writes_wait_without_a_majority_of_the_copies() {
 }
 
 #[test]
+fn a_volume_with_unreadable_files_is_not_said_to_keep_working() {
+    let mut world = after(|w| stop_agent(w, 1));
+    assert_tells(&world, &["db, web keep working"], &[]);
+    let policy = world.overview.claims[0].policy.as_mut().expect("a policy");
+    policy.stored.as_mut().expect("a check").damage = Some(parsed(
+        json!({"volume": "db", "fault": "missing", "files": 12, "snapshots": [], "snapshot_count": 0}),
+    ));
+    assert_tells(&world, &["db has unreadable files, and fewer copies", "web keeps working"], &[]);
+}
+
+#[test]
 fn a_removed_node_is_not_waited_for() {
     let mut world = after(|w| {
         stop_agent(w, 1);

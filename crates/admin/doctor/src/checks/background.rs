@@ -66,7 +66,12 @@ pub(super) fn jobs(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             (JobState::Running, Some(why))
                 if job.remaining_seconds.is_none() && job.kind != JobKind::Rebalance =>
             {
-                (why.as_str(), "provide what it waits for, or cancel it", "show")
+                let advice = match job.kind {
+                    // A canceled search starts again, and a change of redundancy cannot be canceled.
+                    JobKind::Restore | JobKind::Redundancy => "provide what it waits for",
+                    _ => "provide what it waits for, or cancel it",
+                };
+                (why.as_str(), advice, "show")
             }
             _ => continue,
         };

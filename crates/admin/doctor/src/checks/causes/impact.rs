@@ -143,8 +143,17 @@ impl<'a> Impact<'a> {
             "can be read, but its writes wait",
             "can be read, but their writes wait",
         ));
+        let damaged = BTreeSet::from_iter(self.facts.claims(|claim| {
+            let stored = claim.policy.as_ref().and_then(|policy| policy.stored.as_ref());
+            stored.and_then(|stored| stored.damage.as_ref()).is_some_and(|damage| damage.files > 0)
+        }));
         effects.extend(about(
-            &self.degraded,
+            &(&self.degraded & &damaged),
+            "has unreadable files, and fewer copies of the others",
+            "have unreadable files, and fewer copies of the others",
+        ));
+        effects.extend(about(
+            &(&self.degraded - &damaged),
             "keeps working with fewer copies",
             "keep working with fewer copies",
         ));
