@@ -50,6 +50,11 @@ pub fn suite() -> Suite {
     Suite { exclusive: true, ..Suite::new("arm64", Tier::Full) }
 }
 
+/// The packages whose tests it runs.
+pub fn packages() -> impl Iterator<Item = &'static str> {
+    TESTS.into_iter().map(|(package, _)| package)
+}
+
 /// Builds the binary and returns the test programs, or none if a tool is missing.
 pub fn build() -> anyhow::Result<Vec<TestProgram>> {
     if check_tools().is_err() {

@@ -20,7 +20,7 @@ use self::areas::{Area, Reach};
 use self::files::Change;
 use super::catalog::{Entry, Kind};
 use super::durations::Durations;
-use super::shards;
+use super::{arm64, shards};
 use crate::dev_build::{self, Crate};
 
 /// Suites of the full tier are added up to this many seconds in all. The rest of 15 minutes is for the builds.
@@ -133,6 +133,9 @@ fn related(catalog: &[Entry], crates: &[Crate], changes: &[Change]) -> Reasons {
                     format!("as possible readers of {path}")
                 }
                 Kind::Simulation if is_gate && affected.contains("sim") => format!("as built from {path}"),
+                Kind::Arm64 if arm64::packages().any(|package| affected.contains(package)) => {
+                    format!("as built from {path}")
+                }
                 _ if area.has(suite) || areas::defines(path, suite) => format!("as tests of {path}"),
                 Kind::System if is_gate && reach == Reach::Gate => format!("as all system tests use {path}"),
                 _ if suite.tier <= Tier::Smoke && reach == Reach::Everything => {

@@ -57,23 +57,17 @@ const AREAS: &[(&str, Reach, &str)] = &[
     ("docs/use/two-way-replication.md", Listed, "sites::two-way"),
     ("README.md", Listed, "manual api::one-machine"),
     (".github/", Listed, ""),
-    ("replicator/", Listed, "sites volume-backups placement::sites mixed released interface"),
-    (
-        "crates/sites/",
-        Listed,
-        "sites volume-backups placement::sites mixed released interface cluster::replication",
-    ),
-    (
-        "crates/backup/",
-        Listed,
-        "volume-backups placement::sites block::features mixed released interface cluster::backups",
-    ),
-    ("crates/backup/", Listed, "cluster::backup-source cluster::disaster"),
-    (
-        "crates/gateways/",
-        Listed,
-        "gateways s3 nfs smb shared::stall shared::fencing interface cluster::gateways",
-    ),
+    ("replicator/", Listed, REPLICATOR),
+    ("replicator/", Listed, REPLICATION),
+    ("replicator/", Listed, BACKUPS),
+    ("crates/sites/", Listed, REPLICATOR),
+    ("crates/sites/", Listed, REPLICATION),
+    // Backups read volumes through these crates.
+    ("crates/sites/", Listed, BACKUPS),
+    ("crates/backup/", Listed, REPLICATOR),
+    ("crates/backup/", Listed, BACKUPS),
+    ("crates/gateways/", Listed, "gateways s3 nfs smb block::features interface cluster::gateways"),
+    ("crates/gateways/", Listed, "shared::stall shared::stalls shared::fencing shared::outages"),
     ("crates/api/k8s-api/", Listed, "cluster interface"),
     ("crates/api/", Everything, "api volumes doctor"),
     (
@@ -91,7 +85,6 @@ const AREAS: &[(&str, Reach, &str)] = &[
     ("crates/meta/namespace/", Gate, "xfstests strict::pjdfstest sites::two-way bucket::recovery"),
     ("metadata/", Gate, METADATA),
     ("crates/data/", Gate, DATA),
-    ("crates/data/erasure/", Gate, "arm64"),
     ("crates/data/placement/", Gate, "aging mixed combined"),
     ("crates/io/", Gate, DATA),
     ("crates/io/object-s3/", Gate, "volume-backups::faults volume-backups::lock"),
@@ -105,6 +98,7 @@ const AREAS: &[(&str, Reach, &str)] = &[
     ("xtask/src/test/arm64.rs", Everything, "arm64"),
     ("crates/testing/tooling/", Everything, ""),
     ("crates/testing/sim/", Listed, "sim sim-bugs"),
+    ("crates/testing/test-support/", Listed, "rdma::rpc"),
     ("crates/testing/", Listed, ""),
     ("e2e/browser/", Listed, "console"),
     ("e2e/src/kubernetes", Listed, "cluster interface"),
@@ -120,6 +114,10 @@ const AREAS: &[(&str, Reach, &str)] = &[
 const MOUNTS: &str = "shared strict cached fsx pjdfstest postgres block limits read-cache kernels xfstests memory intents size::background";
 const METADATA: &str = "nodes shared snapshots quota join host size sizing intents sim-bugs";
 const DATA: &str = "nodes placement policies bucket read-cache size space sim sim-bugs";
+const REPLICATOR: &str = "placement::sites block::features mixed released interface";
+const REPLICATION: &str = "sites aging::replicated combined cluster::replication";
+const BACKUPS: &str = "volume-backups aging::year aging::servers aging::upgrade cluster::backups cluster::backup-source \
+    cluster::disaster cluster::tenants cluster::block cluster::kms";
 
 /// What [`AREAS`] says about a file.
 pub struct Area {

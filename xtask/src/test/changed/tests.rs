@@ -35,7 +35,10 @@ fn choice(path: &str, tier: Tier) -> anyhow::Result<[String; 2]> {
 #[test]
 fn a_change_selects_its_dependents_and_its_system_suites() -> anyhow::Result<()> {
     for (path, expected) in [
-        ("crates/backup/backup/src/lib.rs", "verify unit::backup unit::holdfast volume-backups::lock"),
+        (
+            "crates/backup/backup/src/lib.rs",
+            "verify unit::backup unit::holdfast volume-backups::lock cluster::kms",
+        ),
         ("crates/testing/memory-store/data.bin", "verify unit::backup"),
         ("CONTRIBUTING.md", "verify"),
     ] {
