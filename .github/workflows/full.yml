@@ -38,6 +38,7 @@ jobs:
       - uses: actions/upload-artifact@v4
         with:
           name: tested-${{ matrix.commit }}
+          overwrite: true
           path: target/release/holdfast
 
   plan:
@@ -51,13 +52,14 @@ jobs:
       - uses: ./.github/actions/tools
       - name: Build the Go programs once, for the cache
         run: cargo xtask e2e tools cluster sidecars snapshotter csi-sanity external-storage versitygw cnpg prometheus-operator velero
+      # The seed stays the same when jobs are run again, so that a pass on another seed cannot replace a failure.
       - id: plan
         env:
           SEED: ${{ github.event.inputs.seed }}
         run: |
           cargo xtask test --shards | tee target/shards.txt
           shards=$(sed -E 's/^([^ ]+) .*/"\1"/' target/shards.txt | paste -sd,)
-          printf 'shards=[%s]\nseed=%s\n' "$shards" "${SEED:-$SRANDOM}" | tee -a "$GITHUB_OUTPUT"
+          printf 'shards=[%s]\nseed=%s\n' "$shards" "${SEED:-$GITHUB_RUN_ID}" | tee -a "$GITHUB_OUTPUT"
 
   shard:
     needs: [binaries, plan]
@@ -119,8 +121,10 @@ jobs:
           SHARD: ${{ matrix.shard }}
           SEED: ${{ needs.plan.outputs.seed }}
       - uses: actions/upload-artifact@v4
+        if: ${{ !cancelled() }}
         with:
           name: results-${{ strategy.job-index }}
+          overwrite: true
           path: |
             target/results
             target/durations.txt

@@ -22,6 +22,7 @@ use tooling::image::{self, Apt, Architecture, Package, Released, VERSION};
 use tooling::{shell, tree};
 
 use self::binary::Binary;
+pub use self::binary::check_version;
 use self::publish::{Registry, Signer};
 pub use self::source::Source;
 use crate::test::results::Results;

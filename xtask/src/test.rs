@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use parking_lot::Mutex;
 use tooling::go_tools::Module;
-use tooling::suite::{Suite, Tier};
+use tooling::suite::Tier;
 use tooling::tally::{Tally, counts};
 use tooling::{build, setup, shell, tree, turn};
 
@@ -39,7 +39,7 @@ use self::select::Selected;
 use self::shards::Shard;
 pub use self::timings::Timings;
 use crate::dev_build::{self, TestProgram};
-use crate::release::Source;
+use crate::release::{Source, check_version};
 use crate::verify;
 
 /// The free space that a run needs in addition to the build.
@@ -171,9 +171,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             output.push_str(&format!("{name}: {error:#}\n"));
             tally.fail("the suite", format!("{error:#}"));
         }
-        if one.tests.is_empty()
-            && narrowing.is_none()
-            && let Err(error) = record(args, kept.as_ref(), &one.entry.suite, &tally, began.elapsed())
+        if narrowing.is_none()
+            && let Err(error) = record(args, kept.as_ref(), one, &tally, began.elapsed())
         {
             tally.fail("the suite", format!("{error:#}"));
         }
@@ -203,34 +202,39 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     conclude(args, catalog, &results, is_whole_tier)
 }
 
-/// Where a run of the full tier keeps its results, unless it tests an older binary.
-fn results_of_commit(catalog: &[catalog::Entry]) -> anyhow::Result<Option<Results>> {
+/// The checkout that a run of the full tier tests, and where it keeps its results. `None` if it tests another binary.
+fn results_of_commit(catalog: &[catalog::Entry]) -> anyhow::Result<Option<(Source, Results)>> {
     let source = Source::of(tree::root())?;
-    if std::env::var_os(tree::BINARY_VARIABLE).is_some() && source.is_newer_than(&tree::holdfast())? {
-        println!(
-            "{} is older than the last commit, so this run does not count for a release",
-            tree::BINARY_VARIABLE
-        );
+    if std::env::var_os(tree::BINARY_VARIABLE).is_some()
+        && let Err(why) = source.check_age(&tree::holdfast()).and_then(|()| check_version(&tree::holdfast()))
+    {
+        println!("this run does not count for a release, because of {}: {why:#}", tree::BINARY_VARIABLE);
         return Ok(None);
     }
     let results = Results::of(&source.revision());
     let of_tier = catalog.iter().filter(|entry| entry.suite.tier <= Tier::Full);
     results.expect_suites(&of_tier.map(|entry| entry.suite.name.as_str()).collect::<Vec<_>>())?;
-    Ok(Some(results))
+    Ok(Some((source, results)))
 }
 
-/// Keeps the time and the result of a whole suite.
+/// Keeps the time and the result of a suite. Every failure counts, but only the pass of a whole suite in an unchanged checkout.
 fn record(
     args: &Args,
-    kept: Option<&Results>,
-    suite: &Suite,
+    kept: Option<&(Source, Results)>,
+    one: &Selected<'_>,
     tally: &Tally,
     took: Duration,
 ) -> anyhow::Result<()> {
-    if tally.is_complete() && suite.tier <= Tier::Full {
+    let (suite, is_whole) = (&one.entry.suite, one.tests.is_empty());
+    if is_whole && tally.is_complete() && suite.tier <= Tier::Full {
         durations::record(&suite.name, args.tier(), took)?;
     }
-    kept.map_or(Ok(()), |kept| kept.record(&suite.name, &args.flags(), tally))
+    let Some((source, results)) = kept.filter(|_| is_whole || tally.failed() > 0) else { return Ok(()) };
+    if tally.failed() == 0 && source.was_edited(tree::root())? {
+        println!("{}: the checkout has changed, so this run does not count for a release", suite.name);
+        return Ok(());
+    }
+    results.record(&suite.name, &args.flags(), tally)
 }
 
 /// Installs and builds what the selected suites need.

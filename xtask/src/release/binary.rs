@@ -51,14 +51,20 @@ pub fn check(file: &Path) -> anyhow::Result<Architecture> {
     if let Some(architecture) = Architecture::foreign(file) {
         return Ok(architecture);
     }
+    check_version(file)?;
+    let mut known = [Architecture::Amd64, Architecture::Arm64].into_iter();
+    known.find(|one| one.is_native()).context("a release is for amd64 and arm64 only")
+}
+
+/// Checks that a program for this machine has the version of the checkout.
+pub fn check_version(file: &Path) -> anyhow::Result<()> {
     let printed = shell::read(Command::new(file).arg("--version"))?;
     let printed = printed.lines().next().unwrap_or_default();
     ensure!(
         printed == format!("holdfast {VERSION}"),
         "it reports `{printed}`, but this checkout is holdfast {VERSION}: build it from this checkout"
     );
-    let mut known = [Architecture::Amd64, Architecture::Arm64].into_iter();
-    known.find(|one| one.is_native()).context("a release is for amd64 and arm64 only")
+    Ok(())
 }
 
 /// The highest N of the symbol versions `GLIBC_2.N` in the output of `readelf`.

@@ -3,6 +3,7 @@
 //! `target/results/COMMIT` has the list of the tier's suites, and a directory for each with its last result for each tier and
 //! seed. The directories of shards that ran on several machines can be copied into one.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -46,7 +47,7 @@ impl Results {
             .with_context(|| format!("write to {}", self.0.display()))
     }
 
-    /// Records the result of a whole suite, with the flags that repeat the run. A skip does not replace a failure.
+    /// Records the result of a suite, with the flags that repeat the run. A skip does not replace a failure.
     pub fn record(&self, suite: &str, flags: &str, tally: &Tally) -> anyhow::Result<()> {
         let directory = self.directory(suite);
         let file = directory.join(format!("{}.json", flags.replace("--", "").replace(' ', "-")));
@@ -61,15 +62,24 @@ impl Results {
     pub fn check(&self) -> anyhow::Result<()> {
         let suites = fs::read_to_string(self.0.join(LIST))
             .with_context(|| format!("{} has no results", self.0.display()))?;
+        let required: BTreeSet<String> = suites.lines().map(str::to_owned).collect();
+        // The suites of the long tier need not run, but their failures count.
+        let directories = entries(&self.0).filter(|path| path.is_dir());
+        let have_run = directories.filter_map(|path| Some(path.file_name()?.to_str()?.replace('.', "::")));
         let mut open = String::new();
-        for suite in suites.lines() {
-            let files = fs::read_dir(self.directory(suite)).into_iter().flatten().flatten();
-            let runs: Vec<(String, Tally)> = files.filter_map(|file| read(&file.path())).collect();
-            if runs.is_empty() {
+        for suite in &(&required | &have_run.collect()) {
+            let mut runs = Vec::new();
+            for file in entries(&self.directory(suite)) {
+                match read(&file) {
+                    Some(run) => runs.push(run),
+                    None => open += &format!("\n{suite}: cannot read {}; repeat that run", file.display()),
+                }
+            }
+            let lacks_pass = required.contains(suite) && !runs.iter().any(|(_, tally)| tally.is_complete());
+            if lacks_pass && runs.is_empty() {
                 open += &format!("\n{suite}: has not run");
             }
-            let has_passed = runs.iter().any(|(_, tally)| tally.is_complete());
-            for (flags, tally) in runs.iter().filter(|(_, tally)| !has_passed || tally.failed() > 0) {
+            for (flags, tally) in runs.iter().filter(|(_, tally)| lacks_pass || tally.failed() > 0) {
                 open += &format!("\n{suite} {flags}: {}", counts([tally]));
             }
         }
@@ -81,6 +91,11 @@ impl Results {
         // GitHub's artifacts cannot have colons in their file names.
         self.0.join(suite.replace("::", "."))
     }
+}
+
+/// What a directory contains, if it exists.
+fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
 /// The flags and the result of a run.
@@ -117,6 +132,25 @@ mod tests {
             results.record("b", flags, tally)?;
             assert_eq!(results.check().is_ok(), is_accepted, "{flags}: {tally:?}");
         }
+        Ok(())
+    }
+
+    #[test]
+    fn failures_of_the_long_tier_and_unreadable_records_count() -> anyhow::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let results = Results(dir.path().join("commit"));
+        let [mut passed, mut skipped, mut failed]: [Tally; 3] = Default::default();
+        passed.pass("test");
+        skipped.skip("test", "needs a checkout");
+        failed.fail("test", "wrong");
+        results.expect_suites(&["a"])?;
+        results.record("a", "--full --seed 1", &passed)?;
+        for (tally, is_accepted) in [(&skipped, true), (&failed, false), (&passed, true)] {
+            results.record("long::only", "--long --seed 5", tally)?;
+            assert_eq!(results.check().is_ok(), is_accepted, "{tally:?}");
+        }
+        std::fs::write(results.directory("a").join("full-seed-7.json"), "")?;
+        assert!(results.check().is_err(), "a record that a full disk has cut short");
         Ok(())
     }
 }
