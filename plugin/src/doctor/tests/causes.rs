@@ -293,10 +293,12 @@ fn writes_wait_without_a_majority_of_the_copies() {
 fn a_volume_with_unreadable_files_is_not_said_to_keep_working() {
     let mut world = after(|w| stop_agent(w, 1));
     assert_tells(&world, &["db, web keep working"], &[]);
-    let policy = world.overview.claims[0].policy.as_mut().expect("a policy");
-    policy.stored.as_mut().expect("a check").damage = Some(parsed(
-        json!({"volume": "db", "fault": "missing", "files": 12, "snapshots": [], "snapshot_count": 0}),
-    ));
+    let damage =
+        json!({"volume": "db", "fault": "missing", "files": 12, "snapshots": [], "snapshot_count": 0});
+    world.overview.claims[0].policy = parsed(json!({
+        "redundancy": "replica:3", "compression": "", "encryption": "", "dedupe": false, "tier": "local",
+        "stored": {"damage": damage},
+    }));
     assert_tells(&world, &["db has unreadable files, and fewer copies", "web keeps working"], &[]);
 }
 
