@@ -484,7 +484,7 @@ pub struct NodeReport {
     pub online: bool,
     /// Its disks that are not retired.
     pub disks: Vec<Uuid>,
-    /// Whether any placement group has a slot on it.
+    /// Whether any placement group has a slot on it. During the search after a restore, every node may have data.
     pub has_data: bool,
     /// Whether it has the only complete copy of some data, not counting volumes with strict locality.
     #[serde(default)]
