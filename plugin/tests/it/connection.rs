@@ -1,12 +1,13 @@
 //! The way to the API server. The mock proxies answer in its place, so no name is resolved and nothing leaves loopback.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, channel};
 
 use serde_json::{Value, json};
 
+use crate::http::{head, request, respond, take};
 use crate::plugin;
 
 /// The message with which the mock API server refuses every request.
@@ -19,34 +20,12 @@ fn serve(greet: fn(&mut BufReader<TcpStream>) -> String) -> (String, Receiver<St
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let mut stream = BufReader::new(stream.expect("a connection"));
-            let text = greet(&mut stream) + &head(&mut stream);
-            let length = text.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-            take(&mut stream, length.unwrap_or(0));
-            let _ = sender.send(text);
-            let body = json!({"kind": "Status", "status": "Failure", "code": 400, "reason": "BadRequest", "message": ANSWER}).to_string();
-            let response = format!(
-                "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
-                body.len()
-            );
-            send(&mut stream, response.as_bytes());
+            let _ = sender.send(greet(&mut stream) + &request(&mut stream).0);
+            let body = json!({"kind": "Status", "status": "Failure", "code": 400, "reason": "BadRequest", "message": ANSWER});
+            respond(stream.get_mut(), "400 Bad Request", &body);
         }
     });
     (address.to_string(), seen)
-}
-
-fn head(stream: &mut BufReader<TcpStream>) -> String {
-    stream
-        .lines()
-        .map(|line| line.expect("a line"))
-        .take_while(|line| !line.is_empty())
-        .map(|line| line + "\n")
-        .collect()
-}
-
-fn take(stream: &mut BufReader<TcpStream>, count: usize) -> Vec<u8> {
-    let mut bytes = vec![0; count];
-    stream.read_exact(&mut bytes).expect("more bytes");
-    bytes
 }
 
 fn send(stream: &mut BufReader<TcpStream>, bytes: &[u8]) {

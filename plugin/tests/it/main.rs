@@ -2,6 +2,8 @@
 
 mod commands;
 mod connection;
+mod http;
+mod node;
 
 use std::process::{Command, Stdio};
 
