@@ -246,6 +246,8 @@ pub fn packages(needed: &[Package]) -> anyhow::Result<()> {
         "--quiet",
         "--yes",
         "--no-install-recommends",
+        // A machine that has just started is often installing its updates.
+        "--option=DPkg::Lock::Timeout=600",
     ]);
     shell::read(install.args(&missing)).context("install packages")?;
     Ok(())
