@@ -171,7 +171,7 @@ async fn the_search_waits_for_a_disk_only_while_that_may_hold_missing_data() {
 
 #[tokio::test]
 async fn the_search_waits_for_a_disk_beyond_the_timeout_of_absent_disks() {
-    let (mut nodes, mount, rows) = Nodes::with_search_for_an_absent_disk().await;
+    let (nodes, mount, rows) = Nodes::with_search_for_an_absent_disk().await;
     nodes.clock.advance(11 * MINUTE);
     nodes.run(20 * SECOND).await;
     let is_replaced = |disk: &DiskView| disk.slots == 0 && disk.successors == Successors::Any;
@@ -187,7 +187,7 @@ async fn the_search_waits_for_a_disk_beyond_the_timeout_of_absent_disks() {
 
 #[tokio::test]
 async fn a_job_that_fails_a_disk_does_not_retire_it_during_a_search() {
-    let (mut nodes, _mount, _) = Nodes::with_search_for_an_absent_disk().await;
+    let (nodes, _mount, _) = Nodes::with_search_for_an_absent_disk().await;
 
     // `disk fail` is refused now, but its job may have started between two searches.
     let goal = Goal::Fail { disk: uuid(id(30)), accept_data_loss: false };
@@ -202,7 +202,7 @@ async fn a_job_that_fails_a_disk_does_not_retire_it_during_a_search() {
 
 #[tokio::test]
 async fn a_canceled_search_can_be_resumed() {
-    let (mut nodes, mount, rows) = Nodes::with_search_for_an_absent_disk().await;
+    let (nodes, mount, rows) = Nodes::with_search_for_an_absent_disk().await;
     let job = nodes.latest(JobKind::Restore).id;
     nodes.ask(AdminRequest::CancelJob { id: job, expected: None }).await;
     let answer = nodes.ask(AdminRequest::FailDisk { disk: uuid(id(30)), accept_data_loss: false }).await;
