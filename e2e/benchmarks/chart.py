@@ -43,7 +43,7 @@ def ratios(page, mark, column):
     header, _, *rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
     if column not in header:
         return {}
-    cells = {re.sub(r" \(.*\)| †", "", row[0]): row[header.index(column)] for row in rows}
+    cells = {re.sub(r" \(.*\)", "", row[0]): row[header.index(column)] for row in rows}
     return {title: float(cell.split()[0]) for title, cell in cells.items() if cell}
 
 
