@@ -92,11 +92,11 @@ impl Replica {
     pub async fn leads(&self) -> Option<Service> {
         let mut standing = self.standing();
         // Dropping either wait loses nothing.
-        let term = tokio::select! {
+        let tenure = tokio::select! {
             leads = standing.wait_for(|now| now.leads.is_some()) => leads.ok()?.leads,
             _ = self.0.partition.wait_stopped() => return None,
         };
-        Some(Service::of(Arc::clone(&self.0), term))
+        Some(Service::of(Arc::clone(&self.0), tenure))
     }
 
     /// The replicas of the group, as this one knows them.

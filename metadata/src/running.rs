@@ -10,7 +10,8 @@ use std::thread::JoinHandle;
 use clock::{Clock, SystemClock};
 use meta_client::{CallError, MetaFuture};
 use meta_raft::{
-    Applied, Executor, Group, JournalLog, LsmRows, Namespace, Partition, RowStore, Setup, Stopped, Unanswered,
+    Applied, Executor, Group, JournalLog, LsmRows, Namespace, Partition, RowStore, Setup, Stopped, Tenure,
+    Unanswered,
 };
 use namespace::{Answer, Envelope, Query, Reply};
 use parking_lot::Mutex;
@@ -67,15 +68,15 @@ pub(crate) struct Running {
 #[derive(Clone)]
 pub(crate) struct Leading {
     pub(crate) partition: Partition<LsmRows>,
-    /// In which term; it always does if it has no others.
-    pub(crate) term: Option<u64>,
+    /// In which tenure; it always does if it has no others.
+    pub(crate) tenure: Option<Tenure>,
     /// Set once a read or a command has failed for lack of leadership. Clones share it.
     pub(crate) was_unconfirmed: Arc<AtomicBool>,
 }
 
 impl Leading {
-    pub(crate) fn new(partition: Partition<LsmRows>, term: Option<u64>) -> Leading {
-        Leading { partition, term, was_unconfirmed: Arc::default() }
+    pub(crate) fn new(partition: Partition<LsmRows>, tenure: Option<Tenure>) -> Leading {
+        Leading { partition, tenure, was_unconfirmed: Arc::default() }
     }
 
     /// Logs and applies a command.
@@ -84,22 +85,22 @@ impl Leading {
         envelope: Envelope,
     ) -> impl Future<Output = Result<Reply, Unanswered>> + Send + use<> {
         let bytes = namespace::encode_envelope(&envelope).len();
-        self.partition.call_in(self.term, envelope, bytes)
+        self.partition.call_in(self.tenure, envelope, bytes)
     }
 
     /// Whether it leads no more, or has stopped.
     pub(crate) fn is_over(&self) -> bool {
         self.partition.stopped().is_some()
-            || self.term.is_some_and(|term| self.partition.standing().borrow().leads != Some(term))
+            || self.tenure.is_some_and(|tenure| self.partition.standing().borrow().leads != Some(tenure))
     }
 
     /// Resolves when that is so.
     pub(crate) async fn ends(&self) {
         let mut standing = self.partition.standing();
         let deposed = async {
-            match self.term {
+            match self.tenure {
                 // The sender lives as long as the partition.
-                Some(term) => drop(standing.wait_for(|now| now.leads != Some(term)).await),
+                Some(tenure) => drop(standing.wait_for(|now| now.leads != Some(tenure)).await),
                 None => std::future::pending().await,
             }
         };
@@ -370,14 +371,14 @@ async fn reclaim_when_leading(
 ) {
     let mut standing = partition.standing();
     while partition.stopped().is_none() {
-        let term = match has_others {
+        let tenure = match has_others {
             false => None,
             true => match standing.wait_for(|now| now.leads.is_some()).await {
                 Ok(now) => now.leads,
                 Err(_) => return,
             },
         };
-        let leading = Leading::new(partition.clone(), term);
+        let leading = Leading::new(partition.clone(), tenure);
         reclaim(leading, deleted.clone(), &changed, &watch).await;
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use meta_client::{CallError, MetaFuture, MetaService};
-use meta_raft::{FrozenRows, RowStore, Stopped, Unanswered};
+use meta_raft::{FrozenRows, RowStore, Stopped, Tenure, Unanswered};
 use namespace::{Answer, Command, Envelope, Partitions, PlacementChange, Query, Reply, VolumeInfo};
 use status::metadata_disk::MetadataDisk;
 use status::partitions::ReplicaCounters;
@@ -76,10 +76,10 @@ impl Service {
         Ok(Service::of(running, None))
     }
 
-    /// Of a replica that leads in a term; without one it has no others.
-    pub(crate) fn of(running: Arc<Running>, term: Option<u64>) -> Service {
+    /// Of a replica that leads in a tenure; without one it has no others.
+    pub(crate) fn of(running: Arc<Running>, tenure: Option<Tenure>) -> Service {
         Service {
-            leading: Leading::new(running.partition.clone(), term),
+            leading: Leading::new(running.partition.clone(), tenure),
             running,
             known_level: AtomicU32::new(0),
         }
@@ -87,7 +87,7 @@ impl Service {
 
     /// The term in which its replica leads, if it has others.
     pub(crate) fn term(&self) -> Option<u64> {
-        self.leading.term
+        self.leading.tenure.map(|tenure| tenure.term)
     }
 
     /// All volumes, by name. Those of other partitions may be a little out of date.
@@ -296,7 +296,7 @@ impl Service {
     /// start replays nothing if the reason says closed. One of several replicas goes on: see
     /// [`Replica::close`](crate::Replica::close).
     pub async fn close(&self) -> Stopped {
-        match self.leading.term {
+        match self.leading.tenure {
             None => self.running.close().await,
             Some(_) => Stopped { reason: "its replica is still running".into(), closed: true },
         }
@@ -358,15 +358,15 @@ impl Leading {
 
     /// Whether the leader's lease holds: no other replica can have led until now.
     fn is_certain(&self) -> bool {
-        self.term.is_none_or(|term| self.partition.is_certain(term))
+        self.tenure.is_none_or(|tenure| self.partition.is_certain(tenure))
     }
 
     async fn confirm(&self) -> Result<(), CallError> {
-        let Some(term) = self.term else { return Ok(()) };
+        let Some(tenure) = self.tenure else { return Ok(()) };
         // Raft's thread answers nothing while it is blocked. Dropping either wait loses nothing.
         let is_confirmed = tokio::select! {
             biased;
-            is_confirmed = self.partition.confirm(term) => is_confirmed,
+            is_confirmed = self.partition.confirm(tenure) => is_confirmed,
             () = self.ends() => false,
         };
         if !is_confirmed {

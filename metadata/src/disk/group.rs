@@ -105,7 +105,9 @@ impl Disks {
             *self.others.lock() = answers.into_iter().flatten().collect();
             let own = self.own.report();
             let successors = successors(&own, &self.candidates(&partition, &space));
-            if leads && !successors.is_empty() && Instant::now() >= hand_over_at {
+            // A leader whose disk hangs may be unable to apply the entries that it needs before it can serve.
+            let is_elected = members.iter().any(|member| member.leads && member.id == partition.id());
+            if is_elected && !successors.is_empty() && Instant::now() >= hand_over_at {
                 let MetadataDisk { path, device, latency_microseconds, waiting_ms, .. } = own;
                 tracing::warn!(
                     path,

@@ -83,8 +83,7 @@ impl Host {
         let (standing, ours) = (main.standing().borrow().clone(), u64::from(generation));
         let mut answer = Answer { generation, leader: standing.leader, directions: None };
         let coordinator = self.coordinator.lock().upgrade();
-        if let Some(coordinator) = coordinator.filter(|coordinator| standing.leads == Some(coordinator.term))
-        {
+        if let Some(coordinator) = coordinator.filter(|coordinator| coordinator.around.service.is_ready()) {
             if theirs == ours || poll.partitions.is_empty() {
                 answer.directions = Some(coordinator.directions(&poll));
             } else if theirs > ours && !poll.has_main {

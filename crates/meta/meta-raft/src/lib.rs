@@ -46,7 +46,7 @@ pub use message::{refuse_join, transfer_of};
 pub use network::{PeerFuture, Peers, Unreachable};
 pub use partition::{
     CheckpointPolicy, Deposed, Group, LeaderInfo, LeaveError, Member, ONLY, OpenError, Partition,
-    PartitionStats, Roster, Setup, Space, Unanswered, entries, open,
+    PartitionStats, Roster, Setup, Space, Tenure, Unanswered, entries, open,
 };
 pub use record::{Ballot, Payload, Position, Record};
 pub use rows::{Applied, FormatError, Row, RowStore, Scratch, ScratchRoom, Stage, SyncError};

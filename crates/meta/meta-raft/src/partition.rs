@@ -34,7 +34,7 @@ mod turns;
 
 pub use answers::LeaveError;
 pub use checkpointer::CheckpointPolicy;
-pub use lead::LeaderInfo;
+pub use lead::{LeaderInfo, Tenure};
 pub use open::{Group, ONLY, OpenError, Setup, entries, open};
 pub use roster::Roster;
 pub use space::Space;
@@ -65,8 +65,8 @@ type ReplySender = oneshot::Sender<Result<Reply, Deposed>>;
 
 /// A command that is queued for the log.
 struct Call {
-    /// The only term in which the command may be logged. `None` allows any term, and is for standalone replicas.
-    term: Option<u64>,
+    /// The only tenure in which the command may be logged. `None` allows any, and is for standalone replicas.
+    tenure: Option<Tenure>,
     envelope: Envelope,
     bytes: usize,
     /// When it arrived, by [`Clock::elapsed`].
@@ -230,11 +230,11 @@ impl<R: RowStore> Partition<R> {
         self.call_in(None, envelope, bytes)
     }
 
-    /// Like [`Partition::call`], but logs the command only while this replica is the leader of `term`. The term is
-    /// required unless the replica is standalone.
+    /// Like [`Partition::call`], but logs the command only during `tenure`, which is required unless the replica is
+    /// standalone.
     pub fn call_in(
         &self,
-        term: Option<u64>,
+        tenure: Option<Tenure>,
         envelope: Envelope,
         bytes: usize,
     ) -> impl Future<Output = Result<Reply, Unanswered>> + Send + use<R> {
@@ -244,13 +244,18 @@ impl<R: RowStore> Partition<R> {
             let _ = reply.send(Ok(Reply::Failed(Errno::E2BIG)));
             return Answer { unsent: None, answer, stop: self.stop.clone() }.wait();
         }
-        let unsent =
-            match self.calls.try_send(Call { term, envelope, bytes, queued: self.clock.elapsed(), reply }) {
-                Ok(()) => None,
-                Err(mpsc::error::TrySendError::Full(call) | mpsc::error::TrySendError::Closed(call)) => {
-                    Some((self.calls.clone(), call))
-                }
-            };
+        let unsent = match self.calls.try_send(Call {
+            tenure,
+            envelope,
+            bytes,
+            queued: self.clock.elapsed(),
+            reply,
+        }) {
+            Ok(()) => None,
+            Err(mpsc::error::TrySendError::Full(call) | mpsc::error::TrySendError::Closed(call)) => {
+                Some((self.calls.clone(), call))
+            }
+        };
         Answer { unsent, answer, stop: self.stop.clone() }.wait()
     }
 
@@ -278,21 +283,21 @@ impl<R: RowStore> Partition<R> {
         self.leads.is_blocked()
     }
 
-    /// Whether this replica is the leader of `term` and its lease is valid. If so, reads from a view taken before
+    /// Whether `tenure` continues, and the leader's lease is valid. If so, reads from a view taken before
     /// this call are linearizable, because the view contains every command that any leader had acknowledged by then.
     /// Otherwise use [`Partition::confirm`], which asks a quorum.
-    pub fn is_certain(&self, term: u64) -> bool {
-        self.leads.is_certain(term)
+    pub fn is_certain(&self, tenure: Tenure) -> bool {
+        self.leads.is_certain(tenure)
     }
 
     /// Like [`Partition::is_certain`], but asks a quorum if the lease has expired.
-    pub async fn confirm(&self, term: u64) -> bool {
-        if self.leads.is_certain(term) || planted_bugs::is(planted_bugs::Bug::ReadUnconfirmed) {
+    pub async fn confirm(&self, tenure: Tenure) -> bool {
+        if self.leads.is_certain(tenure) || planted_bugs::is(planted_bugs::Bug::ReadUnconfirmed) {
             return true;
         }
         let (answer, confirmed) = oneshot::channel();
-        let asked = self.asks.send(answers::Ask::Confirm(term, answer)).await;
-        asked.is_ok() && confirmed.await.unwrap_or(false)
+        let asked = self.asks.send(answers::Ask::Confirm(tenure.term, answer)).await;
+        asked.is_ok() && confirmed.await.unwrap_or(false) && self.leads.is_current(tenure)
     }
 
     /// Handles an encoded request that another replica sent through [`Peers`](crate::Peers), and returns the encoded

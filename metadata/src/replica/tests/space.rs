@@ -59,7 +59,7 @@ impl Three {
 
     /// Which one leads, and in which term.
     pub(super) fn leader(&self) -> Option<(usize, u64)> {
-        (0..3).find_map(|at| Some((at, self.replicas[at].standing().borrow().leads?)))
+        (0..3).find_map(|at| Some((at, self.replicas[at].standing().borrow().leads?.term)))
     }
 
     fn set_free(&self, at: usize, bytes: u64) {

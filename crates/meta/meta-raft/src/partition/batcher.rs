@@ -11,6 +11,7 @@ use openraft::impls::ProgressResponder;
 use openraft_rt::AsyncRuntime;
 use tokio::sync::{Notify, Semaphore, watch};
 
+use super::lead::{Leadership, Tenure};
 use super::turns::{TURN, Turns, cost_of};
 use super::{Counts, Deposed, ReplySender};
 use crate::machine::{Machine, StateMachine};
@@ -36,6 +37,7 @@ pub(super) struct Batcher<R: RowStore, M: StateMachine> {
     pub(super) machine: Arc<M>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) calls: Turns,
+    pub(super) leads: Arc<Leadership>,
     /// The maximum size of a log entry in bytes.
     pub(super) entry_max: usize,
     /// Without other replicas an entry waits only for the disk. More entries in flight would then only share fewer flushes.
@@ -62,14 +64,19 @@ impl<R: RowStore, M: StateMachine> Batcher<R, M> {
                 let needed = calls.iter().map(cost_of).sum::<usize>().div_ceil(COST_PER_SLOT);
                 drop(slots.split(SLOTS_PER_ENTRY - needed.clamp(1, SLOTS_PER_ENTRY)));
             }
-            let term = calls.first().and_then(|first| first.term);
+            let tenure = calls.first().and_then(|first| first.tenure);
             let (commands, replies): (Vec<_>, Vec<_>) =
                 calls.into_iter().map(|call| (call.envelope, call.reply)).unzip();
+            let in_flight = tenure.and_then(|tenure| self.leads.admit(tenure));
+            if tenure.is_some() && in_flight.is_none() {
+                refuse(replies);
+                continue;
+            }
             let entry = Entry { time: self.clock.now(), commands };
             let proposal = Proposal(self.machine.encode(&entry).into());
             let (responder, answered) = ProgressResponder::complete_only();
             let mut write = self.raft.write(proposal).responder(responder);
-            if let Some(term) = term {
+            if let Some(Tenure { term, .. }) = tenure {
                 // Refuse the entry in any other term, even if this replica is the leader again. The clients of the
                 // old term have been told that it lost its leadership.
                 let of_term = LogIdT::from(Position { term, index: 0 });
@@ -83,18 +90,13 @@ impl<R: RowStore, M: StateMachine> Batcher<R, M> {
             let stop = self.stop.clone();
             Rt::spawn(async move {
                 let result = answered.await;
-                drop(slots);
+                drop((slots, in_flight));
                 match result {
                     Ok(Ok(response)) => answer(replies, response.data),
                     // Refused, or truncated by the next leader, which did not have the entry.
                     Ok(Err(
                         ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_),
-                    )) if term.is_some() => {
-                        for caller in replies {
-                            // The caller may have gone away.
-                            let _ = caller.send(Err(Deposed));
-                        }
-                    }
+                    )) if tenure.is_some() => refuse(replies),
                     // A standalone replica is always the leader, so a refused entry is fatal.
                     Ok(Err(error)) => stop.fail(format!("Raft refused an entry: {error}")),
                     Err(_) => stop.fail("Raft stopped and dropped an entry"),
@@ -116,6 +118,14 @@ impl<R: RowStore, M: StateMachine> Batcher<R, M> {
                 return;
             }
         }
+    }
+}
+
+/// Tells the callers that the tenure of their commands has ended.
+fn refuse(callers: Vec<ReplySender>) {
+    for caller in callers {
+        // The caller may have gone away.
+        let _ = caller.send(Err(Deposed));
     }
 }
 

@@ -20,6 +20,9 @@
 //! - A leader without a quorum for `ALONE_MAX` stops reporting itself as the leader, so that clients try other
 //!   replicas.
 //! - A hung disk can block the thread that keeps this state. Another thread then withdraws it after the same time.
+//! - If nobody else was elected meanwhile, such a leader serves again in the same term. Its users have started anew by
+//!   then, and nothing that they began earlier may change the rows behind their backs. Commands therefore name a
+//!   [`Tenure`]. Those of an earlier one are refused, and the next begins only when those in the log are applied.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -58,11 +61,20 @@ const LOOK: Duration = Duration::from_millis(20);
 /// The metrics of openraft: term, leader, membership and replication.
 pub(crate) type MetricsReceiver = openraft::alias::WatchReceiverOf<Types, RaftMetrics<Types>>;
 
+/// An unbroken period in which a replica serves as the leader. A term can have several, and none ever resumes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Tenure {
+    /// The Raft term.
+    pub term: u64,
+    /// The number of earlier tenures in that term.
+    number: u64,
+}
+
 /// What one replica knows about the leader of its group.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LeaderInfo {
-    /// The current term, if this replica is the leader and its rows contain all previously acknowledged commands.
-    pub leads: Option<u64>,
+    /// The current tenure, if this replica is the leader and its rows contain all commands of earlier ones.
+    pub leads: Option<Tenure>,
     /// The address of the leader, if another replica leads and was heard within the lease time. A silent leader is
     /// not named, because clients would wait for it.
     pub leader: Option<String>,
@@ -70,14 +82,31 @@ pub struct LeaderInfo {
 
 #[derive(Default)]
 struct Lease {
-    term: u64,
+    /// The current tenure, or the last one.
+    tenure: Option<Tenure>,
     until: Duration,
+    /// The log entries of that tenure that are neither applied nor discarded yet.
+    in_flight: usize,
     /// The term in which this replica has transferred leadership.
     given_up: Option<u64>,
     /// Membership changes that are under way.
     changes: u32,
     /// When this replica last heard from another replica as its leader.
     heard: Option<Duration>,
+}
+
+impl Lease {
+    /// Begins a tenure, unless entries of an earlier one in the same term are still in flight. In a later term, the
+    /// leader's first entry has settled them.
+    fn begin_tenure(&mut self, term: u64) -> Option<Tenure> {
+        let number = match self.tenure.filter(|last| last.term == term) {
+            Some(_) if self.in_flight > 0 => return None,
+            Some(last) => last.number + 1,
+            None => 0,
+        };
+        (self.tenure, self.in_flight) = (Some(Tenure { term, number }), 0);
+        self.tenure
+    }
 }
 
 /// The lease and leadership state of one replica.
@@ -102,8 +131,9 @@ impl Leadership {
     /// Creates the state of a standalone replica, whose lease never expires.
     pub(crate) fn alone(id: u64) -> Arc<Leadership> {
         let leads = Leadership::new(id);
-        leads.lock().until = Duration::MAX;
-        leads.standing.send_replace(LeaderInfo { leads: Some(0), leader: None });
+        let tenure = Some(Tenure::default());
+        *leads.lock() = Lease { tenure, until: Duration::MAX, ..Lease::default() };
+        leads.standing.send_replace(LeaderInfo { leads: tenure, leader: None });
         leads
     }
 
@@ -115,11 +145,24 @@ impl Leadership {
         self.standing.subscribe()
     }
 
-    /// Whether the lease of `term` is valid, which proves that no other replica has become the leader since. If not,
+    /// Whether the lease of `tenure` is valid, which proves that no other replica has become the leader since. If not,
     /// a read must be confirmed by a quorum.
-    pub(crate) fn is_certain(&self, term: u64) -> bool {
+    pub(crate) fn is_certain(&self, tenure: Tenure) -> bool {
         let lease = self.lock();
-        lease.term == term && now() < lease.until
+        lease.tenure == Some(tenure) && now() < lease.until
+    }
+
+    /// Whether `tenure` has not ended, as far as this replica knows.
+    pub(super) fn is_current(&self, tenure: Tenure) -> bool {
+        self.standing.borrow().leads == Some(tenure)
+    }
+
+    /// Admits a log entry, unless its tenure has ended. Call it on Raft's thread, where tenures begin.
+    pub(super) fn admit(self: &Arc<Self>, tenure: Tenure) -> Option<InFlight> {
+        self.is_current(tenure).then(|| {
+            self.lock().in_flight += 1;
+            InFlight(Arc::clone(self), tenure)
+        })
     }
 
     /// Whether Raft's thread has not run for so long that the others may have elected a leader.
@@ -173,6 +216,15 @@ impl Leadership {
     }
 
     fn update(&self, told: &RaftMetrics<Types>) {
+        // Under the channel's lock, so that a tenure which another thread withdraws stays ended.
+        self.standing.send_if_modified(|standing| {
+            let next = self.renew(told, standing.leads);
+            std::mem::replace(standing, next) != *standing
+        });
+    }
+
+    /// Updates the lease, and returns the standing. `current` is the tenure until now.
+    fn renew(&self, told: &RaftMetrics<Types>, current: Option<Tenure>) -> LeaderInfo {
         let membership = told.membership_config.membership();
         let is_leader = told.state.is_leader() && told.current_leader == Some(self.id);
         let has_caught_up =
@@ -190,27 +242,32 @@ impl Leadership {
             // A sole voter keeps serving while others join, even before any acknowledgement.
             None => votes_alone,
         };
-        let leads = is_leader && has_caught_up && !is_given_up && is_heard;
-        lease.term = told.current_term;
+        let may_lead = is_leader && has_caught_up && !is_given_up && is_heard;
+        let current = current.filter(|tenure| tenure.term == told.current_term);
+        let leads = if may_lead { current.or_else(|| lease.begin_tenure(told.current_term)) } else { None };
         let relied_on = if planted_bugs::is(planted_bugs::Bug::LongLease) { LEASE * 10 } else { RELIED_ON };
         lease.until = match heard {
-            Some(heard) if leads => heard.saturating_add(relied_on),
+            Some(heard) if leads.is_some() => heard.saturating_add(relied_on),
             _ => Duration::ZERO,
         };
         let is_leased = lease.heard.is_some_and(|heard| now() < heard + LEASE);
         drop(lease);
         let leader = told.current_leader.filter(|leader| *leader != self.id && is_leased);
-        let standing = LeaderInfo {
-            leads: leads.then_some(told.current_term),
-            leader: leader.and_then(|leader| membership.get_node(&leader)).cloned(),
-        };
         let outdated_at = if votes_alone { u64::MAX } else { (now() + ALONE_MAX).as_millis() as u64 };
         self.outdated_at.store(outdated_at, Ordering::Relaxed);
-        self.standing.send_if_modified(|now| {
-            let is_new = *now != standing;
-            *now = standing;
-            is_new
-        });
+        LeaderInfo { leads, leader: leader.and_then(|leader| membership.get_node(&leader)).cloned() }
+    }
+}
+
+/// A guard that counts a log entry as in flight in its tenure.
+pub(super) struct InFlight(Arc<Leadership>, Tenure);
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        let mut lease = self.0.lock();
+        if lease.tenure == Some(self.1) {
+            lease.in_flight -= 1;
+        }
     }
 }
 

@@ -106,6 +106,7 @@ impl<R: RowStore, M: StateMachine> Tasks<R, M> {
             machine: self.machine.clone(),
             clock: settings.clock.clone(),
             calls: Turns::new(call_queue),
+            leads: self.leads.clone(),
             entry_max: settings.command_max,
             has_others: settings.others.is_some(),
             space: self.storage.shared.space.subscribe(),

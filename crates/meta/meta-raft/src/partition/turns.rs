@@ -43,7 +43,7 @@ pub(super) struct Turns {
     queue: FairQueue<Call>,
     /// A barrier that waits for `queue` to empty. Later commands stay in `arrivals`.
     barrier: Option<Call>,
-    /// A command that could not join the previous entry, because of its size or its term.
+    /// A command that could not join the previous entry, because of its size or its tenure.
     held: Option<Call>,
     contention: Contention,
 }
@@ -63,12 +63,15 @@ impl Turns {
         true
     }
 
-    /// Takes the commands of the next entry, which are of one term. There is at least one after [`Turns::wait`].
+    /// Takes the commands of the next entry, which are of one tenure. There is at least one after [`Turns::wait`].
     pub(super) fn take_entry(&mut self, bytes_max: usize, now: Duration) -> Vec<Call> {
         let (mut calls, mut bytes, mut spent) = (Vec::<Call>::new(), 0, BTreeMap::new());
         while calls.len() < COMMANDS && bytes < BYTES {
             let Some(call) = self.held.take().or_else(|| self.next(&mut spent, now)) else { break };
-            if calls.first().is_some_and(|first| bytes + call.bytes > bytes_max || call.term != first.term) {
+            if calls
+                .first()
+                .is_some_and(|first| bytes + call.bytes > bytes_max || call.tenure != first.tenure)
+            {
                 self.held = Some(call);
                 break;
             }
@@ -170,7 +173,7 @@ mod tests {
                 (Envelope { slot: (*volume != 0).then_some(slot), command }, oneshot::channel().0);
             assert!(
                 sender
-                    .try_send(Call { term: None, envelope, bytes: 100, queued: Duration::ZERO, reply })
+                    .try_send(Call { tenure: None, envelope, bytes: 100, queued: Duration::ZERO, reply })
                     .is_ok()
             );
         }

@@ -7,7 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use clock::{Clock, SimClock};
-use meta_raft::{Partition, SimRows, draw, sleep};
+use meta_raft::{Partition, SimRows, Tenure, draw, sleep};
 use namespace::{Answer, Command, Cred, Envelope, NewKind, Query, Reply, Rows, SlotRef};
 use parking_lot::Mutex;
 use types::{Ino, SessionId, VolumeId};
@@ -82,8 +82,8 @@ impl Client {
     }
 
     /// Sends a request to one machine after the other, each time from another one on, until it gets to one that leads. Answers in which
-    /// term that does.
-    async fn leader(&self) -> (&str, Partition<SimRows>, u64) {
+    /// tenure that does.
+    async fn leader(&self) -> (&str, Partition<SimRows>, Tenure) {
         loop {
             let first = draw() as usize % self.addresses.len();
             for address in self.addresses.iter().cycle().skip(first).take(self.addresses.len()) {
@@ -93,8 +93,8 @@ impl Client {
                 // Only now: what served there when the request was sent may have lost its power since, and its rows with it.
                 let Some(partition) = self.net.at(address) else { continue };
                 let leads = partition.standing().borrow().leads;
-                if let Some(term) = leads {
-                    return (address.as_str(), partition, term);
+                if let Some(tenure) = leads {
+                    return (address.as_str(), partition, tenure);
                 }
             }
             sleep(Duration::from_millis(5 + draw() % 20)).await;
@@ -105,10 +105,10 @@ impl Client {
     pub async fn call(&self, envelope: Envelope) -> Reply {
         let bytes = namespace::encode_envelope(&envelope).len();
         loop {
-            let (address, partition, term) = self.leader().await;
-            let reply = within(patience(), partition.call_in(Some(term), envelope.clone(), bytes)).await;
+            let (address, partition, tenure) = self.leader().await;
+            let reply = within(patience(), partition.call_in(Some(tenure), envelope.clone(), bytes)).await;
             let at = self.clock.elapsed();
-            tracing::debug!(client = self.name, address, term, ?reply, ?at, "a reply");
+            tracing::debug!(client = self.name, address, ?tenure, ?reply, ?at, "a reply");
             if let Some(Ok(reply)) = reply
                 && self.net.reaches(address, &self.name).await
             {
@@ -120,12 +120,12 @@ impl Client {
     /// Looks at all files, at a leader.
     async fn read(&self, volume: VolumeId) -> Result<Found, String> {
         loop {
-            let (address, partition, term) = self.leader().await;
+            let (address, partition, tenure) = self.leader().await;
             let found = look(&partition.view(), volume)?;
             // After the rows were read, as the service does it.
-            let is_confirmed = within(patience(), partition.confirm(term)).await == Some(true);
+            let is_confirmed = within(patience(), partition.confirm(tenure)).await == Some(true);
             let at = self.clock.elapsed();
-            tracing::debug!(client = self.name, address, term, is_confirmed, ?found, ?at, "a read");
+            tracing::debug!(client = self.name, address, ?tenure, is_confirmed, ?found, ?at, "a read");
             if is_confirmed && self.net.reaches(address, &self.name).await {
                 return Ok(found);
             }

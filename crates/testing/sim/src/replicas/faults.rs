@@ -186,7 +186,7 @@ impl World {
             let leads = partition.standing().borrow().leads;
             let (members, _) = partition.replicas();
             let is_agreed = members.set_at.is_some() && members.set_at <= partition.stats().applied;
-            (is_agreed && leads.is_some_and(|term| partition.is_certain(term))).then_some(members)
+            (is_agreed && leads.is_some_and(|tenure| partition.is_certain(tenure))).then_some(members)
         })
     }
 

@@ -13,7 +13,7 @@ use types::Nanos;
 use super::{CheckpointPolicy, Toy, count, lazy, put, simulate};
 use crate::log::MemoryLog;
 use crate::network::{PeerFuture, Peers, Unreachable};
-use crate::partition::{Group, ONLY, OpenError, Partition, Setup, Unanswered, open};
+use crate::partition::{Group, ONLY, OpenError, Partition, Setup, Tenure, Unanswered, open};
 use crate::rows::{RowStore, Stage};
 use crate::runtime::{Host, Rt};
 use crate::sim_rows::SimRows;
@@ -119,13 +119,13 @@ async fn three(wire: &Wire) -> ([Machine; 3], Vec<Partition<SimRows>>) {
     (machines, parts)
 }
 
-/// Waits for a leader, and returns its index in `of` and its term.
-async fn leader(of: &[&Partition<SimRows>]) -> (usize, u64) {
+/// Waits for a leader, and returns its index in `of` and its tenure.
+async fn leader(of: &[&Partition<SimRows>]) -> (usize, Tenure) {
     loop {
         for (at, partition) in of.iter().enumerate() {
             let leads = partition.standing().borrow().leads;
-            if let Some(term) = leads {
-                return (at, term);
+            if let Some(tenure) = leads {
+                return (at, tenure);
             }
         }
         Rt::sleep(Duration::from_millis(10)).await;
@@ -135,8 +135,8 @@ async fn leader(of: &[&Partition<SimRows>]) -> (usize, u64) {
 /// Runs a command on the leader, retrying until it succeeds.
 async fn write(of: &[&Partition<SimRows>], volume: u32, limit: u64) -> Reply {
     loop {
-        let (at, term) = leader(of).await;
-        if let Ok(reply) = of[at].call_in(Some(term), put(volume, limit), 12).await {
+        let (at, tenure) = leader(of).await;
+        if let Ok(reply) = of[at].call_in(Some(tenure), put(volume, limit), 12).await {
             return reply;
         }
         Rt::sleep(Duration::from_millis(10)).await;
@@ -162,13 +162,13 @@ fn three_that_start_at_once_agree_and_go_on_without_their_leader() {
         for limit in 1..=20 {
             assert_eq!(write(&all, 7, limit).await, Reply::Left(limit as u32));
         }
-        let (first, term) = leader(&all).await;
-        assert!(parts[first].is_certain(term) && parts[first].confirm(term).await);
+        let (first, tenure) = leader(&all).await;
+        assert!(parts[first].is_certain(tenure) && parts[first].confirm(tenure).await);
         machines[first].crash(&wire);
         let left: Vec<_> = (0..3).filter(|at| *at != first).map(|at| &parts[at]).collect();
         assert_eq!(write(&left, 7, 21).await, Reply::Left(21));
         let (second, later) = leader(&left).await;
-        assert!(later > term);
+        assert!(later.term > tenure.term);
         assert_eq!(count(&left[second].view(), 7), Ok((21, 21)));
         // The old leader comes back, and follows.
         let back = machines[first].start(&wire, &ADDRESSES, lazy()).await;
@@ -226,10 +226,10 @@ fn a_leader_without_a_majority_stops_although_a_command_is_in_flight() {
         let (mut machines, parts) = three(&wire).await;
         let all: Vec<_> = parts.iter().collect();
         write(&all, 1, 1).await;
-        let (first, term) = leader(&all).await;
+        let (first, tenure) = leader(&all).await;
         [1, 2].into_iter().for_each(|next| machines[(first + next) % 3].crash(&wire));
         let alone = parts[first].clone();
-        let call = Rt::spawn(async move { alone.call_in(Some(term), put(1, 2), 12).await });
+        let call = Rt::spawn(async move { alone.call_in(Some(tenure), put(1, 2), 12).await });
         Rt::sleep(Duration::from_millis(10)).await;
         let stopped = Rt::timeout(Duration::from_secs(10), parts[first].close()).await;
         assert!(stopped.expect("it stops").closed);
@@ -342,3 +342,4 @@ mod backlog;
 mod idle;
 mod lags;
 mod pipelines;
+mod tenures;

@@ -100,8 +100,8 @@ fn a_transfer_that_outlasts_the_log_is_not_repeated() {
     simulate(3, async {
         let mut group = Group::with_free_bytes(1 << 30).await;
         // These rows take three parts, and each part takes a second.
-        let term = group.leader.standing().borrow().leads;
-        let calls = (100..30_000).map(|volume| group.leader.call_in(term, put(volume, 1), 12));
+        let tenure = group.leader.standing().borrow().leads;
+        let calls = (100..30_000).map(|volume| group.leader.call_in(tenure, put(volume, 1), 12));
         assert!(futures_util::future::join_all(calls).await.iter().all(Result::is_ok));
         group.load(200).await;
         group.machines[group.away] = Machine::new(20, ADDRESSES[group.away]);

@@ -22,12 +22,12 @@ fn an_idle_group_wakes_for_little_but_its_heartbeats_and_elects_as_soon_as_it_ma
                 partition.sync().await.unwrap();
             }
             Rt::sleep(Duration::from_secs(5)).await;
-            let ((first, term), before) = (leader(&all).await, wakeups());
+            let ((first, tenure), before) = (leader(&all).await, wakeups());
             Rt::sleep(Duration::from_secs(10)).await;
             // Each second has 8 heartbeats, and up to 4 checks on each follower. openraft's timers would add 150.
             let woken = wakeups() - before;
             assert!((70..=180).contains(&woken), "{woken} wake-ups in 10 s in history {history}");
-            assert!(parts[first].is_certain(term));
+            assert!(parts[first].is_certain(tenure));
 
             machines[first].crash(&wire);
             let (crashed, left) =

@@ -76,7 +76,7 @@ async fn propose_every(interval: Duration, commands: u64, bytes: usize, jitter: 
     .await;
     write(&all, 1, 1).await;
     Rt::sleep(Duration::from_secs(2)).await;
-    let (first, term) = leader(&all).await;
+    let (first, tenure) = leader(&all).await;
     far.jitter_us.store(jitter.as_micros() as u64, Ordering::Relaxed);
     far.entries.store(0, Ordering::Relaxed);
     far.conflicts.store(0, Ordering::Relaxed);
@@ -84,7 +84,7 @@ async fn propose_every(interval: Duration, commands: u64, bytes: usize, jitter: 
 
     let mut calls = Vec::new();
     for number in 1..=commands {
-        let (began, reply) = (now(), parts[first].call_in(Some(term), put(7, number), bytes));
+        let (began, reply) = (now(), parts[first].call_in(Some(tenure), put(7, number), bytes));
         calls.push(Rt::spawn(async move {
             assert_eq!(reply.await, Ok(Reply::Left(number as u32)), "each applies once, and in order");
             (now() - began).as_micros() / ROUND_TRIP.as_micros()
