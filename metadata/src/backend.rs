@@ -17,7 +17,7 @@ mod wrapped_keys;
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::Instant;
 
 use anyhow::{Context, anyhow};
 use clock::Clock;
@@ -66,6 +66,8 @@ pub struct Backend {
     volume_backups: Option<volume_backups::VolumeBackups>,
     /// The other partitions, on a cluster's leader.
     partitions: Option<Arc<Coordinator>>,
+    /// When the feature level is raised, on one machine.
+    rollback_ends: Option<Instant>,
 }
 
 impl Backend {
@@ -83,8 +85,6 @@ impl Backend {
             Background::start(driver.clone(), bad_copies, routed.clone(), clock.clone(), tuning.pace());
         let path = dir.path().join("scrub.json");
         let scrub = Scrubbing::start(driver.clone(), routed, clock.clone(), path, scrub_days);
-        let window = tuning.rollback_ms.map_or(level::ROLLBACK_WINDOW, Duration::from_millis);
-        tokio::spawn(level::watch(Arc::downgrade(&service), Arc::downgrade(&driver), clock.clone(), window));
         let rate = tuning.intent_rate.unwrap_or_else(lease_server::intent_rate);
         tokio::spawn(admission::watch(Arc::downgrade(&service), Arc::downgrade(&driver), rate));
         Backend {
@@ -101,6 +101,7 @@ impl Backend {
             protection: None,
             volume_backups: None,
             partitions: None,
+            rollback_ends: None,
         }
     }
 

@@ -273,6 +273,7 @@ impl Start<'_> {
             args.scrub_days.unwrap_or(SCRUB_DAYS),
             &tuning,
         )
+        .with_rollback_window(&clock, &tuning)
         .with_bucket(bucket.as_ref(), true, false, dir, &clock, &tuning);
         let backend = backend.with_protection(dir.path(), &clock).await;
         let service = backend.lease_to_mounts(backend.service_for_mounts().await?);

@@ -139,7 +139,8 @@ fn roll_back(machine: &Machine) -> anyhow::Result<()> {
     write("before")?;
     stop(old)?;
 
-    let new = servers("env HOLDFAST_ROLLBACK_WINDOW=1h ")?;
+    // The window of one machine must not apply to a cluster, even if it is over.
+    let new = servers("env HOLDFAST_ROLLBACK_WINDOW=1h HOLDFAST_TEST_TUNING=rollback_ms=0 ")?;
     machine.run("holdfast client upgrade --data c")?;
     says(machine, "holdfast status --data m", "a rollback stays possible for 59 min")?;
     write("during")?;

@@ -164,6 +164,8 @@ fn gets_the_intent_log(scratch: &Path) -> anyhow::Result<()> {
     };
     let served = up.start()?;
     ensure!(!is_logged(&served)?, "a sync was logged while a rollback was possible");
+    let left = number(&served.status()?, "/metadata/rollback_seconds")?;
+    ensure!((3000..3600).contains(&left), "the status gives {left} s for a rollback");
     served.stop()?;
     up.tuning = "rollback_ms=100".into();
     let served = up.start()?;

@@ -4,29 +4,46 @@
 //! the stored time cannot step back at level 0.
 
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clock::Clock;
+use daemon::tuning::Tuning;
 use meta_client::MetaService;
 use namespace::{Answer, FEATURE_LEVEL, Query, is_far_ahead};
 use placement::Driver;
 use types::Feature;
 
+use super::Backend;
 use crate::Service;
 
 const POLL: Duration = Duration::from_secs(2);
 
 /// How long an engine runs before it raises the level.
-pub(super) const ROLLBACK_WINDOW: Duration = Duration::from_secs(3600);
+const ROLLBACK_WINDOW: Duration = Duration::from_secs(3600);
+
+impl Backend {
+    /// Begins the rollback window of one machine. Not for a cluster: the raise does not ask other replicas or agents.
+    pub fn with_rollback_window(self, clock: &Arc<dyn Clock>, tuning: &Tuning) -> Backend {
+        let window = tuning.rollback_ms.map_or(ROLLBACK_WINDOW, Duration::from_millis);
+        tokio::spawn(watch(
+            Arc::downgrade(&self.service),
+            Arc::downgrade(&self.driver),
+            clock.clone(),
+            window,
+        ));
+        Backend { rollback_ends: Instant::now().checked_add(window), ..self }
+    }
+
+    /// The rest of that window, unless the level has been raised.
+    pub(super) fn rollback_left(&self) -> Option<Duration> {
+        let ends = self.rollback_ends.filter(|_| self.driver.level() < FEATURE_LEVEL)?;
+        Some(ends.saturating_duration_since(Instant::now()))
+    }
+}
 
 /// Raises the level after `window`, or if the stored time is far ahead of `clock`. Ends at this release's level, or
 /// with the service.
-pub(super) async fn watch(
-    service: Weak<Service>,
-    driver: Weak<Driver>,
-    clock: Arc<dyn Clock>,
-    window: Duration,
-) {
+async fn watch(service: Weak<Service>, driver: Weak<Driver>, clock: Arc<dyn Clock>, window: Duration) {
     let began = clock.elapsed();
     while let Some((service, driver)) = service.upgrade().zip(driver.upgrade()) {
         if driver.level() >= FEATURE_LEVEL {

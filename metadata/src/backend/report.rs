@@ -301,6 +301,7 @@ pub fn with_volumes(report: MetadataReport, backend: &Backend) -> MetadataReport
         data_size,
         backup_protection: backend.protector().and_then(|protector| protector.summary()),
         fenced_sessions: report.fenced_sessions + fenced,
+        rollback_seconds: report.rollback_seconds.or(backend.rollback_left().map(|left| left.as_secs())),
         ..report
     }
 }

@@ -136,7 +136,7 @@ fn zones(placement: &PlacementReport) -> Option<String> {
     Some(format!("zones {}: {verdict}", zones.into_iter().collect::<Vec<_>>().join(", ")))
 }
 
-/// Says why a cluster is below the feature level that its process supports. One machine raises its level on demand.
+/// Says why an installation is below the feature level that its process supports. Servers outside set 0 do not know why.
 fn level_text(metadata: &MetadataReport) -> Option<String> {
     let MetadataReport { feature_level, supported_level, level_blockers, replicas, .. } = metadata;
     let why = match metadata.rollback_seconds {
@@ -146,7 +146,7 @@ fn level_text(metadata: &MetadataReport) -> Option<String> {
         }
         None => level_blockers.join("; "),
     };
-    (feature_level < supported_level && !replicas.is_empty())
+    (feature_level < supported_level && (!replicas.is_empty() || metadata.rollback_seconds.is_some()))
         .then(|| format!("feature level {feature_level} of {supported_level}: {why}\n"))
 }
 

@@ -505,7 +505,7 @@ pub struct MetadataReport {
     /// What keeps the feature level below the supported one, in a sentence each. Only a cluster's leader knows it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub level_blockers: Vec<String>,
-    /// The time until the feature level is raised, if only the rollback window holds it back. Only a cluster's leader knows it.
+    /// The time until the feature level is raised, if only the rollback window holds it back. In a cluster, only the leader knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback_seconds: Option<u64>,
     /// The partitions, if there is more than one; only the leader knows them. The log figures above are those of partition 0.
