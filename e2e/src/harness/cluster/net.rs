@@ -50,6 +50,8 @@ impl Net {
     pub fn add(&self, host: &str, address: Ipv4Addr) -> anyhow::Result<()> {
         // A failed run in the same directory leaves its names behind.
         self.remove_one(host);
+        // The kernel destroys a namespace in the background, so the port of an earlier one may still exist.
+        let _ = self.switch.hub.ip(&format!("link del dev {host}"));
         netns("add", &self.name(host))?;
         self.switch.plug(host, &self.host(host), &format!("{address}/16"))
     }
