@@ -164,6 +164,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         rollback_window: options.rollback_window,
         bucket: options.bucket.clone(),
         since: began,
+        has_led: false.into(),
         refusals,
         volume_handler: Arc::clone(&volume_handler),
         pages: Arc::clone(&told),

@@ -1,6 +1,7 @@
 //! What runs on the leading replica only: the placement of data, the nodes of the cluster, and the way in for them.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -82,6 +83,8 @@ pub struct Common {
     pub bucket: Option<bucket::Options>,
     /// When this process started.
     pub since: Instant,
+    /// Whether this process has served as the leader.
+    pub has_led: AtomicBool,
     /// Counts the callers that are turned away.
     pub refusals: Arc<Refusals>,
     /// Handles volume requests.
@@ -105,9 +108,11 @@ impl Leading {
         let copies = usize::from(dir.identity().copies);
         let mut patience = tuning.patience();
         // The grace period is for a power cut of all nodes, after which this process has just started too. Where only the former
-        // leader is gone, its disks may be gone with it, and writers wait until they are given up.
+        // leader is gone, its disks may be gone with it, and writers wait until they are given up. A leader that returns after a
+        // stall no longer knows which disks it has seen, so it too waits for none.
+        let was_serving = is_failover || common.has_led.load(Ordering::Relaxed);
         patience.cold =
-            if is_failover { Duration::ZERO } else { patience.cold.saturating_sub(since.elapsed()) };
+            if was_serving { Duration::ZERO } else { patience.cold.saturating_sub(since.elapsed()) };
         let routes = Coordinator::prepare(&replica, &service, who, common.loopback).await;
         let routes = routes.context("cannot read the partitions")?;
         let driver =
@@ -198,6 +203,7 @@ impl Leading {
         });
         let server = MetadataServer::new(answers.clone(), Arc::clone(&nodes));
         let rotating = tokio::spawn(Arc::clone(&issuer).run());
+        common.has_led.store(true, Ordering::Relaxed);
         Ok(Leading {
             client_names,
             backend,

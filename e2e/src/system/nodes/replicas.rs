@@ -36,10 +36,11 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     if right { lab.down() } else { Ok(()) }
 }
 
-/// The grace period for disks is for the start of a whole cluster: neither for a disk that was there since, nor for a failover.
+/// The grace period for disks is for the start of a whole cluster: not for a disk that was there since, not for a leader
+/// that returns after a stall, and not for a failover.
 fn nodes_go(lab: &mut Lab, load: &mut Load) -> anyhow::Result<()> {
     load.run(&lab.mount(1), |running| {
-        for with_leader in [false, true] {
+        for (with_stall, with_leader) in [(false, false), (true, false), (false, true)] {
             goes_on(running)?;
             until(REPLACED_WITHIN, "all copies and replicas", || {
                 Ok(is_whole(lab, 3)? && data(lab)["at_risk"] == false)
@@ -48,6 +49,9 @@ fn nodes_go(lab: &mut Lab, load: &mut Load) -> anyhow::Result<()> {
             let mut gone = vec![target(&leader.replace("metadata", "agent"))?];
             gone.extend(with_leader.then_some(target(&leader)?));
             gone.iter().try_for_each(|part| lab.stop(part))?;
+            if with_stall {
+                stall(lab, &leader)?;
+            }
             let went_on = until(REPLACED_WITHIN, "a disk that is given up", || {
                 Ok(data(lab)["slots_absent"].as_u64() > Some(0))
             })
@@ -60,6 +64,19 @@ fn nodes_go(lab: &mut Lab, load: &mut Load) -> anyhow::Result<()> {
     })?;
     until(REPLACED_WITHIN, "three replicas that have everything", || is_whole(lab, 3))?;
     load.check().map(drop)
+}
+
+/// Freezes the followers until the leader has stopped serving. It then usually serves again in the same term.
+fn stall(lab: &Lab, leader: &str) -> anyhow::Result<()> {
+    let names = (1..=3).map(|number| format!("metadata-{number}")).filter(|name| name != leader);
+    let followers: Vec<_> = names.map(|name| target(&name)).collect::<anyhow::Result<_>>()?;
+    followers.iter().try_for_each(|part| lab.freeze(part))?;
+    // Only a serving leader reports the scrub.
+    let stopped = until(REPLACED_WITHIN, "a leader that stops serving", || {
+        Ok(lab.status(leader).is_ok_and(|status| status["scrub"].is_null()))
+    });
+    followers.iter().try_for_each(|part| lab.thaw(part))?;
+    stopped
 }
 
 /// What the leader tells of the copies of the data; null while there is none.
