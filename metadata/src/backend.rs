@@ -17,7 +17,6 @@ mod wrapped_keys;
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
 
 use anyhow::{Context, anyhow};
 use clock::Clock;
@@ -66,8 +65,8 @@ pub struct Backend {
     volume_backups: Option<volume_backups::VolumeBackups>,
     /// The other partitions, on a cluster's leader.
     partitions: Option<Arc<Coordinator>>,
-    /// When the feature level is raised, on one machine.
-    rollback_ends: Option<Instant>,
+    /// The time until the feature level is raised, on one machine.
+    rollback_window: Option<level::RollbackWindow>,
 }
 
 impl Backend {
@@ -101,7 +100,7 @@ impl Backend {
             protection: None,
             volume_backups: None,
             partitions: None,
-            rollback_ends: None,
+            rollback_window: None,
         }
     }
 

@@ -104,6 +104,11 @@ impl Replica {
         self.0.partition.replicas()
     }
 
+    /// See [`meta_raft::Partition::is_elected`].
+    pub fn is_elected(&self) -> bool {
+        self.0.partition.is_elected()
+    }
+
     /// See [`meta_raft::Partition::roster`].
     pub fn roster(&self) -> Option<Roster> {
         self.0.partition.roster()

@@ -61,7 +61,7 @@ use crate::backend::{replicas, report as about};
 use crate::partitions::{Base, Host};
 use crate::scheduled::{Leader, ScheduledBackups};
 use crate::server::handlers::{VolumeHandler, serve_socket};
-use crate::server::leader::{Common, Leading};
+use crate::server::leader::{Common, History, Leading};
 use crate::server::peers::ReplicaAddresses;
 use crate::server::superseded::Guard;
 use crate::{BackupSchedule, Member, Options, Replica, Service, owner};
@@ -164,7 +164,6 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         rollback_window: options.rollback_window,
         bucket: options.bucket.clone(),
         since: began,
-        has_led: false.into(),
         refusals,
         volume_handler: Arc::clone(&volume_handler),
         pages: Arc::clone(&told),
@@ -252,9 +251,9 @@ struct MetadataPages {
 impl MetadataPages {
     /// Runs the leader's tasks whenever this replica is the leader. Returns only on a fatal error.
     async fn lead_again_and_again(&self, redirect: &Redirect, greet: &mut dyn FnMut()) -> anyhow::Error {
-        let mut is_failover = false;
+        let mut history = History::default();
         loop {
-            is_failover |= self.replica.follows().await;
+            history.has_followed |= self.replica.follows().await;
             let Some(service) = self.replica.leads().await else {
                 return anyhow!("the metadata service has stopped: {}", self.replica.stopped().await);
             };
@@ -263,11 +262,12 @@ impl MetadataPages {
             if stretch::has_handed_over(&self.replica, &self.common.address, &service).await {
                 continue;
             }
-            if let Err(error) = self.guard.check_first(is_failover).await {
+            if let Err(error) = self.guard.check_first(history.has_followed).await {
                 return error;
             }
-            match self.lead(Arc::clone(&service), redirect, is_failover).await {
+            match self.lead(Arc::clone(&service), redirect, history).await {
                 Ok(()) => {
+                    history.has_led = true;
                     greet();
                     tokio::select! {
                         () = service.deposed() => {}
@@ -291,15 +291,10 @@ impl MetadataPages {
         }
     }
 
-    async fn lead(
-        &self,
-        service: Arc<Service>,
-        redirect: &Redirect,
-        is_failover: bool,
-    ) -> anyhow::Result<()> {
+    async fn lead(&self, service: Arc<Service>, redirect: &Redirect, history: History) -> anyhow::Result<()> {
         let replica = Arc::clone(&self.replica);
         let leading =
-            Leading::begin(&self.common, &mut *self.dir.write().await, replica, service, is_failover).await?;
+            Leading::begin(&self.common, &mut *self.dir.write().await, replica, service, history).await?;
         let server = Arc::clone(&leading.server);
         self.host.set_coordinator(&leading.partitions);
         *self.leading.write().await = Some(leading);

@@ -214,7 +214,7 @@ impl Timers {
         if standing.leads.is_none() {
             self.led_since.remove(&partition);
         }
-        let is_elected = replica.replicas().1.iter().any(|member| member.leads && member.id == replica.id());
+        let is_elected = replica.is_elected();
         if standing.leads.is_some() || !is_elected {
             self.outvoted_since.remove(&partition);
         }

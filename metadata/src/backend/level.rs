@@ -4,7 +4,7 @@
 //! the stored time cannot step back at level 0.
 
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clock::Clock;
 use daemon::tuning::Tuning;
@@ -21,36 +21,45 @@ const POLL: Duration = Duration::from_secs(2);
 /// How long an engine runs before it raises the level.
 const ROLLBACK_WINDOW: Duration = Duration::from_secs(3600);
 
+/// The time in which one machine can still be rolled back.
+#[derive(Clone)]
+pub(super) struct RollbackWindow {
+    clock: Arc<dyn Clock>,
+    /// Its end, as a value of [`Clock::elapsed`].
+    ends: Duration,
+}
+
+impl RollbackWindow {
+    fn left(&self) -> Duration {
+        self.ends.saturating_sub(self.clock.elapsed())
+    }
+}
+
 impl Backend {
     /// Begins the rollback window of one machine. Not for a cluster: the raise does not ask other replicas or agents.
     pub fn with_rollback_window(self, clock: &Arc<dyn Clock>, tuning: &Tuning) -> Backend {
-        let window = tuning.rollback_ms.map_or(ROLLBACK_WINDOW, Duration::from_millis);
-        tokio::spawn(watch(
-            Arc::downgrade(&self.service),
-            Arc::downgrade(&self.driver),
-            clock.clone(),
-            window,
-        ));
-        Backend { rollback_ends: Instant::now().checked_add(window), ..self }
+        let length = tuning.rollback_ms.map_or(ROLLBACK_WINDOW, Duration::from_millis);
+        let window = RollbackWindow { clock: clock.clone(), ends: clock.elapsed().saturating_add(length) };
+        tokio::spawn(watch(Arc::downgrade(&self.service), Arc::downgrade(&self.driver), window.clone()));
+        Backend { rollback_window: Some(window), ..self }
     }
 
     /// The rest of that window, unless the level has been raised.
     pub(super) fn rollback_left(&self) -> Option<Duration> {
-        let ends = self.rollback_ends.filter(|_| self.driver.level() < FEATURE_LEVEL)?;
-        Some(ends.saturating_duration_since(Instant::now()))
+        let window = self.rollback_window.as_ref().filter(|_| self.driver.level() < FEATURE_LEVEL)?;
+        Some(window.left())
     }
 }
 
-/// Raises the level after `window`, or if the stored time is far ahead of `clock`. Ends at this release's level, or
+/// Raises the level when `window` ends, or if the stored time is far ahead of its clock. Ends at this release's level, or
 /// with the service.
-async fn watch(service: Weak<Service>, driver: Weak<Driver>, clock: Arc<dyn Clock>, window: Duration) {
-    let began = clock.elapsed();
+async fn watch(service: Weak<Service>, driver: Weak<Driver>, window: RollbackWindow) {
+    let clock = &window.clock;
     while let Some((service, driver)) = service.upgrade().zip(driver.upgrade()) {
         if driver.level() >= FEATURE_LEVEL {
             return;
         }
-        if clock.elapsed().saturating_sub(began) >= window && driver.raise_level(FEATURE_LEVEL).await.is_ok()
-        {
+        if window.left().is_zero() && driver.raise_level(FEATURE_LEVEL).await.is_ok() {
             return;
         }
         if !driver.has(Feature::ClockSteps)

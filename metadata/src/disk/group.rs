@@ -106,8 +106,7 @@ impl Disks {
             let own = self.own.report();
             let successors = successors(&own, &self.candidates(&partition, &space));
             // A leader whose disk hangs may be unable to apply the entries that it needs before it can serve.
-            let is_elected = members.iter().any(|member| member.leads && member.id == partition.id());
-            if is_elected && !successors.is_empty() && Instant::now() >= hand_over_at {
+            if partition.is_elected() && !successors.is_empty() && Instant::now() >= hand_over_at {
                 let MetadataDisk { path, device, latency_microseconds, waiting_ms, .. } = own;
                 tracing::warn!(
                     path,

@@ -1,7 +1,6 @@
 //! What runs on the leading replica only: the placement of data, the nodes of the cluster, and the way in for them.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -83,8 +82,6 @@ pub struct Common {
     pub bucket: Option<bucket::Options>,
     /// When this process started.
     pub since: Instant,
-    /// Whether this process has served as the leader.
-    pub has_led: AtomicBool,
     /// Counts the callers that are turned away.
     pub refusals: Arc<Refusals>,
     /// Handles volume requests.
@@ -93,14 +90,23 @@ pub struct Common {
     pub pages: Arc<OnceLock<Weak<dyn StatusSource>>>,
 }
 
+/// What this process has done since it started.
+#[derive(Clone, Copy, Default)]
+pub struct History {
+    /// It has followed another leader, so its own leadership is a failover.
+    pub has_followed: bool,
+    /// It has served as the leader.
+    pub has_led: bool,
+}
+
 impl Leading {
-    /// Begins all of it. `is_failover`: this process has followed another leader before.
+    /// Begins all of it.
     pub async fn begin(
         common: &Common,
         dir: &mut DataDir,
         replica: Arc<Replica>,
         service: Arc<Service>,
-        is_failover: bool,
+        history: History,
     ) -> anyhow::Result<Leading> {
         let Common { who, clock, tuning, scrub_days, bucket, since, refusals, volume_handler, pages, .. } =
             common;
@@ -110,7 +116,7 @@ impl Leading {
         // The grace period is for a power cut of all nodes, after which this process has just started too. Where only the former
         // leader is gone, its disks may be gone with it, and writers wait until they are given up. A leader that returns after a
         // stall no longer knows which disks it has seen, so it too waits for none.
-        let was_serving = is_failover || common.has_led.load(Ordering::Relaxed);
+        let was_serving = history.has_followed || history.has_led;
         patience.cold =
             if was_serving { Duration::ZERO } else { patience.cold.saturating_sub(since.elapsed()) };
         let routes = Coordinator::prepare(&replica, &service, who, common.loopback).await;
@@ -135,7 +141,7 @@ impl Leading {
         let store = Arc::clone(&service);
         let backend = Backend::start(dir, service, driver, clock, *scrub_days, tuning)
             .with_partitions(Arc::clone(&partitions))
-            .with_bucket(bucket.as_ref(), false, is_failover, dir, clock, tuning);
+            .with_bucket(bucket.as_ref(), false, history.has_followed, dir, clock, tuning);
         let backend = backend.with_protection(dir.path(), clock).await;
         let asked = match backend.service_for_mounts().await {
             Ok(asked) => asked,
@@ -203,7 +209,6 @@ impl Leading {
         });
         let server = MetadataServer::new(answers.clone(), Arc::clone(&nodes));
         let rotating = tokio::spawn(Arc::clone(&issuer).run());
-        common.has_led.store(true, Ordering::Relaxed);
         Ok(Leading {
             client_names,
             backend,

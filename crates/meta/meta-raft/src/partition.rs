@@ -388,6 +388,11 @@ impl<R: RowStore> Partition<R> {
         (members, replicas)
     }
 
+    /// Whether this replica has won the last election. It may not serve yet, or no longer.
+    pub fn is_elected(&self) -> bool {
+        self.replicas().1.iter().any(|member| member.leads && member.id == self.id)
+    }
+
     /// The reason why the partition stopped, if it has. The result of reading a view is valid only if this returns
     /// `None` afterwards.
     pub fn stopped(&self) -> Option<Stopped> {
