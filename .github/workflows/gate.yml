@@ -50,4 +50,4 @@ jobs:
         if: failure()
         with:
           name: gate-logs-${{ github.run_attempt }}
-          path: /var/tmp/target/scratch/**/*.log
+          path: /var/tmp/hf-*/**/*.log

@@ -31,8 +31,8 @@ pub fn target() -> PathBuf {
 }
 
 /// The deepest folder below which every test can bind its sockets, whose names have at most 107 bytes (unix(7)): pjdfstest
-/// binds some 80 bytes further down.
-const SCRATCH_DEPTH_MAX: usize = 24;
+/// on a cluster's mount binds up to 87 bytes further down.
+const SCRATCH_DEPTH_MAX: usize = 20;
 
 /// Where tests keep their files: below the target folder, or in /var/tmp, if that lies too deep for sockets or where other users
 /// cannot go, as in root's home directory. Some tests run programs as other users.
@@ -97,8 +97,9 @@ mod tests {
 
     #[test]
     fn tests_keep_their_files_where_sockets_can_be_bound() {
-        let plain = Path::new("/src/hf/target");
-        assert_eq!(scratch_of(plain, 7, true), Path::new("/src/hf/target/scratch"));
+        let plain = Path::new("/hf/target");
+        assert_eq!(scratch_of(plain, 7, true), Path::new("/hf/target/scratch"));
+        assert_eq!(scratch_of(Path::new("/src/hf/target"), 7, true), Path::new("/var/tmp/hf-7"));
         assert_eq!(scratch_of(plain, 7, false), Path::new("/var/tmp/hf-7"));
         let deep = scratch_of(&Path::new("/src").join("a".repeat(60)).join("target"), u64::MAX, true);
         assert!(deep.as_os_str().len() <= SCRATCH_DEPTH_MAX, "{}", deep.display());
