@@ -143,9 +143,7 @@ impl World {
 
     /// Whether a machine takes itself for the leader. It may not have committed anything yet.
     fn is_elected(&self, at: usize) -> bool {
-        let Some(partition) = self.net.at(&self.addresses[at]) else { return false };
-        let (_, replicas) = partition.replicas();
-        replicas.iter().any(|replica| replica.id == partition.id() && replica.leads)
+        self.net.at(&self.addresses[at]).is_some_and(|partition| partition.is_elected())
     }
 
     /// Two of five leave the group for good. Their machines come back as new replicas.
