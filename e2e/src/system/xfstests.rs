@@ -79,11 +79,11 @@ pub fn run(run: &Run, tally: &mut Tally, is_shared: bool, part: usize) -> anyhow
 
     let (mut done, mut passed, mut not_run) = (0, 0, 0);
     while done < tests.len() {
-        done += sandbox.check(&tests[done..], |test, verdict| {
+        done += sandbox.check(&tests[done..], |test, verdict, took| {
             passed += usize::from(*verdict == Verdict::Passed);
             match verdict {
                 Verdict::NotRun(_) if is_whole && expected.reason(test).is_none() => not_run += 1,
-                _ => _ = tally.test("xfstests", test, || judge(&expected, test, verdict)),
+                _ => _ = tally.report("xfstests", test, took, judge(&expected, test, verdict)),
             }
         })?;
     }
@@ -134,8 +134,13 @@ struct Sandbox {
 }
 
 impl Sandbox {
-    /// Runs tests until all have ended or one exceeds its time, and reports each verdict. Returns how many it reported.
-    fn check(&self, tests: &[&str], mut report: impl FnMut(&str, &Verdict)) -> anyhow::Result<usize> {
+    /// Runs tests until all have ended or one exceeds its time. Reports each verdict with the time since the one before,
+    /// and returns how many it reported.
+    fn check(
+        &self,
+        tests: &[&str],
+        mut report: impl FnMut(&str, &Verdict, Duration),
+    ) -> anyhow::Result<usize> {
         let log = self.work.join(format!("check-{}.log", tests[0].replace('/', "-")));
         let mode = if self.is_shared { " --shared --consistency cached" } else { "" };
         let mut command = Command::new("bash");
@@ -152,7 +157,7 @@ impl Sandbox {
             for (test, verdict) in
                 verdicts[reported..].iter().filter(|(_, verdict)| *verdict != Verdict::Running)
             {
-                report(test, verdict);
+                report(test, verdict, since.elapsed());
                 (reported, since) = (reported + 1, Instant::now());
             }
             if has_exited {
@@ -161,7 +166,7 @@ impl Sandbox {
             }
             if since.elapsed() > self.limit {
                 let (test, verdict) = verdicts.get(reported).context("xfstests hangs outside of a test")?;
-                report(test, verdict);
+                report(test, verdict, since.elapsed());
                 return Ok(reported + 1);
             }
         }

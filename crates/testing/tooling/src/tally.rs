@@ -1,7 +1,7 @@
 //! The results of one suite, and the selection of single tests in it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
@@ -76,14 +76,18 @@ impl Tally {
         title: &str,
         run: impl FnOnce() -> anyhow::Result<()>,
     ) -> bool {
-        let name = name_of(title);
-        self.offered.push(name.clone());
         let began = Instant::now();
         let result = run();
-        let seconds = began.elapsed().as_secs_f64();
+        self.report(stage, title, began.elapsed(), result)
+    }
+
+    /// Records and prints the result of a test that has already run. Returns false if it failed or was skipped.
+    pub fn report(&mut self, stage: &str, title: &str, took: Duration, result: anyhow::Result<()>) -> bool {
+        let name = name_of(title);
+        self.offered.push(name.clone());
         match &result {
             Ok(()) => {
-                println!("{stage}: {name}: ok in {seconds:.1} s");
+                println!("{stage}: {name}: ok in {:.1} s", took.as_secs_f64());
                 self.pass(name);
             }
             Err(error) if self.skip_if_missing(stage, &name, error) => {}
