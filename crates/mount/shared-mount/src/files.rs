@@ -132,7 +132,15 @@ impl SharedMount {
 
     pub(crate) async fn write(&self, ctx: Ctx, id: NodeId, op: &Op) -> Result<Outcome, Errno> {
         let Op::Write { ino, offset, data, flags, .. } = op else { return Err(Errno::EINVAL) };
+        // An append lands at the real end of the file, which the kernel may not know.
+        let range_of =
+            |len: u64| *offset..if flags.append { FILE_SIZE_MAX } else { offset.saturating_add(len) };
+        let writing = match flags.write_back {
+            true => None,
+            false => self.begin_write(*ino, range_of(data.len() as u64)).await,
+        };
         let result = self.write_direct(op, ctx).await;
+        drop(writing);
         if flags.direct && result != Ok(Outcome::Written(data.len() as u32)) {
             self.rollbacks.expect(*ino, ctx);
         }
@@ -141,9 +149,7 @@ impl SharedMount {
         {
             let end = offset + u64::from(len);
             self.references.note_write(*ino, end);
-            // An append lands at the real end of the file, which the kernel may not know.
-            let range = if flags.append { *offset..FILE_SIZE_MAX } else { *offset..end };
-            self.drop_written_pages(id, range, end).await;
+            self.drop_written_pages(id, range_of(len.into()), end).await;
         }
         result
     }

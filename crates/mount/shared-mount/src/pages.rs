@@ -9,6 +9,7 @@ mod fill;
 mod hold;
 mod recall;
 mod size;
+mod write;
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -30,8 +31,8 @@ use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
 use crate::open_files::{Fact, OpenFiles, Refusal, Slot};
 
-/// With this many fills waiting for leases, read-ahead is refused. The kernel has 64 background requests, and returning a lease
-/// needs some of them.
+/// With this many fills waiting for leases or writes, read-ahead is refused. The kernel has 64 background requests, and writing
+/// back pages needs some of them.
 const ACQUIRING_MAX: u32 = 32;
 
 /// A fill that has been refused its lease for this long checks whether the file can be read at all.
@@ -45,8 +46,11 @@ struct State {
     table: OpenFiles,
     /// An earlier engine served the mount, so the kernel may have pages of any file.
     is_resumed: bool,
-    /// Fills that wait for a lease.
+    /// Fills that wait for a lease or a write.
     acquiring: u32,
+    /// The direct writes in flight; see `write`.
+    writes: Vec<(Ino, Range<u64>)>,
+    write_ended: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -64,12 +68,12 @@ struct File {
     size: u64,
     /// That size in the table. Without it, the next engine would announce any size as growth, which hides a truncation.
     recorded_size: Option<(u64, Slot)>,
-    /// Fills that wait for a lease.
+    /// Fills that wait for a lease or a write.
     acquiring: u32,
     /// While the file's pages are being dropped: the page reads that are held back, each with a channel that allows it
     /// to use the old lease.
     held_back: Option<Vec<(Range<u64>, oneshot::Sender<()>)>>,
-    /// The ranges of slow fills whose data will not be used; see `fill`.
+    /// The ranges of fills that must take a lease and read again before they are answered; see `fill` and `write`.
     detached: Vec<Range<u64>>,
     dropping: Arc<tokio::sync::Mutex<()>>,
     /// Wakes the fills that are slow or wait for a lease when its pages begin to be dropped, which waits for them.
@@ -141,7 +145,8 @@ impl Pages {
                 }
             }
         }
-        Pages(Mutex::new(State { files, table, is_resumed, acquiring: 0 }))
+        let (writes, write_ended) = Default::default();
+        Pages(Mutex::new(State { files, table, is_resumed, acquiring: 0, writes, write_ended }))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -219,9 +224,25 @@ impl Pages {
         let state = self.state();
         leased.iter().any(|id| state.files.get(id).is_some_and(File::is_mappable))
     }
+
+    /// Lets a fill wait, unless it is read-ahead and too many fills wait already.
+    fn count_waiting(
+        &self,
+        state: &mut State,
+        id: NodeId,
+        range: &Range<u64>,
+    ) -> Result<Acquiring<'_>, Errno> {
+        // Only read-ahead fills more than a page at once. The kernel reads the page that it needs again, as a foreground request.
+        if state.acquiring >= ACQUIRING_MAX && range.end - range.start > process::page_size() {
+            return Err(Errno::EAGAIN);
+        }
+        state.acquiring += 1;
+        state.files.entry(id).and_modify(|file| file.acquiring += 1);
+        Ok(Acquiring(self, id))
+    }
 }
 
-/// Counts a fill as waiting for a lease, until it is dropped.
+/// Counts a fill as waiting, until it is dropped.
 struct Acquiring<'a>(&'a Pages, NodeId);
 
 impl Drop for Acquiring<'_> {
@@ -312,16 +333,12 @@ impl SharedMount {
                 } else if lease == Lease::None || self.leases().holds_for_pages(id.ino(), lease) {
                     file.leased_at = Some(Instant::now());
                     return state.set_lease(id, Some(lease));
-                } else if acquiring.is_some() {
-                    Wait::Lease(lease, Arc::clone(&file.drop_begun).notified_owned())
-                } else if state.acquiring >= ACQUIRING_MAX && range.end - range.start > process::page_size() {
-                    // Only read-ahead fills more than a page at once. The kernel reads the page that it needs again, as a
-                    // foreground request.
-                    return Err(Errno::EAGAIN);
                 } else {
-                    (state.acquiring, file.acquiring) = (state.acquiring + 1, file.acquiring + 1);
-                    acquiring = Some(Acquiring(pages, id));
-                    Wait::Lease(lease, Arc::clone(&file.drop_begun).notified_owned())
+                    let drop_begun = Arc::clone(&file.drop_begun).notified_owned();
+                    if acquiring.is_none() {
+                        acquiring = Some(pages.count_waiting(state, id, &range)?);
+                    }
+                    Wait::Lease(lease, drop_begun)
                 }
             };
             match wait {

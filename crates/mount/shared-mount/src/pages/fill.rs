@@ -22,7 +22,7 @@ use crate::nodeid::NodeId;
 const SLOW_FILL: Duration = Duration::from_secs(1);
 
 /// Keeps the range of a fill out of invalidations, until it is dropped.
-struct Detached<'a>(&'a Pages, NodeId, Range<u64>);
+pub(super) struct Detached<'a>(&'a Pages, NodeId, Range<u64>);
 
 impl Drop for Detached<'_> {
     fn drop(&mut self) {
@@ -62,7 +62,7 @@ impl Pages {
         end < range.end && self.with_file(id, |file| end < file.size) == Some(true)
     }
 
-    fn detach(&self, id: NodeId, range: Range<u64>) -> Detached<'_> {
+    pub(super) fn detach(&self, id: NodeId, range: Range<u64>) -> Detached<'_> {
         self.with_file(id, |file| file.detached.push(range.clone()));
         Detached(self, id, range)
     }
@@ -97,7 +97,7 @@ impl SharedMount {
         op: Op,
         ctx: Ctx,
     ) -> Result<Outcome, Errno> {
-        Box::pin(self.lease_pages(id, range.clone())).await?;
+        Box::pin(self.admit_fill(pages, id, range.clone())).await?;
         let mut first = Box::pin(self.read_in_turn(pages, id, op.clone(), ctx));
         tokio::select! {
             biased;
@@ -108,7 +108,7 @@ impl SharedMount {
         // An error fills no page, so it needs no lease.
         first.await?;
         drop(detached);
-        Box::pin(self.lease_pages(id, range)).await?;
+        Box::pin(self.admit_fill(pages, id, range)).await?;
         self.read_in_turn(pages, id, op, ctx).await
     }
 }

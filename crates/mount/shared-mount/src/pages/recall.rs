@@ -20,7 +20,7 @@ use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
 
 /// How long page reads are held back before the invalidation is assumed to be waiting for them.
-const PATIENCE: Duration = Duration::from_millis(2);
+pub(super) const PATIENCE: Duration = Duration::from_millis(2);
 
 /// How long pages are kept at least, under a read lease and under a write lease, so that their users make progress.
 const READ_HOLD: Duration = Duration::from_millis(2);
@@ -130,12 +130,12 @@ impl SharedMount {
     }
 }
 
-fn overlap(ranges: &[Range<u64>], others: &[Range<u64>]) -> bool {
+pub(super) fn overlap(ranges: &[Range<u64>], others: &[Range<u64>]) -> bool {
     others.iter().any(|other| ranges.iter().any(|range| range.start < other.end && other.start < range.end))
 }
 
 /// The parts of `ranges` for which no fill is held back or detached.
-fn without(ranges: &[Range<u64>], file: &File) -> Vec<Range<u64>> {
+pub(super) fn without(ranges: &[Range<u64>], file: &File) -> Vec<Range<u64>> {
     let mut left = ranges.to_vec();
     for held in file.held_back.iter().flatten().map(|(range, _)| range).chain(&file.detached) {
         let around = |range: &Range<u64>| {

@@ -1,0 +1,101 @@
+//! Orders a direct write with the stores to mapped pages that it overlaps.
+//!
+//! The kernel drops those pages before it sends the write, but a mapping can fill and change one again at once. The write-back
+//! of that page would bring the old bytes back. So the pages are written and dropped once more before the write takes effect,
+//! and their fills wait for it. A waiting fill is detached (`fill`), so that no invalidation waits for its locked pages.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use namespace::Lease;
+use tokio::sync::futures::OwnedNotified;
+use tokio::time::timeout;
+use types::{Errno, Ino};
+use vfs::Notice;
+
+use super::recall::{PATIENCE, overlap, without};
+use super::{Acquiring, File, Pages};
+use crate::mount::SharedMount;
+use crate::nodeid::NodeId;
+
+impl File {
+    /// Whether its pages may be dirty, or become so before they are dropped.
+    fn may_get_dirty(&self) -> bool {
+        self.is_mappable() || self.lease() == Some(Lease::Write)
+    }
+}
+
+/// Keeps mappings from filling the range of a write, until it is dropped.
+pub(crate) struct Writing<'a>(&'a Pages, (Ino, Range<u64>));
+
+impl Drop for Writing<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        if let Some(at) = state.writes.iter().position(|write| *write == self.1) {
+            state.writes.swap_remove(at);
+        }
+        state.write_ended.notify_waiters();
+    }
+}
+
+impl Pages {
+    /// What a fill must wait for, if a write is in its way.
+    fn write_in_the_way(
+        &self,
+        id: NodeId,
+        range: &Range<u64>,
+    ) -> Result<Option<(Acquiring<'_>, OwnedNotified)>, Errno> {
+        let mut state = self.state();
+        let overlaps = |(ino, written): &(Ino, Range<u64>)| {
+            *ino == id.ino() && written.start < range.end && range.start < written.end
+        };
+        if !state.writes.iter().any(overlaps) || !state.files.get(&id).is_some_and(File::may_get_dirty) {
+            return Ok(None);
+        }
+        let ended = Arc::clone(&state.write_ended).notified_owned();
+        Ok(Some((self.count_waiting(&mut state, id, range)?, ended)))
+    }
+}
+
+impl SharedMount {
+    /// Has the kernel write and drop the pages of a range that may be dirty, before a direct write changes it.
+    pub(crate) async fn begin_write(&self, ino: Ino, range: Range<u64>) -> Option<Writing<'_>> {
+        let pages = self.pages.as_ref()?;
+        let mapped: Vec<NodeId> = {
+            let mut state = pages.state();
+            state.writes.push((ino, range.clone()));
+            let is_mapped = |file: &File| file.leased.is_some() && file.may_get_dirty();
+            NodeId::first_of(ino).filter(|id| state.files.get(id).is_some_and(is_mapped)).collect()
+        };
+        let writing = Writing(pages, (ino, range.clone()));
+        for id in mapped {
+            Box::pin(self.drop_around_fills(pages, id, &range)).await;
+        }
+        Some(writing)
+    }
+
+    /// Drops the pages of a range, and begins again whenever a detached fill gets in the way.
+    async fn drop_around_fills(&self, pages: &Pages, id: NodeId, range: &Range<u64>) {
+        loop {
+            let ranges = pages.with_file(id, |file| without(std::slice::from_ref(range), file));
+            let Some(ranges) = ranges.filter(|ranges| !ranges.is_empty()) else { return };
+            let mut dropped =
+                (self.notify)(ranges.iter().map(|range| Notice::Pages(id.0, range.clone())).collect());
+            while pages.with_file(id, |file| overlap(&ranges, &file.detached)) != Some(true) {
+                if timeout(PATIENCE, &mut dropped).await.is_ok() {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Waits until a fill has its lease, and no write is in its way.
+    pub(super) async fn admit_fill(&self, pages: &Pages, id: NodeId, range: Range<u64>) -> Result<(), Errno> {
+        loop {
+            self.lease_pages(id, range.clone()).await?;
+            let Some((_waiting, ended)) = pages.write_in_the_way(id, &range)? else { return Ok(()) };
+            let _detached = pages.detach(id, range.clone());
+            ended.await;
+        }
+    }
+}
