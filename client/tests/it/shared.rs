@@ -210,6 +210,33 @@ fn files_can_be_mapped_and_executed() {
     two.end();
 }
 
+#[test]
+fn a_store_to_a_mapping_does_not_undo_a_write_to_its_page() {
+    let Some(mut two) = Two::new() else { return };
+    let program = r#"
+import mmap, os, sys
+file = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
+os.ftruncate(file, 4096)
+page, is_done = mmap.mmap(file, 4096), mmap.mmap(-1, 1)
+if os.fork() == 0:
+    try:
+        while not is_done[0]:
+            page[3000] = 1
+            os.sched_yield()
+    finally: os._exit(0)
+try:
+    while not page[3000]: pass
+    for value in range(1, 101):
+        os.pwrite(file, bytes([value]), value)
+finally:
+    is_done[0] = 1
+    os.wait()
+print([value for value in range(1, 101) if page[value] != value])
+"#;
+    assert_eq!(python(program, &two.dirs[0].join("file")), "[]", "these writes are lost");
+    two.end();
+}
+
 /// The prelude of each lock test program: a file's descriptors on both mounts, and helpers to lock it.
 const LOCKS: &str = r#"
 import errno, fcntl, os, signal, struct, sys
