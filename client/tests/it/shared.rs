@@ -71,15 +71,10 @@ pub(crate) fn mount(world: &World, dir: &Path) -> Mount {
 
 fn mount_as(world: &World, dir: &Path, consistency: Option<Consistency>) -> Mount {
     fs::create_dir(dir).expect("a mount point");
+    let features = fuse_mount::Features { is_shared: true, passthrough: false };
     let options = MountOptions {
         file_cache: None,
-        kept: fuse_mount::begin_as(
-            dir,
-            "holdfast:main",
-            fuse_mount::Features { is_shared: true, passthrough: false },
-        )
-        .expect("a mount")
-        .into(),
+        kept: fuse_mount::begin_as(dir, "holdfast:main", features).expect("a mount").into(),
         threads: 2,
         session: client::SessionOptions {
             keys: None,
@@ -96,7 +91,7 @@ fn mount_as(world: &World, dir: &Path, consistency: Option<Consistency>) -> Moun
             clock: Arc::new(SystemClock::new()),
             consistency,
         },
-        open_files: None,
+        open_files: Some(tempfile::tempfile().expect("a table of open files").into()),
     };
     let served = async { client::open(options, |_| Ok(())).await?.serve().await };
     world.runtime.block_on(served).expect("a mount")
