@@ -75,6 +75,7 @@ struct File {
     held_back: Option<Vec<(Range<u64>, oneshot::Sender<()>)>>,
     /// The ranges of fills that must take a lease and read again before they are answered; see `fill` and `write`.
     detached: Vec<Range<u64>>,
+    fill_detached: Arc<Notify>,
     dropping: Arc<tokio::sync::Mutex<()>>,
     /// Wakes the fills that are slow or wait for a lease when its pages begin to be dropped, which waits for them.
     drop_begun: Arc<Notify>,

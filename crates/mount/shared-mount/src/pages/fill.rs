@@ -14,6 +14,7 @@ use tokio::time::sleep;
 use types::Errno;
 use vfs::{Ctx, Op, Outcome};
 
+use super::recall::overlap;
 use super::{File, Pages};
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
@@ -63,8 +64,21 @@ impl Pages {
     }
 
     pub(super) fn detach(&self, id: NodeId, range: Range<u64>) -> Detached<'_> {
-        self.with_file(id, |file| file.detached.push(range.clone()));
+        self.with_file(id, |file| {
+            file.detached.push(range.clone());
+            file.fill_detached.notify_waiters();
+        });
         Detached(self, id, range)
+    }
+
+    /// Resolves when a fill within these ranges is detached, or the file is forgotten.
+    pub(super) async fn until_detached(&self, id: NodeId, ranges: &[Range<u64>]) {
+        let next = |file: &mut File| {
+            (!overlap(ranges, &file.detached)).then(|| Arc::clone(&file.fill_detached).notified_owned())
+        };
+        while let Some(detached) = self.with_file(id, next).flatten() {
+            detached.await;
+        }
     }
 }
 

@@ -20,7 +20,7 @@ use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
 
 /// How long page reads are held back before the invalidation is assumed to be waiting for them.
-pub(super) const PATIENCE: Duration = Duration::from_millis(2);
+const PATIENCE: Duration = Duration::from_millis(2);
 
 /// How long pages are kept at least, under a read lease and under a write lease, so that their users make progress.
 const READ_HOLD: Duration = Duration::from_millis(2);

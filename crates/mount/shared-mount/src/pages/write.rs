@@ -9,11 +9,10 @@ use std::sync::Arc;
 
 use namespace::Lease;
 use tokio::sync::futures::OwnedNotified;
-use tokio::time::timeout;
 use types::{Errno, Ino};
 use vfs::Notice;
 
-use super::recall::{PATIENCE, overlap, without};
+use super::recall::without;
 use super::{Acquiring, File, Pages};
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
@@ -79,12 +78,11 @@ impl SharedMount {
         loop {
             let ranges = pages.with_file(id, |file| without(std::slice::from_ref(range), file));
             let Some(ranges) = ranges.filter(|ranges| !ranges.is_empty()) else { return };
-            let mut dropped =
-                (self.notify)(ranges.iter().map(|range| Notice::Pages(id.0, range.clone())).collect());
-            while pages.with_file(id, |file| overlap(&ranges, &file.detached)) != Some(true) {
-                if timeout(PATIENCE, &mut dropped).await.is_ok() {
-                    return;
-                }
+            let notices = ranges.iter().map(|range| Notice::Pages(id.0, range.clone())).collect();
+            tokio::select! {
+                biased;
+                _ = (self.notify)(notices) => return,
+                () = pages.until_detached(id, &ranges) => {}
             }
         }
     }
