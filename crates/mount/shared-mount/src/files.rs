@@ -7,6 +7,7 @@ use vfs::{Call, Ctx, Op, OpenFlags, Outcome};
 use crate::lifetimes::Shown;
 use crate::mount::{NO_TIME, SharedMount};
 use crate::nodeid::NodeId;
+use crate::pages::Writing;
 
 impl SharedMount {
     pub(crate) async fn getattr(&self, ctx: Ctx, id: NodeId) -> Result<Outcome, Errno> {
@@ -140,7 +141,7 @@ impl SharedMount {
             false => self.begin_write(*ino, range_of(data.len() as u64)).await,
         };
         let result = self.write_direct(op, ctx).await;
-        drop(writing);
+        let current = writing.map(Writing::end).unwrap_or_default();
         if flags.direct && result != Ok(Outcome::Written(data.len() as u32)) {
             self.rollbacks.expect(*ino, ctx);
         }
@@ -149,7 +150,7 @@ impl SharedMount {
         {
             let end = offset + u64::from(len);
             self.references.note_write(*ino, end);
-            self.drop_written_pages(id, range_of(len.into()), end).await;
+            self.drop_written_pages(id, range_of(len.into()), end, &current).await;
         }
         result
     }

@@ -26,6 +26,8 @@ use types::{Consistency, Errno, FILE_SIZE_MAX, Ino};
 use vfs::{Handle, Notice};
 
 use self::hold::Hold;
+use self::write::Write;
+pub(crate) use self::write::Writing;
 use crate::lifetimes::Shown;
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
@@ -48,8 +50,7 @@ struct State {
     is_resumed: bool,
     /// Fills that wait for a lease or a write.
     acquiring: u32,
-    /// The direct writes in flight; see `write`.
-    writes: Vec<(Ino, Range<u64>)>,
+    writes: Vec<Write>,
     write_ended: Arc<Notify>,
 }
 

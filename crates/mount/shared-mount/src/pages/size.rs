@@ -72,7 +72,15 @@ impl SharedMount {
     }
 
     /// Drops the pages that were filled while a direct write was under way. The kernel now takes the file to reach to `end`.
-    pub(crate) async fn drop_written_pages(&self, id: NodeId, range: Range<u64>, end: u64) {
+    ///
+    /// The node IDs in `current` have no old page in the range.
+    pub(crate) async fn drop_written_pages(
+        &self,
+        id: NodeId,
+        range: Range<u64>,
+        end: u64,
+        current: &[NodeId],
+    ) {
         let Some(pages) = &self.pages else { return };
         // A mapping may have stored bytes past the old end of the file, which must now read as zeros.
         let old_end = pages.resize(id, |file| {
@@ -80,11 +88,13 @@ impl SharedMount {
             file.size = old_end.max(end);
             old_end
         });
-        let range = range.start.min(old_end.unwrap_or(range.start))..range.end;
+        let start = range.start.min(old_end.unwrap_or(range.start));
         let notices: Vec<_> = pages
             .leased(id.ino(), Lease::None)
             .into_iter()
-            .map(|id| Notice::Pages(id.0, range.clone()))
+            .map(|id| (id, start..if current.contains(&id) { range.start } else { range.end }))
+            .filter(|(_, stale)| !stale.is_empty())
+            .map(|(id, stale)| Notice::Pages(id.0, stale))
             .collect();
         if !notices.is_empty() {
             (self.notify)(notices).await;

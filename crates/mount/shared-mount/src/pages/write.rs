@@ -3,6 +3,8 @@
 //! The kernel drops those pages before it sends the write, but a mapping can fill and change one again at once. The write-back
 //! of that page would bring the old bytes back. So the pages are written and dropped once more before the write takes effect,
 //! and their fills wait for it. A waiting fill is detached (`fill`), so that no invalidation waits for its locked pages.
+//!
+//! Pages that cannot get dirty are dropped after the write instead (`size`), so their readers do not wait.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,8 +26,24 @@ impl File {
     }
 }
 
+/// A direct write in flight.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Write {
+    ino: Ino,
+    range: Range<u64>,
+    /// The node IDs whose pages in the range are dropped before the write.
+    mapped: Vec<NodeId>,
+}
+
 /// Keeps mappings from filling the range of a write, until it is dropped.
-pub(crate) struct Writing<'a>(&'a Pages, (Ino, Range<u64>));
+pub(crate) struct Writing<'a>(&'a Pages, Write);
+
+impl Writing<'_> {
+    /// Lets the fills go on. Returns the node IDs that can have no old page in the range.
+    pub(crate) fn end(self) -> Vec<NodeId> {
+        self.1.mapped.clone()
+    }
+}
 
 impl Drop for Writing<'_> {
     fn drop(&mut self) {
@@ -45,10 +63,13 @@ impl Pages {
         range: &Range<u64>,
     ) -> Result<Option<(Acquiring<'_>, OwnedNotified)>, Errno> {
         let mut state = self.state();
-        let overlaps = |(ino, written): &(Ino, Range<u64>)| {
-            *ino == id.ino() && written.start < range.end && range.start < written.end
+        let may_get_dirty = state.files.get(&id).is_some_and(File::may_get_dirty);
+        let is_in_the_way = |write: &Write| {
+            let overlaps =
+                write.ino == id.ino() && write.range.start < range.end && range.start < write.range.end;
+            overlaps && (may_get_dirty || write.mapped.contains(&id))
         };
-        if !state.writes.iter().any(overlaps) || !state.files.get(&id).is_some_and(File::may_get_dirty) {
+        if !state.writes.iter().any(is_in_the_way) {
             return Ok(None);
         }
         let ended = Arc::clone(&state.write_ended).notified_owned();
@@ -60,15 +81,17 @@ impl SharedMount {
     /// Has the kernel write and drop the pages of a range that may be dirty, before a direct write changes it.
     pub(crate) async fn begin_write(&self, ino: Ino, range: Range<u64>) -> Option<Writing<'_>> {
         let pages = self.pages.as_ref()?;
-        let mapped: Vec<NodeId> = {
+        let writing = {
             let mut state = pages.state();
-            state.writes.push((ino, range.clone()));
             let is_mapped = |file: &File| file.leased.is_some() && file.may_get_dirty();
-            NodeId::first_of(ino).filter(|id| state.files.get(id).is_some_and(is_mapped)).collect()
+            let mapped =
+                NodeId::first_of(ino).filter(|id| state.files.get(id).is_some_and(is_mapped)).collect();
+            let write = Write { ino, range, mapped };
+            state.writes.push(write.clone());
+            Writing(pages, write)
         };
-        let writing = Writing(pages, (ino, range.clone()));
-        for id in mapped {
-            Box::pin(self.drop_around_fills(pages, id, &range)).await;
+        for id in &writing.1.mapped {
+            Box::pin(self.drop_around_fills(pages, *id, &writing.1.range)).await;
         }
         Some(writing)
     }
