@@ -7,7 +7,6 @@ use vfs::{Call, Ctx, Op, OpenFlags, Outcome};
 use crate::lifetimes::Shown;
 use crate::mount::{NO_TIME, SharedMount};
 use crate::nodeid::NodeId;
-use crate::pages::Writing;
 
 impl SharedMount {
     pub(crate) async fn getattr(&self, ctx: Ctx, id: NodeId) -> Result<Outcome, Errno> {
@@ -141,7 +140,10 @@ impl SharedMount {
             false => self.begin_write(*ino, range_of(data.len() as u64)).await,
         };
         let result = self.write_direct(op, ctx).await;
-        let current = writing.map(Writing::end).unwrap_or_default();
+        let current = match writing {
+            Some(writing) => writing.end().await,
+            None => Vec::new(),
+        };
         if flags.direct && result != Ok(Outcome::Written(data.len() as u32)) {
             self.rollbacks.expect(*ino, ctx);
         }

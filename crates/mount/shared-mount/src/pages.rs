@@ -27,7 +27,6 @@ use vfs::{Handle, Notice};
 
 use self::hold::Hold;
 use self::write::Write;
-pub(crate) use self::write::Writing;
 use crate::lifetimes::Shown;
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;

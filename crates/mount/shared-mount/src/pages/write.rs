@@ -18,6 +18,7 @@ use super::recall::without;
 use super::{Acquiring, File, Pages};
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
+use crate::orphans::InodesLater;
 
 impl File {
     /// Whether its pages may be dirty, or become so before they are dropped.
@@ -36,19 +37,32 @@ pub(super) struct Write {
 }
 
 /// Keeps mappings from filling the range of a write, until it is dropped.
-pub(crate) struct Writing<'a>(&'a Pages, Write);
+pub(crate) struct Writing<'a> {
+    pages: &'a Pages,
+    write: Write,
+    /// The invalidations that wait for those fills.
+    blocked: Vec<InodesLater>,
+}
 
 impl Writing<'_> {
     /// Lets the fills go on. Returns the node IDs that can have no old page in the range.
-    pub(crate) fn end(self) -> Vec<NodeId> {
-        self.1.mapped.clone()
+    ///
+    /// No invalidation may outlast the write, whose reply raises the kernel's size. A write-back that overlaps this change can
+    /// send zeros for the bytes behind the old end.
+    pub(crate) async fn end(mut self) -> Vec<NodeId> {
+        let (mapped, blocked) = (self.write.mapped.clone(), std::mem::take(&mut self.blocked));
+        drop(self);
+        for invalidation in blocked {
+            invalidation.await;
+        }
+        mapped
     }
 }
 
 impl Drop for Writing<'_> {
     fn drop(&mut self) {
-        let mut state = self.0.state();
-        if let Some(at) = state.writes.iter().position(|write| *write == self.1) {
+        let mut state = self.pages.state();
+        if let Some(at) = state.writes.iter().position(|write| *write == self.write) {
             state.writes.swap_remove(at);
         }
         state.write_ended.notify_waiters();
@@ -81,31 +95,35 @@ impl SharedMount {
     /// Has the kernel write and drop the pages of a range that may be dirty, before a direct write changes it.
     pub(crate) async fn begin_write(&self, ino: Ino, range: Range<u64>) -> Option<Writing<'_>> {
         let pages = self.pages.as_ref()?;
-        let writing = {
+        let mut writing = {
             let mut state = pages.state();
             let is_mapped = |file: &File| file.leased.is_some() && file.may_get_dirty();
             let mapped =
                 NodeId::first_of(ino).filter(|id| state.files.get(id).is_some_and(is_mapped)).collect();
             let write = Write { ino, range, mapped };
             state.writes.push(write.clone());
-            Writing(pages, write)
+            Writing { pages, write, blocked: Vec::new() }
         };
-        for id in &writing.1.mapped {
-            Box::pin(self.drop_around_fills(pages, *id, &writing.1.range)).await;
+        for id in &writing.write.mapped {
+            let blocked = Box::pin(self.drop_around_fills(pages, *id, &writing.write.range)).await;
+            writing.blocked.extend(blocked);
         }
         Some(writing)
     }
 
-    /// Drops the pages of a range, and begins again whenever a detached fill gets in the way.
-    async fn drop_around_fills(&self, pages: &Pages, id: NodeId, range: &Range<u64>) {
+    /// Drops the pages of a range, and begins again whenever a detached fill gets in the way. Returns the invalidations that
+    /// it has left unfinished.
+    async fn drop_around_fills(&self, pages: &Pages, id: NodeId, range: &Range<u64>) -> Vec<InodesLater> {
+        let mut blocked = Vec::new();
         loop {
             let ranges = pages.with_file(id, |file| without(std::slice::from_ref(range), file));
-            let Some(ranges) = ranges.filter(|ranges| !ranges.is_empty()) else { return };
-            let notices = ranges.iter().map(|range| Notice::Pages(id.0, range.clone())).collect();
+            let Some(ranges) = ranges.filter(|ranges| !ranges.is_empty()) else { return blocked };
+            let mut dropped =
+                (self.notify)(ranges.iter().map(|range| Notice::Pages(id.0, range.clone())).collect());
             tokio::select! {
                 biased;
-                _ = (self.notify)(notices) => return,
-                () = pages.until_detached(id, &ranges) => {}
+                _ = &mut dropped => return blocked,
+                () = pages.until_detached(id, &ranges) => blocked.push(dropped),
             }
         }
     }

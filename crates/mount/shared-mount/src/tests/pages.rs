@@ -310,10 +310,16 @@ async fn a_mapping_gets_no_old_page_during_a_write() {
     let late_fill = async {
         sleep(Duration::from_millis(50)).await;
         let filled = ours.fill(ino, handle, 0).await;
+        sleep(Duration::from_millis(50)).await;
         drop(locked);
         filled
     };
-    let both = async { tokio::join!(ours.mount.write(ino, 0, b"written"), late_fill) };
+    let write = async {
+        let written = ours.mount.write(ino, 0, b"written").await;
+        assert!(ours.page_locks.try_write().is_ok(), "an invalidation outlasts the write");
+        written
+    };
+    let both = async { tokio::join!(write, late_fill) };
     let (written, filled) = timeout(Duration::from_secs(60), both).await.expect("no deadlock");
     expected[..7].copy_from_slice(b"written");
     assert_eq!(written, Ok(7));
