@@ -102,9 +102,11 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
     };
     if let Some(Waiting { why, next }) = update_waiting(observed) {
         assessment.message = format!("{}; the update is waiting, because {why}", assessment.message);
-        let next = assessment.next.take().or(next);
-        assessment.next =
-            next.map(|next| format!("{next}; see docs/operate/upgrade.md#what-an-update-waits-for"));
+        assessment.next = assessment.next.take().or(next);
+        // Not after the next action, which may end in a command that the user will paste.
+        if assessment.next.is_some() {
+            assessment.message.push_str("; see docs/operate/upgrade.md#what-an-update-waits-for");
+        }
     }
     let waiting = maintenance::waiting(&drains);
     // A drain is what the user is watching, but an outage or an invalid spec matters more.

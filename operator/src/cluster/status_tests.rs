@@ -138,6 +138,23 @@ fn a_not_ready_node_degrades_the_cluster_only_if_it_holds_data() {
 }
 
 #[test]
+fn a_waiting_update_appends_nothing_to_a_command() {
+    let mut observed = serving();
+    observed.problems = vec![PodProblem {
+        of: "hf-agent".into(),
+        node: None,
+        reason: "FailedCreate".into(),
+        message: "pods \"x\" is forbidden: violates PodSecurity \"restricted:latest\"".into(),
+    }];
+    let mut agents = set("hf-agent", 3, 2);
+    agents.waiting = Some(Waiting { why: "of the data".into(), next: Some("wait".into()) });
+    observed.rollouts[1] = agents;
+    let (_, message, next) = says(&observed);
+    assert!(next.as_deref().is_some_and(|next| next.ends_with("/enforce=privileged")), "{next:?}");
+    assert!(message.ends_with("of the data; see docs/operate/upgrade.md#what-an-update-waits-for"));
+}
+
+#[test]
 fn unmanaged_volumes_stay_in_the_status_while_they_cannot_be_listed() {
     let mut cluster = cluster();
     cluster.status = Some(of(&cluster, &Observed { unmanaged: Some(vec!["a".into()]), ..serving() }));
