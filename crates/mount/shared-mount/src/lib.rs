@@ -15,7 +15,7 @@
 //! | `turns` | how long a recall waits for a file that one mount writes while others read it |
 //! | `lifetimes` | how long the kernel caches attributes and names, and their invalidation |
 //! | `stale_paths`, `dentries`, `retries` | the refusal of calls that may have followed a stale name; the names that the kernel may have; the kernel's second attempts |
-//! | `pages`, `open_files` | the kernel's pages under leases; the table of open files, which outlives the engine |
+//! | `pages`, `open_files`, `ranges` | the kernel's pages under leases; the table of open files, which outlives the engine; sets of byte ranges |
 //! | `claims` | renames of one file on two mounts at once |
 //! | `locks` | fcntl(2) and flock(2) |
 //! | `nodeid`, `references` | the kernel's node IDs; its lookup counts and dentries, and directories that other mounts move |
@@ -38,6 +38,7 @@ mod nodeid;
 mod open_files;
 mod orphans;
 mod pages;
+mod ranges;
 mod recalls;
 mod references;
 mod resumable;

@@ -31,10 +31,11 @@ use crate::lifetimes::Shown;
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
 use crate::open_files::{Fact, OpenFiles, Refusal, Slot};
+use crate::ranges::subtract;
 
 /// With this many fills waiting for leases or writes, read-ahead is refused. The kernel has 64 background requests, and writing
 /// back pages needs some of them.
-const ACQUIRING_MAX: u32 = 32;
+const WAITING_FILLS_MAX: u32 = 32;
 
 /// A fill that has been refused its lease for this long checks whether the file can be read at all.
 const REFUSED_LONG: Duration = Duration::from_secs(1);
@@ -48,7 +49,7 @@ struct State {
     /// An earlier engine served the mount, so the kernel may have pages of any file.
     is_resumed: bool,
     /// Fills that wait for a lease or a write.
-    acquiring: u32,
+    waiting_fills: u32,
     writes: Vec<Write>,
     write_ended: Arc<Notify>,
 }
@@ -69,7 +70,7 @@ struct File {
     /// That size in the table. Without it, the next engine would announce any size as growth, which hides a truncation.
     recorded_size: Option<(u64, Slot)>,
     /// Fills that wait for a lease or a write.
-    acquiring: u32,
+    waiting_fills: u32,
     /// While the file's pages are being dropped: the page reads that are held back, each with a channel that allows it
     /// to use the old lease.
     held_back: Option<Vec<(Range<u64>, oneshot::Sender<()>)>>,
@@ -94,6 +95,11 @@ impl File {
 
     fn lease(&self) -> Option<Lease> {
         self.leased.map(|(lease, _)| lease)
+    }
+
+    /// The parts of `ranges` for which no fill is held back or detached.
+    fn outside_fills(&self, ranges: &[Range<u64>]) -> Vec<Range<u64>> {
+        subtract(ranges, self.held_back.iter().flatten().map(|(range, _)| range).chain(&self.detached))
     }
 }
 
@@ -147,7 +153,7 @@ impl Pages {
             }
         }
         let (writes, write_ended) = Default::default();
-        Pages(Mutex::new(State { files, table, is_resumed, acquiring: 0, writes, write_ended }))
+        Pages(Mutex::new(State { files, table, is_resumed, waiting_fills: 0, writes, write_ended }))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -232,26 +238,26 @@ impl Pages {
         state: &mut State,
         id: NodeId,
         range: &Range<u64>,
-    ) -> Result<Acquiring<'_>, Errno> {
+    ) -> Result<WaitingFill<'_>, Errno> {
         // Only read-ahead fills more than a page at once. The kernel reads the page that it needs again, as a foreground request.
-        if state.acquiring >= ACQUIRING_MAX && range.end - range.start > process::page_size() {
+        if state.waiting_fills >= WAITING_FILLS_MAX && range.end - range.start > process::page_size() {
             return Err(Errno::EAGAIN);
         }
-        state.acquiring += 1;
-        state.files.entry(id).and_modify(|file| file.acquiring += 1);
-        Ok(Acquiring(self, id))
+        state.waiting_fills += 1;
+        state.files.entry(id).and_modify(|file| file.waiting_fills += 1);
+        Ok(WaitingFill(self, id))
     }
 }
 
 /// Counts a fill as waiting, until it is dropped.
-struct Acquiring<'a>(&'a Pages, NodeId);
+struct WaitingFill<'a>(&'a Pages, NodeId);
 
-impl Drop for Acquiring<'_> {
+impl Drop for WaitingFill<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state();
-        state.acquiring -= 1;
+        state.waiting_fills -= 1;
         if let Some(file) = state.files.get_mut(&self.1) {
-            file.acquiring = file.acquiring.saturating_sub(1);
+            file.waiting_fills = file.waiting_fills.saturating_sub(1);
         }
     }
 }
@@ -317,7 +323,7 @@ impl SharedMount {
     /// Waits until the kernel may fill this range of its page cache.
     async fn lease_pages(&self, id: NodeId, range: Range<u64>) -> Result<(), Errno> {
         let Some(pages) = &self.pages else { return Ok(()) };
-        let (mut acquiring, began) = (None, Instant::now());
+        let (mut waiting, began) = (None, Instant::now());
         loop {
             let wait = {
                 let state = &mut *pages.state();
@@ -336,8 +342,8 @@ impl SharedMount {
                     return state.set_lease(id, Some(lease));
                 } else {
                     let drop_begun = Arc::clone(&file.drop_begun).notified_owned();
-                    if acquiring.is_none() {
-                        acquiring = Some(pages.count_waiting(state, id, &range)?);
+                    if waiting.is_none() {
+                        waiting = Some(pages.count_waiting(state, id, &range)?);
                     }
                     Wait::Lease(lease, drop_begun)
                 }

@@ -14,10 +14,10 @@ use tokio::time::sleep;
 use types::Errno;
 use vfs::{Ctx, Op, Outcome};
 
-use super::recall::overlap;
 use super::{File, Pages};
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
+use crate::ranges::overlap;
 
 /// A fill that takes longer no longer delays the return of its lease. The service takes a mount for late after 1.5 s.
 const SLOW_FILL: Duration = Duration::from_secs(1);

@@ -18,6 +18,7 @@ use vfs::Notice;
 use super::{File, Pages};
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
+use crate::ranges::overlap;
 
 /// How long page reads are held back before the invalidation is assumed to be waiting for them.
 const PATIENCE: Duration = Duration::from_millis(2);
@@ -37,7 +38,7 @@ impl Pages {
     pub(crate) async fn let_fills_finish(&self, ino: Ino) {
         let until = Instant::now() + GRANT_WAIT;
         for id in NodeId::first_of(ino) {
-            while self.with_file(id, |file| file.acquiring > 0 && file.leased.is_none()) == Some(true)
+            while self.with_file(id, |file| file.waiting_fills > 0 && file.leased.is_none()) == Some(true)
                 && Instant::now() < until
             {
                 sleep(Duration::from_millis(1)).await;
@@ -91,7 +92,7 @@ impl SharedMount {
         }
         let mut left = Vec::from([Range { start: 0, end: FILE_SIZE_MAX }]);
         loop {
-            let ranges = pages.with_file(id, |file| without(&left, file)).unwrap_or_default();
+            let ranges = pages.with_file(id, |file| file.outside_fills(&left)).unwrap_or_default();
             if ranges.is_empty() {
                 break;
             }
@@ -115,7 +116,7 @@ impl SharedMount {
             }
             let is_done = pages.with_file(id, |file| {
                 // The invalidation ends later, and then drops pages that are current, which is harmless.
-                let is_done = without(ranges, file).is_empty();
+                let is_done = file.outside_fills(ranges).is_empty();
                 for (range, fill) in file.held_back.iter_mut().filter(|_| !is_done).flat_map(std::mem::take) {
                     served.push(range);
                     let _ = fill.send(());
@@ -128,20 +129,4 @@ impl SharedMount {
         }
         served
     }
-}
-
-pub(super) fn overlap(ranges: &[Range<u64>], others: &[Range<u64>]) -> bool {
-    others.iter().any(|other| ranges.iter().any(|range| range.start < other.end && other.start < range.end))
-}
-
-/// The parts of `ranges` for which no fill is held back or detached.
-pub(super) fn without(ranges: &[Range<u64>], file: &File) -> Vec<Range<u64>> {
-    let mut left = ranges.to_vec();
-    for held in file.held_back.iter().flatten().map(|(range, _)| range).chain(&file.detached) {
-        let around = |range: &Range<u64>| {
-            [range.start..range.end.min(held.start), range.start.max(held.end)..range.end]
-        };
-        left = left.iter().flat_map(around).filter(|range| !range.is_empty()).collect();
-    }
-    left
 }

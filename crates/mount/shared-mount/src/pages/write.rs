@@ -14,8 +14,7 @@ use tokio::sync::futures::OwnedNotified;
 use types::{Errno, Ino};
 use vfs::Notice;
 
-use super::recall::without;
-use super::{Acquiring, File, Pages};
+use super::{File, Pages, WaitingFill};
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
 use crate::orphans::InodesLater;
@@ -75,7 +74,7 @@ impl Pages {
         &self,
         id: NodeId,
         range: &Range<u64>,
-    ) -> Result<Option<(Acquiring<'_>, OwnedNotified)>, Errno> {
+    ) -> Result<Option<(WaitingFill<'_>, OwnedNotified)>, Errno> {
         let mut state = self.state();
         let may_get_dirty = state.files.get(&id).is_some_and(File::may_get_dirty);
         let is_in_the_way = |write: &Write| {
@@ -116,7 +115,7 @@ impl SharedMount {
     async fn drop_around_fills(&self, pages: &Pages, id: NodeId, range: &Range<u64>) -> Vec<InodesLater> {
         let mut blocked = Vec::new();
         loop {
-            let ranges = pages.with_file(id, |file| without(std::slice::from_ref(range), file));
+            let ranges = pages.with_file(id, |file| file.outside_fills(std::slice::from_ref(range)));
             let Some(ranges) = ranges.filter(|ranges| !ranges.is_empty()) else { return blocked };
             let mut dropped =
                 (self.notify)(ranges.iter().map(|range| Notice::Pages(id.0, range.clone())).collect());

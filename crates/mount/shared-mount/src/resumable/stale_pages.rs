@@ -18,6 +18,7 @@ use super::{Paused, Resumable};
 use crate::mount::{Notify, SharedMount};
 use crate::nodeid::NodeId;
 use crate::open_files::OpenFiles;
+use crate::ranges::subtract;
 
 /// With this many fills waiting, read-ahead is refused. The kernel has 64 background requests, and writing pages needs some.
 const FILLS_MAX: usize = 32;
@@ -105,16 +106,7 @@ impl Resumable {
     /// The parts of a file for which no fill is waiting.
     fn outside_fills(&self, id: NodeId) -> Vec<Range<u64>> {
         let paused = self.paused.lock();
-        let fills = paused.calls.values().filter_map(|call| call.fill.clone()).filter(|(of, _)| *of == id);
-        let mut fills: Vec<Range<u64>> = fills.map(|(_, range)| range).collect();
-        fills.sort_unstable_by_key(|range| range.start);
-        let (mut outside, mut start) = (Vec::new(), 0);
-        for fill in fills {
-            outside.push(start..fill.start);
-            start = start.max(fill.end);
-        }
-        outside.push(start..FILE_SIZE_MAX);
-        outside.retain(|range| !range.is_empty());
-        outside
+        let fills = paused.calls.values().filter_map(|call| call.fill.as_ref()).filter(|(of, _)| *of == id);
+        subtract(&[Range { start: 0, end: FILE_SIZE_MAX }], fills.map(|(_, range)| range))
     }
 }
