@@ -237,9 +237,11 @@ impl Vfs {
         // Likewise, a replay of writes from the intent log would overwrite an mtime that is set now.
         let sets_time =
             matches!(set.mtime, Some(SetTime::To(_))) && !planted_bugs::is(Bug::TimesOvertakeIntents);
-        // Likewise, other mounts take the mtime of a stalled file from its mark.
-        let outdates_mark =
-            set.mtime.is_some() && self.leases().is_some_and(|leases| leases.write_term(node.ino).is_none());
+        // Likewise, other mounts take the size, the mtime and the loss of set-id bits from the mark on a stalled file. Until
+        // its last write is committed, the mark also has the effects of those that are committed already.
+        let sets_id = set.mode.is_some_and(|mode| without_set_id(mode) != mode);
+        let outdates_mark = (set.size.is_some() || set.mtime.is_some() || sets_id)
+            && self.leases().is_some_and(|leases| leases.write_term(node.ino).is_none());
         let order_matters =
             cut.is_some() || kills_priv || outdates_mark || (sets_time && self.intents.has(node.ino));
         if dirty.is_some() && !emptied && order_matters {

@@ -9,7 +9,7 @@ use namespace::SetAttr;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 use tokio::time::{sleep, timeout};
 use types::{Consistency, Errno, Ino};
-use vfs::{Filesystem, Handle, Op, Outcome, RenameFlags};
+use vfs::{Filesystem, Handle, Op, Outcome, RenameFlags, WriteFlags};
 
 use super::{APPEND, Mount, World, pattern};
 use crate::nodeid::NodeId;
@@ -19,6 +19,9 @@ const LONG: Duration = Duration::from_secs(400);
 
 /// Enough for a recall whose flush stalls.
 const SOON: Duration = Duration::from_secs(3);
+
+/// Enough for a call to reach what it waits for.
+const MOMENT: Duration = Duration::from_millis(10);
 
 /// A reader, and a writer with these files buffered while the disks hang.
 async fn cut_off(names: &[&str]) -> (World, Mount, Mount, Vec<(Ino, Handle)>) {
@@ -103,6 +106,40 @@ async fn a_sync_and_an_append_follow_the_stalled_writes() {
     let (world, reader, _writer, files) = cut_off(&["file"]).await;
     assert_eq!(after_the_stall(&world, reader.append(files[0].0, b"end")).await, Ok(3));
     assert!(reader.read(files[0].0, 0, 1 << 20).await == Ok([pattern(100_000, 1), b"end".to_vec()].concat()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mark_hides_no_change_that_its_mount_makes_between_two_commits() {
+    let truncation = SetAttr { size: Some(50_000), ..SetAttr::default() };
+    let chmod = SetAttr { mode: Some(0o4700), ..SetAttr::default() };
+    for (set, expected) in [(chmod, (100_000, 0o4700)), (truncation, (50_000, 0o755))] {
+        let world = World { level: 2, ..World::new() }.with_leases();
+        let (reader, writer) =
+            (world.mount_as(Consistency::Uncached).await, world.mount_as(Consistency::Cached).await);
+        let (ino, _) = reader.create("file").await;
+        assert_eq!(reader.write(ino, 0, &pattern(99_999, 1)).await, Ok(99_999));
+        reader.run(set_attr(ino, SetAttr { mode: Some(0o4755), ..SetAttr::default() })).await.expect("chmod");
+        writer.lookup(Ino::ROOT, "file").await.expect("it exists");
+        let clears_set_id = WriteFlags { kill_priv: true, ..WriteFlags::default() };
+        assert_eq!(writer.write_as(ino, 99_999, b"1", clears_set_id).await, Ok(1));
+        // A flush reads the rest of a block.
+        world.store.before_reads(|_| Box::pin(sleep(2 * SOON)));
+
+        // This flush lacks the second write. The change queues behind it, and ahead of the recall's flush.
+        let inos = [ino];
+        let mut flush = Box::pin(writer.shared.vfs.flush_files(&inos));
+        assert!(timeout(MOMENT, &mut flush).await.is_err());
+        assert_eq!(writer.write(ino, 0, b"second").await, Ok(6));
+        let mut change = Box::pin(writer.run(set_attr(ino, set)));
+        assert!(timeout(MOMENT, &mut change).await.is_err());
+        assert_eq!(size(&reader, ino).await, 100_000);
+        assert!(writer.shared.leases().is_marked(ino));
+
+        assert_eq!(flush.await, Ok(()));
+        change.await.expect("the change");
+        let shown = soon(reader.attr(ino)).await.expect("attributes");
+        assert_eq!((shown.size, shown.mode & 0o7777), expected);
+    }
 }
 
 #[tokio::test(start_paused = true)]
