@@ -359,16 +359,21 @@ impl Wake for TaskWaker {
 }
 
 /// A guard that makes an executor the current one on this thread until it is dropped.
-pub(super) struct Entered(Option<Arc<Shared>>);
+pub(super) struct Entered {
+    executor: Option<Arc<Shared>>,
+    /// A task that panics leaves its own host behind, which would then own the tasks of the next simulation.
+    host: u64,
+}
 
 impl Entered {
     pub(super) fn new(shared: &Arc<Shared>) -> Entered {
-        Entered(CURRENT.replace(Some(shared.clone())))
+        Entered { executor: CURRENT.replace(Some(shared.clone())), host: HOST.get() }
     }
 }
 
 impl Drop for Entered {
     fn drop(&mut self) {
-        CURRENT.set(self.0.take());
+        CURRENT.set(self.executor.take());
+        HOST.set(self.host);
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use types::Nanos;
 
 use super::Executor;
-use crate::runtime::Rt;
+use crate::runtime::{Host, Rt};
 
 #[test]
 fn openrafts_own_suite_for_runtimes_passes() {
@@ -30,6 +30,21 @@ fn another_thread_wakes_a_sleeping_executor() {
     started.recv().unwrap();
     send.send(7).unwrap();
     assert_eq!(thread.join().unwrap(), 7);
+}
+
+#[test]
+fn a_panic_on_a_host_does_not_reach_the_next_simulation() {
+    let simulate = |panics: bool| {
+        Executor::simulated(1, SimClock::new(Nanos(0))).run(async {
+            let host = Host::start();
+            host.spawn(async move { assert!(!panics, "as planned") });
+            Rt::sleep(Duration::from_millis(1)).await;
+            drop(host);
+            Rt::spawn(async { 7 }).await.ok()
+        })
+    };
+    assert!(std::panic::catch_unwind(|| simulate(true)).is_err());
+    assert_eq!(simulate(false), Some(7), "the task belongs to no host");
 }
 
 /// Runs three tasks that race over a channel and timers. Returns the order of their messages and the simulated time
