@@ -36,6 +36,11 @@ impl Members {
         self.configs.iter().any(|voters| voters.contains(&id))
     }
 
+    /// Whether replica `id` votes once the change that is under way, if any, is complete.
+    pub(crate) fn keeps_vote(&self, id: u64) -> bool {
+        self.configs.last().is_some_and(|voters| voters.contains(&id))
+    }
+
     /// Encodes the list. A list without addresses uses the old format, which earlier releases can read.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let has_addresses = !self.nodes.values().all(String::is_empty);

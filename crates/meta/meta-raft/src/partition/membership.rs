@@ -18,7 +18,8 @@
 //! - A learner that stays silent while another member responds at its address is removed automatically.
 //! - A request to remove voters is refused unless an odd number remains and a majority of those respond. Without that
 //!   majority, neither the change nor any later entry could commit.
-//! - A leader does not remove itself. It transfers leadership, and its successor removes it.
+//! - A leader does not remove itself. It transfers leadership, and its successor removes it. That includes one that was
+//!   elected during a joint configuration whose new half lacks it: nobody could redirect clients to it after the change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -146,9 +147,12 @@ pub(super) async fn run<R: RowStore, M: StateMachine>(
             let (members, heard, mut has) = (members(&told), heard(&told), known(&told));
             // Do not promote a learner that has stopped responding: it would enlarge the quorum and never vote.
             has.retain(|id, _| heard.contains(id));
-            let step = match target.addresses.is_empty() {
-                true => voters(&members, &has, told.last_log_index.unwrap_or(0)).map(Step::SetVoters),
-                false => GroupState::of(me, &told).next(&target),
+            let step = if !members.keeps_vote(me) {
+                Some(Step::HandOver(has.into_keys().filter(|id| members.keeps_vote(*id)).collect()))
+            } else if target.addresses.is_empty() {
+                voters(&members, &has, told.last_log_index.unwrap_or(0)).map(Step::SetVoters)
+            } else {
+                GroupState::of(me, &told).next(&target)
             };
             (step, silent(&members, &heard))
         };
@@ -180,9 +184,20 @@ async fn change<R: RowStore, M: StateMachine>(
     leads: &Arc<Leadership>,
     change: ChangeMembers<u64, String>,
 ) -> Result<(), Problem> {
+    check_keeps_vote(raft)?;
     let _changing = leads.begin_change();
     // `false`: a replaced voter leaves the group instead of becoming a learner.
     raft.change_membership(change, false).await.map(drop).map_err(refusal)
+}
+
+/// Refuses a change by a leader that a joint configuration is about to remove. Every change completes that one.
+fn check_keeps_vote<R: RowStore, M: StateMachine>(raft: &Raft<Types, Machine<R, M>>) -> Result<(), Problem> {
+    let metrics = raft.metrics();
+    let told = metrics.borrow_watched();
+    match members(&told).keeps_vote(told.id) {
+        true => Ok(()),
+        false => Err(Problem::new(Code::Unavailable, "the leader is leaving the group; try its successor")),
+    }
 }
 
 fn refusal(error: RaftError<Types, ClientWriteError<Types>>) -> Problem {
@@ -202,6 +217,7 @@ pub(super) async fn join<R: RowStore, M: StateMachine>(
         Some(_) => ChangeMembers::SetNodes(node),
         None => ChangeMembers::AddNodes(node),
     };
+    check_keeps_vote(raft)?;
     tracing::info!(id = format!("{id:016x}"), address, "adding a replica or updating its address");
     raft.change_membership(change, true).await.map(drop).map_err(refusal)
 }

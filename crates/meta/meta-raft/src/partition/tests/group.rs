@@ -302,6 +302,38 @@ fn a_follower_can_remove_the_leader_unless_no_quorum_would_remain() {
 }
 
 #[test]
+fn a_leader_that_a_begun_change_removes_hands_over_before_it_is_complete() {
+    simulate(1, async {
+        let (wire, addresses) = (Wire::default(), ["a", "b", "c", "d", "e"]);
+        let mut machines: Vec<Machine> = (11..).zip(addresses).map(|(id, at)| Machine::new(id, at)).collect();
+        let mut parts = Vec::new();
+        for machine in &mut machines {
+            parts.push(machine.start(&wire, &addresses, lazy()).await);
+        }
+        let has_five =
+            |part: &Partition<SimRows>| matches!(&part.replicas().0.configs[..], [all] if all.len() == 5);
+        until("five voters", || parts.iter().all(has_five)).await;
+        write(&parts.iter().collect::<Vec<_>>(), 7, 1).await;
+        let (first, _) = leader(&parts.iter().collect::<Vec<_>>()).await;
+        let [staying, leaving] = [[1, 2], [3, 4]].map(|some| some.map(|next| (first + next) % 5));
+
+        // Only the replicas that are to leave get the joint configuration, so one of them is elected.
+        let cut_off = staying.map(|at| wire.0.lock().remove_entry(addresses[at]).unwrap());
+        let (asked, ids) = (parts[first].clone(), leaving.map(|at| parts[at].id()).to_vec());
+        Rt::spawn(async move { asked.leave(ids).await });
+        until("joint", || leaving.iter().all(|at| parts[*at].replicas().0.configs.len() == 2)).await;
+        machines[first].crash(&wire);
+        wire.0.lock().extend(cut_off);
+        leader(&leaving.map(|at| &parts[at])).await;
+
+        let staying = staying.map(|at| &parts[at]);
+        until("three voters", || staying.iter().all(|part| part.replicas().0.nodes.len() == 3)).await;
+        assert!(staying.iter().any(|part| part.is_elected()), "a member leads");
+        assert_eq!(write(&staying, 7, 2).await, Reply::Left(2));
+    });
+}
+
+#[test]
 fn a_replica_that_was_let_in_by_a_lost_entry_joins_again() {
     simulate(1, async {
         let wire = Wire::default();
