@@ -132,7 +132,7 @@ fn a_not_ready_node_degrades_the_cluster_only_if_it_holds_data() {
     assert_eq!(summary(&observed), (ClusterPhase::Degraded, "2/3".into()));
     assert!(says(&observed).1.contains("storage node c is NotReady"));
     observed.rollouts[1].waiting = Some(Waiting { why: "of the data".into(), next: None });
-    assert!(says(&observed).1.ends_with("; the update is waiting, because of the data"));
+    assert!(says(&observed).1.contains("; the update is waiting, because of the data; see docs/"));
     (observed.rollouts[1].waiting, observed.maintenance.empty_nodes) = (None, vec!["c".into()]);
     assert_eq!(summary(&observed), (ClusterPhase::Ready, "2/2".into()));
 }
