@@ -196,7 +196,7 @@ fn check_keeps_vote<R: RowStore, M: StateMachine>(raft: &Raft<Types, Machine<R, 
     let told = metrics.borrow_watched();
     match members(&told).keeps_vote(told.id) {
         true => Ok(()),
-        false => Err(Problem::new(Code::Unavailable, "the leader is leaving the group; try its successor")),
+        false => Err(Problem::new(Code::ReplicaLeads, "the leader is leaving the group; try its successor")),
     }
 }
 
