@@ -40,7 +40,8 @@ struct State {
     hung: bool,
     /// The error that all reads return, if any.
     unread: Option<IoError>,
-    before_reads: Option<ReadHook>,
+    before_reads: Option<Hook>,
+    before_puts: Option<Hook>,
     /// The length of the longest fragment that the store accepts.
     longest: u32,
     /// Calls of `grown_space`.
@@ -52,11 +53,11 @@ struct State {
 }
 
 #[derive(Clone)]
-struct ReadHook(Arc<dyn Fn(u64) -> StoreFuture<()> + Send + Sync>);
+struct Hook(Arc<dyn Fn(u64) -> StoreFuture<()> + Send + Sync>);
 
-impl std::fmt::Debug for ReadHook {
+impl std::fmt::Debug for Hook {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ReadHook")
+        f.write_str("Hook")
     }
 }
 
@@ -106,6 +107,7 @@ impl MemoryStore {
                 hung: false,
                 unread: None,
                 before_reads: None,
+                before_puts: None,
                 longest: u32::MAX,
                 measurements: 0,
                 fragments,
@@ -138,15 +140,25 @@ impl MemoryStore {
 
     /// From now on each call that reads passes its number of bytes to `hook`, and answers when the hook's future resolves.
     pub fn before_reads(&self, hook: impl Fn(u64) -> StoreFuture<()> + Send + Sync + 'static) {
-        self.state.lock().before_reads = Some(ReadHook(Arc::new(hook)));
+        self.state.lock().before_reads = Some(Hook(Arc::new(hook)));
     }
 
-    fn after_hook<T: Send + 'static>(&self, bytes: usize, read: StoreFuture<T>) -> StoreFuture<T> {
-        let Some(ReadHook(hook)) = self.state.lock().before_reads.clone() else { return read };
+    /// As [`MemoryStore::before_reads`], for puts.
+    pub fn before_puts(&self, hook: impl Fn(u64) -> StoreFuture<()> + Send + Sync + 'static) {
+        self.state.lock().before_puts = Some(Hook(Arc::new(hook)));
+    }
+
+    fn after_hook<T: Send + 'static>(
+        &self,
+        hook: fn(&State) -> &Option<Hook>,
+        bytes: usize,
+        answer: StoreFuture<T>,
+    ) -> StoreFuture<T> {
+        let Some(Hook(hook)) = hook(&self.state.lock()).clone() else { return answer };
         let delay = hook(bytes as u64);
         Box::pin(async move {
             delay.await;
-            read.await
+            answer.await
         })
     }
 
@@ -249,7 +261,8 @@ impl State {
 
 impl FragmentStore for MemoryStore {
     fn put(&self, put: Put, data: IoVec) -> StoreFuture<Result<PutAck, PutError>> {
-        self.with(|state| state.put(put, &data))
+        let bytes = put.stored_len as usize;
+        self.after_hook(|state| &state.before_puts, bytes, self.with(|state| state.put(put, &data)))
     }
 
     fn replace(&self, put: Put, data: IoVec) -> StoreFuture<Result<(), PutError>> {
@@ -279,7 +292,7 @@ impl FragmentStore for MemoryStore {
     }
 
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {
-        self.after_hook(range.len(), self.with(|state| state.read(id, range)))
+        self.after_hook(|state| &state.before_reads, range.len(), self.with(|state| state.read(id, range)))
     }
 
     fn read_many(
@@ -288,7 +301,7 @@ impl FragmentStore for MemoryStore {
     ) -> StoreFuture<Vec<Result<Verified, ReadError>>> {
         let bytes = reads.iter().map(|(_, range)| range.len()).sum();
         let reads = reads.into_iter().map(|(id, range)| self.with(|state| state.read(id, range)));
-        self.after_hook(bytes, Box::pin(futures_util::future::join_all(reads)))
+        self.after_hook(|state| &state.before_reads, bytes, Box::pin(futures_util::future::join_all(reads)))
     }
 
     fn check(&self, id: FragmentId) -> StoreFuture<Result<Checked, ReadError>> {

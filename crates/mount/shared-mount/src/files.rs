@@ -132,13 +132,13 @@ impl SharedMount {
 
     pub(crate) async fn write(&self, ctx: Ctx, id: NodeId, op: &Op) -> Result<Outcome, Errno> {
         let Op::Write { ino, offset, data, flags, .. } = op else { return Err(Errno::EINVAL) };
+        if flags.write_back {
+            return Box::pin(self.write_back(ctx, id, op)).await;
+        }
         // An append lands at the real end of the file, which the kernel may not know.
         let range_of =
             |len: u64| *offset..if flags.append { FILE_SIZE_MAX } else { offset.saturating_add(len) };
-        let writing = match flags.write_back {
-            true => None,
-            false => self.begin_write(*ino, range_of(data.len() as u64)).await,
-        };
+        let writing = self.begin_write(*ino, range_of(data.len() as u64)).await;
         let result = self.write_direct(op, ctx).await;
         let current = match writing {
             Some(writing) => writing.end().await,
@@ -147,9 +147,7 @@ impl SharedMount {
         if flags.direct && result != Ok(Outcome::Written(data.len() as u32)) {
             self.rollbacks.expect(*ino, ctx);
         }
-        if let Ok(Outcome::Written(len @ 1..)) = result
-            && !flags.write_back
-        {
+        if let Ok(Outcome::Written(len @ 1..)) = result {
             let end = offset + u64::from(len);
             self.references.note_write(*ino, end);
             self.drop_written_pages(id, range_of(len.into()), end, &current).await;

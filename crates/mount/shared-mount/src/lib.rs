@@ -19,7 +19,7 @@
 //! | `claims` | renames of one file on two mounts at once |
 //! | `locks` | fcntl(2) and flock(2) |
 //! | `nodeid`, `references` | the kernel's node IDs; its lookup counts and dentries, and directories that other mounts move |
-//! | `orphans`, `in_flight` | the release of removed inodes, after the lookups that may have found them |
+//! | `orphans` | the release of removed inodes, after the lookups that may have found them |
 //! | `rollback` | the kernel's rollback of failed writes, which is refused |
 //! | `room`, `statfs` | waiting for the space of removed files to be reclaimed; reporting free space |
 
@@ -29,7 +29,6 @@ mod dentries;
 mod direct;
 mod files;
 mod filesystem;
-mod in_flight;
 mod lifetimes;
 mod locks;
 mod mount;

@@ -7,11 +7,10 @@ use clock::Clock;
 use meta_client::{Leases, Session, SessionError};
 use namespace::{Answer, Attr, Query, row_of_session};
 use types::{Consistency, Errno, Ino, VolumeId};
-use vfs::{Ctx, Notice, Op, Outcome, TimeToLive, Vfs, errno};
+use vfs::{Ctx, InFlight, Notice, Op, Outcome, TimeToLive, Vfs, errno};
 
 use crate::claims::LastLookups;
 use crate::dentries::Dentries;
-use crate::in_flight::InFlight;
 use crate::lifetimes::Lifetimes;
 use crate::locks::Locks;
 use crate::nodeid::{self, NodeId};
@@ -215,7 +214,7 @@ impl SharedMount {
             Op::SetLock { ino, lock, waits } => self.lock(ctx, ino, lock, waits).await,
             Op::Unlock { ino, owner, start, last } => self.unlock(ino, owner, start, last).await,
             Op::StatFs { ino } => self.statfs(ino).await,
-            Op::CopyRange { .. } | Op::Fallocate { .. } => self.run_with_room(op, ctx).await,
+            Op::CopyRange { .. } | Op::Fallocate { .. } => self.change_range(ctx, id, op).await,
             // A hole may have data in dirty mapped pages, and syncing the mount must include those pages too.
             Op::Seek { .. } | Op::SyncFs => {
                 self.write_mapped_pages(matches!(op, Op::Seek { .. }).then_some(id)).await;

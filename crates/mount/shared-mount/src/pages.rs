@@ -379,10 +379,12 @@ impl SharedMount {
         }
     }
 
-    /// Drops the pages of an inode's own node ID.
+    /// Drops the pages of an inode's own node ID. It waits for no detached fill: that may wait for a write, which in turn waits
+    /// for the caller's write-back.
     pub(crate) async fn drop_primary_pages(&self, ino: Ino) {
-        if self.pages.as_ref().is_some_and(|pages| pages.leased(ino, Lease::None).contains(&NodeId(ino))) {
-            (self.notify)(vec![Notice::Pages(ino, 0..FILE_SIZE_MAX)]).await;
+        let (Some(pages), id) = (&self.pages, NodeId(ino)) else { return };
+        if pages.leased(ino, Lease::None).contains(&id) {
+            self.drop_around_fills(pages, id, &(0..FILE_SIZE_MAX)).await;
         }
     }
 
@@ -391,7 +393,10 @@ impl SharedMount {
         let Some(pages) = &self.pages else { return };
         let mapped = pages.leased(id.map_or(WHOLE_VOLUME, NodeId::ino), Lease::Write);
         if !mapped.is_empty() {
-            (self.notify)(mapped.into_iter().map(|id| Notice::Pages(id.0, 0..FILE_SIZE_MAX)).collect()).await;
+            (self.notify)(mapped.iter().map(|id| Notice::Pages(id.0, 0..FILE_SIZE_MAX)).collect()).await;
+        }
+        for id in mapped {
+            self.let_write_backs_finish(id).await;
         }
     }
 }

@@ -5,9 +5,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use types::Errno;
-use vfs::{Ctx, Op, Outcome};
+use vfs::{Ctx, Flight, Op, Outcome};
 
-use crate::in_flight::Flight;
 use crate::mount::SharedMount;
 
 /// How often a call checks for free space, and the interval.
@@ -66,7 +65,7 @@ impl SharedMount {
     /// Like [`SharedMount::run_with_room`], for an operation whose reply gives the kernel a reference. Returns the
     /// in-flight guard of the successful attempt. No guard is held while waiting, because reclaim waits for all such
     /// guards.
-    pub(crate) async fn enter_with_room(&self, op: Op, ctx: Ctx) -> Result<(Outcome, Flight<'_>), Errno> {
+    pub(crate) async fn enter_with_room(&self, op: Op, ctx: Ctx) -> Result<(Outcome, Flight), Errno> {
         self.retry_for_room(op, ctx, || self.entering.begin()).await
     }
 

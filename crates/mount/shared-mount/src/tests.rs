@@ -10,6 +10,7 @@ mod leases;
 mod lock_leases;
 mod locks;
 mod log_first;
+mod mapped_writes;
 mod memory_cache;
 mod names;
 mod pages;

@@ -24,7 +24,7 @@
 //! | `block` | what differs on a block volume: flushes, lost writes, the backlog of a shared mount |
 //! | `notice` | cache invalidations that the filesystem sends to the kernel |
 //! | `table`, `node`, `handle`, `orphans` | the inode cache; a cached inode; file handles; removed inodes |
-//! | `interrupt` | requests whose callers are interrupted or killed |
+//! | `interrupt`, `in_flight` | requests whose callers are interrupted or killed; waiting for those that have begun |
 //! | `resent`, `resume` | failover: resent requests; recovery of buffered writes |
 //! | `errno` | translation of lower-level errors to errno values |
 
@@ -44,6 +44,7 @@ mod flush;
 mod flusher;
 mod follow;
 mod handle;
+mod in_flight;
 mod intents;
 mod interrupt;
 mod layout;
@@ -88,6 +89,7 @@ pub use compact::CompactionStats;
 pub use dir::UPLOADS_DIR;
 pub use filesystem::{Filesystem, OpFuture};
 pub use flusher::FlushAllError;
+pub use in_flight::{Flight, InFlight};
 pub use memory::Memory;
 pub use notice::Notice;
 

@@ -38,6 +38,7 @@ use self::runs::Runs;
 pub use self::ticket::Ticket;
 pub use self::waivers::Waiver;
 use self::waivers::Waivers;
+use crate::in_flight::InFlight;
 use crate::vfs::Vfs;
 
 /// The limits of one mount, and the requests that wait for them.
@@ -55,6 +56,7 @@ pub struct Throttle {
     waived: Notify,
     /// A queue is no longer empty.
     queued: Notify,
+    write_backs: InFlight,
     created: Instant,
 }
 
@@ -92,8 +94,19 @@ impl Drop for Waiting<'_> {
 
 impl Default for Throttle {
     fn default() -> Throttle {
-        let (is_limited, state, queues, background, changed, waived, queued) = Default::default();
-        Throttle { is_limited, state, queues, background, changed, waived, queued, created: Instant::now() }
+        let (is_limited, state, queues, background, changed, waived, queued, write_backs) =
+            Default::default();
+        Throttle {
+            is_limited,
+            state,
+            queues,
+            background,
+            changed,
+            waived,
+            queued,
+            write_backs,
+            created: Instant::now(),
+        }
     }
 }
 
@@ -101,6 +114,11 @@ impl Throttle {
     /// The throttle, if the volume has a limit.
     pub fn if_limited(self: &Arc<Self>) -> Option<Arc<Throttle>> {
         self.is_limited.load(Ordering::Relaxed).then(|| Arc::clone(self))
+    }
+
+    /// The write-backs of mapped pages, by node ID. One counts while it has a ticket, and a shared mount adds those that it serves.
+    pub fn write_backs(&self) -> &InFlight {
+        &self.write_backs
     }
 
     /// Applies the limits of a volume, also to the requests that are waiting.

@@ -98,6 +98,7 @@ impl SharedMount {
             }
             left = self.drop_ranges(pages, id, &ranges).await;
         }
+        self.let_write_backs_finish(id).await;
         let mut state = pages.state();
         // Removing a record cannot fail.
         let _ = state.set_lease(id, None);

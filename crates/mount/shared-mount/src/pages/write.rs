@@ -1,4 +1,4 @@
-//! Orders a direct write with the stores to mapped pages that it overlaps.
+//! Orders a direct write, a copy or a punched hole with the stores to mapped pages that it overlaps.
 //!
 //! The kernel drops those pages before it sends the write, but a mapping can fill and change one again at once. The write-back
 //! of that page would bring the old bytes back. So the pages are written and dropped once more before the write takes effect,
@@ -9,10 +9,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use namespace::Lease;
+use namespace::{FallocateMode, Lease};
 use tokio::sync::futures::OwnedNotified;
 use types::{Errno, Ino};
-use vfs::Notice;
+use vfs::{Ctx, Notice, Op, Outcome};
 
 use super::{File, Pages, WaitingFill};
 use crate::mount::SharedMount;
@@ -91,6 +91,34 @@ impl Pages {
 }
 
 impl SharedMount {
+    /// Serves an [`Op::Write`] of dirty pages.
+    pub(crate) async fn write_back(&self, ctx: Ctx, id: NodeId, op: &Op) -> Result<Outcome, Errno> {
+        let _running = self.vfs.throttle().write_backs().begin_on(id.0);
+        self.write_direct(op, ctx).await
+    }
+
+    /// Waits for the write-backs of a file that have arrived. Before Linux 6.16, a page is clean as soon as its write-back has a
+    /// copy of it, so an invalidation does not wait for one that `msync` or the flusher has begun.
+    pub(super) async fn let_write_backs_finish(&self, id: NodeId) {
+        self.vfs.throttle().write_backs().pass_on(id.0).await;
+    }
+
+    /// Serves an [`Op::CopyRange`] or [`Op::Fallocate`].
+    pub(crate) async fn change_range(&self, ctx: Ctx, id: NodeId, op: Op) -> Result<Outcome, Errno> {
+        let writing = match op {
+            Op::Fallocate { mode: FallocateMode::Allocate | FallocateMode::AllocateKeepSize, .. } => None,
+            Op::Fallocate { offset, len, .. } | Op::CopyRange { to_offset: offset, len, .. } => {
+                self.begin_write(id.ino(), offset..offset.saturating_add(len)).await
+            }
+            _ => return Err(Errno::EINVAL),
+        };
+        let result = self.run_with_room(op, ctx).await;
+        if let Some(writing) = writing {
+            writing.end().await;
+        }
+        result
+    }
+
     /// Has the kernel write and drop the pages of a range that may be dirty, before a direct write changes it.
     pub(crate) async fn begin_write(&self, ino: Ino, range: Range<u64>) -> Option<Writing<'_>> {
         let pages = self.pages.as_ref()?;
@@ -106,13 +134,19 @@ impl SharedMount {
         for id in &writing.write.mapped {
             let blocked = Box::pin(self.drop_around_fills(pages, *id, &writing.write.range)).await;
             writing.blocked.extend(blocked);
+            self.let_write_backs_finish(*id).await;
         }
         Some(writing)
     }
 
     /// Drops the pages of a range, and begins again whenever a detached fill gets in the way. Returns the invalidations that
     /// it has left unfinished.
-    async fn drop_around_fills(&self, pages: &Pages, id: NodeId, range: &Range<u64>) -> Vec<InodesLater> {
+    pub(super) async fn drop_around_fills(
+        &self,
+        pages: &Pages,
+        id: NodeId,
+        range: &Range<u64>,
+    ) -> Vec<InodesLater> {
         let mut blocked = Vec::new();
         loop {
             let ranges = pages.with_file(id, |file| file.outside_fills(std::slice::from_ref(range)));

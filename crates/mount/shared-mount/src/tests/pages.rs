@@ -6,24 +6,24 @@ use std::time::Duration;
 use meta_client::MetaService;
 use namespace::{Flushed, LeaseAction, LeaseRequest, LeaseResponse, SetAttr};
 use parking_lot::Mutex;
-use tokio::sync::{RwLock, mpsc, oneshot};
+use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use types::{Errno, Ino, SessionId};
-use vfs::{Handle, Notice, Op, OpenFlags, Outcome, ReadFlags, WriteFlags};
+use vfs::{Handle, Notice, Op, OpenFlags, Outcome, ReadFlags};
 
 use super::{Mount, READ_WRITE, World, pattern};
 use crate::nodeid::NodeId;
 
-const PAGE: u32 = 4_096;
+pub(super) const PAGE: u32 = 4_096;
 
 /// A mount whose kernel does not drop the first page of a file while any page is locked.
-struct Caching {
-    mount: Mount,
-    page_locks: Arc<RwLock<()>>,
+pub(super) struct Caching {
+    pub(super) mount: Mount,
+    pub(super) page_locks: Arc<RwLock<()>>,
 }
 
 impl Caching {
-    async fn new(world: &World) -> Caching {
+    pub(super) async fn new(world: &World) -> Caching {
         let page_locks = Arc::new(RwLock::new(()));
         let locks = Arc::clone(&page_locks);
         *world.page_cache.lock() = Some(Arc::new(move |notices| {
@@ -43,7 +43,7 @@ impl Caching {
         Caching { mount: world.mount().await, page_locks }
     }
 
-    async fn open(&self, ino: Ino, write: bool) -> Handle {
+    pub(super) async fn open(&self, ino: Ino, write: bool) -> Handle {
         let flags = OpenFlags { write, exclusive: false, ..READ_WRITE };
         match self.mount.run(Op::Open { ino, flags }).await {
             Ok(Outcome::Opened { handle, .. }) => handle,
@@ -51,7 +51,7 @@ impl Caching {
         }
     }
 
-    async fn fill(&self, ino: Ino, handle: Handle, page: u32) -> Result<Outcome, Errno> {
+    pub(super) async fn fill(&self, ino: Ino, handle: Handle, page: u32) -> Result<Outcome, Errno> {
         let _locked = self.page_locks.read().await;
         let flags = ReadFlags { fills_pages: true, ..ReadFlags::default() };
         self.mount.run(Op::Read { ino, handle, offset: (page * PAGE).into(), len: PAGE, flags }).await
@@ -258,70 +258,4 @@ async fn a_fill_has_what_this_mount_has_appended_while_it_waited_for_the_disks()
     };
     let expected = [&data[(last * PAGE) as usize..], b"more"].concat();
     assert!(tokio::join!(ours.fill(ino, handle, last), append).0 == Ok(Outcome::Bytes(expected)));
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_write_back_of_a_mapped_page_does_not_undo_a_write() {
-    let world = World::new().with_leases();
-    let (dirty, (asks, mut asked)) = (Arc::new(Mutex::new(None)), mpsc::unbounded_channel());
-    let page = Arc::clone(&dirty);
-    // The kernel writes a dirty page back before it drops it.
-    *world.page_cache.lock() = Some(Arc::new(move |notices| {
-        let (done, written) = oneshot::channel::<()>();
-        let drops_pages = notices.iter().any(|notice| matches!(notice, Notice::Pages(..)));
-        if let Some(data) = page.lock().take_if(|_| drops_pages) {
-            asks.send((data, done)).expect("the test waits");
-        }
-        Box::pin(async move {
-            let _ = written.await;
-            Vec::new()
-        })
-    }));
-    let ours = Caching { mount: world.mount().await, page_locks: Arc::default() };
-    let ((ino, handle), mut expected) = (ours.mount.create("file").await, pattern(PAGE as usize, 1));
-    assert_eq!(ours.mount.write(ino, 0, &expected).await, Ok(PAGE));
-
-    // The store comes after the kernel has dropped the page for the write.
-    assert!(ours.fill(ino, handle, 0).await == Ok(Outcome::Bytes(expected.clone())));
-    expected[3_000..][..6].copy_from_slice(b"stored");
-    *dirty.lock() = Some(expected.clone());
-    let write_back = async {
-        let (data, _done) = asked.recv().await.expect("an invalidation");
-        let flags = WriteFlags { write_back: true, ..WriteFlags::default() };
-        ours.mount.run(Op::Write { ino, handle, offset: 0, data, flags }).await
-    };
-    let both = async { tokio::join!(ours.mount.write(ino, 1_000, b"written"), write_back) };
-    let ended = timeout(Duration::from_secs(60), both).await.expect("no deadlock");
-    assert_eq!(ended, (Ok(7), Ok(Outcome::Written(PAGE))));
-    expected[1_000..][..7].copy_from_slice(b"written");
-    assert!(ours.fill(ino, handle, 0).await == Ok(Outcome::Bytes(expected)), "one of the changes is lost");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_mapping_gets_no_old_page_during_a_write() {
-    let world = World::new().with_leases();
-    let ours = Caching::new(&world).await;
-    let ((ino, handle), mut expected) = (ours.mount.create("file").await, pattern(PAGE as usize, 1));
-    assert_eq!(ours.mount.write(ino, 0, &expected).await, Ok(PAGE));
-    assert!(ours.fill(ino, handle, 0).await == Ok(Outcome::Bytes(expected.clone())));
-
-    // The kernel has locked the page, but the request to fill it arrives after the write.
-    let locked = ours.page_locks.read().await;
-    let late_fill = async {
-        sleep(Duration::from_millis(50)).await;
-        let filled = ours.fill(ino, handle, 0).await;
-        sleep(Duration::from_millis(50)).await;
-        drop(locked);
-        filled
-    };
-    let write = async {
-        let written = ours.mount.write(ino, 0, b"written").await;
-        assert!(ours.page_locks.try_write().is_ok(), "an invalidation outlasts the write");
-        written
-    };
-    let both = async { tokio::join!(write, late_fill) };
-    let (written, filled) = timeout(Duration::from_secs(60), both).await.expect("no deadlock");
-    expected[..7].copy_from_slice(b"written");
-    assert_eq!(written, Ok(7));
-    assert!(filled == Ok(Outcome::Bytes(expected)), "the page is stale");
 }

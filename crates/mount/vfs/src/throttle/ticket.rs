@@ -9,6 +9,7 @@ use types::{Errno, Ino};
 use super::Throttle;
 use super::waivers::Holds;
 use crate::copy;
+use crate::in_flight::Flight;
 use crate::op::{Op, Outcome};
 
 /// The order in which a request pays.
@@ -28,6 +29,7 @@ pub struct Ticket {
     holds: Holds,
     /// The file that it syncs.
     syncs: Option<Ino>,
+    _write_back: Option<Flight>,
 }
 
 impl Ticket {
@@ -67,27 +69,26 @@ impl Ticket {
             _ => false,
         };
         let is_copy = matches!(op, Op::CopyRange { .. });
+        let holds = Holds::of(op);
+        let write_back = match holds {
+            Holds::WriteBack(file) => Some(throttle.write_backs.begin_on(file)),
+            _ => None,
+        };
         Some(Ticket {
             throttle,
             owed: [bytes, u64::from(!is_merged), 0],
             bytes,
             is_copy,
-            holds: Holds::of(op),
+            holds,
             syncs: if let Op::Fsync { ino, .. } = op { Some(*ino) } else { None },
+            _write_back: write_back,
         })
     }
 
     /// Waits until one more read of a warm-up may begin. Only one at a time queues, so applications do not wait behind them all.
     pub(crate) async fn paid_in_background(throttle: Arc<Throttle>, bytes: u64) -> Ticket {
         let _one = throttle.background.lock().await;
-        let mut ticket = Ticket {
-            throttle: Arc::clone(&throttle),
-            owed: [bytes, 1, 0],
-            bytes,
-            is_copy: false,
-            holds: Holds::Nothing,
-            syncs: None,
-        };
+        let mut ticket = Ticket::plain(Arc::clone(&throttle), [bytes, 1, 0], bytes);
         ticket.pay().await;
         ticket
     }
@@ -99,7 +100,19 @@ impl Ticket {
 
     /// The ticket of one operation on names or attributes.
     pub fn of_metadata(throttle: Arc<Throttle>) -> Ticket {
-        Ticket { throttle, owed: [0, 0, 1], bytes: 0, is_copy: false, holds: Holds::Nothing, syncs: None }
+        Ticket::plain(throttle, [0, 0, 1], 0)
+    }
+
+    fn plain(throttle: Arc<Throttle>, owed: [u64; 3], bytes: u64) -> Ticket {
+        Ticket {
+            throttle,
+            owed,
+            bytes,
+            is_copy: false,
+            holds: Holds::Nothing,
+            syncs: None,
+            _write_back: None,
+        }
     }
 
     /// Pays what it can without waiting. Returns whether the request may run.
