@@ -133,7 +133,8 @@ impl SharedMount {
     pub(crate) async fn write(&self, ctx: Ctx, id: NodeId, op: &Op) -> Result<Outcome, Errno> {
         let Op::Write { ino, offset, data, flags, .. } = op else { return Err(Errno::EINVAL) };
         if flags.write_back {
-            return Box::pin(self.write_back(ctx, id, op)).await;
+            let range = *offset..offset.saturating_add(data.len() as u64);
+            return Box::pin(self.write_back(ctx, id, range, op)).await;
         }
         // An append lands at the real end of the file, which the kernel may not know.
         let range_of =

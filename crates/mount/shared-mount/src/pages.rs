@@ -396,7 +396,7 @@ impl SharedMount {
             (self.notify)(mapped.iter().map(|id| Notice::Pages(id.0, 0..FILE_SIZE_MAX)).collect()).await;
         }
         for id in mapped {
-            self.let_write_backs_finish(id).await;
+            self.let_write_backs_finish(id, 0..FILE_SIZE_MAX).await;
         }
     }
 }

@@ -6,6 +6,7 @@
 //! round wait for a fill that is detached (`fill`): it begins again around that range.
 
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -98,7 +99,6 @@ impl SharedMount {
             }
             left = self.drop_ranges(pages, id, &ranges).await;
         }
-        self.let_write_backs_finish(id).await;
         let mut state = pages.state();
         // Removing a record cannot fail.
         let _ = state.set_lease(id, None);
@@ -107,8 +107,14 @@ impl SharedMount {
 
     /// One round. Returns the ranges that were filled under the old lease meanwhile, and all of its own if it cannot finish.
     async fn drop_ranges(&self, pages: &Pages, id: NodeId, ranges: &[Range<u64>]) -> Vec<Range<u64>> {
-        let mut dropped =
+        let invalidated =
             (self.notify)(ranges.iter().map(|range| Notice::Pages(id.0, range.clone())).collect());
+        let mut dropped = pin!(async {
+            invalidated.await;
+            for range in ranges {
+                self.let_write_backs_finish(id, range.clone()).await;
+            }
+        });
         let mut served = Vec::new();
         while timeout(PATIENCE, &mut dropped).await.is_err() {
             if pages.with_file(id, |file| overlap(ranges, &file.detached)) == Some(true) {

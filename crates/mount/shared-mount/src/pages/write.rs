@@ -91,16 +91,22 @@ impl Pages {
 }
 
 impl SharedMount {
-    /// Serves an [`Op::Write`] of dirty pages.
-    pub(crate) async fn write_back(&self, ctx: Ctx, id: NodeId, op: &Op) -> Result<Outcome, Errno> {
-        let _running = self.vfs.throttle().write_backs().begin_on(id.0);
+    /// Serves `op`, a write of the dirty pages in this range.
+    pub(crate) async fn write_back(
+        &self,
+        ctx: Ctx,
+        id: NodeId,
+        range: Range<u64>,
+        op: &Op,
+    ) -> Result<Outcome, Errno> {
+        let _running = self.vfs.throttle().write_backs().begin_on(id.0, range);
         self.write_direct(op, ctx).await
     }
 
-    /// Waits for the write-backs of a file that have arrived. Before Linux 6.16, a page is clean as soon as its write-back has a
+    /// Waits for the write-backs of a range that have arrived. Before Linux 6.16, a page is clean as soon as its write-back has a
     /// copy of it, so an invalidation does not wait for one that `msync` or the flusher has begun.
-    pub(super) async fn let_write_backs_finish(&self, id: NodeId) {
-        self.vfs.throttle().write_backs().pass_on(id.0).await;
+    pub(super) async fn let_write_backs_finish(&self, id: NodeId, range: Range<u64>) {
+        self.vfs.throttle().write_backs().pass_on(id.0, range).await;
     }
 
     /// Serves an [`Op::CopyRange`] or [`Op::Fallocate`].
@@ -134,7 +140,7 @@ impl SharedMount {
         for id in &writing.write.mapped {
             let blocked = Box::pin(self.drop_around_fills(pages, *id, &writing.write.range)).await;
             writing.blocked.extend(blocked);
-            self.let_write_backs_finish(*id).await;
+            self.let_write_backs_finish(*id, writing.write.range.clone()).await;
         }
         Some(writing)
     }

@@ -188,6 +188,29 @@ async fn a_recall_waits_for_a_write_back_that_its_invalidation_has_missed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_slow_write_back_delays_neither_writes_nor_fills_of_other_pages() {
+    let world = World::new().with_leases();
+    let mapping = Mapping::new(&world).await;
+    let (ours, (ino, handle, page)) = (&mapping.ours, mapping.map().await);
+    let throttle = Arc::clone(ours.mount.shared.vfs.throttle());
+    let ticket = Ticket::of(throttle, &write_back_of(ino, handle, &page));
+    assert_eq!(without_deadlock(ours.mount.write(ino, PAGE.into(), b"written")).await, Ok(7));
+
+    let recall = async {
+        ours.mount.shared.recall_pages(NodeId(ino)).await;
+        Instant::now()
+    };
+    let fill = async {
+        sleep(Duration::from_millis(50)).await;
+        assert_eq!(ours.fill(ino, handle, 1).await, Ok(Outcome::Bytes(b"written".to_vec())));
+        drop(ticket);
+        Instant::now()
+    };
+    let (recalled, written_back) = without_deadlock(async { tokio::join!(recall, fill) }).await;
+    assert!(recalled >= written_back, "the recall waits for the write-back");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_write_back_through_an_alias_does_not_wait_for_a_fill_that_waits_for_it() {
     let world = World::new().with_leases();
     let mapping = Mapping::new(&world).await;

@@ -69,9 +69,10 @@ impl Ticket {
             _ => false,
         };
         let is_copy = matches!(op, Op::CopyRange { .. });
-        let holds = Holds::of(op);
-        let write_back = match holds {
-            Holds::WriteBack(file) => Some(throttle.write_backs.begin_on(file)),
+        let write_back = match op {
+            Op::Write { ino, offset, flags, .. } if flags.write_back => {
+                Some(throttle.write_backs.begin_on(*ino, *offset..offset.saturating_add(bytes)))
+            }
             _ => None,
         };
         Some(Ticket {
@@ -79,7 +80,7 @@ impl Ticket {
             owed: [bytes, u64::from(!is_merged), 0],
             bytes,
             is_copy,
-            holds,
+            holds: Holds::of(op),
             syncs: if let Op::Fsync { ino, .. } = op { Some(*ino) } else { None },
             _write_back: write_back,
         })
