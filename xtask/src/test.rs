@@ -242,7 +242,8 @@ fn prepare<'a>(args: &'a Args, selected: &[Selected<'_>], timings: &mut Timings)
     check_space()?;
     let system: Vec<_> =
         selected.iter().filter(|one| one.entry.kind == Kind::System).map(|one| &one.entry.suite).collect();
-    if !system.is_empty() {
+    // Some unit tests need the packages too, and a shard may be the first run on its machine.
+    if !system.is_empty() || args.shard.is_some() {
         let mut stages: Vec<&str> = system.iter().map(|suite| suite.stage()).collect();
         stages.extend(system.iter().any(|suite| suite.name.ends_with("::postgres")).then_some("postgres"));
         stages.extend(system.iter().any(|suite| suite.name == "console::browser").then_some("browser"));
