@@ -34,6 +34,9 @@ const UNAFFECTED_MAX: Duration = Duration::from_secs(7);
 /// The pause between two calls on other files.
 const PACE: Duration = Duration::from_millis(250);
 
+/// A leader records the names of new clients once a second. No command shows whether it has, and its successor needs them.
+const NAMES_RECORDED: Duration = Duration::from_secs(3);
+
 /// More than an inline file has.
 const LEN: usize = 100 << 10;
 
@@ -166,6 +169,9 @@ fn case(dir: &Path, lab: &mut Lab, fault: Fault, leader_dies: Option<Duration>) 
     let replicas = (1..=3).map(|number| lab.data(&format!("metadata-{number}")));
     let doctor = Doctor::of_leader(dir, &replicas.collect::<anyhow::Result<Vec<_>>>()?)?;
     let leader = lab.name(&target("leader")?)?;
+    if leader_dies == Some(Duration::ZERO) {
+        sleep(NAMES_RECORDED);
+    }
     let file = prepare(lab, &mut holder)?;
 
     holder.call(Call::Write(file, 0, &content(2, LEN)))?;
