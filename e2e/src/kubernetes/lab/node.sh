@@ -73,6 +73,11 @@ until [ -S /run/containerd/containerd.sock ]; do sleep 0.05; done
 until (: < "/dev/tcp/$api/443") 2> /dev/null; do sleep 0.05; done
 # Only the checks that need DNS start a server there. Otherwise queries are refused.
 echo "clusterDNS: [\"$api\"]" | cat /srv/kubelet.yaml - > /run/kubelet.yaml
-run kubelet /srv/tools/kubelet --config=/run/kubelet.yaml --kubeconfig="$own/kubeconfig" \
-  --node-ip="$(address_of "$node")"
+# The kubelet exits if containerd is still recovering its state. On a real node, systemd starts it again.
+keep_kubelet() {
+  until /srv/tools/kubelet --config=/run/kubelet.yaml --kubeconfig="$own/kubeconfig" --node-ip="$(address_of "$node")"; do
+    sleep 1
+  done
+}
+run kubelet keep_kubelet
 wait
