@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use tooling::{shell, tree};
@@ -11,6 +12,7 @@ use super::listing::{self, Listing};
 use super::sample;
 use crate::harness::installation::{Installation, Layout, Role, json};
 use crate::harness::machines::{Machine, TEST_DIR};
+use crate::harness::wait::until_some;
 
 const BACKUP: &str = "metadata.backup";
 
@@ -19,6 +21,9 @@ const CHECKPOINTED: &str = "checkpointed";
 
 /// The sample that was written just before the kill: it has to be replayed from the logs.
 const LOGGED: &str = "logged";
+
+/// A removed file counts toward its quota until its mount has released it.
+const RELEASED_WITHIN: Duration = Duration::from_secs(20);
 
 /// A volume of an installation.
 struct Volume {
@@ -162,7 +167,12 @@ fn verify_and_change(
     listing::compare(&recorded, &volume.list(installation)?)?;
     sample::change(volume.machine(installation), LOGGED)?;
     sample::write(volume.machine(installation), "added")?;
-    let listing = volume.list(installation)?;
+    let quota = format!("{LOGGED}/limited: quota");
+    let usage = |listing: &Listing| listing.iter().find(|line| line.starts_with(&quota)).cloned();
+    let listing =
+        until_some(RELEASED_WITHIN, &format!("was the usage {:?} again", usage(&recorded)), || {
+            Ok(Some(volume.list(installation)?).filter(|listing| usage(listing) == usage(&recorded)))
+        })?;
     let mut changed = sample::CHANGED.map(|file| format!("{LOGGED}/{file}: ")).to_vec();
     changed.extend([format!("{LOGGED}/limited: times"), "added".to_string()]);
     let untouched = |listing: &Listing| -> Listing {
