@@ -42,6 +42,8 @@ pub(super) struct Controls {
     pub(super) unpinned: BTreeSet<usize>,
     /// A volume of which no fragment may even be written to a disk of another class.
     pub(super) confined: Option<(VolumeId, DeviceClass)>,
+    /// The names of volumes whose placement job was canceled. No other one starts by itself for a day.
+    pub(super) canceled: BTreeSet<String>,
     /// What disks report about an extent. All others are warm.
     pub(super) temperatures: BTreeMap<ExtentId, Temperature>,
 }

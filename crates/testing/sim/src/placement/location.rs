@@ -34,7 +34,7 @@ impl State {
     /// Checks the requirements of all volumes in a cluster that has settled and has room in every class.
     pub(super) fn check_locations(&self) -> anyhow::Result<()> {
         self.controls.pinned.iter().try_for_each(|(volume, node)| self.check_is_on(*volume, *node))?;
-        for (volume, name) in &self.volumes {
+        for (volume, name) in self.volumes.iter().filter(|(_, name)| !self.controls.canceled.contains(name)) {
             let options = self.options(*volume);
             let Some(class) = options.device_class() else { continue };
             for extent in self.readable(*volume) {

@@ -180,7 +180,7 @@ pub(super) async fn rebalance(world: Arc<World>) {
 /// Waits a while for a job to run, and pauses or cancels it.
 pub(super) async fn interrupt_job(world: Arc<World>) {
     for _ in 0..40 {
-        let Some(JobReport { id, .. }) =
+        let Some(JobReport { id, kind, target, .. }) =
             jobs(&world).await.into_iter().find(|job| job.state == JobState::Running)
         else {
             world.pause(50..300).await;
@@ -188,6 +188,7 @@ pub(super) async fn interrupt_job(world: Arc<World>) {
         };
         if world.percent(50) {
             world.state().event("jobs canceled", id);
+            world.state().controls.canceled.extend((kind == JobKind::Placement).then_some(target));
             admin(&world, AdminRequest::CancelJob { id, expected: None }).await;
         } else {
             world.state().event("jobs paused", id);
