@@ -272,6 +272,25 @@ async fn the_last_copy_is_given_up_only_on_purpose_and_its_files_are_listed() {
 }
 
 #[tokio::test]
+async fn an_outdated_copy_is_not_given_up_while_the_complete_one_is_unavailable() {
+    let (nodes, mount, rows) = Nodes::with_files(2, &[10, 20], 20).await;
+    nodes.driver.left(id(20));
+    nodes.pass(5 * SECOND).await;
+    assert_eq!(nodes.state(20), [namespace::SlotState::Absent]);
+    nodes.destroy(10);
+    nodes.pass(5 * SECOND).await;
+    let fail = |disk| AdminRequest::FailDisk { disk: uuid(id(disk)), accept_data_loss: false };
+    let (answer, partner) = (nodes.ask(fail(20)).await, id(10).to_string());
+    assert!(matches!(&answer, AdminAnswer::Refused { why, .. } if why.contains(&partner)), "{answer:?}");
+
+    nodes.arrive(20).await;
+    assert_eq!(nodes.job(fail(10), 3 * SECOND).await.state, JobState::Done);
+    for row in &rows {
+        mount.extents.read(row, 0..9).await.expect("the outdated copy has it");
+    }
+}
+
+#[tokio::test]
 async fn a_disk_that_returns_from_an_older_image_is_filled_again() {
     let (mut nodes, mount, rows) = Nodes::with_files(2, &[10, 20], 20).await;
     let group = nodes.driver.snapshot()[0].clone();
