@@ -84,7 +84,7 @@ async fn without_deadlock<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Runs an operation that changes 7 bytes at offset 1,000 to `changed`, or to the file's first bytes, beside a store.
-async fn check_change_beside_a_store(op: fn(Ino, Handle) -> Op, changed: Option<&[u8; 7]>) {
+async fn check_change_beside_a_store(op: fn(Ino, Handle) -> Op, outcome: Outcome, changed: Option<&[u8; 7]>) {
     let world = World::new().with_leases();
     let mapping = Mapping::new(&world).await;
     let (ino, handle, mut page) = mapping.map().await;
@@ -96,7 +96,7 @@ async fn check_change_beside_a_store(op: fn(Ino, Handle) -> Op, changed: Option<
         mapping.write_back(ino, handle, &page).await;
     };
     let both = async { tokio::join!(mapping.ours.mount.run(op(ino, handle)), write_back) };
-    without_deadlock(both).await.0.expect("a change");
+    assert_eq!(without_deadlock(both).await.0, Ok(outcome));
     match changed {
         Some(bytes) => page[1_000..][..7].copy_from_slice(bytes),
         None => page.copy_within(..7, 1_000),
@@ -116,14 +116,14 @@ async fn the_write_back_of_a_mapped_page_does_not_undo_a_write() {
         data: b"written".to_vec(),
         flags: WriteFlags::default(),
     };
-    check_change_beside_a_store(write, Some(b"written")).await;
+    check_change_beside_a_store(write, Outcome::Written(7), Some(b"written")).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_write_back_of_a_mapped_page_does_not_fill_a_punched_hole() {
     let punch =
         |ino, handle| Op::Fallocate { ino, handle, mode: FallocateMode::PunchHole, offset: 1_000, len: 7 };
-    check_change_beside_a_store(punch, Some(&[0; 7])).await;
+    check_change_beside_a_store(punch, Outcome::Done, Some(&[0; 7])).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -137,7 +137,7 @@ async fn the_write_back_of_a_mapped_page_does_not_undo_a_copy() {
         to_offset: 1_000,
         len: 7,
     };
-    check_change_beside_a_store(copy, None).await;
+    check_change_beside_a_store(copy, Outcome::Written(7), None).await;
 }
 
 /// The kernel has copies of pages under way, and takes the pages themselves for clean.
