@@ -105,6 +105,8 @@ pub enum Feature {
     KmsKeys,
     /// Further sets of metadata servers, and the moves of partitions between sets.
     MetadataServers,
+    /// A commit that its mount has already acknowledged may name a placement group that was removed since.
+    LateCommits,
 }
 
 impl Feature {
@@ -158,7 +160,8 @@ impl Feature {
             | Feature::KmsKeys
             | Feature::MetadataServers
             | Feature::LoggedWrites
-            | Feature::LockLeases => 3,
+            | Feature::LockLeases
+            | Feature::LateCommits => 3,
         }
     }
 

@@ -199,8 +199,14 @@ pub(crate) fn bring_in(
     Ok(known)
 }
 
-/// Whether a placement group is known not to exist. Only partition 0 has the groups; for the others, `fsck` checks them.
+/// Whether an extent is refused because its placement group does not exist. A group can be removed between a write and its
+/// commit, if its disks are given up. Only partition 0 has the groups; for the others, `fsck` checks them.
 fn lacks_group(tx: &Tx<'_, '_>, group: GroupId) -> Outcome<bool> {
+    // Refusing a command that a mount has acknowledged would end the mount, and lose all its later changes. Instead, the extent
+    // is lost like the others of those disks, and is found again if one returns.
+    if tx.answered && tx.has(Feature::LateCommits)? {
+        return Ok(false);
+    }
     // A mount's prediction can always check, because it reads group rows from partition 0.
     Ok(tx.get::<Group>(&keys::group(group))?.is_none()
         && (tx.is_prediction || crate::partitions(tx.over)?.own == 0))

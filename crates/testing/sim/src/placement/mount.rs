@@ -9,8 +9,8 @@ use std::time::Duration;
 use clock::Clock;
 use extents::{BadCopy, CurrentRow, Extents, Group, Placement, ReadExtentError, SealError, VolumeKey};
 use namespace::{
-    Answer, Command, Commit, Content, Cred, Envelope, ExtentRow, NewKind, Query, Reply, Segment, SessionInfo,
-    SlotRef,
+    Answer, Command, Commit, Content, Cred, Envelope, Expected, ExtentRow, Journaled, NewKind, Query, Reply,
+    Segment, SessionInfo, SlotRef,
 };
 use parking_lot::Mutex;
 use store::{DiskId, FragmentStore, StoreFuture};
@@ -260,8 +260,11 @@ impl Mount {
         let (segments, size) = (vec![Segment { start: 0, len, extent: row.id, offset }], len.into());
         let content = Content::Segments { extents: vec![row], segments };
         let commit = Commit { ino, grant, applied: Dseq(1), content, size, mtime: None, kill_priv: false };
-        let outcome = match self.call(&mut state, Command::Commit(commit)) {
-            Reply::Attr(_) => state.model.committed(file),
+        // A mount acknowledges a commit before it sends it.
+        let (time, expected, command) = (state.time_of_day(), Expected::Success, Command::Commit(commit));
+        let journal = Command::Journal { commands: vec![Journaled { time, expected, command }] };
+        let outcome = match self.call(&mut state, journal) {
+            Reply::Journaled { differs: None, .. } => state.model.committed(file),
             refused => Err(format!("the commit of extent {} was refused: {refused:?}", row.id)),
         };
         tracing::trace!(at = ?state.now(), extent = %row.id, group = %row.group, "commit");
