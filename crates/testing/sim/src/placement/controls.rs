@@ -42,8 +42,9 @@ pub(super) struct Controls {
     pub(super) unpinned: BTreeSet<usize>,
     /// A volume of which no fragment may even be written to a disk of another class.
     pub(super) confined: Option<(VolumeId, DeviceClass)>,
-    /// The names of volumes whose placement job was canceled. No other one starts by itself for a day.
-    pub(super) canceled: BTreeSet<String>,
+    /// The last placement job of each volume that was canceled, and the last one that was seen to finish.
+    pub(super) canceled: BTreeMap<String, u64>,
+    pub(super) finished: BTreeMap<String, u64>,
     /// What disks report about an extent. All others are warm.
     pub(super) temperatures: BTreeMap<ExtentId, Temperature>,
 }

@@ -31,10 +31,17 @@ impl State {
         self.model.copies(extent).map(|(disk, _)| &self.disks[disk]).filter(|disk| !disk.is_leaving)
     }
 
+    /// Whether a volume's last placement job may be a canceled one. No other one then starts by itself for a day.
+    fn is_left_unplaced(&self, volume: &str) -> bool {
+        // A restore may have undone the later job.
+        let finished = self.controls.finished.get(volume).filter(|_| self.restores == 0);
+        self.controls.canceled.get(volume) > finished
+    }
+
     /// Checks the requirements of all volumes in a cluster that has settled and has room in every class.
     pub(super) fn check_locations(&self) -> anyhow::Result<()> {
         self.controls.pinned.iter().try_for_each(|(volume, node)| self.check_is_on(*volume, *node))?;
-        for (volume, name) in self.volumes.iter().filter(|(_, name)| !self.controls.canceled.contains(name)) {
+        for (volume, name) in self.volumes.iter().filter(|(_, name)| !self.is_left_unplaced(name)) {
             let options = self.options(*volume);
             let Some(class) = options.device_class() else { continue };
             for extent in self.readable(*volume) {

@@ -41,6 +41,9 @@ pub(super) async fn run_job(world: &World, request: AdminRequest) -> Option<JobS
     loop {
         world.pause(POLL).await;
         let now = jobs(world).await.into_iter().find(|now| (now.id, now.kind) == (job.id, job.kind))?;
+        if (now.kind, now.state) == (JobKind::Placement, JobState::Done) {
+            world.state().controls.finished.insert(now.target, now.id);
+        }
         if !now.state.is_active() {
             return Some(now.state);
         }
@@ -188,7 +191,7 @@ pub(super) async fn interrupt_job(world: Arc<World>) {
         };
         if world.percent(50) {
             world.state().event("jobs canceled", id);
-            world.state().controls.canceled.extend((kind == JobKind::Placement).then_some(target));
+            world.state().controls.canceled.extend((kind == JobKind::Placement).then_some((target, id)));
             admin(&world, AdminRequest::CancelJob { id, expected: None }).await;
         } else {
             world.state().event("jobs paused", id);
