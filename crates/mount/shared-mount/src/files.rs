@@ -132,14 +132,14 @@ impl SharedMount {
 
     pub(crate) async fn write(&self, ctx: Ctx, id: NodeId, op: &Op) -> Result<Outcome, Errno> {
         let Op::Write { ino, offset, data, flags, .. } = op else { return Err(Errno::EINVAL) };
+        // An append lands at the real end of the file, which the kernel may not know.
+        let is_append = flags.append && !flags.write_back;
+        let range_of = |len: u64| *offset..if is_append { FILE_SIZE_MAX } else { offset.saturating_add(len) };
+        let range = range_of(data.len() as u64);
         if flags.write_back {
-            let range = *offset..offset.saturating_add(data.len() as u64);
             return Box::pin(self.write_back(ctx, id, range, op)).await;
         }
-        // An append lands at the real end of the file, which the kernel may not know.
-        let range_of =
-            |len: u64| *offset..if flags.append { FILE_SIZE_MAX } else { offset.saturating_add(len) };
-        let writing = self.begin_write(*ino, range_of(data.len() as u64)).await;
+        let writing = self.begin_write(*ino, range).await;
         let result = self.write_direct(op, ctx).await;
         let current = match writing {
             Some(writing) => writing.end().await,

@@ -17,16 +17,12 @@ fn find(view: &View, disk: DiskId) -> Result<&DiskView, DriverError> {
 /// Finds an unavailable disk that a group would depend on if disk `id` were retired. The metadata would allow the
 /// retirement, although that other disk may never return. An outdated slot counts too: it has all but the latest data.
 fn unavailable_partner(view: &View, id: DiskId) -> Option<DiskId> {
-    view.groups.iter().find_map(|group| {
-        let has_slot = group
-            .slots
-            .iter()
-            .map(|slot| &view.disks[slot.disk])
-            .any(|disk| disk.id == id && !disk.is_retired);
+    let at = view.find_disk(id).filter(|at| !view.disks[*at].is_retired)?;
+    view.groups.iter().filter(|group| group.slots.iter().any(|slot| slot.disk == at)).find_map(|group| {
         let complete = group.slots.iter().filter(|slot| slot.state == SlotState::In);
         let others: Vec<_> =
             complete.map(|slot| &view.disks[slot.disk]).filter(|disk| disk.id != id).collect();
-        let is_exposed = has_slot && others.iter().filter(|disk| disk.works).count() < group.needed.into();
+        let is_exposed = others.iter().filter(|disk| disk.works).count() < group.needed.into();
         others
             .iter()
             .find(|disk| is_exposed && !disk.works && others.len() >= group.needed.into())
