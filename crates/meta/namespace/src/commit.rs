@@ -65,7 +65,10 @@ pub(crate) fn commit(tx: &mut Tx<'_, '_>, session: SessionId, commit: &Commit) -
         }
         Content::Segments { extents, segments } => {
             check_segments(segments, commit.size)?;
-            let known = bring_in(tx, session, extents)?;
+            // A group whose disks are given up can be removed between a write and its commit. Refusing a commit that the mount
+            // has acknowledged would end the mount. So the extent is recorded, and is found again if one of the disks returns.
+            let needs_groups = !(tx.answered && tx.has(Feature::LateCommits)?);
+            let known = add_extents(tx, session, extents, needs_groups)?;
             check_extents(tx, &known, segments)?;
             replace_inline(tx, &mut edit, ino, segments)?;
             edit.overwrite(tx, segments)?;
@@ -173,6 +176,15 @@ pub(crate) fn bring_in(
     session: SessionId,
     extents: &[ExtentRow],
 ) -> Outcome<BTreeMap<ExtentId, (u32, bool)>> {
+    add_extents(tx, session, extents, true)
+}
+
+fn add_extents(
+    tx: &mut Tx<'_, '_>,
+    session: SessionId,
+    extents: &[ExtentRow],
+    needs_groups: bool,
+) -> Outcome<BTreeMap<ExtentId, (u32, bool)>> {
     let settled = tx.get::<Session>(&keys::session(tx.id, session))?.map_or(u64::MAX, |row| row.settled);
     let mut known = BTreeMap::new();
     for new in extents {
@@ -186,7 +198,10 @@ pub(crate) fn bring_in(
         let has_bad_length =
             new.plain_len == 0 || u64::from(new.plain_len) > EXTENT_MAX || new.stored_len == 0;
         let key = keys::extent(id);
-        if has_bad_length || lacks_group(tx, new.group)? || tx.get::<Extent>(&key)?.is_some() {
+        if has_bad_length
+            || (needs_groups && lacks_group(tx, new.group)?)
+            || tx.get::<Extent>(&key)?.is_some()
+        {
             return Err(Errno::EINVAL.into());
         }
         // A mount does not cache backup rows, so its prediction skips them.
@@ -199,14 +214,8 @@ pub(crate) fn bring_in(
     Ok(known)
 }
 
-/// Whether an extent is refused because its placement group does not exist. A group can be removed between a write and its
-/// commit, if its disks are given up. Only partition 0 has the groups; for the others, `fsck` checks them.
+/// Whether a placement group is known not to exist. Only partition 0 has the groups; for the others, `fsck` checks them.
 fn lacks_group(tx: &Tx<'_, '_>, group: GroupId) -> Outcome<bool> {
-    // Refusing a command that a mount has acknowledged would end the mount, and lose all its later changes. Instead, the extent
-    // is lost like the others of those disks, and is found again if one returns.
-    if tx.answered && tx.has(Feature::LateCommits)? {
-        return Ok(false);
-    }
     // A mount's prediction can always check, because it reads group rows from partition 0.
     Ok(tx.get::<Group>(&keys::group(group))?.is_none()
         && (tx.is_prediction || crate::partitions(tx.over)?.own == 0))

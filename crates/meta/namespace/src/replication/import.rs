@@ -42,7 +42,8 @@ pub(super) fn apply(over: &mut Overlay<'_>, now: Nanos, state: &Replication, pag
 }
 
 fn apply_page(tx: &mut Tx<'_, '_>, staging: Staging, page: &Import) -> Outcome<()> {
-    // Only this volume's size limits what the peer can send.
+    // Skip quota checks, which the primary has done. Only this volume's size limits what the peer can send.
+    tx.answered = true;
     let size = tx.volume.limit.min(SIZE_MAX);
     let bytes_max = tx.volume.used.max(OVERDRAFT * tx.volume.space_limit(size).min(SIZE_MAX));
     let inodes_max = tx.volume.inodes.max(OVERDRAFT * footprint::inode_limit(size, UNLIMITED));
@@ -50,8 +51,6 @@ fn apply_page(tx: &mut Tx<'_, '_>, staging: Staging, page: &Import) -> Outcome<(
     let attributes_left = (OVERDRAFT * footprint::attribute_limit(size)).saturating_sub(attributes);
 
     let payload = Payload::bring_in(tx, &page.extents)?;
-    // From here on, skip the quota checks, which the primary has done.
-    tx.answered = true;
     for record in &page.records {
         apply_record(tx, staging, &payload, record)?;
         if let Record::Data { ino, offset, len, at } = *record
