@@ -106,6 +106,7 @@ impl SharedMount {
     }
 
     /// One round. Returns the ranges that were filled under the old lease meanwhile, and all of its own if it cannot finish.
+    /// A page that is being filled has no write-back to wait for, because the kernel reads a page only after that has ended.
     async fn drop_ranges(&self, pages: &Pages, id: NodeId, ranges: &[Range<u64>]) -> Vec<Range<u64>> {
         let invalidated =
             (self.notify)(ranges.iter().map(|range| Notice::Pages(id.0, range.clone())).collect());
