@@ -5,7 +5,8 @@
 //!   or a move failed. It is deleted only after every copy at the row's location was read and found right. A copy that is
 //!   missing there is made from the stray, which also brings back data that has moved since a restored backup was taken.
 //!   Without space for that copy the stray is *homeless*, and the job `restore` gives its extent another group. So is a
-//!   stray on a disk from before a rebuild, whose extent has lost its group and is not in the bucket.
+//!   stray on a disk from before a rebuild, whose extent has lost its group and is not in the bucket. An extent that was
+//!   committed after the removal of its group gets another one without that job.
 //! - Everything else stays.
 //!
 //! The metadata service is always asked after the fragments were listed.
@@ -239,7 +240,11 @@ impl Cleanup<'_> {
         let needs_search = |(id, row): &(FragmentId, ExtentRow)| {
             id.layout > row.layout || self.driver.group(row.group).is_none()
         };
-        if !matches!(self.scope, Scope::Gather(_)) && homeless.iter().any(needs_search) {
+        if self.driver.state().restored == 0 {
+            let is_late = |row: &ExtentRow| !row.is_offloaded() && self.driver.group(row.group).is_none();
+            let late: Vec<_> = homeless.iter().filter(|(_, row)| is_late(row)).copied().collect();
+            self.driver.hints().late_extents.extend(late);
+        } else if !matches!(self.scope, Scope::Gather(_)) && homeless.iter().any(needs_search) {
             self.driver.hints().has_homeless = true;
         }
         let ids =
@@ -366,7 +371,8 @@ impl Cleanup<'_> {
             || stray.layout > row.layout && above_reserve(presence.space(disk)) < row.stored_len.into()
     }
 
-    /// The use of a fragment whose extent has no group: it has left for the bucket, or a rebuild has dropped its group.
+    /// The use of a fragment whose extent has no group: it has left for the bucket, a rebuild has dropped its group, or it was
+    /// committed after the group's removal.
     async fn use_without_group(&self, fragment: FragmentId, row: &ExtentRow) -> Use {
         if !row.is_offloaded() {
             return Use::Homeless;

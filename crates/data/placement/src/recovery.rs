@@ -57,13 +57,14 @@ impl Recovery {
     pub(crate) async fn step(&mut self) -> Result<(), SweepError> {
         // A backup of one machine may be from before its first job, which has raised the level and moved data.
         let has_homeless = self.driver.hints().has_homeless;
-        if has_homeless && self.driver.state().restored != 0 && !self.driver.presence().is_cluster() {
+        if has_homeless && !self.driver.presence().is_cluster() {
             self.driver.require(Feature::Jobs).await?;
         }
         if !self.driver.has(Feature::Jobs) {
             return Ok(());
         }
         self.start_restore().await?;
+        self.rehome_late_extents().await?;
         let (view, jobs) = (self.driver.view(), self.driver.active_jobs());
         let has_work = view.groups.iter().any(|group| group.is_closed || view.is_stranded(group));
         if !view.is_settled || (jobs.is_empty() && !has_work) {
@@ -85,6 +86,15 @@ impl Recovery {
             outcome = outcome.and(done);
         }
         outcome.and(self.salvage_stranded().await).and(self.remove_empty_groups().await)
+    }
+
+    /// Gives a group to the extents that were committed after the removal of theirs. The cleanup reports again those that fail.
+    async fn rehome_late_extents(&self) -> Result<(), DriverError> {
+        let late = std::mem::take(&mut self.driver.hints().late_extents);
+        for stray in late {
+            rehome::rehome(&self.driver, &self.relocator, stray, &mut rehome::Unplaced::default()).await?;
+        }
+        Ok(())
     }
 
     fn salvage(&self) -> Salvage<'_> {
@@ -115,7 +125,7 @@ impl Recovery {
             );
             return Ok(self.driver.end_job(job.id(), JobState::Failed, Some(why)).await?);
         }
-        if let Some(why) = self.driver.search_objection(disk).filter(|_| !accept_data_loss) {
+        if let Some(why) = self.driver.fail_objection(disk, &groups).filter(|_| !accept_data_loss) {
             return Ok(self.driver.end_job(job.id(), JobState::Failed, Some(why)).await?);
         }
         if self.driver.running_job(job.id()).is_none() {

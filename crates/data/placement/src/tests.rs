@@ -100,6 +100,13 @@ impl Mount {
 
     /// Makes a file of one extent.
     async fn file(&self, name: &str, extent: &ExtentRow) {
+        let reply = self.session.call(self.prepare_commit(name, extent).await).await;
+        assert!(matches!(reply, Ok(Reply::Attr(_))), "{reply:?}");
+        self.extents.committed(extent.id);
+    }
+
+    /// Creates an empty file, and returns the command that gives it this extent.
+    async fn prepare_commit(&self, name: &str, extent: &ExtentRow) -> Command {
         let create = Command::Create {
             parent: Ino::ROOT,
             name: name.into(),
@@ -113,7 +120,7 @@ impl Mount {
         let Ok(Reply::Granted(grant)) = self.session.call(grant).await else { panic!("no grant") };
         let segment =
             Segment { start: 0, len: extent.plain_len.min(LEN as u32), extent: extent.id, offset: 0 };
-        let commit = Commit {
+        Command::Commit(Commit {
             ino: attr.ino,
             grant,
             applied: Dseq(1),
@@ -121,10 +128,7 @@ impl Mount {
             size: LEN as u64,
             mtime: Some(Nanos(0)),
             kill_priv: false,
-        };
-        let reply = self.session.call(Command::Commit(commit)).await;
-        assert!(matches!(reply, Ok(Reply::Attr(_))), "{reply:?}");
-        self.extents.committed(extent.id);
+        })
     }
 
     async fn advance_mark(&self) {

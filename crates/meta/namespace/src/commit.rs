@@ -66,7 +66,7 @@ pub(crate) fn commit(tx: &mut Tx<'_, '_>, session: SessionId, commit: &Commit) -
         Content::Segments { extents, segments } => {
             check_segments(segments, commit.size)?;
             // A group whose disks are given up can be removed between a write and its commit. Refusing a commit that the mount
-            // has acknowledged would end the mount. So the extent is recorded, and is found again if one of the disks returns.
+            // has acknowledged would end the mount. So the extent is recorded, and `fsck` lists its file.
             let needs_groups = !(tx.answered && tx.has(Feature::LateCommits)?);
             let known = add_extents(tx, session, extents, needs_groups)?;
             check_extents(tx, &known, segments)?;

@@ -1,9 +1,11 @@
 //! Requests to drain, remove and fail disks.
 
+use std::collections::BTreeSet;
+
 use namespace::SlotState;
 use status::admin::{AdminAnswer, JobState};
 use store::DiskId;
-use types::Feature;
+use types::{Feature, GroupId};
 
 use super::{Answered, later, refused};
 use crate::driver::{Driver, DriverError};
@@ -14,23 +16,51 @@ fn find(view: &View, disk: DiskId) -> Result<&DiskView, DriverError> {
     view.find_disk(disk).map(|at| &view.disks[at]).ok_or(DriverError::NoDisk(disk))
 }
 
-/// Finds an unavailable disk that a group would depend on if disk `id` were retired. The metadata would allow the
-/// retirement, although that other disk may never return. An outdated slot counts too: it has all but the latest data.
-fn unavailable_partner(view: &View, id: DiskId) -> Option<DiskId> {
-    let at = view.find_disk(id).filter(|at| !view.disks[*at].is_retired)?;
-    view.groups.iter().filter(|group| group.slots.iter().any(|slot| slot.disk == at)).find_map(|group| {
-        let complete = group.slots.iter().filter(|slot| slot.state == SlotState::In);
-        let others: Vec<_> =
-            complete.map(|slot| &view.disks[slot.disk]).filter(|disk| disk.id != id).collect();
-        let is_exposed = others.iter().filter(|disk| disk.works).count() < group.needed.into();
-        others
-            .iter()
-            .find(|disk| is_exposed && !disk.works && others.len() >= group.needed.into())
-            .map(|disk| disk.id)
-    })
+/// Whether a disk may have copies of a group. An outdated slot has all but the latest data, and so has a disk whose slot
+/// another one has only begun to fill.
+fn may_hold(view: &View, at: usize, group: &GroupView) -> bool {
+    let disk = &view.disks[at];
+    group.slots.iter().any(|slot| slot.disk == at || (!disk.works && slot.state == SlotState::Filling))
+        || disk.bytes_of(group.id).is_some_and(|bytes| bytes > 0)
+}
+
+/// Finds an unavailable disk that a group would depend on if the disk `at` were retired. The metadata would allow the
+/// retirement, although that other disk may never return.
+fn unavailable_partner<'a>(view: &'a View, at: usize, group: &GroupView) -> Option<&'a DiskView> {
+    let complete = group.slots.iter().filter(|slot| slot.state == SlotState::In && slot.disk != at);
+    let others: Vec<_> = complete.map(|slot| &view.disks[slot.disk]).collect();
+    let (needed, working) = (usize::from(group.needed), others.iter().filter(|disk| disk.works).count());
+    others.iter().find(|disk| !disk.works && working < needed && others.len() >= needed).copied()
 }
 
 impl Driver {
+    /// Why `disk fail` needs `--accept-data-loss` for this disk. Whatever it had of the `salvaged` groups is elsewhere now.
+    pub(crate) fn fail_objection(&self, id: DiskId, salvaged: &BTreeSet<GroupId>) -> Option<String> {
+        let view = self.view();
+        let at = view.find_disk(id).filter(|at| !view.disks[*at].is_retired)?;
+        let mut held =
+            view.groups.iter().filter(|group| !salvaged.contains(&group.id) && may_hold(&view, at, group));
+        if let Some(other) = held.find_map(|group| unavailable_partner(&view, at, group)) {
+            let advice = if view.disks[at].works {
+                "bring that disk back or give it up first"
+            } else {
+                "bring one of them back"
+            };
+            return Some(format!(
+                "disk {id} may hold the only copy of some files, because disk {} has their other copy and is unavailable; \
+                 {advice}, or use `--accept-data-loss`",
+                other.id
+            ));
+        }
+        self.is_data_sought().then(|| {
+            format!(
+                "disk {id} may hold the only copy of some files, because the job `restore` has not finished ({}); \
+                 let that job end, bring the disk back if it is unavailable, or use `--accept-data-loss`",
+                self.search_advice()
+            )
+        })
+    }
+
     fn job_of(&self, disk: DiskId) -> Option<Job> {
         self.records().active_jobs().find(|job| job.goal.disk() == Some(disk)).cloned()
     }
@@ -97,13 +127,7 @@ impl Driver {
     }
 
     pub(super) async fn fail_disk(&self, id: DiskId, accept_data_loss: bool, by: &str) -> Answered {
-        if let Some(other) = unavailable_partner(&self.view(), id).filter(|_| !accept_data_loss) {
-            return Err(refused(format!(
-                "disk {id} may hold the only copy of some files, because disk {other} has their other copy and is unavailable; \
-                 bring one of them back, or use `--accept-data-loss`"
-            )));
-        }
-        if let Some(why) = self.search_objection(id).filter(|_| !accept_data_loss) {
+        if let Some(why) = self.fail_objection(id, &BTreeSet::new()).filter(|_| !accept_data_loss) {
             return Err(refused(why));
         }
         match self.retire(id).await {

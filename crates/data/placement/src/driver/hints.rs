@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use extents::Group;
+use namespace::ExtentRow;
 use parking_lot::MutexGuard;
 use store::DiskId;
-use types::{Feature, GroupId, LayoutId, VolumeId};
+use types::{Feature, FragmentId, GroupId, LayoutId, VolumeId};
 
 use super::Driver;
 use crate::records::RATE_LIMIT;
@@ -73,6 +74,8 @@ pub(crate) struct Hints {
     pub(crate) meter: Option<Meter>,
     /// Outside a search, data that has moved since a restored backup was found, and its group has no space for it.
     pub(crate) has_homeless: bool,
+    /// The fragments that were found of extents that were committed after the removal of their group.
+    pub(crate) late_extents: BTreeMap<FragmentId, ExtentRow>,
     /// The redundancies in which the job `restore` has found such data. They have groups while it is active.
     pub(crate) found_schemes: BTreeSet<types::Redundancy>,
     /// How long after the start the latest client first called, in the rush to a new leader.

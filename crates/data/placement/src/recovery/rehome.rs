@@ -1,5 +1,5 @@
 //! Gives another group to extents that the search after a restore has found, but for which their own group has no space, or
-//! whose group a rebuild has dropped.
+//! whose group a rebuild has dropped. Extents that were committed after the removal of their group get one in the same way.
 //!
 //! The extent is relocated from its strays, which are deleted at once. If no group of its redundancy has space, it gets the
 //! redundancy in which it was found. That frees as much as it takes, so the disks need space for only one extent. A change of

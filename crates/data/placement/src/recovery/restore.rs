@@ -68,19 +68,6 @@ impl Driver {
             None => "see `holdfast job list`".to_owned(),
         }
     }
-
-    /// Why `disk fail` needs `--accept-data-loss` for this disk until the search has ended.
-    pub(crate) fn search_objection(&self, disk: DiskId) -> Option<String> {
-        let view = self.view();
-        let is_in_use = view.find_disk(disk).is_some_and(|at| !view.disks[at].is_retired);
-        (is_in_use && self.is_data_sought()).then(|| {
-            format!(
-                "disk {disk} may hold the only copy of some files, because the job `restore` has not finished ({}); \
-                 let that job end, bring the disk back if it is unavailable, or use `--accept-data-loss`",
-                self.search_advice()
-            )
-        })
-    }
 }
 
 impl Recovery {

@@ -3,6 +3,7 @@
 mod policies;
 
 mod full;
+mod giving_up;
 mod groups;
 mod placed;
 mod readability;
@@ -17,7 +18,7 @@ use std::time::Duration;
 use extents::memory::MemoryStore;
 use namespace::ExtentRow;
 use status::admin::{
-    AdminAnswer, AdminCall, AdminRequest, FileFault, JobReport, JobState, NodeIntent, NodeState, NodeUpdate,
+    AdminAnswer, AdminCall, AdminRequest, JobReport, JobState, NodeIntent, NodeState, NodeUpdate,
 };
 use store::FragmentStore;
 
@@ -247,47 +248,6 @@ async fn a_rebuild_whose_source_dies_is_finished_from_the_disk_that_returns() {
     );
     nodes.run(5 * SECOND).await;
     nodes.assert_intact(&mount, &rows, 2).await;
-}
-
-#[tokio::test]
-async fn the_last_copy_is_given_up_only_on_purpose_and_its_files_are_listed() {
-    let (nodes, mount, rows) = Nodes::with_files(1, &[10, 20], 20).await;
-    let on_10 = |row: &ExtentRow| nodes.driver.group(row.group).expect("its group").slots[0].disk == id(10);
-    let doomed: Vec<bool> = rows.iter().map(on_10).collect();
-    let expected: Vec<String> = (0..20).filter(|n| doomed[*n]).map(|n| format!("/f{n}")).collect();
-    assert!(!expected.is_empty() && expected.len() < 20);
-    nodes.destroy(10);
-    for (accept_data_loss, state, fault) in
-        [(false, JobState::Failed, FileFault::Unavailable), (true, JobState::Done, FileFault::Lost)]
-    {
-        let fail = AdminRequest::FailDisk { disk: uuid(id(10)), accept_data_loss };
-        assert_eq!(nodes.job(fail, 3 * SECOND).await.state, state);
-        let page = nodes.check(None).await;
-        assert!(page.files.iter().all(|file| file.fault == fault), "{page:?}");
-        assert_eq!(page.files.into_iter().filter_map(|file| file.path).collect::<Vec<_>>(), expected);
-    }
-    for (row, is_doomed) in rows.iter().zip(doomed) {
-        assert_eq!(mount.extents.read(row, 0..9).await.is_err(), is_doomed);
-    }
-}
-
-#[tokio::test]
-async fn an_outdated_copy_is_not_given_up_while_the_complete_one_is_unavailable() {
-    let (nodes, mount, rows) = Nodes::with_files(2, &[10, 20], 20).await;
-    nodes.driver.left(id(20));
-    nodes.pass(5 * SECOND).await;
-    assert_eq!(nodes.state(20), [namespace::SlotState::Absent]);
-    nodes.destroy(10);
-    nodes.pass(5 * SECOND).await;
-    let fail = |disk| AdminRequest::FailDisk { disk: uuid(id(disk)), accept_data_loss: false };
-    let (answer, partner) = (nodes.ask(fail(20)).await, id(10).to_string());
-    assert!(matches!(&answer, AdminAnswer::Refused { why, .. } if why.contains(&partner)), "{answer:?}");
-
-    nodes.arrive(20).await;
-    assert_eq!(nodes.job(fail(10), 3 * SECOND).await.state, JobState::Done);
-    for row in &rows {
-        mount.extents.read(row, 0..9).await.expect("the outdated copy has it");
-    }
 }
 
 #[tokio::test]

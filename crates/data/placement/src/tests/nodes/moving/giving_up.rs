@@ -1,0 +1,117 @@
+//! Disks that are given up while they may have the only copy of some data.
+
+use namespace::{Command, Expected, ExtentRow, FEATURE_LEVEL, Journaled, Reply};
+use status::admin::{AdminAnswer, AdminRequest, FileFault, JobState};
+use types::Nanos;
+
+use super::{MINUTE, Nodes, SECOND, id};
+use crate::records::uuid;
+
+fn fail(disk: u8) -> AdminRequest {
+    AdminRequest::FailDisk { disk: uuid(id(disk)), accept_data_loss: false }
+}
+
+impl Nodes {
+    async fn assert_needed(&self, disk: u8, partner: u8) {
+        let (answer, partner) = (self.ask(fail(disk)).await, id(partner).to_string());
+        assert!(matches!(&answer, AdminAnswer::Refused { why, .. } if why.contains(&partner)), "{answer:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_last_copy_is_given_up_only_on_purpose_and_its_files_are_listed() {
+    let (nodes, mount, rows) = Nodes::with_files(1, &[10, 20], 20).await;
+    let on_10 = |row: &ExtentRow| nodes.driver.group(row.group).expect("its group").slots[0].disk == id(10);
+    let doomed: Vec<bool> = rows.iter().map(on_10).collect();
+    let expected: Vec<String> = (0..20).filter(|n| doomed[*n]).map(|n| format!("/f{n}")).collect();
+    assert!(!expected.is_empty() && expected.len() < 20);
+    nodes.destroy(10);
+    for (accept_data_loss, state, fault) in
+        [(false, JobState::Failed, FileFault::Unavailable), (true, JobState::Done, FileFault::Lost)]
+    {
+        let fail = AdminRequest::FailDisk { disk: uuid(id(10)), accept_data_loss };
+        assert_eq!(nodes.job(fail, 3 * SECOND).await.state, state);
+        let page = nodes.check(None).await;
+        assert!(page.files.iter().all(|file| file.fault == fault), "{page:?}");
+        assert_eq!(page.files.into_iter().filter_map(|file| file.path).collect::<Vec<_>>(), expected);
+    }
+    for (row, is_doomed) in rows.iter().zip(doomed) {
+        assert_eq!(mount.extents.read(row, 0..9).await.is_err(), is_doomed);
+    }
+}
+
+#[tokio::test]
+async fn an_outdated_copy_is_not_given_up_while_the_complete_one_is_unavailable() {
+    let (nodes, mount, rows) = Nodes::with_files(2, &[10, 20], 20).await;
+    nodes.driver.left(id(20));
+    nodes.pass(5 * SECOND).await;
+    assert_eq!(nodes.state(20), [namespace::SlotState::Absent]);
+    nodes.destroy(10);
+    nodes.pass(5 * SECOND).await;
+    nodes.assert_needed(20, 10).await;
+
+    nodes.arrive(20).await;
+    assert_eq!(nodes.job(fail(10), 3 * SECOND).await.state, JobState::Done);
+    for row in &rows {
+        mount.extents.read(row, 0..9).await.expect("the outdated copy has it");
+    }
+}
+
+#[tokio::test]
+async fn a_disk_whose_slot_was_taken_over_is_not_given_up_while_the_rebuild_has_no_source() {
+    let (mut nodes, mount, rows) = Nodes::with_files(2, &[10, 20], 20).await;
+    nodes.add(30, 64 << 20).await;
+    nodes.driver.left(id(10));
+    nodes.ask(AdminRequest::RemoveDisk { disk: uuid(id(10)) }).await;
+    nodes.pass(10 * MINUTE + SECOND).await;
+    assert_eq!((nodes.state(10), nodes.disks[&30].fragments()), (vec![], 0));
+    nodes.destroy(20);
+    nodes.pass(5 * SECOND).await;
+    nodes.assert_needed(10, 20).await;
+    nodes.arrive(10).await;
+    nodes.driver.measure().await;
+    nodes.assert_needed(10, 20).await;
+
+    nodes.add(40, 64 << 20).await;
+    assert_eq!(nodes.job(fail(20), 10 * SECOND).await.state, JobState::Done);
+    nodes.assert_intact(&mount, &rows, 2).await;
+}
+
+#[tokio::test]
+async fn a_disk_is_not_given_up_if_its_partner_is_lost_during_the_job() {
+    let (nodes, _mount, _) = Nodes::with_files(2, &[10, 20, 30], 20).await;
+    for disk in [20, 10] {
+        nodes.driver.left(id(disk));
+        nodes.pass(5 * SECOND).await;
+    }
+    nodes.arrive(20).await;
+    let AdminAnswer::Job(job) = nodes.ask(fail(10)).await else { panic!("no job") };
+    nodes.destroy(30);
+    nodes.run(3 * SECOND).await;
+    let job = nodes.driver.records().jobs[&job.id].report.clone();
+    let names_partner = job.message.as_ref().is_some_and(|why| why.contains(&id(30).to_string()));
+    assert!(job.state == JobState::Failed && names_partner, "{job:?}");
+}
+
+#[tokio::test]
+async fn an_extent_that_is_committed_after_the_removal_of_its_group_returns_with_its_disk() {
+    let (mut nodes, mount, _) = Nodes::with_files(1, &[10], 0).await;
+    let row = mount.seal().await;
+    nodes.driver.raise_level(FEATURE_LEVEL).await.expect("raised");
+    nodes.add(20, 64 << 20).await;
+    nodes.driver.left(id(10));
+    nodes.pass(10 * MINUTE + SECOND).await;
+    nodes.run(10 * SECOND).await;
+    assert!(nodes.driver.group(row.group).is_none(), "{:?}", nodes.groups());
+
+    let command = mount.prepare_commit("late", &row).await;
+    let commands = vec![Journaled { time: Nanos(1), expected: Expected::Success, command }];
+    let reply = mount.session.call(Command::Journal { commands }).await;
+    assert!(matches!(reply, Ok(Reply::Journaled { differs: None, .. })), "{reply:?}");
+    let listed: Vec<_> = nodes.check(None).await.files.into_iter().filter_map(|file| file.path).collect();
+    assert_eq!(listed, ["/late"]);
+
+    nodes.arrive(10).await;
+    nodes.run(10 * SECOND).await;
+    nodes.assert_intact(&mount, &[row], 1).await;
+}
