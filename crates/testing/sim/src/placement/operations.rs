@@ -258,7 +258,14 @@ pub(super) async fn drain(world: &World, node: usize, destroys: bool) {
         return;
     }
     world.state().event("node drains", node);
-    let Some((granted, has_warning)) = wait_for_drain(world, node).await else { return };
+    let Some((granted, has_warning)) = wait_for_drain(world, node).await else {
+        // A node whose disks have all failed may get a blank one, which must not stay drained.
+        if !world.with(|state| state.nodes[node].is_destroyed) {
+            set_intent(world, node, NodeIntent::Stay).await;
+            world.state().nodes[node].is_leaving = false;
+        }
+        return;
+    };
     world.state().event(if has_warning { "drains granted with a warning" } else { "drains granted" }, node);
     world.pause(if world.percent(50) { 0..50 } else { 0..4_000 }).await;
     if has_warning || !destroys {
