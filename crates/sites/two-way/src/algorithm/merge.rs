@@ -9,6 +9,7 @@
 //! | `compare` | content, attributes, and which names to add or remove |
 //! | `deletion`, `subtree` | a file that one site has deleted; the files of a removed directory that survives |
 //! | `place`, `collide` | adding a name; two files that want the same one |
+//! | `displaced` | a write to a file that the other site has moved to make way for another |
 //! | `remove` | removing names, files and directories |
 //! | `access`, `exposure` | comparing permissions; restricting files that the merge has made accessible |
 //! | `keep` | the directory of a conflict |
@@ -19,6 +20,7 @@ mod cache;
 mod collide;
 mod compare;
 mod deletion;
+mod displaced;
 mod exposure;
 mod keep;
 mod place;
@@ -61,6 +63,8 @@ enum Pass {
     /// A shortcut for the most common case.
     LinkNewFiles,
     PlaceFiles,
+    /// Files that this site has written move last, so that one that takes their name finds them there.
+    PlaceWrittenFiles,
     DeleteFiles,
     DeleteDirectories,
     /// Last, because programs cache a listing for as long as its directory keeps its mtime.
@@ -68,11 +72,12 @@ enum Pass {
 }
 
 impl Pass {
-    const ALL: [Pass; 7] = [
+    const ALL: [Pass; 8] = [
         Pass::Compare,
         Pass::PlaceDirectories,
         Pass::LinkNewFiles,
         Pass::PlaceFiles,
+        Pass::PlaceWrittenFiles,
         Pass::DeleteFiles,
         Pass::DeleteDirectories,
         Pass::TouchDirectories,
@@ -84,7 +89,7 @@ impl Pass {
             (Pass::PlaceDirectories, Stage::Placing) => arrival.is_directory,
             (Pass::DeleteFiles, Stage::Deleting) => !arrival.is_directory,
             (_, Stage::Received)
-            | (Pass::PlaceFiles, Stage::Placing)
+            | (Pass::PlaceFiles | Pass::PlaceWrittenFiles, Stage::Placing)
             | (Pass::DeleteDirectories, Stage::Deleting)
             | (Pass::TouchDirectories, Stage::Placed) => true,
             _ => false,
@@ -93,7 +98,10 @@ impl Pass {
 
     /// Whether the steps for one arrival read or change other arrivals.
     fn is_sequential(self) -> bool {
-        matches!(self, Pass::PlaceDirectories | Pass::PlaceFiles | Pass::DeleteDirectories)
+        matches!(
+            self,
+            Pass::PlaceDirectories | Pass::PlaceFiles | Pass::PlaceWrittenFiles | Pass::DeleteDirectories
+        )
     }
 }
 
@@ -188,7 +196,12 @@ impl<'a> Merge<'a> {
         if pass == Pass::LinkNewFiles {
             return self.link_new_files(page).await;
         }
-        let merges: Vec<_> = page.into_iter().map(|(id, _)| self.merge_one(pass, id)).collect();
+        let mut merges = Vec::new();
+        for (id, arrival) in page {
+            if pass != Pass::PlaceFiles || !self.may_be_displaced(&arrival).await? {
+                merges.push(self.merge_one(pass, id));
+            }
+        }
         stream::iter(merges)
             .buffer_unordered(if pass.is_sequential() { 1 } else { CONCURRENCY })
             .try_collect()

@@ -81,8 +81,10 @@ fn check_new_content(sides: Sides<'_>, item: &Item, verdict: &mut Verdict) {
 /// does not make up for that: nobody would look there.
 fn check_replaced_write(sides: Sides<'_>, item: &Item, verdict: &mut Verdict) {
     let is_replaced = sides.rivals(item).any(|rival| sides.is_new(rival) && !rival.is_directory());
+    // If they have written and moved it, the later write goes with the file.
     let has_moved = sides.theirs.names_of(item).any(|name| !sides.common.has_entry(name));
-    if sides.is_written(item) && sides.common.has_entry(item) && is_replaced && !has_moved {
+    let is_contested = has_moved && sides.is_written_there(item);
+    if sides.is_written(item) && sides.common.has_entry(item) && is_replaced && !is_contested {
         let mut names = sides.merged.items().filter(|merged| merged.content == item.content);
         let holds = names.any(|merged| merged.name() == item.name() || !merged.is_in_place());
         verdict.demand(Property::Content, holds, || {

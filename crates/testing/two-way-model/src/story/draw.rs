@@ -71,7 +71,7 @@ impl Author {
         let dir = self.existing(cluster, Some(FileKind::Directory));
         let user = self.random.pick(&[1, 2]);
         let mode = self.random.pick(&["700", "700", "755", "770", "777"]);
-        match self.random.below(24) {
+        match self.random.below(25) {
             0..=2 => vec![format!("write {file} 0 8")],
             3 | 4 => vec![format!("write {file}~ 0 8"), format!("mv {file}~ {file}")],
             5 | 6 => vec![format!("write {new} 0 8")],
@@ -96,6 +96,7 @@ impl Author {
             19 => vec![format!("ln {file} {new}")],
             20 | 21 => vec![format!("chmod {old} {mode}")],
             22 => vec![format!("give {old} {user}")],
+            23 => vec![format!("mv {file} {new}"), format!("write {file} 0 8")],
             _ => vec![format!("touch {file}")],
         }
     }

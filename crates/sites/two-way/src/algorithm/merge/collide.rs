@@ -45,6 +45,7 @@ impl Merge<'_> {
                     return self.adopt(plan, &occupant, true).await;
                 }
                 let Some(time) = self.unseen_write(&arrival, &occupant).await? else {
+                    self.keep_displaced_here(plan, &arrival, &occupant, &name).await?;
                     plan.steps.extend(self.make_way(Plan::new(id, arrival), &occupant, &name).await?);
                     return self.put(plan, ours, name).await;
                 };
@@ -86,21 +87,27 @@ impl Merge<'_> {
         if !unlinked.add.is_empty() || is_deleted {
             return Ok(None);
         }
-        let ino = Some(file.ino);
-        let (Some(base), Some(ours)) =
-            (self.volume.node(View::Base, ino).await?, self.volume.node(View::Received, ino).await?)
-        else {
+        let Some((base, ours)) = self.written_here(file.ino).await? else { return Ok(None) };
+        let is_moved = unlinked.theirs.as_ref().is_some_and(|theirs| theirs.links.len() >= base.names.len());
+        Ok((!is_moved).then(|| written_at(ours.mtime, ours.ctime, base.mtime)))
+    }
+
+    /// A file in the base and when the merge began, if this site wrote it in between.
+    pub(super) async fn written_here(&self, ino: Ino) -> Result<Option<(Node, Node)>> {
+        let (Some(base), Some(ours)) = (
+            self.volume.node(View::Base, Some(ino)).await?,
+            self.volume.node(View::Received, Some(ino)).await?,
+        ) else {
             return Ok(None);
         };
-        let is_moved = unlinked.theirs.as_ref().is_some_and(|theirs| theirs.links.len() >= base.names.len());
-        let is_written = !is_moved
-            && ours.kind == NewKind::File
+        let is_written = ours.kind == NewKind::File
+            && ours.change != base.change
             && !planted_bugs::is(Bug::MetadataUndoesContent)
             && !self
                 .content
                 .are_equal(&Version::of(View::Base, &base), &Version::of(View::Received, &ours))
                 .await?;
-        Ok(is_written.then(|| written_at(ours.mtime, ours.ctime, base.mtime)))
+        Ok(is_written.then_some((base, ours)))
     }
 
     /// The time with which a new file competes for a name. It was written after the last change of the directory that both sites know.

@@ -30,9 +30,12 @@ impl Merge<'_> {
         plan.steps.push(Step::ExpectMetadata(ours.ino, ours.digest));
         self.merge_names(plan, ours, &base).await?;
         self.spare_rescued_names(plan).await?;
-        let is_unlinked = ours.names.len() < base.names.len();
-        let replaced =
-            if is_unlinked { self.replaced_links(plan, &base, &ours.names).await? } else { Vec::new() };
+        let mut replaced = Vec::new();
+        if ours.names.len() < base.names.len() {
+            replaced = self.replaced_links(plan, &base, &ours.names).await?;
+        } else if ours.names != base.names {
+            self.keep_displaced_there(plan, ours, &base).await?;
+        }
         let mut theirs = plan.theirs()?.attributes;
         if is_first_turn && self.keeps_root_closed(plan, ours, &theirs).await? {
             theirs = ours.attributes.clone();
@@ -100,6 +103,16 @@ impl Merge<'_> {
         base: &Node,
         remaining: &[Name],
     ) -> Result<Vec<Link>> {
+        Ok(self.replaced_names(plan, base, remaining).await?.into_iter().map(|(_, link)| link).collect())
+    }
+
+    /// The same, each also as this site names it.
+    pub(super) async fn replaced_names(
+        &self,
+        plan: &Plan,
+        base: &Node,
+        remaining: &[Name],
+    ) -> Result<Vec<(Name, Link)>> {
         let mut replaced = Vec::new();
         if planted_bugs::is(Bug::MetadataUndoesContent) || !self.is_written_there(&plan.arrival, base).await?
         {
@@ -113,7 +126,7 @@ impl Merge<'_> {
                 && self.volume.node(View::Present, Some(name.parent)).await?.is_some()
                 && self.volume.lookup(name).await?.is_some()
             {
-                replaced.push(link);
+                replaced.push((name.clone(), link));
             }
         }
         Ok(replaced)

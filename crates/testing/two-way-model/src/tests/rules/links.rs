@@ -45,3 +45,16 @@ fn a_link_in_a_backup_does_not_hide_that_both_sites_have_saved_a_file() -> anyho
         outcome,
     )
 }
+
+#[test]
+fn a_write_is_kept_if_the_other_site_saves_the_file_and_keeps_a_backup() -> anyhow::Result<()> {
+    let cases = [
+        ("west put g 2; east ln g h; east put t 1; east mv t g", "g=1 h=2 [name east=2]"),
+        ("east mv g h; east put g 1; west put g 2", "g=1 h=2 [name east=2]"),
+        ("east mv g h; east put g 1; east ln g z; west put g 2", "g=1 h=2 z=1 [name east=2]"),
+        ("east mv g h; east put g 1; west touch g", "g=1 h=g"),
+    ];
+    check(NO_LINKS, &cases, outcome)?;
+    let begun_earlier = [("east mv g h; east mv t g; west put g 2", "g=1 h=2 [name east=2]")];
+    check("east rm d; east rm e; east put t 1", &begun_earlier, outcome)
+}
