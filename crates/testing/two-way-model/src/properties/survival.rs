@@ -100,7 +100,9 @@ fn check_old_content(sides: Sides<'_>, old: &Item, verdict: &mut Verdict) {
         return;
     };
     let is_rescued = sides.theirs.ancestors(theirs).next().is_some_and(|dir| sides.swapped().is_rescued(dir));
-    if !sides.ours.items().any(is_old) && has_all_names(sides, theirs) && !is_rescued {
+    // We may have moved it back into a directory that we have made again, which counts as the same one.
+    let is_back = sides.ours.get(&old.path).is_some_and(|ours| ours.content == old.content);
+    if !sides.ours.items().any(is_old) && !is_back && has_all_names(sides, theirs) && !is_rescued {
         let holds = !sides.merged.in_place().any(is_old);
         verdict.demand(Property::Content, holds, || format!("the old content of {} has returned", old.path));
     }
