@@ -60,3 +60,16 @@ fn each_property_fails_under_its_old_rule() -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn rare_stories_have_all_properties() -> anyhow::Result<()> {
+    let (_turn, start) = (with_bug(None), start()?);
+    for text in [
+        "| west mv p d/s/b; east mv p a; west chmod d 770; west mkdir d/s/b/a | | west keep 2 loser",
+        "| east mkdir a; east mv d/f a/a; east rm d; east mkdir d; east mv a/a d/f",
+    ] {
+        let violations = Story::from(text).run(&start, &mut Counts::new())?.violations;
+        assert!(violations.is_empty(), "`{text}`: {violations:?}");
+    }
+    Ok(())
+}

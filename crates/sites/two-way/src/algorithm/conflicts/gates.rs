@@ -49,6 +49,11 @@ impl Gate {
         self.uid == 0 && self.search_bits == 0
     }
 
+    /// Whether the user can always pass, as root or as its owner.
+    pub(crate) fn admits(&self, uid: u32) -> bool {
+        uid == 0 || uid == self.uid
+    }
+
     /// Whether it stops everyone whom `other` stops.
     pub(crate) fn covers(&self, other: &Gate) -> bool {
         (self.uid, self.gid, self.acl) == (other.uid, other.gid, other.acl)

@@ -181,12 +181,15 @@ impl Restore<'_> {
 
     /// Refuses a name that would let someone reach a file who is stopped by its old gates.
     async fn check_gates(&self, file: &Node, old: &[Gate], name: &Name) -> Result<()> {
-        let is_private = file.attributes.mode & 0o077 == 0;
-        if old.is_empty() || is_private || planted_bugs::is(Bug::ResolutionWidensAccess) {
+        let Attributes { mode, uid, .. } = file.attributes;
+        // The owner of a private directory would reach the files of others in it.
+        let is_harmless =
+            |gate: &Gate| mode & 0o077 == 0 && (file.kind != NewKind::Directory || gate.admits(uid));
+        if old.iter().all(is_harmless) || planted_bugs::is(Bug::ResolutionWidensAccess) {
             return Ok(());
         }
         let new = gates::from(self.volume, name.parent).await?;
-        match old.iter().all(|old| new.iter().any(|new| new.covers(old))) {
+        match old.iter().all(|old| is_harmless(old) || new.iter().any(|new| new.covers(old))) {
             true => Ok(()),
             false => Err(self.refusal("may be open to users who could not reach the loser")),
         }
