@@ -231,26 +231,28 @@ fn options_are_set_by_name_all_or_none_from_level_2_on() {
     assert!(types::VOLUME_OPTIONS.iter().all(|option| option.level <= FEATURE_LEVEL));
 }
 
-#[test]
-fn a_commit_to_a_removed_group_is_refused_unless_its_mount_has_acknowledged_it() {
+/// Whether a journaled commit to a removed group is accepted.
+fn accepts_late_commit(level: u32, expected: Expected) -> bool {
     let mut world = World::at_level_1();
+    assert_eq!(world.change(Change::RaiseLevel { level }), Reply::Done);
     let ino = world.file("f");
     let (extent, (grant, applied)) = (ExtentRow { group: PAIR, ..world.new_extent(100) }, world.grant(ino));
     let segments = vec![Segment { start: 0, len: 100, extent: extent.id, offset: 0 }];
     let content = Content::Segments { extents: vec![extent], segments };
-    let commit =
+    let command =
         Command::Commit(Commit { ino, grant, applied, content, size: 100, mtime: None, kill_priv: false });
     assert_eq!(world.change(Change::CloseGroup { group: PAIR, successor: None }), Reply::Done);
     assert_eq!(world.change(Change::RemoveGroup { group: PAIR, epoch: Epoch(2) }), Reply::Done);
-    let mut is_accepted = |level, expected| {
-        assert_eq!(world.change(Change::RaiseLevel { level }), Reply::Done);
-        let commands = vec![Journaled { time: Nanos(world.time.0 + 1), expected, command: commit.clone() }];
-        assert!(matches!(world.run(Command::Journal { commands }), Reply::Journaled { .. }));
-        world.live_extents() == [extent]
-    };
-    let level = Feature::LateCommits.level();
-    assert!(!is_accepted(level - 1, Expected::Success), "replicas of release 0.3 refuse it");
-    assert!(!is_accepted(level, Expected::Reply));
-    assert!(is_accepted(level, Expected::Success));
+    let commands = vec![Journaled { time: Nanos(world.time.0 + 1), expected, command }];
+    assert!(matches!(world.run(Command::Journal { commands }), Reply::Journaled { .. }));
     world.assert_sound();
+    world.live_extents() == [extent]
+}
+
+#[test]
+fn a_commit_to_a_removed_group_is_refused_unless_its_mount_has_acknowledged_it() {
+    let level = Feature::LateCommits.level();
+    assert!(accepts_late_commit(level, Expected::Success));
+    assert!(!accepts_late_commit(level, Expected::Reply));
+    assert!(!accepts_late_commit(level - 1, Expected::Success), "replicas of release 0.3 refuse it");
 }
