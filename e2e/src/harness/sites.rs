@@ -31,6 +31,8 @@ pub struct Options {
     pub west_clock: i64,
     /// The value of `HOLDFAST_TEST_TUNING`.
     pub tuning: &'static str,
+    /// The congestion control of TCP, instead of the host's.
+    pub congestion_control: Option<&'static str>,
 }
 
 /// A server of a site.
@@ -89,6 +91,11 @@ impl Sites {
     pub fn resume(dir: &Path, binary: &Path, options: Options) -> anyhow::Result<Sites> {
         let machines = Machines::start(dir, 2, binary)?;
         std::fs::write(machines.all[1].path(CLOCK), format!("{:+}s\n", options.west_clock))?;
+        if let Some(name) = options.congestion_control {
+            for machine in &machines.all {
+                machine.run(&format!("echo {name} > /proc/sys/net/ipv4/tcp_congestion_control"))?;
+            }
+        }
         Ok(Sites { machines, options, jobs: Default::default(), wan: Mutex::default() })
     }
 
@@ -282,7 +289,7 @@ impl<'a> Site<'a> {
     }
 
     fn serve(self, name: &str, words: &str) -> anyhow::Result<()> {
-        let Options { west_clock, tuning } = self.sites.options;
+        let Options { west_clock, tuning, .. } = self.sites.options;
         let mut launcher = Launcher::new("holdfast").tuned(tuning);
         if self.index == 1 && west_clock != 0 {
             launcher = launcher.with_clock(Path::new(CLOCK))?;

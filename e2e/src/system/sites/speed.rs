@@ -46,7 +46,9 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 }
 
 fn start(dir: &Path) -> anyhow::Result<Sites> {
-    let sites = Sites::start(dir, &tree::holdfast(), Options::default())?;
+    // The share of the link depends on the algorithm, and every kernel offers this one to a namespace.
+    let options = Options { congestion_control: Some("reno"), ..Options::default() };
+    let sites = Sites::start(dir, &tree::holdfast(), options)?;
     super::create_shop(&sites, "")?;
     sites.shape(MBIT_PER_SECOND, ROUND_TRIP)?;
     round(sites.east())?;
