@@ -71,8 +71,11 @@ impl Merge<'_> {
         for (name, _) in self.replaced_names(plan, base, &ours.names).await? {
             let ino = self.volume.lookup(&name).await?.map(|occupant| occupant.ino);
             let Some(occupant) = self.volume.node(View::Present, ino).await? else { continue };
-            if occupant.kind != NewKind::File || self.is_written(ours, base).await? {
+            if occupant.kind != NewKind::File {
                 continue;
+            }
+            if self.is_written(ours, base).await? {
+                return Ok(());
             }
             let theirs = plan.theirs()?;
             let their_time = written_at(theirs.mtime, plan.arrival.their_time, base.mtime);
