@@ -32,6 +32,9 @@ pub use task::Scrubbing;
 /// For this many seconds after an error, a disk is neither read nor asked whether it has the copies found on other disks.
 const AVOID_SECONDS: u64 = 300;
 
+/// At the end of a pass, when nothing else is left to read, it is tried again after this many seconds.
+const AVOID_AT_END_SECONDS: u64 = 10;
+
 /// A disk that takes longer than this for one step is deferred.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -66,7 +69,8 @@ pub enum Scrubbed {
 /// [`Sweep`](crate::Sweep), because their extent may be about to commit.
 ///
 /// Each disk has its own reader, cursor and rate, so a slow one delays no other. An unreadable disk is deferred until it works
-/// again. When only deferred disks are left, each gets a last attempt, and the pass skips those that fail it.
+/// again. When only deferred disks are left, they are retried for as long as the scrub is patient. Then each gets a last
+/// attempt, and the pass skips those that fail it.
 pub struct Scrub {
     context: Arc<Context>,
     state: ScrubState,
@@ -74,8 +78,10 @@ pub struct Scrub {
     disks: BTreeMap<DiskId, (Cursor, Phase)>,
     /// One step for each disk that is being read.
     running: FuturesUnordered<BoxFuture<'static, Step>>,
-    /// Whether the deferred disks are having their last attempt.
+    /// Whether all disks but the deferred ones are done.
     is_ending: bool,
+    /// Whether the end of the pass still waits for those.
+    is_patient: bool,
     /// When the disks were last looked at, in seconds since 1970.
     planned: u64,
     /// Without it, steps have neither pauses nor a timeout.
@@ -110,6 +116,7 @@ impl Scrub {
             disks: BTreeMap::new(),
             running: FuturesUnordered::new(),
             is_ending: false,
+            is_patient: false,
             planned: 0,
             pace: None,
         }
@@ -126,15 +133,26 @@ impl Scrub {
         !groups.is_empty() && slots(&groups).all(|slot| readable(slot).is_none())
     }
 
-    /// A disk that the next step would skip, because it is still unavailable when all others are done.
-    fn awaited(&self) -> Option<DiskId> {
-        if !self.is_ending || !self.running.is_empty() {
+    /// A disk that the end of the pass waits for, if there is nothing to read now.
+    fn awaited(&self, now: u64) -> Option<DiskId> {
+        if !self.is_ending || !self.is_patient || !self.running.is_empty() {
             return None;
         }
         let groups = self.context.placement.groups();
         let mut deferred = self.disks.iter().filter(|(_, (_, phase))| phase.is_deferred());
-        let has_work = deferred.clone().any(|(disk, (cursor, _))| is_available(&groups, *disk, *cursor));
+        let has_work = deferred.clone().any(|(disk, (cursor, phase))| {
+            phase.is_due(now, self.avoid_seconds()) && is_available(&groups, *disk, *cursor)
+        });
         deferred.next().map(|(disk, _)| *disk).filter(|_| !has_work)
+    }
+
+    /// How long a disk is left alone after it has failed a call.
+    fn avoid_seconds(&self) -> u64 {
+        match (self.is_ending, self.is_patient) {
+            (false, _) => AVOID_SECONDS,
+            (true, true) => AVOID_AT_END_SECONDS,
+            (true, false) => 0,
+        }
     }
 
     /// Waits until one disk has read about a MiB; `now` is in seconds since 1970. The steps of the other disks continue with the
@@ -154,7 +172,7 @@ impl Scrub {
         let phase = match outcome {
             Ok(Outcome::More) | Err(_) => Phase::Reading,
             Ok(Outcome::Done) => Phase::Done,
-            Ok(Outcome::Unavailable | Outcome::Failed) if self.is_ending => Phase::Skipped,
+            Ok(Outcome::Unavailable | Outcome::Failed) if self.is_ending && !self.is_patient => Phase::Skipped,
             Ok(Outcome::Unavailable) => Phase::Waiting,
             Ok(Outcome::Failed) => Phase::Failed(now),
         };
@@ -187,14 +205,11 @@ impl Scrub {
                 None => (Cursor { group: 0, after: None }, Phase::Done),
             });
         }
-        let mut readers = Vec::new();
+        let (mut readers, avoid_seconds) = (Vec::new(), self.avoid_seconds());
         for (disk, (cursor, phase)) in &mut self.disks {
-            let is_due = match *phase {
-                Phase::Failed(at) => self.is_ending || now.abs_diff(at) >= AVOID_SECONDS,
-                phase => phase == Phase::Waiting,
-            };
-            if is_due && is_available(&groups, *disk, *cursor) {
+            if phase.is_due(now, avoid_seconds) && is_available(&groups, *disk, *cursor) {
                 *phase = Phase::Reading;
+                self.context.errors.lock().remove(disk);
                 readers.push(DiskScrub::new(Arc::clone(&self.context), *disk, self.state.passes, *cursor));
             }
         }
@@ -220,9 +235,10 @@ impl Scrub {
         }));
     }
 
-    /// No disk is being read. Gives the deferred ones their last attempt, or else ends the pass.
+    /// No disk is being read. Gives the deferred ones another attempt, or else ends the pass.
     fn end_round(&mut self, now: u64) -> Scrubbed {
-        if !self.is_ending && self.disks.values().any(|(_, phase)| phase.is_deferred()) {
+        let may_retry = !self.is_ending || self.is_patient;
+        if may_retry && self.disks.values().any(|(_, phase)| phase.is_deferred()) {
             self.is_ending = true;
             return Scrubbed::Bytes(0);
         }
@@ -241,6 +257,14 @@ impl Scrub {
 impl Phase {
     fn is_deferred(self) -> bool {
         matches!(self, Phase::Waiting | Phase::Failed(_))
+    }
+
+    /// Whether the disk should get a reader.
+    fn is_due(self, now: u64, avoid_seconds: u64) -> bool {
+        match self {
+            Phase::Failed(at) => now.abs_diff(at) >= avoid_seconds,
+            phase => phase == Phase::Waiting,
+        }
     }
 }
 

@@ -128,6 +128,13 @@ impl AgentLink {
         self.open.lock().as_ref().is_some_and(Open::is_silent)
     }
 
+    /// Replaces a silent link, because the agent is known to be back. Calls would otherwise fail until the link's backoff ends.
+    pub(crate) fn forget_silence(&self) {
+        if let Some(open) = self.open.lock().as_mut().filter(|open| open.is_silent()) {
+            *open = self.new_link();
+        }
+    }
+
     /// Whether it is open and has reached the agent, so that its pings show since when the agent has been silent.
     pub(crate) fn was_heard(&self) -> bool {
         self.open.lock().as_ref().is_some_and(|open| open.link.heard().is_some())
@@ -206,16 +213,19 @@ impl AgentLink {
     fn connect(&self) -> Option<Open> {
         let mut open = self.open.lock();
         let open = open.get_or_insert_with(|| {
-            let _entered = self.runtime.enter();
-            tokio::spawn(close_when_idle(Weak::clone(&self.me), self.idle));
-            let link =
-                Link::new(self.to.subscribe(), Role::Agent, Arc::clone(&self.who), self.limits.clone());
-            let mut open = Open { link, storage: None, since: Instant::now(), is_used: true };
-            self.update_storage_link(&mut open);
-            open
+            self.spawn(close_when_idle(Weak::clone(&self.me), self.idle));
+            self.new_link()
         });
         open.is_used = true;
         (!open.is_silent()).then(|| open.clone())
+    }
+
+    fn new_link(&self) -> Open {
+        let _entered = self.runtime.enter();
+        let link = Link::new(self.to.subscribe(), Role::Agent, Arc::clone(&self.who), self.limits.clone());
+        let mut open = Open { link, storage: None, since: Instant::now(), is_used: true };
+        self.update_storage_link(&mut open);
+        open
     }
 
     /// Ends a period, and returns whether that has closed the link.

@@ -321,6 +321,7 @@ impl Nodes {
         let before = std::mem::replace(&mut agent.process, process);
         if !is_new && process.may_have_replaced(&before, !was_here) {
             tracing::info!(node, "the agent of a storage node has restarted");
+            agent.link.forget_silence();
             restarted.extend(said.iter().map(|(disk, _)| *disk));
         }
         // A restarted agent counts from 0.

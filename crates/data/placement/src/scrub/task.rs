@@ -194,9 +194,9 @@ impl Task {
             return (RETRY, Some("waiting for disks: none can be reached".to_string()));
         }
         let (began, now) = (self.shared.clock.elapsed(), self.shared.now());
-        if let Some(disk) = self.scrub.awaited()
-            && began.saturating_sub(*self.waiting_since.get_or_insert(began)) < DISK_PATIENCE
-        {
+        self.scrub.is_patient = !self.scrub.is_ending
+            || began.saturating_sub(*self.waiting_since.get_or_insert(began)) < DISK_PATIENCE;
+        if let Some(disk) = self.scrub.awaited(now) {
             return (RETRY, Some(format!("waiting for disk {disk}, which is unavailable")));
         }
         // Dropping the wait loses no step. The settings and the deferred disks need a look even while all readers hang.

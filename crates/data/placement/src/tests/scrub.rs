@@ -279,6 +279,27 @@ async fn a_new_leader_finishes_no_pass_before_it_has_heard_of_the_disks() {
     running.stop().await;
 }
 
+#[tokio::test]
+async fn the_end_of_a_pass_waits_ten_minutes_for_a_disk_that_fails_its_calls() {
+    for (back_after_minutes, skipped) in [(5, 0), (15, 1)] {
+        let cluster = Cluster::new().await;
+        let mount = cluster.mount().await;
+        let extent = mount.seal().await;
+        mount.file("file", &extent).await;
+        let at = cluster.groups.iter().position(|group| group.id == extent.group).expect("its group");
+        cluster.stores[at].fail_reads(Some(IoError::Gone));
+        let (folder, clock) = (tempfile::tempdir().expect("a folder"), SimClock::new(Nanos(0)));
+        let (running, _) = start(&cluster, Arc::new(clock.clone()), &folder.path().join("scrub.json")).await;
+        while clock.elapsed() < Duration::from_secs(back_after_minutes * 60) {
+            tokio::task::yield_now().await;
+        }
+        cluster.stores[at].fail_reads(None);
+        passes(&running, 1).await;
+        assert_eq!(running.state().skipped_disks, skipped, "back after {back_after_minutes} minutes");
+        running.stop().await;
+    }
+}
+
 /// The last pass ended in the future, so how long ago that was is unknown.
 #[tokio::test]
 async fn a_clock_that_was_wrong_keeps_no_pass_away() {

@@ -78,6 +78,19 @@ async fn a_link_is_open_only_while_it_is_used_or_its_agent_is_silent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_first_call_after_an_agent_s_return_is_answered() {
+    let (cluster, (listener, at)) = (Cluster::new(), listener().await);
+    let server = Arc::new(Gated { connections: AtomicUsize::new(0), permits: Arc::new(Semaphore::new(1)) });
+    let link = AgentLink::new(at, cluster.credentials(Role::Client, "c"), Limits::default());
+    assert_eq!(link.call(Message::default(), false).await.err(), Some(CallError::TimedOut));
+    until("silent", || link.is_silent()).await;
+    link.forget_silence();
+    let answer = link.call(Message::default(), false);
+    tokio::spawn(rpc::serve(listener, cluster.credentials(Role::Agent, "a"), Limits::default(), server));
+    answer.await.expect("an answer");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_client_connects_only_to_the_agents_that_it_uses_and_old_clients_get_whole_maps() {
     let cluster = Cluster::new();
     let (_nodes, at) = metadata(&cluster).await;
