@@ -172,7 +172,9 @@ impl Scrub {
         let phase = match outcome {
             Ok(Outcome::More) | Err(_) => Phase::Reading,
             Ok(Outcome::Done) => Phase::Done,
-            Ok(Outcome::Unavailable | Outcome::Failed) if self.is_ending && !self.is_patient => Phase::Skipped,
+            Ok(Outcome::Unavailable | Outcome::Failed) if self.is_ending && !self.is_patient => {
+                Phase::Skipped
+            }
             Ok(Outcome::Unavailable) => Phase::Waiting,
             Ok(Outcome::Failed) => Phase::Failed(now),
         };

@@ -196,12 +196,15 @@ impl<'a> Merge<'a> {
         if pass == Pass::LinkNewFiles {
             return self.link_new_files(page).await;
         }
-        let mut merges = Vec::new();
+        let mut checks = Vec::new();
         for (id, arrival) in page {
-            if pass != Pass::PlaceFiles || !self.may_be_displaced(&arrival).await? {
-                merges.push(self.merge_one(pass, id));
-            }
+            checks.push(async move {
+                let is_deferred = pass == Pass::PlaceFiles && self.may_be_displaced(&arrival).await?;
+                Result::Ok((!is_deferred).then_some(id))
+            });
         }
+        let ids: Vec<Option<Id>> = stream::iter(checks).buffered(CONCURRENCY).try_collect().await?;
+        let merges: Vec<_> = ids.into_iter().flatten().map(|id| self.merge_one(pass, id)).collect();
         stream::iter(merges)
             .buffer_unordered(if pass.is_sequential() { 1 } else { CONCURRENCY })
             .try_collect()

@@ -19,6 +19,12 @@ use crate::algorithm::report::{Change, Fingerprint, Rule, conflicts_name};
 /// Followed by a number, the name of a file that has made way for another and waits for its own move.
 const PARKED_PREFIX: &str = ".holdfast-moving-";
 
+/// A file that this site has written, as it was in the base and when the merge began.
+pub(super) struct Written {
+    pub base: Node,
+    pub ours: Node,
+}
+
 impl Merge<'_> {
     pub(super) async fn collide(
         &self,
@@ -44,8 +50,12 @@ impl Merge<'_> {
                     plan.steps.extend([ARRIVALS.put(id, &forgotten), INODES.delete(id)]);
                     return self.adopt(plan, &occupant, true).await;
                 }
-                let Some(time) = self.unseen_write(&arrival, &occupant).await? else {
-                    self.keep_displaced_here(plan, &arrival, &occupant, &name).await?;
+                let is_deleted = arrival.theirs.is_none() && arrival.remove.len() >= occupant.names.len();
+                let written = if is_deleted { None } else { self.written_here(occupant.ino).await? };
+                let Some(time) = written.as_ref().and_then(|write| unseen_write(&arrival, write)) else {
+                    if let Some(written) = written {
+                        self.keep_displaced_here(plan, &arrival, written, &name).await?;
+                    }
                     plan.steps.extend(self.make_way(Plan::new(id, arrival), &occupant, &name).await?);
                     return self.put(plan, ours, name).await;
                 };
@@ -81,19 +91,8 @@ impl Merge<'_> {
         self.put(plan, ours, name).await
     }
 
-    /// When this site wrote a file of which the peer has removed only some links. If it gave one to another file, both saved that name.
-    async fn unseen_write(&self, unlinked: &Arrival, file: &Node) -> Result<Option<Nanos>> {
-        let is_deleted = unlinked.theirs.is_none() && unlinked.remove.len() >= file.names.len();
-        if !unlinked.add.is_empty() || is_deleted {
-            return Ok(None);
-        }
-        let Some((base, ours)) = self.written_here(file.ino).await? else { return Ok(None) };
-        let is_moved = unlinked.theirs.as_ref().is_some_and(|theirs| theirs.links.len() >= base.names.len());
-        Ok((!is_moved).then(|| written_at(ours.mtime, ours.ctime, base.mtime)))
-    }
-
-    /// A file in the base and when the merge began, if this site wrote it in between.
-    pub(super) async fn written_here(&self, ino: Ino) -> Result<Option<(Node, Node)>> {
+    /// Whether this site wrote a file between the base and the beginning of the merge.
+    pub(super) async fn written_here(&self, ino: Ino) -> Result<Option<Written>> {
         let (Some(base), Some(ours)) = (
             self.volume.node(View::Base, Some(ino)).await?,
             self.volume.node(View::Received, Some(ino)).await?,
@@ -107,7 +106,7 @@ impl Merge<'_> {
                 .content
                 .are_equal(&Version::of(View::Base, &base), &Version::of(View::Received, &ours))
                 .await?;
-        Ok(is_written.then_some((base, ours)))
+        Ok(is_written.then_some(Written { base, ours }))
     }
 
     /// The time with which a new file competes for a name. It was written after the last change of the directory that both sites know.
@@ -230,4 +229,11 @@ impl Merge<'_> {
         let parent = self.volume.node(View::Present, occupant.names.first().map(|name| name.parent)).await?;
         Ok(parent.is_some_and(|parent| are_of_one_team(&occupant.attributes, &theirs, &parent.attributes)))
     }
+}
+
+/// When this site wrote a file of which the peer has removed only some links. If it gave one to another file, both saved that name.
+fn unseen_write(unlinked: &Arrival, Written { base, ours }: &Written) -> Option<Nanos> {
+    let is_moved = !unlinked.add.is_empty()
+        || unlinked.theirs.as_ref().is_some_and(|theirs| theirs.links.len() >= base.names.len());
+    (!is_moved).then(|| written_at(ours.mtime, ours.ctime, base.mtime))
 }

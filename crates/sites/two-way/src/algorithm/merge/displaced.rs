@@ -7,6 +7,7 @@ use namespace::NewKind;
 use namespace::two_way::{Attributes, Name, Node, Step};
 use types::Nanos;
 
+use super::collide::Written;
 use super::compare::written_at;
 use super::keep::Conflict;
 use super::{Merge, Plan};
@@ -35,19 +36,18 @@ impl Merge<'_> {
         }
     }
 
-    /// Keeps this site's write to `occupant`, which the peer has moved to make way for the arriving file.
+    /// Keeps this site's write to a file that the peer has moved to make way for the arriving file.
     pub(super) async fn keep_displaced_here(
         &self,
         plan: &mut Plan,
         moved: &Arrival,
-        occupant: &Node,
+        Written { base, ours }: Written,
         name: &Name,
     ) -> Result<()> {
         let theirs = plan.theirs()?;
         if theirs.kind != NewKind::File || moved.theirs.is_none() {
             return Ok(());
         }
-        let Some((base, ours)) = self.written_here(occupant.ino).await? else { return Ok(()) };
         // A write at both sites is a conflict already. A copy of a damaged file could be restored over the good one.
         if self.is_written_there(moved, &base).await? || skipped::is_damaged(self.volume, ours.ino).await? {
             return Ok(());
