@@ -204,7 +204,7 @@ impl Run {
     }
 
     /// Closes a file for all but its owner. That is meant for every version that has competed for its name, unless that
-    /// may still get another name, which nobody has closed.
+    /// may still get another name, which nobody has closed, or a resolution may move the file away from the name.
     fn close(&mut self, lines: &[String], sides: [Sides<'_>; 2]) -> anyhow::Result<()> {
         for line in lines {
             let (site, conflict, _) = self.parse(line)?;
@@ -215,7 +215,10 @@ impl Run {
             let mode = item.attr.mode & 0o700;
             self.world.state().call(site, &format!("chmod {} {mode:o}", item.path));
             self.grants.revoke(item);
-            for sides in sides.into_iter().filter(|_| !item.is_directory()) {
+            let may_move = self.conflicts.iter().any(|other| {
+                other.report.rule == Rule::Rename && other.report.winner.path == path.as_bytes()
+            });
+            for sides in sides.into_iter().filter(|_| !item.is_directory() && !may_move) {
                 let rivals = sides.ours.names_of(item).flat_map(|name| sides.rivals(name));
                 rivals
                     .filter(|rival| !rival.is_directory() && !sides.competes_elsewhere(rival, item))

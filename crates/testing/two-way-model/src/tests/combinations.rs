@@ -108,6 +108,14 @@ fn closing_one_name_does_not_close_a_loser_under_its_other_name() -> anyhow::Res
 }
 
 #[test]
+fn a_loser_keeps_its_mode_at_a_name_that_the_closed_winner_has_left() -> anyhow::Result<()> {
+    check_all(&[
+        &["| west write d/s/f~ 0 8; west mv d/s/f~ d/s/f; west swap d/s d/f; east mv d/f d/s/f"],
+        &["| east close 0 | east keep 0 loser; east keep 1 loser"],
+    ])
+}
+
+#[test]
 fn a_moved_directory_that_survives_its_removal_is_not_joined_with_a_new_one() -> anyhow::Result<()> {
     check_all(&[&["| west mkdir b; west write b/f 0 8; east give d/f 1; west rm d; east mv d b"]])
 }
