@@ -78,10 +78,10 @@ fn while_stopped(lab: &mut Lab) -> anyhow::Result<()> {
         let is_whole = data(lab, "slots_absent")? == 0 && data(lab, "slots_filling")? == 0;
         Ok(data(lab, "filled_bytes")?.as_u64() > Some(before) && is_whole)
     })?;
-    ensure!(
-        data(lab, "at_risk")? == true && data(lab, "unread_partitions")? == serde_json::json!([STOPPED]),
-        "the volumes of the stopped partition are called safe"
-    );
+    until(DEADLINE, "an unread partition", || {
+        Ok(data(lab, "unread_partitions")? == serde_json::json!([STOPPED]))
+    })?;
+    ensure!(data(lab, "at_risk")? == true, "the volumes of the stopped partition are called safe");
     println!("nodes: {} bytes were rebuilt while a partition was stopped", data(lab, "filled_bytes")?);
 
     let mut doctor = Command::new(tree::holdfast());
