@@ -189,6 +189,8 @@ fn full_partition(lab: &mut Lab) -> anyhow::Result<()> {
     until(GOES_ON_WITHIN, "a serving partition", || {
         Ok(leader_status(lab)["metadata"]["partitions"]["partitions"][1]["state"] == "serving")
     })?;
+    // Some may have become free only during the restart.
+    REPLICAS.iter().try_for_each(|name| fill_further(lab, name))?;
     ensure!(fs::metadata(mount.join("kept"))?.len() == 8192, "the file has another size");
     let refused = lab.ask_leader(&["volume", "delete", "unused", "--yes"]).err().context("there was room")?;
     ensure!(format!("{refused:#}").contains("free up"), "{refused:#}");
