@@ -200,12 +200,17 @@ impl<'a> Site<'a> {
         self.machine.kill(self.take(process.name())?)
     }
 
+    /// Stops a server cleanly.
+    pub fn stop(self, process: Process) -> anyhow::Result<()> {
+        self.machine.stop(self.take(process.name())?)
+    }
+
     /// Installs another binary, restarts the servers with it one at a time, and lets it take over the mounts.
     pub fn upgrade(self, binary: &Path) -> anyhow::Result<()> {
         self.machine
             .run(&format!("mount -n --bind '{}' /run/bin/holdfast", binary.canonicalize()?.display()))?;
         for process in [Process::Metadata, Process::Agent, Process::Replicator] {
-            self.machine.stop(self.take(process.name())?)?;
+            self.stop(process)?;
             self.start(process)?;
         }
         let mounts: Vec<String> =

@@ -49,7 +49,8 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 }
 
 fn on_disk(site: Site<'_>, old: &str, new: &str) -> anyhow::Result<()> {
-    site.kill(Process::Agent)?;
+    // After a kill, recovery would take a damaged fragment of the last 10 ms for a torn write, and drop it.
+    site.stop(Process::Agent)?;
     site.machine.run(&format!("replace {old} {new}"))?;
     site.start(Process::Agent)
 }
