@@ -192,6 +192,11 @@ fn grants(dir: &Path, partitions: u8) -> anyhow::Result<()> {
     // A session that has never had a grant would get a grace period, in which its node may write.
     grant(&site, None, &read)?;
     grant(&site, Some("enforce"), &none)?;
+    if partitions > 1 {
+        // Another partition gets the grants with its next briefing. A new leader waits for that.
+        restart_metadata(&mut site)?;
+        site.until("volume list", "served again", |_| true)?;
+    }
     site.refuses(NODE, &up("data", flags), "may not open volume")?;
     grant(&site, Some("enforce"), &read)?;
     let _job = mount(&site, "data", flags)?;
