@@ -1,5 +1,6 @@
 //! The procedures of the manual, in a cluster with several partitions.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
@@ -10,12 +11,24 @@ use super::{
     partitions, settle, target, until, volume, write_set,
 };
 
+/// The IDs of a server's replicas, once the partitions have settled.
+fn replicas_of(lab: &Lab, name: &str) -> anyhow::Result<BTreeSet<String>> {
+    let (address, all) = (lab.address(name)?.to_string(), settle(lab)?);
+    let replicas = all.iter().filter_map(|partition| partition["replicas"].as_array()).flatten();
+    let ids: BTreeSet<String> =
+        replicas.filter(|one| one["address"] == address).map(|one| one["id"].to_string()).collect();
+    ensure!(!ids.is_empty(), "{name} has no replicas");
+    Ok(ids)
+}
+
 pub(super) fn replace(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     let (new, old) = (target(REPLICAS[0])?, target(REPLICAS[1])?);
+    let wiped = replicas_of(lab, REPLICAS[0])?;
     lab.stop(&new)?;
     lab.wipe(&new)?;
     lab.resume(&new)?;
-    settle(lab)?;
+    // For a moment, the other partitions still take the wiped replicas for working.
+    until(REPLACED_WITHIN, "new replicas", || Ok(replicas_of(lab, REPLICAS[0])?.is_disjoint(&wiped)))?;
     // No partition has a majority without the new replica.
     lab.stop(&old)?;
     (0..COUNT).try_for_each(|partition| write_set(&lab.mount(client(partition)), "replaced"))?;
