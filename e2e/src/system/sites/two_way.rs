@@ -54,6 +54,10 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     tally.prerequisite("sites", "the manual sets up two-way replication and resolves a conflict", || {
         follow_manual(&sites)
     });
+    // It measures how the disks fill, so it must not follow a test whose deleted files are still being freed.
+    tally.test("sites", "arrivals follow path policies, copies stay shared, and verify agrees", || {
+        policies::arrivals(&sites)
+    });
     tally.test(
         "sites",
         "three turns after a partition, the trees are equal and every conflict is reported",
@@ -66,9 +70,6 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         || resolutions(&sites),
     );
     tally.test("sites", "only changed bytes cross the link, and none come back", || traffic(&sites));
-    tally.test("sites", "arrivals follow path policies, copies stay shared, and verify agrees", || {
-        policies::arrivals(&sites)
-    });
     tally.test("sites", "the sites converge while both write and their servers are killed", || kills(&sites));
     tally.test("sites", "a resync finds equal files, and a deletion leaves ordinary volumes", || {
         ending(&sites)

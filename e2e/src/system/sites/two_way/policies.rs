@@ -31,7 +31,10 @@ pub(super) fn arrivals(sites: &Sites) -> anyhow::Result<()> {
          dd if=<(yes) of=logs/new/log bs=1M count=40 iflag=fullblock",
     )?;
     converge(sites)?;
-    let grown = poll("counted", || Ok(stored(west)?.checked_sub(before).filter(|grown| *grown >= 4 * MIB)))?;
+    let grown = poll("counted", || Ok(stored(west)?.checked_sub(before).filter(|grown| *grown >= 4 * MIB)))
+        .with_context(|| {
+        format!("west had {before} bytes before, and now has {:?}", stored(west).ok())
+    })?;
     ensure!(grown < 8 * MIB, "west has stored {grown} bytes");
     for site in [east, west] {
         shell(site, &format!("echo unsent > {}", site.name))?;
