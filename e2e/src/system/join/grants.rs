@@ -74,6 +74,12 @@ fn restart_metadata(site: &mut Site) -> anyhow::Result<()> {
     site.start(1, "metadata", "")
 }
 
+/// Restarts the metadata server, and waits until it serves every partition.
+fn change_leader(site: &mut Site) -> anyhow::Result<()> {
+    restart_metadata(site)?;
+    site.until("volume list", "served again", |_| true).map(drop)
+}
+
 fn limited_token(dir: &Path) -> anyhow::Result<()> {
     const REFUSED: &str = "does not allow volume";
     let mut site = start(dir)?;
@@ -175,8 +181,7 @@ fn grants(dir: &Path, partitions: u8) -> anyhow::Result<()> {
     site.token("--role client")?;
 
     // A cluster that has volumes before it gets grants is one that was upgraded.
-    restart_metadata(&mut site)?;
-    site.until("volume list", "served again", |_| true)?;
+    change_leader(&mut site)?;
     grant(&site, None, &none)?;
     let job = mount(&site, "data", &format!("{JOIN} {flags}"))?;
     reported(&site, "data", "use")?;
@@ -194,8 +199,7 @@ fn grants(dir: &Path, partitions: u8) -> anyhow::Result<()> {
     grant(&site, Some("enforce"), &none)?;
     if partitions > 1 {
         // Another partition gets the grants with its next briefing. A new leader waits for that.
-        restart_metadata(&mut site)?;
-        site.until("volume list", "served again", |_| true)?;
+        change_leader(&mut site)?;
     }
     site.refuses(NODE, &up("data", flags), "may not open volume")?;
     grant(&site, Some("enforce"), &read)?;

@@ -1,9 +1,9 @@
 //! The procedures of the manual, in a cluster with several partitions.
 
-use std::collections::BTreeSet;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
+use serde_json::Value;
 use tooling::{shell, tree};
 
 use super::{
@@ -11,24 +11,26 @@ use super::{
     partitions, settle, target, until, volume, write_set,
 };
 
-/// The IDs of a server's replicas, once the partitions have settled.
-fn replicas_of(lab: &Lab, name: &str) -> anyhow::Result<BTreeSet<String>> {
-    let (address, all) = (lab.address(name)?.to_string(), settle(lab)?);
+/// The IDs of the replicas at an address, if each partition has exactly one there.
+fn replicas_at(address: &str, all: &[Value]) -> Option<Vec<Value>> {
     let replicas = all.iter().filter_map(|partition| partition["replicas"].as_array()).flatten();
-    let ids: BTreeSet<String> =
-        replicas.filter(|one| one["address"] == address).map(|one| one["id"].to_string()).collect();
-    ensure!(!ids.is_empty(), "{name} has no replicas");
-    Ok(ids)
+    let ids = Vec::from_iter(replicas.filter(|one| one["address"] == address).map(|one| one["id"].clone()));
+    (ids.len() == usize::from(COUNT)).then_some(ids)
 }
 
 pub(super) fn replace(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     let (new, old) = (target(REPLICAS[0])?, target(REPLICAS[1])?);
-    let wiped = replicas_of(lab, REPLICAS[0])?;
+    let address = lab.address(REPLICAS[0])?.to_string();
+    let wiped = replicas_at(&address, &settle(lab)?).context("a partition has no replica to wipe")?;
     lab.stop(&new)?;
     lab.wipe(&new)?;
     lab.resume(&new)?;
     // For a moment, the other partitions still take the wiped replicas for working.
-    until(REPLACED_WITHIN, "new replicas", || Ok(replicas_of(lab, REPLICAS[0])?.is_disjoint(&wiped)))?;
+    until(REPLACED_WITHIN, "new replicas", || {
+        let now = replicas_at(&address, &partitions(lab).unwrap_or_default());
+        Ok(now.is_some_and(|now| now.iter().all(|id| !wiped.contains(id))))
+    })?;
+    settle(lab)?;
     // No partition has a majority without the new replica.
     lab.stop(&old)?;
     (0..COUNT).try_for_each(|partition| write_set(&lab.mount(client(partition)), "replaced"))?;
