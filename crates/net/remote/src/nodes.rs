@@ -481,8 +481,8 @@ impl Nodes {
     }
 
     #[cfg(test)]
-    pub(crate) fn has_link_to(&self, node: &str) -> bool {
-        self.agents.lock()[node].link.is_open()
+    pub(crate) fn link_to(&self, node: &str) -> Arc<AgentLink> {
+        Arc::clone(&self.agents.lock()[node].link)
     }
 
     /// What each process reports about itself.

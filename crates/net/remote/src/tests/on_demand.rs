@@ -8,9 +8,9 @@ use extents::{Extents, Group, Placement};
 use identity::{Name, Role};
 use namespace::SlotState;
 use prost::Message as _;
-use rpc::{BoxFuture, CallError, Limits, Message, Refused, RetryPolicy, Serve};
+use rpc::{BoxFuture, CallError, Limits, Link, Message, Refused, RetryPolicy, Serve};
 use store::DiskId;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use types::{SessionId, VolumeId};
 
@@ -20,7 +20,7 @@ use crate::map::known::{Applied, Known};
 use crate::map_delta::{MapVersion, NodeDisks};
 use crate::map_log::MapLog;
 use crate::messages::{DiskHead, GroupHead, MapCall, MapDone, SlotHead, decode};
-use crate::{Map, kind};
+use crate::{AgentServer, Map, announce, kind};
 
 const IDLE: Duration = Duration::from_millis(20);
 
@@ -81,12 +81,25 @@ async fn a_link_is_open_only_while_it_is_used_or_its_agent_is_silent() {
 async fn the_first_call_after_an_agent_s_return_is_answered() {
     let (cluster, (listener, at)) = (Cluster::new(), listener().await);
     let server = Arc::new(Gated { connections: AtomicUsize::new(0), permits: Arc::new(Semaphore::new(1)) });
-    let link = AgentLink::new(at, cluster.credentials(Role::Client, "c"), Limits::default());
+    let ((nodes, leader), who) = (metadata(&cluster).await, cluster.credentials(Role::Agent, "a"));
+    let start_heartbeats = || {
+        let stores = AgentServer::new(Vec::new(), Arc::clone(&who), Limits::default(), |_| ());
+        let (_, leader) = watch::channel(Some(leader));
+        let link = Link::new(leader, Role::Metadata, Arc::clone(&who), Limits::default());
+        tokio::spawn(announce(link, at, stores, Vec::new()))
+    };
+    let first = start_heartbeats();
+    until("joined", || !nodes.agents().is_empty()).await;
+    first.abort();
+    let link = nodes.link_to("a");
     assert_eq!(link.call(Message::default(), false).await.err(), Some(CallError::TimedOut));
     until("silent", || link.is_silent()).await;
-    link.forget_silence();
+
+    // Nothing accepts connections yet, so only the new heartbeats can end the silence.
+    start_heartbeats();
+    until("known to be back", || !link.is_silent()).await;
     let answer = link.call(Message::default(), false);
-    tokio::spawn(rpc::serve(listener, cluster.credentials(Role::Agent, "a"), Limits::default(), server));
+    tokio::spawn(rpc::serve(listener, who, Limits::default(), server));
     answer.await.expect("an answer");
 }
 
@@ -130,7 +143,7 @@ async fn a_reported_disk_without_heartbeats_is_given_up_without_a_probe() {
     nodes.lost(vec![DiskId([b'b'; 16])]).await;
     let states: Vec<_> = nodes.driver().for_writers()[0].slots.iter().map(|slot| slot.state).collect();
     assert!(states.contains(&SlotState::Absent), "{states:?}");
-    assert!(!nodes.has_link_to("b"));
+    assert!(!nodes.link_to("b").is_open());
 }
 
 #[tokio::test]
