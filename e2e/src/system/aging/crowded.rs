@@ -1,5 +1,7 @@
 //! A database with a daily snapshot that never rests, on disks that are 60 % full of live data.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Context, ensure};
 use tooling::tree;
 
@@ -7,6 +9,10 @@ use super::workload::Workload;
 use super::world::{Case, THREE_COPIES, WRITER, World};
 use super::{MIB, STAGE};
 use crate::system::{Run, Tally};
+
+/// The shortest time between two backups. The space that a released backup frees takes up to four seconds to raise the limit on
+/// holds. With shorter days, repacking would always work with the limit of an earlier day.
+const BACKUP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs each test on a cluster of its own.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
@@ -22,13 +28,9 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     }
     for (number, (title, workload, has_backups)) in tests.into_iter().enumerate() {
         tally.test(STAGE, title, || {
-            // The limit on holds follows the free space within three seconds. On the smallest disks, a day takes only one.
-            let (capacity, days) = match has_backups {
-                true => (640 * MIB, run.size(20, 20, 120)),
-                false => (256 * MIB, run.size(20, 60, 365)),
-            };
+            let days = if has_backups { run.size(20, 20, 120) } else { run.size(20, 60, 365) };
             let mut world =
-                World::start(run.scratch(&format!("crowded-{number}"))?, &tree::holdfast(), capacity)?;
+                World::start(run.scratch(&format!("crowded-{number}"))?, &tree::holdfast(), 256 * MIB)?;
             // The snapshot adds up to a tenth.
             let bytes = world.disk_space()?.1 / 3 * 60 / 110 / MIB * MIB;
             world.fill(
@@ -45,8 +47,10 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 fn play(world: &mut World, days: u32, has_backups: bool) -> anyhow::Result<()> {
     let mut fullest = 0;
     while world.day < days {
+        let began = Instant::now();
         world.play_day().with_context(|| space_report(world).unwrap_or_default())?;
         if has_backups {
+            std::thread::sleep(BACKUP_INTERVAL.saturating_sub(began.elapsed()));
             world.back_up_metadata()?;
         }
         let (used, all) = world.disk_space()?;
