@@ -1,4 +1,4 @@
-//! A database with a daily snapshot that never rests, on disks that are 60 % full of live data.
+//! A database with a daily snapshot, on disks that are 60 % full of live data. It never rests, except before a metadata backup.
 
 use std::time::{Duration, Instant};
 
