@@ -8,9 +8,9 @@ use extents::{Extents, Group, Placement};
 use identity::{Name, Role};
 use namespace::SlotState;
 use prost::Message as _;
-use rpc::{BoxFuture, CallError, Limits, Link, Message, Refused, RetryPolicy, Serve};
+use rpc::{BoxFuture, CallError, Limits, Message, Refused, RetryPolicy, Serve};
 use store::DiskId;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use types::{SessionId, VolumeId};
 
@@ -81,17 +81,15 @@ async fn a_link_is_open_only_while_it_is_used_or_its_agent_is_silent() {
 async fn the_first_call_after_an_agent_s_return_is_answered() {
     let (cluster, (listener, at)) = (Cluster::new(), listener().await);
     let server = Arc::new(Gated { connections: AtomicUsize::new(0), permits: Arc::new(Semaphore::new(1)) });
-    let ((nodes, leader), who) = (metadata(&cluster).await, cluster.credentials(Role::Agent, "a"));
+    let ((nodes, leader), who) = (metadata(&cluster).await, cluster.credentials(Role::Agent, "other"));
     let start_heartbeats = || {
         let stores = AgentServer::new(Vec::new(), Arc::clone(&who), Limits::default(), |_| ());
-        let (_, leader) = watch::channel(Some(leader));
-        let link = Link::new(leader, Role::Metadata, Arc::clone(&who), Limits::default());
-        tokio::spawn(announce(link, at, stores, Vec::new()))
+        tokio::spawn(announce(cluster.link(leader, Role::Metadata, Role::Agent), at, stores, Vec::new()))
     };
     let first = start_heartbeats();
     until("joined", || !nodes.agents().is_empty()).await;
     first.abort();
-    let link = nodes.link_to("a");
+    let link = nodes.link_to("other");
     assert_eq!(link.call(Message::default(), false).await.err(), Some(CallError::TimedOut));
     until("silent", || link.is_silent()).await;
 
