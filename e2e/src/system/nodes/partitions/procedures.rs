@@ -13,8 +13,12 @@ use super::{
 
 /// The IDs of the replicas at an address, if each partition has exactly one there.
 fn replicas_at(address: &str, all: &[Value]) -> Option<Vec<Value>> {
-    let replicas = all.iter().filter_map(|partition| partition["replicas"].as_array()).flatten();
-    let ids = Vec::from_iter(replicas.filter(|one| one["address"] == address).map(|one| one["id"].clone()));
+    let only_replica = |partition: &Value| {
+        let mut there = partition["replicas"].as_array()?.iter().filter(|one| one["address"] == address);
+        let first = there.next()?;
+        there.next().is_none().then(|| first["id"].clone())
+    };
+    let ids = Vec::from_iter(all.iter().filter_map(only_replica));
     (ids.len() == usize::from(COUNT)).then_some(ids)
 }
 
