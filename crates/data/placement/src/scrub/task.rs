@@ -25,6 +25,9 @@ const PROGRESS: &str = "scrub/progress";
 /// The interval at which the progress is saved: as much is read again after a crash.
 const SAVE_EVERY: Duration = Duration::from_secs(60);
 
+/// The same while the count of bad copies has changed.
+const SAVE_FINDINGS_EVERY: Duration = Duration::from_secs(1);
+
 /// How long a save may take. A deposed leader cannot save, and must not be kept from stopping.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -162,8 +165,11 @@ impl Task {
                 shown_at = shared.clock.elapsed();
                 shared.shown.send_replace((self.scrub.state().clone(), waiting));
             }
+            // A bad copy is repaired at once, so a new leader that reads it again would not count it.
+            let has_findings = self.scrub.state().bad_in_pass != self.saved.bad_in_pass;
+            let interval = if has_findings { SAVE_FINDINGS_EVERY } else { SAVE_EVERY };
             if self.scrub.state().passes > passes
-                || shared.clock.elapsed().saturating_sub(saved_at) >= SAVE_EVERY
+                || shared.clock.elapsed().saturating_sub(saved_at) >= interval
             {
                 saved_at = shared.clock.elapsed();
                 self.save().await;

@@ -300,6 +300,34 @@ async fn the_end_of_a_pass_waits_ten_minutes_for_a_disk_that_fails_its_calls() {
     }
 }
 
+#[tokio::test]
+async fn a_bad_copy_is_saved_long_before_the_rest_of_the_progress() {
+    let cluster = Cluster::new().await;
+    let mount = cluster.mount().await;
+    for n in 0..2 {
+        // With the other disk broken, the extent goes onto this one.
+        cluster.stores[1 - n].set_broken(true);
+        let extent = mount.seal().await;
+        cluster.stores[1 - n].set_broken(false);
+        mount.file(&format!("f{n}"), &extent).await;
+        cluster.stores[n].rot(fragment(extent.group, &extent), 5000);
+    }
+    // This keeps the pass from ending, which would save it too.
+    cluster.stores[1].fail_reads(Some(IoError::Gone));
+    let (folder, clock) = (tempfile::tempdir().expect("a folder"), SimClock::new(Nanos(0)));
+    let path = folder.path().join("scrub.json");
+    let (running, _) = start(&cluster, Arc::new(clock.clone()), &path).await;
+    while running.state().bad_in_pass == 0 {
+        tokio::task::yield_now().await;
+    }
+    let found_at = clock.elapsed();
+    while ScrubState::load(&path).bad_in_pass == 0 {
+        assert!(clock.elapsed() < found_at + Duration::from_secs(10), "a crash would forget it");
+        tokio::task::yield_now().await;
+    }
+    running.stop().await;
+}
+
 /// The last pass ended in the future, so how long ago that was is unknown.
 #[tokio::test]
 async fn a_clock_that_was_wrong_keeps_no_pass_away() {
