@@ -92,13 +92,11 @@ impl Repair {
         match written.await {
             _ if is_expected => return Ok(Repaired::Absent),
             Ok(false) if is_absent => {
-                self.driver.hints().lacks_fragments.insert(row.id.volume);
+                self.driver.hints().note_unrepaired(&row);
                 return Ok(Repaired::Absent);
             }
             Ok(false) if is_corrupt => {
-                let (now, mut hints) = (self.driver.elapsed(), self.driver.hints());
-                hints.corrupt.note(disk, id, now);
-                hints.lacks_fragments.insert(row.id.volume);
+                self.driver.note_corrupt(disk, id, &row);
                 return Ok(Repaired::NoSource);
             }
             Ok(false) => return Ok(Repaired::NoSource),

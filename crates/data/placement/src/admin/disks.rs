@@ -52,13 +52,29 @@ impl Driver {
                 other.id
             ));
         }
-        self.is_data_sought().then(|| {
-            format!(
+        if self.is_data_sought() {
+            return Some(format!(
                 "disk {id} may hold the only copy of some files, because the job `restore` has not finished ({}); \
                  let that job end, bring the disk back if it is unavailable, or use `--accept-data-loss`",
                 self.search_advice()
+            ));
+        }
+        self.may_hold_missing_data(&view, id).then(|| {
+            format!(
+                "disk {id} may hold the only good copy of some files, because their other copies are corrupt or absent; \
+                 bring the disk back, or use `--accept-data-loss`"
             )
         })
+    }
+
+    /// Whether an unavailable disk may have extents that the complete slots of their groups were found not to serve.
+    pub(crate) fn may_hold_missing_data(&self, view: &View, id: DiskId) -> bool {
+        let Some(at) = view.find_disk(id).filter(|at| !view.disks[*at].works) else { return false };
+        // Nothing says which groups it had before other disks took its slots over.
+        let is_unknown = view.disks[at].slots == 0 && view.disks[at].usage.is_none();
+        let hints = self.hints();
+        let mut groups = hints.missing_in.values().flatten().filter_map(|group| view.find_group(*group));
+        groups.any(|group| is_unknown || may_hold(view, at, group))
     }
 
     fn job_of(&self, disk: DiskId) -> Option<Job> {
@@ -140,9 +156,14 @@ impl Driver {
             view.find_disk(id).is_some_and(|disk| group.complete_besides(disk) < group.needed.into())
         };
         let has_data = view.groups.iter().filter(is_last).any(|group| group.bytes > 0);
-        // A working disk should be drained instead, and the only disk has no other to take over its data.
-        let is_alone = !view.disks.iter().any(|disk| disk.id != id && disk.works);
-        if is_alone || (find(&view, id)?.works && has_data && !accept_data_loss) {
+        if !view.disks.iter().any(|disk| disk.id != id && disk.works) {
+            return Err(refused(format!(
+                "disk {id} holds the only complete copy of some files, and no other disk works; bring the unavailable disks \
+                 back or add a disk, and try again"
+            )));
+        }
+        // A working disk should be drained instead.
+        if find(&view, id)?.works && has_data && !accept_data_loss {
             return Err(DriverError::LastCopy(id).into());
         }
         self.require(Feature::Jobs)

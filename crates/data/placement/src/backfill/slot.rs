@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use device::IoError;
-use extents::{Group, Slot};
+use extents::{BadCopy, Group, Placement, Slot};
 use futures_util::future::join_all;
 use meta_client::MetaService;
 use namespace::{ExtentRow, SlotState};
@@ -28,6 +28,7 @@ use types::{Epoch, ExtentId, FragmentId};
 
 use super::BackfillError;
 use super::flow::{Flow, Length};
+use crate::check::corrupt;
 use crate::cleanup::{self, SweepError};
 use crate::comparison::{Comparison, Member};
 use crate::copies;
@@ -215,6 +216,9 @@ impl SlotFill {
         }
         add(&self.stats.unfillable, 1);
         tracing::error!(%extent, "cannot re-replicate the extent: no copy is readable");
+        if let Some(row) = self.row_at(fragment.id).await? {
+            self.report_corrupt(&row).await;
+        }
         Ok(())
     }
 
@@ -259,18 +263,36 @@ impl SlotFill {
             (None, FetchError::Read(ReadError::Io(error @ IoError::Gone))) => return Err(error.into()),
             (None, _) => {}
         }
-        // What follows only reports, which must not make the rebuild wait for a partition without a leader.
-        if !self.service.is_reachable(id.extent.volume) {
-            return Ok(());
-        }
         // Otherwise its write was never acknowledged, or it was reclaimed or relocated since it was listed.
-        let now =
-            copies::live_rows(&*self.service, [id.extent].into_iter()).await.map_err(SweepError::from)?;
-        if now.values().any(|row| copies::is_at(id, row)) {
+        if let Some(row) = self.row_at(id).await? {
             add(&self.stats.unfillable, 1);
             tracing::error!(extent = %id.extent, "cannot rebuild a shard of the extent: too few others are readable");
+            self.report_corrupt(&row).await;
         }
         Ok(())
+    }
+
+    /// The row that names a fragment's location. It serves only reports, so it does not wait for a partition without a leader.
+    async fn row_at(&self, id: FragmentId) -> Result<Option<ExtentRow>, SweepError> {
+        if !self.service.is_reachable(id.extent.volume) {
+            return Ok(None);
+        }
+        let rows = copies::live_rows(&*self.service, [id.extent].into_iter()).await?;
+        Ok(rows.into_values().find(|row| copies::is_at(id, row)))
+    }
+
+    /// Reports the corrupt fragments of an extent that could not be copied. The indexes of the disks still list them, so the check
+    /// would take the extent for readable.
+    async fn report_corrupt(&self, row: &ExtentRow) {
+        for (index, slot) in self.sources() {
+            let Some(store) = &slot.store else { continue };
+            let id = self.group.fragment(row.id, row.layout, index);
+            if corrupt::is_proven(&store.check(id).await, &self.group, row) {
+                // The repair would note it only after the slot counts as complete, and the old disk as replaced.
+                self.driver.note_corrupt(slot.disk, id, row);
+                self.driver.bad_copy(BadCopy { row: *row, index, disk: slot.disk });
+            }
+        }
     }
 
     /// Copies a fragment from another store. The inner error means that the source could not supply it.

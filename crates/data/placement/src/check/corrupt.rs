@@ -26,7 +26,7 @@ pub(crate) struct Corrupt(BTreeMap<(DiskId, FragmentId), Duration>);
 impl Corrupt {
     /// Records a corrupt fragment. At the limit, the oldest record is dropped; the check refreshes the records of live
     /// extents.
-    pub(crate) fn note(&mut self, disk: DiskId, id: FragmentId, now: Duration) {
+    fn note(&mut self, disk: DiskId, id: FragmentId, now: Duration) {
         self.0.insert((disk, id), now);
         if self.0.len() > KNOWN_MAX
             && let Some((&oldest, _)) = self.0.iter().min_by_key(|(_, at)| **at)
@@ -37,6 +37,15 @@ impl Corrupt {
 
     pub(crate) fn forget(&mut self, disk: DiskId, id: FragmentId) {
         self.0.remove(&(disk, id));
+    }
+}
+
+impl Driver {
+    /// Notes a corrupt fragment of an extent for which no good source was found.
+    pub(crate) fn note_corrupt(&self, disk: DiskId, id: FragmentId, row: &ExtentRow) {
+        let (now, mut hints) = (self.elapsed(), self.hints());
+        hints.corrupt.note(disk, id, now);
+        hints.note_unrepaired(row);
     }
 }
 

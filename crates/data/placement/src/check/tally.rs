@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use namespace::{MapPosition, PlacementAnswer, VolumeInfo};
+use namespace::{ExtentRow, MapPosition, PlacementAnswer, VolumeInfo};
 use status::admin::{FaultyFile, FileFault};
 use status::damage::{DamagedBackup, StoredData, VolumeDamage};
 use types::{GroupId, Redundancy, VolumeId};
@@ -111,11 +111,13 @@ pub(super) async fn check(
     let converts = |goal: Goal| goal.volume().is_some_and(is_related);
     let is_converting = driver.records().active_jobs().any(|job| converts(job.goal));
     let (mut own, mut rows, mut after, mut backups) = (Tally::default(), 0, None, Vec::new());
-    let mut usage = Usage::default();
+    let (mut usage, mut missing_in) = (Usage::default(), BTreeSet::new());
     loop {
         let (extents, next) = next_extents(driver, volume.id, after).await?;
         usage.add(driver, &extents);
-        let health = probe.health(extents).await?;
+        let health = probe.health(extents.clone()).await?;
+        let is_missing = |row: &&ExtentRow| health.get(&row.id) == Some(&Health::Faulty(FileFault::Missing));
+        missing_in.extend(extents.iter().filter(is_missing).map(|row| row.group));
         rows += health.len();
         backups.extend(damaged_backups(driver, volume.id, &health).await?);
         backups = DamagedBackup::merged(backups);
@@ -128,6 +130,7 @@ pub(super) async fn check(
 
     own.labeled_bytes = usage.labeled_bytes;
     driver.hints().footprints.insert(volume.id, std::mem::take(&mut usage.footprint));
+    driver.hints().set_missing_in(volume.id, missing_in);
 
     let (class, slower) = (slowest_class(&volume.options), driver.schemes().slower_sources_of(volume.id));
     let asks_for_faster = is_faster(class, None) && !slower.is_empty();

@@ -66,8 +66,9 @@ impl Driver {
             || (disk.is_draining && is_outside && disk.absent_for >= OUTSIDE_FORGOTTEN_AFTER)
             || view.node_state(disk) == NodeState::Removed
             || (!disk.is_draining && disk.successors != Successors::None);
-        // The search after a restore waits only for disks that are known.
-        if is_unused && is_gone && (disk.is_retired || !self.is_data_sought()) {
+        // The search after a restore waits only for disks that are known, and the check expects data to return only from those.
+        let is_needed = || self.is_data_sought() || self.may_hold_missing_data(view, disk.id);
+        if is_unused && is_gone && (disk.is_retired || !is_needed()) {
             if known.is_some() {
                 self.write_record(&disk_key(disk.id), None).await?;
             }

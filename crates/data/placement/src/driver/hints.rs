@@ -37,6 +37,8 @@ pub(crate) struct Hints {
     pub(crate) is_searching_disk: bool,
     /// Volumes with an absent or corrupt fragment that could not be replaced.
     pub(crate) lacks_fragments: BTreeSet<VolumeId>,
+    /// The groups in which each volume has extents that the available disks cannot serve, and an absent one may have.
+    pub(crate) missing_in: BTreeMap<VolumeId, BTreeSet<GroupId>>,
     pub(crate) corrupt: crate::check::corrupt::Corrupt,
     /// Slots that were lost by changes that are not published yet.
     pub(super) lost_slots: Vec<(DiskId, GroupId)>,
@@ -106,6 +108,21 @@ impl Hints {
     pub(crate) fn request_audit(&mut self, group: GroupId) {
         self.audit_requests += 1;
         self.unaudited.insert(group, self.audit_requests);
+    }
+
+    /// Notes an extent with a fragment that could not be replaced, and has its volume checked.
+    pub(crate) fn note_unrepaired(&mut self, row: &ExtentRow) {
+        self.lacks_fragments.insert(row.id.volume);
+        self.missing_in.entry(row.id.volume).or_default().insert(row.group);
+    }
+
+    /// Records the result of a volume's check. While a further check is due, this one may have missed what was noted meanwhile.
+    pub(crate) fn set_missing_in(&mut self, volume: VolumeId, groups: BTreeSet<GroupId>) {
+        let known = self.missing_in.entry(volume).or_default();
+        if !self.lacks_fragments.contains(&volume) {
+            known.clear();
+        }
+        known.extend(groups);
     }
 
     /// How long after the start all live clients count as heard.
@@ -266,13 +283,25 @@ impl Driver {
 
 #[cfg(test)]
 mod tests {
-    use super::{Duration, Hints};
+    use super::{BTreeSet, Duration, GroupId, Hints, VolumeId};
 
     /// When all clients count as heard, if they first call at these seconds.
     fn known_after(calls: impl IntoIterator<Item = u64>) -> u64 {
         let mut hints = Hints::default();
         calls.into_iter().for_each(|at| hints.note_new_client(Duration::from_secs(at)));
         hints.clients_known_after().as_secs()
+    }
+
+    #[test]
+    fn a_check_clears_only_the_findings_from_before_it_began() {
+        let (mut hints, volume) = (Hints::default(), VolumeId(1));
+        hints.missing_in.insert(volume, BTreeSet::from([GroupId(7)]));
+        hints.lacks_fragments.insert(volume);
+        hints.set_missing_in(volume, BTreeSet::from([GroupId(8)]));
+        assert_eq!(hints.missing_in[&volume], BTreeSet::from([GroupId(7), GroupId(8)]));
+        hints.lacks_fragments.clear();
+        hints.set_missing_in(volume, BTreeSet::new());
+        assert!(hints.missing_in[&volume].is_empty());
     }
 
     #[test]

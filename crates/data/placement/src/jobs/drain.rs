@@ -101,6 +101,13 @@ impl Jobs {
                     "the disk is unavailable, and the job `restore` may need its data; {advice}"
                 )));
             }
+            if self.driver.may_hold_missing_data(view, disk.id) {
+                return Ok(Some(format!(
+                    "the disk is unavailable, and may hold the only good copy of some files; bring it back, or see \
+                     `holdfast disk fail {}`",
+                    disk.id
+                )));
+            }
             let mut shared = view.groups.iter().filter(|group| !group.place.is_pinned);
             let is_rebuilding =
                 shared.any(|group| group.receivers().next().is_some() && !view.is_whole(group));

@@ -196,7 +196,9 @@ impl Monitor {
                 backlog.volumes.remove(&id);
                 backlog.changed.remove(&id);
                 self.state.lock().forget(id);
-                self.driver.hints().footprints.remove(&id);
+                let mut hints = self.driver.hints();
+                hints.footprints.remove(&id);
+                hints.missing_in.remove(&id);
             }
         }
         let disks = self.learn_disks();

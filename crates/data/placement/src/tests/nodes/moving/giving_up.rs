@@ -1,10 +1,15 @@
 //! Disks that are given up while they may have the only copy of some data.
 
+use std::sync::Arc;
+
 use namespace::{Command, Expected, ExtentRow, FEATURE_LEVEL, Journaled, Reply};
 use status::admin::{AdminAnswer, AdminRequest, FileFault, JobState};
-use types::Nanos;
+use store::FragmentStore;
+use types::{FragmentId, Nanos};
 
 use super::{MINUTE, Nodes, SECOND, id};
+use crate::check::Monitor;
+use crate::check::monitor::Backlog;
 use crate::records::uuid;
 
 fn fail(disk: u8) -> AdminRequest {
@@ -12,9 +17,24 @@ fn fail(disk: u8) -> AdminRequest {
 }
 
 impl Nodes {
+    async fn assert_refused(&self, disk: u8, reason: &str) {
+        let answer = self.ask(fail(disk)).await;
+        assert!(matches!(&answer, AdminAnswer::Refused { why, .. } if why.contains(reason)), "{answer:?}");
+    }
+
     async fn assert_needed(&self, disk: u8, partner: u8) {
-        let (answer, partner) = (self.ask(fail(disk)).await, id(partner).to_string());
-        assert!(matches!(&answer, AdminAnswer::Refused { why, .. } if why.contains(&partner)), "{answer:?}");
+        self.assert_refused(disk, &id(partner).to_string()).await;
+    }
+
+    /// The name of an extent's copy on a disk.
+    fn copy_on(&self, disk: u8, row: &ExtentRow) -> FragmentId {
+        let group = self.driver.group(row.group).expect("its group");
+        let index = group.slots.iter().position(|slot| slot.disk == id(disk)).expect("a slot");
+        group.fragment(row.id, row.layout, index)
+    }
+
+    async fn check_in_background(&self) {
+        Monitor::new(Arc::clone(&self.driver)).pass(&mut Backlog::default()).await.expect("checked");
     }
 }
 
@@ -75,6 +95,70 @@ async fn a_disk_whose_slot_was_taken_over_is_not_given_up_while_the_rebuild_has_
     nodes.add(40, 64 << 20).await;
     assert_eq!(nodes.job(fail(20), 10 * SECOND).await.state, JobState::Done);
     nodes.assert_intact(&mount, &rows, 2).await;
+}
+
+#[tokio::test]
+async fn a_rebuild_reports_a_corrupt_source_and_the_disk_with_the_good_copy_is_not_given_up() {
+    let (mut nodes, mount, rows) = Nodes::with_files(2, &[10, 20], 5).await;
+    nodes.add(30, 64 << 20).await;
+    nodes.disks[&20].rot(nodes.copy_on(20, &rows[2]), 100);
+    nodes.driver.left(id(10));
+    let removal = nodes.job(AdminRequest::RemoveDisk { disk: uuid(id(10)) }, SECOND).await.id;
+    nodes.pass(10 * MINUTE + SECOND).await;
+    nodes.run(3 * SECOND).await;
+    assert_eq!((nodes.state(10), nodes.disks[&30].fragments()), (vec![], 4));
+    assert_eq!(nodes.bad.try_recv().expect("reported").disk, id(20));
+    let removal = nodes.driver.records().jobs[&removal].report.clone();
+    let says_why = removal.message.as_ref().is_some_and(|why| why.contains("only good copy"));
+    assert!(removal.state.is_active() && says_why, "{removal:?}");
+    let files = nodes.check(None).await.files.into_iter().map(|file| (file.path, file.fault));
+    assert_eq!(Vec::from_iter(files), [(Some("/f2".into()), FileFault::Missing)]);
+    nodes.assert_refused(10, "only good copy").await;
+    nodes.check_in_background().await;
+    nodes.assert_refused(10, "only good copy").await;
+
+    nodes.arrive(10).await;
+    nodes.run(3 * SECOND).await;
+    mount.extents.read(&rows[2], 0..4096).await.expect("the disk has brought it back");
+    nodes.check_in_background().await;
+    nodes.destroy(10);
+    assert_eq!(nodes.ask(fail(10)).await, AdminAnswer::Done);
+}
+
+#[tokio::test]
+async fn a_copy_that_a_complete_slot_lacks_protects_only_the_disks_of_its_group() {
+    let (nodes, _mount, rows) = Nodes::with_files(2, &[10, 20, 30, 40], 1).await;
+    let slots = nodes.driver.group(rows[0].group).expect("its group").slots.clone();
+    let [away, lacking] = [0, 1].map(|index| slots[index].disk.0[0]);
+    let other = [10, 20, 30, 40].into_iter().find(|disk| ![away, lacking].contains(disk)).expect("a third");
+    nodes.disks[&lacking].delete(vec![nodes.copy_on(lacking, &rows[0])]).await.expect("deleted");
+    for disk in [away, other] {
+        nodes.driver.left(id(disk));
+        nodes.pass(5 * SECOND).await;
+    }
+    nodes.check_in_background().await;
+    let objection = |disk| nodes.driver.fail_objection(id(disk), &Default::default()).unwrap_or_default();
+    assert!(!objection(other).contains("only good copy"), "{}", objection(other));
+
+    nodes.arrive(other).await;
+    nodes.fill().await;
+    nodes.assert_refused(away, "only good copy").await;
+    nodes.pass(10 * MINUTE + SECOND).await;
+    nodes.run(3 * SECOND).await;
+    assert_eq!(nodes.state(away), []);
+    nodes.assert_refused(away, "only good copy").await;
+    let accept = AdminRequest::FailDisk { disk: uuid(id(away)), accept_data_loss: true };
+    assert_eq!(nodes.ask(accept).await, AdminAnswer::Done);
+}
+
+#[tokio::test]
+async fn the_last_copy_is_given_up_once_another_disk_works() {
+    let (mut nodes, _mount, _) = Nodes::with_files(1, &[10], 1).await;
+    nodes.destroy(10);
+    nodes.assert_refused(10, "add a disk").await;
+    nodes.add(20, 64 << 20).await;
+    let accept = AdminRequest::FailDisk { disk: uuid(id(10)), accept_data_loss: true };
+    assert_eq!(nodes.job(accept, 3 * SECOND).await.state, JobState::Done);
 }
 
 #[tokio::test]
