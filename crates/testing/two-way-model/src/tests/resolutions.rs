@@ -319,3 +319,17 @@ fn pairing_does_not_open_a_private_root_that_has_files() -> anyhow::Result<()> {
     assert!(refusal.to_string().contains("at neither site"), "{refusal}");
     Ok(())
 }
+
+#[test]
+fn a_loser_returns_at_each_of_its_hard_links() -> anyhow::Result<()> {
+    let _turn = with_bug(None);
+    for merger in 0..2 {
+        let world = after("east touch g", "east put m 1; east ln m n; west put m 2; west ln m n", merger)?;
+        assert_eq!(world.conflicts(0)?.len(), 2);
+        for _ in 0..2 {
+            resolve(&world, 0, Keep::Loser)?;
+        }
+        assert_eq!(["m", "n"].map(|path| read(&world, path)), [Some("1".into()), Some("1".into())]);
+    }
+    Ok(())
+}

@@ -135,6 +135,10 @@ impl Merge<'_> {
         let ours = self.volume.node(View::Present, ino).await?;
         let origin = match (conflict.peer_wins, ours, &plan.arrival.theirs) {
             (true, Some(ours), _) => self.origin_here(&ours).await,
+            // Its only names here are from this merge, perhaps that of the loser of another of its hard links.
+            (false, Some(ours), Some(theirs)) if !self.had_name(&ours).await? => {
+                self.origin_there(theirs).await
+            }
             // The loser is this site's inode under the peer's name, so it may have this site's content.
             (false, Some(ours), Some(theirs))
                 if !matches!(conflict.rule, Rule::Content | Rule::Attributes) =>
@@ -153,6 +157,15 @@ impl Merge<'_> {
             Rule::Attributes => origin.map(|origin| Origin { gates: origin.gates, ..Origin::default() }),
             _ => origin,
         })
+    }
+
+    /// Whether a file had a name at this site before the merge began.
+    async fn had_name(&self, file: &Node) -> Result<bool> {
+        Ok(self
+            .volume
+            .node(View::Received, Some(file.ino))
+            .await?
+            .is_some_and(|before| !before.names.is_empty()))
     }
 
     /// The gates before the merge began and those of now both count: the merge may have opened one, and an application closed one.
