@@ -1,5 +1,6 @@
 //! The writer and reader of one session's extents.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -150,6 +151,8 @@ pub struct Extents {
     last: Mutex<LastSpace>,
     /// Extents whose fragments the placement driver is to delete once they are settled.
     discarded: Mutex<Vec<Discarded>>,
+    /// The unreadable extents whose corrupt copies were reported.
+    reported: Mutex<BTreeSet<ExtentId>>,
     /// Whether large extents are encoded and checksummed on a thread pool.
     has_threads: bool,
     cache: Option<ReadCache>,
@@ -172,7 +175,7 @@ impl Extents {
     ) -> Extents {
         let counters = Mutex::new(Counters::from(first_counter));
         let followed = watch::Sender::new(Followed::new(volume, VolumeOptions::with_copies(copies), 0, None));
-        let (targets, last, discarded, home_missed) = Default::default();
+        let (targets, last, discarded, reported, home_missed) = Default::default();
         Extents {
             volume,
             session,
@@ -185,6 +188,7 @@ impl Extents {
             targets,
             last,
             discarded,
+            reported,
             has_threads: false,
             cache: None,
         }

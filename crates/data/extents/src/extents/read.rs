@@ -17,7 +17,8 @@
 //! A repacked extent is read from its carrier, which is the only extent that the disks, the bucket and the cache know. A page that
 //! repacking has dropped counts as freed.
 //!
-//! A bad copy that another copy makes up for is reported to the placement driver, which repairs it.
+//! A bad copy that another copy makes up for is reported to the placement driver, which repairs it. So is a corrupt last
+//! copy, whose files the check then names.
 
 pub(super) mod cached;
 pub(super) mod call;
@@ -57,6 +58,9 @@ struct ReadFailure {
     /// rebuilt.
     passes: bool,
 }
+
+/// The most unreadable extents that are remembered as reported.
+const REPORTED_MAX: usize = 1_024;
 
 impl Extents {
     /// Reads `range` of an extent's plaintext from the location in `row`. Mounts use
@@ -186,8 +190,7 @@ impl Extents {
         self.finish(row, &frames, range, wanted, delivery)
     }
 
-    /// Finishes a read from disks. On success it decodes the data and reports bad copies; otherwise it
-    /// classifies the failure.
+    /// Finishes a read from disks. It reports bad copies, and decodes the data or classifies the failure.
     fn finish(
         &self,
         row: &ExtentRow,
@@ -203,6 +206,7 @@ impl Extents {
             }
             return self.deliver(row, frames, range, bytes, delivery);
         }
+        self.report_unreadable(holder, &failed);
         let extent = row.id;
         // An unreachable disk may return with a good copy, so that failure is transient. Unreadable blocks
         // are permanent.
@@ -291,6 +295,24 @@ impl Extents {
         Ok(bytes)
     }
 
+    /// Reports the corrupt copies of an extent that could not be read. It does so only once, because applications retry,
+    /// and each report makes the leader search all disks.
+    fn report_unreadable(&self, row: &ExtentRow, failed: &[(usize, &Slot, ReadExtentError)]) {
+        let is_new = || {
+            let mut reported = self.reported.lock();
+            if reported.len() >= REPORTED_MAX {
+                reported.clear();
+            }
+            reported.insert(row.id)
+        };
+        let corrupt = || failed.iter().filter(|(_, _, error)| is_corrupt(error));
+        if corrupt().next().is_some() && is_new() {
+            for (index, slot, _) in corrupt() {
+                self.placement.bad_copy(BadCopy { row: *row, index: *index, disk: slot.disk });
+            }
+        }
+    }
+
     /// Reports a bad copy for repair after another copy served the read. Copies on a failed disk are not
     /// reported individually.
     fn passed_over(&self, row: &ExtentRow, index: usize, slot: &Slot, error: &ReadExtentError) {
@@ -344,6 +366,10 @@ fn decode_error(row: &ExtentRow, at: u32, error: DecodeError) -> ReadExtentError
 /// The disks and states of the slots of an extent's group; `None` if the group is unknown.
 fn slots_of(groups: &[Group], row: &ExtentRow) -> Option<Vec<(DiskId, SlotState)>> {
     Some(find_group(groups, row.group)?.slots.iter().map(|slot| (slot.disk, slot.state)).collect())
+}
+
+fn is_corrupt(error: &ReadExtentError) -> bool {
+    matches!(error, ReadExtentError::Damaged { .. }) && !is_missing(error)
 }
 
 fn is_missing(error: &ReadExtentError) -> bool {

@@ -358,6 +358,20 @@ async fn what_cannot_be_checked_is_said_and_the_rest_is_checked() {
 }
 
 #[tokio::test]
+async fn a_read_reports_a_corrupt_only_copy_once() {
+    let (mut nodes, mount, rows) = with_snapshots().await;
+    let group = nodes.driver.group(rows[2].group).expect("its group");
+    nodes.disks[&10].rot(group.fragment(rows[2].id, rows[2].layout, 0), 100);
+    for _ in 0..3 {
+        mount.extents.read(&rows[2], 0..4096).await.expect_err("it is corrupt");
+    }
+    let repair = Repair::new(Arc::clone(&nodes.driver), nodes.cluster.service(), Arc::default());
+    assert_eq!(repair.mend(nodes.bad.try_recv().expect("reported")).await, Ok(Repaired::NoSource));
+    assert!(nodes.bad.try_recv().is_err());
+    assert_eq!(named(&nodes.check(None).await), ["v /f2", "v@a-d /f2"]);
+}
+
+#[tokio::test]
 async fn the_files_of_a_corrupt_only_copy_are_named_until_it_is_good_again() {
     let (mut nodes, _mount, rows) = with_snapshots().await;
     let (monitor, mut backlog) = (Monitor::new(Arc::clone(&nodes.driver)), Backlog::default());
