@@ -1,6 +1,6 @@
 //! The writer and reader of one session's extents.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -151,8 +151,8 @@ pub struct Extents {
     last: Mutex<LastSpace>,
     /// Extents whose fragments the placement driver is to delete once they are settled.
     discarded: Mutex<Vec<Discarded>>,
-    /// The unreadable extents whose corrupt copies were reported.
-    reported: Mutex<BTreeSet<ExtentId>>,
+    /// When the corrupt copies of each unreadable extent were last reported, by [`Placement::now`].
+    reported: Mutex<BTreeMap<ExtentId, Duration>>,
     /// Whether large extents are encoded and checksummed on a thread pool.
     has_threads: bool,
     cache: Option<ReadCache>,

@@ -294,6 +294,12 @@ impl View {
         self.sources(group).count() == group.slots.len()
     }
 
+    /// Whether a disk is receiving copies that a group lacks. Pinned groups do not count, because they wait for their node.
+    pub(crate) fn is_rebuilding(&self) -> bool {
+        let mut shared = self.groups.iter().filter(|group| !group.place.is_pinned);
+        shared.any(|group| group.receivers().next().is_some() && !self.is_whole(group))
+    }
+
     /// A group's effective number of copies: one more than the further disk losses it survives, or 0 if it is
     /// unreadable.
     pub(crate) fn copies_held(&self, group: &GroupView) -> usize {

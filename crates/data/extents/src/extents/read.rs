@@ -27,6 +27,7 @@ mod current;
 mod ranges;
 
 use std::ops::Range;
+use std::time::Duration;
 
 use codec::{DecodeError, Frames};
 use device::{Bytes, IoBuf, IoError};
@@ -61,6 +62,9 @@ struct ReadFailure {
 
 /// The most unreadable extents that are remembered as reported.
 const REPORTED_MAX: usize = 1_024;
+
+/// After this time such an extent is reported again, because the report may have been dropped, or the leader replaced.
+const REPORT_AGAIN: Duration = Duration::from_secs(300);
 
 impl Extents {
     /// Reads `range` of an extent's plaintext from the location in `row`. Mounts use
@@ -295,18 +299,22 @@ impl Extents {
         Ok(bytes)
     }
 
-    /// Reports the corrupt copies of an extent that could not be read. It does so only once, because applications retry,
+    /// Reports the corrupt copies of an extent that could not be read. It does so rarely, because applications retry,
     /// and each report makes the leader search all disks.
     fn report_unreadable(&self, row: &ExtentRow, failed: &[(usize, &Slot, ReadExtentError)]) {
-        let is_new = || {
-            let mut reported = self.reported.lock();
+        let is_due = || {
+            let (now, mut reported) = (self.placement.now().unwrap_or_default(), self.reported.lock());
+            if reported.get(&row.id).is_some_and(|at| now < *at + REPORT_AGAIN) {
+                return false;
+            }
             if reported.len() >= REPORTED_MAX {
                 reported.clear();
             }
-            reported.insert(row.id)
+            reported.insert(row.id, now);
+            true
         };
         let corrupt = || failed.iter().filter(|(_, _, error)| is_corrupt(error));
-        if corrupt().next().is_some() && is_new() {
+        if corrupt().next().is_some() && is_due() {
             for (index, slot, _) in corrupt() {
                 self.placement.bad_copy(BadCopy { row: *row, index: *index, disk: slot.disk });
             }

@@ -67,7 +67,9 @@ impl Driver {
             || view.node_state(disk) == NodeState::Removed
             || (!disk.is_draining && disk.successors != Successors::None);
         // The search after a restore waits only for disks that are known, and the check expects data to return only from those.
-        let is_needed = || self.is_data_sought() || self.may_hold_missing_data(view, disk.id);
+        // A rebuild may yet find its source corrupt.
+        let is_needed =
+            || view.is_rebuilding() || self.is_data_sought() || self.may_hold_missing_data(view, disk.id);
         if is_unused && is_gone && (disk.is_retired || !is_needed()) {
             if known.is_some() {
                 self.write_record(&disk_key(disk.id), None).await?;

@@ -118,11 +118,12 @@ impl Hints {
 
     /// Records the result of a volume's check. While a further check is due, this one may have missed what was noted meanwhile.
     pub(crate) fn set_missing_in(&mut self, volume: VolumeId, groups: BTreeSet<GroupId>) {
-        let known = self.missing_in.entry(volume).or_default();
         if !self.lacks_fragments.contains(&volume) {
-            known.clear();
+            self.missing_in.remove(&volume);
         }
-        known.extend(groups);
+        if !groups.is_empty() {
+            self.missing_in.entry(volume).or_default().extend(groups);
+        }
     }
 
     /// How long after the start all live clients count as heard.
@@ -301,7 +302,7 @@ mod tests {
         assert_eq!(hints.missing_in[&volume], BTreeSet::from([GroupId(7), GroupId(8)]));
         hints.lacks_fragments.clear();
         hints.set_missing_in(volume, BTreeSet::new());
-        assert!(hints.missing_in[&volume].is_empty());
+        assert!(hints.missing_in.is_empty());
     }
 
     #[test]

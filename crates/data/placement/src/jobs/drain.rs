@@ -108,12 +108,9 @@ impl Jobs {
                     disk.id
                 )));
             }
-            let mut shared = view.groups.iter().filter(|group| !group.place.is_pinned);
-            let is_rebuilding =
-                shared.any(|group| group.receivers().next().is_some() && !view.is_whole(group));
-            return Ok(
-                is_rebuilding.then(|| "the disk is unavailable, and its copies are being rebuilt".into())
-            );
+            return Ok(view
+                .is_rebuilding()
+                .then(|| "the disk is unavailable, and its copies are being rebuilt".into()));
         };
         let Some(usage) = self.driver.measure_disk(disk.id).await else {
             return Ok(Some("the disk does not report its usage; its agent may need an upgrade".into()));

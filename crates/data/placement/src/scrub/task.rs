@@ -171,8 +171,8 @@ impl Task {
             if self.scrub.state().passes > passes
                 || shared.clock.elapsed().saturating_sub(saved_at) >= interval
             {
-                saved_at = shared.clock.elapsed();
                 self.save().await;
+                saved_at = shared.clock.elapsed();
             }
             // A simulated clock's sleep never yields, so yield here to let other tasks run.
             tokio::task::yield_now().await;

@@ -205,5 +205,5 @@ async fn ranges_of_one_disk_share_a_call_and_fail_alone() {
             _ => assert_eq!(read.as_deref(), Ok(&file(at).1[at * 4096..][..100])),
         }
     }
-    assert_eq!((cluster.take(|disk| &disk.calls), cluster.bad_copies()), (vec![1, 1], vec![0]));
+    assert_eq!((cluster.take(|disk| &disk.calls), cluster.bad_copies()), (vec![1, 1], vec![0, 0, 1]));
 }

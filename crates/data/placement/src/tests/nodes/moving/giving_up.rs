@@ -126,6 +126,25 @@ async fn a_rebuild_reports_a_corrupt_source_and_the_disk_with_the_good_copy_is_n
 }
 
 #[tokio::test]
+async fn an_absent_disk_is_forgotten_only_after_a_rebuild_that_has_copied_everything() {
+    for is_corrupt in [false, true] {
+        let (mut nodes, _mount, rows) = Nodes::with_files(2, &[10, 20], 5).await;
+        nodes.add(30, 64 << 20).await;
+        if is_corrupt {
+            nodes.disks[&20].rot(nodes.copy_on(20, &rows[2]), 100);
+        }
+        nodes.driver.left(id(10));
+        nodes.pass(10 * MINUTE + SECOND).await;
+        let is_known = || nodes.driver.view().find_disk(id(10)).is_some();
+        assert!(nodes.state(10).is_empty() && is_known());
+        nodes.run(3 * SECOND).await;
+        assert_eq!(is_known(), is_corrupt);
+        let faults = Vec::from_iter(nodes.check(None).await.files.iter().map(|file| file.fault));
+        assert_eq!(faults, Vec::from_iter(is_corrupt.then_some(FileFault::Missing)));
+    }
+}
+
+#[tokio::test]
 async fn a_copy_that_a_complete_slot_lacks_protects_only_the_disks_of_its_group() {
     let (nodes, _mount, rows) = Nodes::with_files(2, &[10, 20, 30, 40], 1).await;
     let slots = nodes.driver.group(rows[0].group).expect("its group").slots.clone();

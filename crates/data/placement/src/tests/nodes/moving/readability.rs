@@ -358,7 +358,7 @@ async fn what_cannot_be_checked_is_said_and_the_rest_is_checked() {
 }
 
 #[tokio::test]
-async fn a_read_reports_a_corrupt_only_copy_once() {
+async fn repeated_reads_report_a_corrupt_only_copy_once() {
     let (mut nodes, mount, rows) = with_snapshots().await;
     let group = nodes.driver.group(rows[2].group).expect("its group");
     nodes.disks[&10].rot(group.fragment(rows[2].id, rows[2].layout, 0), 100);
