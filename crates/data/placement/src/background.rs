@@ -17,7 +17,7 @@ use crate::jobs::{Jobs, JobsStep};
 use crate::reclaim::Reclaim;
 use crate::recovery::Recovery;
 use crate::repack::{Repack, RepackStep};
-use crate::repair::{Repair, Repaired};
+use crate::repair::{Findings, Repair, Repaired};
 use crate::stats::{PlacementStats, add};
 use crate::strays::StrayFragments;
 use crate::sweep::Sweep;
@@ -281,7 +281,7 @@ impl Loops {
     }
 
     async fn repair(mut self, repair: Repair, mut bad_copies: mpsc::Receiver<BadCopy>) {
-        let mut trouble = None;
+        let (mut trouble, mut findings) = (None, Findings::default());
         loop {
             // Both waits are cancel safe: the channels keep their values.
             let heard = tokio::select! {
@@ -291,8 +291,7 @@ impl Loops {
             };
             let Some(bad) = heard else { return };
             let outcome = repair.mend(bad).await;
-            // A copy that is reported twice before it is replaced counts once.
-            if !matches!(outcome, Ok(Repaired::NotNeeded | Repaired::Absent)) {
+            if findings.counts((bad.disk, bad.row.id), &outcome) {
                 self.stats.note_bad_copy(status::BadCopyReport {
                     at: u64::try_from(self.clock.now().secs()).unwrap_or(0),
                     volume: bad.row.id.volume.0,

@@ -443,6 +443,7 @@ impl Cleanup<'_> {
                 Ok(()) => {
                     tracing::debug!(extent = %row.id, %disk, from = %self.disk, "restored a missing copy from a stray");
                     add(&self.stats.recovered_bytes, u64::from(stored_len));
+                    self.driver.hints().corrupt.forget(disk, id);
                     continue;
                 }
                 Err(FetchError::Put(error)) if self.driver.presence().works(disk) => {

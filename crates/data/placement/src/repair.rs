@@ -1,12 +1,13 @@
 //! Repair: replaces bad copies, found by reads and by the scrub, with a good one.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use extents::BadCopy;
 use meta_client::{CallError, MetaService};
 use namespace::{AnswerError, ExtentRow, Query};
-use store::{Fetch, FetchError, FragmentStore, PutError, ReadError, Recode};
-use types::{Epoch, FragmentId, FragmentKind};
+use store::{DiskId, Fetch, FetchError, FragmentStore, PutError, ReadError, Recode};
+use types::{Epoch, ExtentId, FragmentId, FragmentKind};
 
 use crate::driver::Driver;
 use crate::stats::{PlacementStats, add};
@@ -37,6 +38,32 @@ pub enum Repaired {
     NoSource,
     /// The copy is not corrupt but absent, and the disk is not to blame: the data is lost, or a restore expects it in the wrong place.
     Absent,
+}
+
+/// The most copies without a source that are remembered as counted.
+const UNREPAIRED_MAX: usize = 1_024;
+
+/// Decides which reports count as a bad copy in the statistics. Reads, rebuilds and the scrub may all report the same one.
+#[derive(Default)]
+pub(crate) struct Findings {
+    unrepaired: BTreeSet<(DiskId, ExtentId)>,
+}
+
+impl Findings {
+    pub(crate) fn counts(
+        &mut self,
+        copy: (DiskId, ExtentId),
+        outcome: &Result<Repaired, RepairError>,
+    ) -> bool {
+        if *outcome == Ok(Repaired::NoSource) {
+            if self.unrepaired.len() >= UNREPAIRED_MAX {
+                self.unrepaired.clear();
+            }
+            return self.unrepaired.insert(copy);
+        }
+        self.unrepaired.remove(&copy);
+        !matches!(outcome, Ok(Repaired::NotNeeded | Repaired::Absent))
+    }
 }
 
 /// Repairs bad copies.

@@ -120,6 +120,8 @@ async fn a_rebuild_reports_a_corrupt_source_and_the_disk_with_the_good_copy_is_n
     nodes.arrive(10).await;
     nodes.run(3 * SECOND).await;
     mount.extents.read(&rows[2], 0..4096).await.expect("the disk has brought it back");
+    let page = nodes.ask(AdminRequest::Check { cursor: None, extended: true, without_disk: None }).await;
+    assert!(matches!(&page, AdminAnswer::Checked(page) if page.unreadable + page.degraded == 0), "{page:?}");
     nodes.check_in_background().await;
     nodes.destroy(10);
     assert_eq!(nodes.ask(fail(10)).await, AdminAnswer::Done);

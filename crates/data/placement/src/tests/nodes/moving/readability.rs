@@ -16,6 +16,7 @@ use crate::check::corrupt::TRUSTED_FOR;
 use crate::check::monitor::Backlog;
 use crate::check::{Monitor, Monitoring};
 use crate::records::uuid;
+use crate::repair::Findings;
 use crate::tests::CRED;
 use crate::{Repair, Repaired, Scan, Scrub, ScrubState, Scrubbed};
 
@@ -366,8 +367,17 @@ async fn repeated_reads_report_a_corrupt_only_copy_once() {
         mount.extents.read(&rows[2], 0..4096).await.expect_err("it is corrupt");
     }
     let repair = Repair::new(Arc::clone(&nodes.driver), nodes.cluster.service(), Arc::default());
-    assert_eq!(repair.mend(nodes.bad.try_recv().expect("reported")).await, Ok(Repaired::NoSource));
+    let bad = nodes.bad.try_recv().expect("reported");
     assert!(nodes.bad.try_recv().is_err());
+    // Another mount may report it too.
+    let mut findings = Findings::default();
+    for is_first in [true, false] {
+        let outcome = repair.mend(bad).await;
+        assert_eq!(
+            (findings.counts((bad.disk, bad.row.id), &outcome), outcome),
+            (is_first, Ok(Repaired::NoSource))
+        );
+    }
     assert_eq!(named(&nodes.check(None).await), ["v /f2", "v@a-d /f2"]);
 }
 
