@@ -26,12 +26,16 @@ const PAGE: usize = 4_096;
 const PAGES: u64 = 1_024;
 
 /// What is counted on each server.
-const COUNTS: [&str; 3] = ["applied commands", "command bytes", "stored rows"];
+const COUNTS: [&str; 3] = [COMMANDS, "command bytes", "stored rows"];
+
+/// A mount's batch is one command, and a slower machine cuts the same work into more batches. This count is therefore
+/// compared only among the servers of one cluster.
+const COMMANDS: &str = "applied commands";
 
 /// For each number of servers, the most that the busiest has of what the busiest of 3 has, in percent.
 const SHARES: [(u8, u64); 2] = [(6, 60), (12, 30)];
 
-/// The sums over all servers differ by at most this many percent.
+/// The sums of bytes and rows over all servers differ by at most this many percent.
 const SUMS_WITHIN: u64 = 15;
 
 /// Without a bucket, set 0 receives less than this many percent of the bytes that the other sets do for their volumes.
@@ -66,9 +70,11 @@ fn is_divided(run: &Run) -> anyhow::Result<()> {
                 "nodes: {total} servers: the busiest has {ratio:.2} of the {what} of 3, and all {growth:.2}"
             );
             ensure!(before >= SYNCS, "void: a server of 3 has only {before} {what}");
-            ensure!(100 * busiest <= share * before, "the busiest of {total} servers has too many {what}");
+            // Each of 3 servers would apply everything, which is a third of the sum over all replicas.
+            let whole = if *what == COMMANDS { sum / 3 } else { before };
+            ensure!(100 * busiest <= share * whole, "the busiest of {total} servers has too many {what}");
             ensure!(
-                100 * sum.abs_diff(sum_before) <= SUMS_WITHIN * sum_before,
+                *what == COMMANDS || 100 * sum.abs_diff(sum_before) <= SUMS_WITHIN * sum_before,
                 "the sums of the {what} differ"
             );
         }
