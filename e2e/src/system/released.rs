@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use tooling::{shell, tree};
+use tooling::{setup, shell, tree};
 
 use self::moved::Moved;
 use super::fixtures::{self, RELEASES};
@@ -101,6 +101,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 pub fn released_program(commit: &str, package: &str) -> anyhow::Result<PathBuf> {
     let folder = tree::target().join("released").join(commit);
     let program = folder.join("target/release/holdfast");
+    let _lock = setup::lock(commit)?;
     if !program.exists() {
         fs::create_dir_all(&folder).context("make a folder for the released version")?;
         let mut archive = Command::new("git");

@@ -1,5 +1,6 @@
 //! Installs what the tests need and a bare machine lacks: packages and the two test programs.
 
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
@@ -145,6 +146,14 @@ fn build_folder() -> PathBuf {
     tools().join("build")
 }
 
+/// Waits until no other suite builds or installs the tool `name`, and keeps the others out until the result is dropped.
+pub fn lock(name: &str) -> anyhow::Result<File> {
+    fs::create_dir_all(tools()).context("create the directory for tools")?;
+    let file = File::create(tools().join(format!("{name}.lock"))).context("create a lock file")?;
+    file.lock().with_context(|| format!("wait for another suite that prepares {name}"))?;
+    Ok(file)
+}
+
 /// One of the test programs.
 pub fn program(name: &str) -> PathBuf {
     tools().join("bin").join(name)
@@ -160,6 +169,7 @@ pub fn python_with_duckdb() -> anyhow::Result<std::process::Command> {
 /// A directory for `PYTHONPATH` with these packages, which the first call installs from PyPI.
 pub fn python_packages(requirements: &[&str]) -> anyhow::Result<PathBuf> {
     let dir = tools().join(requirements.join("+").replace("==", "-"));
+    let _lock = lock("python")?;
     if !dir.exists() {
         if shell::read(shell::program("python3").args(["-m", "pip", "--version"])).is_err() {
             packages(&[("python3-pip", &["/usr/bin/pip3"])])?;
@@ -181,7 +191,7 @@ pub fn require(program: &str) -> anyhow::Result<()> {
 /// The path of `what` in an environment variable. An unset variable is [`Missing`], but a wrong path is a failure.
 pub fn given(variable: &str, what: &str) -> anyhow::Result<PathBuf> {
     let path = std::env::var_os(variable).ok_or_else(|| Missing(format!("needs {what} in {variable}")))?;
-    std::fs::canonicalize(path).with_context(|| format!("find {variable}"))
+    fs::canonicalize(path).with_context(|| format!("find {variable}"))
 }
 
 /// Checks that this machine can run tests with real mounts.
@@ -217,7 +227,7 @@ pub fn run(stages: &[&str]) -> anyhow::Result<()> {
     }
     // Kept until here: they have dependencies in common.
     if build_folder().exists() {
-        std::fs::remove_dir_all(build_folder()).context("clear what the builds left")?;
+        fs::remove_dir_all(build_folder()).context("clear what the builds left")?;
     }
     Ok(())
 }
@@ -267,6 +277,6 @@ fn install(name: &str, version: &str) -> anyhow::Result<()> {
     command.args(["--config", r#"profile.release.package."*".opt-level=0"#]);
     command.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", if name == "fsx" { "2" } else { "0" });
     shell::run(&mut command)?;
-    std::fs::write(&mark, "").context("note what was installed")?;
+    fs::write(&mark, "").context("note what was installed")?;
     Ok(())
 }

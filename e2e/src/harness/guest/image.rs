@@ -1,11 +1,11 @@
 //! The files that a guest boots from. They are built once from Debian packages, and kept in `target/tools`.
 
-use std::fs::{self, File};
+use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use tooling::{setup, shell, tree};
 
 const BUILD: &str = include_str!("build.sh");
@@ -29,9 +29,7 @@ impl Image {
     pub fn prepare(kernel: Kernel) -> anyhow::Result<Image> {
         ensure!(cfg!(target_arch = "x86_64"), "the guest runs this machine's programs, and needs x86-64");
         let tools = tree::target().join("tools");
-        fs::create_dir_all(&tools)?;
-        let lock = File::create(tools.join("guest.lock"))?;
-        lock.lock().context("wait for another suite that builds the image")?;
+        let _lock = setup::lock("guest")?;
         setup::packages(setup::GUEST)?;
 
         let mut hasher = DefaultHasher::new();

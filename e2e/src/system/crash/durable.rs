@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::Ordering;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use random::{Random, content};
-use tooling::{shell, tree};
+use tooling::{setup, shell, tree};
 
 use super::model::between;
 use super::writer::{Signals, sync_folder};
@@ -238,13 +238,15 @@ fn program() -> anyhow::Result<PathBuf> {
 
 fn build() -> anyhow::Result<PathBuf> {
     let folder = tree::target().join("tools");
-    fs::create_dir_all(&folder).context("make a folder for tools")?;
-    let (source, program) = (folder.join("durable.c"), folder.join("durable"));
+    let _lock = setup::lock("durable")?;
+    let (source, partial, program) =
+        (folder.join("durable.c"), folder.join("durable-partial"), folder.join("durable"));
     fs::write(&source, SOURCE).context("write the source")?;
     let mut compiler = Command::new("cc");
-    compiler.args(["-O2", "-Wall", "-Wextra", "-Werror", "-o"]).arg(&program).arg(&source);
+    compiler.args(["-O2", "-Wall", "-Wextra", "-Werror", "-o"]).arg(&partial).arg(&source);
     shell::read(&mut compiler).context("build the program that writes durably")?;
-    ensure!(program.is_file(), "the compiler made no {}", program.display());
+    // Another suite may start the program at any moment, and must never find it half written.
+    fs::rename(&partial, &program).context("install the program that writes durably")?;
     Ok(program)
 }
 
