@@ -1,8 +1,9 @@
 //! Compares the complete slots of a group with each other, to detect a disk that was rolled back to an older state.
 //!
 //! The audit compares the disks' indexes. A slot that lacks a fragment is marked Filling, so that status shows it and
-//! the backfill repairs it. A fragment whose extent is not committed yet is checked again later. One whose extent is gone is
-//! deleted: its disk has missed the deletion, and every later comparison would list it again.
+//! the backfill repairs it. A fragment whose extent is not committed yet may belong to a write that is still in flight, so it
+//! proves nothing: the audit makes the missing copies itself, and checks it again later. One whose extent is gone is deleted: its
+//! disk has missed the deletion, and every later comparison would list it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use device::IoError;
 use extents::Group;
 use futures_util::future::join_all;
 use namespace::{ExtentRow, SlotState};
-use store::{DiskId, ExtentKey, FragmentInfo, FragmentStore, ReadError};
+use store::{DiskId, ExtentKey, FetchError, FragmentInfo, FragmentStore, PutError, ReadError, Recode};
 use types::{ExtentId, FragmentId, GroupId};
 
 use crate::cleanup::{self, Sorted, SweepError};
@@ -32,7 +33,7 @@ const UNCOMMITTED_MAX: usize = 4_096;
 struct Member<'a> {
     index: usize,
     disk: DiskId,
-    store: &'a dyn FragmentStore,
+    store: &'a Arc<dyn FragmentStore>,
 }
 
 /// Audits the groups that the driver asks for.
@@ -63,12 +64,14 @@ impl Audit {
                 .map(|(id, request)| (*id, *request))
                 .collect()
         };
+        let room = UNCOMMITTED_MAX - self.uncommitted.len();
         let steps = due.iter().map(|(group, request)| {
             let cursor = self.cursors.get(group).filter(|(served, _)| served == request);
             compare(
                 &self.driver,
                 *group,
                 cursor.map(|(_, comparison)| comparison.clone()).unwrap_or_default(),
+                room,
             )
         });
         let outcomes = join_all(steps).await;
@@ -122,16 +125,17 @@ fn members<'a>(driver: &Driver, group: &'a Group) -> Vec<Member<'a>> {
     let complete =
         group.present().filter(|(_, slot)| slot.state == SlotState::In && driver.presence().works(slot.disk));
     complete
-        .filter_map(|(index, slot)| Some(Member { index, disk: slot.disk, store: slot.store.as_deref()? }))
+        .filter_map(|(index, slot)| Some(Member { index, disk: slot.disk, store: slot.store.as_ref()? }))
         .collect()
 }
 
-/// Compares the next fragments of a group. Returns the progress, or `None` when the group is done, and the uncommitted
-/// fragments that some slots lack.
+/// Compares the next fragments of a group. Returns the progress, or `None` when the group is done, and the fragments of at most
+/// `room` uncommitted extents that some slots lacked.
 async fn compare(
     driver: &Driver,
     id: GroupId,
     mut comparison: Comparison,
+    room: usize,
 ) -> Result<(Option<Comparison>, Vec<FragmentInfo>), SweepError> {
     let Some(group) = driver.group(id) else { return Ok((None, Vec::new())) };
     let members = members(driver, &group);
@@ -140,7 +144,7 @@ async fn compare(
         return Ok((None, Vec::new()));
     }
     let slots: Vec<_> =
-        members.iter().map(|member| comparison::Member::new(&group, member.index, member.store)).collect();
+        members.iter().map(|member| comparison::Member::new(&group, member.index, &**member.store)).collect();
     let page = comparison.next(&slots, slots.len(), LISTED).await?;
     comparison.advance(page.end);
     let rest = (!comparison.is_done()).then_some(comparison);
@@ -167,7 +171,48 @@ async fn compare(
     delete_orphans(driver, &orphans).await;
     let gone: BTreeSet<ExtentId> = orphans.iter().map(|orphan| orphan.id.extent).collect();
     uneven.retain(|fragment| !rows.contains_key(&fragment.id.extent) && !gone.contains(&fragment.id.extent));
-    Ok((rest, uneven))
+    uneven.sort_by_key(|fragment| ExtentKey::of(&fragment.id));
+    let mut uncommitted = Vec::new();
+    for siblings in uneven.chunk_by(|a, b| ExtentKey::of(&a.id) == ExtentKey::of(&b.id)).take(room) {
+        uncommitted.extend(siblings);
+        uncommitted.extend(complete(&group, &members, siblings).await?);
+    }
+    Ok((rest, uncommitted))
+}
+
+/// Makes the missing copies or shards of an uncommitted extent, and returns them. Its writer may have been told that all are
+/// stored, and a drain that follows the audit must not take away the last one before the commit arrives.
+async fn complete(
+    group: &Group,
+    members: &[Member<'_>],
+    siblings: &[FragmentInfo],
+) -> Result<Vec<FragmentInfo>, SweepError> {
+    let (sibling, mut made) = (siblings[0], Vec::new());
+    let FragmentId { extent, layout, .. } = sibling.id;
+    let name = |member: &Member<'_>| group.fragment(extent, layout, member.index);
+    for member in members {
+        let id = name(member);
+        if siblings.iter().any(|listed| listed.id == id) || member.store.have(vec![id]).await? == [true] {
+            continue;
+        }
+        let others = members.iter().filter(|other| other.index != member.index);
+        let sources = others.map(|other| (Arc::clone(other.store), name(other))).collect();
+        let stored_len = sibling.stored_len * u32::from(group.needed);
+        let recode = Recode { id, epoch: group.epoch, stored_len, content_crc: None, replaces: false };
+        match Arc::clone(member.store).recode(recode, sources).await {
+            Ok(()) => made.push(FragmentInfo { id, epoch: group.epoch, ..sibling }),
+            Err(FetchError::Put(error @ (PutError::StaleEpoch { .. } | PutError::Io(IoError::Gone)))) => {
+                return Err(SweepError::Put(member.disk, error));
+            }
+            Err(FetchError::Read(ReadError::Io(IoError::Gone))) => return Err(SweepError::Read(member.disk)),
+            // A failed write may leave too few shards, or lack a copy on a full disk. Waiting for it could take as long as its
+            // session lasts.
+            Err(error) => {
+                tracing::debug!(%id, disk = %member.disk, %error, "cannot complete an uncommitted extent")
+            }
+        }
+    }
+    Ok(made)
 }
 
 /// Deletes fragments of extents that are gone from the disks of their slots. What fails is left to the sweep, so that it does not

@@ -9,6 +9,7 @@ mod placed;
 mod readability;
 mod restore;
 mod stretch;
+mod uncommitted;
 mod upkeep;
 
 use std::collections::BTreeSet;

@@ -1,0 +1,85 @@
+//! A disk returns from an older image between a write and its commit.
+
+use std::sync::Arc;
+
+use namespace::{ExtentRow, PlacementChange};
+use status::admin::NodeState;
+use store::FragmentStore;
+use types::{Redundancy, VolumeOptions};
+
+use super::{LEN, Mount, Nodes, SECOND};
+use crate::audit::Audit;
+
+impl Nodes {
+    /// A cluster of one group with an uncommitted extent, whose fragments the first `lost` slots no longer have.
+    async fn rolled_back(scheme: Redundancy, lost: usize) -> (Nodes, Mount, ExtentRow) {
+        let (mut nodes, mount, _) = Nodes::with_files(scheme.as_copies().width(), &[], 0).await;
+        let set = PlacementChange::set_redundancy(nodes.cluster.volume, scheme);
+        nodes.driver.change(set).await.expect("set");
+        nodes.pass(SECOND).await;
+        for disk in &[10, 20, 30][..scheme.width()] {
+            nodes.add(*disk, 64 << 20).await;
+        }
+        nodes.run(SECOND).await;
+        mount.extents.follow(&VolumeOptions { redundancy: Some(scheme), ..VolumeOptions::default() });
+        // The length is no multiple of the shard size.
+        let row = mount.extents.seal(&[7; (32 << 10) + 5]).await.expect("sealed");
+        let group = nodes.driver.group(row.group).expect("its group");
+        assert_eq!(group.redundancy(), scheme);
+        for (index, slot) in group.present().take(lost) {
+            let id = group.fragment(row.id, row.layout, index);
+            nodes.disks[&slot.disk.0[0]].delete(vec![id]).await.expect("deleted");
+            nodes.driver.restarted(slot.disk);
+        }
+        assert_eq!(nodes.fragments(), scheme.width() - lost);
+        (nodes, mount, row)
+    }
+
+    fn fragments(&self) -> usize {
+        self.disks.values().map(|disk| disk.fragments()).sum()
+    }
+}
+
+fn code() -> Redundancy {
+    Redundancy::coded(2, 1).expect("a code")
+}
+
+#[tokio::test]
+async fn a_drain_does_not_take_the_last_copy_of_an_uncommitted_extent() {
+    for scheme in [Redundancy::copies(2), code()] {
+        let (nodes, mount, row) = Nodes::rolled_back(scheme, 1).await;
+        let disk = nodes.driver.group(row.group).expect("its group").slots[1].disk.0[0];
+        assert_eq!(nodes.drain(disk / 10).await, NodeState::Draining);
+        nodes.run(2 * SECOND).await;
+        assert_eq!(nodes.drain(disk / 10).await, NodeState::Drained);
+        assert_eq!(nodes.fragments(), scheme.width(), "{scheme}");
+        mount.file("late", &row).await;
+        nodes.assert_complete(&mount, &[row]).await;
+        nodes.destroy(disk);
+        assert_eq!(mount.extents.read(&row, 0..LEN as u32).await, Ok(vec![7; LEN]));
+    }
+}
+
+#[tokio::test]
+async fn the_audit_deletes_its_copy_if_the_commit_never_comes() {
+    let (nodes, mount, row) = Nodes::rolled_back(Redundancy::copies(2), 1).await;
+    let mut audit = Audit::new(Arc::clone(&nodes.driver));
+    while !audit.step().await.expect("audited") {}
+    assert_eq!(nodes.fragments(), 2);
+    mount.extents.committed(row.id);
+    mount.advance_mark().await;
+    audit.step().await.expect("audited");
+    assert_eq!(nodes.fragments(), 0);
+}
+
+#[tokio::test]
+async fn what_a_failed_write_has_left_does_not_block_a_drain() {
+    let (few_shards, _mount, _) = Nodes::rolled_back(code(), 2).await;
+    let (full, _mount, _) = Nodes::rolled_back(Redundancy::copies(2), 1).await;
+    full.disks.values().for_each(|disk| disk.set_longest(0));
+    for nodes in [few_shards, full] {
+        nodes.drain(2).await;
+        nodes.run(2 * SECOND).await;
+        assert_eq!((nodes.drain(2).await, nodes.fragments()), (NodeState::Drained, 1));
+    }
+}
