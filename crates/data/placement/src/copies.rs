@@ -120,6 +120,20 @@ pub(crate) async fn missing(driver: &Driver, mut rows: Vec<ExtentRow>) -> BTreeS
     missing
 }
 
+/// Those extents of which every slot of `group` says that it has a fragment under `layout`.
+pub(crate) async fn in_all_slots(rows: Vec<ExtentRow>, layout: LayoutId, group: &Group) -> Vec<ExtentRow> {
+    if rows.is_empty() {
+        return rows;
+    }
+    let asked = group.slots.iter().enumerate().map(|(index, slot)| {
+        let ids = rows.iter().map(|row| group.fragment(row.id, layout, index)).collect();
+        async move { slot.store.as_ref()?.have(ids).await.ok() }
+    });
+    let answers = join_all(asked).await;
+    let is_everywhere = |at: usize| answers.iter().all(|has| has.as_ref().is_some_and(|has| has[at]));
+    rows.into_iter().enumerate().filter(|(at, _)| is_everywhere(*at)).map(|(_, row)| row).collect()
+}
+
 /// Whether a fragment is of the location that a row names.
 pub(crate) fn is_at(fragment: FragmentId, row: &ExtentRow) -> bool {
     (fragment.group, fragment.layout) == (row.group, row.layout)

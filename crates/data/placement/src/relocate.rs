@@ -162,8 +162,13 @@ impl Relocator {
         hints.unsettled_layout = hints.unsettled_layout.max(Some(layout));
     }
 
-    /// Points the rows to their new copies, unless the layout, the group or a row has changed.
-    async fn commit(&self, layout: LayoutId, extents: Vec<ExtentRow>, to: &Group) -> Result<(), DriverError> {
+    /// Points the rows to their new copies, unless the layout, the group or a row has changed, or a copy is gone.
+    async fn commit(&self, layout: LayoutId, copied: Vec<ExtentRow>, to: &Group) -> Result<(), DriverError> {
+        // A disk may have returned from an older image during the batch. The audit ignores copies that the rows do not name yet.
+        let extents = copies::in_all_slots(copied, layout, to).await;
+        if extents.is_empty() {
+            return Ok(());
+        }
         match self
             .driver
             .change(PlacementChange::Relocate { layout, group: to.id, epoch: to.epoch, extents })
@@ -219,9 +224,7 @@ impl Relocator {
         outcomes.resize(rows.len(), Copied::Deferred);
         let copied = rows.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Copied::Done);
         let extents: Vec<ExtentRow> = copied.map(|(row, _)| *row).collect();
-        if !extents.is_empty() {
-            self.commit(layout, extents, to).await?;
-        }
+        self.commit(layout, extents, to).await?;
         let now = copies::live_rows(self.driver.service(), rows.iter().map(|row| row.id)).await?;
         let (mut relocated, mut moved) = (Relocated::default(), BTreeMap::<GroupId, Vec<ExtentRow>>::new());
         for (row, outcome) in rows.iter().zip(outcomes) {

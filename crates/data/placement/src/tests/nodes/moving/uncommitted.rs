@@ -1,4 +1,4 @@
-//! A disk returns from an older image between a write and its commit.
+//! A disk returns from an older image between a write or a relocation and its commit.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use types::{Redundancy, VolumeOptions};
 
 use super::{LEN, Mount, Nodes, SECOND};
 use crate::audit::Audit;
+use crate::relocate::Relocator;
 
 impl Nodes {
     /// A cluster of one group with an uncommitted extent, whose fragments the first `lost` slots no longer have.
@@ -82,4 +83,24 @@ async fn what_a_failed_write_has_left_does_not_block_a_drain() {
         nodes.run(2 * SECOND).await;
         assert_eq!((nodes.drain(2).await, nodes.fragments()), (NodeState::Drained, 1));
     }
+}
+
+#[tokio::test]
+async fn a_relocation_keeps_the_old_copies_of_an_extent_whose_new_one_has_vanished() {
+    let (nodes, mount, rows) = Nodes::with_files(2, &[10, 20], 20).await;
+    let (first, disk) = (rows[0], Arc::downgrade(&nodes.disks[&10]));
+    nodes.disks[&10].before_puts(move |_| {
+        let disk = disk.upgrade().expect("the disk");
+        Box::pin(async move {
+            let listed = disk.list(first.group, None, 100).await.expect("listed");
+            let ids = listed.iter().map(|fragment| fragment.id);
+            let new = ids.filter(|id| id.extent == first.id && id.layout > first.layout);
+            disk.delete(new.collect()).await.expect("deleted");
+        })
+    });
+    let group = nodes.driver.group(first.group).expect("its group");
+    let relocator = Relocator::new(Arc::clone(&nodes.driver), Arc::default());
+    let relocated = relocator.relocate(&rows, &group).await.expect("relocated");
+    assert_eq!((relocated.deferred, relocated.bytes), (1, 19 * u64::from(first.stored_len)));
+    nodes.assert_complete(&mount, &rows).await;
 }
