@@ -44,11 +44,13 @@ fn compare(
     work: impl FnMut(usize, usize) -> anyhow::Result<()>,
 ) {
     // Later operations rely on the effects of earlier ones.
-    tally.prerequisite("sizing", name, || {
-        let ratio = print(name, in_turns(rounds, work)?);
-        ensure!(ratio <= RATIO_MAX, "it takes {ratio:.2} times as long");
-        Ok(())
-    });
+    tally.prerequisite("sizing", name, || check_ratio(name, in_turns(rounds, work)?));
+}
+
+fn check_ratio(name: &str, times: [f64; 2]) -> anyhow::Result<()> {
+    let ratio = print(name, times);
+    ensure!(ratio <= RATIO_MAX, "it takes {ratio:.2} times as long");
+    Ok(())
 }
 
 /// Tests the memory of the small and of the large installation.

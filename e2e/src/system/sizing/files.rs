@@ -12,7 +12,7 @@ use anyhow::ensure;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use tooling::shell;
 
-use super::{check_memory, compare, row_bytes};
+use super::{check_memory, check_ratio, in_turns, row_bytes};
 use crate::harness::served::{Served, Up};
 use crate::system::memory::of_tree;
 use crate::system::{Run, Tally};
@@ -23,7 +23,11 @@ const FILES: [usize; 2] = [200_000, 2_000_000];
 const PER_DIRECTORY: usize = 400;
 
 /// A cold operation has a directory of its own in each round.
-const ROUNDS: usize = 70;
+const ROUNDS: usize = 60;
+
+/// The start with the median ratio counts. All rounds of an operation can be over in 10 ms, so one start alone may give a ratio
+/// of 0.6 or of 2 on the same data.
+const STARTS: usize = 9;
 
 /// The fixed budget of `holdfast up`.
 const MEMORY_MIB: u64 = 520;
@@ -63,15 +67,33 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         );
     }
     println!("sizing: the rows take {} and {} bytes", row_bytes(&ups[0].data)?, row_bytes(&ups[1].data)?);
-    let served = [ups[0].start()?, ups[1].start()?];
-    println!("sizing: started in {:?} and {:?}", served[0].start_took(), served[1].start_took());
-    for (up, files) in ups.iter().zip(FILES) {
-        let figures = rustix::fs::statvfs(&up.mount)?;
-        let inodes = figures.f_files - figures.f_ffree;
-        ensure!(inodes > files as u64, "the volume has {inodes} inodes instead of {files}");
+    let (mut starts, mut at_start, mut at_end) = (Vec::new(), [0; 2], [0; 2]);
+    for start in 0..STARTS {
+        let served = [ups[0].start()?, ups[1].start()?];
+        println!("sizing: started in {:?} and {:?}", served[0].start_took(), served[1].start_took());
+        for (up, files) in ups.iter().zip(FILES) {
+            let figures = rustix::fs::statvfs(&up.mount)?;
+            let inodes = figures.f_files - figures.f_ffree;
+            ensure!(inodes > files as u64, "the volume has {inodes} inodes instead of {files}");
+        }
+        note_memory(&mut at_start, &served)?;
+        starts.push(measure(&ups, start)?);
+        note_memory(&mut at_end, &served)?;
+        served.into_iter().try_for_each(|served| served.stop().map(drop))?;
     }
-    check_memory(tally, "memory after a restart", memory(&served)?, MEMORY_MIB);
+    check_memory(tally, "memory after a restart", at_start, MEMORY_MIB);
+    for (at, (name, _)) in starts[0].iter().enumerate() {
+        let mut times: Vec<[f64; 2]> = starts.iter().map(|start| start[at].1).collect();
+        times.sort_by(|a, b| (a[1] / a[0]).total_cmp(&(b[1] / b[0])));
+        tally.prerequisite("sizing", name, || check_ratio(name, times[STARTS / 2]));
+    }
+    check_memory(tally, "memory after the operations", at_end, MEMORY_MIB);
+    Ok(())
+}
 
+/// Times each operation on both volumes, with files that no earlier start has used.
+fn measure(ups: &[Up; 2], start: usize) -> anyhow::Result<Vec<(String, [f64; 2])>> {
+    let mut times = Vec::new();
     for (at, (name, operation)) in OPERATIONS.into_iter().enumerate() {
         // Spread over all directories of the volume.
         let dir = |side: usize, round: usize| {
@@ -82,20 +104,19 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         for dir in (0..ROUNDS).flat_map(|round| [dir(0, round), dir(1, round)]) {
             fs::metadata(dir)?;
         }
-        compare(tally, &format!("cold {name}"), ROUNDS, |side, round| operation(&dir(side, round), 0));
+        let cold = in_turns(ROUNDS, |side, round| operation(&dir(side, round), 4 * start))?;
         // One directory, which the first rounds cache.
-        compare(tally, &format!("warm {name}"), ROUNDS, |side, round| {
-            operation(&dir(side, ROUNDS), 4 * round)
-        });
+        let warm = in_turns(ROUNDS, |side, round| operation(&dir(side, ROUNDS + start), 4 * round))?;
+        times.extend([(format!("cold {name}"), cold), (format!("warm {name}"), warm)]);
     }
     for (at, (name, operation)) in OPERATIONS.into_iter().enumerate() {
-        compare(tally, &format!("{name} in the wide directory"), ROUNDS, |side, round| {
-            let file = round * (FILES[side] / 10 / ROUNDS) + 10 * at;
+        let wide = in_turns(ROUNDS, |side, round| {
+            let file = round * (FILES[side] / 10 / ROUNDS) + 4 * (start * OPERATIONS.len() + at);
             operation(&ups[side].mount.join("wide"), file)
-        });
+        })?;
+        times.push((format!("{name} in the wide directory"), wide));
     }
-    check_memory(tally, "memory after the operations", memory(&served)?, MEMORY_MIB);
-    served.into_iter().try_for_each(|served| served.stop().map(drop))
+    Ok(times)
 }
 
 /// Sixteen characters.
@@ -131,6 +152,10 @@ fn fill(up: &Up, files: usize) -> anyhow::Result<u64> {
     Ok(peak)
 }
 
-fn memory([small, large]: &[Served; 2]) -> anyhow::Result<[u64; 2]> {
-    Ok([of_tree(small.pid())?, of_tree(large.pid())?])
+/// Raises `most` to the memory of each server.
+fn note_memory(most: &mut [u64; 2], served: &[Served; 2]) -> anyhow::Result<()> {
+    for (most, served) in most.iter_mut().zip(served) {
+        *most = of_tree(served.pid())?.max(*most);
+    }
+    Ok(())
 }
