@@ -12,7 +12,7 @@ use device::IoError;
 use extents::Group;
 use futures_util::future::join_all;
 use namespace::{ExtentRow, SlotState};
-use store::{DiskId, ExtentKey, FetchError, FragmentInfo, FragmentStore, PutError, ReadError, Recode};
+use store::{DiskId, ExtentKey, FetchError, FragmentInfo, FragmentStore, PutError, ReadError};
 use types::{ExtentId, FragmentId, GroupId};
 
 use crate::cleanup::{self, Sorted, SweepError};
@@ -26,7 +26,10 @@ const LISTED: usize = 4_096;
 /// Groups that are compared at a time.
 const AT_ONCE: usize = 16;
 
-/// The most fragments that wait for their commit. Beyond that, the scrub finds a missing copy.
+/// Uncommitted extents that get their missing copies per group and step.
+const COMPLETED: usize = 32;
+
+/// The most fragments that are checked until their commit. The oldest are left to the sweep and the scrub.
 const UNCOMMITTED_MAX: usize = 4_096;
 
 /// A complete slot on a working disk.
@@ -64,15 +67,10 @@ impl Audit {
                 .map(|(id, request)| (*id, *request))
                 .collect()
         };
-        let room = UNCOMMITTED_MAX - self.uncommitted.len();
         let steps = due.iter().map(|(group, request)| {
             let cursor = self.cursors.get(group).filter(|(served, _)| served == request);
-            compare(
-                &self.driver,
-                *group,
-                cursor.map(|(_, comparison)| comparison.clone()).unwrap_or_default(),
-                room,
-            )
+            let comparison = cursor.map(|(_, comparison)| comparison.clone()).unwrap_or_default();
+            compare(&self.driver, *group, comparison)
         });
         let outcomes = join_all(steps).await;
         let (mut failure, mut has_progressed) = (None, false);
@@ -81,7 +79,6 @@ impl Audit {
             let outcome = outcome.map(|(cursor, mut uncommitted)| {
                 uncommitted.retain(|fragment| !self.uncommitted.contains(fragment));
                 self.uncommitted.append(&mut uncommitted);
-                self.uncommitted.truncate(UNCOMMITTED_MAX);
                 cursor
             });
             match outcome {
@@ -116,6 +113,7 @@ impl Audit {
             decided.push(fragment);
         }
         self.uncommitted.retain(|fragment| !decided.contains(fragment));
+        self.uncommitted.drain(..self.uncommitted.len().saturating_sub(UNCOMMITTED_MAX));
         Ok(())
     }
 }
@@ -129,13 +127,12 @@ fn members<'a>(driver: &Driver, group: &'a Group) -> Vec<Member<'a>> {
         .collect()
 }
 
-/// Compares the next fragments of a group. Returns the progress, or `None` when the group is done, and the fragments of at most
-/// `room` uncommitted extents that some slots lacked.
+/// Compares the next fragments of a group. Returns the progress, or `None` when the group is done, and the fragments of
+/// uncommitted extents that some slots lacked.
 async fn compare(
     driver: &Driver,
     id: GroupId,
     mut comparison: Comparison,
-    room: usize,
 ) -> Result<(Option<Comparison>, Vec<FragmentInfo>), SweepError> {
     let Some(group) = driver.group(id) else { return Ok((None, Vec::new())) };
     let members = members(driver, &group);
@@ -146,8 +143,10 @@ async fn compare(
     let slots: Vec<_> =
         members.iter().map(|member| comparison::Member::new(&group, member.index, &**member.store)).collect();
     let page = comparison.next(&slots, slots.len(), LISTED).await?;
-    comparison.advance(page.end);
-    let rest = (!comparison.is_done()).then_some(comparison);
+    let rest_after = |end| {
+        comparison.advance(end);
+        (!comparison.is_done()).then_some(comparison)
+    };
     let mut counts: BTreeMap<ExtentKey, usize> = BTreeMap::new();
     page.lists
         .iter()
@@ -156,7 +155,7 @@ async fn compare(
     let mut uneven = page.lists.concat();
     uneven.retain(|fragment| counts[&ExtentKey::of(&fragment.id)] < members.len());
     if uneven.is_empty() {
-        return Ok((rest, Vec::new()));
+        return Ok((rest_after(page.end), Vec::new()));
     }
     let Sorted { orphans, live } = cleanup::sort(driver.service(), &uneven).await?;
     let rows: BTreeMap<ExtentId, ExtentRow> = live.into_iter().map(|(_, row)| (row.id, row)).collect();
@@ -173,11 +172,13 @@ async fn compare(
     uneven.retain(|fragment| !rows.contains_key(&fragment.id.extent) && !gone.contains(&fragment.id.extent));
     uneven.sort_by_key(|fragment| ExtentKey::of(&fragment.id));
     let mut uncommitted = Vec::new();
-    for siblings in uneven.chunk_by(|a, b| ExtentKey::of(&a.id) == ExtentKey::of(&b.id)).take(room) {
+    let mut extents = uneven.chunk_by(|a, b| ExtentKey::of(&a.id) == ExtentKey::of(&b.id));
+    for siblings in extents.by_ref().take(COMPLETED) {
         uncommitted.extend(siblings);
         uncommitted.extend(complete(&group, &members, siblings).await?);
     }
-    Ok((rest, uncommitted))
+    let last = uncommitted.last().filter(|_| extents.next().is_some());
+    Ok((rest_after(last.map_or(page.end, |last| ExtentKey::of(&last.id))), uncommitted))
 }
 
 /// Makes the missing copies or shards of an uncommitted extent, and returns them. Its writer may have been told that all are
@@ -197,8 +198,7 @@ async fn complete(
         }
         let others = members.iter().filter(|other| other.index != member.index);
         let sources = others.map(|other| (Arc::clone(other.store), name(other))).collect();
-        let stored_len = sibling.stored_len * u32::from(group.needed);
-        let recode = Recode { id, epoch: group.epoch, stored_len, content_crc: None, replaces: false };
+        let recode = copies::recode_of(id, group, &sibling, None);
         match Arc::clone(member.store).recode(recode, sources).await {
             Ok(()) => made.push(FragmentInfo { id, epoch: group.epoch, ..sibling }),
             Err(FetchError::Put(error @ (PutError::StaleEpoch { .. } | PutError::Io(IoError::Gone)))) => {

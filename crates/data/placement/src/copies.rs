@@ -8,7 +8,7 @@ use extents::{Group, Slot};
 use futures_util::future::join_all;
 use meta_client::MetaService;
 use namespace::{ExtentRow, Query, SlotState};
-use store::{Checked, DiskId, FetchError, Put, PutError, ReadError, Source};
+use store::{Checked, DiskId, FetchError, FragmentInfo, Put, PutError, ReadError, Recode, Source};
 use types::{Epoch, ExtentId, FragmentId, FragmentKind, LayoutId, Redundancy, SHARDS_MAX};
 
 use crate::driver::{Driver, DriverError};
@@ -41,6 +41,24 @@ pub(crate) fn sources_in(group: &Group, extent: ExtentId, layout: LayoutId) -> V
 pub(crate) fn put_of(id: FragmentId, epoch: Epoch, stored_len: u32, bytes: &[u8]) -> Put {
     let block_crcs = block_crcs(bytes);
     Put { id, epoch, stored_len, content_crc: content_crc(&block_crcs), block_crcs }
+}
+
+/// The request to compute the missing fragment `id` of the extent of `sibling`. Without a row, the extent's checksum is unknown, and
+/// its length includes the padding of the shards.
+pub(crate) fn recode_of(
+    id: FragmentId,
+    group: &Group,
+    sibling: &FragmentInfo,
+    row: Option<&ExtentRow>,
+) -> Recode {
+    let stored_len = row.map_or(sibling.stored_len * u32::from(group.needed), |row| row.stored_len);
+    Recode {
+        id,
+        epoch: group.epoch,
+        stored_len,
+        content_crc: row.map(|row| row.content_crc),
+        replaces: false,
+    }
 }
 
 /// Writes the fragments of some slots of a group from an extent's stored bytes, in place of any that are there.
@@ -97,6 +115,15 @@ pub(crate) async fn is_intact(driver: &Driver, row: &ExtentRow) -> Option<bool> 
     Some(is_intact && wrong_shards(&group, row).await.is_empty())
 }
 
+/// For each slot, which of these extents it has a fragment of, or `None` if its disk does not answer.
+async fn ask_slots(group: &Group, extents: Vec<(ExtentId, LayoutId)>) -> Vec<Option<Vec<bool>>> {
+    let asked = group.slots.iter().enumerate().map(|(index, slot)| {
+        let ids = extents.iter().map(|(extent, layout)| group.fragment(*extent, *layout, index)).collect();
+        async move { slot.store.as_ref()?.have(ids).await.ok() }
+    });
+    join_all(asked).await
+}
+
 /// The extents that cannot be read from their group, even if all of its silent disks have their fragments.
 pub(crate) async fn missing(driver: &Driver, mut rows: Vec<ExtentRow>) -> BTreeSet<ExtentId> {
     rows.sort_by_key(|row| row.group);
@@ -107,15 +134,10 @@ pub(crate) async fn missing(driver: &Driver, mut rows: Vec<ExtentRow>) -> BTreeS
             missing.extend(rows.iter().map(|row| row.id));
             continue;
         };
-        let mut fragments = vec![group.slots.len(); rows.len()];
-        for (index, slot) in group.slots.iter().enumerate() {
-            let Some(store) = &slot.store else { continue };
-            let ids = rows.iter().map(|row| group.fragment(row.id, row.layout, index)).collect();
-            let there = store.have(ids).await.unwrap_or_default();
-            fragments.iter_mut().zip(there).for_each(|(count, is_there)| *count -= usize::from(!is_there));
-        }
-        let unreadable = rows.iter().zip(fragments).filter(|(_, count)| *count < usize::from(group.needed));
-        missing.extend(unreadable.map(|(row, _)| row.id));
+        let answers = ask_slots(&group, rows.iter().map(|row| (row.id, row.layout)).collect()).await;
+        let absent = |at: usize| answers.iter().flatten().filter(|has| !has[at]).count();
+        let is_unreadable = |at: &usize| answers.len() - absent(*at) < usize::from(group.needed);
+        missing.extend((0..rows.len()).filter(is_unreadable).map(|at| rows[at].id));
     }
     missing
 }
@@ -125,11 +147,7 @@ pub(crate) async fn in_all_slots(rows: Vec<ExtentRow>, layout: LayoutId, group: 
     if rows.is_empty() {
         return rows;
     }
-    let asked = group.slots.iter().enumerate().map(|(index, slot)| {
-        let ids = rows.iter().map(|row| group.fragment(row.id, layout, index)).collect();
-        async move { slot.store.as_ref()?.have(ids).await.ok() }
-    });
-    let answers = join_all(asked).await;
+    let answers = ask_slots(group, rows.iter().map(|row| (row.id, layout)).collect()).await;
     let is_everywhere = |at: usize| answers.iter().all(|has| has.as_ref().is_some_and(|has| has[at]));
     rows.into_iter().enumerate().filter(|(at, _)| is_everywhere(*at)).map(|(_, row)| row).collect()
 }

@@ -21,9 +21,7 @@ use extents::{BadCopy, Group, Placement, Slot};
 use futures_util::future::join_all;
 use meta_client::MetaService;
 use namespace::{ExtentRow, SlotState};
-use store::{
-    DiskId, ExtentKey, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, ReadError, Recode,
-};
+use store::{DiskId, ExtentKey, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, ReadError};
 use types::{Epoch, ExtentId, FragmentId};
 
 use super::BackfillError;
@@ -239,14 +237,7 @@ impl SlotFill {
             return Ok(());
         }
         let row = rows.get(&id.extent).filter(|row| copies::is_at(id, row));
-        let stored_len = row.map_or(sibling.stored_len * u32::from(group.needed), |row| row.stored_len);
-        let recode = Recode {
-            id,
-            epoch: group.epoch,
-            stored_len,
-            content_crc: row.map(|row| row.content_crc),
-            replaces: false,
-        };
+        let recode = copies::recode_of(id, group, sibling, row);
         let mut siblings = copies::sources_in(group, id.extent, id.layout);
         siblings.retain(|(_, other)| *other != id);
         let Err(error) = self.count(sibling, Arc::clone(to).recode(recode, siblings).await)? else {

@@ -16,16 +16,23 @@ pub(super) const DISK: u64 = 2 << 20;
 pub(super) const COPY: u64 = 16 << 10;
 
 impl Nodes {
-    /// A cluster that is written until a disk has at most `left` bytes free, or, with 0, until a write fails.
-    async fn full(scheme: Redundancy, disks: &[u8], left: u64) -> (Nodes, Mount, Vec<ExtentRow>) {
-        let (mut nodes, mount, mut rows) = Nodes::with_files(scheme.as_copies().width(), &[], 0).await;
+    /// An empty cluster with disks of `size` bytes, and a mount that writes with this redundancy.
+    pub(super) async fn with_scheme(scheme: Redundancy, disks: &[u8], size: u64) -> (Nodes, Mount) {
+        let (mut nodes, mount, _) = Nodes::with_files(scheme.as_copies().width(), &[], 0).await;
         let set = PlacementChange::set_redundancy(nodes.cluster.volume, scheme);
         nodes.driver.change(set).await.expect("set");
         nodes.pass(SECOND).await;
         for disk in disks {
-            nodes.add(*disk, DISK).await;
+            nodes.add(*disk, size).await;
         }
         mount.extents.follow(&VolumeOptions { redundancy: Some(scheme), ..VolumeOptions::default() });
+        (nodes, mount)
+    }
+
+    /// A cluster that is written until a disk has at most `left` bytes free, or, with 0, until a write fails.
+    async fn full(scheme: Redundancy, disks: &[u8], left: u64) -> (Nodes, Mount, Vec<ExtentRow>) {
+        let (nodes, mount) = Nodes::with_scheme(scheme, disks, DISK).await;
+        let mut rows = Vec::new();
         let data = vec![7; if scheme.is_coded() { 32 << 10 } else { LEN }];
         while left == 0 || nodes.disks.values().all(|disk| disk.space().free > left) {
             let Ok(row) = mount.extents.seal(&data).await else { break };

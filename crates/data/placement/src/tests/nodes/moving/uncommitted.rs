@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use namespace::{ExtentRow, PlacementChange};
+use namespace::ExtentRow;
 use status::admin::NodeState;
 use store::FragmentStore;
-use types::{Redundancy, VolumeOptions};
+use types::Redundancy;
 
 use super::{LEN, Mount, Nodes, SECOND};
 use crate::audit::Audit;
@@ -14,15 +14,8 @@ use crate::relocate::Relocator;
 impl Nodes {
     /// A cluster of one group with an uncommitted extent, whose fragments the first `lost` slots no longer have.
     async fn rolled_back(scheme: Redundancy, lost: usize) -> (Nodes, Mount, ExtentRow) {
-        let (mut nodes, mount, _) = Nodes::with_files(scheme.as_copies().width(), &[], 0).await;
-        let set = PlacementChange::set_redundancy(nodes.cluster.volume, scheme);
-        nodes.driver.change(set).await.expect("set");
-        nodes.pass(SECOND).await;
-        for disk in &[10, 20, 30][..scheme.width()] {
-            nodes.add(*disk, 64 << 20).await;
-        }
+        let (nodes, mount) = Nodes::with_scheme(scheme, &[10, 20, 30][..scheme.width()], 64 << 20).await;
         nodes.run(SECOND).await;
-        mount.extents.follow(&VolumeOptions { redundancy: Some(scheme), ..VolumeOptions::default() });
         // The length is no multiple of the shard size.
         let row = mount.extents.seal(&[7; (32 << 10) + 5]).await.expect("sealed");
         let group = nodes.driver.group(row.group).expect("its group");
@@ -71,6 +64,24 @@ async fn the_audit_deletes_its_copy_if_the_commit_never_comes() {
     mount.advance_mark().await;
     audit.step().await.expect("audited");
     assert_eq!(nodes.fragments(), 0);
+}
+
+#[tokio::test]
+async fn the_audit_completes_more_uncommitted_extents_than_it_remembers() {
+    const EXTENTS: usize = 5_000;
+    let (nodes, mount, first) = Nodes::rolled_back(Redundancy::copies(2), 1).await;
+    let group = nodes.driver.group(first.group).expect("its group");
+    for _ in 1..EXTENTS {
+        let row = mount.extents.seal(&[7; 100]).await.expect("sealed");
+        let id = group.fragment(row.id, row.layout, 0);
+        nodes.disks[&group.slots[0].disk.0[0]].delete(vec![id]).await.expect("deleted");
+    }
+    assert_eq!(nodes.fragments(), EXTENTS);
+    let mut audit = Audit::new(Arc::clone(&nodes.driver));
+    audit.step().await.expect("audited");
+    assert!(nodes.fragments() < EXTENTS + 100, "a step is short");
+    while !audit.step().await.expect("audited") {}
+    assert_eq!(nodes.fragments(), 2 * EXTENTS);
 }
 
 #[tokio::test]
