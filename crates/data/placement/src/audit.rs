@@ -39,11 +39,20 @@ struct Member<'a> {
     store: &'a Arc<dyn FragmentStore>,
 }
 
+/// The progress in one group.
+#[derive(Clone, Default)]
+struct Cursor {
+    comparison: Comparison,
+    /// One fragment of each uncommitted extent of the last page that may still lack copies. To list them again instead would never
+    /// end while a writer is ahead of a slow disk.
+    incomplete: Vec<FragmentInfo>,
+}
+
 /// Audits the groups that the driver asks for.
 pub(crate) struct Audit {
     driver: Arc<Driver>,
     /// For each group in progress, the request that is being served and its progress.
-    cursors: BTreeMap<GroupId, (u64, Comparison)>,
+    cursors: BTreeMap<GroupId, (u64, Cursor)>,
     /// The last group that failed. The next step begins after it.
     failed: GroupId,
     /// Fragments that some slots of their group lack, and whose extent may yet be committed.
@@ -69,8 +78,7 @@ impl Audit {
         };
         let steps = due.iter().map(|(group, request)| {
             let cursor = self.cursors.get(group).filter(|(served, _)| served == request);
-            let comparison = cursor.map(|(_, comparison)| comparison.clone()).unwrap_or_default();
-            compare(&self.driver, *group, comparison)
+            advance(&self.driver, *group, cursor.map(|(_, cursor)| cursor.clone()).unwrap_or_default())
         });
         let outcomes = join_all(steps).await;
         let (mut failure, mut has_progressed) = (None, false);
@@ -82,7 +90,7 @@ impl Audit {
                 cursor
             });
             match outcome {
-                Ok(Some(comparison)) => _ = self.cursors.insert(*group, (*request, comparison)),
+                Ok(Some(cursor)) => _ = self.cursors.insert(*group, (*request, cursor)),
                 Ok(None) => {
                     self.cursors.remove(group);
                     let unaudited = &mut self.driver.hints().unaudited;
@@ -127,26 +135,44 @@ fn members<'a>(driver: &Driver, group: &'a Group) -> Vec<Member<'a>> {
         .collect()
 }
 
-/// Compares the next fragments of a group. Returns the progress, or `None` when the group is done, and the fragments of
-/// uncommitted extents that some slots lacked.
-async fn compare(
+/// Takes one step in a group. Returns the progress, or `None` when the group is done, and the fragments of the uncommitted extents
+/// that it has completed.
+async fn advance(
     driver: &Driver,
     id: GroupId,
-    mut comparison: Comparison,
-) -> Result<(Option<Comparison>, Vec<FragmentInfo>), SweepError> {
+    mut cursor: Cursor,
+) -> Result<(Option<Cursor>, Vec<FragmentInfo>), SweepError> {
     let Some(group) = driver.group(id) else { return Ok((None, Vec::new())) };
     let members = members(driver, &group);
     // A disk that returns requests another audit.
     if members.len() <= group.needed.into() {
         return Ok((None, Vec::new()));
     }
+    if cursor.incomplete.is_empty() {
+        match compare(driver, &group, &members, &mut cursor.comparison).await? {
+            Some(incomplete) => cursor.incomplete = incomplete,
+            None => return Ok((None, Vec::new())),
+        }
+    }
+    let siblings = cursor.incomplete.split_off(cursor.incomplete.len().saturating_sub(COMPLETED));
+    let uncommitted = complete(&group, &members, &siblings).await?;
+    let is_done = cursor.comparison.is_done() && cursor.incomplete.is_empty();
+    Ok(((!is_done).then_some(cursor), uncommitted))
+}
+
+/// Compares the next page of a group. Returns one fragment of each uncommitted extent that some slots lack, or `None` if a slot
+/// lacks a committed one and is now being filled again.
+async fn compare(
+    driver: &Driver,
+    group: &Group,
+    members: &[Member<'_>],
+    comparison: &mut Comparison,
+) -> Result<Option<Vec<FragmentInfo>>, SweepError> {
+    let id = group.id;
     let slots: Vec<_> =
-        members.iter().map(|member| comparison::Member::new(&group, member.index, &**member.store)).collect();
+        members.iter().map(|member| comparison::Member::new(group, member.index, &**member.store)).collect();
     let page = comparison.next(&slots, slots.len(), LISTED).await?;
-    let rest_after = |end| {
-        comparison.advance(end);
-        (!comparison.is_done()).then_some(comparison)
-    };
+    comparison.advance(page.end);
     let mut counts: BTreeMap<ExtentKey, usize> = BTreeMap::new();
     page.lists
         .iter()
@@ -155,64 +181,68 @@ async fn compare(
     let mut uneven = page.lists.concat();
     uneven.retain(|fragment| counts[&ExtentKey::of(&fragment.id)] < members.len());
     if uneven.is_empty() {
-        return Ok((rest_after(page.end), Vec::new()));
+        return Ok(Some(uneven));
     }
     let Sorted { orphans, live } = cleanup::sort(driver.service(), &uneven).await?;
     let rows: BTreeMap<ExtentId, ExtentRow> = live.into_iter().map(|(_, row)| (row.id, row)).collect();
     for row in rows.values().filter(|row| row.group == id) {
-        if let Some(disk) = lacking(driver, &group, &members, row).await? {
+        if let Some(disk) = lacking(driver, group, members, row).await? {
             tracing::error!(group = %id, %disk, extent = %row.id, "a disk lacks data that it has acknowledged; it may have been restored from an older image");
             driver.refill(id, group.epoch, disk).await?;
             driver.hints().request_audit(id);
-            return Ok((None, Vec::new()));
+            return Ok(None);
         }
     }
     delete_orphans(driver, &orphans).await;
     let gone: BTreeSet<ExtentId> = orphans.iter().map(|orphan| orphan.id.extent).collect();
     uneven.retain(|fragment| !rows.contains_key(&fragment.id.extent) && !gone.contains(&fragment.id.extent));
     uneven.sort_by_key(|fragment| ExtentKey::of(&fragment.id));
-    let mut uncommitted = Vec::new();
-    let mut extents = uneven.chunk_by(|a, b| ExtentKey::of(&a.id) == ExtentKey::of(&b.id));
-    for siblings in extents.by_ref().take(COMPLETED) {
-        uncommitted.extend(siblings);
-        uncommitted.extend(complete(&group, &members, siblings).await?);
-    }
-    let last = uncommitted.last().filter(|_| extents.next().is_some());
-    Ok((rest_after(last.map_or(page.end, |last| ExtentKey::of(&last.id))), uncommitted))
+    uneven.dedup_by_key(|fragment| ExtentKey::of(&fragment.id));
+    Ok(Some(uneven))
 }
 
-/// Makes the missing copies or shards of an uncommitted extent, and returns them. Its writer may have been told that all are
-/// stored, and a drain that follows the audit must not take away the last one before the commit arrives.
+/// Makes the missing copies or shards of the uncommitted extents of `siblings`, and returns their fragments in all members. A writer
+/// may have been told that all are stored, and a drain that follows the audit must not take away the last one before the commit arrives.
 async fn complete(
     group: &Group,
     members: &[Member<'_>],
     siblings: &[FragmentInfo],
 ) -> Result<Vec<FragmentInfo>, SweepError> {
-    let (sibling, mut made) = (siblings[0], Vec::new());
-    let FragmentId { extent, layout, .. } = sibling.id;
-    let name = |member: &Member<'_>| group.fragment(extent, layout, member.index);
+    let mut fragments = Vec::new();
+    if siblings.is_empty() {
+        return Ok(fragments);
+    }
+    let name = |sibling: &FragmentInfo, member: &Member<'_>| {
+        group.fragment(sibling.id.extent, sibling.id.layout, member.index)
+    };
     for member in members {
-        let id = name(member);
-        if siblings.iter().any(|listed| listed.id == id) || member.store.have(vec![id]).await? == [true] {
-            continue;
-        }
-        let others = members.iter().filter(|other| other.index != member.index);
-        let sources = others.map(|other| (Arc::clone(other.store), name(other))).collect();
-        let recode = copies::recode_of(id, group, &sibling, None);
-        match Arc::clone(member.store).recode(recode, sources).await {
-            Ok(()) => made.push(FragmentInfo { id, epoch: group.epoch, ..sibling }),
-            Err(FetchError::Put(error @ (PutError::StaleEpoch { .. } | PutError::Io(IoError::Gone)))) => {
-                return Err(SweepError::Put(member.disk, error));
+        let there = member.store.have(siblings.iter().map(|sibling| name(sibling, member)).collect()).await?;
+        for (sibling, is_there) in siblings.iter().zip(there) {
+            let id = name(sibling, member);
+            fragments.push(FragmentInfo { id, ..*sibling });
+            if is_there {
+                continue;
             }
-            Err(FetchError::Read(ReadError::Io(IoError::Gone))) => return Err(SweepError::Read(member.disk)),
-            // A failed write may leave too few shards, or lack a copy on a full disk. Waiting for it could take as long as its
-            // session lasts.
-            Err(error) => {
-                tracing::debug!(%id, disk = %member.disk, %error, "cannot complete an uncommitted extent")
+            let others = members.iter().filter(|other| other.index != member.index);
+            let sources = others.map(|other| (Arc::clone(other.store), name(sibling, other))).collect();
+            match Arc::clone(member.store).recode(copies::recode_of(id, group, sibling, None), sources).await
+            {
+                Ok(()) => {}
+                Err(FetchError::Put(error @ (PutError::StaleEpoch { .. } | PutError::Io(IoError::Gone)))) => {
+                    return Err(SweepError::Put(member.disk, error));
+                }
+                Err(FetchError::Read(ReadError::Io(IoError::Gone))) => {
+                    return Err(SweepError::Read(member.disk));
+                }
+                // A failed write may leave too few shards, or lack a copy on a full disk. Waiting for it could take as long as its
+                // session lasts.
+                Err(error) => {
+                    tracing::debug!(%id, disk = %member.disk, %error, "cannot complete an uncommitted extent")
+                }
             }
         }
     }
-    Ok(made)
+    Ok(fragments)
 }
 
 /// Deletes fragments of extents that are gone from the disks of their slots. What fails is left to the sweep, so that it does not

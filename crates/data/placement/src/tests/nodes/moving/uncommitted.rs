@@ -29,6 +29,16 @@ impl Nodes {
         (nodes, mount, row)
     }
 
+    /// Adds uncommitted extents that the first slot of their group lacks.
+    async fn write_unevenly(&self, mount: &Mount, count: usize) {
+        for _ in 0..count {
+            let row = mount.extents.seal(&[7; 100]).await.expect("sealed");
+            let group = self.driver.group(row.group).expect("its group");
+            let id = group.fragment(row.id, row.layout, 0);
+            self.disks[&group.slots[0].disk.0[0]].delete(vec![id]).await.expect("deleted");
+        }
+    }
+
     fn fragments(&self) -> usize {
         self.disks.values().map(|disk| disk.fragments()).sum()
     }
@@ -69,19 +79,26 @@ async fn the_audit_deletes_its_copy_if_the_commit_never_comes() {
 #[tokio::test]
 async fn the_audit_completes_more_uncommitted_extents_than_it_remembers() {
     const EXTENTS: usize = 5_000;
-    let (nodes, mount, first) = Nodes::rolled_back(Redundancy::copies(2), 1).await;
-    let group = nodes.driver.group(first.group).expect("its group");
-    for _ in 1..EXTENTS {
-        let row = mount.extents.seal(&[7; 100]).await.expect("sealed");
-        let id = group.fragment(row.id, row.layout, 0);
-        nodes.disks[&group.slots[0].disk.0[0]].delete(vec![id]).await.expect("deleted");
-    }
+    let (nodes, mount, _) = Nodes::rolled_back(Redundancy::copies(2), 1).await;
+    nodes.write_unevenly(&mount, EXTENTS - 1).await;
     assert_eq!(nodes.fragments(), EXTENTS);
     let mut audit = Audit::new(Arc::clone(&nodes.driver));
     audit.step().await.expect("audited");
     assert!(nodes.fragments() < EXTENTS + 100, "a step is short");
     while !audit.step().await.expect("audited") {}
     assert_eq!(nodes.fragments(), 2 * EXTENTS);
+}
+
+#[tokio::test]
+async fn the_audit_ends_although_a_writer_stays_ahead_of_a_slow_disk() {
+    let (nodes, mount, _) = Nodes::rolled_back(Redundancy::copies(2), 1).await;
+    let mut audit = Audit::new(Arc::clone(&nodes.driver));
+    for _ in 0..10 {
+        nodes.write_unevenly(&mount, 100).await;
+        audit.step().await.expect("audited");
+    }
+    assert!(nodes.driver.hints().unaudited.is_empty());
+    assert_eq!(nodes.fragments(), 1_001 + 101, "it completes what it has listed");
 }
 
 #[tokio::test]
