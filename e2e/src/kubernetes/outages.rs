@@ -1,6 +1,8 @@
-//! Outages in a lab: power cuts and network partitions of a node, an API server that does not answer.
+//! Outages in a lab: power cuts and network partitions of a node, and servers that do not answer.
 
 use std::time::Duration;
+
+use anyhow::Context;
 
 use super::lab::Lab;
 use super::lab::loop_devices::LoopDevices;
@@ -8,6 +10,12 @@ use crate::harness::wait;
 
 /// The kernel ends many processes, and closes what they had open.
 const OFF_MAX: Duration = Duration::from_secs(30);
+
+/// A process stops only when its system calls return.
+const STOPPED_MAX: Duration = Duration::from_secs(30);
+
+/// Prints the PIDs of all metadata servers. The lab's PID namespace contains no other cluster.
+const METADATA_SERVERS: &str = "pgrep -f '^(/bin/)?holdfast metadata serve'";
 
 impl Lab {
     /// Cuts the power of a node: all that runs on it ends at once, and its disk stays.
@@ -60,5 +68,23 @@ impl Lab {
     /// Lets it go on.
     pub fn thaw_api(&self) -> anyhow::Result<()> {
         self.run("kill -CONT $(cat /srv/kube-apiserver.pid)").map(drop)
+    }
+
+    /// Stops the metadata server of a pod. As PID 1 of its container, it would ignore a signal from inside.
+    pub fn freeze_metadata(&self, pod: &str) -> anyhow::Result<()> {
+        let is_in_pod = format!("grep -qzx HOSTNAME={pod} /proc/$pid/environ");
+        let found =
+            self.run(&format!("for pid in $({METADATA_SERVERS}); do ! {is_in_pod} || echo $pid; done"))?;
+        let pid: u32 =
+            found.trim().parse().with_context(|| format!("find the server of {pod}: {found:?}"))?;
+        self.run(&format!("kill -STOP {pid}"))?;
+        wait::until(STOPPED_MAX, &format!("was the server of {pod} stopped"), || {
+            Ok(self.run(&format!("ps -o state= -p {pid}"))? == "T\n")
+        })
+    }
+
+    /// Resumes all metadata servers.
+    pub fn thaw_metadata(&self) -> anyhow::Result<()> {
+        self.run(&format!("kill -CONT $({METADATA_SERVERS})")).map(drop)
     }
 }

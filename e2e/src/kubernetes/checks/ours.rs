@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use serde_json::Value;
 
 use super::namespace_of;
@@ -236,14 +236,6 @@ pub fn process(cluster: &Cluster, kind: &str) -> anyhow::Result<u32> {
         [number] => Ok(Some(number)),
         _ => Ok(None),
     })
-}
-
-/// Takes a metadata server's disk away for good: stops its process, and deletes its data.
-pub fn lose_metadata(cluster: &Cluster, pod: &Pod) -> anyhow::Result<()> {
-    let found = numbers(&run_in(cluster, Part::Metadata, pod, PROCESSES)?, &["metadata"]);
-    let [number] = found[..] else { bail!("{} has other processes than expected: {found:?}", pod.name) };
-    let script = format!("kill -STOP {number} && rm -r /var/lib/holdfast/metadata/*");
-    run_in(cluster, Part::Metadata, pod, &script).map(drop)
 }
 
 /// Ends something with SIGKILL, and waits for its successor.

@@ -12,6 +12,7 @@ use super::ours::{self, Part};
 use super::{Namespace, Outcome, nodes, restore};
 use crate::harness::wait;
 use crate::kubernetes::cluster::Cluster;
+use crate::kubernetes::lab::Lab;
 
 const TEST: &str = "recover-sets";
 const MANUAL: &str = "docs/troubleshooting.md";
@@ -27,9 +28,7 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     if let Some(need) = super::missing_class(cluster)? {
         return Ok(Outcome::Skipped(need));
     }
-    if nodes::lab_of_three(cluster)?.is_none() {
-        return Ok(nodes::no_lab_of_three());
-    }
+    let Some(lab) = nodes::lab_of_three(cluster)? else { return Ok(nodes::no_lab_of_three()) };
     // Without a terminal, the recovery does not ask for confirmation.
     let procedure = format!("set -o pipefail; exec < /dev/null\n{}", restore::commands(MANUAL, SECTION)?);
     servers::add_partitions(cluster)?;
@@ -42,7 +41,7 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     let all = servers::partitions(cluster)?;
     ensure!(all.iter().all(|one| one["volumes"] != 0), "the claims were not spread: {}", json!(all));
 
-    lose_majorities(cluster)?;
+    lose_majorities(cluster, &lab)?;
     println!("{}", restore::follow(cluster, Path::new("/"), &procedure).context(MANUAL)?);
     ours::wait_replicas(cluster, SET_SIZE)?;
     servers::wait_settled(cluster, 2).context("the operator has not added the second set again")?;
@@ -71,7 +70,7 @@ fn content(pod: &Load<'_>) -> String {
 }
 
 /// Destroys all servers but the survivors, and waits until those have no leader.
-fn lose_majorities(cluster: &Cluster) -> anyhow::Result<()> {
+fn lose_majorities(cluster: &Cluster, lab: &Lab) -> anyhow::Result<()> {
     // A recovery loses what the survivors lack.
     wait::pausing(POLL).until(DEADLINE, "had every server all entries", || {
         let has_all = |replica: &Value| replica["behind"] == 0;
@@ -81,7 +80,11 @@ fn lose_majorities(cluster: &Cluster) -> anyhow::Result<()> {
     let mut lost = ours::pods(cluster, Part::Metadata)?;
     lost.retain(|pod| !SURVIVORS.contains(&pod.name.as_str()));
     ensure!(lost.len() == 2 * (SET_SIZE - 1), "not all servers were ready: {lost:?}");
-    lost.iter().try_for_each(|pod| ours::lose_metadata(cluster, pod))?;
+    // All stop before any loses its data. Otherwise a set could replace one server before it loses the next.
+    lost.iter().try_for_each(|pod| lab.freeze_metadata(&pod.name))?;
+    for pod in &lost {
+        ours::run_in(cluster, Part::Metadata, pod, "rm -r /var/lib/holdfast/metadata/*")?;
+    }
     wait::pausing(POLL).until(DEADLINE, "had both sets lost their majority", || {
         Ok(!ours::pods(cluster, Part::Metadata)?.iter().any(|pod| SURVIVORS.contains(&pod.name.as_str())))
     })

@@ -10,7 +10,6 @@ use super::ours::{self, Part};
 use super::{Outcome, namespace_of, nodes};
 use crate::harness::wait;
 use crate::kubernetes::cluster::Cluster;
-use crate::kubernetes::lab::Lab;
 
 /// The time limit for a pod to start.
 const READY_MAX: Duration = Duration::from_secs(90);
@@ -149,8 +148,8 @@ pub fn outage(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
         site.ready(name, READY_MAX)?;
         site.sh(name, "echo synced | dd of=/data/file conv=fsync 2> /dev/null")?;
     }
-    let replicas = ours::pods(cluster, Part::Metadata)?.len();
-    let deleted = signal_metadata(&lab, "STOP").and_then(|()| {
+    let replicas = ours::pods(cluster, Part::Metadata)?;
+    let deleted = replicas.iter().try_for_each(|pod| lab.freeze_metadata(&pod.name)).and_then(|()| {
         std::thread::sleep(REPUBLISH);
         // Reading may change an access time, which must not count as a buffered write.
         site.sh("exclusive", "true < /data/file")?;
@@ -159,9 +158,9 @@ pub fn outage(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
         ensure!(site.delete("writer", GONE_MAX).is_err(), "a pod terminated before its writes were stored");
         Ok(())
     });
-    signal_metadata(&lab, "CONT")?;
+    lab.thaw_metadata()?;
     deleted?;
-    ours::wait_replicas(cluster, replicas)?;
+    ours::wait_replicas(cluster, replicas.len())?;
     site.delete("writer", RETRIED_MAX)?;
     site.pod("reader", new, claimed("writer"), "")?;
     site.ready("reader", RETRIED_MAX)?;
@@ -169,9 +168,4 @@ pub fn outage(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     ensure!(found == "synced\nbuffered\n", "the pod on the new node reads {found:?}");
     ours::wait_whole(cluster)?;
     Ok(Outcome::Passed)
-}
-
-/// Sends a signal to all metadata replicas. The lab's PID namespace contains no other cluster.
-fn signal_metadata(lab: &Lab, signal: &str) -> anyhow::Result<()> {
-    lab.run(&format!("kill -{signal} $(pgrep -f '^(/bin/)?holdfast metadata serve')")).map(drop)
 }
