@@ -186,8 +186,8 @@ pub async fn forget(
     match given {
         None => Ok(()),
         Some(path) => bail!(
-            "disk {} was retired and its data is on other disks; omit it, or erase it to use it as a new \
-             disk (zero its first and last MiB, or use a new file)",
+            "disk {} was retired, so omit it; it may still hold a last good copy, so erase it for reuse only \
+             after `holdfast scrub start --wait` and `holdfast fsck` find no problem",
             path.display()
         ),
     }

@@ -12,6 +12,7 @@ use random::{Random, content};
 use serde_json::Value;
 use tooling::{shell, tree};
 
+use super::bad_input::{Refusal, refused};
 use super::{Run, Tally};
 use crate::harness::disk::{Disk, Loss};
 use crate::harness::served::{self, Served, Up};
@@ -203,6 +204,9 @@ fn drained_then_removed(bench: &Bench) -> anyhow::Result<()> {
     let status = served.status()?;
     ensure!(status["data"]["at_risk"] == false, "a copy is missing: {status}");
     served.stop()?;
+    // The advice must not lead to erasing a disk before the other copies have been verified.
+    let says: &[&[&str]] = &[&["was retired"], &["scrub"], &["fsck"]];
+    refused(up.command(), &Refusal { says, usage: false, keeps: &[] })?;
     fs::remove_file(path).context("delete the retired disk")?;
     let rest: Vec<PathBuf> = disks.into_iter().filter(|disk| disk.exists()).collect();
     let up = bench.up(&rest);

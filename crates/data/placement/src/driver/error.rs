@@ -13,8 +13,8 @@ pub enum DriverError {
     Ask(#[from] CallError),
     /// A retired disk was added: other disks have taken over its slots.
     #[error(
-        "disk {0} was retired and its data is now on other disks; remove it from the configuration, or \
-         erase it to reuse it as a new disk"
+        "disk {0} was retired, so remove it from the configuration; it may still hold a last good copy, so \
+         erase it for reuse only after `holdfast scrub start --wait` and `holdfast fsck` find no problem"
     )]
     Retired(DiskId),
     /// Groups have all of their data on disks that are missing.
