@@ -167,9 +167,9 @@ pub enum Command {
     Session(SessionArgs),
     /// Check the metadata and all stored data of a data directory.
     ///
-    /// On one machine, stop `holdfast up` first. In a cluster, give the directory of the running metadata leader
-    /// to check that every file has its copies, or the directory of a stopped replica or agent to check its contents. The
-    /// check changes nothing, and exits with code 1 if it finds a problem. Without --data, it checks the cluster of the kubeconfig.
+    /// The directory of a running `holdfast up` or metadata leader is checked for files that lack copies. Stop `holdfast up`
+    /// to verify checksums too, or a replica or an agent to check its contents. The check changes nothing, and exits with code 1
+    /// if it finds a problem. Without --data, it checks the cluster of the kubeconfig.
     Fsck(FsckArgs),
     /// Manage byte and inode quotas of directories, users, groups and volumes.
     Quota(QuotaArgs),
