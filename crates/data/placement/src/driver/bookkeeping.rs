@@ -71,8 +71,16 @@ impl Driver {
         let is_needed =
             || view.is_rebuilding() || self.is_data_sought() || self.may_hold_missing_data(view, disk.id);
         if is_unused && is_gone && (disk.is_retired || !is_needed()) {
-            if known.is_some() {
-                self.write_record(&disk_key(disk.id), None).await?;
+            match known {
+                // The disk may still return, and its agent would then report the wrong class again.
+                Some(DiskRecord { node, class_override: class_override @ Some(_), .. })
+                    if !disk.is_retired =>
+                {
+                    let kept = DiskRecord { node, class_override, ..DiskRecord::default() };
+                    self.put_record(&disk_key(disk.id), &kept).await?;
+                }
+                Some(_) => self.write_record(&disk_key(disk.id), None).await?,
+                None => {}
             }
             if !disk.is_retired {
                 self.change(PlacementChange::ForgetDisk { disk: disk.id.0 }).await?;

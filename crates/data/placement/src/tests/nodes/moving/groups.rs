@@ -137,6 +137,22 @@ async fn an_override_beats_a_stated_class_which_beats_the_first_detected_one() {
 }
 
 #[tokio::test]
+async fn a_forgotten_disk_returns_with_the_class_that_an_administrator_gave_it() {
+    let mut nodes = cluster(&[10, 20, 21, 30]).await;
+    assert_eq!(set_class(&nodes, 20, "nvme").await, AdminAnswer::Done);
+    nodes.driver.left(id(20));
+    nodes.driver.left(id(21));
+    nodes.pass(11 * MINUTE).await;
+    assert!(nodes.driver.view().find_node("node2").is_none(), "its disks are forgotten");
+    assert!(!nodes.driver.records().disks.contains_key(&id(21)), "only an override is kept");
+
+    nodes.restart(1).await;
+    add(&mut nodes, 20, 64 << 20).await;
+    nodes.pass(SECOND).await;
+    assert_eq!(nodes.driver.class_of(id(20)), Some(Nvme));
+}
+
+#[tokio::test]
 async fn a_disk_keeps_its_class_only_for_the_redundancies_that_use_the_class() {
     let nodes = cluster(&[10, 11, 20, 21, 30, 31]).await;
     let volume = create(&nodes, "a", "redundancy=replica:3 deviceClass=ssd").await.expect("created");
