@@ -31,6 +31,11 @@ pub fn turn_on(world: &mut World) -> Played {
     world.note(&line);
     world.eventually(|| world.ask(&line))?;
     world.commands.push(line);
+    // A witness that leads hands over a moment later, which would end a command that waits on it.
+    world.eventually(|| {
+        ensure!(world.lab.leader()? != "metadata-5", "the witness still leads");
+        Ok(())
+    })?;
     create_with(world, "replica:4", "")?;
     await_readiness(world).map(|()| Done)
 }
