@@ -1,6 +1,6 @@
 # Builds the image that `cargo xtask image` writes:
-#   docker build --tag holdfast.test/holdfast:0.4.0 .
-#   docker buildx build --platform linux/amd64,linux/arm64 --tag REGISTRY/holdfast:0.4.0 --push .
+#   docker build --tag holdfast.test/holdfast:0.5.0 .
+#   docker buildx build --platform linux/amd64,linux/arm64 --tag REGISTRY/holdfast:0.5.0 --push .
 # It needs BuildKit or buildah. The build stage cross-compiles, so only the target `samba` needs an emulator for another architecture.
 FROM --platform=$BUILDPLATFORM docker.io/library/rust:1.95-bookworm AS build
 ARG BUILDARCH
@@ -16,7 +16,7 @@ COPY . .
 RUN cargo fetch --locked
 RUN cargo xtask image --arch "$TARGETARCH" --files /image
 
-# The optional image of SMB gateways: docker build --target samba --tag holdfast.test/holdfast-samba:0.4.0 .
+# The optional image of SMB gateways: docker build --target samba --tag holdfast.test/holdfast-samba:0.5.0 .
 FROM docker.io/library/debian:bookworm-slim AS samba
 RUN apt-get update && apt-get install --yes --no-install-recommends samba samba-vfs-modules libnss-wrapper && \
     rm -r /var/lib/apt/lists

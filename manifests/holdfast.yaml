@@ -670,7 +670,7 @@ spec:
       terminationGracePeriodSeconds: 31536000
       containers:
         - name: driver
-          image: holdfast.test/holdfast:0.4.0
+          image: holdfast.test/holdfast:0.5.0
           imagePullPolicy: IfNotPresent
           command:
             - holdfast
@@ -745,7 +745,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: driver
-          image: holdfast.test/holdfast:0.4.0
+          image: holdfast.test/holdfast:0.5.0
           imagePullPolicy: IfNotPresent
           command: [holdfast, operator, claims, --endpoint=/csi/csi.sock]
           env:
@@ -864,7 +864,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator
-          image: holdfast.test/holdfast:0.4.0
+          image: holdfast.test/holdfast:0.5.0
           imagePullPolicy: IfNotPresent
           command: [holdfast, operator, run]
           env:
@@ -873,8 +873,8 @@ spec:
             - {name: HOLDFAST_FAILOVER, value: "true"}
             - {name: HOLDFAST_DRAIN_PROTECTION, value: "true"}
             # Settings for the pods that the operator creates.
-            - {name: HOLDFAST_IMAGE, value: "holdfast.test/holdfast:0.4.0"}
-            - {name: HOLDFAST_SAMBA_IMAGE, value: "holdfast.test/holdfast-samba:0.4.0"}
+            - {name: HOLDFAST_IMAGE, value: "holdfast.test/holdfast:0.5.0"}
+            - {name: HOLDFAST_SAMBA_IMAGE, value: "holdfast.test/holdfast-samba:0.5.0"}
             - {name: HOLDFAST_IMAGE_PULL_POLICY, value: IfNotPresent}
             - {name: HOLDFAST_PULL_SECRETS, value: ""}
             - {name: HOLDFAST_ARCHITECTURES, value: "amd64"}

@@ -1,4 +1,4 @@
-# Makes a release from a tag such as v0.4.0. Started by hand, it only writes the files.
+# Makes a release from a tag such as v0.5.0. Started by hand, it only writes the files.
 # docs/releasing.md has the procedure and the settings.
 name: release
 

@@ -20,7 +20,7 @@ trustedNodeSelector: {}
 image:
   # Image name, without the tag.
   repository: holdfast.test/holdfast
-  # Image tag, optionally with a digest: `0.4.0@sha256:...`. If empty, the chart's `appVersion` is used.
+  # Image tag, optionally with a digest: `0.5.0@sha256:...`. If empty, the chart's `appVersion` is used.
   tag: ""
   # CPU architectures that the image supports. Pods run only on nodes with a matching `kubernetes.io/arch` label;
   # `[]` allows all nodes. Use `[amd64, arm64]` for an image that was built for both.

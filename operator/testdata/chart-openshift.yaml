@@ -715,7 +715,7 @@ spec:
       terminationGracePeriodSeconds: 31536000
       containers:
         - name: driver
-          image: holdfast.test/holdfast:0.4.0
+          image: holdfast.test/holdfast:0.5.0
           imagePullPolicy: IfNotPresent
           command:
             - holdfast
@@ -787,7 +787,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: driver
-          image: holdfast.test/holdfast:0.4.0
+          image: holdfast.test/holdfast:0.5.0
           imagePullPolicy: IfNotPresent
           command: [holdfast, operator, claims, --endpoint=/csi/csi.sock]
           env:
@@ -903,7 +903,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator
-          image: holdfast.test/holdfast:0.4.0
+          image: holdfast.test/holdfast:0.5.0
           imagePullPolicy: IfNotPresent
           command: [holdfast, operator, run]
           env:
@@ -912,8 +912,8 @@ spec:
             - {name: HOLDFAST_FAILOVER, value: "true"}
             - {name: HOLDFAST_DRAIN_PROTECTION, value: "true"}
             # Settings for the pods that the operator creates.
-            - {name: HOLDFAST_IMAGE, value: "holdfast.test/holdfast:0.4.0"}
-            - {name: HOLDFAST_SAMBA_IMAGE, value: "holdfast.test/holdfast-samba:0.4.0"}
+            - {name: HOLDFAST_IMAGE, value: "holdfast.test/holdfast:0.5.0"}
+            - {name: HOLDFAST_SAMBA_IMAGE, value: "holdfast.test/holdfast-samba:0.5.0"}
             - {name: HOLDFAST_IMAGE_PULL_POLICY, value: IfNotPresent}
             - {name: HOLDFAST_PULL_SECRETS, value: ""}
             - {name: HOLDFAST_ARCHITECTURES, value: "amd64"}
@@ -1184,7 +1184,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: write
-      image: holdfast.test/holdfast:0.4.0
+      image: holdfast.test/holdfast:0.5.0
       imagePullPolicy: IfNotPresent
       command: [sh, -ec, "echo holdfast | dd of=/data/test conv=fsync"]
       securityContext:
@@ -1225,7 +1225,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: read
-      image: holdfast.test/holdfast:0.4.0
+      image: holdfast.test/holdfast:0.5.0
       imagePullPolicy: IfNotPresent
       command: [sh, -ec, "test \"$(cat /data/test)\" = holdfast"]
       securityContext:
@@ -1272,7 +1272,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: apply-crds
-          image: holdfast.test/holdfast:0.4.0
+          image: holdfast.test/holdfast:0.5.0
           imagePullPolicy: IfNotPresent
           command: [holdfast, operator, apply-crds]
           env:
@@ -1322,7 +1322,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: may-uninstall
-          image: holdfast.test/holdfast:0.4.0
+          image: holdfast.test/holdfast:0.5.0
           imagePullPolicy: IfNotPresent
           command: [holdfast, operator, may-uninstall]
           env:
