@@ -4,7 +4,7 @@
 //! feature stays off until the cluster has committed its level. Code asks [`Feature::is_in`], and compares no numbers.
 
 /// The highest feature level that this release supports. Release 0.1 has level 0, and each later one has added a level.
-pub const FEATURE_LEVEL: u32 = 3;
+pub const FEATURE_LEVEL: u32 = 4;
 
 /// Something that needs a feature level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -107,6 +107,12 @@ pub enum Feature {
     MetadataServers,
     /// A commit that its mount has already acknowledged may name a placement group that was removed since.
     LateCommits,
+    /// The damaged blocks of copies, and the copies that a rebuild could not make, are stored in the metadata.
+    StoredDamage,
+    /// A redundancy that nobody chose grows with the cluster.
+    GrowingRedundancy,
+    /// The metadata has copies without a vote, where there are too few nodes for more voters.
+    MetadataCopies,
 }
 
 impl Feature {
@@ -162,6 +168,7 @@ impl Feature {
             | Feature::LoggedWrites
             | Feature::LockLeases
             | Feature::LateCommits => 3,
+            Feature::StoredDamage | Feature::GrowingRedundancy | Feature::MetadataCopies => 4,
         }
     }
 
