@@ -31,6 +31,7 @@ extern crate alloc;
 mod accounting;
 mod backoff;
 pub mod block;
+mod blocks;
 mod bucket;
 mod codec;
 mod consistency;
@@ -56,6 +57,7 @@ mod volume_options;
 
 pub use accounting::Accounting;
 pub use backoff::Backoff;
+pub use blocks::BlockSet;
 pub use bucket::{BlobRef, ObjectId, Tier};
 pub use codec::{Codec, FRAMES_MAX};
 pub use consistency::{Consistency, ConsistencyError};

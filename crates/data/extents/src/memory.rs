@@ -15,7 +15,7 @@ use store::{
     Put, PutAck, PutError, ReadError, Space, StoreFuture, Verified,
 };
 use tokio::sync::watch;
-use types::{BLOCK, Epoch, FragmentId, GroupId};
+use types::{BLOCK, BlockSet, Epoch, Errno, FragmentId, GroupId};
 
 use crate::placement::{BadCopy, Group, Placement};
 
@@ -67,6 +67,9 @@ struct Fragment {
     content_crc: u32,
     block_crcs: Vec<u32>,
     stored: Vec<u8>,
+    has_gaps: bool,
+    /// The blocks that lie on bad sectors.
+    unreadable: BlockSet,
 }
 
 /// Returns the capacity that a fragment uses: a header block, plus its data rounded up to whole blocks.
@@ -187,6 +190,20 @@ impl MemoryStore {
         self.state.lock().fragments.get_mut(&id).expect("a fragment to damage").stored[at] ^= 1;
     }
 
+    /// Makes reads of these blocks of a fragment fail, as bad sectors do, and those of its other blocks succeed. Does nothing if
+    /// there is no such fragment.
+    pub fn set_unreadable(&self, id: FragmentId, blocks: BlockSet) {
+        self.state.lock().fragments.entry(id).and_modify(|fragment| fragment.unreadable = blocks);
+    }
+
+    /// The blocks of a fragment that match their checksums, whether or not they can be read now.
+    pub fn intact_blocks(&self, id: FragmentId) -> BlockSet {
+        let state = self.state.lock();
+        let Some(fragment) = state.fragments.get(&id) else { return BlockSet::EMPTY };
+        let crcs = (0..).zip(block_crcs(&fragment.stored).into_iter().zip(&fragment.block_crcs));
+        crcs.filter(|(_, (actual, expected))| actual == *expected).map(|(block, _)| block).collect()
+    }
+
     /// Returns how many times `grown_space` was called.
     pub fn measurements(&self) -> usize {
         self.state.lock().measurements
@@ -209,29 +226,39 @@ impl MemoryStore {
 }
 
 impl State {
-    fn put(&mut self, put: Put, data: &[IoBuf]) -> Result<PutAck, PutError> {
+    fn put(&mut self, put: Put, data: &[IoBuf], replaces: bool) -> Result<PutAck, PutError> {
         let len = put.stored_len as usize;
         let mut stored = data.iter().map(|buf| &buf[..]).collect::<Vec<_>>().concat();
-        let fits = (1..=(1 << 20) + BLOCK as usize).contains(&len) && len <= stored.len();
+        let fits = (1..=(1 << 20) + BLOCK as usize).contains(&len)
+            && len <= stored.len()
+            && put.block_crcs.len() == BlockSet::count(put.stored_len) as usize
+            && content_crc(&put.block_crcs) == put.content_crc;
         stored.truncate(len);
-        if !fits || block_crcs(&stored) != put.block_crcs || content_crc(&put.block_crcs) != put.content_crc {
-            return Err(PutError::Damaged(put.id));
-        }
+        let gaps =
+            put.verify(&[IoBuf::from_bytes(&stored)]).filter(|gaps| fits && (replaces || gaps.is_empty()));
+        let gaps = gaps.ok_or(PutError::Damaged(put.id))?;
         let current = self.epochs.get(&put.id.group).copied().unwrap_or_default();
         if put.epoch < current {
             return Err(PutError::StaleEpoch { sent: put.epoch, current });
         }
-        if let Some(there) = self.fragments.get(&put.id) {
+        let old = self.fragments.get(&put.id);
+        if let Some(there) = old.filter(|there| !replaces && !there.has_gaps) {
             let same = there.content_crc == put.content_crc && there.stored.len() == len;
             return if same { Ok(PutAck::AlreadyHave) } else { Err(PutError::Conflict(put.id)) };
         }
+        let read = |block: u32| self.read(put.id, block * BLOCK as u32..block * BLOCK as u32 + 1);
+        if !gaps.is_empty() && gaps.iter().any(|block| matches!(read(block), Ok(_) | Err(ReadError::Io(_)))) {
+            return Err(PutError::Conflict(put.id));
+        }
+        let others = self.used - old.map_or(0, |old| footprint(old.stored.len() as u64));
         let needs = footprint(len as u64);
-        if needs > self.capacity - self.used || put.stored_len > self.longest {
+        if needs > self.capacity - others || put.stored_len > self.longest {
             return Err(PutError::NoSpace(put.stored_len));
         }
-        self.used += needs;
+        self.used = others + needs;
         let Put { id, epoch, block_crcs, content_crc, .. } = put;
-        self.fragments.insert(id, Fragment { epoch, content_crc, block_crcs, stored });
+        let (has_gaps, unreadable) = (!gaps.is_empty(), BlockSet::EMPTY);
+        self.fragments.insert(id, Fragment { epoch, content_crc, block_crcs, stored, has_gaps, unreadable });
         Ok(PutAck::Stored)
     }
 
@@ -248,6 +275,11 @@ impl State {
         let from = first * BLOCK as usize;
         let to = end.next_multiple_of(BLOCK as usize).min(fragment.stored.len()).max(from);
         let bytes = &fragment.stored[from..to];
+        let mut blocks = first as u32..BlockSet::count(to as u32);
+        if !fragment.unreadable.is_empty() && blocks.any(|block| fragment.unreadable.contains(block)) {
+            let (at, len) = (from as u64, bytes.len() as u64);
+            return Err(IoError::Failed { op: "read", at, len, errno: Errno::EIO }.into());
+        }
         for (at, crc) in block_crcs(bytes).into_iter().enumerate() {
             if fragment.block_crcs[first + at] != crc {
                 let block = (first + at) as u32 + 1;
@@ -262,16 +294,11 @@ impl State {
 impl FragmentStore for MemoryStore {
     fn put(&self, put: Put, data: IoVec) -> StoreFuture<Result<PutAck, PutError>> {
         let bytes = put.stored_len as usize;
-        self.after_hook(|state| &state.before_puts, bytes, self.with(|state| state.put(put, &data)))
+        self.after_hook(|state| &state.before_puts, bytes, self.with(|state| state.put(put, &data, false)))
     }
 
     fn replace(&self, put: Put, data: IoVec) -> StoreFuture<Result<(), PutError>> {
-        self.with(|state| {
-            if let Some(old) = state.fragments.remove(&put.id) {
-                state.used -= footprint(old.stored.len() as u64);
-            }
-            state.put(put, &data).map(|_| ())
-        })
+        self.with(|state| state.put(put, &data, true).map(drop))
     }
 
     fn fence(&self, group: GroupId, epoch: Epoch) -> StoreFuture<Result<(), IoError>> {

@@ -10,7 +10,7 @@ use device::{Durability, IoClass, IoError, IoFuture, IoVec};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use types::{BLOCK, ByteOffset};
+use types::{BLOCK, BlockSet, ByteOffset};
 
 use crate::fetch::FetchError;
 use crate::fragments::{Put, PutError};
@@ -79,7 +79,7 @@ impl Shared {
         let (put, data) = source.await?;
         let payload = self.stage(&put, data, replaces).await.map_err(FetchError::Put)?;
         let stored = match replaces {
-            true => self.replace_payload(&put, payload).await,
+            true => self.replace_payload(&put, payload, BlockSet::EMPTY).await,
             false => self.put_payload(budget::NO_VOLUME, &put, payload).await.map(drop),
         };
         stored.map_err(FetchError::Put)

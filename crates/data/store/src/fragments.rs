@@ -206,6 +206,8 @@ pub trait FragmentStore: Send + Sync + 'static {
 
     /// Like [`FragmentStore::put`], but overwrites an existing fragment regardless of its content. This
     /// repairs a corrupt copy. The old fragment remains until the new one is durable.
+    ///
+    /// The new one may have [gaps](crate::Salvaged::put_of). That is a `Conflict` unless those blocks are corrupt in the old one.
     fn replace(&self, put: Put, data: IoVec) -> StoreFuture<Result<(), PutError>>;
 
     /// Copies and verifies a fragment from another store. It is durable when this returns `Ok`. Idempotent.

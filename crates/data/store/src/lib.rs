@@ -18,6 +18,7 @@
 //! | `commit`, `record` | the driver: group commit of the journal, and its records |
 //! | `copy` | storing the fragments of rebuilds as background I/O |
 //! | `read`, `header`, `headers`, `verify` | verified reads; the fragment header; the header cache; the full scan for fsck |
+//! | `salvage` | reading damaged fragments block by block, and joining what they still have |
 //! | `index`, `checkpoint`, `checkpointer` | the fragment index; its on-disk checkpoint; checkpoint scheduling |
 //! | `digest`, `listed` | digests of ranges of IDs, for comparing disks; the count of listed fragments |
 //! | `alloc`, `room`, `freshener`, `bad` | block allocation; preallocation for a growing file; pre-written blocks; bad blocks |
@@ -52,6 +53,7 @@ mod record;
 mod recovery;
 mod room;
 mod roots;
+mod salvage;
 mod shared;
 mod store;
 mod superblock;
@@ -77,6 +79,7 @@ pub use mover::{BucketError, BucketMover, Checksummed, MoverReport, Origin, Read
 pub use recode::{Recode, Source, assemble, assemble_in_background, fragments_of, recode_through};
 pub use record::{Record, RecordError};
 pub use roots::{Copy, CopyError};
+pub use salvage::{Examined, Expected, Flaws, Salvaged};
 pub use store::Store;
 pub use superblock::{CheckpointRef, OpenState, Superblock, SuperblockError};
 pub use verify::{Progress, VerifyReport};

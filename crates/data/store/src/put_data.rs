@@ -1,17 +1,22 @@
 //! Checks the data of a put against its length and checksums.
 
-use checksum::crc32c;
 use device::{IoBuf, IoVec};
-use types::BLOCK;
+use types::{BLOCK, BlockSet};
 
 use crate::fragments::{Put, PutError};
 use crate::header::{INLINE_MAX, STORED_MAX};
 
 /// Trims a put's data to the blocks that it needs, and verifies their checksums.
 pub(crate) fn verified(put: &Put, data: IoVec) -> Result<IoVec, PutError> {
+    let (cut, gaps) = verified_with_gaps(put, data)?;
+    if gaps.is_empty() { Ok(cut) } else { Err(PutError::Damaged(put.id)) }
+}
+
+/// As [`verified`], for a fragment that may have gaps. Also returns those.
+pub(crate) fn verified_with_gaps(put: &Put, data: IoVec) -> Result<(IoVec, BlockSet), PutError> {
     let cut = cut_to_length(put, data)?;
-    let crcs = cut.iter().flat_map(|buf| buf.chunks(BLOCK as usize)).map(crc32c);
-    if crcs.eq(put.block_crcs.iter().copied()) { Ok(cut) } else { Err(PutError::Damaged(put.id)) }
+    let gaps = put.verify(&cut).ok_or(PutError::Damaged(put.id))?;
+    Ok((cut, gaps))
 }
 
 /// Trims a put's data to the blocks that it needs, and checks that the put has one checksum for each block.

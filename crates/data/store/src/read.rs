@@ -1,5 +1,5 @@
 //! Verified fragment reads. The index entry holds the header's checksum, and the header holds the checksum of
-//! each data block.
+//! each data block. A bad header costs nothing: it is computed again from the data, and the index verifies the result.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use checksum::crc32c;
 use device::{IoBuf, IoClass, IoError, IoVec};
-use types::{BLOCK, ByteOffset, FragmentId, VolumeId};
+use types::{BLOCK, BlockSet, ByteOffset, FragmentId, VolumeId};
 
-use crate::fragments::{Checked, ReadError, Verified};
+use crate::fragments::{Checked, Put, ReadError, Verified};
 use crate::header::{Header, INLINE_AT, INLINE_MAX, header_crc};
 use crate::index::Entry;
 use crate::layout::DiskId;
+use crate::salvage::GAP_CRC;
 use crate::shared::{Pinned, Shared};
 
 /// A range of a fragment whose blocks are being read. The numbers are indexes into the disk reads of its [`Batch`].
@@ -107,9 +108,61 @@ impl Shared {
         for read in budget::with_volume(reader, || self.dev.read_many(batch.reads, class)) {
             done.push(read.await);
         }
-        let verify =
-            |planned: Planned| self.judged(&planned.pinned.entry, self.verify_range(&planned, &done));
-        planned.into_iter().map(|planned| planned.and_then(verify)).collect()
+        let mut results = Vec::with_capacity(planned.len());
+        for planned in planned {
+            results.push(match planned {
+                Ok(planned) => match self.judged(&planned.pinned.entry, self.verify_range(&planned, &done)) {
+                    Err(error) => Box::pin(self.verify_without_header(planned, &done, class))
+                        .await
+                        .ok_or(error)
+                        .flatten(),
+                    read => read,
+                },
+                Err(error) => Err(error),
+            });
+        }
+        results
+    }
+
+    /// Verifies a range whose header could not be read. `None` if the header is not the cause, or the data is bad too.
+    async fn verify_without_header(
+        &self,
+        planned: Planned,
+        done: &[Result<IoBuf, IoError>],
+        class: IoClass,
+    ) -> Option<Result<Verified, ReadError>> {
+        let Planned { id, blocks: Blocks::WithHeader { header, data }, .. } = planned else { return None };
+        let entry = planned.pinned.entry;
+        if done[header].as_ref().is_ok_and(|block| verify_header(block, &id, &entry, self.disk).is_some()) {
+            return None;
+        }
+        let (at, buffer) =
+            (ByteOffset((entry.block + 1) * BLOCK), IoBuf::for_overwrite(entry.stored_len as usize));
+        let crcs = checksum::block_crcs(&self.dev.read(at, buffer, class).await.ok()?);
+        let Entry { epoch, block, stored_len, .. } = entry;
+        let content_crc = checksum::content_crc(&crcs);
+        let header = Header { epoch, id, disk: self.disk, block, stored_len, crcs, content_crc };
+        let header = self.checked(&header.encode(&[]).0, id, entry).ok()?;
+        Some(self.verify_range(&Planned { blocks: Blocks::WithCachedHeader(header, data), ..planned }, done))
+    }
+
+    /// Whether a block of a fragment, counted from its header, was written as a gap. The header must be cached.
+    pub(crate) fn is_gap(&self, id: &FragmentId, entry: &Entry, block: u32) -> bool {
+        let header = self.headers.get(id, entry);
+        header
+            .zip(block.checked_sub(1))
+            .is_some_and(|(header, at)| header.crcs.get(at as usize) == Some(&GAP_CRC))
+    }
+
+    /// Whether any of these blocks of the fragment that a put would replace can be read, or fails with an error that may pass.
+    pub(crate) async fn may_have_any(self: &Arc<Self>, put: &Put, blocks: BlockSet) -> bool {
+        let bytes = |block: u32| block * BLOCK as u32..put.stored_len.min((block + 1) * BLOCK as u32);
+        let ranges: Vec<_> = blocks.iter().map(|block| (put.id, bytes(block))).collect();
+        if ranges.is_empty() {
+            return false;
+        }
+        let reads = Arc::clone(self).read_ranges(ranges, IoClass::Background, budget::NO_VOLUME).await;
+        reads.iter().any(|read| matches!(read, Ok(_) | Err(ReadError::Io(_))))
     }
 
     /// Pins a fragment, and adds the blocks of a range to the batch.
@@ -207,6 +260,7 @@ impl Shared {
         match first_damaged(data, &header.crcs) {
             None => Ok(whole),
             Some(bad) => {
+                self.headers.keep(&entry, Arc::new(header));
                 let block = bad as u32 + 1;
                 Err(ReadError::Damaged { id, block, at: at.0 + u64::from(block) * BLOCK })
             }

@@ -168,8 +168,13 @@ impl Shared {
     /// Returns `read` unchanged, and marks the fragment's blocks as suspect if it failed. The caller must
     /// have them pinned.
     pub(crate) fn judged<T>(&self, entry: &Entry, read: Result<T, ReadError>) -> Result<T, ReadError> {
-        if let Err(ReadError::Damaged { .. } | ReadError::Io(IoError::Failed { .. })) = read {
-            self.bad.suspect(entry.run());
+        match read {
+            // The disk is not to blame for a gap.
+            Err(ReadError::Damaged { id, block, .. }) if self.is_gap(&id, entry, block) => {}
+            Err(ReadError::Damaged { .. } | ReadError::Io(IoError::Failed { .. })) => {
+                self.bad.suspect(entry.run())
+            }
+            _ => {}
         }
         read
     }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use budget::{NO_VOLUME, Permit};
 use device::{Durability, IoClass, IoError, IoFuture, IoVec};
 use tokio::sync::oneshot;
-use types::{BLOCK, ByteOffset, Epoch, FragmentId, GroupId, VolumeId};
+use types::{BLOCK, BlockSet, ByteOffset, Epoch, FragmentId, GroupId, VolumeId};
 
 use crate::checkpoint::Group;
 use crate::copy::Staged;
@@ -22,8 +22,9 @@ use crate::fragments::{
 use crate::header::{Header, blocks_of};
 use crate::index::{Entry, Run};
 use crate::layout::{ClusterId, DiskId};
-use crate::put_data::{cut_to_length, verified};
+use crate::put_data::{cut_to_length, verified, verified_with_gaps};
 use crate::recode::{Recode, Source, compute};
+use crate::salvage::GAP_CRC;
 use crate::shared::{InFlight, Op, Pinned, Shared};
 use crate::superblock::Superblock;
 use heat::Temperature;
@@ -245,6 +246,7 @@ impl Shared {
             let read = self.read_header(put.id, pinned.entry).await;
             match self.judged(&pinned.entry, read) {
                 Ok(header) if same_content(&header, put) => return Ok(PutAck::AlreadyHave),
+                Ok(header) if header.crcs.contains(&GAP_CRC) => damaged = Some(pinned.entry),
                 Ok(_) => {
                     tracing::error!(fragment = %put.id, "an existing fragment was written again with different content");
                     return Err(PutError::Conflict(put.id));
@@ -256,20 +258,32 @@ impl Shared {
         }
     }
 
-    /// Overwrites a fragment. If a concurrent put of the same ID replaces it first, that counts as success.
     async fn replace(self: Arc<Self>, put: Put, data: IoVec) -> Result<(), PutError> {
         self.check()?;
         self.check_writable()?;
-        self.replace_payload(&put, Payload::Unwritten(verified(&put, data)?)).await
+        let (data, gaps) = verified_with_gaps(&put, data)?;
+        self.replace_payload(&put, Payload::Unwritten(data), gaps).await
     }
 
-    pub(crate) async fn replace_payload(self: &Arc<Self>, put: &Put, data: Payload) -> Result<(), PutError> {
-        let permit = self.admission.admit(blocks_of(put.stored_len)).await?;
-        let bad = self.index.get(&put.id);
-        match self.admit_or_grow(put, (data, permit), bad).await? {
-            Admitted::Waiting(answered, _) => Ok(answered.await.unwrap_or(Err(IoError::Gone))?),
-            Admitted::Exists(..) => Ok(()),
-            Admitted::Full(_) => Err(PutError::NoSpace(put.stored_len)),
+    /// Overwrites a fragment, unless it may have a block where the new one has one of its `gaps`.
+    pub(crate) async fn replace_payload(
+        self: &Arc<Self>,
+        put: &Put,
+        data: Payload,
+        gaps: BlockSet,
+    ) -> Result<(), PutError> {
+        let mut handed = (data, self.admission.admit(blocks_of(put.stored_len)).await?);
+        loop {
+            let old = self.index.get(&put.id);
+            if self.may_have_any(put, gaps).await {
+                return Err(PutError::Conflict(put.id));
+            }
+            handed = match self.admit_or_grow(put, handed, old).await? {
+                Admitted::Waiting(answered, _) => return Ok(answered.await.unwrap_or(Err(IoError::Gone))?),
+                // Another put has replaced it meanwhile, and may have had gaps.
+                Admitted::Exists(_, back) => back,
+                Admitted::Full(_) => return Err(PutError::NoSpace(put.stored_len)),
+            };
         }
     }
 

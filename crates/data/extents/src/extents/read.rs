@@ -17,13 +17,14 @@
 //! A repacked extent is read from its carrier, which is the only extent that the disks, the bucket and the cache know. A page that
 //! repacking has dropped counts as freed.
 //!
-//! A bad copy that another copy makes up for is reported to the placement driver, which repairs it. So is a corrupt last
+//! A bad copy that another copy makes up for is reported to the placement driver, which repairs it. So is a bad last
 //! copy, whose files the check then names.
 
 pub(super) mod cached;
 pub(super) mod call;
 mod copies;
 mod current;
+mod parts;
 mod ranges;
 
 use std::ops::Range;
@@ -185,11 +186,9 @@ impl Extents {
         let holder = row.holder();
         let (caller, mut wanted) =
             (self.caller(access), Wanted::new(group, &holder, stored_of(row, &frames, range)));
-        if group.redundancy().is_coded() {
-            wanted.bytes =
-                Box::pin(read_shards(caller, group, &holder, &wanted.stored, &mut wanted.failed)).await;
-        } else {
-            Box::pin(read_copies(caller, std::slice::from_mut(&mut wanted))).await;
+        fetch(caller, &mut wanted).await;
+        if wanted.bytes.is_none() {
+            wanted.bytes = Box::pin(parts::read_in_parts(caller, &wanted)).await;
         }
         self.finish(row, &frames, range, wanted, delivery)
     }
@@ -339,6 +338,16 @@ impl Extents {
     }
 }
 
+/// Asks the slots of a group for a range, each of them once.
+async fn fetch(caller: Caller<'_>, wanted: &mut Wanted<'_>) {
+    if wanted.group.redundancy().is_coded() {
+        let read = read_shards(caller, wanted.group, wanted.row, &wanted.stored, &mut wanted.failed);
+        wanted.bytes = Box::pin(read).await;
+    } else {
+        Box::pin(read_copies(caller, std::slice::from_mut(wanted))).await;
+    }
+}
+
 /// Checks that the range is within the extent, and that this release can decode it.
 fn frames_of<'a>(row: &'a ExtentRow, range: &Range<u32>) -> Result<Frames<'a>, ReadExtentError> {
     if range.start > range.end || range.end > row.plain_len {
@@ -377,7 +386,17 @@ fn slots_of(groups: &[Group], row: &ExtentRow) -> Option<Vec<(DiskId, SlotState)
 }
 
 fn is_corrupt(error: &ReadExtentError) -> bool {
-    matches!(error, ReadExtentError::Damaged { .. }) && !is_missing(error)
+    has_bad_block(error) || matches!(error, ReadExtentError::Damaged { .. }) && !is_missing(error)
+}
+
+/// Whether a disk has failed on some block of the range, so that it may have the others.
+fn has_bad_block(error: &ReadExtentError) -> bool {
+    match error {
+        ReadExtentError::Damaged { source, .. } => matches!(source, Some(ReadError::Damaged { .. })),
+        // An agent answers with `EACCES` if the node has lost its session.
+        ReadExtentError::Io { source: IoError::Failed { errno, .. }, .. } => *errno != types::Errno::EACCES,
+        _ => false,
+    }
 }
 
 fn is_missing(error: &ReadExtentError) -> bool {

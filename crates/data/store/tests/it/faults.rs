@@ -75,7 +75,9 @@ async fn every_rotten_byte_of_a_fragment_is_noticed_and_named() {
             let cold = open_with(&disk.fork(), read_only).await.expect("open");
             let block = (at / BLOCK) as u32;
             let expected = ReadError::Damaged { id: id(counter), block, at: place.0 / BLOCK * BLOCK };
-            if cold.report.undone.is_empty() {
+            if cold.report.undone.is_empty() && block == 0 && run.blocks > 1 {
+                assert_eq!(get(&cold.store, counter).await, Ok(content(counter, 0, len)), "byte {at}");
+            } else if cold.report.undone.is_empty() {
                 assert_eq!(get(&cold.store, counter).await, Err(expected.clone()), "byte {at}");
             } else {
                 assert_eq!(cold.report.undone, [id(counter)], "the last put was not stamped");

@@ -9,3 +9,4 @@ mod life;
 mod real;
 mod refusals;
 mod replace;
+mod salvage;
