@@ -166,7 +166,8 @@ pub async fn open(
     Ok(agent)
 }
 
-/// Removes retired disks from the identity and closes them. Fails if the command line names one.
+/// Removes retired disks from the identity, and closes them. Those that the command line names stay open, because they may have
+/// the last good copy of some data.
 #[border::boxed]
 pub async fn forget(
     dir: &mut DataDir,
@@ -175,22 +176,20 @@ pub async fn forget(
     named: &[PathBuf],
 ) -> anyhow::Result<()> {
     let is_retired = |uuid: &Uuid| retired.contains(&DiskId(*uuid.as_bytes()));
-    let given = |disk: &&crate::Disk| {
-        retired.contains(&disk.store().disk()) && named.iter().any(|path| is_same(path, disk.path()))
-    };
-    let given = agent.disks().iter().find(given).map(|disk| disk.path().to_path_buf());
     if dir.identity().disks.iter().any(|record| is_retired(&record.uuid)) {
         dir.update(|identity| identity.disks.retain(|record| !is_retired(&record.uuid)))?;
     }
-    agent.close_some(retired).await.context("cannot close a retired disk")?;
-    match given {
-        None => Ok(()),
-        Some(path) => bail!(
-            "disk {} was retired, so omit it; it may still hold a last good copy, so erase it for reuse only \
-             after `holdfast scrub start --wait` and `holdfast fsck` find no problem",
-            path.display()
-        ),
+    let mut unwanted = retired.to_vec();
+    for disk in agent.disks().iter().filter(|disk| named.iter().any(|path| is_same(path, disk.path()))) {
+        if unwanted.extract_if(.., |id| *id == disk.store().disk()).next().is_some() {
+            tracing::warn!(
+                path = %disk.path().display(),
+                "this disk was retired, so it stores nothing new and only supplies data that the other disks lack; omit or \
+                 erase it once `holdfast scrub start --wait` and `holdfast fsck` find no problem"
+            );
+        }
     }
+    agent.close_some(&unwanted).await.context("cannot close a retired disk")
 }
 
 fn same_place(dir: &DataDir, record: &DiskRecord, path: &Path) -> bool {

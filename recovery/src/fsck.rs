@@ -232,7 +232,12 @@ async fn check_extents(
                 let silent =
                     problems.iter().filter(|problem| matches!(problem, Problem::Away { .. })).count();
                 faults.note(row.id, needed, slots.saturating_sub(problems.len()), silent);
-                corrupt.extend(problems.iter().any(Problem::is_corruption).then_some(row.id));
+                if let Some(group) = group.filter(|_| problems.iter().any(Problem::is_corruption)) {
+                    corrupt.insert(row.id);
+                    if let Some(lost) = placement::verify::lost_blocks(group, row).await {
+                        faults.narrow(row.id, lost);
+                    }
+                }
             }
             for problem in problems {
                 match problem {

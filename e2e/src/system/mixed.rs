@@ -97,7 +97,7 @@ const STRETCHED: &[&str] = &[
 /// What a history on two sets of metadata servers has in addition.
 const WITH_SETS: [&str; 4] = ["move a partition", "move a partition", "crash a set", "crash a set"];
 
-/// Runs the guard and the short history, and beyond the gate one in stretch mode.
+/// Runs the guard and the short history, and beyond the gate one with corrupt data and one in stretch mode.
 pub fn short(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     tally.test("mixed", "every command is mixed in or excluded", actions::guard);
     with_totals(|totals| {
@@ -108,6 +108,11 @@ pub fn short(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
             history.end(totals)
         });
         if run.full {
+            tally.test("mixed", "a corrupt only copy", || {
+                let mut history = History::start(run, "corrupt", run.seed, false, 1)?;
+                history.play(&["move a corrupt only copy", "scrub"])?;
+                history.end(totals)
+            });
             tally.test("mixed", "upkeep in stretch mode", || {
                 let mut history = History::start(run, "stretched", run.seed, false, 5)?;
                 history.play(STRETCHED)?;

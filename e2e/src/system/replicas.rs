@@ -12,7 +12,6 @@ use random::{Random, content};
 use serde_json::Value;
 use tooling::{shell, tree};
 
-use super::bad_input::{Refusal, refused};
 use super::{Run, Tally};
 use crate::harness::disk::{Disk, Loss};
 use crate::harness::served::{self, Served, Up};
@@ -38,6 +37,7 @@ const CASES: &[Case] = &[
     ("errors while running, then given up", errors_then_failed),
     ("drained, then removed", drained_then_removed),
     ("rotten bytes", rotten),
+    ("the last good copy on a retired disk", last_copy_on_retired_disk),
 ];
 
 /// Runs every case.
@@ -204,9 +204,6 @@ fn drained_then_removed(bench: &Bench) -> anyhow::Result<()> {
     let status = served.status()?;
     ensure!(status["data"]["at_risk"] == false, "a copy is missing: {status}");
     served.stop()?;
-    // The advice must not lead to erasing a disk before the other copies have been verified.
-    let says: &[&[&str]] = &[&["was retired"], &["scrub"], &["fsck"]];
-    refused(up.command(), &Refusal { says, usage: false, keeps: &[] })?;
     fs::remove_file(path).context("delete the retired disk")?;
     let rest: Vec<PathBuf> = disks.into_iter().filter(|disk| disk.exists()).collect();
     let up = bench.up(&rest);
@@ -237,6 +234,54 @@ fn errors_then_failed(bench: &Bench) -> anyhow::Result<()> {
     bench.read(&served, FILES + 10)?;
     served.stop()?;
     Ok(())
+}
+
+/// One block of a file rots while the disk with its other copy is away, and that disk is given up.
+fn last_copy_on_retired_disk(bench: &Bench) -> anyhow::Result<()> {
+    let [rotten, retired, new] = [0, 1, 2].map(|n| bench.disk(n));
+    let served = bench.up(&[rotten.clone(), retired.clone()]).start()?;
+    bench.write(&served, 0..2)?;
+    served.stop()?;
+    let block = &content(bench.seed ^ 1, FILE_BYTES)[8_192..12_288];
+    let at = fs::read(&rotten)?.chunks_exact(4096).position(|stored| stored == block);
+    let at = at.context("void: the block is not on the disk")? as u64 * 4096;
+    File::options().write(true).open(&rotten)?.write_all_at(&[!block[0]], at)?;
+
+    let up = bench.up(std::slice::from_ref(&rotten));
+    let served = up.start()?;
+    fail(&up, &retired)?;
+    served.stop()?;
+    let up = bench.up(&[rotten.clone(), new.clone()]);
+    let names_one_block = || {
+        let mut fsck = Command::new(tree::holdfast());
+        let found: Value =
+            serde_json::from_slice(&fsck.args(["fsck", "--json", "--data"]).arg(&up.data).output()?.stdout)?;
+        let is_exact = matches!(found["files"].as_array().map(Vec::as_slice), Some([file]) if file["path"] == "/f1" && file["bytes"] == 4096);
+        ensure!(is_exact, "fsck does not name exactly the bad block: {found}");
+        Ok(())
+    };
+    // The second start knows only what the first has stored.
+    for _ in 0..2 {
+        let served = up.start()?;
+        shows(&served, "two damaged copies", |status| {
+            let data = &status["data"];
+            data["slots_filling"] == 0 && data["damaged_copies"] == 2 && data["at_risk"] == true
+        })?;
+        names_one_block().context("while it runs")?;
+        served.stop()?;
+    }
+    names_one_block().context("after the stop")?;
+
+    let served = bench.up(&[rotten, retired, new]).start()?;
+    shows(&served, "repaired", |status| status["data"]["at_risk"] == false)?;
+    served.stop()?;
+    // The advice must not lead to erasing a disk before the other copies have been verified.
+    let said = fs::read_to_string(&up.log)?;
+    ensure!(["was retired", "scrub", "fsck"].iter().all(|words| said.contains(words)), "no advice: {said}");
+    let served = up.start()?;
+    bench.read(&served, 2)?;
+    served.stop()?;
+    up.fsck()
 }
 
 /// A byte of every other file rots on the first disk that has it.

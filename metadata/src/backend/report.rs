@@ -10,6 +10,7 @@ use extents::{Group, Slot};
 use meta_client::MetaService;
 use namespace::{Answer, DiskRow, Query, SlotState};
 use remote::DiskCounters;
+use status::problem::{Code, Problem};
 use status::{DataReport, DiskReport, DiskState, MetadataReport, ReplicaState, Report, UpState};
 use store::DiskId;
 use uuid::Uuid;
@@ -56,6 +57,7 @@ pub async fn placed(
         placement.groups_colocated,
         backend.service.stats().read_only,
     );
+    let problems = problems.into_iter().chain(note_damage(&mut data, backend.driver.damaged_copies()));
     let (bucket, of_bucket) = backend.bucket_report();
     let (volume_backups, of_backups) =
         backend.volume_backups().map(|registry| registry.report()).unwrap_or_default();
@@ -70,6 +72,21 @@ pub async fn placed(
         ..process
     }
     .with_problems(problems.into_iter().chain(of_bucket).chain(of_backups))
+}
+
+/// Counts the copies that their slots only seem to have. Returns the warning about them.
+fn note_damage(data: &mut DataReport, damaged: placement::DamagedCopies) -> Option<Problem> {
+    let (now, wanted) = damaged.fewest?;
+    (data.damaged_copies, data.at_risk) = (damaged.count, true);
+    if now < data.copies_now {
+        (data.copies_now, data.copies) = (now, wanted);
+    }
+    let advice = match now {
+        0 => "some blocks have no good copy; `holdfast fsck` lists their files",
+        _ => "their repair is retried, and needs free space on their disks",
+    };
+    let message = format!("data is at risk: copies with bad or missing blocks: {}; {advice}", damaged.count);
+    Some(Problem::new(Code::DataAtRisk, message))
 }
 
 /// A disk that is not of this process.
@@ -188,6 +205,7 @@ fn data(groups: &[Group], (copies_now, copies): (u64, u64), stats: &placement::P
         fill_done_bytes: counts.fill_done,
         fill_total_bytes: counts.fill_total,
         filled_bytes: counts.filled_bytes,
+        damaged_copies: 0,
         unfillable: counts.unfillable,
         bad_copies: counts.bad_copies,
         repaired: counts.repaired,

@@ -21,6 +21,7 @@ fn is_scan(query: &Query) -> bool {
             PlacementQuery::Extents { .. }
                 | PlacementQuery::Parts { .. }
                 | PlacementQuery::Uses { .. }
+                | PlacementQuery::DamagedUses { .. }
                 | PlacementQuery::Waste { .. }
         ),
         Query::Snapshots(query) => {

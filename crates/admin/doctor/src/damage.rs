@@ -164,7 +164,8 @@ impl Damage {
             }
             let advice = match (self.lost_files().next(), self.may_return.is_empty() && self.skipped.is_empty()) {
                 (_, false) => "this check was incomplete, so repeat it before you give any data up",
-                (Some(_), true) => "delete the damaged files, or restore them from a file backup",
+                (Some(_), true) => "if you still have a disk that has left the cluster, attach it again first; otherwise delete the damaged files, \
+                     or restore them from a file backup",
                 (None, true) => "the other files of those snapshots can still be read",
             };
             format!("data of {what} is lost; {advice}")

@@ -354,10 +354,14 @@ pub struct DataReport {
     pub fill_total_bytes: u64,
     /// Bytes that slots were filled with since the start.
     pub filled_bytes: u64,
+    /// Copies that have bad blocks, or that a rebuild had to skip, and that are not repaired yet. They count in `copies_now`
+    /// and `at_risk`. Only the metadata leader reports them.
+    #[serde(default)]
+    pub damaged_copies: u64,
     /// Extents of which no good copy could be reached when a slot was filled, since the start.
     #[serde(default)]
     pub unfillable: u64,
-    /// Copies that were found bad since the start while another one served.
+    /// Copies that were found bad since the start.
     pub bad_copies: u64,
     /// Of these, those that were replaced by a good one.
     pub repaired: u64,

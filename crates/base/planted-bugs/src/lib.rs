@@ -152,11 +152,13 @@ pub enum Bug {
     MoveEnlargesGroup = 71,
     /// A replica is deleted by a roster from before it joined.
     StaleRosterDeletes = 72,
+    /// The old copy of a moved extent is deleted because it has a bad block, although the new one lacks blocks that it may have.
+    DamagedStrayDeleted = 73,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 72] = [
+    pub const ALL: [Bug; 73] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -229,6 +231,7 @@ impl Bug {
         Bug::SwapUnreadyLearner,
         Bug::MoveEnlargesGroup,
         Bug::StaleRosterDeletes,
+        Bug::DamagedStrayDeleted,
     ];
 
     /// Whether the bug shows only with several Raft replicas.
@@ -244,6 +247,7 @@ impl Bug {
     /// Whether the bug is in the placement driver, and shows only in a cluster of storage nodes.
     pub fn is_in_placement(self) -> bool {
         (Bug::SweepOpenLayout as u8..=Bug::NoAuditAfterRestart as u8).contains(&(self as u8))
+            || self == Bug::DamagedStrayDeleted
     }
 
     /// Whether the bug is in the intent log or the journal, and shows only with a mount.

@@ -107,8 +107,8 @@ pub enum Feature {
     MetadataServers,
     /// A commit that its mount has already acknowledged may name a placement group that was removed since.
     LateCommits,
-    /// The damaged blocks of copies, and the copies that a rebuild could not make, are stored in the metadata.
-    StoredDamage,
+    /// Repacking drops the bad blocks that no file uses.
+    DamageRepacking,
     /// A redundancy that nobody chose grows with the cluster.
     GrowingRedundancy,
     /// The metadata has copies without a vote, where there are too few nodes for more voters.
@@ -168,7 +168,7 @@ impl Feature {
             | Feature::LoggedWrites
             | Feature::LockLeases
             | Feature::LateCommits => 3,
-            Feature::StoredDamage | Feature::GrowingRedundancy | Feature::MetadataCopies => 4,
+            Feature::DamageRepacking | Feature::GrowingRedundancy | Feature::MetadataCopies => 4,
         }
     }
 

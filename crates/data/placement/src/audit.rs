@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use device::IoError;
-use extents::Group;
+use extents::{BadCopy, Group, Placement};
 use futures_util::future::join_all;
 use namespace::{ExtentRow, SlotState};
 use store::{DiskId, ExtentKey, FetchError, FragmentInfo, FragmentStore, PutError, ReadError};
@@ -18,6 +18,7 @@ use types::{ExtentId, FragmentId, GroupId};
 use crate::cleanup::{self, Sorted, SweepError};
 use crate::comparison::{self, Comparison};
 use crate::copies;
+use crate::damage::is_damage;
 use crate::driver::Driver;
 
 /// Fragments that are listed per slot and step.
@@ -278,31 +279,37 @@ async fn lacking(
     for member in members {
         match member.store.have(vec![name(member)]).await? == [true] {
             true => others.push(member),
-            false => lacking = lacking.or(Some(member.disk)),
+            false => lacking = lacking.or(Some(member)),
         }
     }
     // Read the row again too: the extent may have been deleted or relocated since.
-    if lacking.is_none()
-        || !copies::live_rows(driver.service(), [row.id].into_iter()).await?.values().eq([row])
-    {
+    let Some(&Member { index, disk, .. }) = lacking else { return Ok(None) };
+    if !copies::live_rows(driver.service(), [row.id].into_iter()).await?.values().eq([row]) {
         return Ok(None);
     }
+    // Without a good source, the repair carries the good blocks over.
+    let report_if_damaged = |error: FetchError| {
+        if is_damage(&error) {
+            driver.bad_copy(BadCopy { row: *row, index, disk });
+        }
+    };
     if group.redundancy().is_coded() {
         let sources = copies::sources_in(group, row.id, row.layout);
         return match store::assemble_in_background(&sources, row.stored_len, Some(row.content_crc)).await {
-            Ok(_) => Ok(lacking),
-            Err(store::FetchError::Read(ReadError::Io(IoError::Gone))) => {
-                lacking.map_or(Ok(None), |disk| Err(SweepError::Read(disk)))
+            Ok(_) => Ok(Some(disk)),
+            Err(FetchError::Read(ReadError::Io(IoError::Gone))) => Err(SweepError::Read(disk)),
+            Err(error) => {
+                report_if_damaged(error);
+                Ok(None)
             }
-            Err(_) => Ok(None),
         };
     }
     for member in others {
         match member.store.check(name(member)).await {
-            Ok(_) => return Ok(lacking),
+            Ok(_) => return Ok(Some(disk)),
             // A disk that does not respond proves nothing about its copy, so the audit is repeated.
             Err(ReadError::Io(IoError::Gone)) => return Err(SweepError::Read(member.disk)),
-            Err(_) => {}
+            Err(error) => report_if_damaged(FetchError::Read(error)),
         }
     }
     Ok(None)

@@ -12,12 +12,13 @@ use tokio::task::JoinHandle;
 
 use crate::audit::Audit;
 use crate::backfill::{Backfill, BackfillStep};
+use crate::damage::retry::Retry;
 use crate::driver::Driver;
 use crate::jobs::{Jobs, JobsStep};
 use crate::reclaim::Reclaim;
 use crate::recovery::Recovery;
 use crate::repack::{Repack, RepackStep};
-use crate::repair::{Findings, Repair, Repaired};
+use crate::repair::Repair;
 use crate::stats::{PlacementStats, add};
 use crate::strays::StrayFragments;
 use crate::sweep::Sweep;
@@ -97,6 +98,7 @@ impl Background {
             tokio::spawn(loops.clone().audit(Audit::new(Arc::clone(&driver)))),
             tokio::spawn(loops.clone().jobs(jobs, Arc::clone(&driver))),
             tokio::spawn(loops.clone().recovery(recovery)),
+            tokio::spawn(loops.clone().retry(Retry::new(Arc::clone(&driver), Arc::clone(&stats)))),
             tokio::spawn(loops.clone().fill(fill, driver)),
             tokio::spawn(loops.repair(repair, bad_copies)),
         ];
@@ -263,6 +265,18 @@ impl Loops {
         }
     }
 
+    async fn retry(mut self, mut retry: Retry) {
+        let mut trouble = None;
+        // Bad sectors can take long to read. A canceled attempt leaves its findings as they were.
+        while let Some(outcome) = self.unless_stopped(retry.step()).await {
+            let outcome = outcome.map(|()| self.pace.watch_every);
+            let pause = self.judge("repairing damaged copies", outcome, &mut trouble);
+            if self.pause(pause).await {
+                return;
+            }
+        }
+    }
+
     /// Runs cancel-safe work; `None` if the task has to stop first.
     async fn unless_stopped<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
@@ -281,7 +295,7 @@ impl Loops {
     }
 
     async fn repair(mut self, repair: Repair, mut bad_copies: mpsc::Receiver<BadCopy>) {
-        let (mut trouble, mut findings) = (None, Findings::default());
+        let mut trouble = None;
         loop {
             // Both waits are cancel safe: the channels keep their values.
             let heard = tokio::select! {
@@ -291,14 +305,6 @@ impl Loops {
             };
             let Some(bad) = heard else { return };
             let outcome = repair.mend(bad).await;
-            if findings.counts((bad.disk, bad.row.id), &outcome) {
-                self.stats.note_bad_copy(status::BadCopyReport {
-                    at: u64::try_from(self.clock.now().secs()).unwrap_or(0),
-                    volume: bad.row.id.volume.0,
-                    disk: uuid::Uuid::from_bytes(bad.disk.0),
-                    repaired: outcome == Ok(Repaired::Written),
-                });
-            }
             self.judge("replacing a bad copy", outcome.map(|_| Duration::ZERO), &mut trouble);
         }
     }

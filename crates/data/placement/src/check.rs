@@ -10,14 +10,12 @@
 //! | this one | the pages of a check of a running cluster |
 //! | `blobs` | the search for every blob in the bucket |
 //! | `health` | the verdict on an extent, and the reasons why missing data may return |
-//! | `corrupt` | the corrupt fragments that could not be replaced |
 //! | `files` | the files and snapshots that use faulty extents |
 //! | `monitor`, `tally` | the leader's check in the background; its result for one volume |
 //! | `location` | where a volume's data is, and what an outage means for it |
 //! | [`offline`] | the same answers for rows and disks that no server has open |
 
 mod blobs;
-pub(crate) mod corrupt;
 mod files;
 mod health;
 mod location;
@@ -41,6 +39,7 @@ use self::files::Names;
 pub(crate) use self::health::is_search_unfinished;
 use self::health::{Health, Probe};
 pub use self::monitor::{Monitor, Monitoring};
+use crate::damage::findings::FINDINGS_MAX;
 use crate::driver::{Driver, DriverError};
 
 /// Rows that are read per query. A page ends after about as many.
@@ -126,6 +125,11 @@ pub(crate) async fn page(
             break;
         }
         check.step(&volume).await;
+    }
+    if check.page.next.is_none() && driver.records().findings.is_full() {
+        check.page.skipped.push(format!(
+            "the damaged copies beyond the first {FINDINGS_MAX}; delete or restore the listed files, and run a scrub"
+        ));
     }
     if has_missing(&check.page) {
         check.page.may_return = check.probe.reasons();
@@ -336,7 +340,15 @@ async fn next_uses(probe: &Probe<'_>, volume: VolumeId, from: MapPosition) -> Re
     let query = PlacementQuery::Uses { volume, from, look: LOOK };
     let (uses, next) = probe.driver.ask(query).await?.into_uses()?;
     tokio::task::yield_now().await;
-    let health = probe.health(uses.iter().map(|used| used.extent).collect()).await?;
+    let mut health = probe.health(uses.iter().map(|used| used.extent).collect()).await?;
+    let lost: Vec<_> = health.iter().filter_map(|(id, health)| Some((*id, health.lost_blocks()?))).collect();
+    if lost.is_empty() {
+        return Ok(Uses { uses, health, next });
+    }
+    let query = PlacementQuery::DamagedUses { volume, from, look: LOOK, lost };
+    let (uses, next) = probe.driver.ask(query).await?.into_uses()?;
+    let written_since = uses.iter().map(|used| used.extent).filter(|row| !health.contains_key(&row.id));
+    health.extend(probe.health(written_since.collect()).await?);
     Ok(Uses { uses, health, next })
 }
 

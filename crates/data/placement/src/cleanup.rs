@@ -6,7 +6,8 @@
 //!   missing there is made from the stray, which also brings back data that has moved since a restored backup was taken.
 //!   Without space for that copy the stray is *homeless*, and the job `restore` gives its extent another group. So is a
 //!   stray on a disk from before a rebuild, whose extent has lost its group and is not in the bucket. An extent that was
-//!   committed after the removal of its group gets another one without that job.
+//!   committed after the removal of its group gets another one without that job. A stray with bad blocks is deleted once those
+//!   copies have all its good ones, unless it has a bad sector that may yet yield a block which they lack.
 //! - Everything else stays.
 //!
 //! The metadata service is always asked after the fragments were listed.
@@ -25,6 +26,8 @@ use store::{
 use types::{BLOCK, ExtentId, FragmentId, FragmentKind, GroupId, LayoutId};
 
 use crate::copies;
+use crate::damage::carry::{Carry, Spots, expected_of};
+use crate::damage::is_damage;
 use crate::driver::{Driver, DriverError};
 use crate::extent_policy::ExtentPolicies;
 use crate::stats::{PlacementStats, add};
@@ -415,7 +418,7 @@ impl Cleanup<'_> {
         let mut wanted: Vec<(usize, DiskId)> = wanted.map(|(index, slot)| (index, slot.disk)).collect();
         wanted.extend(self.driver.successor(home.id).filter(|_| gathers));
         let (mut has_all, mut is_damaged, mut is_homeless) = (is_whole, false, false);
-        for (index, disk) in wanted {
+        for &(index, disk) in &wanted {
             let to = self.driver.presence().store(disk).filter(|store| !store.has_failed());
             let Some(to) = to else {
                 has_all = false;
@@ -443,7 +446,7 @@ impl Cleanup<'_> {
                 Ok(()) => {
                     tracing::debug!(extent = %row.id, %disk, from = %self.disk, "restored a missing copy from a stray");
                     add(&self.stats.recovered_bytes, u64::from(stored_len));
-                    self.driver.hints().corrupt.forget(disk, id);
+                    self.driver.clear_finding((disk, id)).await?;
                     continue;
                 }
                 Err(FetchError::Put(error)) if self.driver.presence().works(disk) => {
@@ -461,9 +464,9 @@ impl Cleanup<'_> {
                 {
                     return Err(SweepError::Read(self.disk));
                 }
-                Err(FetchError::Read(ReadError::Damaged { .. }) | FetchError::OtherContent(_)) => {
-                    // With erasure coding, the damage may be in another shard.
-                    is_damaged = fragment.kind == FragmentKind::Data
+                Err(error) if is_damage(&error) => {
+                    (has_all, is_damaged) = (false, true);
+                    continue;
                 }
                 Err(_) => {}
             }
@@ -473,10 +476,42 @@ impl Cleanup<'_> {
                 self.driver.bad_copy(BadCopy { row: *row, index, disk });
             }
         }
+        if is_damaged && !is_homeless {
+            has_all = self.carry_over((store, fragment), row, &home, &wanted).await? && is_whole;
+        }
         Ok(match () {
-            () if has_all || (is_whole && is_damaged) => Use::Redundant,
+            () if has_all => Use::Redundant,
             () if is_homeless => Use::Homeless,
             () => Use::Needed,
         })
+    }
+
+    /// Gives these slots of an extent's group the good blocks of a stray. Returns whether the stray is of no more use to them.
+    async fn carry_over(
+        &self,
+        (store, stray): (&Arc<dyn FragmentStore>, FragmentId),
+        row: &ExtentRow,
+        home: &Group,
+        slots: &[(usize, DiskId)],
+    ) -> Result<bool, SweepError> {
+        if planted_bugs::is(planted_bugs::Bug::DamagedStrayDeleted) {
+            return Ok(true);
+        }
+        let Cleanup { driver, stats, disk, .. } = *self;
+        let target = |&(index, disk): &(usize, DiskId)| {
+            ((disk, home.fragment(row.id, row.layout, index)), driver.presence().store(disk))
+        };
+        let (targets, expected) = (slots.iter().map(target).collect(), expected_of(row));
+        let sources = Spots::from([((disk, stray), Some(Arc::clone(store)))]);
+        let mut carried =
+            Carry { driver, stats, expected, targets, epoch: home.epoch, sources }.run().await?;
+        match carried
+            .refused
+            .pop()
+            .filter(|((disk, _), _)| self.gathers(home.id) && driver.presence().works(*disk))
+        {
+            Some(((disk, _), error)) => Err(SweepError::Put(disk, error)),
+            None => Ok(carried.has_replaced((disk, stray), row.stored_len)),
+        }
     }
 }

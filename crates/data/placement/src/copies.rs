@@ -169,13 +169,18 @@ pub(crate) async fn live_rows(
 /// All fragments of one location of an extent on disks that can be reached, of whatever slot, and whether or not the disk still has
 /// one. `like` is any of them; its group need not exist any more.
 pub(crate) async fn anywhere(driver: &Driver, like: FragmentId) -> Vec<Source> {
+    locate(driver, like).await.into_iter().map(|(_, source)| source).collect()
+}
+
+/// As [`anywhere`], with the disk of each fragment.
+pub(crate) async fn locate(driver: &Driver, like: FragmentId) -> Vec<(DiskId, Source)> {
     let names: Vec<FragmentId> = (0..SHARDS_MAX).map(|index| FragmentId { index, ..like }).collect();
-    let asked = driver.stores().into_values().map(|store| {
+    let asked = driver.stores().into_iter().map(|(disk, store)| {
         let names = names.clone();
         async move {
             let there = store.have(names.clone()).await.unwrap_or_default();
             let found = names.into_iter().zip(there).filter(|(_, there)| *there);
-            found.map(|(name, _)| (Arc::clone(&store), name)).collect::<Vec<_>>()
+            found.map(|(name, _)| (disk, (Arc::clone(&store), name))).collect::<Vec<_>>()
         }
     });
     join_all(asked).await.into_iter().flatten().collect()

@@ -121,8 +121,8 @@ pub(crate) struct Schemes {
 impl Driver {
     /// Starts on one machine, with all of its disks, each as a failure domain of its own. Adds them to the cluster and
     /// reconciles the slots: those of missing disks turn Absent, those of disks that are back are filled, a disk without
-    /// data takes over from one that is missing, and disks without a group get groups of `copies` slots. Durable on
-    /// return; idempotent.
+    /// data takes over from one that is missing, and disks without a group get groups of `copies` slots. A retired disk only
+    /// supplies data that the others lack. Durable on return; idempotent.
     ///
     /// Also returns the queue of bad copies, for a [`Repair`](crate::Repair). Changes nothing if some data would be out
     /// of reach.
@@ -210,7 +210,7 @@ impl Driver {
         Ok((driver, heard))
     }
 
-    /// Checks that no disk is retired, and that each group has enough complete slots on the disks.
+    /// Checks that each group has enough complete slots on the disks.
     fn check_reach(&self, needs_all_data: bool) -> Result<(), DriverError> {
         let (state, stores) = (self.state(), self.stores());
         let mut missing = BTreeSet::new();
@@ -223,8 +223,7 @@ impl Driver {
         if needs_all_data && !missing.is_empty() {
             return Err(DriverError::Away(missing.into_iter().collect()));
         }
-        let retired = state.disks.iter().find(|row| row.retired && stores.contains_key(&DiskId(row.disk)));
-        retired.map_or(Ok(()), |row| Err(DriverError::Retired(DiskId(row.disk))))
+        Ok(())
     }
 
     /// Reports that a disk is reachable on a node. The disk gets its slots back and is backfilled; if other disks have

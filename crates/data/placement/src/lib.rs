@@ -18,6 +18,7 @@
 //! | `extent_policy`, `destinations` | where an extent belongs, and whether it is there; the groups that receive moved extents |
 //! | `recovery` | groups without a complete slot, the search after a restore, and the removal of empty groups |
 //! | `scrub`, `repair` | scrub: every copy is read within a period, to find bit rot; bad copies are replaced by good ones |
+//! | `damage`, `need` | bad blocks and skipped copies, and how good blocks are carried over; whether a disk may be given up |
 //! | `reclaim`, `cleanup`, `sweep`, `strays` | garbage collection: dead extents; which other fragments may go; the tasks that look for those |
 //! | `repack` | frees the dead bytes of extents; another process may copy the data for it |
 //! | `background`, `scans`, `stats` | the background tasks and their rate limits; the budget of all scans; their counters |
@@ -31,6 +32,7 @@ pub mod check;
 mod cleanup;
 mod comparison;
 mod copies;
+mod damage;
 mod demand;
 mod destinations;
 mod driver;
@@ -38,6 +40,7 @@ mod extent_policy;
 mod family;
 mod feasibility;
 mod jobs;
+mod need;
 mod offload;
 mod paths;
 mod plan;
@@ -63,6 +66,7 @@ mod view;
 pub use backfill::{Backfill, BackfillError, BackfillStep};
 pub use background::{Background, Pace};
 pub use cleanup::SweepError;
+pub use damage::coverage::DamagedCopies;
 pub use driver::space::{Area, UsableSpace};
 pub use driver::{Driver, DriverError};
 pub use feasibility::explain_unplaceable;

@@ -2,7 +2,7 @@
 //!
 //! The driver is their only writer, so it keeps all of them in memory. They are specified in docs/FORMATS/rows.md.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -11,11 +11,13 @@ use store::DiskId;
 use types::{DeviceClass, ExtentId, Redundancy, VolumeId};
 use uuid::Uuid;
 
+use crate::damage::findings::{self, Findings};
 use crate::presence::{ClassReport, Presence};
 
 const DISK: &str = "disk/";
 const NODE: &str = "node/";
 const JOB: &str = "job/";
+const MISSING: &str = "missing/";
 
 /// The key of the rate limit of jobs, in bytes per second.
 pub(crate) const RATE_LIMIT: &str = "rate-limit";
@@ -219,6 +221,10 @@ pub(crate) fn job_key(id: u64) -> String {
     format!("{JOB}{id}")
 }
 
+pub(crate) fn missing_key(volume: VolumeId) -> String {
+    format!("{MISSING}{}", volume.0)
+}
+
 pub(crate) fn uuid(disk: DiskId) -> Uuid {
     Uuid::from_bytes(disk.0)
 }
@@ -229,6 +235,9 @@ pub(crate) struct Records {
     pub(crate) disks: BTreeMap<DiskId, DiskRecord>,
     pub(crate) nodes: BTreeMap<String, NodeRecord>,
     pub(crate) jobs: BTreeMap<u64, Job>,
+    pub(crate) findings: Findings,
+    /// The volumes with extents that no available disk has, and an absent one may have.
+    pub(crate) missing: BTreeSet<VolumeId>,
     others: BTreeMap<String, Vec<u8>>,
 }
 
@@ -241,12 +250,16 @@ impl Records {
             replace(&mut self.nodes, node.to_owned(), parse(key, value));
         } else if let Some(id) = key.strip_prefix(JOB).and_then(|id| id.parse().ok()) {
             replace(&mut self.jobs, id, parse(key, value));
+        } else if let Some(spot) = findings::spot_of(key) {
+            self.findings.set(spot, parse(key, value));
+        } else if let Some(volume) = key.strip_prefix(MISSING).and_then(|id| id.parse().ok()).map(VolumeId) {
+            _ = if value.is_some() { self.missing.insert(volume) } else { self.missing.remove(&volume) };
         } else {
             replace(&mut self.others, key.to_owned(), value.map(<[u8]>::to_vec));
         }
     }
 
-    /// A record that is not about a disk, node or job.
+    /// A record that has no field of its own here.
     pub(crate) fn get<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
         parse(key, self.others.get(key).map(Vec::as_slice))
     }

@@ -4,6 +4,9 @@
 //! 2. `Relocate` changes the rows that are still as they were read, if the layout is still open and the target unchanged.
 //! 3. The fragments that the rows no longer name are deleted.
 //!
+//! An extent without a good copy moves with its good blocks, and its old fragments are left to `cleanup.rs`. An erasure-coded one
+//! that has lost blocks stays.
+//!
 //! What an interrupted move leaves behind are strays, which `cleanup.rs` deletes once their layout is closed.
 
 use std::collections::BTreeMap;
@@ -15,12 +18,14 @@ use futures_util::future::join_all;
 use namespace::{BucketChange, ExtentRow, PlacementChange, SlotState};
 use store::{BucketError, DiskId, Fetch, FetchError, FragmentStore, PutError, ReadError, Recode, Source};
 use tokio::sync::Semaphore;
-use types::{BLOCK, Errno, FragmentId, FragmentKind, GroupId, LayoutId, Redundancy};
+use types::{BLOCK, BlockSet, Errno, FragmentId, FragmentKind, GroupId, LayoutId, Redundancy};
 
-use crate::copies;
+use crate::damage::carry::{Carry, complete_slots, expected_of};
+use crate::damage::is_damage;
 use crate::driver::{Driver, DriverError};
 use crate::offload::RecallError;
 use crate::stats::{PlacementStats, add};
+use crate::{copies, verify};
 
 /// Extents that are copied to one group concurrently: group commit makes them durable with one flush.
 const AT_ONCE: usize = 8;
@@ -53,6 +58,10 @@ impl std::iter::Sum for Relocated {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Copied {
     Done,
+    /// Every target has a fragment, but some blocks could not be read.
+    Partly,
+    /// No source is free of bad blocks.
+    Damaged,
     Lost,
     Deferred,
 }
@@ -60,7 +69,10 @@ enum Copied {
 impl Copied {
     /// The outcome for an extent, given those of its fragments.
     fn worst(all: &[Copied]) -> Copied {
-        [Copied::Deferred, Copied::Lost].into_iter().find(|one| all.contains(one)).unwrap_or(Copied::Done)
+        [Copied::Deferred, Copied::Damaged, Copied::Lost]
+            .into_iter()
+            .find(|one| all.contains(one))
+            .unwrap_or(Copied::Done)
     }
 }
 
@@ -222,13 +234,22 @@ impl Relocator {
             }
         }
         outcomes.resize(rows.len(), Copied::Deferred);
-        let copied = rows.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Copied::Done);
+        for (row, outcome) in
+            rows.iter().zip(&mut outcomes).filter(|(_, outcome)| **outcome == Copied::Damaged)
+        {
+            *outcome = self.carry_over(row, to, layout).await?;
+        }
+        let copied =
+            rows.iter().zip(&outcomes).filter(|(_, one)| matches!(one, Copied::Done | Copied::Partly));
         let extents: Vec<ExtentRow> = copied.map(|(row, _)| *row).collect();
         self.commit(layout, extents, to).await?;
         let now = copies::live_rows(self.driver.service(), rows.iter().map(|row| row.id)).await?;
         let (mut relocated, mut moved) = (Relocated::default(), BTreeMap::<GroupId, Vec<ExtentRow>>::new());
         for (row, outcome) in rows.iter().zip(outcomes) {
             match now.get(&row.id) {
+                Some(now) if now.layout > row.layout && outcome == Copied::Partly => {
+                    relocated.bytes += u64::from(row.stored_len)
+                }
                 Some(now)
                     if now.layout > row.layout || planted_bugs::is(planted_bugs::Bug::DeleteUnrelocated) =>
                 {
@@ -239,7 +260,7 @@ impl Relocator {
                 None => {}
             }
         }
-        relocated.bytes = moved.values().flatten().map(|row| u64::from(row.stored_len)).sum();
+        relocated.bytes += moved.values().flatten().map(|row| u64::from(row.stored_len)).sum::<u64>();
         add(&self.stats.moved_bytes, to.redundancy().raw_bytes(relocated.bytes));
         let deleted = join_all(moved.iter().map(|(group, rows)| self.delete_old(*group, rows))).await;
         let is_clean = deleted.into_iter().all(|is_done| is_done)
@@ -290,6 +311,9 @@ impl Relocator {
                         Ok(()) => return Copied::Done,
                         Err(FetchError::Put(error)) => return self.refused(slot.disk, &error),
                         Err(FetchError::Read(ReadError::Io(IoError::Gone))) => outcome = Copied::Deferred,
+                        Err(error) if is_damage(&error) => {
+                            outcome = Copied::worst(&[outcome, Copied::Damaged])
+                        }
                         Err(_) => {}
                     }
                 }
@@ -319,8 +343,33 @@ impl Relocator {
             Err(FetchError::Put(error)) => self.refused(to.slots[usize::from(id.index)].disk, &error),
             Err(FetchError::Read(ReadError::Io(IoError::Gone))) => Copied::Deferred,
             Err(_) if !from.is_reachable() => Copied::Deferred,
-            Err(_) => self.unless_changed(from, Copied::Lost),
+            Err(error) => {
+                self.unless_changed(from, if is_damage(&error) { Copied::Damaged } else { Copied::Lost })
+            }
         }
+    }
+
+    /// Gives the target every block of an extent that can be read.
+    async fn carry_over(&self, row: &ExtentRow, to: &Group, layout: LayoutId) -> Result<Copied, DriverError> {
+        let (driver, stats, expected) = (&*self.driver, &*self.stats, expected_of(row));
+        let Some(from) = driver.group(row.group) else { return Ok(Copied::Deferred) };
+        // Its parity would be of no use at another location, although it may yet complete a shard that cannot be read now.
+        if from.redundancy().is_coded() && verify::lost_blocks(&from, row).await != Some(BlockSet::EMPTY) {
+            return Ok(Copied::Lost);
+        }
+        let (sources, targets) =
+            (complete_slots(&from, row.id, row.layout), complete_slots(to, row.id, layout));
+        let spots = Vec::from_iter(targets.keys().copied());
+        let carried = Carry { driver, stats, expected, targets, epoch: to.epoch, sources }.run().await?;
+        if let Some(((disk, _), error)) = carried.refused.first() {
+            return Ok(self.refused(*disk, error));
+        }
+        Ok(match () {
+            () if spots.iter().all(|spot| carried.is_whole(*spot)) => Copied::Done,
+            () if carried.away.is_some() || !carried.behind.is_empty() => Copied::Deferred,
+            () if spots.iter().all(|spot| carried.flaws.contains_key(spot)) => Copied::Partly,
+            () => Copied::Lost,
+        })
     }
 
     fn refused(&self, disk: DiskId, error: &PutError) -> Copied {

@@ -7,13 +7,14 @@
 //! 2. It joins the rest into carriers, and stores those like any new extent.
 //! 3. One command moves the members. Reclaim then frees their old copies.
 //!
-//! Another process may handle the bytes of the first two; see `copier`.
+//! Another process may handle the bytes of the first two; see `copier`. Extents with bad blocks come first; see `damaged`.
 //!
 //! A carrier that is not committed is garbage once its counter is settled or its session is fenced. So an interrupted step leaves
 //! nothing to undo, and only the metadata service says which carriers may be deleted.
 
 mod carriers;
 pub(crate) mod copier;
+mod damaged;
 mod disks;
 mod effort;
 
@@ -93,6 +94,8 @@ struct Progress {
     limit: Option<u32>,
     unreadable: BTreeMap<ExtentId, Duration>,
     growth: Growth,
+    /// When to look at its extents with lost blocks again, and the last one that was looked at.
+    damage: (Duration, Option<ExtentId>),
     /// No other process copies its data before this time.
     copies_here_until: Duration,
 }
@@ -126,7 +129,8 @@ impl Repack {
         let (now, copiers) = (driver.elapsed(), driver.hints().copiers.clone());
         let mut lanes = BTreeMap::<Option<String>, Vec<Step<'_>>>::new();
         for (id, progress) in &mut self.volumes {
-            if progress.due.is_none_or(|due| now < due) || !driver.service().is_reachable(*id) {
+            let is_due = progress.due.is_some_and(|due| due <= now) || damaged::is_due(driver, *id, progress);
+            if !is_due || !driver.service().is_reachable(*id) {
                 continue;
             }
             let copier =
@@ -181,6 +185,9 @@ impl Step<'_> {
         let has_begun = unsettled.is_some();
         if has_begun {
             self.driver.hints().repacked.insert(self.volume);
+        }
+        if self.drop_bad_blocks(view, has_begun).await? {
+            return Ok(RepackStep::More);
         }
         let redundancy = self.driver.redundancy_of(self.volume);
         let (now, takes_all) = (self.driver.elapsed(), self.takes_all && space.candidates > 0);

@@ -1,24 +1,27 @@
-//! Repair: replaces bad copies, found by reads and by the scrub, with a good one.
+//! Repair: replaces bad copies, found by reads and by the scrub, with a good one, or with the good blocks of several.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use extents::BadCopy;
 use meta_client::{CallError, MetaService};
 use namespace::{AnswerError, ExtentRow, Query};
-use store::{DiskId, Fetch, FetchError, FragmentStore, PutError, ReadError, Recode};
-use types::{Epoch, ExtentId, FragmentId, FragmentKind};
+use store::{Fetch, FetchError, FragmentStore, PutError, ReadError, Recode};
+use types::{Epoch, FragmentId, FragmentKind};
 
-use crate::driver::Driver;
+use crate::damage::carry::{Carry, Spots, complete_slots, expected_of};
+use crate::driver::{Driver, DriverError};
 use crate::stats::{PlacementStats, add};
 use crate::{check, copies};
 
-/// Why a bad copy was not repaired. The next read finds it again.
+/// Why a bad copy was not repaired.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RepairError {
     /// The metadata service did not answer.
     #[error(transparent)]
     Ask(#[from] CallError),
+    /// The finding about the copy could not be stored.
+    #[error(transparent)]
+    Driver(#[from] DriverError),
     /// The disk did not accept the new copy.
     #[error("cannot write the new copy to the disk")]
     Put(#[from] PutError),
@@ -34,36 +37,10 @@ pub enum Repaired {
     Written,
     /// The copy is good, or its extent or slot has changed meanwhile.
     NotNeeded,
-    /// No other good copy can be reached.
+    /// Some of its blocks have no good copy that can be reached. It has a finding now, and is tried again.
     NoSource,
     /// The copy is not corrupt but absent, and the disk is not to blame: the data is lost, or a restore expects it in the wrong place.
     Absent,
-}
-
-/// The most copies without a source that are remembered as counted.
-const UNREPAIRED_MAX: usize = 1_024;
-
-/// Decides which reports count as a bad copy in the statistics. Reads, rebuilds and the scrub may all report the same one.
-#[derive(Default)]
-pub(crate) struct Findings {
-    unrepaired: BTreeSet<(DiskId, ExtentId)>,
-}
-
-impl Findings {
-    pub(crate) fn counts(
-        &mut self,
-        copy: (DiskId, ExtentId),
-        outcome: &Result<Repaired, RepairError>,
-    ) -> bool {
-        if *outcome == Ok(Repaired::NoSource) {
-            if self.unrepaired.len() >= UNREPAIRED_MAX {
-                self.unrepaired.clear();
-            }
-            return self.unrepaired.insert(copy);
-        }
-        self.unrepaired.remove(&copy);
-        !matches!(outcome, Ok(Repaired::NotNeeded | Repaired::Absent))
-    }
 }
 
 /// Repairs bad copies.
@@ -96,41 +73,52 @@ impl Repair {
         // Reads the disk, not the cache: a header may be bad on the disk and good in memory.
         let id = group.fragment(row.id, row.layout, index);
         let there = store.check(id).await;
-        let is_corrupt = check::corrupt::is_proven(&there, group, &row);
         let is_absent = matches!(there, Err(ReadError::NotFound(_)));
         let is_good = there.is_ok_and(|copy| copies::is_of(&copy, group, &row))
             && !copies::wrong_shards(group, &row).await.contains(&index);
+        let (driver, spot) = (self.driver.as_ref(), (disk, id));
         if is_good || self.current(&row).await?.is_none() {
-            self.driver.hints().corrupt.forget(disk, id);
+            driver.clear_finding(spot).await?;
             return Ok(Repaired::NotNeeded);
         }
         let mut others = copies::sources_in(group, row.id, row.layout);
         others.retain(|(_, other)| *other != id);
-        let is_expected = is_absent && check::is_search_unfinished(&self.driver);
+        let is_expected = is_absent && check::is_search_unfinished(driver);
+        let is_new = driver.finding(spot).is_none();
         let written = async {
-            let anywhere = copies::anywhere(&self.driver, id);
+            let anywhere = copies::anywhere(driver, id);
             Ok::<_, RepairError>(
                 self.write_from(others, store, id, group.epoch, &row).await?
                     || self.write_from(anywhere.await, store, id, group.epoch, &row).await?
-                    || row.blob.is_some()
-                        && self.driver.recall(&row, group, row.layout, &[index]).await.is_ok(),
+                    || row.blob.is_some() && driver.recall(&row, group, row.layout, &[index]).await.is_ok(),
             )
         };
-        match written.await {
-            _ if is_expected => return Ok(Repaired::Absent),
-            Ok(false) if is_absent => {
-                self.driver.hints().note_unrepaired(&row);
-                return Ok(Repaired::Absent);
-            }
-            Ok(false) if is_corrupt => {
-                self.driver.note_corrupt(disk, id, &row);
-                return Ok(Repaired::NoSource);
-            }
-            Ok(false) => return Ok(Repaired::NoSource),
-            written => _ = written?,
+        let written = written.await;
+        if written == Ok(true) {
+            driver.clear_finding(spot).await?;
         }
-        self.driver.hints().corrupt.forget(disk, id);
-        add(&self.stats.repaired, 1);
+        if is_expected {
+            return Ok(Repaired::Absent);
+        }
+        if written == Ok(true) {
+            add(&self.stats.repaired, 1);
+            if is_new {
+                self.stats.note_bad_copy(driver.wall(), spot, true);
+            }
+        } else {
+            let (mut targets, stats) = (complete_slots(group, row.id, row.layout), self.stats.as_ref());
+            targets.insert(spot, Some(Arc::clone(store)));
+            let (expected, epoch) = (expected_of(&row), group.epoch);
+            let carried =
+                Carry { driver, stats, expected, targets, epoch, sources: Spots::new() }.run().await?;
+            if !(carried.written.contains(&spot) && carried.is_whole(spot)) {
+                written?;
+                if carried.lost.is_none() {
+                    driver.hints().note_unrepaired(row.id.volume, row.group);
+                }
+                return Ok(if is_absent { Repaired::Absent } else { Repaired::NoSource });
+            }
+        }
         tracing::info!(extent = %row.id, %disk, "repaired a bad copy");
         Ok(Repaired::Written)
     }

@@ -6,6 +6,9 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use status::BadCopyReport;
 
+use crate::damage::findings::Spot;
+use crate::records::uuid;
+
 /// The number of bad copies that are remembered.
 const RECENT_MAX: usize = 32;
 
@@ -50,7 +53,7 @@ pub struct Counts {
     pub out_of_reach: u64,
     /// Steps that failed because of a disk or the metadata service; each is retried.
     pub failures: u64,
-    /// Copies that were found bad while another one served.
+    /// Copies that were found bad. One that cannot be repaired counts once.
     pub bad_copies: u64,
     /// The bad copies that were repaired.
     pub repaired: u64,
@@ -58,7 +61,7 @@ pub struct Counts {
     pub filled_fragments: u64,
     /// The stored bytes of the copies made by re-replication.
     pub filled_bytes: u64,
-    /// Copies that could not be made because no source could be read.
+    /// Copies that could not be made whole, because some block could not be read from any source.
     pub unfillable: u64,
     /// Slots that lack copies now (degraded).
     pub fill_slots: u64,
@@ -76,9 +79,9 @@ pub struct Counts {
 
 impl PlacementStats {
     /// Counts and remembers a bad copy. Repaired copies are forgotten first.
-    pub(crate) fn note_bad_copy(&self, copy: BadCopyReport) {
+    pub(crate) fn note_bad_copy(&self, at: u64, (disk, id): Spot, repaired: bool) {
         let mut recent = self.recent_bad_copies.lock();
-        recent.push(copy);
+        recent.push(BadCopyReport { at, volume: id.extent.volume.0, disk: uuid(disk), repaired });
         if recent.len() > RECENT_MAX {
             let oldest = recent[..RECENT_MAX].iter().position(|copy| copy.repaired).unwrap_or(0);
             recent.remove(oldest);

@@ -7,10 +7,11 @@ use std::collections::{BTreeSet, HashMap};
 use checksum::{block_crcs, content_crc};
 use extents::Group;
 use namespace::{ExtentRow, SlotState};
-use store::{DiskId, FragmentInfo, ListError, ReadError};
-use types::{ExtentId, FragmentId, GroupId};
+use store::{DiskId, Examined, FragmentInfo, ListError, ReadError, Salvaged};
+use types::{BlockSet, ExtentId, FragmentId, GroupId};
 
 use crate::copies;
+use crate::damage::carry::expected_of;
 
 /// Fragments that are listed at once.
 const BATCH: usize = 4096;
@@ -117,6 +118,16 @@ pub async fn extent(groups: &[Group], row: &ExtentRow) -> Vec<Problem> {
         wrong.map(|index| Problem::OtherContent { fragment: group.fragment(row.id, row.layout, index) }),
     );
     problems
+}
+
+/// The blocks of an extent's stored bytes that none of its fragments has. `None` if the extent cannot be read at all.
+#[border::boxed]
+pub async fn lost_blocks(group: &Group, row: &ExtentRow) -> Option<BlockSet> {
+    let mut fragments = Vec::new();
+    for source in copies::sources_in(group, row.id, row.layout) {
+        fragments.extend(Examined::read(&source, expected_of(row)).await.ok());
+    }
+    Salvaged::of(&fragments, expected_of(row)).map(|salvaged| salvaged.lost)
 }
 
 /// Counts the garbage in `groups`. `live` returns the rows of live extents, for at most 4,096 ids per call.

@@ -16,12 +16,14 @@
 //! | `remembered` | the old rows that this pass needs, as the commands have read them |
 //! | `count` | the walk that counts the data of earlier releases |
 //! | `candidates` | the query for the emptiest extents |
+//! | `frames` | which bytes of an extent depend on which stored blocks |
 //! | `commit` | the commands that begin repacking and move members |
 
 pub(crate) mod account;
 pub(crate) mod candidates;
 pub(crate) mod commit;
 pub(crate) mod count;
+mod frames;
 pub(crate) mod remembered;
 pub(crate) mod rows;
 pub(crate) mod uses;

@@ -9,7 +9,7 @@ mod encoding;
 pub(crate) mod uses;
 
 use alloc::vec::Vec;
-use types::{Compression, Epoch, ExtentId, GroupId, Ino, LayoutId, Redundancy, VolumeId};
+use types::{BlockSet, Compression, Epoch, ExtentId, GroupId, Ino, LayoutId, Redundancy, VolumeId};
 
 use self::uses::{ExtentUse, MapPosition};
 use crate::changed::{ChangeMark, VolumeChanges};
@@ -270,6 +270,23 @@ pub enum PlacementQuery {
         cursor: Vec<u8>,
         /// The number of candidates to examine; 0 for the totals alone.
         look: u32,
+    },
+    /// As [`PlacementQuery::Uses`], but the use of an extent with lost blocks counts only the bytes that depend on them.
+    DamagedUses {
+        /// The volume.
+        volume: VolumeId,
+        /// The map row at which to start.
+        from: MapPosition,
+        /// The number of rows to read.
+        look: u32,
+        /// Extents in order, each with the lost blocks of its stored bytes.
+        lost: Vec<(ExtentId, BlockSet)>,
+    },
+    /// [`PlacementAnswer::Waste`] with this extent as the only candidate, however full it is, or with none if it cannot be
+    /// repacked. It needs feature level 4.
+    Candidate {
+        /// The extent or carrier.
+        extent: ExtentId,
     },
 }
 

@@ -4,7 +4,9 @@
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
-use types::{Dseq, Epoch, Errno, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos, SessionId, VolumeId};
+use types::{
+    BlockSet, Dseq, Epoch, Errno, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos, SessionId, VolumeId,
+};
 
 /// Why bytes could not be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -164,7 +166,7 @@ macro_rules! wire_newtype {
     };
 }
 
-wire_newtype!(Dseq, Epoch, Errno, Grant, GroupId, Ino, LayoutId, Nanos, VolumeId);
+wire_newtype!(BlockSet, Dseq, Epoch, Errno, Grant, GroupId, Ino, LayoutId, Nanos, VolumeId);
 
 impl Wire for SessionId {
     fn write(&self, out: &mut Vec<u8>) {

@@ -24,14 +24,15 @@ const PROGRESS_EVERY: u64 = 100;
 /// The most seeds that are tried to catch one planted bug.
 const BUG_SEEDS: u64 = 2_000;
 
-/// Runs one cluster for each seed, and for some a second one through upkeep; true if all checks passed and the faults really happened.
+/// Runs one cluster for each seed, and for some a second one through upkeep or with bad blocks; true if all checks passed and the faults really happened.
 pub fn run_faults(first: u64, seeds: u64) -> bool {
     let (began, mut violations, mut simulated) = (Instant::now(), 0, Duration::ZERO);
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     println!("{seeds} clusters from seed {first}");
     for number in 1..=seeds {
         let seed = first.wrapping_add(number - 1);
-        for outcome in [placement::faults(seed)].into_iter().chain(placement::upkeep(seed)) {
+        let others = [placement::upkeep, placement::bad_blocks].into_iter().filter_map(|run| run(seed));
+        for outcome in [placement::faults(seed)].into_iter().chain(others) {
             simulated += outcome.elapsed;
             outcome.counts.into_iter().for_each(|(what, times)| *counts.entry(what).or_default() += times);
             if let Some(text) = outcome.violation {

@@ -12,10 +12,12 @@
 //! | `controls`, `changes`, `sites` | volumes with classes and localities; the events that change them; stretch mode |
 //! | `location`, `promises` | the checks of where copies lie; what must hold while nothing fails |
 //! | `contents`, `corruption` | what files contain; flipped bits and their repair |
+//! | `blocks` | bad blocks beyond the redundancy, while data moves |
 //! | `model`, `verdict` | the checks during a run, and those at its end |
 //! | `world`, `setup`, `time` | the shared state; building a cluster; the virtual clock |
 //! | `leader`, `mount`, `disk`, `meta` | the processes, and the unreliable calls between them |
 
+mod blocks;
 mod changes;
 mod contents;
 mod controls;
@@ -74,6 +76,9 @@ const EXPECTED: [(u64, &[&str]); 2] = [
             "files deduplicated",
             "bits flipped",
             "extents repacked",
+            "bad sectors",
+            "passing read errors",
+            "extents with lost blocks",
             "corrupt fragments replaced",
             "classes kept through a drain and a rebalance",
             "extents moved to the cold class and back",
@@ -182,16 +187,32 @@ pub fn upkeep(seed: u64) -> Option<Outcome> {
     })
 }
 
+/// With every eighth seed, moves data that has rotten blocks, bad sectors and passing read errors, while one leader follows another.
+/// Every second of these has waste to repack.
+pub fn bad_blocks(seed: u64) -> Option<Outcome> {
+    (seed % 8 == 2).then(|| {
+        simulate(seed, |world| {
+            world.with(|state| (state.has_codes, state.has_bad_blocks) = (true, true));
+            world.state().has_waste = seed % 16 == 2;
+            scenario::run(world, None, RECOVERY)
+        })
+    })
+}
+
 /// Runs the events that reach the code in which `bug` can be planted, with the checks of [`faults`]. Returns the violation
 /// if it is the one that this bug causes.
 pub fn provoke(seed: u64, bug: Bug) -> Option<String> {
     let provocation = scenario::provocation(bug)?;
     let symptom = provocation.symptom;
-    let outcome = simulate(seed, |world| scenario::run(world, Some(provocation), SHORT_RECOVERY));
+    let outcome = simulate(seed, |world| {
+        let has_bad_blocks = bug == Bug::DamagedStrayDeleted;
+        world.with(|state| (state.has_codes, state.has_bad_blocks) = (has_bad_blocks, has_bad_blocks));
+        scenario::run(world, Some(provocation), if has_bad_blocks { RECOVERY } else { SHORT_RECOVERY })
+    });
     outcome.violation.filter(|text| text.contains(symptom))
 }
 
-/// The events that so many runs of [`faults`] and [`upkeep()`] should have had, and that their summed `counts` lack.
+/// The events that so many runs of [`faults`], [`upkeep()`] and [`bad_blocks`] should have had, and that their summed `counts` lack.
 pub fn missing_events(counts: &BTreeMap<&str, u64>, seeds: u64) -> Vec<&'static str> {
     let expected = EXPECTED.iter().filter(|(within, _)| seeds >= *within).flat_map(|(_, events)| *events);
     expected.copied().filter(|event| !counts.contains_key(event)).collect()

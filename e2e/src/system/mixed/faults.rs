@@ -15,13 +15,13 @@ use tooling::shell;
 use super::actions::Outcome::{Done, Skipped};
 use super::actions::Played;
 use super::files::{self, Spot};
-use super::model::{Condition, Model, Place, State, Volume, directory_of};
+use super::model::{Condition, File, Model, Place, State, Volume, directory_of};
 use super::placement::{any_agent, scrub_pass};
 use super::reports::{Listing, Precision, fsck};
 use super::servers;
-use super::volumes::{create_with, tolerated};
+use super::volumes::{self, create_with, tolerated};
 use super::world::{METADATA, World, agent, node};
-use super::{audit, outage};
+use super::{audit, outage, upkeep};
 use crate::harness::wait::until;
 use crate::system::shared::nodes::target;
 
@@ -103,22 +103,13 @@ struct Range {
     extent: Option<String>,
 }
 
-/// Flips a bit in each fragment of one disk that has a copy elsewhere. The scrub must repair them.
-///
-/// Only copies are damaged because no tool of a running cluster promises to name the files of a corrupt last copy.
-pub fn rot(world: &mut World) -> Played {
-    let number = any_agent(world);
-    let has_copies =
-        |world: &World, volume: &Volume| world.weakest[&volume.family] >= world.worst_loss.max(1);
-    let targets = world.model.names(|volume| volume.state == State::Live && has_copies(world, volume));
-    // With a bucket, their data may have left the disks.
-    if targets.is_empty() || world.has_bucket {
-        create_with(world, "ec:2+2", "")?;
-    }
-    world.unmount()?;
-    world.await_copies()?;
-    // Shards that an earlier loss has taken count as bad copies for good.
-    let bad_before = scrub_pass(world)?;
+/// Stops an agent, and flips a bit in up to `most` fragments of its disk whose volume `is_meant`. Returns their number.
+fn flip_bits(
+    world: &mut World,
+    number: u8,
+    most: usize,
+    is_meant: impl Fn(&World, &Volume) -> bool,
+) -> anyhow::Result<usize> {
     outage::begin(world, &[number])?;
     let part = format!("agent-{number}");
     let map = world.output_on(&part, "dump --map --json")?;
@@ -127,7 +118,7 @@ pub fn rot(world: &mut World) -> Played {
     for range in map.iter().filter(|range| range.kind == "fragment data") {
         let id = range.extent.as_deref().and_then(|extent| extent.split('.').next()?.parse().ok());
         let volume = world.model.volumes.values().find(|volume| Some(volume.id) == id);
-        if volume.is_some_and(|volume| has_copies(world, volume)) {
+        if flipped < most && volume.is_some_and(|volume| is_meant(world, volume)) {
             let (disk, mut byte) = (files::open(&world.lab.data(&part)?.join(&range.file))?, [0]);
             let at = range.at + world.random.below(range.len);
             disk.read_exact_at(&mut byte, at)?;
@@ -141,7 +132,24 @@ pub fn rot(world: &mut World) -> Played {
         "fsck misses the flipped bits"
     );
     outage::end(world, &[number])?;
+    world.await_copies().map(|()| flipped)
+}
+
+/// Flips a bit in each fragment of one disk that has a copy elsewhere. The scrub must repair them.
+pub fn rot(world: &mut World) -> Played {
+    let number = any_agent(world);
+    let has_copies =
+        |world: &World, volume: &Volume| world.weakest[&volume.family] >= world.worst_loss.max(1);
+    let targets = world.model.names(|volume| volume.state == State::Live && has_copies(world, volume));
+    // With a bucket, their data may have left the disks.
+    if targets.is_empty() || world.has_bucket {
+        create_with(world, "ec:2+2", "")?;
+    }
+    world.unmount()?;
     world.await_copies()?;
+    // Shards that an earlier loss has taken count as bad copies for good.
+    let bad_before = scrub_pass(world)?;
+    let flipped = flip_bits(world, number, usize::MAX, has_copies)?;
     world.eventually(|| {
         let bad = scrub_pass(world)?;
         ensure!(bad <= bad_before, "the scrub still finds {bad} bad copies instead of {bad_before}");
@@ -149,6 +157,49 @@ pub fn rot(world: &mut World) -> Played {
     })?;
     world.count("corrupt fragments", flipped);
     Ok(if flipped == 0 { Skipped } else { Done })
+}
+
+/// Flips a bit in a repacked volume with one copy, and drains its disk. A new leader follows each step. The tools must
+/// name exactly the files that fail, and the drain may cost no further one.
+pub fn move_corrupt_copy(world: &mut World) -> Played {
+    // A backup would keep the damage.
+    if world.backup.is_some() {
+        return Ok(Skipped);
+    }
+    let name = upkeep::repacked_file(world, "replica:1")?.volume;
+    world.unmount()?;
+    world.await_copies()?;
+    let (id, mut drained) = (world.model.volumes[&name].id, None);
+    for number in world.agents.clone() {
+        if flip_bits(world, number, 1, |_, volume| volume.id == id)? > 0 {
+            drained = Some(number);
+            break;
+        }
+    }
+    let number = drained.context("void: no disk has the volume's data")?;
+    world.model.volume(&name).tree.files.values_mut().for_each(File::expose);
+    ensure!(scrub_pass(world)? > 0, "the scrub misses the flipped bit");
+    let elect = |world: &mut World| world.lab.kill(&target("leader")?).and_then(|()| world.await_agents());
+    elect(world)?;
+    audit::audit(world)?;
+    let files = world.model.volumes[&name].tree.files.values();
+    let (damaged, intact): (Vec<_>, Vec<_>) = files.partition(|file| file.condition == Condition::Damaged);
+    ensure!(damaged.len() < intact.len(), "one bit has cost {} files", damaged.len());
+
+    world.add_peer_of(number)?;
+    let disk = world.disk(number)?;
+    world.run(&format!("disk drain {disk}"))?;
+    elect(world)?;
+    world.run(&format!("disk drain {disk} --wait"))?;
+    elect(world)?;
+    audit::audit(world)?;
+    world.run(&format!("disk undrain {disk}"))?;
+    volumes::erase(world, &name)?;
+    world.eventually(|| {
+        let data = world.status()?.data;
+        ensure!(data.damaged_copies == 0, "the deleted data still counts as damaged: {data:?}");
+        Ok(Done)
+    })
 }
 
 /// How many lost nodes each file must survive, by its place and number.

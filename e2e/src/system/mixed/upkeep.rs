@@ -139,9 +139,9 @@ pub fn clone_into_class(world: &mut World) -> Played {
     finish(world, &[clone, image])
 }
 
-/// Overwrites a part of a large file, which leaves waste that the leader must repack.
-pub fn repack(world: &mut World) -> Played {
-    let name = create_with(world, "replica:2", "")?;
+/// Creates a volume, overwrites a part of a large file in it, and waits until the leader has repacked the waste. Returns the file.
+pub fn repacked_file(world: &mut World, redundancy: &str) -> anyhow::Result<files::Spot> {
+    let name = create_with(world, redundancy, "")?;
     let spot = files::create_sized(world, &name, 400_000)?;
     world.sync()?;
     let before = world.status()?.data.repacked_bytes;
@@ -153,6 +153,13 @@ pub fn repack(world: &mut World) -> Played {
         Ok(repacked - before)
     })?;
     world.count("bytes repacked", repacked as usize);
+    Ok(spot)
+}
+
+/// A file must read the same after repacking.
+pub fn repack(world: &mut World) -> Played {
+    let spot = repacked_file(world, "replica:2")?;
+    let name = spot.volume.clone();
     let expected = spot.file(world).bytes.clone();
     world.mounted(&name)?;
     ensure!(audit::read(&spot.on_disk(), &expected)?, "{spot} cannot be read after repacking");

@@ -229,8 +229,11 @@ pub const ALL: &[Fault] = &[
         w.kubernetes.unready_gateways.push(unready("nfs", "NoAddress"))
     }),
     ("corruption Warning [web]", "scrub start", |w| corrupt(w, true)),
-    ("corruption Failure [web]", "scrub start", |w| corrupt(w, false)),
-    ("corruption Failure [db]", "scrub start", |w| {
+    ("corruption Warning [web]", "scrub start", |w| corrupt(w, false)),
+    ("corruption Failure []", "holdfast fsck", |w| {
+        (w.report().data.at_risk, w.report().data.damaged_copies) = (true, 1)
+    }),
+    ("corruption Warning []", "scrub start", |w| {
         (w.scrub().bad, w.volume().redundancy) = (1, "replica:1".into())
     }),
     ("mounts Failure [db]", "client --field-selector spec.nodeName=n1", |w| {

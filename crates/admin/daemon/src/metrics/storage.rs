@@ -110,6 +110,14 @@ fn repairs(gauges: &mut Gauges<'_>, report: &Report) {
         |d| all(d.fill_total_bytes),
     );
     gauges.each(
+        "data_damaged_copies",
+        "Copies with bad or missing blocks that are not repaired yet",
+        None,
+        "groups",
+        &data,
+        |d| all(d.damaged_copies),
+    );
+    gauges.each(
         "data_bad_copies",
         "Same as holdfast_data_found_bad_copies_total",
         None,

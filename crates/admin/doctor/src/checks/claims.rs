@@ -61,7 +61,8 @@ fn of_mount(facts: &Facts<'_>, claim: &Claim, node: &str, stats: &MountStats) ->
     } else if stats.device_failed {
         Some(super::block::failed(facts, claim, node))
     } else if stats.oldest_request_seconds >= STALLED_SECONDS {
-        let is_data_away = facts.leader().is_some_and(|report| report.data.copies_now == 0);
+        let is_data_away =
+            facts.leader().is_some_and(|report| report.data.copies_now + report.data.damaged_copies == 0);
         let (cause, advice, command) = match is_data_away {
             false if leases::waits_for_another(facts, claim, node) => (
                 "another node has not returned its lease on a file of this volume",

@@ -87,9 +87,11 @@ pub(super) fn copies(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             return;
         }
     }
-    // A partition that cannot be read has a finding of its own.
-    let is_only_unknown = !data.unread_partitions.is_empty() && data.slots_absent + data.slots_filling == 0;
-    if !is_lost && (!data.at_risk || is_only_unknown) {
+    // A partition that cannot be read and a damaged copy have findings of their own.
+    let has_other_cause =
+        !data.unread_partitions.is_empty() || data.damaged_copies > 0 && unavailable().next().is_none();
+    let is_explained = has_other_cause && data.slots_absent + data.slots_filling == 0;
+    if !is_lost && (!data.at_risk || is_explained) {
         return;
     }
     let mut causes = Vec::new();
@@ -301,50 +303,48 @@ fn has_one_copy(claim: &Claim) -> bool {
     claim.details.as_ref().is_some_and(|volume| types::copies(&volume.redundancy) == Some(1))
 }
 
-/// Reports bad copies until a later pass of the scrub has found none.
+/// Reports the copies that are still damaged, and repaired ones until a later pass of the scrub has found none.
 pub(super) fn corruption(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(report) = facts.leader() else { return };
     let (scrub, data) = (report.scrub.clone().unwrap_or_default(), &report.data);
     let recent: Vec<_> = data
         .recent_bad_copies
         .iter()
-        .filter(|copy| scrub.bad > 0 || Some(copy.at) > scrub.last_pass)
+        .filter(|copy| scrub.bad + data.damaged_copies > 0 || Some(copy.at) > scrub.last_pass)
         .collect();
-    if scrub.bad == 0 && recent.is_empty() {
+    if scrub.bad + data.damaged_copies == 0 && recent.is_empty() {
         return;
     }
-    // The scrub's count outlives the leader's counters. In release 0.2, nothing else counts an only copy.
-    let is_unexplained = scrub.bad > data.bad_copies;
     let volumes: BTreeSet<u32> = recent.iter().map(|copy| copy.volume).collect();
-    let mut claims =
+    let claims =
         facts.claims(|claim| claim.details.as_ref().is_some_and(|volume| volumes.contains(&volume.id)));
-    let unprotected = facts.claims(|claim| is_unexplained && has_one_copy(claim) && claim.used_bytes > 0);
-    let is_lost = !unprotected.is_empty() || recent.iter().any(|copy| !copy.repaired);
-    claims.extend(unprotected);
+    // The scrub's count outlives the leader's counters.
+    let is_unexplained = scrub.bad > data.bad_copies;
     let is_suspect = |disk: &&DiskReport| {
         recent.iter().any(|copy| copy.disk == disk.uuid) || (is_unexplained && disk.withheld_bytes > 0)
     };
     let disks: Vec<String> = report.disks.iter().filter(is_suspect).map(name_of).collect();
     let source = if disks.is_empty() { "a disk that the leader's log names".into() } else { listed(disks) };
+    let fragments = count(scrub.bad.max(recent.len() as u64), "corrupt fragment");
     let verify = "verify all data; if the same disk fails again, replace it with `holdfast disk remove`";
-    let (outcome, advice) = match (is_lost, is_unexplained) {
-        (true, _) => (
-            "some data may have no good copy",
-            "bring back any disk that is away, restore the files whose reads still fail with EIO, and verify all data",
+    let (summary, advice, command) = match data.damaged_copies {
+        1.. => (
+            format!("{} could not be repaired yet", count(data.damaged_copies, "damaged fragment")),
+            "bring back any disk that is away or was retired, free space on full disks, and restore the files that stay damaged",
+            "fsck",
         ),
-        (false, true) => ("their repair is not confirmed", verify),
-        (false, false) => ("all were repaired from good copies", verify),
+        0 if is_unexplained || recent.iter().any(|copy| !copy.repaired) => {
+            (format!("found {fragments}; no damage is known now"), verify, "scrub start --wait")
+        }
+        0 => (format!("found {fragments}; all were repaired from good copies"), verify, "scrub start --wait"),
     };
     found.push(Draft {
         code: Code::Corruption,
-        severity: failure_if(is_lost),
-        summary: format!(
-            "found {}; {outcome}",
-            count(scrub.bad.max(recent.len() as u64), "corrupt fragment")
-        ),
+        severity: failure_if(data.damaged_copies > 0),
+        summary,
         cause: format!("wrong bytes or read errors from {source}"),
         advice: advice.into(),
-        command: facts.holdfast("scrub start --wait"),
+        command: facts.holdfast(command),
         claims,
     });
 }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use namespace::SlotState;
 use status::admin::{AdminAnswer, JobState};
 use store::DiskId;
 use types::{Feature, GroupId};
 
 use super::{Answered, later, refused};
 use crate::driver::{Driver, DriverError};
+use crate::need::Parting;
 use crate::records::{Goal, Job, uuid};
 use crate::view::{DiskView, GroupView, View};
 
@@ -16,65 +16,13 @@ fn find(view: &View, disk: DiskId) -> Result<&DiskView, DriverError> {
     view.find_disk(disk).map(|at| &view.disks[at]).ok_or(DriverError::NoDisk(disk))
 }
 
-/// Whether a disk may have copies of a group. An outdated slot has all but the latest data, and so has a disk whose slot
-/// another one has only begun to fill.
-fn may_hold(view: &View, at: usize, group: &GroupView) -> bool {
-    let disk = &view.disks[at];
-    group.slots.iter().any(|slot| slot.disk == at || (!disk.works && slot.state == SlotState::Filling))
-        || disk.bytes_of(group.id).is_some_and(|bytes| bytes > 0)
-}
-
-/// Finds an unavailable disk that a group would depend on if the disk `at` were retired. The metadata would allow the
-/// retirement, although that other disk may never return.
-fn unavailable_partner<'a>(view: &'a View, at: usize, group: &GroupView) -> Option<&'a DiskView> {
-    let complete = group.slots.iter().filter(|slot| slot.state == SlotState::In && slot.disk != at);
-    let others: Vec<_> = complete.map(|slot| &view.disks[slot.disk]).collect();
-    let (needed, working) = (usize::from(group.needed), others.iter().filter(|disk| disk.works).count());
-    others.iter().find(|disk| !disk.works && working < needed && others.len() >= needed).copied()
-}
-
 impl Driver {
     /// Why `disk fail` needs `--accept-data-loss` for this disk. Whatever it had of the `salvaged` groups is elsewhere now.
     pub(crate) fn fail_objection(&self, id: DiskId, salvaged: &BTreeSet<GroupId>) -> Option<String> {
         let view = self.view();
-        let at = view.find_disk(id).filter(|at| !view.disks[*at].is_retired)?;
-        let mut held =
-            view.groups.iter().filter(|group| !salvaged.contains(&group.id) && may_hold(&view, at, group));
-        if let Some(other) = held.find_map(|group| unavailable_partner(&view, at, group)) {
-            let advice = if view.disks[at].works {
-                "bring that disk back or give it up first"
-            } else {
-                "bring one of them back"
-            };
-            return Some(format!(
-                "disk {id} may hold the only copy of some files, because disk {} has their other copy and is unavailable; \
-                 {advice}, or use `--accept-data-loss`",
-                other.id
-            ));
-        }
-        if self.is_data_sought() {
-            return Some(format!(
-                "disk {id} may hold the only copy of some files, because the job `restore` has not finished ({}); \
-                 let that job end, bring the disk back if it is unavailable, or use `--accept-data-loss`",
-                self.search_advice()
-            ));
-        }
-        self.may_hold_missing_data(&view, id).then(|| {
-            format!(
-                "disk {id} may hold the only good copy of some files, because their other copies are corrupt or absent; \
-                 bring the disk back, or use `--accept-data-loss`"
-            )
-        })
-    }
-
-    /// Whether an unavailable disk may have extents that the complete slots of their groups were found not to serve.
-    pub(crate) fn may_hold_missing_data(&self, view: &View, id: DiskId) -> bool {
-        let Some(at) = view.find_disk(id).filter(|at| !view.disks[*at].works) else { return false };
-        // Nothing says which groups it had before other disks took its slots over.
-        let is_unknown = view.disks[at].slots == 0 && view.disks[at].usage.is_none();
-        let hints = self.hints();
-        let mut groups = hints.missing_in.values().flatten().filter_map(|group| view.find_group(*group));
-        groups.any(|group| is_unknown || may_hold(view, at, group))
+        let at = view.find_disk(id)?;
+        let need = self.need_of(&view, at, Parting::Failure(salvaged))?;
+        Some(format!("{}, or use `--accept-data-loss`", self.explain(need, &view.disks[at])))
     }
 
     fn job_of(&self, disk: DiskId) -> Option<Job> {

@@ -7,7 +7,7 @@
 //!
 //! The fill compares the target with those slots one after another (`comparison.rs`), and copies what it lacks. Fragments of
 //! uncommitted extents are copied too, because their commit may still arrive. Copies of extents that were deleted meanwhile
-//! are removed again afterward.
+//! are removed again afterward. An extent without a good source holds up no other: the slot gets its good blocks (`damage.rs`).
 //!
 //! The cursor passes only fragments whose copies have finished. It is never stored, and is dropped when the epoch changes,
 //! because the target may have missed writes since. That loses no work: what was copied has equal digests, and is not listed again.
@@ -17,19 +17,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use device::IoError;
-use extents::{BadCopy, Group, Placement, Slot};
+use extents::{Group, Slot};
 use futures_util::future::join_all;
 use meta_client::MetaService;
 use namespace::{ExtentRow, SlotState};
-use store::{DiskId, ExtentKey, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, ReadError};
+use store::{
+    DiskId, Expected, ExtentKey, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, ReadError, Recode,
+};
 use types::{Epoch, ExtentId, FragmentId};
 
 use super::BackfillError;
 use super::flow::{Flow, Length};
-use crate::check::corrupt;
 use crate::cleanup::{self, SweepError};
 use crate::comparison::{Comparison, Member};
 use crate::copies;
+use crate::damage::carry::{Carry, Spots, complete_slots};
+use crate::damage::is_damage;
 use crate::driver::Driver;
 use crate::plan::moves::Reason;
 use crate::stats::{PlacementStats, add};
@@ -180,9 +183,8 @@ impl SlotFill {
     /// Copies a fragment from the first complete slot that can be read. If there is none, a disk that does not count for the
     /// group may still have a good copy.
     async fn copy(&self, to: &Arc<dyn FragmentStore>, fragment: &FragmentInfo) -> Result<(), BackfillError> {
-        let extent = fragment.id.extent;
         let mut sources: Vec<(usize, &Slot)> = self.sources().collect();
-        let first = extent.counter % sources.len().max(1) as u64;
+        let first = fragment.id.extent.counter % sources.len().max(1) as u64;
         sources.rotate_left(first as usize);
         let (mut away, mut is_deleted) = (None, true);
         for (source, slot) in sources {
@@ -212,12 +214,7 @@ impl SlotFill {
         if let Some(disk) = away {
             return Err(BackfillError::Away(disk));
         }
-        add(&self.stats.unfillable, 1);
-        tracing::error!(%extent, "cannot re-replicate the extent: no copy is readable");
-        if let Some(row) = self.row_at(fragment.id).await? {
-            self.report_corrupt(&row).await;
-        }
-        Ok(())
+        self.carry_over(to, fragment, self.row_at(fragment.id).await?).await
     }
 
     /// Computes the slot's shard of the extent of `sibling`, unless the slot is moving and still has it. Without a row, the extent may
@@ -249,21 +246,19 @@ impl SlotFill {
         }
         let away =
             self.sources().find(|(_, slot)| slot.store.as_ref().is_none_or(|store| store.has_failed()));
-        match (away, error) {
+        match (away, &error) {
             (Some((_, slot)), _) => return Err(BackfillError::Away(slot.disk)),
-            (None, FetchError::Read(ReadError::Io(error @ IoError::Gone))) => return Err(error.into()),
+            (None, FetchError::Read(ReadError::Io(IoError::Gone))) => return Err(IoError::Gone.into()),
             (None, _) => {}
         }
-        // Otherwise its write was never acknowledged, or it was reclaimed or relocated since it was listed.
-        if let Some(row) = self.row_at(id).await? {
-            add(&self.stats.unfillable, 1);
-            tracing::error!(extent = %id.extent, "cannot rebuild a shard of the extent: too few others are readable");
-            self.report_corrupt(&row).await;
+        match self.row_at(id).await? {
+            // Its write was never acknowledged, or it was reclaimed or relocated since it was listed.
+            None if !is_damage(&error) => Ok(()),
+            row => self.carry_over(to, sibling, row).await,
         }
-        Ok(())
     }
 
-    /// The row that names a fragment's location. It serves only reports, so it does not wait for a partition without a leader.
+    /// The row that names a fragment's location, if its partition has a leader. A copy can be made without it.
     async fn row_at(&self, id: FragmentId) -> Result<Option<ExtentRow>, SweepError> {
         if !self.service.is_reachable(id.extent.volume) {
             return Ok(None);
@@ -272,18 +267,34 @@ impl SlotFill {
         Ok(rows.into_values().find(|row| copies::is_at(id, row)))
     }
 
-    /// Reports the corrupt fragments of an extent that could not be copied. The indexes of the disks still list them, so the check
-    /// would take the extent for readable.
-    async fn report_corrupt(&self, row: &ExtentRow) {
-        for (index, slot) in self.sources() {
-            let Some(store) = &slot.store else { continue };
-            let id = self.group.fragment(row.id, row.layout, index);
-            if corrupt::is_proven(&store.check(id).await, &self.group, row) {
-                // The repair would note it only after the slot counts as complete, and the old disk as replaced.
-                self.driver.note_corrupt(slot.disk, id, row);
-                self.driver.bad_copy(BadCopy { row: *row, index, disk: slot.disk });
-            }
+    /// Gives the slot every block that can be read of an extent that has no good source. What it then still lacks is on record
+    /// before the slot counts as complete.
+    async fn carry_over(
+        &self,
+        to: &Arc<dyn FragmentStore>,
+        sibling: &FragmentInfo,
+        row: Option<ExtentRow>,
+    ) -> Result<(), BackfillError> {
+        let (group, extent) = (&self.group, sibling.id.extent);
+        let spot = (self.target, self.name(sibling, self.index));
+        let Recode { stored_len, content_crc, .. } = copies::recode_of(spot.1, group, sibling, row.as_ref());
+        let mut targets = complete_slots(group, extent, sibling.id.layout);
+        targets.insert(spot, Some(Arc::clone(to)));
+        let (driver, stats, expected) = (&*self.driver, &*self.stats, Expected { stored_len, content_crc });
+        let carry = Carry { driver, stats, expected, targets, epoch: group.epoch, sources: Spots::new() };
+        let carried = carry.run().await?;
+        if let Some((_, error)) = carried.refused.iter().find(|(refused, _)| *refused == spot) {
+            return Err(BackfillError::Put { disk: self.target, source: error.clone() });
         }
+        if carried.is_whole(spot) {
+            return self.count(sibling, Ok(())).map(drop);
+        }
+        if let Some(disk) = carried.away {
+            return Err(BackfillError::Away(disk));
+        }
+        add(&self.stats.unfillable, 1);
+        tracing::error!(%extent, "cannot re-replicate the whole extent: some blocks have no readable copy; retrying");
+        Ok(())
     }
 
     /// Copies a fragment from another store. The inner error means that the source could not supply it.

@@ -17,10 +17,11 @@ pub(super) struct FaultyUse {
     pub(super) bytes: u64,
 }
 
-/// The uses of faulty extents, in the order of the files. Ranges of snapshots that overlap are joined.
+/// The uses of faulty extents, in the order of the files. Ranges of snapshots that overlap are joined. A use of no
+/// bytes needs only the good blocks of its extent.
 pub(super) fn faulty(uses: &[ExtentUse], fault_of: impl Fn(ExtentId) -> Option<FileFault>) -> Vec<FaultyUse> {
     let faulty = |used: &ExtentUse| {
-        let fault = fault_of(used.extent.id)?;
+        let fault = fault_of(used.extent.id).filter(|_| used.len > 0)?;
         Some(FaultyUse { ino: used.ino, snapshots: used.snapshots, fault, bytes: used.len })
     };
     let mut all: Vec<FaultyUse> = uses.iter().filter_map(faulty).collect();

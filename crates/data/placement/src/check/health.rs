@@ -6,9 +6,9 @@ use namespace::{ExtentRow, SlotState};
 use status::admin::{FileFault, JobState};
 use status::text::listed;
 use store::{BucketError, DiskId};
-use types::{ExtentId, Redundancy};
+use types::{BlockSet, ExtentId, FragmentKind, Redundancy};
 
-use super::corrupt;
+use crate::damage::coverage::Coverage;
 use crate::driver::{Driver, DriverError};
 use crate::records::{Goal, RESTORE, RESTORE_COMPLETE};
 use crate::{Ownership, copies};
@@ -30,14 +30,20 @@ pub(super) enum Health {
         is_intended: bool,
     },
     Faulty(FileFault),
+    /// Only these blocks of its stored bytes cannot be read.
+    Partly(FileFault, BlockSet),
 }
 
 impl Health {
     pub(super) fn fault(self) -> Option<FileFault> {
         match self {
-            Health::Faulty(fault) => Some(fault),
+            Health::Faulty(fault) | Health::Partly(fault, _) => Some(fault),
             _ => None,
         }
+    }
+
+    pub(super) fn lost_blocks(self) -> Option<BlockSet> {
+        if let Health::Partly(_, blocks) = self { Some(blocks) } else { None }
     }
 
     /// Whether it can be read, but lacks a copy or a shard.
@@ -45,7 +51,7 @@ impl Health {
         match self {
             Health::OnDisks { redundancy, copies } => copies < redundancy.as_copies().width(),
             Health::InBucket { is_intended } => !is_intended,
-            Health::Faulty(_) => false,
+            Health::Faulty(_) | Health::Partly(..) => false,
         }
     }
 }
@@ -81,7 +87,7 @@ pub(crate) fn is_search_unfinished(driver: &Driver) -> bool {
     is_open || driver.record(RESTORE) != Some(restored) || driver.hints().has_homeless
 }
 
-/// Asks the disks of a running cluster for extents. It reads only their indexes, and fragments that were found corrupt.
+/// Asks the disks of a running cluster for extents. It reads only their indexes, and knows bad blocks from the findings.
 pub(super) struct Probe<'a> {
     pub(super) driver: &'a Driver,
     /// An unavailable disk that counts as retired.
@@ -152,6 +158,10 @@ impl<'a> Probe<'a> {
         for (id, again) in self.on_disks(rows.values().copied().collect()).await {
             let again = match again {
                 Health::Faulty(fault) if rows[&id].blob.is_some() => self.in_bucket(&rows[&id], fault).await,
+                Health::Partly(fault, blocks) if rows[&id].blob.is_some() => {
+                    let in_bucket = self.in_bucket(&rows[&id], fault).await;
+                    in_bucket.fault().map_or(in_bucket, |fault| Health::Partly(fault, blocks))
+                }
                 again => again,
             };
             health.insert(id, again);
@@ -178,7 +188,9 @@ impl<'a> Probe<'a> {
             };
             return rows.iter().map(|row| (row.id, health(row))).collect();
         };
-        let (mut found, mut silent) = (vec![0; rows.len()], 0);
+        let kind = FragmentKind::needing(group.needed);
+        let (mut found, mut silent) =
+            (Vec::from_iter(rows.iter().map(|row| Coverage::new(kind, row.stored_len))), 0);
         for (index, slot) in group.present().filter(|(_, slot)| Some(slot.disk) != self.without) {
             let ids = rows.iter().map(|row| group.fragment(row.id, row.layout, index)).collect();
             let there = match slot.store.as_ref().filter(|store| !store.has_failed()) {
@@ -187,18 +199,23 @@ impl<'a> Probe<'a> {
             };
             match there {
                 Some(there) => {
-                    for ((row, found), there) in rows.iter().zip(&mut found).zip(there) {
-                        *found +=
-                            usize::from(there && !corrupt::is_known(self.driver, &group, row, index).await);
+                    let records = self.driver.records();
+                    for ((row, found), _) in
+                        rows.iter().zip(&mut found).zip(there).filter(|(_, there)| *there)
+                    {
+                        let finding =
+                            records.findings.get((slot.disk, group.fragment(row.id, row.layout, index)));
+                        found.add(index, finding.map(|finding| finding.flaws().all()));
                     }
                 }
                 None => silent += usize::from(slot.state == SlotState::In),
             }
         }
         let needed = usize::from(group.needed);
-        let health = |found: usize| match verdict(needed, found, silent, may_return) {
-            Some(fault) => Health::Faulty(fault),
-            None => Health::OnDisks { redundancy: group.redundancy(), copies: found + 1 - needed },
+        let health = |found: Coverage| match verdict(needed, found.found(), silent, may_return) {
+            Some(fault) if found.is_too_few() => Health::Faulty(fault),
+            Some(fault) => Health::Partly(fault, found.lost()),
+            None => Health::OnDisks { redundancy: group.redundancy(), copies: found.found() + 1 - needed },
         };
         rows.iter().zip(found).map(|(row, found)| (row.id, health(found))).collect()
     }

@@ -12,7 +12,7 @@ use namespace::{
 use status::admin::{CheckPage, FileFault};
 use status::damage::DamagedBackup;
 use store::DiskId;
-use types::{ExtentId, FragmentId, VolumeId};
+use types::{BlockSet, ExtentId, FragmentId, VolumeId};
 
 use super::files::{self, Names};
 use super::health::{BUCKET_UNKNOWN, away, verdict};
@@ -26,6 +26,8 @@ const MOVED: &str =
 #[derive(Default)]
 pub struct Faults {
     extents: BTreeMap<ExtentId, FileFault>,
+    /// For those of them that can be read in part, the other blocks.
+    lost_blocks: BTreeMap<ExtentId, BlockSet>,
     /// Those of them that stand for data which this cluster never had.
     placeholders: BTreeSet<ExtentId>,
     may_return: Vec<String>,
@@ -61,6 +63,14 @@ impl Faults {
     pub fn note(&mut self, extent: ExtentId, needed: usize, found: usize, silent: usize) {
         if let Some(fault) = verdict(needed, found, silent, !self.may_return.is_empty()) {
             self.extents.insert(extent, fault);
+        }
+    }
+
+    /// Narrows the fault of a noted extent down to these blocks of its stored bytes.
+    pub fn narrow(&mut self, extent: ExtentId, lost: BlockSet) {
+        match lost.is_empty() {
+            true => _ = self.extents.remove(&extent),
+            false => _ = self.lost_blocks.insert(extent, lost),
         }
     }
 
@@ -157,7 +167,8 @@ impl Faults {
         }
         let mut position = Some(MapPosition::START);
         while let Some(from) = position {
-            let question = PlacementQuery::Uses { volume: volume.id, from, look: LOOK };
+            let lost = self.lost_blocks.iter().map(|(id, blocks)| (*id, *blocks)).collect();
+            let question = PlacementQuery::DamagedUses { volume: volume.id, from, look: LOOK, lost };
             let (uses, next) = ask(rows, question)?.into_uses().map_err(RowsError::of_answer)?;
             let faulty = files::faulty(&uses, |id| self.extents.get(&id).copied());
             for (used, question) in faulty.iter().filter_map(|used| Some((used, names.path_query(used)?))) {

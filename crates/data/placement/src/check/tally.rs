@@ -37,7 +37,7 @@ impl Tally {
                 *fewest = copies.min(*fewest);
             }
             Health::InBucket { .. } => self.has_offloaded = true,
-            Health::Faulty(_) => self.has_faults = true,
+            Health::Faulty(_) | Health::Partly(..) => self.has_faults = true,
         }
     }
 
@@ -111,13 +111,15 @@ pub(super) async fn check(
     let converts = |goal: Goal| goal.volume().is_some_and(is_related);
     let is_converting = driver.records().active_jobs().any(|job| converts(job.goal));
     let (mut own, mut rows, mut after, mut backups) = (Tally::default(), 0, None, Vec::new());
-    let (mut usage, mut missing_in) = (Usage::default(), BTreeSet::new());
+    let (mut usage, mut missing_in, mut is_complete) = (Usage::default(), BTreeSet::new(), true);
     loop {
         let (extents, next) = next_extents(driver, volume.id, after).await?;
         usage.add(driver, &extents);
         let health = probe.health(extents.clone()).await?;
-        let is_missing = |row: &&ExtentRow| health.get(&row.id) == Some(&Health::Faulty(FileFault::Missing));
-        missing_in.extend(extents.iter().filter(is_missing).map(|row| row.group));
+        let has =
+            |row: &ExtentRow, fault| health.get(&row.id).is_some_and(|health| health.fault() == Some(fault));
+        missing_in.extend(extents.iter().filter(|row| has(row, FileFault::Missing)).map(|row| row.group));
+        is_complete &= !extents.iter().any(|row| has(row, FileFault::Unavailable));
         rows += health.len();
         backups.extend(damaged_backups(driver, volume.id, &health).await?);
         backups = DamagedBackup::merged(backups);
@@ -130,7 +132,7 @@ pub(super) async fn check(
 
     own.labeled_bytes = usage.labeled_bytes;
     driver.hints().footprints.insert(volume.id, std::mem::take(&mut usage.footprint));
-    driver.hints().set_missing_in(volume.id, missing_in);
+    driver.note_missing(volume.id, missing_in, is_complete).await;
 
     let (class, slower) = (slowest_class(&volume.options), driver.schemes().slower_sources_of(volume.id));
     let asks_for_faster = is_faster(class, None) && !slower.is_empty();

@@ -8,6 +8,7 @@ use status::admin::NodeState;
 use types::Feature;
 
 use super::{Driver, DriverError};
+use crate::need::Parting;
 use crate::plan::release::{self, Doubts, Verdict};
 use crate::presence::Successors;
 use crate::records::{DiskRecord, Goal, Job, NodeRecord, disk_key, node_key};
@@ -25,8 +26,8 @@ impl Driver {
         if !Feature::Jobs.is_in(view.level) || !view.is_cluster {
             return Ok(());
         }
-        for disk in &view.disks {
-            self.record_disk(&view, disk).await?;
+        for at in 0..view.disks.len() {
+            self.record_disk(&view, at).await?;
         }
         for (at, node) in view.nodes.iter().enumerate() {
             let works = || view.disks.iter().any(|disk| disk.node == Some(at) && disk.works);
@@ -53,7 +54,8 @@ impl Driver {
         self.rehome_volumes(&view).await
     }
 
-    async fn record_disk(&self, view: &View, disk: &DiskView) -> Result<(), DriverError> {
+    async fn record_disk(&self, view: &View, at: usize) -> Result<(), DriverError> {
+        let disk = &view.disks[at];
         let known = self.records().disks.get(&disk.id).cloned();
         let is_unused = disk.slots == 0 && disk.store.is_none() && disk.job.is_none();
         // A drained disk is remembered so that it stays empty. Outside the data centers, stretch mode sees to that.
@@ -67,10 +69,7 @@ impl Driver {
             || view.node_state(disk) == NodeState::Removed
             || (!disk.is_draining && disk.successors != Successors::None);
         // The search after a restore waits only for disks that are known, and the check expects data to return only from those.
-        // A rebuild may yet find its source corrupt.
-        let is_needed =
-            || view.is_rebuilding() || self.is_data_sought() || self.may_hold_missing_data(view, disk.id);
-        if is_unused && is_gone && (disk.is_retired || !is_needed()) {
+        if is_unused && is_gone && self.need_of(view, at, Parting::Removal).is_none() {
             match known {
                 // The disk may still return, and its agent would then report the wrong class again.
                 Some(DiskRecord { node, class_override: class_override @ Some(_), .. })
@@ -124,7 +123,10 @@ impl Driver {
             let (mut waiting_for, mut granted) = (BTreeMap::new(), None);
             for node in draining {
                 let name = view.nodes[node].name.clone();
-                match release::verdict(&view, node, &doubts) {
+                let mut disks = (0..view.disks.len())
+                    .filter(|at| view.disks[*at].node == Some(node) && view.disks[*at].works);
+                let need = disks.find_map(|at| self.waits_for(&view, at, Parting::NodeDrain));
+                match release::verdict(&view, node, &doubts, need) {
                     Verdict::Wait(why) => _ = waiting_for.insert(name, why),
                     Verdict::Go { warning } => granted = granted.or(Some((name, warning))),
                 }

@@ -11,9 +11,9 @@ pub enum DriverError {
     /// The metadata service did not answer.
     #[error(transparent)]
     Ask(#[from] CallError),
-    /// A retired disk was added: other disks have taken over its slots.
+    /// The disk is retired: other disks have taken over its slots.
     #[error(
-        "disk {0} was retired, so remove it from the configuration; it may still hold a last good copy, so \
+        "disk {0} was retired, so it stores nothing new; it may still hold a last good copy, so \
          erase it for reuse only after `holdfast scrub start --wait` and `holdfast fsck` find no problem"
     )]
     Retired(DiskId),

@@ -35,11 +35,10 @@ pub(crate) struct Hints {
     pub(crate) undeleted: BTreeMap<DiskId, crate::sweep::ranges::Ranges>,
     /// A disk that has arrived is being searched for fragments that belong elsewhere.
     pub(crate) is_searching_disk: bool,
-    /// Volumes with an absent or corrupt fragment that could not be replaced.
+    /// Volumes that are to be checked, because a fragment could not be replaced or a finding has changed.
     pub(crate) lacks_fragments: BTreeSet<VolumeId>,
     /// The groups in which each volume has extents that the available disks cannot serve, and an absent one may have.
     pub(crate) missing_in: BTreeMap<VolumeId, BTreeSet<GroupId>>,
-    pub(crate) corrupt: crate::check::corrupt::Corrupt,
     /// Slots that were lost by changes that are not published yet.
     pub(super) lost_slots: Vec<(DiskId, GroupId)>,
     /// Groups whose complete slots have to be compared, each with the number of its latest request.
@@ -111,19 +110,26 @@ impl Hints {
     }
 
     /// Notes an extent with a fragment that could not be replaced, and has its volume checked.
-    pub(crate) fn note_unrepaired(&mut self, row: &ExtentRow) {
-        self.lacks_fragments.insert(row.id.volume);
-        self.missing_in.entry(row.id.volume).or_default().insert(row.group);
+    pub(crate) fn note_unrepaired(&mut self, volume: VolumeId, group: GroupId) {
+        self.lacks_fragments.insert(volume);
+        self.missing_in.entry(volume).or_default().insert(group);
     }
 
-    /// Records the result of a volume's check. While a further check is due, this one may have missed what was noted meanwhile.
-    pub(crate) fn set_missing_in(&mut self, volume: VolumeId, groups: BTreeSet<GroupId>) {
-        if !self.lacks_fragments.contains(&volume) {
+    /// Records the result of a volume's check, and returns whether the volume has any such groups. While a further check is due,
+    /// this one may have missed what was noted meanwhile.
+    pub(crate) fn set_missing_in(
+        &mut self,
+        volume: VolumeId,
+        groups: BTreeSet<GroupId>,
+        is_complete: bool,
+    ) -> bool {
+        if is_complete && !self.lacks_fragments.contains(&volume) {
             self.missing_in.remove(&volume);
         }
         if !groups.is_empty() {
             self.missing_in.entry(volume).or_default().extend(groups);
         }
+        self.missing_in.contains_key(&volume)
     }
 
     /// How long after the start all live clients count as heard.
@@ -298,11 +304,11 @@ mod tests {
         let (mut hints, volume) = (Hints::default(), VolumeId(1));
         hints.missing_in.insert(volume, BTreeSet::from([GroupId(7)]));
         hints.lacks_fragments.insert(volume);
-        hints.set_missing_in(volume, BTreeSet::from([GroupId(8)]));
+        hints.set_missing_in(volume, BTreeSet::from([GroupId(8)]), true);
         assert_eq!(hints.missing_in[&volume], BTreeSet::from([GroupId(7), GroupId(8)]));
         hints.lacks_fragments.clear();
-        hints.set_missing_in(volume, BTreeSet::new());
-        assert!(hints.missing_in.is_empty());
+        assert!(hints.set_missing_in(volume, BTreeSet::new(), false));
+        assert!(!hints.set_missing_in(volume, BTreeSet::new(), true));
     }
 
     #[test]

@@ -7,9 +7,10 @@ use super::{Jobs, JobsStep};
 use crate::cleanup::SweepError;
 use crate::copies::{self, fragments};
 use crate::driver::Progress;
+use crate::need::Parting;
 use crate::plan::targets::{Purpose, Targets, group_instead_of};
 use crate::records::Job;
-use crate::view::{DiskView, GroupView, View};
+use crate::view::{GroupView, View};
 
 /// Fragments that are listed per call.
 const LISTED: usize = 512;
@@ -52,7 +53,7 @@ impl Jobs {
         let remaining: u64 = groups.iter().map(left).sum();
         let waits_for = match groups.is_empty() {
             false => self.blocker(&groups).await?.or_else(|| obstacle(view, at, &groups)).or(trouble),
-            true => self.leftovers(view, disk).await?,
+            true => self.leftovers(view, at).await?,
         };
         let is_done = disk.slots == 0 && waits_for.is_none();
         let done = job.report.total_bytes.saturating_sub(remaining).max(job.report.done_bytes);
@@ -93,25 +94,9 @@ impl Jobs {
     }
 
     /// Why a disk without slots is still needed. Its old copies are deleted once the new ones are verified.
-    async fn leftovers(&self, view: &View, disk: &DiskView) -> Result<Option<String>, SweepError> {
-        let Some(store) = disk.store.as_ref().filter(|_| disk.works) else {
-            if self.driver.is_data_sought() {
-                let advice = self.driver.search_advice();
-                return Ok(Some(format!(
-                    "the disk is unavailable, and the job `restore` may need its data; {advice}"
-                )));
-            }
-            if self.driver.may_hold_missing_data(view, disk.id) {
-                return Ok(Some(format!(
-                    "the disk is unavailable, and may hold the only good copy of some files; bring it back, or see \
-                     `holdfast disk fail {}`",
-                    disk.id
-                )));
-            }
-            return Ok(view
-                .is_rebuilding()
-                .then(|| "the disk is unavailable, and its copies are being rebuilt".into()));
-        };
+    async fn leftovers(&self, view: &View, at: usize) -> Result<Option<String>, SweepError> {
+        let (disk, need) = (&view.disks[at], || self.driver.waits_for(view, at, Parting::Removal));
+        let Some(store) = disk.store.as_ref().filter(|_| disk.works) else { return Ok(need()) };
         let Some(usage) = self.driver.measure_disk(disk.id).await else {
             return Ok(Some("the disk does not report its usage; its agent may need an upgrade".into()));
         };
@@ -127,15 +112,12 @@ impl Jobs {
                 )
                 .await?;
                 if let Some(row) = rows.values().next() {
-                    return Ok(Some(
-                        match view.find_group(row.group).is_some_and(|group| view.is_whole(group)) {
-                            true => "verifying the new copies".into(),
-                            false => {
-                                "some of its data lacks a copy elsewhere; `holdfast status` says what to do"
-                                    .into()
-                            }
-                        },
-                    ));
+                    let is_whole = view.find_group(row.group).is_some_and(|group| view.is_whole(group));
+                    let why = match is_whole {
+                        true => "verifying the new copies",
+                        false => "some of its data lacks a copy elsewhere; `holdfast status` says what to do",
+                    };
+                    return Ok(need().or_else(|| Some(why.into())));
                 }
             }
         }

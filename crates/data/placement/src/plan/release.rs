@@ -11,6 +11,7 @@
 //! - the leader has not heard from all disks;
 //! - a job is searching all disks for data;
 //! - the node is the target of a slot move;
+//! - the node may have the only good copy of a block whose other copies are damaged;
 //! - the node holds stray fragments that may be the only good copies;
 //! - one of its groups awaits an audit, so that a complete slot may still lack fragments.
 //!
@@ -45,8 +46,8 @@ pub(crate) struct Doubts {
     pub(crate) searching: Option<u64>,
 }
 
-/// Decides the drain of a node.
-pub(crate) fn verdict(view: &View, node: usize, doubts: &Doubts) -> Verdict {
+/// Decides the drain of a node. `need` is why damaged copies keep one of its disks.
+pub(crate) fn verdict(view: &View, node: usize, doubts: &Doubts, need: Option<String>) -> Verdict {
     if !view.is_settled {
         return Verdict::Wait("the metadata leader has not heard from all disks yet".into());
     }
@@ -66,7 +67,7 @@ pub(crate) fn verdict(view: &View, node: usize, doubts: &Doubts) -> Verdict {
         return Verdict::Go { warning: groups().next().map(|_| warning.into()).or(of_strict) };
     }
     let exposed: Vec<&GroupView> = groups().filter(|group| !survives(view, group, node)).collect();
-    if let Some(why) = waits_for(view, node, &exposed) {
+    if let Some(why) = waits_for(view, node, &exposed).or(need) {
         return Verdict::Wait(why);
     }
     if let Some(job) = doubts.searching {

@@ -9,10 +9,12 @@ use codec::DecodeError;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use namespace::{Candidate, Moved};
-use store::{PutError, Source, StoreFuture};
+use store::{Examined, PutError, Salvaged, Source, StoreFuture};
 use types::{EXTENT_MAX, Epoch, VolumeId};
 
 use crate::copies;
+use crate::damage::carry::expected_of;
+use crate::damage::is_damage;
 use crate::driver::Driver;
 
 /// Candidates that are read at once.
@@ -108,8 +110,22 @@ fn read_one(CandidateRead { candidate, sources }: CandidateRead) -> StoreFuture<
     Box::pin(async move {
         let row = candidate.row;
         let stored = store::assemble_in_background(&sources, row.stored_len, Some(row.content_crc)).await;
-        thin(&candidate, &stored.ok()?).ok()
+        let stored = match stored {
+            Err(error) if is_damage(&error) => without_dead_blocks(&candidate, &sources).await?,
+            stored => stored.ok()?,
+        };
+        thin(&candidate, &stored).ok()
     })
+}
+
+/// The stored bytes of a candidate without a good copy, if none of its lost blocks is in use.
+async fn without_dead_blocks(candidate: &Candidate, sources: &[Source]) -> Option<Vec<u8>> {
+    let (expected, mut fragments) = (expected_of(&candidate.row), Vec::new());
+    for source in sources {
+        fragments.extend(Examined::read(source, expected).await.ok());
+    }
+    let salvaged = Salvaged::of(&fragments, expected)?;
+    (!candidate.needs_any(&salvaged.lost)).then_some(salvaged.stored)
 }
 
 /// What survives of a candidate with these stored bytes.

@@ -301,8 +301,10 @@ async fn a_new_disk_takes_over_and_the_old_one_is_refused() {
     for extent in &made {
         assert_eq!(bench.problems(&row(extent)).await, []);
     }
-    assert_eq!(bench.restart(&[1, 2, 3, 4]).await, Err(DriverError::Retired(id(3))));
     assert!(bench.stats.counts().filled_fragments > 0);
+    let before = bench.states();
+    bench.restart(&[1, 2, 3, 4]).await.expect("the retired disk can be read");
+    assert_eq!(bench.states(), before, "it gets no slot");
 }
 
 #[tokio::test]

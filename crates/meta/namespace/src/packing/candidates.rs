@@ -7,10 +7,10 @@ use super::account::State;
 use super::rows::{self, ExtentSpace, Share, class};
 use crate::backups::{self, holds::may_name};
 use crate::query::ExtentRow;
-use crate::row::data::Role;
+use crate::row::data::{Extent, Role};
 use crate::rows::{Rows, RowsError};
 use crate::wire::wire_struct;
-use crate::{deletion, keys, row};
+use crate::{FILL_PARTS, deletion, keys, row};
 
 /// An answer ends after this many survivors, or needed bytes.
 const SURVIVORS_MAX: usize = 4_096;
@@ -39,7 +39,7 @@ pub struct Candidate {
     pub row: ExtentRow,
     /// About how many of its stored bytes are needed.
     pub needed: u32,
-    /// How much of its space that is, in [`FILL_PARTS`](crate::FILL_PARTS).
+    /// How much of its space that is, in [`FILL_PARTS`].
     pub fill: u8,
     /// The members that are in use; for an extent, itself.
     pub survivors: Vec<Survivor>,
@@ -96,7 +96,7 @@ pub(crate) fn waste(
         if may_name(rows, backups.newest, id)? && backups.refuses(rows, id)? {
             continue;
         }
-        if let Some(candidate) = candidate(rows, id)? {
+        if let Some(candidate) = candidate(rows, id, None)? {
             (survivors, needed) =
                 (survivors + candidate.survivors.len(), needed + u64::from(candidate.needed));
             waste.candidates.push(candidate);
@@ -105,9 +105,20 @@ pub(crate) fn waste(
     Ok(waste)
 }
 
-fn candidate(rows: &dyn Rows, id: ExtentId) -> Result<Option<Candidate>, RowsError> {
+/// Answers [`PlacementQuery::Candidate`](crate::PlacementQuery::Candidate).
+pub(crate) fn only(rows: &dyn Rows, id: ExtentId) -> Result<Waste, RowsError> {
+    let (mut waste, backups) = (waste(rows, id.volume, &[], 0)?, backups::rows::totals(rows)?);
+    if waste.is_counted && !(may_name(rows, backups.newest, id)? && backups.refuses(rows, id)?) {
+        waste.candidates.extend(candidate(rows, id, Some(FILL_PARTS - 1))?);
+    }
+    Ok(waste)
+}
+
+/// `full` is the fill that stands in for that of an extent which is not worth repacking.
+fn candidate(rows: &dyn Rows, id: ExtentId, full: Option<u8>) -> Result<Option<Candidate>, RowsError> {
     let Some(state) = State::read(rows, id)? else { return Ok(None) };
-    let Some(Share { needed, fill: Some(fill), .. }) = state.share() else { return Ok(None) };
+    let Some(Share { stored: 1.., needed, fill, .. }) = state.share() else { return Ok(None) };
+    let Some(fill) = fill.or(full) else { return Ok(None) };
     let mut survivors = Vec::new();
     if state.extent.role == Role::Carrier {
         let members: Option<Vec<ExtentId>> = row::get(rows, &rows::of_extent(class::MEMBERS, id))?;
@@ -124,8 +135,15 @@ fn candidate(rows: &dyn Rows, id: ExtentId) -> Result<Option<Candidate>, RowsErr
 }
 
 fn survivor(id: ExtentId, state: &State) -> Survivor {
-    let (extent, kept) = (&state.extent, state.extent.kept());
-    let offset = if let Role::Member(member) = extent.role { member.offset } else { 0 };
-    let used = state.complete().map_or(kept, |uses| uses.pages());
-    Survivor { id, codec: extent.codec, plain_len: extent.plain_len, offset, kept, used }
+    let whole = Survivor::of(id, &state.extent);
+    Survivor { used: state.complete().map_or(whole.kept, |uses| uses.pages()), ..whole }
+}
+
+impl Survivor {
+    /// An extent with all the pages that it has.
+    pub(crate) fn of(id: ExtentId, extent: &Extent) -> Survivor {
+        let offset = if let Role::Member(member) = extent.role { member.offset } else { 0 };
+        let kept = extent.kept();
+        Survivor { id, codec: extent.codec, plain_len: extent.plain_len, offset, kept, used: kept }
+    }
 }

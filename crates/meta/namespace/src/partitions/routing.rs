@@ -64,6 +64,7 @@ impl Query {
                 PlacementQuery::Extents { volume, .. }
                 | PlacementQuery::Parts { volume, .. }
                 | PlacementQuery::Uses { volume, .. }
+                | PlacementQuery::DamagedUses { volume, .. }
                 | PlacementQuery::Path { volume, .. }
                 | PlacementQuery::Backups { volume, .. }
                 | PlacementQuery::Waste { volume, .. }
@@ -83,6 +84,7 @@ impl Query {
                     | ReplicationQuery::LastComplete(volume),
                 ),
             ) => Some(*volume),
+            Query::Placement(PlacementQuery::Candidate { extent }) => Some(extent.volume),
             Query::Snapshots(SnapshotQuery::BackupPlan(query)) => query.volume(),
             Query::Snapshots(SnapshotQuery::HasDataChanged(since)) => Some(since.volume),
             Query::Snapshots(SnapshotQuery::Changes { from, .. }) => Some(from.volume),

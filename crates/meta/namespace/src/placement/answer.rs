@@ -34,7 +34,13 @@ pub(crate) fn answer(rows: &dyn Rows, query: &PlacementQuery) -> Result<Placemen
         }
         PlacementQuery::Extents { volume, after, look } => extents(rows, *volume, *after, *look as usize),
         PlacementQuery::Parts { volume, from, look } => parts(rows, *volume, *from, *look as usize),
-        PlacementQuery::Uses { volume, from, look } => uses::page(rows, *volume, *from, *look as usize),
+        PlacementQuery::Uses { volume, from, look } => uses::page(rows, *volume, *from, *look as usize, &[]),
+        PlacementQuery::DamagedUses { volume, from, look, lost } => {
+            uses::page(rows, *volume, *from, *look as usize, lost)
+        }
+        PlacementQuery::Candidate { extent } => {
+            packing::candidates::only(rows, *extent).map(PlacementAnswer::Waste)
+        }
         PlacementQuery::Path { volume, ino, snapshot } => {
             uses::path(rows, *volume, *ino, *snapshot).map(PlacementAnswer::Path)
         }

@@ -73,6 +73,8 @@ wire_enum!(PlacementQuery {
     9 => Backups { volume, extents },
     10 => LacksBlockFile { volume },
     11 => Waste { volume, cursor, look },
+    12 => DamagedUses { volume, from, look, lost },
+    13 => Candidate { extent },
 });
 
 wire_enum!(PlacementAnswer {

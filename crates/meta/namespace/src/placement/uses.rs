@@ -17,15 +17,16 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::ops::Range;
-use types::{ExtentId, Ino, VolumeId};
+use types::{BlockSet, ExtentId, Ino, VolumeId};
 
 use super::PlacementAnswer;
 use crate::answer::path_end;
 use crate::intent::Intent;
 use crate::keys::{self, KeyReader, kind};
+use crate::packing::candidates::Survivor;
 use crate::query::ExtentRow;
 use crate::replication::stored;
-use crate::row::data::{Map, MapData};
+use crate::row::data::{Extent, Map, MapData};
 use crate::row::inode::Inode;
 use crate::row::reclaim::Tail;
 use crate::row::session::Pinned;
@@ -99,19 +100,21 @@ struct File {
 }
 
 impl File {
-    /// How many bytes of a map row are read from its extent: none if it was truncated away, and else those that no
-    /// logged write covers.
-    fn needed(&self, stored: &Stored) -> u64 {
-        let (mut from, end) = (stored.at.start, stored.at.start.saturating_add(stored.map.len));
+    /// The sum of `count` over the parts of a map row that are read from its extent, as offsets in the row. There are none if
+    /// it was truncated away, and else those that no logged write covers.
+    fn needed(&self, stored: &Stored, count: &dyn Fn(Range<u64>) -> u64) -> u64 {
+        let start = stored.at.start;
+        let (mut from, end) = (start, start.saturating_add(stored.map.len));
         if self.tail.has(from, &stored.map) {
             return 0;
         }
+        let part = |from: u64, to: u64| if from < to { count(from - start..to - start) } else { 0 };
         let mut needed = 0;
         for (first, past) in self.logged.iter().take_while(|(first, _)| *first < end) {
-            needed += first.saturating_sub(from);
+            needed += part(from, *first);
             from = from.max(*past);
         }
-        needed + end.saturating_sub(from)
+        needed + part(from, end)
     }
 }
 
@@ -226,16 +229,21 @@ impl<'a> States<'a> {
         Ok(history)
     }
 
-    /// The ranges of snapshot indexes that read a map row, each with the number of bytes that they read from it.
-    fn readers(&self, stored: &Stored, history: &[(Range<usize>, File)]) -> Vec<(Range<usize>, u64)> {
+    /// The ranges of snapshot indexes that read a map row, each with what `len_in` says about the bytes that they read from it.
+    fn readers(
+        &self,
+        stored: &Stored,
+        history: &[(Range<usize>, File)],
+        len_in: impl Fn(&File) -> Option<u64>,
+    ) -> Vec<(Range<usize>, u64)> {
         let died = if stored.at.is_old { stored.at.died } else { PRESENT };
         let (first, end) = (self.index(stored.born), self.index(died));
         let history = &history[history.partition_point(|(range, _)| range.end <= first)..];
         let mut readers: Vec<(Range<usize>, u64)> = Vec::new();
         for (range, file) in history.iter().take_while(|(range, _)| range.start < end) {
-            let (range, len) = (range.start.max(first)..range.end.min(end), file.needed(stored));
+            let range = range.start.max(first)..range.end.min(end);
+            let Some(len) = len_in(file).filter(|_| !range.is_empty()) else { continue };
             match readers.last_mut() {
-                _ if len == 0 || range.is_empty() => {}
                 Some((last, last_len)) if (last.end, *last_len) == (range.start, len) => last.end = range.end,
                 _ => readers.push((range, len)),
             }
@@ -279,12 +287,13 @@ fn is_open(rows: &dyn Rows, volume: VolumeId, ino: Ino) -> Result<bool, RowsErro
     Ok(false)
 }
 
-/// Answers [`PlacementQuery::Uses`](super::PlacementQuery::Uses).
+/// Answers [`PlacementQuery::Uses`](super::PlacementQuery::Uses), and `DamagedUses` if any blocks are `lost`.
 pub(super) fn page(
     rows: &dyn Rows,
     volume: VolumeId,
     from: MapPosition,
     look: usize,
+    lost: &[(ExtentId, BlockSet)],
 ) -> Result<PlacementAnswer, RowsError> {
     let (states, mut uses) = (States::of(rows, volume)?, Vec::new());
     if !states.has_present && states.snapshots.is_empty() {
@@ -296,12 +305,22 @@ pub(super) fn page(
         let present = if states.has_present && !from.is_old { states.file(ino, PRESENT)? } else { None };
         let history = states.history(ino)?;
         for stored in of_file {
-            let MapData::Extent { id, .. } = stored.map.data else { continue };
+            let MapData::Extent { id, offset } = stored.map.data else { continue };
             let Some(extent) = crate::packing::holder_row(rows, id)? else { continue };
             let used = |len, snapshots| ExtentUse { ino, len, extent, snapshots };
-            let needed = present.as_ref().map(|file| file.needed(stored)).filter(|len| *len > 0);
-            uses.extend(needed.map(|len| used(len, None)));
-            for (range, len) in states.readers(stored, &history) {
+            let damaged = match lost.binary_search_by_key(&extent.id, |(id, _)| *id) {
+                Ok(at) => row::get::<Extent>(rows, &keys::extent(id))?
+                    .map(|own| (Survivor::of(id, &own), lost[at].1)),
+                Err(_) => None,
+            };
+            let len_in = |file: &File| {
+                let len = Some(file.needed(stored, &|part| part.end - part.start)).filter(|len| *len > 0)?;
+                let Some((frames, blocks)) = &damaged else { return Some(len) };
+                let plain = |part: Range<u64>| offset + part.start as u32..offset + part.end as u32;
+                Some(file.needed(stored, &|part| frames.bytes_in(blocks, plain(part)).into()))
+            };
+            uses.extend(present.as_ref().and_then(len_in).map(|len| used(len, None)));
+            for (range, len) in states.readers(stored, &history, len_in) {
                 uses.push(used(len, Some((states.snapshots[range.start], states.snapshots[range.end - 1]))));
             }
         }

@@ -30,7 +30,7 @@ pub(super) async fn run(world: &Arc<World>, limit: Duration) -> Result<(), Strin
 }
 
 /// One pass of the current leader's scrub. It ends early if the leader is deposed.
-async fn scrub_once(world: &Arc<World>) {
+pub(super) async fn scrub_once(world: &Arc<World>) {
     let driver = world.driver().await;
     let service = Arc::new(LeaderService { world: Arc::clone(world), term: world.state().term });
     let mut scrub = Scrub::new(driver, service, ScrubState::default());

@@ -223,10 +223,8 @@ impl Link {
             let repairs = replaces && disk.is_corrupt(id);
             let answer = if disk.is_full && !is_there {
                 Err(PutError::NoSpace(put.stored_len))
-            } else if replaces && is_there {
-                // The old copy stays if the put is refused, as on a real disk.
-                let accepted = done(disk.store.put(put.clone(), data.clone()));
-                accepted.and_then(|_| done(disk.store.replace(put, data))).map(|()| PutAck::Stored)
+            } else if replaces {
+                done(disk.store.replace(put, data)).map(|()| PutAck::Stored)
             } else {
                 done(disk.store.put(put, data))
             };
@@ -242,6 +240,7 @@ impl Link {
                 }
                 Err(PutError::NoSpace(_)) => state.count("puts refused by a full disk"),
                 Err(PutError::StaleEpoch { .. }) => state.count("puts refused by a fence"),
+                Err(PutError::Conflict(_)) if replaces => state.count("fragments with gaps refused"),
                 Err(error) => state.violated(format!("disk {at} refused a put: {error}")),
             }
             tracing::trace!(at = ?state.now(), disk = at, %id, %epoch, is_background, ?answer, "put");

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use namespace::ExtentRow;
-use types::{BLOCK, ExtentId, FragmentId, Ino, VolumeId};
+use types::{BLOCK, BlockSet, ExtentId, FragmentId, Ino, VolumeId};
 
 use super::contents::Contents;
 
@@ -80,6 +80,9 @@ pub(super) struct Model {
     /// The carrier of each extent that was repacked.
     pub(super) carriers: BTreeMap<ExtentId, ExtentId>,
     copies: BTreeMap<ExtentId, Copies>,
+    /// The blocks that each damaged extent has kept in any of its fragments, and the extents for which those are not all.
+    pub(super) surviving: BTreeMap<ExtentId, BlockSet>,
+    pub(super) incomplete: BTreeSet<ExtentId>,
 }
 
 impl Model {

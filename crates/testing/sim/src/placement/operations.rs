@@ -139,11 +139,10 @@ async fn fail(world: &World, disk: usize) {
     });
 }
 
-/// The destroyed disks that the job `restore` asks to bring back or to give up.
-pub(super) async fn lost_disks_that_the_search_awaits(world: &World) -> Vec<usize> {
-    let is_search = |job: &JobReport| job.kind == JobKind::Restore && job.state.is_active();
-    let message = jobs(world).await.into_iter().find(is_search).and_then(|job| job.message);
-    let message = message.unwrap_or_default();
+/// The destroyed disks that a job asks to bring back or to give up.
+pub(super) async fn lost_disks_that_jobs_await(world: &World) -> Vec<usize> {
+    let active = jobs(world).await.into_iter().filter(|job| job.state.is_active());
+    let message: String = active.filter_map(|job| job.message).collect();
     let state = world.state();
     let is_awaited = |disk: &Disk| disk.is_destroyed && message.contains(&format!("disk fail {}", disk.id));
     (0..state.disks.len()).filter(|disk| is_awaited(&state.disks[*disk])).collect()
@@ -250,6 +249,12 @@ pub(super) async fn wait_for_drain(world: &World, node: usize) -> Option<(Durati
         }
     }
     None
+}
+
+pub(super) async fn reboot_node(world: Arc<World>) {
+    if let Some(node) = world.with(State::pick_node) {
+        drain(&world, node, false).await;
+    }
 }
 
 /// Drains a node, then destroys or reboots it.

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use super::disk::Disk;
 use super::leader::{TIMEOUTS, admin};
 use super::world::{Noise, State, World};
-use super::{changes, controls, corruption, faults, operations, promises, setup, sites, verdict};
+use super::{blocks, changes, controls, corruption, faults, operations, promises, setup, sites, verdict};
 
 type Event = fn(Arc<World>) -> BoxFuture<'static, ()>;
 
@@ -60,6 +60,17 @@ const EVENTS: &[(u64, Event)] = &[
     (2, INTERRUPT_JOB),
 ];
 
+/// The events of clusters with bad blocks. None destroys a copy that the cluster has not verified.
+const MOVES: &[(u64, Event)] = &[
+    (2, OUTAGE),
+    (1, FULL_DISKS),
+    (2, DRAIN_DISK),
+    (3, REMOVE_DISK),
+    (2, |world| operations::reboot_node(world).boxed()),
+    (3, CHANGE_REDUNDANCY),
+    (1, REBALANCE),
+];
+
 /// The further events of clusters whose volumes control their placement.
 const PLACEMENT_EVENTS: &[(u64, Event)] = &[
     (12, |world| changes::change_placement(world).boxed()),
@@ -91,6 +102,9 @@ pub(super) fn provocation(bug: Bug) -> Option<Provocation> {
         Bug::SalvageUnchecked => (&[FAIL_ABSENT_DISK], "the cluster released"),
         Bug::TakeoverIgnoresNodes => (&[NODE_LOSS], "two slots on one node"),
         Bug::NoAuditAfterRestart => (&[ROLLBACK, ROLLBACK], "lacks"),
+        Bug::DamagedStrayDeleted => {
+            (&[REMOVE_DISK, CHANGE_REDUNDANCY, REMOVE_DISK], "had a good copy of block")
+        }
         _ => return None,
     };
     Some(Provocation { events, symptom })
@@ -113,10 +127,10 @@ pub(super) async fn run(
         if has_controls {
             return state.add_first_nodes();
         }
-        let sizes: &[u64] = if provocation.is_some() {
-            &[3, 4]
-        } else if state.has_codes {
+        let sizes: &[u64] = if state.has_codes {
             &[6, 6, 7, 7, 8, 10]
+        } else if provocation.is_some() {
+            &[3, 4]
         } else {
             &[3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 5, 6, 6, 7, 8, 10, 12]
         };
@@ -146,13 +160,19 @@ pub(super) async fn run(
         let (slow, copy_millis) = (state.random.pick(&[0, 10, 50]), state.random.pick(&[0, 50, 400]));
         state.noise = Noise { lost, late, slow, copy_millis };
     });
+    let has_bad_blocks = world.state().has_bad_blocks;
+    if has_bad_blocks {
+        blocks::damage(&world);
+        tokio::spawn(blocks::elections(Arc::clone(&world)));
+    }
     let chosen: Vec<Event> = match provocation {
         Some(provocation) => {
             world.state().noise = Noise { lost: 10, late: 0, slow: 10, copy_millis: 400 };
             provocation.events.to_vec()
         }
         None => {
-            let tables = [(EVENTS, true), (PLACEMENT_EVENTS, has_controls), (SITE_EVENTS, has_sites)];
+            let usual = if has_bad_blocks { MOVES } else { EVENTS };
+            let tables = [(usual, true), (PLACEMENT_EVENTS, has_controls), (SITE_EVENTS, has_sites)];
             let events = tables.into_iter().filter(|(_, is_used)| *is_used).flat_map(|(events, _)| events);
             let weighted: Vec<Event> =
                 events.flat_map(|(weight, event)| (0..*weight).map(|_| *event)).collect();
@@ -164,12 +184,15 @@ pub(super) async fn run(
         events.push(tokio::spawn(event(Arc::clone(&world))));
         wait_for_overlap(&world).await;
     }
-    world.pause(2_000..8_000).await;
+    world.pause(if has_bad_blocks { 10_000..30_000 } else { 2_000..8_000 }).await;
     world.with(|state| {
         (state.noise, state.is_quiet) = (Noise::default(), true);
         tracing::info!(at = ?state.now(), "the recovery begins");
     });
     recover(&world, &events, recovery).await?;
+    if has_bad_blocks {
+        blocks::check(&world, recovery).await?;
+    }
     if world.state().has_reductions {
         corruption::run(&world, recovery).await?;
         recover(&world, &[], recovery).await?;
@@ -220,7 +243,7 @@ pub(super) async fn recover(
         // The time of the metadata passes only with its entries, of which a real cluster always has some.
         world.state().run(Command::RegisterNode { node: 1, incarnation: 1 });
         giving_up.retain(|_, task| !task.is_finished());
-        let awaited = operations::lost_disks_that_the_search_awaits(world).await;
+        let awaited = operations::lost_disks_that_jobs_await(world).await;
         for disk in world.with(|state| state.irreplaceable_disks()).into_iter().chain(awaited) {
             giving_up
                 .entry(disk)

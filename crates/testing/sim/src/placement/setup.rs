@@ -18,6 +18,9 @@ impl State {
     pub(super) fn redundancies(&self) -> [Redundancy; 3] {
         match self.has_codes {
             false if self.controls.has_sites => [2, 3, 4].map(Redundancy::copies),
+            true if self.has_bad_blocks => {
+                [Redundancy::copies(1), Redundancy::copies(2), Redundancy::of_group(6, 4)]
+            }
             true => [Redundancy::copies(2), Redundancy::of_group(3, 2), Redundancy::of_group(6, 4)],
             false => [1, 2, 3].map(Redundancy::copies),
         }

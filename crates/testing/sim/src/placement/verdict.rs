@@ -39,7 +39,8 @@ pub(super) fn check_cluster(state: &State, report: &PlacementReport) -> Result<(
             ));
         };
         let (has, wanted) = (group.redundancy(), state.options(row.id.volume).redundancy);
-        if wanted.map(|wanted| wanted.for_extent(row.stored_len)) != Some(has) {
+        let stays = has.is_coded() && state.model.incomplete.contains(&row.id);
+        if wanted.map(|wanted| wanted.for_extent(row.stored_len)) != Some(has) && !stays {
             return Err(format!("extent {} has {has}, but its volume has {wanted:?}", row.id));
         }
         for (slot, index) in group.slots.iter().zip(0..) {
@@ -124,9 +125,10 @@ pub(super) async fn check_files(world: &Arc<World>) -> Result<(), String> {
         let files = world.state().model.files_of(*volume);
         for file in &files {
             let (extent, survives) = (file.row.id, world.state().model.survives(file.row.id));
+            let is_whole = world.with(|state| !state.model.incomplete.contains(&state.model.holder(extent)));
             match world.within(PATIENCE, mount.read(file)).await {
                 Some(Ok(())) if survives => {}
-                Some(Err(error)) if survives => {
+                Some(Err(error)) if survives && is_whole => {
                     return Err(format!("a file with a copy cannot be read: {error}"));
                 }
                 // A file may lie within the shards that are left of an extent. It cannot be repaired, so it must be listed.

@@ -71,6 +71,8 @@ pub(super) struct State {
     pub(super) has_reductions: bool,
     /// Whether files may use only a part of their extent, which leaves work for repacking.
     pub(super) has_waste: bool,
+    /// Whether blocks go bad before the events, which then only move data.
+    pub(super) has_bad_blocks: bool,
     pub(super) controls: Controls,
     /// The number of zones; 0 for none.
     pub(super) zones: u64,
@@ -115,6 +117,7 @@ impl World {
             has_codes: false,
             has_reductions: false,
             has_waste: false,
+            has_bad_blocks: false,
             controls: Controls::default(),
             zones: 0,
             nodes: Vec::new(),

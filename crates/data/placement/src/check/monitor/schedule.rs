@@ -180,6 +180,10 @@ impl Monitor {
         // A partition that this leader has never reached lists no volumes, but makes this query fail.
         let knew_before = self.state.lock().last_pass.is_some_and(|pass| pass.knew_all_volumes);
         let knew_all_volumes = knew_before || self.driver.volume_after(VolumeId(u32::MAX)).await.is_ok();
+        let stored = self.driver.records().missing.clone();
+        for deleted in stored.into_iter().filter(|id| knew_all_volumes && !backlog.volumes.contains_key(id)) {
+            self.driver.note_missing(deleted, BTreeSet::new(), true).await;
+        }
         self.state.lock().last_pass =
             Some(Pass { began, generation, skipped, has_deferred, knew_all_volumes });
         Ok(rows)

@@ -2,6 +2,7 @@
 
 mod policies;
 
+mod damage;
 mod full;
 mod giving_up;
 mod groups;

@@ -17,7 +17,7 @@ fn fail(disk: u8) -> AdminRequest {
 }
 
 impl Nodes {
-    async fn assert_refused(&self, disk: u8, reason: &str) {
+    pub(super) async fn assert_refused(&self, disk: u8, reason: &str) {
         let answer = self.ask(fail(disk)).await;
         assert!(matches!(&answer, AdminAnswer::Refused { why, .. } if why.contains(reason)), "{answer:?}");
     }
@@ -27,13 +27,13 @@ impl Nodes {
     }
 
     /// The name of an extent's copy on a disk.
-    fn copy_on(&self, disk: u8, row: &ExtentRow) -> FragmentId {
+    pub(super) fn copy_on(&self, disk: u8, row: &ExtentRow) -> FragmentId {
         let group = self.driver.group(row.group).expect("its group");
         let index = group.slots.iter().position(|slot| slot.disk == id(disk)).expect("a slot");
         group.fragment(row.id, row.layout, index)
     }
 
-    async fn check_in_background(&self) {
+    pub(super) async fn check_in_background(&self) {
         Monitor::new(Arc::clone(&self.driver)).pass(&mut Backlog::default()).await.expect("checked");
     }
 }
@@ -106,8 +106,7 @@ async fn a_rebuild_reports_a_corrupt_source_and_the_disk_with_the_good_copy_is_n
     let removal = nodes.job(AdminRequest::RemoveDisk { disk: uuid(id(10)) }, SECOND).await.id;
     nodes.pass(10 * MINUTE + SECOND).await;
     nodes.run(3 * SECOND).await;
-    assert_eq!((nodes.state(10), nodes.disks[&30].fragments()), (vec![], 4));
-    assert_eq!(nodes.bad.try_recv().expect("reported").disk, id(20));
+    assert_eq!((nodes.state(10), nodes.driver.damaged_copies().count), (vec![], 2));
     let removal = nodes.driver.records().jobs[&removal].report.clone();
     let says_why = removal.message.as_ref().is_some_and(|why| why.contains("only good copy"));
     assert!(removal.state.is_active() && says_why, "{removal:?}");

@@ -12,11 +12,9 @@ use store::FragmentStore;
 use types::{Epoch, Ino, Nanos, VolumeId, VolumeOptions};
 
 use super::{Mount, Nodes, SECOND, id};
-use crate::check::corrupt::TRUSTED_FOR;
 use crate::check::monitor::Backlog;
 use crate::check::{Monitor, Monitoring};
 use crate::records::uuid;
-use crate::repair::Findings;
 use crate::tests::CRED;
 use crate::{Repair, Repaired, Scan, Scrub, ScrubState, Scrubbed};
 
@@ -366,17 +364,13 @@ async fn repeated_reads_report_a_corrupt_only_copy_once() {
     for _ in 0..3 {
         mount.extents.read(&rows[2], 0..4096).await.expect_err("it is corrupt");
     }
-    let repair = Repair::new(Arc::clone(&nodes.driver), nodes.cluster.service(), Arc::default());
+    let stats = Arc::<crate::PlacementStats>::default();
+    let repair = Repair::new(Arc::clone(&nodes.driver), nodes.cluster.service(), Arc::clone(&stats));
     let bad = nodes.bad.try_recv().expect("reported");
     assert!(nodes.bad.try_recv().is_err());
     // Another mount may report it too.
-    let mut findings = Findings::default();
-    for is_first in [true, false] {
-        let outcome = repair.mend(bad).await;
-        assert_eq!(
-            (findings.counts((bad.disk, bad.row.id), &outcome), outcome),
-            (is_first, Ok(Repaired::NoSource))
-        );
+    for _ in 0..2 {
+        assert_eq!((repair.mend(bad).await, stats.counts().bad_copies), (Ok(Repaired::NoSource), 1));
     }
     assert_eq!(named(&nodes.check(None).await), ["v /f2", "v@a-d /f2"]);
 }
@@ -397,13 +391,13 @@ async fn the_files_of_a_corrupt_only_copy_are_named_until_it_is_good_again() {
     assert_eq!((monitor.report().lost_files, monitor.report().damaged_snapshots), (1, 4));
     for _ in 0..2 {
         assert_eq!(named(&nodes.check(None).await), ["v /f2", "v@a-d /f2"]);
-        nodes.clock.advance(TRUSTED_FOR);
+        nodes.retry().await;
     }
     let page = nodes.ask(AdminRequest::Check { cursor: None, extended: true, without_disk: None }).await;
     assert!(matches!(page, AdminAnswer::Checked(CheckPage { unreadable: 1, .. })), "{page:?}");
 
     // The same bit flips back.
     nodes.disks[&10].rot(fragment, 100);
-    nodes.clock.advance(TRUSTED_FOR);
+    nodes.retry().await;
     assert_eq!(nodes.faults(None).await, []);
 }
