@@ -275,7 +275,7 @@ impl Folder {
             Err(source) if source.kind() != io::ErrorKind::NotFound => {
                 return Err(CreateError::Io { path: folder.path, source });
             }
-            _ => fs::create_dir(&folder.path).map_err(io(&folder.path))?,
+            _ => daemon::private::create_dir(&folder.path).map_err(io(&folder.path))?,
         }
         let mut uuid = [0; 16];
         getrandom::fill(&mut uuid).map_err(CreateError::Random)?;

@@ -200,7 +200,7 @@ fn linked(rows: &Path) -> Result<(tempfile::TempDir, PathBuf), OfflineError> {
     let scratch = tempfile::tempdir().map_err(failed(&std::env::temp_dir()))?;
     let rows = fs::canonicalize(rows).map_err(failed(rows))?;
     let shown = scratch.path().join("rows");
-    fs::create_dir(&shown).map_err(failed(&shown))?;
+    daemon::private::create_dir(&shown).map_err(failed(&shown))?;
     for entry in fs::read_dir(&rows).map_err(failed(&rows))? {
         let path = entry.map_err(failed(&rows))?.path();
         let Some(name) = path.file_name() else { continue };

@@ -231,7 +231,7 @@ impl Restored {
         let path = data.join(UNFINISHED);
         match fs::remove_dir_all(&path) {
             Err(source) if source.kind() != io::ErrorKind::NotFound => return Err(failed(&path)(source)),
-            _ => fs::create_dir(&path).map_err(failed(&path))?,
+            _ => daemon::private::create_dir(&path).map_err(failed(&path))?,
         }
         let mut rows = NewReplica::create(&path, options)?;
         let last = backup.head().position;

@@ -156,6 +156,7 @@ pub async fn open(
         let here = |record: &&DiskRecord| same_place(dir, record, disk.path());
         let Some(record) = dir.identity().disks.iter().find(here) else { continue };
         record.must_be(disk.path(), disk.store().disk().0)?;
+        daemon::private::restrict(disk.path());
     }
     if let ([DiskPlan::MakeGrowing(..) | DiskPlan::File(_, None)], [disk]) = (plans, agent.disks())
         && dir.identity().disks.iter().all(|record| record.path.is_relative())

@@ -88,6 +88,7 @@ impl Parts {
             .item(NO_MOUNT, Name::of_lock())
             .context("the holder does not have the lock of the data directory")?;
         let dir = DataDir::held(&args.data, lock)?;
+        restrict_directories(args);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let step = match &args.cluster {
             None if !args.is_client() => "opening the disks and the metadata".to_string(),
@@ -437,6 +438,16 @@ impl Start<'_> {
             backup_worker: None,
             bucket_cache: None,
         })
+    }
+}
+
+/// Keeps other users out of the data directory. On Kubernetes, clients run on all nodes, so they also restrict the directories
+/// that metadata replicas of older releases have left beside theirs.
+fn restrict_directories(args: &UpArgs) {
+    daemon::private::restrict_data_dir(&args.data);
+    let is_pod = args.cluster.as_ref().is_some_and(|cluster| cluster.enroll.enroll.is_some());
+    if let Some(of_node) = args.data.parent().filter(|_| is_pod) {
+        daemon::private::restrict_entries(of_node, &["metadata"]);
     }
 }
 

@@ -2,3 +2,5 @@
 
 mod access;
 mod exact;
+mod private;
+mod servers;

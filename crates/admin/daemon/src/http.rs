@@ -182,7 +182,7 @@ pub fn bind_admin(path: &Path) -> anyhow::Result<UnixListener> {
     }
     let listener =
         UnixListener::bind(path).with_context(|| format!("cannot listen on {}", path.display()))?;
-    // The data directory is 0700 when `up` made it; where it was there before, the socket still is its owner's alone.
+    // The data directory may belong to another user, and then cannot be restricted.
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))
         .with_context(|| format!("cannot set the permissions of {}", path.display()))?;
     Ok(listener)

@@ -7,6 +7,7 @@
 //! | `sizing` | the number of threads and the memory budget |
 //! | `starting` | the status of a process that is not serving yet |
 //! | `filesystems` | directories that are in memory, and disk files that cannot grow |
+//! | `private` | keeps other users out of data directories and disk files |
 //! | `member`, `registration` | cluster membership: the certificate, the metadata connection, the node's incarnation |
 //! | `local_access` | how a gateway reaches a standalone `holdfast up` |
 //! | `certificate`, `network` | the parts of the status document about the certificate and the connections |
@@ -34,6 +35,7 @@ pub mod local_access;
 pub mod member;
 pub mod metrics;
 pub mod network;
+pub mod private;
 pub mod registration;
 pub mod rejections;
 pub mod signals;

@@ -45,6 +45,7 @@ pub fn open_data_dir(path: &Path, name: &Name, node: u64) -> anyhow::Result<Data
         Found::Ours(_) => DataDir::open(path)?,
         Found::Blank => DataDir::create(path, node)?,
     };
+    crate::private::restrict_data_dir(path);
     if dir.identity().state == SetupState::Creating {
         dir.clear_unfinished()?;
         dir.update(|identity| (identity.cluster, identity.node) = (name.cluster, node))?;

@@ -206,6 +206,9 @@ fn volumes(plan: &Plan<'_>, component: Component, has_devices: bool) -> (Vec<Vol
     if component == Component::Client {
         volumes.push(host_directory("run", RUN_DIR));
         mounts.push(mount("run", RUN_DIR));
+        // The client keeps other users out of the directories that metadata replicas have left on its node.
+        volumes.push(host_directory("node", data_dir(plan.cluster)));
+        mounts.insert(0, mount("node", DATA_DIR));
     }
     (volumes, mounts)
 }

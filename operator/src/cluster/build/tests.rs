@@ -285,7 +285,10 @@ fn the_directories_and_the_settings_for_the_platform_reach_the_pods() {
                 &["/data/hf/certs/metadata", "2d", "HOLDFAST_ALLOW_VOLATILE"][..],
             ),
             (workload(plan, Component::Agent), &["/data/hf/agent", "5%", "HOLDFAST_ALLOW_VOLATILE"]),
-            (workload(plan, Component::Client), &["/data/hf/client", "--data=/var/lib/holdfast/client"]),
+            (
+                workload(plan, Component::Client),
+                &["/data/hf", "/data/hf/client", "--data=/var/lib/holdfast/client"],
+            ),
             (erase, &["/data/hf", "/fast", "erase-0"]),
         ] {
             let text = object.to_string();
