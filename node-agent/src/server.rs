@@ -162,6 +162,11 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let attaching = options.storage_network.map(|network| {
         tokio::spawn(storage_network::serve(network, at, Arc::clone(&stores), Arc::clone(&who)))
     });
+    let identity = dir.identity();
+    let (cluster, starts, count) = (identity.cluster, identity.starts, agent.disks().len());
+    let agent = Arc::new(RwLock::new(Some(agent)));
+    let counted_disks = Arc::clone(&agent);
+    stores.status().count_with(move || counters(&counted_disks));
     let serving = tokio::spawn(rpc::serve(listener, who, Limits::default().for_disks(), stores.clone()));
     let announcing = tokio::spawn(announce(
         Arc::clone(member.metadata()),
@@ -179,11 +184,6 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         };
         tokio::join!(daemon::stats::keep_reporting_with(uplink, &who, cache.as_ref()), uplink.serve(relayed));
     });
-    let identity = dir.identity();
-    let (cluster, starts, count) = (identity.cluster, identity.starts, agent.disks().len());
-    let agent = Arc::new(RwLock::new(Some(agent)));
-    let counted_disks = Arc::clone(&agent);
-    stores.status().count_with(move || counters(&counted_disks));
     let pages = Arc::new(AgentPages {
         agent,
         stores,

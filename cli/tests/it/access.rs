@@ -4,27 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use daemon::member::{ClusterOptions, Member};
 use extents::{Extents, ReadExtentError, SealError};
 use meta_client::Session;
-use namespace::{Command, Cred, Envelope, ExtentRow, Reply};
+use namespace::{Command, Cred, ExtentRow, Reply};
 use store::PutError;
 use types::{SessionId, VolumeId};
 
-use crate::servers::{Server, run};
-
-async fn member(dir: &Path, role: &str, metadata: &str) -> anyhow::Result<Member> {
-    Member::load(&ClusterOptions::Given {
-        metadata: vec![metadata.to_owned()],
-        certs: dir.join(role),
-        enroll: None,
-    })
-    .await
-}
-
-async fn call(member: &Member, command: Command) -> anyhow::Result<Reply> {
-    Ok(member.service().call(Envelope { slot: None, command }).await?)
-}
+use crate::servers::{Server, call, member, run};
 
 /// Waits until the agent refuses both a read of `row` and a write.
 async fn is_refused(extents: &Extents, row: &ExtentRow) -> anyhow::Result<()> {

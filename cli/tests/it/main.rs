@@ -2,5 +2,6 @@
 
 mod access;
 mod exact;
+mod history;
 mod private;
 mod servers;

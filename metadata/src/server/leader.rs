@@ -126,6 +126,7 @@ impl Leading {
         let driver = driver.context("cannot read the placement groups")?;
         let nodes = Nodes::start(driver.0.clone(), Arc::clone(who), Limits::default());
         let nodes = nodes.context("cannot generate a random number")?;
+        nodes.expect_agents();
         let is_empty = has_no_volumes(&replica, service.as_ref()).await.context("cannot read the volumes")?;
         let grants = Keeper::load(Arc::clone(&nodes), who.name().clone(), is_empty);
         let issuer = Issuer::new(common, replica.clone(), service.clone(), nodes.clone(), grants.clone());

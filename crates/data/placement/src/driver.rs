@@ -10,6 +10,7 @@ pub(crate) mod clone_classes;
 mod error;
 mod heirs;
 mod hints;
+mod history;
 mod homes;
 mod jobs;
 mod options;
@@ -152,6 +153,7 @@ impl Driver {
         needs_all_data: bool,
     ) -> Result<(Arc<Driver>, mpsc::Receiver<BadCopy>), DriverError> {
         let (driver, bad_copies) = Driver::open(service, Arc::new(SystemClock::new()), None, copies).await?;
+        driver.refuse_foreign(&disks).await?;
         for (disk, store) in disks {
             driver.presence().arrived(disk, &disk.to_string(), store, driver.elapsed());
             driver.audit_groups_of(&[disk]);

@@ -63,7 +63,8 @@ pub struct AgentStatus {
 }
 
 impl AgentStatus {
-    /// Sets the source of the counters that heartbeats carry. Only the first call has an effect.
+    /// Sets the source of the counters that heartbeats carry. Call it once, before the first heartbeat: the leader takes a
+    /// disk without fragments for empty.
     pub fn count_with(&self, counters: impl Fn() -> Vec<DiskCounters> + Send + Sync + 'static) {
         self.counters.get_or_init(|| Box::new(counters));
     }
@@ -92,8 +93,10 @@ impl AgentStatus {
         self.classes.lock().clone()
     }
 
-    pub(crate) fn counters(&self) -> Vec<DiskCounters> {
-        self.counters.get().map(|counters| counters()).unwrap_or_default()
+    /// The counters of these disks, which are all 0 without a source.
+    pub(crate) fn counters<'a>(&self, disks: impl Iterator<Item = &'a DiskId>) -> Vec<DiskCounters> {
+        let zero = |disk: &DiskId| DiskCounters { disk: disk.0.to_vec(), ..DiskCounters::default() };
+        self.counters.get().map_or_else(|| disks.map(zero).collect(), |counters| counters())
     }
 
     /// Notes the unused disks in the answer to a heartbeat, or that there was no answer.

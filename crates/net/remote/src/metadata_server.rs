@@ -268,7 +268,7 @@ async fn refuse_removed(kind: u16, why: String) -> Result<Message, Refused> {
     Err(send_away().await)
 }
 
-/// The answer to a metadata request of a removed node, after a pause. It makes the node's mounts wait instead of fail.
+/// The answer to a metadata request that must not be served, after a pause. It makes the node's mounts wait instead of fail.
 pub async fn send_away() -> Refused {
     tokio::time::sleep(REMOVED_PAUSE).await;
     Refused { code: RefusedCode::Elsewhere, why: String::new() }
@@ -281,6 +281,9 @@ impl Serve for MetadataServer {
         if let Some(why) = self.nodes.removed().refusal(peer) {
             self.metadata.rejected(Rejection::RemovedNode);
             return Box::pin(refuse_removed(kind, why));
+        }
+        if matches!(kind, kind::METADATA | kind::MAP | kind::LOST) && self.nodes.is_in_doubt() {
+            return Box::pin(async { Err(send_away().await) });
         }
         if matches!(peer.role, Role::Client | Role::Operator | Role::Replicator) {
             self.nodes.hears(peer);

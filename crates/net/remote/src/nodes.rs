@@ -3,10 +3,12 @@
 mod caches;
 mod departures;
 mod devices;
+mod foreign;
 pub(crate) mod liveness;
 mod outage;
 mod own_disks;
 mod publishing;
+mod replaced;
 mod restarts;
 mod storage_network;
 mod twins;
@@ -33,6 +35,7 @@ use crate::agent_status::DiskCounters;
 use crate::members::Members;
 use crate::messages::{HereCall, Malformed, address, disk_id};
 use crate::nodes::devices::Devices;
+use crate::nodes::foreign::ForeignDisks;
 use crate::nodes::own_disks::OwnDisks;
 use crate::nodes::publishing::Published;
 use crate::nodes::restarts::Process;
@@ -60,12 +63,6 @@ const FIRST_MAP_WITHIN: Duration = Duration::from_millis(800);
 
 /// The most refused disks that are kept for each node.
 const REFUSED_MAX: usize = 16;
-
-/// An agent that has been silent for this long is forgotten, once all its disks are retired or on other nodes.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
-
-/// How often agents to forget are looked for.
-const FORGET_BEAT: Duration = Duration::from_secs(60);
 
 /// A node with mounts.
 struct Client {
@@ -154,6 +151,7 @@ pub struct Nodes {
     removed: RemovedNodes,
     members: Members,
     devices: Devices,
+    foreign: ForeignDisks,
     own_disks: OnceLock<OwnDisks>,
 }
 
@@ -177,6 +175,7 @@ impl Nodes {
             limits,
             began: Instant::now(),
             members: Members::default(),
+            foreign: ForeignDisks::default(),
             own_disks: OnceLock::new(),
             agents: Mutex::default(),
             clients: Mutex::default(),
@@ -185,7 +184,7 @@ impl Nodes {
         });
         nodes.publish();
         tokio::spawn(monitor_nodes(Arc::downgrade(&nodes)));
-        tokio::spawn(forget_replaced_agents(Arc::downgrade(&nodes)));
+        tokio::spawn(replaced::keep_forgetting(Arc::downgrade(&nodes)));
         tokio::spawn(departures::keep_forgetting(Arc::downgrade(&nodes)));
         tokio::spawn(caches::keep_records(Arc::downgrade(&nodes)));
         tokio::spawn(devices::keep_records(Arc::downgrade(&nodes)));
@@ -216,8 +215,10 @@ impl Nodes {
         {
             return Ok(agent.twins.warning(&peer.node).into_iter().collect());
         }
+        let mut unused = self.remove_foreign(&mut said, &call.counters);
         let Changes { is_first, arrived, mut gone, restarted, has_served, duplicates } =
             self.note(&peer.node, process, &said);
+        unused.extend(duplicates);
         if is_first {
             gone.extend(
                 self.driver.replaced_on(&peer.node, &Vec::from_iter(said.iter().map(|(disk, _)| *disk))),
@@ -229,12 +230,8 @@ impl Nodes {
             self.driver.gone(disk);
         }
         if let Some(agent) = self.agents.lock().get_mut(&peer.node) {
-            for why in duplicates.iter().take(REFUSED_MAX).filter(|why| !agent.refused.contains(why)) {
-                tracing::warn!(
-                    node = peer.node,
-                    why,
-                    "two nodes report the same disk; keeping it on the first node"
-                );
+            for why in unused.iter().take(REFUSED_MAX).filter(|why| !agent.refused.contains(why)) {
+                tracing::warn!(node = peer.node, why, "a disk is not used");
             }
             for counters in &call.counters {
                 if let Some(disk) = disk_id(&counters.disk).ok().filter(|disk| agent.disks.contains_key(disk))
@@ -244,7 +241,7 @@ impl Nodes {
             }
             agent.link.set_storage(storage_link::from_wire(&call.storage));
             (agent.counters, agent.missing_network) = (call.counters, call.missing_network);
-            agent.refused = duplicates.iter().cloned().chain(call.refused).collect();
+            agent.refused = unused.iter().cloned().chain(call.refused).collect();
             agent.refused.truncate(REFUSED_MAX);
         }
         if has_served {
@@ -264,7 +261,7 @@ impl Nodes {
         if let Err(error) = self.driver.arrived_all(&peer.node, arrived.collect()).await {
             tracing::warn!(node = peer.node, %error, "cannot use a newly added disk yet");
         }
-        Ok(duplicates)
+        Ok(unused)
     }
 
     /// Updates an agent from its heartbeat.
@@ -440,24 +437,6 @@ impl Nodes {
         self.clients.lock().retain(|_, client| client.heard.elapsed() < FOR_LONG);
     }
 
-    /// Forgets the agents that have been silent for `silence` and have no disk that the cluster still uses.
-    pub(crate) async fn forget_agents(&self, silence: Duration) {
-        let is_silent = |agent: &Agent| !agent.is_here && agent.heard.elapsed() >= silence;
-        if !self.agents.lock().values().any(is_silent) {
-            return;
-        }
-        // After an error, the next round tries again.
-        let Ok(disks) = self.driver.disk_nodes().await else { return };
-        let used: BTreeSet<DiskId> = disks.into_iter().map(|(disk, ..)| disk).collect();
-        self.agents.lock().retain(|node, agent| {
-            let stays = !is_silent(agent) || agent.disks.keys().any(|disk| used.contains(disk));
-            if !stays {
-                tracing::info!(node, "forgetting a storage node that is silent and has no disks in use");
-            }
-            stays
-        });
-    }
-
     /// The storage nodes.
     pub fn agents(&self) -> Vec<NodeStatus> {
         let status = |(name, agent): (&String, &Agent)| {
@@ -582,15 +561,5 @@ async fn monitor_nodes(nodes: Weak<Nodes>) {
             // The driver of a standalone process answers `false` at once.
             true = nodes.driver.changed(&seen) => tokio::time::sleep(nodes.gathering_time().min(BEAT)).await,
         }
-    }
-}
-
-/// Periodically forgets replaced agents. It is separate from [`monitor_nodes`] because it waits for the metadata service.
-async fn forget_replaced_agents(nodes: Weak<Nodes>) {
-    loop {
-        tokio::time::sleep(FORGET_BEAT).await;
-        let Some(nodes) = nodes.upgrade() else { return };
-        nodes.forget_agents(FORGOTTEN_AFTER).await;
-        nodes.forget_devices().await;
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use namespace::PlacementChange;
 use status::admin::NodeState;
 use types::Feature;
 
@@ -82,7 +81,7 @@ impl Driver {
                 None => {}
             }
             if !disk.is_retired {
-                self.change(PlacementChange::ForgetDisk { disk: disk.id.0 }).await?;
+                self.forget_disk(disk.id).await?;
                 tracing::info!(disk = %disk.id, "forgot an absent disk whose data is on other disks");
                 self.refresh().await?;
             }

@@ -26,6 +26,13 @@ pub enum DriverError {
          `holdfast disk remove` to move its data first"
     )]
     LastCopy(DiskId),
+    /// The disk has data of other metadata, which this one would delete.
+    #[error(
+        "disk {0} has data that this metadata has not written, so the metadata may have started in an empty or outdated \
+         directory; stop it, and put its data directory back or use `holdfast metadata restore`; see \
+         docs/troubleshooting.md#disks-refuse-the-metadata"
+    )]
+    Foreign(DiskId),
     /// There is no such disk.
     #[error("disk {0} is not in the cluster")]
     NoDisk(DiskId),

@@ -37,6 +37,9 @@ impl Driver {
         let _changing = self.changing.lock().await;
         if level > self.level() {
             self.change(PlacementChange::RaiseLevel { level }).await?;
+            if self.level() == 0 {
+                self.begin_history().await?;
+            }
             self.refresh().await?;
             tracing::info!(level, "raised the feature level");
         }

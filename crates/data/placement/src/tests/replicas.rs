@@ -465,3 +465,13 @@ proptest! {
         })?;
     }
 }
+
+#[tokio::test]
+async fn a_machine_refuses_a_disk_with_data_of_other_metadata() {
+    let cluster = Cluster::new().await;
+    cluster.mount().await.seal().await;
+    let used = cluster.stores.iter().find(|store| store.fragments() > 0).expect("a disk with data");
+    let disks = dyn_stores(&[(id(1), Arc::clone(used))].into());
+    let started = Driver::start_incomplete(Cluster::bare().await.service(), disks, 1).await;
+    assert_eq!(started.err(), Some(DriverError::Foreign(id(1))));
+}

@@ -15,7 +15,7 @@ async fn a_cloned_agent_and_the_leader_both_know_that_its_disk_is_unused() {
     let cluster = Cluster::new();
     let (nodes, at) = metadata(&cluster).await;
     let _original = agent(&cluster, "a", at).await;
-    until("the original", || nodes.agents().len() == 1).await;
+    until("the original", || nodes.driver().has_disks()).await;
     let copy: Arc<dyn FragmentStore> = Arc::new(MemoryStore::new(64 << 20));
     let who = cluster.credentials(Role::Agent, "other");
     let clone = AgentServer::new(vec![(DiskId([b'a'; 16]), copy)], who, Limits::default(), |_| ());
