@@ -34,7 +34,7 @@ pub fn run(data: &Path, others: &[PathBuf], yes: bool) -> anyhow::Result<ExitCod
     ))?;
     print_line(crate::restore::NOT_CHECKED)?;
     print_line(
-        "start it as before; then delete the data directories of all other metadata servers and start them, so \
+        "start it as before; then move the data directories of all other metadata servers away and start them, so \
          that they rejoin",
     )?;
     if let Some(count) = gathered {

@@ -58,7 +58,7 @@ pub enum OpenError {
     },
     /// Other software has written to the disk, and using it would destroy that data.
     #[error(
-        "{} was a disk of Holdfast, but now contains {what}; choose another disk, or erase it first. If that is damage, see \
+        "{} was a disk of Holdfast, but now contains {what}; choose another disk. If that is damage, it may still have a last copy; see \
          docs/operate/devices.md#overwritten-disks",
         .path.display()
     )]

@@ -23,6 +23,13 @@ pub use self::survey::{Action, Device, Skip};
 use crate::plan::is_same;
 use crate::{detect_class, disks};
 
+/// What to do about a disk with unknown contents. Those may be somebody's only copy, so no message advises erasing it.
+pub(crate) const NOT_BLANK: &str = "choose another disk, or see docs/operate/devices.md#disks-with-data";
+
+/// What to do about a disk of another cluster, which is also how a disk looks whose data directory is lost or not mounted.
+pub(crate) const OF_OTHER_CLUSTER: &str = "it may have the last copy of that cluster's files; to use them, bring back its data \
+     directory or restore its metadata; otherwise choose another disk; see docs/operate/devices.md#disks-with-data";
+
 /// The devices that an agent may take, and the classes that its flags state.
 #[derive(Clone, Debug, Default)]
 pub struct DeviceOptions {

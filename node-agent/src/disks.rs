@@ -13,6 +13,7 @@ use types::ByteSize;
 use uuid::Uuid;
 
 use crate::agent::check_not_overwritten;
+use crate::devices::{NOT_BLANK, OF_OTHER_CLUSTER};
 use crate::plan::{DiskPlan, is_same};
 use crate::{NodeAgent, file_size};
 
@@ -62,14 +63,11 @@ pub async fn check(dir: &DataDir, plans: &[DiskPlan], tuning: &Tuning) -> anyhow
 fn unless_blank(path: &Path, error: crate::OpenError) -> anyhow::Result<()> {
     match error {
         crate::OpenError::Store { source: OpenError::Blank | OpenError::HalfFormatted, .. } => Ok(()),
-        crate::OpenError::Store {
-            source: source @ (OpenError::NotHoldfast | OpenError::OtherCluster { .. }),
-            ..
-        } => {
-            bail!(
-                "{}: {source}; choose another disk, or erase it first (zero its first and last MiB, or use a new file)",
-                path.display()
-            )
+        crate::OpenError::Store { source: source @ OpenError::OtherCluster { .. }, .. } => {
+            bail!("{}: {source}; {OF_OTHER_CLUSTER}", path.display())
+        }
+        crate::OpenError::Store { source: source @ OpenError::NotHoldfast, .. } => {
+            bail!("{}: {source}; {NOT_BLANK}", path.display())
         }
         error => Err(error).context("cannot inspect the disk"),
     }

@@ -43,7 +43,7 @@ pub fn remove(server: &ServerArg, replicas: &[String], yes: bool) -> anyhow::Res
     let route = format!("{LEAVE}{}", replicas.join(","));
     on_this_thread()?.block_on(server.post(&route, String::new()))?;
     print_line(format_args!(
-        "{}: removed from the group; stop the removed replicas and delete their data directories",
+        "{}: removed from the group; stop the removed replicas and move their data directories away",
         replicas.join(", ")
     ))?;
     Ok(ExitCode::SUCCESS)

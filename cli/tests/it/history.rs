@@ -84,3 +84,18 @@ async fn metadata_in_an_empty_directory_gets_no_disk_and_answers_no_mount() -> a
         .await
         .context("a status never came")?
 }
+
+#[test]
+fn a_machine_without_its_data_directory_is_told_to_keep_its_disk() -> anyhow::Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let dir = scratch.path();
+    run(dir, "cert create-ca ca")?;
+    run(dir, "cert create metadata --ca ca --role metadata --node metadata")?;
+    let (_metadata, at) = metadata(dir, "metadata-data", "127.0.0.1:0")?;
+    drop(agent(dir, "old", &at)?);
+    std::fs::create_dir(dir.join("mount"))?;
+    let up = holdfast(dir, "up --data new --disk old-data/disks/disk-0 --mount mount").output()?;
+    let said = String::from_utf8(up.stderr)?;
+    ensure!(said.contains("may have the last copy") && !said.contains("erase"), "{said}");
+    Ok(())
+}

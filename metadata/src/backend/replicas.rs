@@ -111,7 +111,7 @@ pub fn state_of_follower(replica: &Replica) -> (UpState, Problem) {
         }
         None if !members.nodes.contains_key(&replica.id()) => {
             let why =
-                "this replica was removed from its group; you can stop it and delete its data directory";
+                "this replica was removed from its group; you can stop it and move its data directory away";
             (UpState::Failed, Problem::new(Code::ReplicaRemoved, why))
         }
         None => (UpState::Failed, Problem::new(Code::NoLeader, NO_LEADER)),

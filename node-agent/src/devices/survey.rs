@@ -33,9 +33,9 @@ pub enum Action {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs)] // The messages describe the variants.
 pub enum Skip {
-    #[error("it contains {0}; choose another disk, or erase it first")]
+    #[error("it contains {0}; {advice}", advice = super::NOT_BLANK)]
     Data(&'static str),
-    #[error("it is a disk of cluster {0}; choose another disk, or erase it first")]
+    #[error("it is a disk of cluster {0}; {advice}", advice = super::OF_OTHER_CLUSTER)]
     OtherCluster(Uuid),
     #[error("it has partitions")]
     HasPartitions,

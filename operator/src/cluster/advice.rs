@@ -30,8 +30,8 @@ pub fn larger_disk_files(report: &Report) -> Option<(String, String)> {
 pub fn about_disks(report: &Report, cluster: &Cluster) -> Option<String> {
     released::refused_disks(&report.problems, report.why.as_deref()).first().map(|_| {
         format!(
-            "correct spec.storage.devices or deviceSets; or, if the device's contents can be destroyed, erase it \
-             as in docs/operate/devices.md and then: kubectl -n {} rollout restart daemonset \
+            "correct spec.storage.devices or deviceSets; or, as the disk may have a last copy, follow \
+             docs/operate/devices.md#disks-with-data and then: kubectl -n {} rollout restart daemonset \
              {}-agent",
             cluster.namespace().unwrap_or_default(),
             cluster.name_any()

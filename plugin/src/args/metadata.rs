@@ -130,7 +130,7 @@ pub enum MetadataWhat {
 
         /// Confirm that the other replicas will never start again with their current data.
         ///
-        /// Delete their data directories before you restart them.
+        /// Move their data directories away before you restart them.
         #[arg(long, required = true)]
         give_up_others: bool,
 

@@ -197,11 +197,12 @@ impl Outcome {
             None => format!("a rebuild would bring back {point}; nothing was changed"),
             Some(data) if self.is_read_only => format!(
                 "rebuilt {point} for a drill; it never changes the bucket\nstart `holdfast up` with --data {}, the same bucket and \
-                 empty disks",
+                 new disks",
                 data.display()
             ),
             Some(data) => format!(
-                "rebuilt {point}\nstart `holdfast up` or `holdfast metadata serve` with --data {}, the same bucket and empty disks",
+                "rebuilt {point}\nstart `holdfast up` or `holdfast metadata serve` with --data {}, the same bucket and new disks; \
+                 keep the old disks, which may have data that the bucket lacks",
                 data.display()
             ),
         });

@@ -299,7 +299,7 @@ impl Nodes {
                 if agent.heard.elapsed() < SILENT {
                     let why = format!(
                         "disk {disk} is a copy of a disk that {other} serves; stop the agent on {node}, and restart it with \
-                         an empty data directory and empty disks"
+                         a new data directory and other disks; keep this one, which may be the newer copy"
                     );
                     taken.insert(*disk, why);
                 } else {

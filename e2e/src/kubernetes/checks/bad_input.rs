@@ -94,7 +94,7 @@ const CASES: &[Case] = &[
     Case(
         "a device with foreign data",
         Site("ext4 on a device of spec.storage.devices", site::foreign_device),
-        "choose another disk, or erase it first",
+        "choose another disk, or see",
     ),
     Case(
         "a Volume without a size",

@@ -168,7 +168,7 @@ pub(super) fn disks(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             severity: Warning,
             summary: format!("a disk on {node} is not used"),
             cause: refused.cause().into(),
-            advice: "take the device out of the configuration, or erase it if nobody needs it; then restart the agent".into(),
+            advice: "remove that cause, or take the device out of the configuration, and restart the agent; keep its contents, which may be a last copy".into(),
             command: facts.restart("agent", node),
             claims: Vec::new(),
         });

@@ -36,7 +36,7 @@ impl Twins {
         let (ignored, _) = self.ignored.filter(|(_, heard)| heard.elapsed() < SILENT)?;
         Some(format!(
             "the agent at {} uses the node name {node}, which another running agent has; stop it, and give it its own \
-             certificate and empty disks",
+             certificate, data directory and disks",
             ignored.at
         ))
     }
