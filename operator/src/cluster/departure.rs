@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
-/// With this annotation set to `true`, a drain of the node does not wait.
+/// With this annotation set to `true`, a drain of the node does not wait. With `reboot`, it does not wait for data that cannot move.
 pub const ALLOW_DRAIN: &str = "holdfast.io/allow-drain";
 
 /// The taints with which the cluster autoscaler and Karpenter (v1 and v1beta1) mark a node before they drain it.
@@ -46,6 +46,12 @@ impl Departure {
 /// Whether the user allows a drain of the node, whatever it means for the data.
 pub fn is_overridden(node: &Node) -> bool {
     node.annotations().get(ALLOW_DRAIN).is_some_and(|value| value == "true")
+}
+
+/// Whether the user says that the node returns from a drain with its disks. An announced removal overrules that.
+pub fn will_return(node: &Node) -> bool {
+    node.annotations().get(ALLOW_DRAIN).is_some_and(|value| value == "reboot")
+        && Departure::of(node) != Departure::Removal
 }
 
 #[cfg(test)]

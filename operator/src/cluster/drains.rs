@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use status::DiskState;
-use status::admin::NodeState;
+use status::admin::{NodeReport, NodeState};
 
 use crate::cluster::build::{Component, pod_options};
 use crate::cluster::departure::{self, Departure};
@@ -50,6 +50,8 @@ pub struct Host {
     pub departure: Departure,
     /// The Node itself says that it will be terminated. After a long cordon, that is only a guess.
     pub is_terminating: bool,
+    /// The user says with an annotation that it is only rebooted.
+    pub will_return: bool,
     /// The user allows its drain with an annotation.
     pub is_overridden: bool,
     /// It matches the node selector of the agents.
@@ -90,6 +92,7 @@ impl Host {
             name,
             departure,
             is_terminating: Departure::of(node) == Departure::Removal,
+            will_return: departure::will_return(node),
             is_overridden: departure::is_overridden(node),
             is_storage: validate::fits(node, &selector, settings) && super::stretch::may_store(cluster, node),
             is_new: created.iter().flatten().any(|time| age(time.0) < FIRST_DISK_SECONDS),
@@ -232,19 +235,29 @@ fn verdict(host: &Host, data: Data<'_>, sets: &Sets) -> Verdict {
 
 const NO_LEADER: &str = "the metadata service is unavailable";
 
-/// Why the node must not be terminated, although it could be rebooted.
+/// Why the node must not be terminated, although it could be rebooted. A drain does not say which of the two follows.
 fn about_removal(host: &Host, data: Data<'_>, group: &Group) -> Option<String> {
-    if !host.is_terminating || data.volumes.is_empty() {
+    if host.will_return || data.volumes.is_empty() {
         return None;
     }
-    if let Some(why) = local_volumes::obstacle(&host.name, data.volumes, data.pvs) {
-        return Some(why);
+    // The leader releases an only copy if there is no other storage node.
+    let is_left = |node: &NodeReport| node.has_only_copy && node.state == NodeState::Drained;
+    let has_only_copy = matches!(data.listing, Listing::Nodes(nodes) if nodes.iter().any(|node| node.name == host.name && is_left(node)));
+    let has_only_replica =
+        group.replicas.len() == 1 && !group.has_other_node && !group.on_node(&host.hostname).is_empty();
+    let mut why = local_volumes::obstacle(&host.name, data.volumes, data.pvs).or_else(|| {
+        (has_only_copy || has_only_replica).then(|| {
+            "its removal would destroy the only copy of some data, which must move to another node".to_owned()
+        })
+    })?;
+    if !host.is_terminating {
+        why += &format!(
+            "; if the node is only rebooted, run `kubectl annotate node {} {}=reboot`",
+            host.name,
+            departure::ALLOW_DRAIN
+        );
     }
-    let has_only_copy = matches!(data.listing, Listing::Nodes(nodes) if nodes.iter().any(|node| node.name == host.name && node.has_only_copy));
-    let has_only_replica = group.replicas.len() == 1 && !group.on_node(&host.hostname).is_empty();
-    (has_only_copy || has_only_replica).then(|| {
-        "its removal would destroy the only copy of some data, which must move to another node".to_owned()
-    })
+    Some(why)
 }
 
 fn about_data(host: &Host, data: Data<'_>) -> Verdict {

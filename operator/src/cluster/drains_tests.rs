@@ -54,13 +54,15 @@ impl World {
         self.node(number).state = state;
     }
 
-    /// Taints a node as Karpenter does before it terminates it.
+    /// Taints a node as Karpenter does before it terminates it, although the user expects only reboots.
     fn expire(&mut self, number: usize) {
         let (old, settings) =
             (self.hosts[number].clone(), Settings { drain_protection: true, ..Settings::default() });
+        let reboot = json!({"holdfast.io/allow-drain": "reboot"});
         let taints = json!([{"key": "karpenter.sh/disrupted", "effect": "NoSchedule"}]);
-        let node =
-            serde_json::from_value(json!({"metadata": {"name": old.name}, "spec": {"taints": taints}}));
+        let node = serde_json::from_value(
+            json!({"metadata": {"name": old.name, "annotations": reboot}, "spec": {"taints": taints}}),
+        );
         let host = Host::of(
             &node.expect("a node"),
             old.guard,
@@ -337,12 +339,21 @@ fn a_long_cordon_counts_as_a_removal() {
 }
 
 #[test]
-fn a_node_with_a_local_claim_is_released_for_a_reboot_but_not_for_its_removal() {
+fn a_node_with_a_local_claim_is_released_only_if_the_user_says_so() {
     let mut world = World::new(4, 3);
     world.add_claim("apps/other", "strict", "node-0");
     world.add_claim("apps/web", "preferred", "node-3");
     world.add_claim("apps/db", "strict", "node-3");
     world.cordon(3, NodeState::Drained);
+    assert_eq!(world.unguarded(), NONE);
+    let message = world.message(3);
+    assert!(
+        message.contains("the only copy of apps/db;") && message.contains("allow-drain=reboot"),
+        "{message}"
+    );
+    (world.hosts[3].will_return, world.node(3).state) = (true, NodeState::Draining);
+    assert_eq!(world.unguarded(), NONE, "a reboot still waits for the other volumes");
+    world.node(3).state = NodeState::Drained;
     assert_eq!(world.unguarded(), [3]);
     world.expire(3);
     for listing in [Listing::Unavailable, world.listing.clone()] {
@@ -358,13 +369,16 @@ fn a_node_with_a_local_claim_is_released_for_a_reboot_but_not_for_its_removal() 
 }
 
 #[test]
-fn the_only_node_with_data_or_metadata_is_not_released_for_its_removal() {
+fn the_only_node_with_data_or_metadata_is_released_only_for_a_reboot() {
     for (mut world, number) in [(World::new(1, 1), 0), (World::new(2, 1), 1)] {
         world.cordon(number, NodeState::Drained);
         world.node(number).has_only_copy = number == 1;
-        world.expire(number);
         assert_eq!(world.unguarded(), [number], "there is nothing to lose");
         world.add_claim("apps/web", "none", "");
+        assert_eq!(world.unguarded(), NONE);
+        world.hosts[number].will_return = true;
+        assert_eq!(world.unguarded(), [number]);
+        world.expire(number);
         assert_eq!(world.unguarded(), NONE);
     }
 }

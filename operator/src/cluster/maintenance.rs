@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use k8s_api::{Cluster, DiskDrainStatus, DrainStatus, JobStatus, Volume};
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use k8s_openapi::jiff::Timestamp;
 use kube::Resource;
 use status::admin::{JobReport, NodeState};
@@ -15,7 +15,7 @@ use crate::cluster::report::Report;
 use crate::cluster::sets::{Sets, request};
 use crate::cluster::status::Blocked;
 use crate::cluster::storage_nodes::{self, Listing};
-use crate::cluster::{apply_owned, build, disk_drains, partitions, scrub, stretch};
+use crate::cluster::{apply_owned, build, disk_drains, local_volumes, partitions, scrub, stretch};
 use crate::metadata_client::MetadataClient;
 use crate::{Operator, events, progress};
 
@@ -66,9 +66,9 @@ pub async fn run(
         Some(_) => storage_nodes::sync(service, nodes, operator).await,
         None => Listing::Unavailable,
     };
+    let pvs = operator.caches.persistent_volumes.cached();
     // Before the first start of the metadata service there is nothing to lose.
     let (decision, budget) = if operator.settings.drain_protection && sets.main.is_initialized {
-        let pvs = operator.caches.persistent_volumes.cached();
         let data = Data { listing: &listing, report, volumes, pvs: pvs.as_deref() };
         let decision = drains::decide(hosts, data, sets, Timestamp::now());
         let budget = build::guarded_metadata_budget(cluster, &decision.evictable);
@@ -77,7 +77,7 @@ pub async fn run(
         (Decision::default(), build::disruption_budget(cluster))
     };
     // First, because an allowed drain may evict this operator.
-    announce(cluster, &decision.drains, operator).await;
+    announce(cluster, &decision.drains, volumes, pvs.as_deref().unwrap_or_default(), operator).await;
     let budget = apply_owned(operator, cluster, budget).await.map(drop);
     let applied = budget.and(guards.apply(cluster, &decision, is_rolled_out, operator).await);
 
@@ -123,8 +123,14 @@ pub async fn run(
     outcome
 }
 
-/// Creates an Event for each drain that has begun to wait or has been allowed.
-async fn announce(cluster: &Cluster, drains: &[DrainStatus], operator: &Operator) {
+/// Creates an Event for each drain that has begun to wait or has been allowed, also for the claims whose only copy is on its node.
+async fn announce(
+    cluster: &Cluster,
+    drains: &[DrainStatus],
+    volumes: &[Arc<Volume>],
+    pvs: &[Arc<PersistentVolume>],
+    operator: &Operator,
+) {
     let before = cluster.status.as_ref().map_or(&[][..], |status| &status.drains);
     for drain in drains {
         if before.iter().any(|old| old.node == drain.node && old.allowed == drain.allowed) {
@@ -136,6 +142,21 @@ async fn announce(cluster: &Cluster, drains: &[DrainStatus], operator: &Operator
             (false, _) => events::inform(client, object, "DrainWaiting", message).await,
             (true, None) => events::inform(client, object, "DrainAllowed", message).await,
             (true, Some(_)) => events::warn(client, object, "DrainUnsafe", message).await,
+        }
+        // The Cluster's message names the claims of other namespaces.
+        let (reason, outcome) = match drain.allowed {
+            true => ("DrainUnsafe", "the data is unavailable while it is down, and lost if it is removed"),
+            false => (
+                "DrainWaiting",
+                "the drain waits until the claim is moved or deleted, or an administrator allows it",
+            ),
+        };
+        for claim in local_volumes::claims(&drain.node, volumes, pvs) {
+            let message = format!(
+                "node {} has the only copy of this claim and is being drained; {outcome}",
+                drain.node
+            );
+            events::warn(client, claim, reason, message).await;
         }
     }
 }
@@ -159,7 +180,7 @@ pub fn waiting(drains: &[DrainStatus]) -> Option<(String, String)> {
     };
     let next = format!(
         "wait; if nothing progresses, add a node or uncordon one. To accept the risk of data loss: kubectl \
-         annotate node {} {ALLOW_DRAIN}=true",
+         annotate --overwrite node {} {ALLOW_DRAIN}=true",
         first.node
     );
     Some((describe(first) + &more, next))
@@ -181,4 +202,30 @@ pub fn jobs(report: &Report) -> Vec<JobStatus> {
         message: job.message.clone(),
     };
     report.placement.jobs.iter().filter(|job| job.state.is_active()).map(status).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use k8s_api::{Cluster, DrainStatus};
+    use serde_json::{from_value, json};
+
+    use crate::mock_api::MockApi;
+
+    #[tokio::test]
+    async fn a_claim_is_told_that_the_node_of_its_only_copy_is_drained() {
+        let (api, operator) = MockApi::start().await;
+        let status = json!({"locality": "strict", "node": "a", "volumeHandle": "h"});
+        let volume = json!({"metadata": {"name": "v"}, "spec": {"capacity": "1Gi"}, "status": status});
+        let spec = json!({"csi": {"driver": crate::DRIVER, "volumeHandle": "h"}, "claimRef": {"namespace": "apps", "name": "db"}});
+        let pv = json!({"metadata": {"name": "pv"}, "spec": spec, "status": {"phase": "Bound"}});
+        let volumes = [Arc::new(from_value(volume).expect("a Volume"))];
+        let pvs = [Arc::new(from_value(pv).expect("a PersistentVolume"))];
+        let drains = ["a", "b"].map(|node| DrainStatus { node: node.into(), ..DrainStatus::default() });
+        super::announce(&Cluster::new("hf", Default::default()), &drains, &volumes, &pvs, &operator).await;
+        let told: Vec<_> =
+            api.changes().iter().map(|event| event.body["involvedObject"]["name"].clone()).collect();
+        assert_eq!(told, ["hf", "db", "hf"]);
+    }
 }

@@ -23,6 +23,7 @@ pub fn strict(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     ours::wait_replicas(cluster, 3)?;
     let steps = Steps::new(&lab, "strict", MANUAL, image)?;
     steps.run("start_members")?;
+    steps.run("drain_waits node3")?;
     steps.run("removal_waits node3")?;
     lab.cut_off("node3")?;
     lab.power_off("node3")?;

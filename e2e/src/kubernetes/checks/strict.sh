@@ -45,6 +45,20 @@ EOF
 drains() { kubectl -n holdfast-system get clusters.holdfast.io holdfast --output 'jsonpath={.status.drains[*].message}'; }
 waits_for_claims() { [[ $(drains) = *"only copy of "*data-db-*"data is elsewhere" ]]; }
 
+asks_about_reboot() { [[ $(drains) = *"only copy of "*data-db-*allow-drain=reboot* ]]; }
+
+drain_waits() {
+    kubectl cordon "$1"
+    await asks_about_reboot
+    await were_told DrainWaiting "$1"
+    has "pod/holdfast-guard-$1" .status.phase Running
+    kubectl annotate node "$1" holdfast.io/allow-drain=reboot
+    await has clusters.holdfast.io/holdfast '.status.drains[0].allowed' true
+    kubectl uncordon "$1"
+    await has clusters.holdfast.io/holdfast .status.drains ''
+    await has "pod/holdfast-guard-$1" .status.phase Running
+}
+
 removal_waits() {
     kubectl taint node "$1" karpenter.sh/disrupted:NoSchedule
     await waits_for_claims
