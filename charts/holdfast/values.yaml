@@ -226,7 +226,7 @@ cluster:
     resources: {}
     # Nodes on which new replicas can be placed. If empty, all nodes are eligible.
     nodeSelector: {}
-    # Tolerations of the metadata pods. The default tolerates all taints.
+    # Tolerations of the metadata pods. The default tolerates all taints, but replicas avoid those that are not named here.
     tolerations:
       - operator: Exists
     # Priority class of the metadata pods.
@@ -244,7 +244,7 @@ cluster:
       keep: ""
   # The agents, which store file data on the disks of their nodes.
   storage:
-    # Nodes that store data. If empty, all nodes do.
+    # Nodes that store data. If empty, all nodes do, but spot and tainted nodes only if the others do not suffice.
     nodeSelector: {}
     # The disk file under `dataDir` on each storage node. It is used when there are no devices or device sets.
     directory:
@@ -271,7 +271,7 @@ cluster:
     # Resource requests and limits of each agent. If empty, it requests 100m CPU and 128Mi of memory.
     # Without a memory request or limit here, the operator raises the request with the data on the node.
     resources: {}
-    # Tolerations of the agent pods. The default tolerates all taints.
+    # Tolerations of the agent pods. The default tolerates all taints, but data avoids those that are not named here.
     tolerations:
       - operator: Exists
     # Priority class of the agent pods.

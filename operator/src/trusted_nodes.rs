@@ -67,6 +67,11 @@ impl TrustedNodes {
         self.0.iter().all(|(key, value)| labels.get(key) == Some(value))
     }
 
+    /// Whether one of the labels has this key, which may then also be that of a taint.
+    pub fn has_key(&self, key: &str) -> bool {
+        self.0.contains_key(key)
+    }
+
     /// Keeps a pod on the trusted nodes.
     pub fn confine(&self, pod: &mut PodSpec) {
         if !self.is_all() {

@@ -134,6 +134,9 @@ async fn plan(operator: &Operator, request: &mut AdminRequest) -> Result<Edit, H
                 false => Ok(Edit::Nothing),
             }
         }
+        AdminRequest::MarkNodes { .. } => {
+            Err(HttpError::refused("on Kubernetes, the labels and taints of the Node objects decide this"))
+        }
         AdminRequest::UpdateNodes { nodes } => match nodes.iter().find_map(node_command) {
             Some(command) => Err(HttpError::refused(format!(
                 "on Kubernetes, the Node object decides this; run `{command}`"

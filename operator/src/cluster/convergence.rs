@@ -8,6 +8,7 @@ use kube::api::ListParams;
 
 use crate::Operator;
 use crate::api::{set, set_status, with_timeout};
+use crate::cluster::risks;
 use crate::cluster::status::Observed;
 
 const RECONCILING: &str = "Reconciling";
@@ -36,13 +37,16 @@ fn is_ours(condition: &Condition) -> bool {
     [RECONCILING, STALLED].contains(&condition.r#type.as_str())
 }
 
-/// Removes both conditions before the leader exits. After a rollback, an operator of release 0.3 would keep them forever.
+/// Removes both conditions, and those of [`risks`], before the leader exits. After a rollback, an operator that does not know them
+/// would keep them forever.
 pub async fn withdraw(operator: &Operator) {
     let api = operator.api::<Cluster>();
     let Ok(clusters) = with_timeout(api.list(&ListParams::default())).await else { return };
     for cluster in clusters {
         let Some(mut status) = cluster.status.clone() else { continue };
-        status.conditions.retain(|condition| !is_ours(condition));
+        status.conditions.retain(|condition| {
+            !is_ours(condition) && !risks::CONDITIONS.contains(&condition.r#type.as_str())
+        });
         if let Err(error) = set_status(&api, &cluster, &status).await {
             tracing::warn!(%error, "cannot remove the conditions {RECONCILING} and {STALLED}");
         }
@@ -59,7 +63,9 @@ mod tests {
     async fn a_leader_that_exits_leaves_no_condition_that_its_successor_may_not_know() {
         let (api, operator) = MockApi::start().await;
         let condition = |name: &str| json!({"type": name, "status": "True", "reason": "R", "message": "m", "lastTransitionTime": "2026-01-01T00:00:00Z"});
-        for (other, requests) in [("Reconciling", 1), ("Stalled", 1), ("RollbackPossible", 0)] {
+        for (other, requests) in
+            [("Reconciling", 1), ("Stalled", 1), ("SpotNodesAvoided", 1), ("RollbackPossible", 0)]
+        {
             let status = json!({"conditions": [condition("Ready"), condition(other)]});
             api.list("clusters", json!([{"metadata": {"name": "hf"}, "spec": {}, "status": status}]));
             super::withdraw(&operator).await;

@@ -187,7 +187,9 @@ fn may_have_data(host: &Host, data: Data<'_>) -> bool {
         return host.is_storage && host.is_new || is_unaccounted(host, data);
     };
     let drained = data.report.map_or(&[][..], |report| &report.placement.drained_disks);
-    node.has_data || !node.disks.iter().all(|disk| drained.contains(disk))
+    let mut marked = data.report.iter().flat_map(|report| &report.placement.marked_nodes);
+    let is_avoided = marked.any(|marked| marked.is_avoided && marked.name == host.name);
+    node.has_data || !(is_avoided || node.disks.iter().all(|disk| drained.contains(disk)))
 }
 
 /// The node and the state of each disk.

@@ -316,6 +316,9 @@ fn only_nodes_that_have_data_or_can_get_some_are_guarded() {
     world.hosts[2].is_new = false;
     world.report = with(json!({"placement": {"drained_disks": world.node(1).disks}}));
     assert_eq!(world.unguarded(), [1, 2]);
+    let avoided = json!({"name": "node-1", "mark": "spot", "is_avoided": true, "has_data": false});
+    world.report = with(json!({"placement": {"marked_nodes": [avoided]}}));
+    assert_eq!(world.unguarded(), [1, 2]);
     // A new leader does not know yet where an absent disk is.
     world.report = with(json!({"disks": [{"state": "away"}]}));
     world.hosts[2].departure = Departure::Cordoned;

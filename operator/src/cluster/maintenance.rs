@@ -15,7 +15,7 @@ use crate::cluster::report::Report;
 use crate::cluster::sets::{Sets, request};
 use crate::cluster::status::Blocked;
 use crate::cluster::storage_nodes::{self, Listing};
-use crate::cluster::{apply_owned, build, disk_drains, local_volumes, partitions, scrub, stretch};
+use crate::cluster::{apply_owned, build, disk_drains, local_volumes, marks, partitions, scrub, stretch};
 use crate::metadata_client::MetadataClient;
 use crate::{Operator, events, progress};
 
@@ -96,6 +96,8 @@ pub async fn run(
     outcome.is_unsettled |= decision.guards.iter().any(|(node, _)| guards.of(node).is_none());
     outcome.drains = Some(decision.drains);
     let Some(report) = report else { return outcome };
+    let marks = marks::for_data(cluster, nodes, &operator.settings);
+    outcome.is_unsettled |= !marks::sync(marks, &report.placement.marked_nodes, service).await;
     match &listing {
         Listing::Nodes(known) => {
             let (disks, problem) = disk_drains::sync(cluster, known, &report.placement, service).await;

@@ -128,7 +128,9 @@ impl Topology<'_> {
         };
         let must_relocate = self.pvs.all.get(&0).is_some_and(|pv| {
             let host = self.hosts.iter().find(|host| host.hostname == pv.node);
-            let departure = match trust::is_untrusted(self.nodes, &pv.node, trusted) {
+            let must_leave = trust::is_untrusted(self.nodes, &pv.node, trusted)
+                || self.pvs.should_relocate(self.candidates);
+            let departure = match must_leave {
                 true => Departure::Removal,
                 false => host.map(|host| host.departure).unwrap_or_default(),
             };
@@ -225,6 +227,7 @@ impl Topology<'_> {
                     || pv.is_some_and(|pv| {
                         trust::is_untrusted(self.nodes, &pv.node, &plan.settings.trusted_nodes)
                     }),
+                has_better_node: self.pvs.has_better_node(plan.cluster, ordinal, self.candidates),
                 lacks_spare_in_zone: plan.cluster.spec.stretch.is_some()
                     && nodes::choose(
                         &self.pvs.candidates_for(plan.cluster, ordinal, self.candidates),

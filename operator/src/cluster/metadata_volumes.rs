@@ -74,8 +74,10 @@ pub struct ReplicaVolumes {
     pub is_relocating: bool,
     /// The number of servers in each set, if there are several sets. The spec may already name another.
     pub set_size: Option<usize>,
-    /// The zone of each node by its hostname, which stretch mode needs.
+    /// The zone of each node by its hostname; empty for none.
     pub zones: BTreeMap<String, String>,
+    /// The marks of spot and tainted nodes, by hostname.
+    pub marks: BTreeMap<String, status::marks::NodeMark>,
     /// The data directory of the cluster; `None` if no PV tells.
     pub data_dir: Option<String>,
     /// The directory that contains those of new replicas.
@@ -197,6 +199,7 @@ impl ReplicaVolumes {
             is_relocating: false,
             set_size,
             zones: BTreeMap::new(),
+            marks: BTreeMap::new(),
             is_cached: false,
         }
     }

@@ -4,6 +4,7 @@
 //! metadata leader ([`storage_nodes`], [`disk_drains`], [`scrub`], [`partitions`], [`stretch`]). [`ca_rotation`] replaces the CA.
 //! [`memory`] raises the pods' memory requests. [`convergence`] tells deployment tools whether the spec is reached.
 //! [`trust`] keeps the metadata on trusted nodes, and [`sets`] spreads it over several sets of servers.
+//! [`marks`] recognizes spot and tainted nodes, [`spread`] ranks the nodes for a replica, and [`risks`] reports what is left.
 
 pub mod adopt;
 mod advice;
@@ -23,6 +24,7 @@ mod erase;
 mod guards;
 mod local_volumes;
 mod maintenance;
+mod marks;
 mod memory;
 pub mod metadata;
 mod metadata_volumes;
@@ -34,10 +36,12 @@ mod partitions;
 mod quorum;
 mod replicas;
 mod report;
+pub mod risks;
 mod rollback;
 mod rollout;
 mod scrub;
 mod sets;
+mod spread;
 mod status;
 mod storage_nodes;
 mod stretch;
@@ -77,6 +81,7 @@ pub use crate::cluster::{
     metadata_volumes::CLUSTER as CLUSTER_LABEL,
     nodes::is_node_ready,
     observe::{PodProblem, pods, problem},
+    status::DRAIN_WAITING,
     validate::oldest,
 };
 use crate::{Operator, connection};
@@ -139,6 +144,7 @@ async fn reconcile(cluster: Arc<Cluster>, operator: Arc<Operator>) -> Result<Act
     let mut status = status::of(&cluster, &observed);
     operator.keys.health.set_condition(operator.settings.kms.is_some(), &mut status.conditions);
     set_status(&api, cluster.as_ref(), &operator.known_status("Cluster", &status).await).await?;
+    risks::announce(&cluster, observed.risks.as_deref().unwrap_or_default(), &operator).await;
     let shows_progress = !status.jobs.is_empty()
         || status.drains.iter().any(|drain| !drain.allowed)
         || status::update_waiting(&observed).is_some()
@@ -178,6 +184,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     let pods = pvs.settle_sets(pods);
     pvs.complete(pods, operator).await?;
     pvs.zones = stretch::zones_by_hostname(&nodes);
+    pvs.marks = marks::for_metadata(cluster, &nodes, settings);
     let check_stretch = |pvs: &ReplicaVolumes, report: Option<&Report>| {
         stretch::check(
             cluster,
@@ -279,6 +286,10 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     sets.main.clients_find_leader =
         rollouts.iter().filter(|set| !set.name.ends_with("-metadata")).all(Rollout::is_updated);
     let is_rolled_out = rollouts.iter().all(Rollout::is_done);
+    // A better node may be one on which Holdfast's pods do not start.
+    for group in std::iter::once(&mut sets.main).chain(&mut sets.further) {
+        group.replicas.iter_mut().for_each(|replica| replica.has_better_node &= is_rolled_out);
+    }
     sets.wanted = wanted_further;
     sets.may_extend = is_rolled_out
         && (sets.main.replicas.len(), wanted) == (size, size)
@@ -311,8 +322,11 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     let unmanaged = adopt::sync(&volumes, report.is_ok().then_some(&service), operator).await?;
     let problems = observe::problems(operator, &rollouts, &nodes).await?;
     operator.metrics.set_untrusted(trust::left(&nodes, &pvs, &settings.trusted_nodes).len());
+    let marked = report.as_ref().ok().map(|report| &report.placement.marked_nodes);
+    let risks = marked.map(|marked| risks::assess(cluster, &nodes, &pvs, marked, settings));
     Ok(Observed {
         blocked,
+        risks,
         id: Some(id),
         is_initialized: sets.main.is_initialized,
         sets,

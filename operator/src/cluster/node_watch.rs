@@ -1,6 +1,7 @@
 //! Triggers a reconcile as soon as a Node changes in a way that matters, for example when it is cordoned.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use futures_util::{Stream, StreamExt as _, stream};
 use k8s_openapi::api::core::v1::Node;
@@ -12,8 +13,8 @@ use crate::cache::Cache;
 use crate::cluster::departure::{self, Departure};
 use crate::cluster::nodes;
 
-/// The last departure, override and readiness of each node. Kubelets update other fields all the time.
-type Seen = BTreeMap<String, (Departure, bool, bool)>;
+/// The last departure, override and readiness of each node, and a hash of its labels and taints. Kubelets update other fields all the time.
+type Seen = BTreeMap<String, (Departure, bool, bool, u64)>;
 
 /// A future that keeps the cache in sync, and a stream that yields after each relevant change. They are separate because a
 /// controller stops polling its triggers while any of its own watches fails.
@@ -34,7 +35,10 @@ pub fn changes(cache: &Cache<Node>) -> (impl Future<Output = ()>, impl Stream<It
 fn note(seen: &mut Seen, event: &Event<Node>) -> bool {
     match event {
         Event::Apply(node) | Event::InitApply(node) => {
-            let now = (Departure::of(node), departure::is_overridden(node), nodes::is_node_ready(node));
+            let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+            let keys: Vec<&String> = taints.map(|taint| &taint.key).collect();
+            let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((node.labels(), keys));
+            let now = (Departure::of(node), departure::is_overridden(node), nodes::is_node_ready(node), hash);
             seen.insert(node.name_any(), now) != Some(now) && matches!(event, Event::Apply(_))
         }
         Event::Delete(node) => {

@@ -18,7 +18,7 @@ pub const HOSTNAME: &str = "kubernetes.io/hostname";
 pub const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// The label of a node that is preferred for the metadata.
-const PREFERRED: &str = "holdfast.io/metadata";
+pub const PREFERRED: &str = "holdfast.io/metadata";
 
 /// The state of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -125,20 +125,10 @@ pub fn room(candidates: &[&Node], taken: &BTreeSet<&str>) -> usize {
     free.chain(taken.iter().copied()).collect::<BTreeSet<&str>>().len()
 }
 
-/// The first of `candidates` that has no replica, in a failure domain with as few replicas as possible.
+/// The first of `candidates` that has no replica.
 pub fn choose(candidates: &[&Node], taken: &BTreeSet<&str>) -> Option<String> {
-    let hostname = |node: &Node| node.labels().get(HOSTNAME).cloned();
-    let is_taken = |node: &&&Node| hostname(node).is_some_and(|name| taken.contains(name.as_str()));
-    let neighbours = |node: &&&Node| {
-        let zone = node.labels().get(ZONE);
-        candidates
-            .iter()
-            .filter(is_taken)
-            .filter(|other| zone.is_some() && other.labels().get(ZONE) == zone)
-            .count()
-    };
-    // Ties go to the earlier candidate.
-    candidates.iter().filter(|node| !is_taken(node)).min_by_key(neighbours).and_then(|node| hostname(node))
+    let mut hostnames = candidates.iter().filter_map(|node| node.labels().get(HOSTNAME));
+    hostnames.find(|name| !taken.contains(name.as_str())).cloned()
 }
 
 /// Like [`choose`], but with `may_share` it falls back to a candidate that has a replica.
@@ -194,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_are_on_nodes_of_their_own_and_in_several_zones() {
+    fn replicas_are_on_ready_nodes_of_their_own_whose_taints_they_tolerate() {
         let nodes = [
             node("a", "True", "1", Some("control-plane")),
             node("b", "True", "1", None),
@@ -211,7 +201,7 @@ mod tests {
             Some(next)
         })
         .collect();
-        assert_eq!(order, ["b", "d", "c", "a"]);
+        assert_eq!(order, ["b", "c", "d", "a"]);
         let with = |key: &str| Toleration {
             key: Some(key.into()),
             operator: Some("Exists".into()),

@@ -115,6 +115,8 @@ pub struct Replica {
     pub pod: Option<PodState>,
     /// Its node is not trusted; or, in stretch mode, its zone has too many replicas or should have none.
     pub is_misplaced: bool,
+    /// A free node would spread the replicas over more zones, or take this one off a spot or tainted node.
+    pub has_better_node: bool,
     /// In stretch mode, no node is free in the zones to which it may move.
     pub lacks_spare_in_zone: bool,
     /// Its PersistentVolume was deleted.
@@ -245,7 +247,7 @@ impl Group {
             .or_else(|| self.corrected())
     }
 
-    /// Moves a misplaced replica to a trusted node, or to the zone in which stretch mode needs it.
+    /// Moves a misplaced replica to a trusted node, or to the zone in which stretch mode needs it; or else one to a better node.
     fn corrected(&self) -> Option<Step> {
         // Moving a replica destroys it, so a single one must be relocated first.
         let is_steady = self.has_spare
@@ -253,6 +255,10 @@ impl Group {
             && self.replicas.len() == self.wanted
             && self.replicas.iter().all(Replica::is_dependable);
         let moved = self.replicas.iter().find(|replica| replica.is_misplaced && !replica.lacks_spare_in_zone);
+        // A move would hold up a drain. Moving a follower needs no election, and may leave the leader in a good place.
+        let is_calm = self.replicas.iter().all(|replica| !replica.departure.is_leaving());
+        let improvable = self.replicas.iter().filter(|replica| is_calm && replica.has_better_node);
+        let moved = moved.or_else(|| improvable.min_by_key(|replica| replica.state == MemberState::Leads));
         moved.filter(|_| is_steady).map(|replica| Step::Replace(replica.number))
     }
 

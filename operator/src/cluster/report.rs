@@ -59,6 +59,8 @@ pub struct Placement {
     pub drained_disks: Vec<Uuid>,
     /// The storage nodes.
     pub nodes: Vec<NodeReport>,
+    /// The spot and tainted nodes.
+    pub marked_nodes: Vec<status::marks::MarkedNode>,
     /// The state of stretch mode, if it is on.
     pub stretch: Option<Box<status::stretch::StretchReport>>,
 }

@@ -23,7 +23,7 @@ const COPIES_DEFAULT_MAX: usize = 3;
 const UNMANAGED_MAX: usize = 20;
 
 /// The condition that is true while a drain has to wait.
-const DRAIN_WAITING: &str = "DrainWaiting";
+pub const DRAIN_WAITING: &str = "DrainWaiting";
 
 /// A problem that the user has to solve.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -57,6 +57,8 @@ pub struct Observed {
     pub maintenance: Maintenance,
     /// Why the metadata is not on enough trusted nodes, or not only there.
     pub untrusted: Option<Blocked>,
+    /// What the loss of the spot nodes or of a zone would mean; `None` without a report.
+    pub risks: Option<Vec<super::risks::Risk>>,
     /// Whether there is any Volume resource.
     pub has_volumes: bool,
     /// Volumes without a Volume resource; `None` if the metadata service did not list the volumes.
@@ -123,6 +125,9 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
     if let Some(report) = &observed.report {
         super::bucket::set_conditions(&mut conditions, report.bucket.as_ref());
         super::rollback::set_condition(&mut conditions, report);
+    }
+    if observed.risks.is_some() || observed.erasing.is_some() {
+        super::risks::set_conditions(&mut conditions, observed.risks.as_deref().unwrap_or_default());
     }
     if let Some((message, _)) = waiting {
         set(&mut conditions, DRAIN_WAITING, true, "NotSafeYet".to_owned(), message);

@@ -60,7 +60,7 @@ impl ReplicaVolumes {
         zones.filter(|other| *other == zone).count()
     }
 
-    /// The candidates to which a replica may go. In stretch mode, those are in the zones that lack a replica without it. So a
+    /// The candidates to which a replica may go, best first. In stretch mode, those are in the zones that lack a replica without it. So a
     /// replica of a complete layout stays in its zone, even while that is down.
     pub fn candidates_for<'a>(
         &self,
@@ -68,9 +68,10 @@ impl ReplicaVolumes {
         number: usize,
         candidates: &[&'a Node],
     ) -> Vec<&'a Node> {
-        let Some(stretch) = setting(cluster) else { return self.emptiest_first(number, candidates) };
+        let ranked = self.best_first(number, candidates);
+        let Some(stretch) = setting(cluster) else { return ranked };
         let lacks = |zone: &str| self.count_in(zone, |other| other != number) < stretch.replicas_in(zone);
-        candidates.iter().copied().filter(|node| lacks(zone_of(node))).collect()
+        ranked.into_iter().filter(|node| lacks(zone_of(node))).collect()
     }
 
     /// Whether stretch mode has no place for a replica in its zone, because those with lower numbers fill it.

@@ -12,7 +12,7 @@ use kube::ResourceExt;
 use status::problem::{Code, code_in};
 
 use crate::DRIVER;
-use crate::cluster::{PodProblem, is_node_ready, next_action, problem, ready_seconds};
+use crate::cluster::{DRAIN_WAITING, PodProblem, is_node_ready, next_action, problem, ready_seconds, risks};
 use crate::workload::observe::waits_for_volumes;
 
 pub fn cluster(cluster: &Cluster) -> facts::Cluster {
@@ -30,6 +30,13 @@ pub fn cluster(cluster: &Cluster) -> facts::Cluster {
             .find(|condition| {
                 condition.r#type == crate::volume_keys::CONDITION && condition.status == "False"
             })
+            .map(|condition| condition.message.clone()),
+        spot_problem: risks::problem(&status.conditions, risks::SPOT_AVOIDED),
+        zone_problem: risks::problem(&status.conditions, risks::ZONE_SURVIVED),
+        waiting_drain: status
+            .conditions
+            .iter()
+            .find(|condition| condition.r#type == DRAIN_WAITING && condition.status == "True")
             .map(|condition| condition.message.clone()),
         voters: status
             .metadata_replicas

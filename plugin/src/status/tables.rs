@@ -157,9 +157,10 @@ fn refusal_table(report: &Report) -> Table {
 /// Formats disks as a table, with their nodes in a cluster and their paths otherwise.
 pub fn disk_table(report: &Report) -> Table {
     let disks = &report.disks;
-    let drain = |disk| match &report.placement {
-        Some(placement) if placement.draining_disks.contains(disk) => ",draining",
-        Some(placement) if placement.drained_disks.contains(disk) => ",drained",
+    let drain = |disk: &status::DiskReport| match &report.placement {
+        Some(placement) if placement.draining_disks.contains(&disk.uuid) => ",draining",
+        Some(placement) if placement.drained_disks.contains(&disk.uuid) => ",drained",
+        Some(placement) if disk.node.as_ref().is_some_and(|node| placement.avoids(node)) => ",avoided",
         _ => "",
     };
     let has_nodes = disks.iter().any(|disk| disk.node.is_some());
@@ -175,7 +176,7 @@ pub fn disk_table(report: &Report) -> Table {
             disk.fragments > 0 || is_here && (disk.node.is_none() || disk.free_bytes >= disk.data_bytes);
         let stats = [
             disk.uuid.to_string(),
-            format!("{}{}{}", disk.state, if disk.hung { " (hung)" } else { "" }, drain(&disk.uuid)),
+            format!("{}{}{}", disk.state, if disk.hung { " (hung)" } else { "" }, drain(disk)),
             ByteSize(disk.data_bytes).to_string(),
             known(is_here || disk.free_bytes > 0, ByteSize(disk.free_bytes)),
             known(is_counted, ByteSize(disk.withheld_bytes)),

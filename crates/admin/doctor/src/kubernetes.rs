@@ -75,6 +75,12 @@ pub struct Cluster {
     pub next_action: Option<String>,
     /// The message of its condition `KmsReady`, if that is false.
     pub kms_problem: Option<String>,
+    /// The message of its condition `SpotNodesAvoided`, if that is false.
+    pub spot_problem: Option<String>,
+    /// The message of its condition `MetadataSurvivesZoneLoss`, if that is false.
+    pub zone_problem: Option<String>,
+    /// The message of its condition `DrainWaiting`, if that is true.
+    pub waiting_drain: Option<String>,
     /// The number of metadata replicas that should vote in partition 0.
     pub voters: usize,
     /// The metadata pods outside set 0.

@@ -136,6 +136,11 @@ pub enum AdminRequest {
         /// The changes; empty to only list the nodes.
         nodes: Vec<NodeUpdate>,
     },
+    /// Replaces the marks of all nodes, with or without disks: [`AdminAnswer::Done`].
+    MarkNodes {
+        /// By the name of the node.
+        marks: std::collections::BTreeMap<String, crate::marks::NodeMark>,
+    },
     /// Checks that the next files have their copies: [`AdminAnswer::Checked`]. Changes nothing.
     Check {
         /// [`CheckPage::next`] of the previous page, or `None` to start.
@@ -554,6 +559,9 @@ pub struct PlacementReport {
     pub jobs: Vec<JobReport>,
     /// The storage nodes; empty on one machine.
     pub nodes: Vec<NodeReport>,
+    /// The spot and tainted nodes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub marked_nodes: Vec<crate::marks::MarkedNode>,
     /// Disks that are being drained.
     pub draining_disks: Vec<Uuid>,
     /// Disks that are drained and kept empty.

@@ -32,7 +32,7 @@
 //! | `partitions`, `servers`, `spread` | the partitions of the metadata; the sets of servers that store them; which set gets which |
 //! | `stretch` | two data centers with a witness: the setting, its state and its weaknesses |
 //! | `quota` | the quota request and its response |
-//! | `admin` | requests that move data, jobs and storage nodes |
+//! | `admin`, `marks` | requests that move data, jobs and storage nodes; spot and tainted nodes |
 //! | `volume` | requests to list, create, resize and delete volumes |
 //! | `modify`, `options` | the request that modifies a volume; the table of volume options, and their values |
 //! | `snapshot` | requests about snapshots, and their reports |
@@ -68,6 +68,7 @@ pub mod lag;
 mod leases;
 pub mod location;
 mod locks;
+pub mod marks;
 pub mod members;
 pub mod metadata_disk;
 pub mod modify;

@@ -99,6 +99,7 @@ impl Driver {
                 Ok(AdminAnswer::Heat(crate::temperature::page(self, volume, after).await?))
             }
             AdminRequest::UpdateNodes { nodes } => self.update_nodes(&nodes).await,
+            AdminRequest::MarkNodes { marks } => Ok(self.set_marks(&marks).await.map(|()| AdminAnswer::Done)?),
             AdminRequest::Stretch { change } => self.change_stretch(change, by).await,
             AdminRequest::Volume(_)
             | AdminRequest::Snapshot(_)

@@ -48,6 +48,8 @@ pub(crate) struct Demand {
     pub(crate) pools: BTreeSet<Pool>,
     /// The nodes of strict volumes, each with the classes that these volumes use there.
     pub(crate) strict: BTreeSet<(String, Option<DeviceClass>)>,
+    /// The nodes of volumes with preferred locality.
+    pub(crate) preferred: BTreeSet<String>,
 }
 
 impl Demand {
@@ -61,6 +63,8 @@ impl Demand {
             }
             return self.strict.extend(options.classes().map(|class| (node.to_owned(), class)));
         }
+        let preferred = options.node().filter(|_| options.locality() == VolumeLocality::Preferred);
+        self.preferred.extend(preferred.map(str::to_owned));
         let cold_class = options.cold_device_class();
         for class in options.classes() {
             // New data that does not fit on its own class goes to the cold one, with its usual redundancy.

@@ -13,6 +13,7 @@ mod hints;
 mod history;
 mod homes;
 mod jobs;
+mod marks;
 mod options;
 mod publish;
 mod rehoming;

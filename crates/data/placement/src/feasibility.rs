@@ -42,7 +42,7 @@ pub fn explain_unplaceable(why: Unplaceable, options: &VolumeOptions) -> Problem
             let classes = options.classes().flatten().filter(is_needed);
             let classes: Vec<&str> = classes.map(|class| class.as_str()).collect();
             let of_class = if classes.is_empty() { String::new() } else { format!(" of class {}", classes.join(" or ")) };
-            format!("node {node:?} has no working disk{of_class}; `holdfast disk list` shows the disks and their nodes")
+            format!("node {node:?} has no working disk{of_class} that takes data; `holdfast disk list` shows the disks and their nodes")
         }
         Unplaceable::NodeLeaving => format!("node {node} is being drained; choose another node, or return it to service"),
         Unplaceable::NodeFull => format!("node {node} has no room: its disks are at least 85% full; choose another node, or add a disk"),
@@ -89,7 +89,7 @@ fn check_group_limit(view: &View) -> Result<(), Unplaceable> {
 pub(crate) fn can_stay(view: &View, disks: &[&DiskView], class: Option<DeviceClass>) -> bool {
     disks.iter().any(|disk| {
         let is_released = matches!(view.node_state(disk), NodeState::Drained | NodeState::Removed);
-        disk.suits(class) && !disk.is_retired && !disk.is_leaving() && !is_released
+        disk.suits(class) && !disk.is_retired && !disk.is_leaving() && !is_released && !view.is_avoided(disk)
     })
 }
 

@@ -8,9 +8,11 @@
 //! | `moves` | which slots move while their disk still works, and which groups are emptied extent by extent |
 //! | `targets` | which disk gets a slot, and which group gets extents |
 //! | `release` | whether the data survives the loss of a node |
+//! | `avoidance` | which spot and tainted nodes have to store data |
 //! | `balance` | which extents move to even out the usage of disks |
 //! | `tiers` | whether an extent belongs on the disks, in the bucket, or in both |
 
+pub(crate) mod avoidance;
 pub(crate) mod balance;
 mod draw;
 mod groups;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use status::admin::{JobReport, JobState, NodeState};
+use status::marks::NodeMark;
 use store::DiskId;
 use types::{DeviceClass, ExtentId, Redundancy, VolumeId};
 use uuid::Uuid;
@@ -16,6 +17,7 @@ use crate::presence::{ClassReport, Presence};
 
 const DISK: &str = "disk/";
 const NODE: &str = "node/";
+const MARK: &str = "mark/";
 const JOB: &str = "job/";
 const MISSING: &str = "missing/";
 
@@ -86,6 +88,14 @@ impl Default for NodeRecord {
     fn default() -> NodeRecord {
         NodeRecord { zone: String::new(), state: NodeState::Active, since: 0, warning: None }
     }
+}
+
+/// The mark of a node, with or without disks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct MarkRecord {
+    pub(crate) mark: NodeMark,
+    /// Whether the other nodes suffice; see `plan/avoidance.rs`.
+    pub(crate) is_avoided: bool,
 }
 
 /// A number of copies, or the text of an erasure code.
@@ -217,6 +227,10 @@ pub(crate) fn node_key(node: &str) -> String {
     format!("{NODE}{node}")
 }
 
+pub(crate) fn mark_key(node: &str) -> String {
+    format!("{MARK}{node}")
+}
+
 pub(crate) fn job_key(id: u64) -> String {
     format!("{JOB}{id}")
 }
@@ -234,6 +248,7 @@ pub(crate) fn uuid(disk: DiskId) -> Uuid {
 pub(crate) struct Records {
     pub(crate) disks: BTreeMap<DiskId, DiskRecord>,
     pub(crate) nodes: BTreeMap<String, NodeRecord>,
+    pub(crate) marks: BTreeMap<String, MarkRecord>,
     pub(crate) jobs: BTreeMap<u64, Job>,
     pub(crate) findings: Findings,
     /// The volumes with extents that no available disk has, and an absent one may have.
@@ -248,6 +263,8 @@ impl Records {
             replace(&mut self.disks, DiskId(disk.into_bytes()), parse(key, value));
         } else if let Some(node) = key.strip_prefix(NODE) {
             replace(&mut self.nodes, node.to_owned(), parse(key, value));
+        } else if let Some(node) = key.strip_prefix(MARK) {
+            replace(&mut self.marks, node.to_owned(), parse(key, value));
         } else if let Some(id) = key.strip_prefix(JOB).and_then(|id| id.parse().ok()) {
             replace(&mut self.jobs, id, parse(key, value));
         } else if let Some(spot) = findings::spot_of(key) {

@@ -1,5 +1,6 @@
 //! A snapshot of the cluster for decisions: the rows, the records and the state of the disks, joined and indexed.
 
+mod marks;
 mod stretch;
 
 mod pools;
@@ -17,7 +18,7 @@ use types::{BLOCK, DeviceClass, EXTENT_MAX, Epoch, GroupId, Redundancy};
 
 use crate::demand::{Demand, Pool};
 use crate::presence::{Presence, Successors, Usage};
-use crate::records::{Goal, NodeRecord, Records, class_of};
+use crate::records::{Goal, MarkRecord, NodeRecord, Records, class_of};
 
 /// Moves leave this fraction of a disk free for applications, but at most [`RESERVE_MAX`].
 const RESERVE_DIVISOR: u64 = 32;
@@ -43,6 +44,8 @@ pub(crate) struct View {
     pub(crate) schemes: BTreeSet<Redundancy>,
     /// The nodes that have strict volumes.
     pub(crate) strict_nodes: BTreeSet<usize>,
+    /// The nodes that volumes with preferred locality ask for.
+    pub(crate) preferred_nodes: BTreeSet<usize>,
     /// The classes that strict volumes ask for, each with the node of such a volume.
     strict_classes: BTreeSet<(usize, DeviceClass)>,
     /// The classes that volumes ask for.
@@ -53,7 +56,7 @@ pub(crate) struct View {
     pub(crate) nodes: Vec<NodeView>,
     /// Sorted by ID.
     pub(crate) groups: Vec<GroupView>,
-    /// For each zone, the number of nodes that are in normal use.
+    /// For each zone, the number of nodes that are in normal use and not avoided.
     pub(crate) zones: Vec<usize>,
     /// The zones of stretch mode, if it is on.
     pub(crate) stretch: Option<Stretch>,
@@ -97,6 +100,7 @@ pub(crate) struct NodeView {
     pub(crate) name: String,
     pub(crate) zone: Option<usize>,
     pub(crate) record: NodeRecord,
+    pub(crate) mark: Option<MarkRecord>,
     /// The number of volumes whose home it is.
     pub(crate) homes: u64,
 }
@@ -175,6 +179,7 @@ impl View {
             pools: BTreeSet::new(),
             schemes: BTreeSet::new(),
             strict_nodes: BTreeSet::new(),
+            preferred_nodes: BTreeSet::new(),
             strict_classes: BTreeSet::new(),
             classes: BTreeSet::new(),
             disks,
@@ -194,7 +199,7 @@ impl View {
                 || (disk.has_only_pinned_slots() && was_given_up(disk))
         };
         view.is_settled = presence.has_waited(now) || view.disks.iter().all(has_reported);
-        let in_use = view.disks.iter().filter(|disk| view.is_in_use(disk)).filter_map(|disk| disk.node);
+        let in_use = view.disks.iter().filter(|disk| view.takes_data(disk)).filter_map(|disk| disk.node);
         for node in in_use.collect::<BTreeSet<_>>() {
             if let Some(zone) = view.nodes[node].zone {
                 view.zones[zone] += 1;
@@ -373,8 +378,11 @@ impl View {
             .find(|at| node(*at).is_some() && (0..*at).any(|other| node(other) == node(*at)))
     }
 
-    /// A slot that shares its node with another one, or whose zone has too many of them.
+    /// A slot that shares its node with another one, or whose zone has too many of them, or whose node is avoided.
     pub(crate) fn misplaced_slot(&self, group: &GroupView) -> Option<usize> {
+        if let avoided @ Some(_) = self.avoided_slot(group) {
+            return avoided;
+        }
         let width = group.slots.len();
         // A renamed node has no zone at first, and a single copy has no spread to restore.
         if width == 1 && self.zone(group.slots[0].disk).is_none() {
@@ -411,6 +419,7 @@ fn nodes(names: &BTreeSet<&str>, sources: &Sources<'_>) -> (Vec<NodeView>, usize
             name: (*name).to_owned(),
             zone,
             record,
+            mark: sources.records.marks.get(*name).copied(),
             homes: sources.homes.get(*name).copied().unwrap_or(0),
         }
     };

@@ -3,11 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::Node;
-use kube::ResourceExt;
-
 use crate::cluster::metadata_volumes::{ReplicaVolume, ReplicaVolumes};
-use crate::cluster::nodes::HOSTNAME;
 
 impl ReplicaVolumes {
     /// Completes the last set of so many pods, and returns their number. With one set left, its size is free again.
@@ -36,14 +32,6 @@ impl ReplicaVolumes {
     pub fn others_on(&self, hostname: &str, ordinal: usize) -> usize {
         let others = self.all.iter().filter(|(other, _)| self.set_of(**other) != self.set_of(ordinal));
         others.filter(|(_, pv)| pv.node == hostname).count()
-    }
-
-    /// The candidates for a pod, beginning with those that have the fewest servers of other sets.
-    pub fn emptiest_first<'a>(&self, ordinal: usize, candidates: &[&'a Node]) -> Vec<&'a Node> {
-        let mut sorted = candidates.to_vec();
-        sorted
-            .sort_by_cached_key(|node| node.labels().get(HOSTNAME).map(|name| self.others_on(name, ordinal)));
-        sorted
     }
 
     /// Whether the pods with these ordinals include a majority of one of several sets.

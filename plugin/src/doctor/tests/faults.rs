@@ -392,6 +392,15 @@ pub const ALL: &[Fault] = &[
         read_cache(w, "disk-full");
         w.client().read_cache.as_mut().expect("a cache").used_bytes = 0;
     }),
+    ("cluster Warning []", "describe clusters", |w| {
+        w.kubernetes.clusters.get_or_insert_default()[0].spot_problem = Some("any words".into())
+    }),
+    ("cluster Warning []", "describe clusters", |w| {
+        w.kubernetes.clusters.get_or_insert_default()[0].zone_problem = Some("any words".into())
+    }),
+    ("cluster Warning []", "describe clusters", |w| {
+        w.kubernetes.clusters.get_or_insert_default()[0].waiting_drain = Some("any words".into())
+    }),
     ("cluster Failure [db web]", "cluster.create=true", |w| w.kubernetes.clusters = Some(Vec::new())),
     ("cluster Warning []", "describe clusters", |w| {
         let cluster = &mut w.kubernetes.clusters.get_or_insert_default()[0];

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use status::admin::NodeState;
 use status::finding::Severity::{self, Failure, Warning};
 use status::problem::{Code, code_in};
 use status::text::{listed, shell_word};
 
 use super::{Draft, Part, failure_if};
 use crate::Facts;
-use crate::kubernetes::Kubernetes;
+use crate::kubernetes::{Cluster, Kubernetes};
 
 /// Kubelet registers a running driver within this many seconds.
 const REGISTRATION_SECONDS: u64 = 30;
@@ -166,6 +167,49 @@ pub(super) fn broken_pods(facts: &Facts<'_>) -> Vec<(Part, Draft)> {
     found
 }
 
+/// The problems that a Cluster reports in conditions, whatever its phase.
+fn conditions(facts: &Facts<'_>, kubernetes: &Kubernetes, cluster: &Cluster) -> Vec<Draft> {
+    let mut nodes =
+        facts.leader().and_then(|report| report.placement.as_ref()).into_iter().flat_map(|all| &all.nodes);
+    // The check of the jobs reports a drain for which the leader waits.
+    let is_reported = nodes.any(|node| node.state == NodeState::Draining);
+    let problems = [
+        (
+            cluster.spot_problem.as_ref(),
+            Code::SpotNodes,
+            "data or metadata is on spot nodes, which can vanish together",
+            "add other nodes or disks, and wait for the moves; to accept the risk, label the spot nodes with \
+             holdfast.io/data=true and holdfast.io/metadata=true",
+        ),
+        (
+            cluster.zone_problem.as_ref(),
+            Code::ReplicasInOneZone,
+            "the metadata does not survive the loss of a zone",
+            "a replica moves once all are in sync, and another zone has a free node that is Ready, not cordoned and no spot node",
+        ),
+        (
+            cluster.waiting_drain.as_ref().filter(|_| !is_reported),
+            Code::NodeDraining,
+            "a node is being drained, and must not be turned off yet",
+            "resolve the cause, or uncordon the node",
+        ),
+    ];
+    let command = kubernetes.kubectl(&format!("describe clusters.holdfast.io {}", shell_word(&cluster.name)));
+    let draft = |(cause, code, summary, advice): (Option<&String>, Code, &str, &str)| {
+        let (cause, summary, advice) = (cause?.clone(), summary.into(), advice.into());
+        Some(Draft {
+            code,
+            severity: Warning,
+            summary,
+            cause,
+            advice,
+            command: command.clone(),
+            claims: Vec::new(),
+        })
+    };
+    problems.into_iter().filter_map(draft).collect()
+}
+
 /// Passes on what the operator has found in reconciling, such as an invalid spec.
 pub(super) fn cluster(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some((kubernetes, clusters)) = facts.kubernetes.and_then(|all| Some((all, all.clusters.as_ref()?)))
@@ -183,6 +227,7 @@ pub(super) fn cluster(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             claims: facts.all_claims(),
         });
     }
+    found.extend(clusters.iter().flat_map(|cluster| conditions(facts, kubernetes, cluster)));
     for cluster in clusters.iter().filter(|cluster| !matches!(cluster.phase.as_str(), "Ready" | "Updating")) {
         let mut problems = kubernetes.pods.iter().flatten().filter_map(|pod| pod.problem.as_ref());
         if problems.any(|problem| problem.reason == cluster.reason)

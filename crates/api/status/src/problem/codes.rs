@@ -70,6 +70,10 @@ codes! {
     NodeSilent = "node-silent",
     /// A node is being drained, and must not be turned off yet.
     NodeDraining = "node-draining",
+    /// Data or metadata is on spot nodes.
+    SpotNodes = "spot-nodes",
+    /// One of three or more zones has a majority of the metadata replicas.
+    ReplicasInOneZone = "replicas-in-one-zone",
     /// Processes of several releases are running, or the feature level has not been raised.
     UpgradeUnfinished = "upgrade-unfinished",
     /// A node's clock differs from the others.

@@ -26,6 +26,7 @@ impl Driver {
         PlacementReport {
             jobs: self.active_jobs().into_iter().map(|job| job.report).collect(),
             nodes: self.node_reports(&view),
+            marked_nodes: self.marked_nodes(&view),
             draining_disks: leaving().filter(|disk| disk.job.is_some()).map(|disk| uuid(disk.id)).collect(),
             drained_disks: leaving().filter(|disk| disk.job.is_none()).map(|disk| uuid(disk.id)).collect(),
             groups_closed: view.groups.iter().filter(|group| group.is_closed).count() as u64,

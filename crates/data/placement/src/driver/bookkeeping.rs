@@ -49,6 +49,7 @@ impl Driver {
             }
             self.write_record(&node_key(&name), None).await?;
         }
+        self.update_avoidance(&view).await?;
         self.grant_drains().await?;
         self.rehome_volumes(&view).await
     }

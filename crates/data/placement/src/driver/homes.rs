@@ -51,10 +51,10 @@ impl Schemes {
     }
 }
 
-/// The space of each node's working disks of this class that are in normal use.
+/// The space of each node's working disks of this class that take data.
 pub(super) fn spaces(view: &View, class: Option<DeviceClass>) -> Vec<Space> {
     let mut spaces = vec![Space::default(); view.nodes.len()];
-    for disk in view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk) && disk.suits(class)) {
+    for disk in view.disks.iter().filter(|disk| disk.works && view.takes_data(disk) && disk.suits(class)) {
         let Some(node) = disk.node else { continue };
         spaces[node].total += disk.space.total;
         spaces[node].free += disk.space.free;

@@ -69,7 +69,9 @@ impl<'a> Nodes<'a> {
         let classes = DeviceClass::ALL.map(Some).into_iter().chain([None]);
         let sole = view.groups.iter().filter(|group| group.slots.len() == 1 && !group.place.is_pinned);
         let sources = sole.filter(|group| group.bytes > 0).flat_map(|group| view.sources(group));
-        let leaving = sources.filter(|disk| disk.is_leaving() || view.node_state(disk) == NodeState::Drained);
+        let leaving = sources.filter(|disk| {
+            disk.is_leaving() || view.is_avoided(disk) || view.node_state(disk) == NodeState::Drained
+        });
         Nodes {
             view,
             disks: view.disks_by_node(),

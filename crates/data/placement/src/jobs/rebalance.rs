@@ -139,6 +139,9 @@ impl Jobs {
         }
         let held = self.emptying.held();
         let reason = match () {
+            () if moves::misplaced(view).any(|group| view.avoided_slot(group).is_some()) => {
+                "some data is on spot or tainted nodes"
+            }
             () if moves::misplaced(view).next().is_some() => "copies are not spread over nodes and zones",
             () if is_in_flux(view) => return Ok(()),
             () if balance::is_uneven(view, &held) => "the usage of the disks differs",

@@ -81,7 +81,7 @@ pub(crate) enum Obstacle {
 }
 
 fn balanced_disks(view: &View) -> impl Iterator<Item = &DiskView> {
-    view.disks.iter().filter(|disk| disk.works && disk.slots > 0 && view.is_in_use(disk))
+    view.disks.iter().filter(|disk| disk.works && disk.slots > 0 && view.takes_data(disk))
 }
 
 /// The class within which a disk is balanced.

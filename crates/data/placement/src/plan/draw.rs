@@ -21,7 +21,7 @@ use namespace::{GROUPS_MAX, GROUPS_MAX_AT_LEVEL_0};
 use types::Feature;
 
 use crate::demand::Pool;
-use crate::view::{GroupView, View};
+use crate::view::{DiskView, GroupView, View};
 
 /// Up to this many groups, every combination of disks gets one.
 const COMBINATIONS_MAX: u64 = 64;
@@ -49,7 +49,8 @@ impl<'a> Draw<'a> {
     pub(super) fn new(view: &'a View, pool: Pool) -> Draw<'a> {
         let width = pool.scheme.width();
         // Count absent disks too, or the result would depend on which disks have reported to a new leader.
-        let members = view.disks.iter().filter(|disk| view.is_in_use(disk) && (disk.works || disk.slots > 0));
+        let members =
+            view.disks.iter().filter(|disk| view.takes_data(disk) && (disk.works || disk.slots > 0));
         let (mut per_node, mut size, mut count) = (vec![0; view.nodes.len()], 0, 0);
         for disk in members.filter(|disk| pool.has_disk(disk)) {
             match disk.node {
@@ -69,7 +70,7 @@ impl<'a> Draw<'a> {
         for group in view.groups_of(pool) {
             open_set(group).into_iter().flatten().for_each(|disk| load[disk] += 1);
         }
-        let is_usable = |disk: &usize| view.disks[*disk].works && view.is_in_use(&view.disks[*disk]);
+        let is_usable = |disk: &usize| view.disks[*disk].works && view.takes_data(&view.disks[*disk]);
         let mut usable: Vec<usize> = (0..view.disks.len()).filter(is_usable).collect();
         usable.retain(|disk| pool.has_disk(&view.disks[*disk]));
         usable.sort_by_key(|disk| view.disks[*disk].node);
@@ -91,7 +92,7 @@ impl<'a> Draw<'a> {
     /// Whether these disks are usable and satisfy the node and zone rules for a new group.
     pub(super) fn accepts(&self, disks: &[usize]) -> bool {
         let is_usable =
-            |disk: usize| self.view.disks[disk].works && self.view.is_in_use(&self.view.disks[disk]);
+            |disk: usize| self.view.disks[disk].works && self.view.takes_data(&self.view.disks[disk]);
         disks.iter().enumerate().all(|(at, disk)| is_usable(*disk) && self.fits(*disk, &disks[..at]))
     }
 
@@ -184,7 +185,12 @@ pub(crate) fn groups_max(view: &View) -> usize {
 
 /// Whether the working disks of a pool suffice for a group that satisfies the node and zone rules.
 pub(crate) fn can_form_group(view: &View, pool: Pool) -> bool {
-    Draw::new(view, pool).roomiest().is_some()
+    let mut draw = Draw::new(view, pool);
+    // These are used as soon as a pool needs them.
+    let is_spare =
+        |disk: &DiskView| disk.works && pool.has_disk(disk) && view.is_in_use(disk) && view.is_avoided(disk);
+    draw.usable.extend((0..view.disks.len()).filter(|disk| is_spare(&view.disks[*disk])));
+    draw.roomiest().is_some()
 }
 
 /// The disks of a group that is open, or will be after its move.

@@ -145,8 +145,14 @@ fn last_resort(view: &View, pool: Pool) -> Option<Vec<usize>> {
     let is_usable = |disk: &DiskView| pool.has_disk(disk) && disk.works && !disk.is_leaving();
     let mut disks: Vec<usize> = (0..view.disks.len()).filter(|disk| is_usable(&view.disks[*disk])).collect();
     disks.sort_by_key(|disk| {
-        let state = view.node_state(&view.disks[*disk]);
-        (state == NodeState::Drained, state == NodeState::Draining, Reverse(view.disks[*disk].space.free))
+        let disk = &view.disks[*disk];
+        let state = view.node_state(disk);
+        (
+            state == NodeState::Drained,
+            state == NodeState::Draining,
+            view.is_avoided(disk),
+            Reverse(disk.space.free),
+        )
     });
     let mut members: Vec<usize> = Vec::new();
     for disk in disks {

@@ -31,7 +31,7 @@ pub(crate) enum Reason {
     Node,
     /// The slot's disk is draining.
     Disk,
-    /// The slot shares a node with another slot, crowds a zone, or is being rebalanced off a full disk.
+    /// The slot shares a node with another slot, crowds a zone, is on an avoided node, or is being rebalanced off a full disk.
     Spread,
     /// The job that requested the move is paused.
     Paused,

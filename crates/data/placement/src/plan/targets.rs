@@ -47,6 +47,8 @@ struct DiskRank {
     node_is_not_active: bool,
     /// Among the other nodes, those that are still draining come first.
     node_is_not_draining: bool,
+    /// The disk is on a spot or tainted node that the cluster can do without.
+    is_avoided: bool,
     /// The disk's zone would hold too many of the group's slots.
     crowds_zone: bool,
     /// The group's estimated size does not fit. Only a rebuild considers such a disk.
@@ -130,6 +132,7 @@ impl<'a> Targets<'a> {
                 changes_class,
                 node_is_not_active: node_state != NodeState::Active,
                 node_is_not_draining: node_state != NodeState::Draining,
+                is_avoided: view.is_avoided(disk),
                 crowds_zone: !fits_zones,
                 lacks_room: !has_room,
                 lacks_most_data: lacks > group.bytes / 2,
@@ -152,6 +155,7 @@ impl<'a> Targets<'a> {
             Purpose::Rebuild(Successors::Blank) => disk.in_slots == 0,
             Purpose::Rebuild(Successors::BlankOfNode) => disk.slots == 0 && disk.node == view.disks[old].node,
             Purpose::Rebuild(Successors::Any) => true,
+            Purpose::Spread if view.is_avoided(disk) && !group.place.is_pinned => false,
             Purpose::Move | Purpose::Spread => view.may_receive(group, disk),
         };
         is_allowed
@@ -277,5 +281,5 @@ pub(crate) fn room(view: &View, group: &GroupView) -> u64 {
 pub(crate) fn rank(view: &View, group: &GroupView) -> (usize, Option<u64>, u64) {
     let disks = || group.disks().map(|disk| &view.disks[disk]);
     let fullness = || disks().map(|disk| (disk.fullness(disk.incoming) * 1e6) as u64);
-    (disks().filter(|disk| !view.is_in_use(disk)).count(), fullness().max(), fullness().sum())
+    (disks().filter(|disk| !view.takes_data(disk)).count(), fullness().max(), fullness().sum())
 }

@@ -18,6 +18,7 @@ impl View {
         self.pools = demand.pools.iter().copied().chain(stand_ins).collect();
         self.schemes = self.pools.iter().map(|pool| pool.scheme).collect();
         self.strict_nodes = demand.strict.iter().filter_map(|(node, _)| self.find_node(node)).collect();
+        self.preferred_nodes = demand.preferred.iter().filter_map(|node| self.find_node(node)).collect();
         self.strict_classes =
             demand.strict.iter().filter_map(|(node, class)| self.find_node(node).zip(*class)).collect();
         let classes =

@@ -55,7 +55,7 @@ impl Volume {
         }
     }
 
-    async fn move_to(&mut self, nodes: &Nodes, node: u64) {
+    pub(super) async fn move_to(&mut self, nodes: &Nodes, node: u64) {
         let session = self.mount.session.info().session;
         nodes.cluster.service.run(Command::CloseSession { volume: self.id, session });
         self.mount = mount_on(nodes, self.id, node).await;
