@@ -62,7 +62,9 @@ pub async fn read(dir: &DataDir, tuning: &Tuning) -> anyhow::Result<Vec<Range>> 
         let superblock = superblock.with_context(|| format!("cannot read the superblock of {path}"))?;
         let used = store::describe::used(Arc::new(disk), &superblock).await;
         for used in used.with_context(|| format!("cannot read the index of {path}"))? {
-            let range = Range::new(dir, Path::new(&path), (used.at, used.len), disk_kind(used.kind));
+            let is_metadata = used.fragment.is_some_and(|id| id.group == store::METADATA_COPY);
+            let kind = if is_metadata { "metadata copy" } else { disk_kind(used.kind) };
+            let range = Range::new(dir, Path::new(&path), (used.at, used.len), kind);
             map.push(range.part_of(used.fragment, used.durable));
         }
     }

@@ -115,7 +115,11 @@ fn flip_kinds(run: &Run, tally: &mut Tally, copies: u32, kinds: &[(&str, Cost)])
             Ok(())
         });
     }
-    let unknown = map.iter().find(|range| !KINDS.iter().any(|(known, _)| *known == range.kind));
+    // Each start replaces the copy of the metadata without reading it.
+    let unknown = map
+        .iter()
+        .filter(|range| range.kind != "metadata copy")
+        .find(|range| !KINDS.iter().any(|(known, _)| *known == range.kind));
     ensure!(unknown.is_none(), "the map has a kind that is not tested: {unknown:?}");
     Ok(())
 }

@@ -56,6 +56,8 @@ pub(crate) struct Allocator {
     used: AtomicU64,
     /// The number of blocks that are unavailable because the disk file has not preallocated them yet.
     held: AtomicU64,
+    /// The used blocks that count toward the reserve.
+    lent: AtomicU64,
     next: AtomicU32,
 }
 
@@ -85,9 +87,9 @@ impl Allocator {
                 blocks: (blocks - n * shard_words as u64 * 64).min(shard_words as u64 * 64),
             })
             .collect();
-        let (used, held, next) = (0.into(), 0.into(), 0.into());
+        let (used, held, lent, next) = (0.into(), 0.into(), 0.into(), 0.into());
         let longest = LongestRuns::new(shard_count);
-        Allocator { words, touched, shards, longest, shard_words, blocks, reserve, used, held, next }
+        Allocator { words, touched, shards, longest, shard_words, blocks, reserve, used, held, lent, next }
     }
 
     /// Returns the total number of blocks.

@@ -19,6 +19,7 @@ use crate::bytes::{put, u32_at};
 use crate::digest::{DigestRequest, Digests, ExtentKey, SlotKey};
 use crate::fragments::{FragmentInfo, GroupUsage};
 use crate::header::{STORED_MAX, blocks_of};
+use crate::metadata_copy::METADATA_COPY;
 use tree::Tree;
 
 /// The number of locks over which the pins are spread.
@@ -174,10 +175,17 @@ impl Index {
         self.checkpoint_len.store(self.len(), Ordering::Relaxed);
     }
 
-    /// The groups that have fragments, in ascending order.
+    /// What one group stores.
+    pub(crate) fn usage_of(&self, group: GroupId) -> GroupUsage {
+        let slots = self.slots.read();
+        let sum = |of: fn(&Slot) -> u64| slots.of_group(group).map(|(_, slot)| of(slot)).sum();
+        GroupUsage { group, fragments: sum(|slot| slot.tree.count()), bytes: sum(|slot| slot.blocks * BLOCK) }
+    }
+
+    /// The placement groups that have fragments, in ascending order.
     pub(crate) fn usage(&self) -> Vec<GroupUsage> {
         let mut groups: Vec<GroupUsage> = Vec::new();
-        for (key, slot) in &self.slots.read().all {
+        for (key, slot) in self.slots.read().all.iter().filter(|(key, _)| key.group != METADATA_COPY) {
             let (fragments, bytes) = (slot.tree.count(), slot.blocks * BLOCK);
             match groups.last_mut().filter(|last| last.group == key.group) {
                 Some(last) => (last.fragments, last.bytes) = (last.fragments + fragments, last.bytes + bytes),

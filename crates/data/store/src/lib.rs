@@ -17,6 +17,7 @@
 //! | `admission`, `put_data` | the limit on puts in flight, and each volume's window; the checks of their data |
 //! | `commit`, `record` | the driver: group commit of the journal, and its records |
 //! | `copy` | storing the fragments of rebuilds as background I/O |
+//! | `metadata_copy` | the space of the fragments that hold a copy of the metadata |
 //! | `read`, `header`, `headers`, `verify` | verified reads; the fragment header; the header cache; the full scan for fsck |
 //! | `salvage` | reading damaged fragments block by block, and joining what they still have |
 //! | `index`, `checkpoint`, `checkpointer` | the fragment index; its on-disk checkpoint; checkpoint scheduling |
@@ -45,6 +46,7 @@ mod headers;
 mod index;
 mod layout;
 mod listed;
+mod metadata_copy;
 mod mover;
 mod put_data;
 mod read;
@@ -75,6 +77,7 @@ pub use heat::Temperature;
 pub use index::{Entry, Run};
 pub use layout::{ClusterId, DiskId, FormatOptions, Layout, Region, TooSmall};
 pub use listed::fragments_listed;
+pub use metadata_copy::METADATA_COPY;
 pub use mover::{BucketError, BucketMover, Checksummed, MoverReport, Origin, Reader};
 pub use recode::{Recode, Source, assemble, assemble_in_background, fragments_of, recode_through};
 pub use record::{Record, RecordError};

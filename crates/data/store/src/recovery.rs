@@ -104,6 +104,7 @@ pub(crate) async fn recover(
         report.incarnation = superblock.incarnation;
         report.flushed = superblock.journal_flushed;
     }
+    shared.count_metadata_copy(0);
     let store = Store { shared: Arc::clone(&shared), opened: superblock };
     Ok((store, Driver::new(shared, receiver, log, superblock), report))
 }

@@ -22,6 +22,7 @@ use crate::fragments::{
 use crate::header::{Header, blocks_of};
 use crate::index::{Entry, Run};
 use crate::layout::{ClusterId, DiskId};
+use crate::metadata_copy::METADATA_COPY;
 use crate::put_data::{cut_to_length, verified, verified_with_gaps};
 use crate::recode::{Recode, Source, compute};
 use crate::salvage::GAP_CRC;
@@ -101,9 +102,9 @@ impl Store {
         &self.opened
     }
 
-    /// Returns the number of stored fragments.
+    /// Returns the number of stored fragments of file data.
     pub fn fragments(&self) -> u64 {
-        self.shared.index.len()
+        self.shared.index.len().saturating_sub(self.shared.index.usage_of(METADATA_COPY).fragments)
     }
 
     /// Returns the size of the data region in bytes, including fragment headers and the allocator's reserve.
@@ -217,7 +218,11 @@ impl Shared {
     async fn put(self: Arc<Self>, put: Put, data: IoVec, accept: Accept) -> Result<PutAck, PutError> {
         self.check()?;
         self.check_writable()?;
-        self.put_payload(put.id.extent.volume, &put, Payload::Unwritten(accept(&put, data)?)).await
+        let data = Payload::Unwritten(accept(&put, data)?);
+        match put.id.group {
+            METADATA_COPY => self.put_metadata_copy(&put, data).await,
+            _ => self.put_payload(put.id.extent.volume, &put, data).await,
+        }
     }
 
     /// `writer` is the volume that the put counts for.
@@ -418,6 +423,9 @@ impl Shared {
                 self.send(Op::Delete { ids: ids.to_vec(), answer, _admitted })?;
             }
             answered.await.unwrap_or(Err(IoError::Gone))?;
+            if ids.iter().any(|id| id.group == METADATA_COPY) {
+                self.count_metadata_copy(0);
+            }
         }
         Ok(())
     }

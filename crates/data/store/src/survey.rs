@@ -3,14 +3,17 @@
 use types::{Epoch, FragmentId};
 
 use crate::index::Entry;
+use crate::metadata_copy::METADATA_COPY;
 use crate::store::Store;
 
 impl Store {
-    /// Visits every fragment, in no particular order. Fragments that are put or deleted concurrently may be
+    /// Visits every fragment of file data, in no particular order. Fragments that are put or deleted concurrently may be
     /// missed or included.
     pub fn each_fragment(&self, each: &mut dyn FnMut(&FragmentId, &Entry)) {
         for (id, entry) in self.shared.index.entries() {
-            each(&id, &entry);
+            if id.group != METADATA_COPY {
+                each(&id, &entry);
+            }
         }
     }
 

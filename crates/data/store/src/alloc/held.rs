@@ -14,8 +14,23 @@ impl Allocator {
     /// Returns how many blocks may be allocated while `held` blocks are not preallocated. The reserve shrinks
     /// in proportion to the available blocks.
     pub(super) fn limit(&self, held: u64) -> u64 {
-        let there = self.blocks - held;
-        there - (u128::from(self.reserve) * u128::from(there) / u128::from(self.blocks)) as u64
+        self.blocks - held - self.reserve_with(held)
+            + self.lent.load(Ordering::Relaxed).min(self.lendable(held))
+    }
+
+    fn reserve_with(&self, held: u64) -> u64 {
+        (u128::from(self.reserve) * u128::from(self.blocks - held) / u128::from(self.blocks)) as u64
+    }
+
+    /// A quarter of the reserve always stays free, against fragmentation.
+    fn lendable(&self, held: u64) -> u64 {
+        self.reserve_with(held) / 4 * 3
+    }
+
+    /// Counts this many used blocks toward the reserve. Returns whether it has room for all of them.
+    pub(crate) fn set_lent(&self, blocks: u64) -> bool {
+        self.lent.store(blocks, Ordering::Relaxed);
+        blocks <= self.lendable(self.held())
     }
 
     /// Returns how many blocks would be free if `more` additional blocks were preallocated.

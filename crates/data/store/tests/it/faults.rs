@@ -123,6 +123,36 @@ async fn lost_and_misdirected_writes_show_on_read_and_a_put_repairs() {
 }
 
 #[tokio::test]
+async fn a_full_disk_takes_a_copy_of_the_metadata_from_its_reserve_and_does_not_count_it() {
+    let disk = formatted(16 << 20).await;
+    let running = open(&disk).await;
+    let (store, mut n) = (&running.store, 0);
+    while put(store, n, &content(n, 0, 20_000)).await.is_ok() {
+        n += 1;
+    }
+    let counted = async |store: &store::Store| (store.space(), store.fragments(), store.usage().await);
+    let (before, mut pieces) = (counted(store).await, Vec::new());
+    for n in 0.. {
+        let id = types::FragmentId { group: store::METADATA_COPY, ..id(n) };
+        let (piece, data) = put_of(id, &content(n, 0, 20_000));
+        match store.put(piece, data).await {
+            Ok(_) => pieces.push(id),
+            Err(error) => {
+                assert_eq!(error, PutError::NoSpace(20_000));
+                break;
+            }
+        }
+    }
+    assert!(pieces.len() > 10 && store.used() < store.capacity() * 99 / 100, "{}", pieces.len());
+    assert_eq!(counted(store).await, before);
+    running.kill().await;
+    let running = open(&disk).await;
+    assert_eq!(counted(&running.store).await, before);
+    running.store.delete(pieces).await.expect("deleted");
+    assert_eq!(counted(&running.store).await, before);
+}
+
+#[tokio::test]
 async fn a_full_disk_refuses_puts_and_takes_them_again_after_deletes() {
     let disk = formatted(4 << 20).await;
     let running = open(&disk).await;

@@ -9,8 +9,8 @@ use futures_util::future::join_all;
 use identity::{Name, Role};
 use prost::Message as _;
 use request_id::{RequestId, warn_limited};
-use rpc::{Refused, Share, with_answer_room};
-use store::{FragmentStore, StoreFuture, Verified};
+use rpc::{Refused, RefusedCode, Share, with_answer_room};
+use store::{FragmentStore, METADATA_COPY, StoreFuture, Verified};
 use types::VolumeId;
 
 use super::{AgentServer, Call, Done};
@@ -68,6 +68,15 @@ impl ReadRoom {
     }
 }
 
+/// A copy of the metadata has the names and small files of all volumes, so it is read only on its own node.
+fn must_be_file_data(peer: &Name, (id, _): &Read) -> Result<(), Refused> {
+    if id.group == METADATA_COPY {
+        let why = format!("{peer} is not authorized to read the copy of the metadata");
+        return Err(Refused { code: RefusedCode::NotAllowed, why });
+    }
+    Ok(())
+}
+
 impl AgentServer {
     pub(super) async fn read(&self, peer: &Arc<Name>, head: &[u8]) -> Result<Done, Refused> {
         let call: ReadCall = decode(head)?;
@@ -77,10 +86,13 @@ impl AgentServer {
         let reader = call.reader_or(first.0.extent.volume);
         // Agents read only for rebuilds, but those of release 0.2 do not mark their reads as background I/O.
         let is_background = call.is_background || peer.role == Role::Agent;
-        Ok(match call.more.is_empty() {
-            true => self.read_one(peer, disk, room, first, (!is_background).then_some(reader)).await,
-            false => Ok(self.read_many(peer, disk, room, call.all()?, reader).await),
-        })
+        if call.more.is_empty() {
+            must_be_file_data(peer, &first)?;
+            return Ok(self.read_one(peer, disk, room, first, (!is_background).then_some(reader)).await);
+        }
+        let reads = call.all()?;
+        reads.iter().try_for_each(|read| must_be_file_data(peer, read))?;
+        Ok(Ok(self.read_many(peer, disk, room, reads, reader).await))
     }
 
     async fn may_read(&self, peer: &Arc<Name>, volume: VolumeId) -> Result<(), Failure> {

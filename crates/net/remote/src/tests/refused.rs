@@ -4,10 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use device::IoVec;
+use extents::memory::MemoryStore;
 use identity::Role;
+use prost::Message as _;
 use rpc::{CallError, Limits, Link, Message, RefusedCode, Rejection, RetryPolicy};
+use store::{DiskId, METADATA_COPY};
+use types::FragmentId;
 
 use super::{Cluster, Counts, listener, metadata_with};
+use crate::messages::reads::ReadCall;
 use crate::{AgentServer, Metadata, kind};
 
 /// How a call with this head ends.
@@ -64,6 +69,25 @@ async fn only_operators_and_replicas_may_send_admin_calls() {
         let link = cluster.link(at, Role::Metadata, role);
         assert_eq!(ask(&link, kind::FORWARD, b"{}").await, Some(RefusedCode::NotAllowed), "{role:?}");
         assert_eq!(ask(&link, kind::BACKUP_WORKER, b"{}").await, Some(RefusedCode::NotAllowed), "{role:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_other_node_reads_the_copy_of_the_metadata() {
+    let (cluster, disk) = (Cluster::new(), DiskId([1; 16]));
+    let who = cluster.credentials(Role::Agent, "a");
+    let disks = vec![(disk, Arc::new(MemoryStore::new(1 << 20)) as _)];
+    let stores = AgentServer::new(disks, Arc::clone(&who), Limits::default(), |_| {});
+    let (listener, at) = listener().await;
+    tokio::spawn(rpc::serve(listener, who, Limits::default(), stores));
+    let data = FragmentId::from_bytes(&[0; 32]).expect("an ID");
+    let (copy, data) = ((FragmentId { group: METADATA_COPY, ..data }, 0..1), (data, 0..1));
+    for role in [Role::Agent, Role::Client] {
+        let link = cluster.link(at, Role::Agent, role);
+        for call in [ReadCall::new(disk, &copy, &[]), ReadCall::new(disk, &data, std::slice::from_ref(&copy))]
+        {
+            assert_eq!(ask(&link, kind::READ, &call.encode_to_vec()).await, Some(RefusedCode::NotAllowed));
+        }
     }
 }
 
