@@ -23,8 +23,9 @@ const NEXT_STEPS: &str = "  1. start it, and then start any other replicas with 
 pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let source = match &args.file {
         Some(file) => Source::File(file),
+        None if !args.disks.is_empty() => Source::Disks(&args.disks),
         None => Source::Bucket(FromBucket {
-            store: store(&args.store)?.context("give a backup file, or --bucket")?,
+            store: store(&args.store)?.context("give a backup file, --disk or --bucket")?,
             key: recovery_key(args.recovery_key.as_ref().context("give --recovery-key")?)?,
             allow_older: args.allow_older,
             yes: args.yes,

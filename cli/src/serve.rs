@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use daemon::member::{ClusterOptions, EnrollOptions};
 use identity::Role;
 use status::replication::REPLICATOR_PORT;
-use status::variables::{KEEP_FREE, ROLLBACK_WINDOW};
+use status::variables::{KEEP_FREE, NO_DISK_COPIES, ROLLBACK_WINDOW};
 
 use crate::args::platform::{self, allows_volatile, or_variable};
 use crate::args::{AgentArgs, ClusterArgs, EnrollArgs, ReplicatorArgs, ServeMetadataArgs};
@@ -112,6 +112,7 @@ fn metadata_options(args: ServeMetadataArgs) -> anyhow::Result<metadata::server:
         enroll,
         run,
         scrub_days,
+        no_disk_copies,
         rollback_window,
         allow_volatile,
         metrics,
@@ -123,6 +124,7 @@ fn metadata_options(args: ServeMetadataArgs) -> anyhow::Result<metadata::server:
         sizing: _,
     } = args;
     let allow_volatile = allows_volatile(allow_volatile)?;
+    let disk_copies = !platform::is_set(no_disk_copies, NO_DISK_COPIES)?;
     let default = if enroll.enroll.is_some() { POD_ROLLBACK_WINDOW } else { Duration::ZERO };
     let rollback_window = or_variable(rollback_window, ROLLBACK_WINDOW, platform::window)?.unwrap_or(default);
     if init {
@@ -157,6 +159,7 @@ fn metadata_options(args: ServeMetadataArgs) -> anyhow::Result<metadata::server:
         enroll,
         run,
         scrub_days,
+        disk_copies,
         rollback_window,
         allow_volatile,
         metrics,

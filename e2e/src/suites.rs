@@ -132,6 +132,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("gateways::partitioned", Full, system::gateways::failover::partitioned),
         suite("gateways::setups", Full, system::gateways::setups::run),
         suite("backup", Gate, system::backup::run),
+        suite("backup::lost-disk", Gate, system::backup::lost_disk::run),
         suite("quota::directories", Gate, system::quota::run),
         suite("quota::owners", Gate, system::quota::owners::run),
         suite("quota::owner-faults", Full, system::quota::owners::faults::run),

@@ -30,6 +30,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use volumes::{InstallationInfo, Keeper, Meter};
 
+use crate::disk_copies::{self, DiskCopies};
 use crate::partitions::{Access, Coordinator};
 use crate::{OnFailure, Options, Service};
 
@@ -55,6 +56,8 @@ pub struct Backend {
     meter: Arc<Meter>,
     /// The bucket sync, if there is one.
     bucket: Option<bucket::RunningSync>,
+    /// Keeps the copies of the metadata on the disks up to date.
+    disk_copies: DiskCopies,
     /// The leases of shared mounts, once mounts are served.
     leases: OnceLock<Arc<LeaseServer>>,
     /// One backup at a time: each keeps tables of its moment on the disk.
@@ -70,15 +73,24 @@ pub struct Backend {
 }
 
 impl Backend {
-    /// Starts the loops over the disks of a driver that has started.
+    /// Starts the loops over the disks of a driver that has started. `may_copy`: whether the disks may have copies of the metadata.
     pub fn start(
         dir: &DataDir,
         service: Arc<Service>,
         (driver, bad_copies): (Arc<Driver>, mpsc::Receiver<extents::BadCopy>),
         clock: &Arc<dyn Clock>,
         scrub_days: u16,
+        may_copy: bool,
         tuning: &Tuning,
     ) -> Backend {
+        let disk_copies = DiskCopies::start(disk_copies::Setup {
+            service: service.clone(),
+            driver: driver.clone(),
+            clock: clock.clone(),
+            cluster: *dir.identity().cluster.as_bytes(),
+            machine_copies: service.term().is_none().then_some(dir.identity().copies),
+            is_allowed: may_copy,
+        });
         let routed = driver.shared_service();
         let background =
             Background::start(driver.clone(), bad_copies, routed.clone(), clock.clone(), tuning.pace());
@@ -95,6 +107,7 @@ impl Backend {
             snapshots: Keeper::default(),
             meter: Arc::default(),
             bucket: None,
+            disk_copies,
             leases: OnceLock::new(),
             backups: Arc::new(Semaphore::new(1)),
             protection: None,
@@ -143,6 +156,7 @@ impl Backend {
         self.readability.stop().await;
         self.background.stop().await;
         self.scrub.stop().await;
+        self.disk_copies.stop().await;
         let stopped = self.service.close().await;
         if stopped.closed {
             Ok(())

@@ -25,6 +25,7 @@
 //! | `space` | a nearly full filesystem: the reserve, read-only mode, and the transfer of leadership to a replica with room |
 //! | `disk` | a slow or hung disk: its latency, and the end of a leadership because of it |
 //! | `backup`, `restore`, `recover` | backups; restores, with the division into partitions; recovery from the loss of a quorum |
+//! | `disk_copies` | the copies of a single replica on the data disks |
 //! | `last_backup` | the record of the last backup |
 //! | `scheduled` | scheduled backups: when they are due or needless, and which are kept |
 //! | `protection` | which backups are protected from compaction and deduplication, and the limit on the space that they hold |
@@ -39,6 +40,7 @@ mod backup;
 mod changed;
 mod changed_keys;
 mod disk;
+pub mod disk_copies;
 mod fencing;
 mod folder;
 mod lag;

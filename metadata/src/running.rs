@@ -22,6 +22,7 @@ use crate::changed_keys::{ChangedKeys, ChangedRows};
 use crate::disk::group::Disks;
 use crate::disk::watchdog::Watchdog;
 use crate::disk::{Disk, TimedLog};
+use crate::disk_copies::Tap;
 use crate::folder::{Folder, OpenError, Options};
 use crate::lag::Lags;
 use crate::load::LoadMeter;
@@ -40,6 +41,7 @@ pub(crate) struct Running {
     pub(crate) rows: Arc<LsmRows>,
     changed_keys: Arc<ChangedKeys>,
     pub(crate) ring: Arc<Ring>,
+    pub(crate) tap: Arc<Tap>,
     /// No later log entry than this one has [outdated backups](namespace::outdates_backups).
     pub(crate) last_change: Arc<AtomicU64>,
     pub(crate) watch: Arc<Watch>,
@@ -135,10 +137,12 @@ impl Running {
         let (guard, recorded, synced) = (watch.clone(), changed_keys.clone(), changed_keys.clone());
         let last_change = Arc::new(AtomicU64::new(next.saturating_sub(1)));
         let ring = Arc::new(Ring::default());
-        let (noted, polled) = (last_change.clone(), ring.clone());
+        let tap = Arc::new(Tap::new(next.saturating_sub(1)));
+        let (noted, polled, tapped) = (last_change.clone(), ring.clone(), tap.clone());
         rows.record_with(Box::new(move |index, batch| {
             recorded.record(index, batch);
             polled.record(index, batch);
+            tapped.record(index, batch);
             if batch.iter().any(|(key, _)| namespace::outdates_backups(key)) {
                 noted.store(index, Ordering::Relaxed);
             }
@@ -264,6 +268,7 @@ impl Running {
             rows: kept,
             changed_keys,
             ring,
+            tap,
             last_change,
             latency: Arc::default(),
             load,

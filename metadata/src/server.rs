@@ -94,6 +94,8 @@ pub struct ServerOptions {
     pub run: Option<PathBuf>,
     /// The duration of one scrub pass.
     pub scrub_days: u16,
+    /// Whether the data disks may have copies of the metadata.
+    pub disk_copies: bool,
     /// How long the feature level stays after an upgrade.
     pub rollback_window: std::time::Duration,
     /// Whether the metadata may be in memory.
@@ -161,6 +163,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         loopback: peers::loopback(at),
         ca_files: options.membership.as_ref().map(|membership| membership.certs().to_owned()),
         scrub_days: options.scrub_days,
+        disk_copies: options.disk_copies,
         rollback_window: options.rollback_window,
         bucket: options.bucket.clone(),
         since: began,

@@ -85,6 +85,10 @@ impl Service {
         }
     }
 
+    pub(crate) fn running(&self) -> &Running {
+        &self.running
+    }
+
     /// The term in which its replica leads, if it has others.
     pub(crate) fn term(&self) -> Option<u64> {
         self.leading.tenure.map(|tenure| tenure.term)

@@ -8,6 +8,7 @@
 //! | `search` | the search for extents that have moved |
 //! | `backup_file` | the verification of a metadata backup |
 //! | `points`, `unpack` | the choice of a recovery point; its metadata |
+//! | `pieces` | reading a backup that is stored in pieces |
 //! | `advance` | skipping the IDs that were used since |
 //! | `blobs`, `takeover` | the check of a bucket's blobs; taking the bucket over |
 //! | `terminal` | progress, notes and questions |
@@ -16,6 +17,7 @@ mod advance;
 mod backup_file;
 mod blobs;
 pub mod fsck;
+mod pieces;
 mod points;
 pub mod rebuild;
 pub mod restore;

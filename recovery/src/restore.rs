@@ -1,12 +1,13 @@
-//! `holdfast metadata restore`: replaces the metadata of a stopped data directory with a backup, or with the newest recovery point
-//! of a bucket. The disks are not changed.
+//! `holdfast metadata restore`: replaces the metadata of a stopped data directory with a backup, with the newest recovery point
+//! of a bucket, or with the copy on the data disks. The disks are not changed.
 //!
 //! On one machine, the new metadata is built next to the old, advanced past every session ID and epoch found on the
 //! disks, checked against the disks, and only then installed. The old metadata is kept. `cluster` restores a replica, and
-//! `bucket` reads the bucket for either.
+//! `bucket` and `copy` read the bucket and the disks for either.
 
 mod bucket;
 mod cluster;
+mod copy;
 mod disks;
 
 use std::fs::File;
@@ -23,6 +24,7 @@ use metadata::{Options, Reader, Restored};
 use uuid::Uuid;
 
 pub use self::bucket::FromBucket;
+pub use self::copy::has_copy_of_machine;
 use self::disks::Disks;
 use crate::advance::advance;
 use crate::backup_file::{STANDARD_STREAM, verify};
@@ -34,6 +36,8 @@ pub enum Source<'a> {
     File(&'a Path),
     /// The newest recovery point of a bucket.
     Bucket(FromBucket),
+    /// The newest copy on these data disks.
+    Disks(&'a [PathBuf]),
 }
 
 /// A restore that is complete and durable.
@@ -84,6 +88,7 @@ pub fn run(
         Source::Bucket(from) => {
             bucket::run(from, data, is_one_machine, one_partition, &tuning, options, terminal)
         }
+        Source::Disks(disks) => copy::run(disks, data, one_partition, &tuning, options, terminal),
         Source::File(file) if is_one_machine => on_one_machine(file, data, &tuning, options, terminal),
         Source::File(file) => cluster::run(file, data, one_partition, options, terminal),
     }

@@ -101,11 +101,31 @@ fn check(args: &UpArgs) -> anyhow::Result<()> {
     let (tuning, plan) = (Tuning::from_env()?, validate::plan(args)?);
     on_this_thread()?.block_on(async {
         match &plan.dir {
-            None => disks::look(&plan.disks.plans, &tuning).await,
+            None => {
+                must_have_no_copy(args, &tuning).await?;
+                disks::look(&plan.disks.plans, &tuning).await
+            }
             Some(dir) if plan.disks.copies == 1 => disks::check(dir, &plan.disks.plans, &tuning).await,
             Some(_) => Ok(()),
         }
     })
+}
+
+/// Rejects a new data directory for disks that can bring their own back.
+async fn must_have_no_copy(args: &UpArgs, tuning: &Tuning) -> anyhow::Result<()> {
+    let mut flags = String::new();
+    for disk in &args.disks {
+        if recovery::restore::has_copy_of_machine(disk.clone(), tuning).await {
+            flags.push_str(&format!(" --disk {}", disk.display()));
+        }
+    }
+    let data = args.data.display();
+    anyhow::ensure!(
+        flags.is_empty(),
+        "{data} is new, but its disks belong to an existing filesystem; if the disk with its data directory is only not \
+         mounted, mount it; if that disk is lost, run `holdfast metadata restore{flags} --data {data}`"
+    );
+    Ok(())
 }
 
 /// Whether an engine serves the data directory whose holder is dead.

@@ -272,6 +272,7 @@ impl Start<'_> {
             driver,
             &clock,
             args.scrub_days.unwrap_or(SCRUB_DAYS),
+            true,
             &tuning,
         )
         .with_rollback_window(&clock, &tuning)

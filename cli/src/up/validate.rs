@@ -122,9 +122,13 @@ pub fn disks(args: &UpArgs, dir: Option<&DataDir>) -> anyhow::Result<Disks> {
             }
             if let Some(part) = metadata::Service::missing(dir.path()) {
                 bail!(
-                    "{} is missing, and files cannot be located without it; restore {} from a backup",
+                    "{} is missing, and files cannot be located without it; restore {} from a backup{}",
                     part.display(),
-                    dir.meta().display()
+                    dir.meta().display(),
+                    match dir.identity().copies {
+                        1 => "",
+                        _ => ", or from the copy on the disks with `holdfast metadata restore --disk`",
+                    }
                 );
             }
             known_disks(dir, &options)?

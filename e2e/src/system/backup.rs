@@ -3,6 +3,7 @@
 mod compaction;
 mod dumps;
 mod files;
+pub mod lost_disk;
 
 use std::fs;
 use std::path::Path;

@@ -241,6 +241,7 @@ pub fn metadata(dir: &DataDir, service: &Service, replica: Option<&Replica>) -> 
         backup_failures: 0,
         backup_error: None,
         backup_protection: None,
+        disk_copies: None,
         applied: stats.applied.map_or(0, |position| position.index),
         synced: stats.synced.map_or(0, |position| position.index),
         log_used_bytes: stats.log_used,
@@ -318,6 +319,7 @@ pub fn with_volumes(report: MetadataReport, backend: &Backend) -> MetadataReport
         snapshots: backend.snapshots.summary(),
         data_size,
         backup_protection: backend.protector().and_then(|protector| protector.summary()),
+        disk_copies: backend.disk_copies.report(),
         fenced_sessions: report.fenced_sessions + fenced,
         rollback_seconds: report.rollback_seconds.or(backend.rollback_left().map(|left| left.as_secs())),
         ..report

@@ -76,6 +76,8 @@ pub struct Common {
     pub tuning: Tuning,
     /// How long a pass of the scrub takes.
     pub scrub_days: u16,
+    /// Whether the data disks may have copies of the metadata.
+    pub disk_copies: bool,
     /// How long the feature level stays after an upgrade.
     pub rollback_window: Duration,
     /// The bucket, if there is one.
@@ -140,7 +142,7 @@ impl Leading {
             LevelRaiser::start(replica, Arc::clone(&partitions), Arc::clone(&nodes), common.rollback_window)
                 .await;
         let store = Arc::clone(&service);
-        let backend = Backend::start(dir, service, driver, clock, *scrub_days, tuning)
+        let backend = Backend::start(dir, service, driver, clock, *scrub_days, common.disk_copies, tuning)
             .with_partitions(Arc::clone(&partitions))
             .with_bucket(bucket.as_ref(), false, history.has_followed, dir, clock, tuning);
         let backend = backend.with_protection(dir.path(), clock).await;

@@ -204,6 +204,7 @@ mod tests {
                 enroll: None,
                 run: None,
                 scrub_days: 7,
+                disk_copies: true,
                 rollback_window: std::time::Duration::ZERO,
                 allow_volatile: false,
                 metrics: None,

@@ -263,6 +263,13 @@ pub struct ServeMetadataArgs {
     #[arg(long, visible_alias = "scrub-period", value_name = "DAYS", default_value_t = 7, value_parser = days_up_to(365))]
     pub scrub_days: u16,
 
+    /// Keep no copies of the metadata on the agents' disks, although there is only one replica.
+    ///
+    /// Use it if the storage nodes must not see names and small files. The replica's disk then needs backups.
+    /// HOLDFAST_NO_DISK_COPIES=true does the same.
+    #[arg(long)]
+    pub no_disk_copies: bool,
+
     /// Keep the feature level for this long after an upgrade, so that it can be rolled back.
     ///
     /// [default: HOLDFAST_ROLLBACK_WINDOW, or 1h on Kubernetes and 0s elsewhere]
@@ -358,12 +365,19 @@ pub struct ReleaseArgs {
 }))]
 pub struct RestoreArgs {
     /// Backup file, or - for standard input.
-    #[arg(required_unless_present = "bucket", conflicts_with_all = ["bucket", "recovery_key", "allow_older", "yes"])]
+    #[arg(required_unless_present_any = ["bucket", "disks"], conflicts_with_all = ["bucket", "recovery_key", "allow_older", "yes"])]
     pub file: Option<PathBuf>,
+
+    /// Restore the copy of the metadata on this data disk, instead of a file; repeat it for all disks that are left.
+    ///
+    /// Stop the process that uses the disks first. They are not changed.
+    #[arg(long = "disk", value_name = "PATH", conflicts_with_all = ["file", "bucket", "recovery_key", "allow_older", "yes"])]
+    pub disks: Vec<PathBuf>,
 
     /// Data directory to restore into; stop the process that uses it first.
     ///
-    /// A missing or empty directory becomes a metadata replica of the backup's cluster.
+    /// A missing or empty directory becomes a metadata replica of the backup's cluster. With the disks of one machine, it
+    /// becomes that machine's data directory.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
 

@@ -20,8 +20,13 @@ pub fn window(text: &str) -> anyhow::Result<Duration> {
 
 /// Whether `--allow-volatile` or its variable is set.
 pub fn allows_volatile(flag: bool) -> anyhow::Result<bool> {
+    is_set(flag, status::variables::ALLOW_VOLATILE)
+}
+
+/// Whether a flag or the variable `name` is set.
+pub fn is_set(flag: bool, name: &str) -> anyhow::Result<bool> {
     let parse = |text: &str| spelling::boolean(text).context("expected true or false");
-    Ok(or_variable(flag.then_some(true), status::variables::ALLOW_VOLATILE, parse)?.unwrap_or(false))
+    Ok(or_variable(flag.then_some(true), name, parse)?.unwrap_or(false))
 }
 
 /// The value of a flag, or else that of the variable `name`.

@@ -60,10 +60,12 @@ fn metadata_text(metadata: &MetadataReport) -> String {
         format!("{logical} of file data takes {stored} on the disks\n{parts}")
     });
     let kept = Some(kept_text(&metadata.snapshots));
-    [level_text(metadata), Some(slow_disks_text(metadata)), blocked_text(metadata), protection, size, kept]
-        .into_iter()
-        .flatten()
-        .collect()
+    let copies = metadata.disk_copies.as_ref().map(|copies| match &copies.cause {
+        Some(cause) => format!("{}: {}\n", copies.summary(), escaped(cause)),
+        None => format!("{}\n", copies.summary()),
+    });
+    let (level, slow) = (level_text(metadata), Some(slow_disks_text(metadata)));
+    [level, slow, blocked_text(metadata), copies, protection, size, kept].into_iter().flatten().collect()
 }
 
 /// How nodes are limited to their volumes, and which have lately asked for others.

@@ -29,6 +29,7 @@ pub fn blank_report() -> Report {
         backup_failures: 0,
         backup_error: None,
         backup_protection: Some(status::backup::BackupProtection::default()),
+        disk_copies: Some(status::disk_copies::DiskCopies { wanted: 2, current: 2, ..Default::default() }),
         applied: 7,
         disk: Some(status::metadata_disk::MetadataDisk {
             latency_microseconds: Some(500),

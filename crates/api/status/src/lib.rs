@@ -27,6 +27,7 @@
 //! | `sessions`, `locks` | entries of the session and lock listings |
 //! | `leases` | the leases of shared mounts, and the files that are contended |
 //! | `metadata_disk` | the disk under a metadata replica: its latency, and whether it hangs |
+//! | `disk_copies` | the copies of the metadata on the data disks |
 //! | `lag` | a metadata replica that stays behind its leader |
 //! | `disk_file` | the warning that a disk file is nearly full, although its filesystem has room |
 //! | `partitions`, `servers`, `spread` | the partitions of the metadata; the sets of servers that store them; which set gets which |
@@ -60,6 +61,7 @@ mod certificate;
 pub mod conflict;
 pub mod damage;
 pub mod devices;
+pub mod disk_copies;
 pub mod disk_file;
 pub mod finding;
 pub mod keys;

@@ -451,6 +451,9 @@ pub struct MetadataReport {
     /// The protected backups, and the space that they hold. Only the leader knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_protection: Option<crate::backup::BackupProtection>,
+    /// The copies on the data disks, if the metadata needs any. Only the leader knows them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_copies: Option<crate::disk_copies::DiskCopies>,
     /// Log index of the last entry in the rows.
     pub applied: u64,
     /// Log index up to which the rows are durable by themselves.

@@ -6,5 +6,8 @@ pub const ALLOW_VOLATILE: &str = "HOLDFAST_ALLOW_VOLATILE";
 /// `--keep-free`.
 pub const KEEP_FREE: &str = "HOLDFAST_KEEP_FREE";
 
+/// `--no-disk-copies`.
+pub const NO_DISK_COPIES: &str = "HOLDFAST_NO_DISK_COPIES";
+
 /// `--rollback-window`.
 pub const ROLLBACK_WINDOW: &str = "HOLDFAST_ROLLBACK_WINDOW";

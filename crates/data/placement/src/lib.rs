@@ -12,6 +12,7 @@
 //! | `plan` | the decisions: groups, rebuilds, moves, node drains, balance and tiers |
 //! | `paths`, `family` | the policies of directories and files; the redundancy of data that clones share |
 //! | `offload`, `temperature` | the border to the bucket sync; the temperature of extents |
+//! | `metadata_disks` | the disks that store a copy of the metadata |
 //! | `demand`, `feasibility`, `provisioner` | the groups that volumes need; whether the disks allow a placement; checks, defaults and groups for new volumes |
 //! | `backfill`, `audit`, `comparison` | rebuilds and slot moves; the check of complete slots after a restart; finding where slots differ |
 //! | `admin`, `jobs`, `relocate` | administrative requests; the jobs that move data; moving extents between groups |
@@ -40,6 +41,7 @@ mod extent_policy;
 mod family;
 mod feasibility;
 mod jobs;
+mod metadata_disks;
 mod need;
 mod offload;
 mod paths;
@@ -70,6 +72,7 @@ pub use damage::coverage::DamagedCopies;
 pub use driver::space::{Area, UsableSpace};
 pub use driver::{Driver, DriverError};
 pub use feasibility::explain_unplaceable;
+pub use metadata_disks::CopyBarrier;
 pub use offload::{
     BlobSearch, BlobsSearched, DRILL, DeathBarrier, IsNeeded, Offload, OrderHandler, Ownership, Readable,
 };

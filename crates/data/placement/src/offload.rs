@@ -78,6 +78,8 @@ pub struct Offload {
     pub orders: Option<OrderHandler>,
     /// Set if the bucket sync may see a death later than reclaim does. A recovery point could still take that extent for alive.
     pub barrier: Option<DeathBarrier>,
+    /// Set if the disks may have copies of the metadata, which must learn of a death before reclaim acts on it.
+    pub copy_barrier: Option<crate::CopyBarrier>,
     /// Selects the dead extents that reclaim must keep for a recovery point.
     pub is_needed: Option<IsNeeded>,
     /// Extents that placement wants uploaded, with their stored bytes.

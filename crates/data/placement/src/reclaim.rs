@@ -133,6 +133,12 @@ impl Reclaim {
 
     /// Reclaims dead extents of one volume.
     async fn reclaim(&self, mut dead: Vec<ExtentRow>, tally: &mut Tally) -> Result<(), ReclaimError> {
+        let copy_barrier = self.driver.offload().copy_barrier.clone();
+        if let Some(barrier) = copy_barrier
+            && !barrier().await
+        {
+            return Ok(());
+        }
         let barrier = self.driver.offload().barrier.clone();
         if let Some(barrier) = barrier {
             let seen = barrier(dead.iter().map(|row| row.id).collect()).await?;

@@ -57,7 +57,7 @@ pub fn pod(plan: &Plan<'_>, component: Component) -> PodSpec {
     let options = pod_options(&cluster.spec, component);
     let mut container = Container {
         command: Some(command(plan, component)),
-        env: Some([environment(cluster, component), platform_variables(cluster, component)].concat()),
+        env: Some([environment(cluster, component), platform_variables(plan, component)].concat()),
         ports: Some(vec![metrics_port()]),
         resources: Some(resources(options.resources, component)),
         security_context: Some(match component {
@@ -262,8 +262,8 @@ fn environment(cluster: &Cluster, component: Component) -> Vec<EnvVar> {
     }
 }
 
-fn platform_variables(cluster: &Cluster, component: Component) -> Vec<EnvVar> {
-    let spec = &cluster.spec;
+fn platform_variables(plan: &Plan<'_>, component: Component) -> Vec<EnvVar> {
+    let spec = &plan.cluster.spec;
     let own = match component {
         Component::Metadata => (variables::ROLLBACK_WINDOW, spec.rollback_window.clone()),
         Component::Agent => (
@@ -272,7 +272,14 @@ fn platform_variables(cluster: &Cluster, component: Component) -> Vec<EnvVar> {
         ),
         Component::Client => return Vec::new(),
     };
-    let all = [own, (variables::ALLOW_VOLATILE, spec.allow_volatile.map(|allows| allows.to_string()))];
+    // The agents' disks may be on nodes that must not have the metadata.
+    let is_confined =
+        component == Component::Metadata && plan.is_confined && !plan.settings.trusted_nodes.is_all();
+    let all = [
+        own,
+        (variables::ALLOW_VOLATILE, spec.allow_volatile.map(|allows| allows.to_string())),
+        (variables::NO_DISK_COPIES, is_confined.then(|| true.to_string())),
+    ];
     let given = all.into_iter().filter(|(_, value)| value.is_some());
     given.map(|(name, value)| EnvVar { name: name.into(), value, value_from: None }).collect()
 }

@@ -278,6 +278,10 @@ pub const ALL: &[Fault] = &[
         let metadata = w.metadata();
         (metadata.copies, metadata.backup_interval_seconds, metadata.backup_age_seconds) = (1, None, None);
     }),
+    ("backup Warning [db web]", "metadata backup", |w| {
+        let copies = w.metadata().disk_copies.get_or_insert_default();
+        (copies.wanted, copies.behind_seconds, copies.cause) = (2, Some(60), Some("no space".into()));
+    }),
     ("backup Warning []", "metadata backups --protected", |w| {
         w.metadata().backup_protection.get_or_insert_default().rewrites_paused = true;
     }),

@@ -52,6 +52,12 @@ pub(super) fn register(gauges: &mut Gauges<'_>, report: &Report) {
             Some(protection.rewrites_paused.into()),
         );
     }
+    if let Some(copies) = &metadata.disk_copies {
+        let help = "Up-to-date copies of the metadata on the data disks; absent if it needs none";
+        single("metadata_disk_copies", help, None, "partition", Some(copies.current));
+        let help = "Copies that the metadata should have on the data disks";
+        single("metadata_disk_copies_wanted", help, None, "partition", Some(copies.wanted));
+    }
     let period = report.scrub.as_ref().map(|scrub| scrub.period_seconds);
     single("scrub_period", "Intended time between two scrub passes", Some(Unit::Seconds), "node", period);
     if is_leader {

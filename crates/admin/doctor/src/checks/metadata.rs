@@ -1,6 +1,7 @@
 //! Checks of the metadata service: whether it has answered, its quorum, its backups, and snapshot schedules.
 
 use status::backup::BackupProtection;
+use status::disk_copies::DiskCopies;
 use status::finding::Severity::{Failure, Warning};
 use status::partitions::{PartitionReport, PartitionState};
 use status::problem::{Code, Problem};
@@ -231,9 +232,12 @@ pub(super) fn backup(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     found.extend(schedules.into_iter().map(|problem| failing_schedule(facts, problem)));
     let protection = metadata.backup_protection.filter(|protection| protection.rewrites_paused);
     found.extend(protection.map(|protection| paused_rewrites(facts, protection)));
+    let overdue = metadata.disk_copies.as_ref().filter(|copies| copies.is_overdue());
+    found.extend(overdue.map(|copies| copies_behind(facts, copies)));
     let (age, back_up) =
         (metadata.backup_age_seconds, facts.holdfast("metadata backup holdfast-metadata.backup"));
     let is_only_copy = metadata.copies <= 1
+        && metadata.disk_copies.is_none()
         && report.bucket.is_none()
         && facts.overview.totals.used_bytes > 0
         && !all_volumes_are_backed_up(facts);
@@ -265,6 +269,19 @@ pub(super) fn backup(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         command,
         claims: facts.all_claims(),
     });
+}
+
+fn copies_behind(facts: &Facts<'_>, copies: &DiskCopies) -> Draft {
+    Draft {
+        code: Code::MetadataCopyBehind,
+        severity: Warning,
+        summary: format!("{}, so it survives fewer lost disks than the data", copies.summary()),
+        cause: copies.cause.clone().unwrap_or_default(),
+        advice: "bring back, replace or free the disks, and the copies follow; until then, back the metadata up to another disk"
+            .into(),
+        command: facts.holdfast("metadata backup holdfast-metadata.backup"),
+        claims: facts.all_claims(),
+    }
 }
 
 fn paused_rewrites(facts: &Facts<'_>, protection: BackupProtection) -> Draft {

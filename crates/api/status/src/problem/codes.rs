@@ -128,6 +128,8 @@ codes! {
     PartitionDegraded = "partition-degraded",
     /// A metadata partition does not serve.
     PartitionUnavailable = "partition-unavailable",
+    /// A copy of the metadata on the data disks is missing or behind.
+    MetadataCopyBehind = "metadata-copy-behind",
     /// Metadata backups are missing, overdue, failing or unprotected.
     BackupAtRisk = "backup-at-risk",
     /// Data that a protected metadata backup needs cannot be read.
