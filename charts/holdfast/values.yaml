@@ -185,7 +185,7 @@ cluster:
   # Name of the Cluster resource; at most 40 characters.
   name: holdfast
   # Number of data copies for volumes whose StorageClass sets none, from `replica:1` to `replica:8`.
-  # If empty, one copy per storage node, up to 3.
+  # If empty, one copy per storage node, up to 3. When the number rises, existing volumes follow it up to 3.
   redundancy: ""
   # Class of the disks for new volumes whose StorageClass sets no `deviceClass`: `nvme`, `ssd` or `hdd`. If empty, any disks.
   deviceClass: ""

@@ -29,6 +29,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The time between two refreshes that a survey causes, so that a new claim does not queue behind thousands of them.
 const PACE: Duration = Duration::from_millis(25);
 
+/// The time between two surveys of the resources that are expected to change.
+const CHANGING_INTERVAL: Duration = Duration::from_secs(15);
+
 /// A kind of resource that this controller reconciles.
 pub trait Resource: Trim {
     /// The time between two surveys.
@@ -40,10 +43,16 @@ pub trait Resource: Trim {
     /// Whether the status shows that nothing is left to do for the current spec.
     fn is_settled(&self) -> bool;
 
+    /// Keeps those of the `settled` resources that the metadata service is expected to change soon. They are surveyed more often.
+    fn retain_changing(settled: &mut Vec<Arc<Self>>, _: &Operator) {
+        settled.clear();
+    }
+
     /// Those of the `settled` resources whose status is out of date.
     async fn survey(
         settled: Vec<Arc<Self>>,
         service: &MetadataClient,
+        operator: &Operator,
     ) -> Result<Vec<Arc<Self>>, MetadataError>;
 }
 
@@ -51,7 +60,9 @@ pub trait Resource: Trim {
 pub async fn run<K: Resource>(cache: &Cache<K>, operator: &Arc<Operator>) {
     let (store, events) = cache.follow();
     let changed = events.flat_map(|event| stream::iter(triggered(&event, &store)));
-    let queue = stream::select(changed, outdated(&store, operator)).map(Ok::<_, Infallible>);
+    let all = outdated(&store, operator, K::SURVEY_INTERVAL, |_, _| {});
+    let changing = outdated(&store, operator, CHANGING_INTERVAL, K::retain_changing);
+    let queue = stream::select(changed, stream::select(all, changing)).map(Ok::<_, Infallible>);
     let on_error = |_, error: &ApiError, operator: Arc<Operator>| {
         operator.metrics.failed();
         tracing::warn!(%error, "cannot reconcile a {}; will retry", K::kind(&()));
@@ -77,17 +88,25 @@ fn references<K: Resource>(all: &[Arc<K>]) -> impl Iterator<Item = ObjectRef<K>>
     all.iter().map(|one| ObjectRef::from_obj(one.as_ref()))
 }
 
+/// Selects the settled resources that a survey covers.
+type Retain<K> = fn(&mut Vec<Arc<K>>, &Operator);
+
 /// Yields the resources that the surveys find. The first survey begins as soon as the store is filled.
-fn outdated<K: Resource>(store: &Store<K>, operator: &Operator) -> impl Stream<Item = ObjectRef<K>> {
+fn outdated<K: Resource>(
+    store: &Store<K>,
+    operator: &Operator,
+    interval: Duration,
+    retain: Retain<K>,
+) -> impl Stream<Item = ObjectRef<K>> {
     stream::unfold((VecDeque::new(), Duration::ZERO), move |(mut found, mut delay)| async move {
         store.wait_until_ready().await.ok()?;
-        let mut backoff = Backoff::new(RETRY_INTERVAL, K::SURVEY_INTERVAL);
+        let mut backoff = Backoff::new(RETRY_INTERVAL, interval);
         while found.is_empty() {
             tokio::time::sleep(delay).await;
-            match survey(store, operator).await {
+            match survey(store, operator, retain).await {
                 Ok(all) => {
                     found.extend(references(&all));
-                    delay = K::SURVEY_INTERVAL;
+                    delay = interval;
                     backoff.reset();
                 }
                 Err(error) => {
@@ -101,12 +120,17 @@ fn outdated<K: Resource>(store: &Store<K>, operator: &Operator) -> impl Stream<I
     })
 }
 
-async fn survey<K: Resource>(store: &Store<K>, operator: &Operator) -> Result<Vec<Arc<K>>, MetadataError> {
-    let settled = store.state_filter(K::is_settled);
+async fn survey<K: Resource>(
+    store: &Store<K>,
+    operator: &Operator,
+    retain: Retain<K>,
+) -> Result<Vec<Arc<K>>, MetadataError> {
+    let mut settled = store.state_filter(K::is_settled);
+    retain(&mut settled, operator);
     if settled.is_empty() {
         return Ok(settled);
     }
     let service = operator.issuer.metadata_client();
     let service = service.ok_or_else(|| MetadataError::unavailable("the CA is not loaded yet"))?;
-    K::survey(settled, &service).await
+    K::survey(settled, &service, operator).await
 }

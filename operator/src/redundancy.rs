@@ -11,6 +11,7 @@ use types::{Redundancy, VolumeOptions};
 use crate::api::set;
 use crate::metadata_client::{AdminError, MetadataClient};
 use crate::progress;
+use crate::volume::growth;
 
 /// The condition that is true while the redundancy changes.
 const CHANGING: &str = "RedundancyChanging";
@@ -43,14 +44,22 @@ pub fn pending(volume: &Volume) -> Option<&String> {
     (is_edited || status.target_redundancy.is_some()).then_some(wanted)
 }
 
-/// Requests the pending change of the volume named `name`, or else reads its redundancy.
-pub async fn sync(volume: &Volume, name: &str, service: &MetadataClient) -> Outcome {
+/// Requests the pending change of the volume named `name`, or else reads its redundancy and tells the leader whether it
+/// may grow to `limit` copies.
+pub async fn sync(volume: &Volume, name: &str, limit: Option<u8>, service: &MetadataClient) -> Outcome {
     let settled = |text: &str| text.parse().map_or(Outcome::Unknown, Outcome::Settled);
     let Some(wanted) = pending(volume) else {
-        return match service.admin(AdminRequest::Policy { volume: name.to_owned() }).await {
-            Ok(AdminAnswer::Policy(policy)) => settled(&policy.redundancy),
-            _ => Outcome::Unknown,
+        let Ok(AdminAnswer::Policy(policy)) =
+            service.admin(AdminRequest::Policy { volume: name.to_owned() }).await
+        else {
+            return Outcome::Unknown;
         };
+        if let Some(request) = growth::request(volume, name, &policy, limit)
+            && let Err(error) = service.admin(request).await
+        {
+            tracing::warn!(name, %error, "cannot tell the leader whether a volume may get more copies; will retry");
+        }
+        return settled(policy.grown_redundancy());
     };
     match service.modify(name, [(VolumeOptions::REDUNDANCY.to_owned(), wanted.clone())].into()).await {
         Ok(AdminAnswer::Done) => settled(wanted),

@@ -55,6 +55,7 @@ impl idle::Resource for Snapshot {
     async fn survey(
         settled: Vec<Arc<Self>>,
         service: &MetadataClient,
+        _: &Operator,
     ) -> Result<Vec<Arc<Self>>, MetadataError> {
         incomplete(settled, service).await
     }

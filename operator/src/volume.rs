@@ -2,6 +2,7 @@
 
 pub mod claims;
 mod deletion;
+pub mod growth;
 pub mod health;
 pub mod options;
 mod partition;
@@ -54,11 +55,17 @@ impl idle::Resource for Volume {
         survey::is_settled(self)
     }
 
+    fn retain_changing(settled: &mut Vec<Arc<Self>>, operator: &Operator) {
+        let limit = growth::limit(operator);
+        settled.retain(|volume| growth::is_behind(volume, limit));
+    }
+
     async fn survey(
         settled: Vec<Arc<Self>>,
         service: &MetadataClient,
+        operator: &Operator,
     ) -> Result<Vec<Arc<Self>>, MetadataError> {
-        survey::outdated(settled, service).await
+        survey::outdated(settled, service, growth::limit(operator)).await
     }
 }
 
@@ -100,7 +107,9 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
         free: service.free_bytes(node, &device_classes(&volume)),
     });
     let outcome = match (&done, &service) {
-        (Ok(actual), Some(service)) => redundancy::sync(&volume, &actual.name, service).await,
+        (Ok(actual), Some(service)) => {
+            redundancy::sync(&volume, &actual.name, growth::limit(&operator), service).await
+        }
         _ => Outcome::Unknown,
     };
     let redundancy = redundancy::actual(&volume, &outcome);
@@ -276,14 +285,15 @@ async fn own_cluster(id: &str, operator: &Operator) -> Result<Option<Cluster>, M
             reason(&why)
         ))
     })?;
-    let has_id = |cluster: &Cluster| {
-        cluster.status.as_ref().is_some_and(|status| status.cluster_id.as_deref() == Some(id))
-    };
-    Ok(all.items.into_iter().find(has_id))
+    Ok(all.items.into_iter().find(|cluster| has_id(cluster, id)))
 }
 
-/// The default number of copies. While it is unknown no volume can be created, because the metadata service would fall
-/// back to its own default of one copy.
+fn has_id(cluster: &Cluster, id: &str) -> bool {
+    cluster.status.as_ref().is_some_and(|status| status.cluster_id.as_deref() == Some(id))
+}
+
+/// The default number of copies. While it is unknown no volume is created, because the metadata service knows neither the spec nor
+/// the nodes whose agents have yet to start.
 fn default_copies(cluster: Option<&Cluster>) -> Result<u8, MetadataError> {
     let default = cluster.and_then(|cluster| {
         copies(cluster.spec.redundancy.as_ref().or(cluster.status.as_ref()?.redundancy.as_ref())?)

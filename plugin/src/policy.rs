@@ -10,6 +10,7 @@ use local_server::runtime::on_this_thread;
 use serde::Serialize;
 use status::admin::{AdminAnswer, AdminRequest, JobKind, JobReport, PathRule, Policy};
 use status::damage::StoredData;
+use status::growth::Growth;
 use status::modify::ModifyVolume;
 use types::{OptionStorage, VolumeOption, VolumeOptions};
 
@@ -178,6 +179,7 @@ async fn get(server: &Server, volume: &str, json: bool) -> anyhow::Result<()> {
     let others: Vec<_> = others.map(|option| option_text(option, &policy)).collect();
     let Policy {
         redundancy,
+        growth,
         compression,
         encryption,
         dedupe,
@@ -218,6 +220,17 @@ async fn get(server: &Server, volume: &str, json: bool) -> anyhow::Result<()> {
     print(table)?;
     if !others.is_empty() {
         print_line(format_args!("\n{}", others.join(", ")))?;
+    }
+    match growth {
+        Some(Growth::Automatic { obstacle: Some(why), .. }) => {
+            print_line(format_args!("\nit cannot get the copies that the nodes allow: {why}"))?;
+        }
+        Some(Growth::Automatic { .. }) => {
+            print_line(format_args!(
+                "\nnobody chose its redundancy, so it gets more copies as the cluster grows"
+            ))?;
+        }
+        _ => {}
     }
     if let Some(blocker) = rotation_blocker {
         print_line(format_args!("\n{}", blocker.message))?;

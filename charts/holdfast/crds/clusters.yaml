@@ -564,7 +564,7 @@ spec:
                 - resource
                 type: object
               redundancy:
-                description: 'Number of data copies, each on a different node, for volumes that set none: `replica:1` to `replica:8`. Default: one copy per storage node, up to 3, fixed when the first volume is created.'
+                description: 'Number of data copies, each on a different node, for volumes that set none: `replica:1` to `replica:8`. Default: one copy per storage node, up to 3. When the number rises, existing volumes follow it up to 3; they never lose a copy.'
                 nullable: true
                 pattern: (?i)^ *replicas? *[:=-]? *[1-8] *$
                 type: string

@@ -209,7 +209,7 @@ spec:
                 nullable: true
                 type: string
               source:
-                description: Handle of a snapshot, `s1.CLUSTER.VOLUME.NUMBER`, or of a volume, `v1.CLUSTER.VOLUME`, whose content the volume starts with. The clone needs at least the capacity of its source. It has the source's redundancy, or a lower one. Immutable.
+                description: Handle of a snapshot, `s1.CLUSTER.VOLUME.NUMBER`, or of a volume, `v1.CLUSTER.VOLUME`, whose content the volume starts with. The clone needs at least the capacity of its source. It can name a higher redundancy only if the source is strict. Immutable.
                 maxLength: 80
                 nullable: true
                 pattern: ^(v1[.][-0-9a-f]{36}|s1[.][-0-9a-f]{36}[.][0-9]+)[.][0-9]+$
@@ -295,7 +295,7 @@ spec:
                 nullable: true
                 type: string
               conditions:
-                description: Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted. `CapacityOK` is false if the disks may fill up before the volume does. `RedundancyChanging` is true until an edit of `spec.redundancy` has taken effect. `SettingsApplied` is false while the snapshot and trash settings of the spec have not taken effect. `OptionsApplied` is present, and false, while another option of the spec is refused.
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted. `CapacityOK` is false if the disks may fill up before the volume does. `RedundancyChanging` is true until an edit of `spec.redundancy` has taken effect. `SettingsApplied` is false while the snapshot and trash settings of the spec have not taken effect. `OptionsApplied` is present, and false, while another option of the spec is refused. `RedundancyGrowing` is present, and false, while the volume cannot get the copies that new nodes allow.
                 items:
                   properties:
                     lastTransitionTime:

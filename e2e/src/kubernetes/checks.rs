@@ -21,6 +21,7 @@ mod external_storage;
 mod failover;
 mod gateways;
 mod gitops;
+mod growth;
 mod kills;
 mod kms;
 mod leader;
@@ -106,6 +107,7 @@ const LONG: &[(&str, Check)] = &[
     ("kms", kms::run),
     ("migrate", migrate::run),
     ("gitops", gitops::run),
+    ("growth", growth::run),
     ("preferred", locality::preferred),
     ("strict", locality::strict),
     ("capacity", locality::capacity),

@@ -27,6 +27,11 @@ pub fn platforms(tally: &mut Tally) -> anyhow::Result<()> {
     run(tally, &Up { ipv6: true, empty: true, ..lab(3) }, &["platforms"])
 }
 
+/// Runs the check `growth`, which installs Holdfast on one node of three.
+pub fn growth(tally: &mut Tally) -> anyhow::Result<()> {
+    run(tally, &Up { empty: true, ..lab(3) }, &["growth"])
+}
+
 /// Runs the check `release`, which installs Holdfast from a registry.
 pub fn release(tally: &mut Tally) -> anyhow::Result<()> {
     run(tally, &Up { empty: true, ..lab(3) }, &["release"])

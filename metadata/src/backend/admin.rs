@@ -156,6 +156,7 @@ impl Admin {
         let is_only_read = || self.grants.is_only_read(volume.id);
         status::admin::Policy {
             redundancy: redundancy.to_string(),
+            growth: self.driver.growth_of(volume),
             compression: options.compression.to_string(),
             encryption: options.encryption.to_string(),
             dedupe: options.dedupe,

@@ -16,9 +16,6 @@ use crate::cluster::report::{Disk, Report};
 use crate::cluster::sets::{Sets, request};
 use crate::cluster::{authority, partitions, quorum};
 
-/// The largest default redundancy.
-const COPIES_DEFAULT_MAX: usize = 3;
-
 /// The status names at most this many volumes without a resource.
 const UNMANAGED_MAX: usize = 20;
 
@@ -87,7 +84,7 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
     };
     let (here, all) = nodes(observed);
     let mut conditions = before.conditions;
-    let redundancy = redundancy(cluster, observed, all).or(before.redundancy);
+    let redundancy = redundancy(cluster, all).or(before.redundancy);
     // A claim that has chosen one copy does not decide whether the cluster is ready for the others.
     let has_more_copies =
         here > 0 && redundancy.as_deref().and_then(types::copies).is_some_and(|copies| copies > 1);
@@ -220,21 +217,14 @@ fn agents(observed: &Observed) -> Option<&Rollout> {
     observed.rollouts.iter().find(|set| set.name.ends_with("-agent"))
 }
 
-/// The default redundancy: from the spec, that of stretch mode, or else one copy per node up to the maximum. That is frozen once a volume
-/// exists.
-fn redundancy(cluster: &Cluster, observed: &Observed, nodes: usize) -> Option<String> {
-    if let Some(asked) = &cluster.spec.redundancy {
-        return Some(asked.clone());
-    }
-    let stretched = format!("replica:{}", Stretch::COPIES);
-    if cluster.spec.stretch.is_some() {
-        return Some(stretched);
-    }
-    let decided = cluster.status.as_ref().and_then(|status| status.redundancy.clone());
-    // After stretch mode, one data center may be all that is left.
-    let decided = decided.filter(|decided| *decided != stretched || nodes >= Stretch::COPIES.into());
-    let computed = (nodes > 0).then(|| format!("replica:{}", nodes.min(COPIES_DEFAULT_MAX)));
-    if observed.has_volumes { decided.or(computed) } else { computed.or(decided) }
+/// The default redundancy: from the spec, that of stretch mode, or else one copy per node up to the maximum. If it falls with the
+/// nodes, that concerns only new volumes, which get their copies when nodes return.
+fn redundancy(cluster: &Cluster, nodes: usize) -> Option<String> {
+    let copies = match cluster.spec.stretch {
+        Some(_) => Stretch::COPIES.into(),
+        None => nodes.min(::status::growth::COPIES_MAX.into()),
+    };
+    cluster.spec.redundancy.clone().or_else(|| (copies > 0).then(|| format!("replica:{copies}")))
 }
 
 /// Creates an assessment.
@@ -438,20 +428,7 @@ fn assess_serving(
     if let Some((message, next)) = larger {
         return assessment(ClusterPhase::Ready, "NearFull", message, Some(next));
     }
-    let next = outgrown_redundancy(cluster, observed, all);
-    assessment(ClusterPhase::Ready, "Serving", quorum::serving(&observed.sets), next)
-}
-
-/// Advice for a cluster whose first volume has fixed a default that is too low for its present nodes.
-fn outgrown_redundancy(cluster: &Cluster, observed: &Observed, nodes: usize) -> Option<String> {
-    let default = redundancy(cluster, observed, nodes).filter(|_| cluster.spec.redundancy.is_none())?;
-    let possible = nodes.min(COPIES_DEFAULT_MAX);
-    (usize::from(types::copies(&default)?) < possible).then(|| {
-        format!(
-            "new volumes get {default}, because the cluster had fewer nodes at its first volume; set the \
-             chart value cluster.redundancy to replica:{possible}, or to {default} to keep it"
-        )
-    })
+    assessment(ClusterPhase::Ready, "Serving", quorum::serving(&observed.sets), None)
 }
 
 #[cfg(test)]

@@ -343,18 +343,15 @@ fn old_definitions_are_told_with_what_they_lack() {
 }
 
 #[test]
-fn copies_follow_the_nodes_until_there_is_a_volume() {
+fn copies_follow_the_nodes_also_after_the_first_volume() {
     let mut cluster = cluster();
     cluster.status = Some(ClusterStatus { redundancy: Some("replica:1".into()), ..ClusterStatus::default() });
     let redundancy =
         |cluster: &Cluster, has_volumes| of(cluster, &Observed { has_volumes, ..serving() }).redundancy;
     assert_eq!(redundancy(&cluster, false).as_deref(), Some("replica:3"));
-    assert_eq!(redundancy(&cluster, true).as_deref(), Some("replica:1"));
-    let advice = |cluster: &Cluster| of(cluster, &Observed { has_volumes: true, ..serving() }).next_action;
-    assert!(advice(&cluster).is_some_and(|next| next.contains("cluster.redundancy to replica:3")));
+    assert_eq!(redundancy(&cluster, true).as_deref(), Some("replica:3"));
     cluster.spec.redundancy = Some("replica:2".into());
     assert_eq!(redundancy(&cluster, true).as_deref(), Some("replica:2"));
-    assert_eq!(advice(&cluster), None);
 }
 
 #[test]
@@ -443,7 +440,7 @@ fn an_unavailable_volume_with_one_copy_leaves_the_cluster_ready_unless_that_is_t
 }
 
 #[test]
-fn the_default_of_stretch_mode_outlasts_it_only_with_enough_nodes() {
+fn the_default_follows_the_nodes_again_after_stretch_mode() {
     let after_stretch = |nodes| {
         let (mut cluster, mut observed) = (cluster(), serving());
         cluster.status =
@@ -451,7 +448,7 @@ fn the_default_of_stretch_mode_outlasts_it_only_with_enough_nodes() {
         (observed.has_volumes, observed.rollouts[1]) = (true, set("hf-agent", nodes, nodes));
         of(&cluster, &observed).redundancy.expect("a default")
     };
-    assert_eq!([0, 2, 4].map(after_stretch), ["replica:4", "replica:2", "replica:4"]);
+    assert_eq!([0, 2, 4].map(after_stretch), ["replica:4", "replica:2", "replica:3"]);
 }
 
 #[test]

@@ -33,6 +33,7 @@ pub async fn sync(volume: &Volume, name: &str, service: &MetadataClient, status:
         return false;
     };
     status.fields = shown(&policy);
+    super::growth::show(&policy, status);
     let is_pending = apply(changes(volume, &policy), |changes| service.modify(name, changes), status).await;
     if let Some(size) = policy.data_size {
         status.stored = Some(types::ByteSize(size.stored_bytes).to_string());

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use status::admin::Policy;
 use types::ByteSize;
 
-use super::{CAPACITY_OK, NUMBER, capacity_warning, offloads, options, restore, settings};
+use super::{CAPACITY_OK, NUMBER, capacity_warning, growth, offloads, options, restore, settings};
 use crate::api::holds;
 use crate::metadata_client::{MetadataClient, MetadataError};
 
@@ -51,10 +51,11 @@ pub fn is_settled(volume: &Volume) -> bool {
         && settings::wanted(&volume.spec) == settings::applied(status)
 }
 
-/// Those of the `settled` Volumes that a reconcile would change.
+/// Those of the `settled` Volumes that a reconcile would change. `limit` is that of [`growth::limit`].
 pub async fn outdated(
     mut settled: Vec<Arc<Volume>>,
     service: &MetadataClient,
+    limit: Option<u8>,
 ) -> Result<Vec<Arc<Volume>>, MetadataError> {
     let overview = async { parse::<Overview>(service.forward(Call::get(routes::OVERVIEW)).await?).await };
     let overview = overview.await.map_err(|failure| MetadataError::unavailable(failure.why))?;
@@ -63,12 +64,13 @@ pub async fn outdated(
     settled.retain(|volume| {
         let found = volume.status.as_ref().zip(volume.number().and_then(|id| by_id.get(&id)));
         !found.is_some_and(|(status, actual)| {
-            is_current(
-                volume,
-                status,
-                actual,
-                service.free_bytes(status.strict_node(), &super::device_classes(volume)),
-            )
+            (actual.details.unread || growth::is_current(volume, status, &actual.policy, limit))
+                && is_current(
+                    volume,
+                    status,
+                    actual,
+                    service.free_bytes(status.strict_node(), &super::device_classes(volume)),
+                )
         })
     });
     Ok(settled)
@@ -86,7 +88,7 @@ fn is_current(volume: &Volume, status: &VolumeStatus, actual: &Actual, free: u64
     let has_room = offloads(volume) || capacity_warning(left, status.redundancy.as_deref(), free).is_none();
     status.capacity_bytes == i64::try_from(*limit_bytes).ok()
         && status.used == Some(ByteSize(*used_bytes).to_string())
-        && status.redundancy.as_ref() == Some(&policy.redundancy)
+        && status.redundancy.as_deref() == Some(policy.grown_redundancy())
         && (free == u64::MAX || has_room == holds(&status.conditions, CAPACITY_OK))
         && options::is_current(volume, status, policy)
 }

@@ -24,9 +24,6 @@ use crate::snapshots::held::{FigureReader, Figures, Measurements};
 use crate::snapshots::taking::has_level;
 use crate::snapshots::{text, trash};
 
-/// In a cluster, a new volume has one copy per node up to this number, as on Kubernetes.
-const COPIES_DEFAULT_MAX: u8 = 3;
-
 const MANAGED: &str = "Kubernetes manages these volumes; create, expand or delete the PersistentVolumeClaim or the Volume \
                        resource instead, or add --bypass-kubernetes for a volume that has neither";
 
@@ -196,6 +193,11 @@ impl VolumeAdmin<'_> {
                 }
                 let new = NewClone { name, snapshot, bytes: bytes.map(in_blocks).transpose()?, options };
                 let id = clones::create(self.service, &source, new).await?;
+                if let Some(driver) = self.driver {
+                    driver.inherit_growth(&source.volume, id).await.with_context(|| {
+                        format!("the clone {name} was created, but gets more copies only from `holdfast policy set`")
+                    })?;
+                }
                 self.fix_size(
                     id,
                     bytes.is_some()
@@ -259,6 +261,9 @@ impl VolumeAdmin<'_> {
             }
             let options = VolumeOptions { redundancy: self.redundancy(wanted.redundancy)?, ..wanted.clone() };
             let size = self.size(bytes, &options).await?;
+            // The driver adds copies later only if it has decided their number itself.
+            let is_left_to_driver = self.driver.is_some_and(placement::Driver::grows_redundancy);
+            let options = if is_left_to_driver { wanted.clone() } else { options };
             make_volume(self.service, name, size, options, affinity).await?;
         }
         // This also catches a volume that another caller has created in the meantime.
@@ -328,7 +333,7 @@ impl VolumeAdmin<'_> {
         } else if self.is_stretched {
             status::stretch::Stretch::COPIES
         } else {
-            let most = domains.clamp(1, COPIES_DEFAULT_MAX.into()) as u8;
+            let most = domains.clamp(1, status::growth::COPIES_MAX.into()) as u8;
             self.driver.map_or(most, |driver| driver.placeable_copies(most))
         });
         let (redundancy, width) = (wanted.unwrap_or(default), wanted.unwrap_or(default).width());

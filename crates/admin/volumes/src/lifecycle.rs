@@ -58,16 +58,18 @@ impl Volumes<'_> {
                 self.describe(VolumeId(*volume)).await?
             }
             Request::Clone { source, snapshot, name, bytes, options, .. } => {
+                let source = Entry::by_id(service, VolumeId(*source)).await?;
+                // Any other clone has at most the redundancy of its source.
+                if source.volume.options.locality() == types::VolumeLocality::Strict {
+                    self.check_nodes(options).await?;
+                }
                 let new = NewClone {
                     name,
                     snapshot: *snapshot,
                     bytes: Some(size(*bytes)?),
                     options: options.clone(),
                 };
-                self.describe(
-                    clones::create(service, &Entry::by_id(service, VolumeId(*source)).await?, new).await?,
-                )
-                .await?
+                self.describe(clones::create(service, &source, new).await?).await?
             }
             Request::ModifyVolume { volume, changes } => self.modify(VolumeId(*volume), changes).await?,
             Request::Modify { volume, settings } => {
@@ -127,16 +129,7 @@ impl Volumes<'_> {
         let options = &checked_options(options.clone())?;
         block::check_size(options, Some(bytes))?;
         self.check_node_size(name, bytes, options).await?;
-        let room = self.room_for_copies().await.map_err(failed)?;
-        if let Some(redundancy) =
-            options.redundancies().flatten().find(|redundancy| redundancy.width() > room)
-        {
-            let (width, what) = (redundancy.width(), if redundancy.is_coded() { "shards" } else { "copies" });
-            let why = format!(
-                "{width} {what} need {width} nodes with disks, but the cluster has {room}; add nodes or request fewer {what}"
-            );
-            return Err(Refusal::new(ErrorCode::Full, why));
-        }
+        self.check_nodes(options).await?;
         let volume = make_volume(self.service, name, bytes, options.clone(), affinity).await;
         let volume = volume.map_err(|error| match error.is::<UpgradePending>() {
             true => Refusal::new(ErrorCode::Later, error),
@@ -163,6 +156,21 @@ impl Volumes<'_> {
             ));
         }
         Ok(Answer::Volume(self.tell(&there)))
+    }
+
+    /// Refuses more copies or shards than there are nodes.
+    async fn check_nodes(&self, options: &VolumeOptions) -> Result<(), Refusal> {
+        let room = self.room_for_copies().await.map_err(failed)?;
+        if let Some(redundancy) =
+            options.redundancies().flatten().find(|redundancy| redundancy.width() > room)
+        {
+            let (width, what) = (redundancy.width(), if redundancy.is_coded() { "shards" } else { "copies" });
+            let why = format!(
+                "{width} {what} need {width} nodes with disks, but the cluster has {room}; add nodes or request fewer {what}"
+            );
+            return Err(Refusal::new(ErrorCode::Full, why));
+        }
+        Ok(())
     }
 
     /// Refuses a new strict volume that is larger than its node, so that Kubernetes tries another node.

@@ -54,7 +54,8 @@ pub struct ClusterSpec {
     pub image: Option<String>,
 
     /// Number of data copies, each on a different node, for volumes that set none: `replica:1` to
-    /// `replica:8`. Default: one copy per storage node, up to 3, fixed when the first volume is created.
+    /// `replica:8`. Default: one copy per storage node, up to 3. When the number rises, existing volumes follow it up to 3;
+    /// they never lose a copy.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "spelling::redundancy")]
     #[schemars(regex(pattern = "(?i)^ *replicas? *[:=-]? *[1-8] *$"))]
     pub redundancy: Option<String>,

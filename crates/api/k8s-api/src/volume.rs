@@ -84,7 +84,8 @@ pub struct VolumeSpec {
     pub volume_id: Option<i64>,
 
     /// Handle of a snapshot, `s1.CLUSTER.VOLUME.NUMBER`, or of a volume, `v1.CLUSTER.VOLUME`, whose content the
-    /// volume starts with. The clone needs at least the capacity of its source. It has the source's redundancy, or a lower one. Immutable.
+    /// volume starts with. The clone needs at least the capacity of its source. It can name a higher redundancy only if the source is strict.
+    /// Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(
         length(max = 80),
@@ -287,6 +288,7 @@ pub struct VolumeStatus {
     /// `CapacityOK` is false if the disks may fill up before the volume does. `RedundancyChanging` is true
     /// until an edit of `spec.redundancy` has taken effect. `SettingsApplied` is false while the snapshot and trash
     /// settings of the spec have not taken effect. `OptionsApplied` is present, and false, while another option of the spec is refused.
+    /// `RedundancyGrowing` is present, and false, while the volume cannot get the copies that new nodes allow.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "condition_list")]
     pub conditions: Vec<Condition>,

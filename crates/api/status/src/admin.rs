@@ -86,6 +86,8 @@ pub enum AdminRequest {
     /// Changes options of a volume or its size: [`AdminAnswer::Job`] if data is converted, or else [`AdminAnswer::Done`]. It replaces
     /// `SetRedundancy`, `SetReduction`, `SetTier` and `SetPathPolicy`. Send it with [`crate::modify::send`].
     ModifyVolume(crate::modify::ModifyVolume),
+    /// Says whether the cluster may add copies to a volume: [`AdminAnswer::Done`].
+    SetGrowth(crate::growth::SetGrowth),
     /// Changes the redundancy of a volume: [`AdminAnswer::Job`], or [`AdminAnswer::Done`] if it has it.
     SetRedundancy {
         /// The volume's name.

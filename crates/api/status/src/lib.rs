@@ -14,6 +14,7 @@
 //! | `backup` | the protection of metadata backups |
 //! | `volume_backup` | requests about volume backups, their targets, plans and restores, and their state |
 //! | `damage` | what can be read, and with how many copies |
+//! | `growth` | whether a volume gets more copies as nodes join |
 //! | `location` | where the data of a volume is, and the space of each device class |
 //! | `space` | what the used space of the disks holds |
 //! | `bucket` | the state of the bucket, and the temperature of data |
@@ -64,6 +65,7 @@ pub mod devices;
 pub mod disk_copies;
 pub mod disk_file;
 pub mod finding;
+pub mod growth;
 pub mod keys;
 pub mod kubernetes;
 pub mod lag;

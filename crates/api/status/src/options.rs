@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::{OptionKind, Period, VOLUME_OPTIONS, VolumeOption, VolumeOptions};
 
+use crate::growth::Growth;
 use crate::overview::Claim;
 use crate::problem::Problem;
 use crate::volume::VolumeReport;
@@ -74,6 +75,9 @@ pub fn value(option: &VolumeOption, volume: &VolumeReport, policy: &Policy) -> S
 pub struct Policy {
     /// The redundancy that new data gets.
     pub redundancy: String,
+    /// Whether the cluster adds copies as nodes join. `None` if it could not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub growth: Option<Growth>,
     /// The compression that new data gets.
     pub compression: String,
     /// The encryption of all data.
@@ -104,6 +108,22 @@ pub struct Policy {
 }
 
 impl Policy {
+    /// The redundancy, without the copies that the cluster is still adding.
+    pub fn grown_redundancy(&self) -> &str {
+        match &self.growth {
+            Some(Growth::Copying { from }) => from,
+            _ => &self.redundancy,
+        }
+    }
+
+    /// Why the volume lacks copies that the nodes allow.
+    pub fn growth_obstacle(&self) -> Option<&str> {
+        match &self.growth {
+            Some(Growth::Automatic { obstacle, .. }) => obstacle.as_deref(),
+            _ => None,
+        }
+    }
+
     /// The value of an option in the volume's row, in canonical form. Release 0.2 reports only those that have a field here.
     pub fn value(&self, option: &VolumeOption) -> String {
         let value = match option.name {

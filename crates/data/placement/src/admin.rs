@@ -2,6 +2,7 @@
 
 mod classes;
 mod disks;
+pub(crate) mod growth;
 mod modify;
 mod nodes;
 mod paths;
@@ -88,6 +89,7 @@ impl Driver {
                 let request = ModifyVolume::of(&request).expect("each of these requests modifies a volume");
                 self.modify_volume(&request, by).await
             }
+            AdminRequest::SetGrowth(request) => self.set_growth(&request).await,
             AdminRequest::PathPolicies { volume } => self.path_policies(&volume).await,
             AdminRequest::Bucket { order } => {
                 let handler = self.offload().orders.clone();

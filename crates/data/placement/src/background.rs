@@ -14,6 +14,7 @@ use crate::audit::Audit;
 use crate::backfill::{Backfill, BackfillStep};
 use crate::damage::retry::Retry;
 use crate::driver::Driver;
+use crate::growth::Grower;
 use crate::jobs::{Jobs, JobsStep};
 use crate::reclaim::Reclaim;
 use crate::recovery::Recovery;
@@ -97,6 +98,7 @@ impl Background {
             tokio::spawn(loops.clone().measure(Arc::clone(&driver))),
             tokio::spawn(loops.clone().audit(Audit::new(Arc::clone(&driver)))),
             tokio::spawn(loops.clone().jobs(jobs, Arc::clone(&driver))),
+            tokio::spawn(loops.clone().grow(Grower::new(Arc::clone(&driver)))),
             tokio::spawn(loops.clone().recovery(recovery)),
             tokio::spawn(loops.clone().retry(Retry::new(Arc::clone(&driver), Arc::clone(&stats)))),
             tokio::spawn(loops.clone().fill(fill, driver)),
@@ -247,6 +249,17 @@ impl Loops {
                 JobsStep::More => between_steps.max(2 * self.yielding(&driver, began, served)),
             });
             let pause = self.judge("moving data", outcome, &mut trouble);
+            if self.pause(pause).await {
+                return;
+            }
+        }
+    }
+
+    async fn grow(mut self, mut grower: Grower) {
+        let mut trouble = None;
+        loop {
+            let outcome = grower.step().await.map(|()| self.pace.watch_every);
+            let pause = self.judge("adding copies for new nodes", outcome, &mut trouble);
             if self.pause(pause).await {
                 return;
             }

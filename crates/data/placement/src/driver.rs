@@ -58,7 +58,8 @@ pub struct Driver {
     /// `None` on one machine, where all disks are known from the start.
     patience: Option<AbsenceTimeouts>,
     /// The default number of copies.
-    copies: usize,
+    pub(crate) copies: usize,
+    pub(crate) growth: crate::admin::growth::State,
     /// The rows as they were last read.
     state: Lock<Arc<PlacementState>>,
     /// Where several are needed, `records` is locked before `presence`.
@@ -193,6 +194,7 @@ impl Driver {
             scans: Arc::new(ScanBudget::new(Arc::clone(&clock))),
             clock,
             copies,
+            growth: Default::default(),
             state: Lock::default(),
             records: Lock::default(),
             redundancy: Lock::default(),

@@ -16,6 +16,7 @@
 //! | `demand`, `feasibility`, `provisioner` | the groups that volumes need; whether the disks allow a placement; checks, defaults and groups for new volumes |
 //! | `backfill`, `audit`, `comparison` | rebuilds and slot moves; the check of complete slots after a restart; finding where slots differ |
 //! | `admin`, `jobs`, `relocate` | administrative requests; the jobs that move data; moving extents between groups |
+//! | `growth` | more copies for volumes whose redundancy nobody chose, as nodes join |
 //! | `extent_policy`, `destinations` | where an extent belongs, and whether it is there; the groups that receive moved extents |
 //! | `recovery` | groups without a complete slot, the search after a restore, and the removal of empty groups |
 //! | `scrub`, `repair` | scrub: every copy is read within a period, to find bit rot; bad copies are replaced by good ones |
@@ -40,6 +41,7 @@ mod driver;
 mod extent_policy;
 mod family;
 mod feasibility;
+mod growth;
 mod jobs;
 mod metadata_disks;
 mod need;

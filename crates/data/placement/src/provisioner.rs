@@ -1,5 +1,5 @@
 //! A wrapper of the metadata service through which every new volume passes. It refuses a placement that the disks do not allow, makes
-//! the volume narrow by default, and creates its placement groups.
+//! the volume narrow by default, decides a redundancy that nobody chose, and creates its placement groups.
 //!
 //! It also keeps options that an older release cannot read out of the log while that release is in use.
 
@@ -10,6 +10,7 @@ use namespace::{Answer, Command, Envelope, PolicyChange, Query, Reply, SnapshotC
 use types::limits::LimitKind;
 use types::{Errno, Feature, VolumeId, VolumeOption, VolumeOptions};
 
+use crate::admin::growth::can_grow;
 use crate::driver::clone_classes::is_faster;
 use crate::{Driver, DriverError};
 
@@ -117,10 +118,10 @@ fn with_options(command: Command, options: VolumeOptions) -> Command {
 /// Sends a command. If it creates a volume, that is checked first, gets the cluster's defaults, and has groups on return.
 async fn admit(
     driver: &Driver,
-    envelope: Envelope,
+    mut envelope: Envelope,
     send: impl Fn(Envelope) -> MetaFuture<Reply>,
 ) -> Result<Reply, CallError> {
-    let Some((name, options)) = new_volume(&envelope.command) else { return send(envelope).await };
+    let Some((name, mut options)) = new_volume(&envelope.command) else { return send(envelope).await };
     if options.check_placement().is_err() {
         return Ok(Reply::Failed(Errno::EINVAL));
     }
@@ -128,6 +129,13 @@ async fn admit(
         Command::Snapshot(SnapshotChange::Clone { source, .. }) => Some(source.volume),
         _ => None,
     };
+    let initial = if source.is_none() { driver.initial_redundancy(&options).await } else { None };
+    options.redundancy = options.redundancy.or(initial);
+    // A volume that may grow is created without its redundancy. Whenever this leader fails, the next one then knows that nobody chose.
+    let growing = initial.filter(|_| can_grow(&options));
+    if initial.is_some() && growing.is_none() {
+        envelope.command = with_options(envelope.command, options.clone());
+    }
     if let Err(why) = driver.check_new_volume(&options, source.is_some()) {
         // A repeated request finds its volume, even if the node has filled up since.
         return match driver.volume_by_name(&name).await {
@@ -142,6 +150,7 @@ async fn admit(
     let mut reply = Reply::Failed(Errno::EOPNOTSUPP);
     if is_supported && options_blocker(driver, Levels::of_volume(&narrow)).await.is_none() {
         driver.choose_home(&mut narrow);
+        narrow.redundancy.take_if(|_| growing.is_some());
         let command = with_options(envelope.command.clone(), narrow);
         reply = send(Envelope { command, ..envelope.clone() }).await?;
     }
@@ -152,6 +161,11 @@ async fn admit(
     if let Reply::Volume(volume) = reply
         && !options.is_read_only
     {
+        if let Some(redundancy) = growing
+            && let Err(error) = driver.begin_growth(volume, redundancy).await
+        {
+            tracing::warn!(%error, %volume, "cannot record the redundancy of a new volume; it has the default until the cluster grows");
+        }
         provide(driver, &[&options]).await;
         // A source that is too new to be known may have any class.
         let class_of =

@@ -103,13 +103,8 @@ fn settings(cluster: &Cluster, doctor: &Doctor) -> anyhow::Result<()> {
             ),
         )
     };
-    let (resource, field) = ("clusters.holdfast.io/holdfast", "jsonpath='{.status.redundancy}'");
-    let before = kubectl(doctor, &format!("get {resource} -o {field}"))?;
     redundancy("\"replica:8\"")?;
     let named = doctor.names("cluster", "requires 8 copies", &[]);
-    // Without the field, the Cluster keeps its last redundancy.
-    redundancy(&format!("{:?}", before.trim()))?;
-    kubectl(doctor, &format!("wait {resource} --timeout=2m --for={field}={}", before.trim()))?;
     redundancy("null")?;
     named?;
     release::upgrade(cluster, &["--reuse-values", "--set=kubeletDir=/var/lib/no-kubelet"])?;

@@ -71,11 +71,22 @@ impl Cluster {
         classes: &'static [&'static str],
         shape: Shape,
     ) -> anyhow::Result<Cluster> {
+        Cluster::start_on(3, dir, program, classes, shape)
+    }
+
+    /// As [`Cluster::start`], with so many storage nodes.
+    pub fn start_on(
+        nodes: u8,
+        dir: &Path,
+        program: &Path,
+        classes: &'static [&'static str],
+        shape: Shape,
+    ) -> anyhow::Result<Cluster> {
         let disks = classes.len().max(1) as u8;
         let shape = Shape { agents: 0, clients: 0, disks, plain_disks: true, ..shape };
         let lab = Lab::start(&dir.join("lab"), program, &shape)?;
         let mut cluster = Cluster { lab, agents: Vec::new(), classes, has_replicas: shape.metadata > 1 };
-        (1..=3).try_for_each(|number| cluster.add_agent(number))?;
+        (1..=nodes).try_for_each(|number| cluster.add_agent(number))?;
         Ok(cluster)
     }
 

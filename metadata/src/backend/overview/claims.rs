@@ -29,6 +29,12 @@ fn stored_problem(stored: &StoredData) -> Option<(Health, Problem)> {
     }
 }
 
+/// Copies that the nodes allow, and that the cluster cannot add.
+fn growth_problem(obstacle: &str) -> (Health, Problem) {
+    let message = format!("it cannot get the copies that the nodes allow: {obstacle}");
+    (Health::Degraded, Problem::new(Code::BelowPolicy, message))
+}
+
 /// Data that stays on the wrong node or class.
 fn placement_problem(stored: &StoredData) -> Option<(Health, Problem)> {
     let message = stored.location.as_ref().filter(|location| location.is_stuck())?.misplacement()?;
@@ -110,6 +116,7 @@ impl<'a> Facts<'a> {
         let mut problems = Vec::from_iter(narrowed(self.data_problem(&details.name, schemes), &policy));
         let lacks_copies = !problems.is_empty();
         problems.extend(policy.stored.as_ref().and_then(stored_problem));
+        problems.extend(policy.growth_obstacle().map(growth_problem));
         problems.extend(policy.stored.as_ref().and_then(placement_problem));
         problems.extend(mounts.iter().filter_map(|mount| self.mount_problem(mount)));
         if self.report.is_read_only(details.partition) {

@@ -12,6 +12,7 @@ use crate::Facts;
 pub(super) fn readability(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     unreadable(facts, found);
     below_policy(facts, found);
+    cannot_grow(facts, found);
 }
 
 fn unreadable(facts: &Facts<'_>, found: &mut Vec<Draft>) {
@@ -72,4 +73,24 @@ fn below_policy(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             claims: vec![claim.title()],
         });
     }
+}
+
+fn cannot_grow(facts: &Facts<'_>, found: &mut Vec<Draft>) {
+    let mut claims = facts.overview.claims.iter();
+    let Some((first, obstacle)) =
+        claims.find_map(|claim| Some((claim, claim.policy.as_ref()?.growth_obstacle()?)))
+    else {
+        return;
+    };
+    let claims =
+        facts.claims(|claim| claim.policy.as_ref().is_some_and(|policy| policy.growth_obstacle().is_some()));
+    found.push(Draft {
+        code: Code::BelowPolicy,
+        severity: Warning,
+        summary: format!("{} cannot get the copies that the nodes allow", listed(&claims)),
+        cause: format!("for {}, {obstacle}", first.title()),
+        advice: "resolve that, and the cluster tries again by itself; to keep a volume as it is, set its redundancy".into(),
+        command: facts.holdfast(&format!("policy get {}", shell_word(&first.title()))),
+        claims,
+    });
 }

@@ -55,11 +55,13 @@ pub(crate) async fn create(service: &dyn MetaService, source: &Entry, new: NewCl
         Err(refusal) if refusal.kind == ErrorCode::NotFound => {}
         Err(refusal) => return Err(refusal),
     }
+    // The redundancy of a strict source cannot be raised first, so a job adds the copies to the data that its clone shares.
+    let is_strict = source.volume.options.locality() == VolumeLocality::Strict;
     if let Some((wanted, has)) = new
         .options
         .redundancy
         .zip(source.volume.options.redundancy)
-        .filter(|(wanted, has)| wanted.tolerated() > has.tolerated())
+        .filter(|(wanted, has)| wanted.tolerated() > has.tolerated() && !is_strict)
     {
         let why = format!(
             "a clone shares the data of {of}, which has {has}, so it cannot have {wanted}; ask for at most \

@@ -144,7 +144,7 @@ codes! {
     DataUnavailable = "data-unavailable",
     /// The background check found files or snapshots that cannot be read.
     DataUnreadable = "data-unreadable",
-    /// Some data is stored with a lower redundancy than its policy.
+    /// Some data is stored with a lower redundancy than its policy, or a volume cannot get the copies that new nodes allow.
     BelowPolicy = "below-policy",
     /// The key of an encrypted volume cannot be rotated until some of its earlier keys are deleted.
     TooManyKeys = "too-many-keys",

@@ -233,24 +233,4 @@ impl Driver {
         self.check_classes(view, &options).map_err(|why| unplaceable(name, why, &options))?;
         Ok(options)
     }
-
-    /// Refuses more copies for a clone that may share data with a strict volume. That data cannot leave its node.
-    pub(super) async fn check_strict_sources(
-        &self,
-        volume: &namespace::VolumeInfo,
-        to: Redundancy,
-    ) -> Result<(), Problem> {
-        if to.width() == 1 || self.schemes().demand.strict.is_empty() {
-            return Ok(());
-        }
-        let ancestors = self.ancestors(volume.id).await?;
-        let schemes = self.schemes();
-        match ancestors.iter().find_map(|id| strict_node(schemes.volumes.get(id)?)) {
-            Some(node) => Err(refused(format!(
-                "volume {} shares data with a strict volume, which keeps one copy on node {node}; for {to}, copy the files to a new volume",
-                String::from_utf8_lossy(&volume.name)
-            ))),
-            None => Ok(()),
-        }
-    }
 }

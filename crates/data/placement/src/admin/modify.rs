@@ -41,10 +41,12 @@ impl Driver {
         if let Some(path) = &request.path {
             return self.set_path_policy(name, path, changes.path_policy(), by).await;
         }
+        let chooses = changes.get(VolumeOptions::REDUNDANCY).is_some();
+        let _turn = if chooses { Some(self.growth.turn.read().await) } else { None };
         let volume = self.volume_named(name).await?;
         let new = changes.applied_to(&volume.options);
         self.check_new_placement(name, &volume, &new).await?;
-        let conversion = match changes.get(VolumeOptions::REDUNDANCY).and(new.redundancy) {
+        let conversion = match new.redundancy.filter(|_| chooses) {
             Some(wanted) => self.check_conversion(&volume, wanted).await?,
             None => Conversion::Needless,
         };
@@ -56,6 +58,9 @@ impl Driver {
             }
         }
 
+        if chooses {
+            self.note_chosen(volume.id).await?;
+        }
         if new.classes().ne(volume.options.classes()) {
             // Mounts need groups of the new class as soon as they see the change.
             self.provide_for(&new).await?;

@@ -33,7 +33,7 @@ impl Driver {
         volume.options.redundancy.unwrap_or_else(|| Redundancy::copies(self.default_copies()))
     }
 
-    fn active_conversion(&self, volume: &VolumeInfo) -> Option<Job> {
+    pub(super) fn active_conversion(&self, volume: &VolumeInfo) -> Option<Job> {
         self.records().active_jobs().find(|job| job.goal.volume() == Some(volume.id)).cloned()
     }
 
@@ -98,7 +98,7 @@ impl Driver {
         to: Redundancy,
     ) -> Result<(), Problem> {
         match self.has(Feature::SharedRedundancy) {
-            true => self.check_strict_sources(volume, to).await,
+            true => Ok(()),
             false => self.check_relatives(volume, from, to).await,
         }
     }

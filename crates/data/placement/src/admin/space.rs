@@ -15,6 +15,7 @@ use crate::driver::{Driver, DriverError};
 use crate::family::Rules;
 use crate::jobs::labels;
 use crate::paths::Paths;
+use crate::records::{Goal, Job};
 use crate::view::{DiskView, View};
 
 /// Additional copies fill a disk only this far. The rest is for applications.
@@ -106,6 +107,7 @@ impl Driver {
         }
         // No node may have two fragments of an extent.
         let fits = extents::capacity(nodes.into_values().collect(), changed.width()) * changed.width() as u64;
+        let fits = fits.saturating_sub(self.promised_space(volume));
         if moves.needed > fits.max(released) {
             let (needed, free) = (ByteSize(moves.needed - released), ByteSize(fits.saturating_sub(released)));
             return Err(later(format!(
@@ -114,6 +116,18 @@ impl Driver {
             )));
         }
         Ok(moves.bytes)
+    }
+
+    /// The disk space that the running conversions of other volumes will still take.
+    fn promised_space(&self, volume: VolumeId) -> u64 {
+        let more = |job: &Job| match job.goal {
+            Goal::Redundancy { volume: other, from, to } if other != volume.0 && job.is_running() => {
+                let left = job.report.total_bytes.saturating_sub(job.report.done_bytes);
+                to.raw_bytes(left).saturating_sub(from.raw_bytes(left))
+            }
+            _ => 0,
+        };
+        self.records().active_jobs().map(more).sum()
     }
 
     /// The extents of a volume's files that will get another label, with their redundancy afterwards.

@@ -6,6 +6,7 @@ mod damage;
 mod full;
 mod giving_up;
 mod groups;
+mod growth;
 mod marks;
 mod placed;
 mod readability;
