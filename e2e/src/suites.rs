@@ -63,6 +63,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("nodes::revoked", Full, nodes::revoked::run),
         suite("nodes::metadata-space", Full, nodes::metadata_space::run),
         suite("nodes::hung-disks", Full, nodes::hung_disks::run),
+        suite("nodes::late-disk", Gate, nodes::late_disk::run),
         measuring("nodes::scale", nodes::scale::run),
         exclusive("nodes::cycles", Full, nodes::cycles::run),
         exclusive("nodes::away", Long, nodes::away::run),

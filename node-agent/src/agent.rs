@@ -14,6 +14,7 @@ use store::{ClusterId, DiskId, FragmentStore, RecoveryReport, Store};
 use crate::devices::overwritten_by;
 use crate::driving::Driving;
 use crate::hang::{Health, Watchdog, Watched};
+use crate::opening::{OnHang, open_device};
 
 /// How the disks of a node are opened.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +32,7 @@ pub struct Options {
 pub enum FormatError {
     /// The file or block device cannot be used.
     #[error(transparent)]
-    Device(#[from] device::OpenError),
+    Device(#[from] OpenError),
     /// The store could not be formatted on the disk.
     #[error("{}: cannot format the disk", .path.display())]
     Format {
@@ -68,6 +69,9 @@ pub enum OpenError {
         /// What it contains.
         what: &'static str,
     },
+    /// The disk has not answered for 30 seconds.
+    #[error("{} hangs; find the cause in the kernel log", .0.display())]
+    Hung(PathBuf),
     /// A thread for the disk could not be started.
     #[error("{}: cannot start the disk's I/O thread", .path.display())]
     Thread {
@@ -85,7 +89,7 @@ impl OpenError {
         use store::OpenError::{Blank, Damaged, Io, NotHoldfast, Truncated};
         match self {
             OpenError::Device(error) => !matches!(error, device::OpenError::Held { .. }),
-            OpenError::Overwritten { .. } => true,
+            OpenError::Overwritten { .. } | OpenError::Hung(_) => true,
             OpenError::Thread { .. } => false,
             OpenError::Store { source, .. } => {
                 matches!(source, Damaged(_) | Io(_) | Truncated { .. } | NotHoldfast | Blank)
@@ -110,7 +114,6 @@ pub struct CloseError {
 #[derive(Debug, Default)]
 pub struct NodeAgent {
     disks: Vec<Disk>,
-    keep_free_percent: u8,
     /// The watch on the default disk file, if that is the only disk.
     pub(crate) file_size: Option<crate::file_size::Watch>,
 }
@@ -156,15 +159,15 @@ pub async fn format(
     options: &store::FormatOptions,
     device: device::OpenOptions,
 ) -> Result<(), FormatError> {
-    let disk = open_device(path.to_path_buf(), device).await?;
+    let disk = open_device(path, device, OnHang::Fail).await?;
     let format = store::format(&disk, options).await;
     format.map_err(|source| FormatError::Format { path: path.to_path_buf(), source })
 }
 
 impl NodeAgent {
-    /// An agent without disks. The disk files that are added leave this share of their filesystems free.
-    pub fn keeping_free(keep_free_percent: u8) -> NodeAgent {
-        NodeAgent { disks: Vec::new(), keep_free_percent, file_size: None }
+    /// Adds an open disk.
+    pub(crate) fn push(&mut self, disk: Disk) {
+        self.disks.push(disk);
     }
 
     /// Opens the disks at `paths`, runs crash recovery, and starts serving them. Call it within a tokio
@@ -196,8 +199,6 @@ impl NodeAgent {
         self.open_one(path, clock, options, self.disks.len() + 1).await
     }
 
-    /// Opens one disk. `disks` is the expected total number of disks, which share the memory for puts in
-    /// flight.
     #[border::boxed]
     async fn open_one(
         &mut self,
@@ -206,8 +207,7 @@ impl NodeAgent {
         options: Options,
         disks: usize,
     ) -> Result<(), OpenError> {
-        let in_flight_bytes = budget::sizing().plan.puts_of_disk(disks as u64);
-        self.disks.push(Disk::open(path, clock, options, in_flight_bytes, self.keep_free_percent).await?);
+        self.disks.push(Disk::open(path, clock, options, disks, 0, OnHang::Fail).await?);
         Ok(())
     }
 
@@ -228,20 +228,7 @@ impl NodeAgent {
 
     /// Returns each disk's ID and fragment store.
     pub fn stores(&self) -> Vec<(DiskId, Arc<dyn FragmentStore>)> {
-        self.watched_stores(|watchdog| &watchdog.health)
-    }
-
-    /// The same for callers on other nodes, which continue without a stalled disk after a few seconds.
-    pub(crate) fn stores_in_cluster(&self) -> Vec<(DiskId, Arc<dyn FragmentStore>)> {
-        self.watched_stores(|watchdog| &watchdog.health_in_cluster)
-    }
-
-    fn watched_stores(&self, health: fn(&Watchdog) -> &Health) -> Vec<(DiskId, Arc<dyn FragmentStore>)> {
-        let store = |disk: &Disk| {
-            let (store, health) = (Arc::new(disk.store.clone()), health(&disk.watchdog).clone());
-            (disk.store.disk(), Arc::new(Watched { store, health }) as Arc<dyn FragmentStore>)
-        };
-        self.disks.iter().map(store).collect()
+        self.disks.iter().map(|disk| (disk.store.disk(), disk.watched(&disk.watchdog.health))).collect()
     }
 
     /// Builds the cluster's placement groups from `rows`, the result of `Query::Groups`, attaching this
@@ -264,19 +251,22 @@ impl NodeAgent {
 }
 
 impl Disk {
-    async fn open(
+    /// `disks` is the expected number of disks, which share the memory for puts in flight. A disk file leaves
+    /// `keep_free_percent` of its filesystem free.
+    pub(crate) async fn open(
         path: PathBuf,
         clock: &Arc<dyn Clock>,
         options: Options,
-        in_flight_bytes: u64,
+        disks: usize,
         keep_free_percent: u8,
+        on_hang: OnHang,
     ) -> Result<Disk, OpenError> {
-        let device = Arc::new(open_device(path.clone(), options.device).await?);
+        let device = Arc::new(open_device(&path, options.device, on_hang).await?);
         let defaults = store::OpenOptions::default();
         let store_options = store::OpenOptions {
             cluster: Some(options.cluster),
             read_only: options.read_only,
-            in_flight_bytes,
+            in_flight_bytes: budget::sizing().plan.puts_of_disk(disks as u64),
             keep_free_percent,
             header_cache_bytes: budget::sizing().plan.scale(defaults.header_cache_bytes, 1 << 30),
             ..defaults
@@ -284,18 +274,29 @@ impl Disk {
         let no_thread = |source| OpenError::Thread { path: path.clone(), source };
         let watchdog = Watchdog::start(&device, path.clone()).map_err(no_thread)?;
         crate::small_reads::reap_on_runtime(&device);
-        if !options.read_only {
-            // A hung disk fails in the next step too.
-            watchdog.health.unless_hung(check_not_overwritten(&device, &path)).await.transpose()?;
-        }
-        let opened = watchdog.health.unless_hung(store::open(device, Arc::clone(clock), store_options)).await;
-        match opened.unwrap_or(Err(IoError::Gone.into())) {
-            Ok((store, driver, report)) => {
-                let driver = Driving::start(driver).map_err(no_thread)?;
-                Ok(Disk { path, store, report, driver, watchdog })
+        let open = async {
+            if !options.read_only {
+                check_not_overwritten(&device, &path).await?;
             }
-            Err(source) => Err(OpenError::Store { path, source }),
-        }
+            let opened = store::open(device, Arc::clone(clock), store_options).await;
+            opened.map_err(|source| OpenError::Store { path: path.clone(), source })
+        };
+        let opened = match on_hang {
+            OnHang::Fail => watchdog.health.unless_hung(open).await,
+            OnHang::Wait => Some(open.await),
+        };
+        let (store, driver, report) = opened.ok_or_else(|| OpenError::Hung(path.clone()))??;
+        let driver = Driving::start(driver).map_err(no_thread)?;
+        Ok(Disk { path, store, report, driver, watchdog })
+    }
+
+    /// The store for callers on other nodes, which continue without a stalled disk after a few seconds.
+    pub(crate) fn store_in_cluster(&self) -> Arc<dyn FragmentStore> {
+        self.watched(&self.watchdog.health_in_cluster)
+    }
+
+    fn watched(&self, health: &Health) -> Arc<dyn FragmentStore> {
+        Arc::new(Watched { store: Arc::new(self.store.clone()), health: health.clone() })
     }
 
     /// Returns the path of the file or block device.
@@ -364,9 +365,4 @@ pub(crate) async fn check_not_overwritten(disk: &FileDisk, path: &Path) -> Resul
     overwritten_by(disk)
         .await
         .map_or(Ok(()), |what| Err(OpenError::Overwritten { path: path.to_owned(), what }))
-}
-
-async fn open_device(path: PathBuf, options: device::OpenOptions) -> Result<FileDisk, device::OpenError> {
-    let opening = tokio::task::spawn_blocking(move || device::open_disk(&path, options));
-    opening.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }

@@ -14,8 +14,12 @@ use uuid::Uuid;
 
 use crate::agent::check_not_overwritten;
 use crate::devices::{NOT_BLANK, OF_OTHER_CLUSTER};
+use crate::opening::{LATE_AFTER, OnHang, Opening, open_device};
 use crate::plan::{DiskPlan, is_same};
-use crate::{NodeAgent, file_size};
+use crate::{Disk, NodeAgent, file_size};
+
+/// The result of opening a disk: `None` if it is broken, and the process continues without it.
+pub(crate) type Opened = anyhow::Result<Option<Disk>>;
 
 /// Checks that the disks of a new data directory are blank. Changes nothing.
 #[border::boxed]
@@ -49,7 +53,7 @@ pub async fn check(dir: &DataDir, plans: &[DiskPlan], tuning: &Tuning) -> anyhow
         let Some(record) = dir.identity().disks.iter().find(|record| same_place(dir, record, path)) else {
             continue;
         };
-        let disk = device::open_disk(path, tuning.device());
+        let disk = open_device(path, tuning.device(), OnHang::Fail).await;
         let disk = disk.with_context(|| format!("cannot open the disk {}", path.display()))?;
         let found = store::describe::superblocks(&disk).await.1;
         let found = found.with_context(|| format!("cannot open the disk {}", path.display()))?;
@@ -87,9 +91,22 @@ pub async fn open(
     clock: &Arc<dyn Clock>,
     tuning: &Tuning,
 ) -> anyhow::Result<NodeAgent> {
+    Ok(open_with(dir, copies, plans, keep_free_percent, clock, tuning, OnHang::Fail).await?.0)
+}
+
+/// As [`open`]. With [`OnHang::Wait`], it does not wait for disks that take much longer than the others, and returns those too.
+pub(crate) async fn open_with(
+    dir: &mut DataDir,
+    copies: u8,
+    plans: &[DiskPlan],
+    keep_free_percent: u8,
+    clock: &Arc<dyn Clock>,
+    tuning: &Tuning,
+    on_hang: OnHang,
+) -> anyhow::Result<(NodeAgent, Opening<Opened>)> {
     let cluster = ClusterId(*dir.identity().cluster.as_bytes());
     let device = tuning.device();
-    let mut records: Vec<(PathBuf, Option<Uuid>)> = Vec::new();
+    let (mut records, mut sizes) = (Vec::<(PathBuf, Option<Uuid>)>::new(), Vec::new());
     for plan in plans {
         let (path, resize) = match plan {
             DiskPlan::Make(path, bytes) => {
@@ -111,20 +128,17 @@ pub async fn open(
         };
         let path = std::path::absolute(&path)
             .with_context(|| format!("cannot resolve the disk path {}", path.display()))?;
-        let known = dir.identity().state == SetupState::Ready
-            && dir.identity().disks.iter().any(|record| same_place(dir, record, &path));
-        if let (Some(bytes), true) = (resize, known) {
-            match grow(&path, bytes.0, device).await {
-                // With redundancy, only warn. A real fault of the disk shows again when it is opened.
-                Err(error) if copies > 1 => {
-                    tracing::warn!(error = format!("{error:#}"), "cannot grow a disk")
-                }
-                grown => grown?,
-            }
-        }
+        let is_ready = dir.identity().state == SetupState::Ready;
+        let known = is_ready && dir.identity().disks.iter().any(|record| same_place(dir, record, &path));
         let uuid = match known {
             true => None,
-            false => Some(take_new(dir, &path, cluster, resize, tuning).await?),
+            false => match take_new(dir, &path, cluster, resize, tuning).await {
+                Err(error) if is_ready && is_hang(&error) => {
+                    warn_without(&error);
+                    continue;
+                }
+                taken => Some(taken?),
+            },
         };
         if let Some((first, _)) = records.iter().find(|(_, other)| uuid.is_some() && *other == uuid) {
             bail!(
@@ -134,27 +148,23 @@ pub async fn open(
             );
         }
         records.push((path, uuid));
+        sizes.push(resize.filter(|_| known));
     }
     note(dir, copies, &records)?;
     let options = crate::Options { cluster, read_only: false, device };
-    let mut agent = NodeAgent::keeping_free(keep_free_percent);
-    for (path, _) in &records {
-        match agent.add(path.clone(), clock, options).await {
-            Ok(()) => {}
-            // Skip a broken disk, because other disks have copies of its data. Whether they suffice is
-            // checked once the placement groups are known.
-            Err(error) if copies > 1 && error.is_broken() => {
-                let error = format!("{:#}", anyhow::Error::new(error));
-                tracing::warn!(%error, "cannot open a disk; continuing without it");
-            }
-            Err(error) => return Err(error).context("cannot open the disks"),
-        }
+    let (clock, disks, has_copies) = (Arc::clone(clock), records.len(), copies > 1);
+    let opener = Opener { clock, options, disks, keep_free_percent, on_hang, has_copies };
+    let mut opening = Opening::new();
+    for ((path, _), size) in records.into_iter().zip(sizes) {
+        let record = dir.identity().disks.iter().find(|record| same_place(dir, record, &path)).cloned();
+        opening
+            .start(path.clone(), opener.clone().open(path, record, size))
+            .context("cannot start a thread")?;
     }
-    for disk in agent.disks() {
-        let here = |record: &&DiskRecord| same_place(dir, record, disk.path());
-        let Some(record) = dir.identity().disks.iter().find(here) else { continue };
-        record.must_be(disk.path(), disk.store().disk().0)?;
-        daemon::private::restrict(disk.path());
+    let suffices = |opened: &Opened| on_hang == OnHang::Wait && !matches!(opened, Ok(None));
+    let mut agent = NodeAgent::default();
+    for opened in opening.gather(LATE_AFTER, suffices).await {
+        opened?.into_iter().for_each(|disk| agent.push(disk));
     }
     if let ([DiskPlan::MakeGrowing(..) | DiskPlan::File(_, None)], [disk]) = (plans, agent.disks())
         && dir.identity().disks.iter().all(|record| record.path.is_relative())
@@ -162,7 +172,59 @@ pub async fn open(
         agent.file_size =
             Some(file_size::watch(disk.path().to_owned(), disk.store().clone(), keep_free_percent));
     }
-    Ok(agent)
+    Ok((agent, opening))
+}
+
+/// How the recorded disks are opened.
+#[derive(Clone)]
+struct Opener {
+    clock: Arc<dyn Clock>,
+    options: crate::Options,
+    disks: usize,
+    keep_free_percent: u8,
+    on_hang: OnHang,
+    /// Whether other disks have copies of a disk's data. Whether they suffice is checked once the placement groups are known.
+    has_copies: bool,
+}
+
+impl Opener {
+    /// Grows a disk to `size`, and opens it. It blocks its thread.
+    async fn open(self, path: PathBuf, record: Option<DiskRecord>, size: Option<ByteSize>) -> Opened {
+        let Opener { clock, options, disks, keep_free_percent, on_hang, has_copies } = self;
+        if let Some(bytes) = size {
+            match grow(&path, bytes.0, options.device, on_hang).await {
+                Err(error) if has_copies && is_hang(&error) => {
+                    warn_without(&error);
+                    return Ok(None);
+                }
+                // Another fault of the disk shows again when it is opened.
+                Err(error) if has_copies => {
+                    tracing::warn!(error = format!("{error:#}"), "cannot grow a disk")
+                }
+                grown => grown?,
+            }
+        }
+        let disk = match Disk::open(path, &clock, options, disks, keep_free_percent, on_hang).await {
+            Err(error) if has_copies && error.is_broken() => {
+                warn_without(&error.into());
+                return Ok(None);
+            }
+            opened => opened.context("cannot open the disks")?,
+        };
+        if let Some(record) = record {
+            record.must_be(disk.path(), disk.store().disk().0)?;
+            daemon::private::restrict(disk.path());
+        }
+        Ok(Some(disk))
+    }
+}
+
+fn is_hang(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(crate::OpenError::Hung(_)))
+}
+
+pub(crate) fn warn_without(error: &anyhow::Error) {
+    tracing::warn!(error = format!("{error:#}"), "cannot open a disk; continuing without it");
 }
 
 /// Removes retired disks from the identity, and closes them. Those that the command line names stay open, because they may have
@@ -245,7 +307,7 @@ pub(crate) async fn take_new(
                 );
             }
             if let Some(bytes) = resize {
-                grow(path, bytes.0, device).await?;
+                grow(path, bytes.0, device, OnHang::Fail).await?;
             }
             return Ok(uuid);
         }
@@ -264,9 +326,10 @@ pub(crate) async fn take_new(
     Ok(uuid)
 }
 
-async fn grow(path: &Path, bytes: u64, device: OpenOptions) -> anyhow::Result<()> {
+async fn grow(path: &Path, bytes: u64, device: OpenOptions, on_hang: OnHang) -> anyhow::Result<()> {
     // Check the superblocks first, so that a truncated file is reported instead of being extended with zeros.
-    let disk = device::open_disk(path, device).with_context(|| format!("cannot open {}", path.display()))?;
+    let disk = open_device(path, device, on_hang).await;
+    let disk = disk.with_context(|| format!("cannot open {}", path.display()))?;
     let whole = store::describe::superblocks(&disk).await.1.with_context(|| path.display().to_string())?;
     check_not_overwritten(&disk, path).await?;
     drop(disk);

@@ -1,8 +1,8 @@
 //! The watchdog for hung disks, whose operations neither succeed nor fail.
 //!
 //! Callers of a hung disk get [`IoError::Gone`], as for an unreachable node, and writers continue with other
-//! copies. A disk that resumes is likely to hang again, so it counts as failed for a while longer, and serves
-//! only data that no other disk has.
+//! copies. A disk that resumes is likely to hang again, so it is *quarantined*: it counts as failed for a while longer, and
+//! serves only data that no other disk has. The placement driver ends that early if writes need the disk.
 //!
 //! Callers on other nodes get that error much sooner, when the disk *stalls*. They wait for a disk that they
 //! need, so a false alarm costs little, and the disk is trusted as soon as it resumes.
@@ -39,6 +39,24 @@ pub(crate) struct Health {
     is_hung: watch::Receiver<bool>,
     /// Whether the disk is hung or was recently.
     has_hung: Arc<AtomicBool>,
+    /// Asks the watchdog's next tick to end the quarantine.
+    is_needed: Arc<AtomicBool>,
+}
+
+/// The ticks that a disk has yet to work before it is trusted again.
+#[derive(Default)]
+struct Quarantine(u32);
+
+impl Quarantine {
+    /// Returns whether the disk is hung or quarantined.
+    fn tick(&mut self, is_hung: bool, is_needed: bool) -> bool {
+        self.0 = match (is_hung, is_needed) {
+            (true, _) => TRUSTED_AFTER,
+            (false, true) => 0,
+            (false, false) => self.0.saturating_sub(1),
+        };
+        self.0 > 0
+    }
 }
 
 /// The thread that checks a disk for hung I/O. It exits when this is dropped.
@@ -54,22 +72,21 @@ impl Watchdog {
     pub(crate) fn start(disk: &Arc<FileDisk>, path: PathBuf) -> io::Result<Watchdog> {
         let disk: Weak<FileDisk> = Arc::downgrade(disk);
         let (stop, stopped) = channel::<()>();
-        let (tell, health) = Health::new();
+        let is_needed = Arc::<AtomicBool>::default();
+        let (tell, health) = Health::new(&is_needed);
         let has_hung = Arc::clone(&health.has_hung);
-        let (tell_cluster, health_in_cluster) = Health::new();
+        let (tell_cluster, health_in_cluster) = Health::new(&is_needed);
         let is_avoided = Arc::clone(&health_in_cluster.has_hung);
         let body = move || {
-            let (mut ticks_since, mut pace) = (0, Pace::of(&path));
+            let (mut quarantine, mut pace) = (Quarantine::default(), Pace::of(&path));
             while stopped.recv_timeout(FileDisk::TICK) == Err(RecvTimeoutError::Timeout) {
                 let Some((is_hung, waited, operations)) =
                     disk.upgrade().map(|disk| (disk.tick(), disk.longest_wait(), disk.take_operations()))
                 else {
                     return;
                 };
-                ticks_since = if is_hung { 0 } else { ticks_since + 1 };
-                if is_hung || ticks_since == TRUSTED_AFTER {
-                    has_hung.store(is_hung, Ordering::Relaxed);
-                }
+                let is_needed = is_needed.swap(false, Ordering::Relaxed);
+                has_hung.store(quarantine.tick(is_hung, is_needed), Ordering::Relaxed);
                 let stalls = waited >= STALLED_AFTER;
                 pace.note(!waited.is_zero() && !stalls, operations);
                 is_avoided.store(stalls || has_hung.load(Ordering::Relaxed), Ordering::Relaxed);
@@ -94,9 +111,9 @@ impl Watchdog {
 }
 
 impl Health {
-    fn new() -> (watch::Sender<bool>, Health) {
+    fn new(is_needed: &Arc<AtomicBool>) -> (watch::Sender<bool>, Health) {
         let (tell, is_hung) = watch::channel(false);
-        (tell, Health { is_hung, has_hung: Arc::default() })
+        (tell, Health { is_hung, has_hung: Arc::default(), is_needed: Arc::clone(is_needed) })
     }
 
     /// Returns whether the disk is hung or was recently.
@@ -185,6 +202,14 @@ impl<S: FragmentStore> FragmentStore for Watched<S> {
 
     fn may_recover(&self) -> bool {
         self.health.has_hung() && !self.store.has_failed()
+    }
+
+    fn end_quarantine(&self) {
+        self.health.is_needed.store(true, Ordering::Relaxed);
+    }
+
+    fn has_rebuilt_index(&self) -> bool {
+        self.store.has_rebuilt_index()
     }
 
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {
@@ -276,11 +301,20 @@ mod tests {
     use futures_util::future::poll_immediate;
     use store::FragmentStore;
 
-    use super::{Health, Watched};
+    use super::{Health, Quarantine, TRUSTED_AFTER, Watched};
+
+    #[test]
+    fn a_quarantine_ends_after_its_time_or_when_the_disk_is_needed_and_answers() {
+        let mut quarantine = Quarantine::default();
+        assert!(!quarantine.tick(false, false) && quarantine.tick(true, false));
+        assert!((1..TRUSTED_AFTER).all(|_| quarantine.tick(false, false)) && !quarantine.tick(false, false));
+        assert!(quarantine.tick(true, true) && quarantine.tick(false, false), "it was asked while it hung");
+        assert!(!quarantine.tick(false, true) && !quarantine.tick(false, false));
+    }
 
     #[tokio::test]
     async fn callers_of_a_disk_that_hangs_get_an_error() {
-        let (tell, health) = Health::new();
+        let (tell, health) = Health::new(&Default::default());
         let disk = Watched::<MemoryStore> { store: MemoryStore::new(1 << 20).into(), health: health.clone() };
         assert_eq!((disk.have(vec![]).await, disk.has_failed()), (Ok(vec![]), false));
         let mut never_ends = Box::pin(health.unless_hung(std::future::pending::<()>()));
@@ -292,6 +326,8 @@ mod tests {
         assert!(disk.has_failed() && disk.may_recover());
         tell.send_replace(false);
         assert_eq!(disk.have(vec![]).await, Ok(vec![]), "it serves what is nowhere else");
+        disk.end_quarantine();
+        assert!(health.is_needed.load(Ordering::Relaxed));
         drop(tell);
         assert_eq!(health.unless_hung(async { 7 }).await, Some(7));
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use status::problem::Code;
 use store::Store;
+use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 use types::ByteSize;
 
@@ -20,16 +21,28 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// The extended attribute of a disk file that keeps [`Store::owed`] through a restart, which clients' accepted writes outlast.
 const OWED: &str = "user.holdfast.owed";
 
-/// Starts a task that never ends. Call it before the disks are served.
-pub fn start(disks: Vec<(PathBuf, Store)>, percent: u8) -> JoinHandle<()> {
-    for (path, store) in &disks {
+/// The task that shrinks disk files. It never ends.
+pub struct Shrinker {
+    /// Each disk comes once, with the value of its attribute [`OWED`].
+    added: mpsc::UnboundedSender<(PathBuf, Store, u64)>,
+    pub task: JoinHandle<()>,
+}
+
+impl Shrinker {
+    pub fn start(percent: u8) -> Shrinker {
+        let (added, disks) = mpsc::unbounded_channel();
+        Shrinker { added, task: tokio::spawn(run(disks, percent)) }
+    }
+
+    /// Call it before the disk is served.
+    pub fn add(&self, path: &Path, store: &Store) {
         let mut bytes = [0; 8];
         if getxattr(path, OWED, &mut bytes) == Ok(8) {
             store.owe(u64::from_le_bytes(bytes));
         }
+        // The task may have been aborted.
+        let _ = self.added.send((path.to_owned(), store.clone(), store.owed()));
     }
-    let recorded = disks.iter().map(|(_, store)| store.owed()).collect();
-    tokio::spawn(run(disks, recorded, percent))
 }
 
 /// Returns all that the filesystem needs and the file can spare. `recorded` is the value of its attribute [`OWED`].
@@ -56,14 +69,16 @@ async fn shrink(path: &Path, store: &Store, recorded: &mut u64) {
     }
 }
 
-async fn run(disks: Vec<(PathBuf, Store)>, mut recorded: Vec<u64>, percent: u8) {
+async fn run(mut added: mpsc::UnboundedReceiver<(PathBuf, Store, u64)>, percent: u8) {
+    let mut disks = Vec::new();
     loop {
-        for ((path, store), recorded) in disks.iter().zip(&mut recorded) {
+        disks.extend(std::iter::from_fn(|| added.try_recv().ok()));
+        for (path, store, recorded) in &mut disks {
             if !store.is_poisoned() {
                 shrink(path, store, recorded).await;
             }
         }
-        let cramped = disks.iter().filter(|(_, store)| store.is_cramped()).map(|(path, _)| {
+        let cramped = disks.iter().filter(|(_, store, _)| store.is_cramped()).map(|(path, ..)| {
             format!("{} cannot grow, because {percent}% of its filesystem must stay free", path.display())
         });
         daemon::filesystems::report(Code::DiskCannotGrow, cramped);

@@ -9,7 +9,7 @@
 //! | `plan`, `devices` | which disks to use, from `--disk` and `--capacity`; which of `--device` and of the device sets |
 //! | `sysfs` | the class of a device, and what it is part of |
 //! | `storage_network` | the agent's second address |
-//! | `disks` | creates, formats, grows and opens the planned disks |
+//! | `disks`, `opening` | creates, formats, grows and opens the planned disks; the threads that open them |
 //! | `agent`, `driving`, `small_reads`, `hang`, `slow` | the open disks, their I/O threads and tasks, and detection of hung and slow I/O |
 //! | `keep_free` | shrinks disk files whose filesystems run short |
 //! | `file_size` | warns when the default disk file should be enlarged |
@@ -24,6 +24,7 @@ mod file_size;
 mod hang;
 mod keep_free;
 pub mod offline;
+mod opening;
 pub mod plan;
 mod report;
 pub mod server;

@@ -31,13 +31,16 @@ use status::devices::DeviceSet;
 use status::problem::{Code, Problem};
 use status::quota::{Page, QuotaRequest};
 use status::{DiskReport, DiskState, Report, UpState};
-use tokio::sync::RwLock;
+use tokio::sync::{RwLock, watch};
 use types::{ByteSize, DeviceClass};
 use uuid::Uuid;
 
 use crate::devices::{self, Device, DeviceOptions};
+use crate::disks::Opened;
+use crate::keep_free::Shrinker;
+use crate::opening::{OnHang, Opening};
 use crate::plan::{self, DiskOptions, DiskPlan};
-use crate::{NodeAgent, disks, keep_free, storage_network};
+use crate::{Disk, NodeAgent, disks, keep_free, storage_network};
 
 /// A replica count above 1, which makes the agent skip disks that cannot be opened. The placement driver
 /// restores their data's redundancy.
@@ -129,12 +132,12 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     }
     let (plans, devices) = plans(options, &sets, &mut dir, &tuning).await?;
     let percent = options.kept_free(&dir);
-    let agent = disks::open(&mut dir, OTHERS_HAVE_COPIES, &plans, percent, &clock, &tuning).await?;
+    let (agent, mut late) =
+        disks::open_with(&mut dir, OTHERS_HAVE_COPIES, &plans, percent, &clock, &tuning, OnHang::Wait)
+            .await?;
     if !options.allow_volatile {
-        filesystems::warn_if_volatile(agent.disks().iter().map(crate::Disk::path));
+        filesystems::warn_if_volatile(agent.disks().iter().map(Disk::path));
     }
-    let files = agent.disks().iter().map(|disk| (disk.path().to_owned(), disk.store().clone()));
-    let shrinking = (percent > 0).then(|| keep_free::start(files.collect(), percent));
     if dir.identity().state == SetupState::Creating {
         dir.update(|identity| identity.state = SetupState::Ready)?;
     }
@@ -145,20 +148,14 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let counted = Arc::clone(&refusals);
     let who = Arc::clone(member.credentials());
     let stores =
-        AgentServer::new(agent.stores_in_cluster(), Arc::clone(&who), Limits::default(), move |why| {
-            counted.count(why)
-        });
+        AgentServer::new(Vec::new(), Arc::clone(&who), Limits::default(), move |why| counted.count(why));
     if let Some(bucket) = &options.bucket {
         stores.set_mover(bucket.mover(dir.identity().cluster, dir.path(), Arc::clone(&clock)));
     }
-    let mut classes = Vec::new();
-    for disk in agent.disks() {
-        let class = options.devices.class_of(disk.path(), &devices);
-        if let Some((class, is_stated)) = class {
-            stores.status().add_class(disk.store().disk(), class, is_stated);
-        }
-        classes.push(class.map(|(class, _)| class));
-    }
+    let shown = watch::Sender::new(ShownDisks { classes: Vec::new(), late: late.pending() });
+    let shrinker = (percent > 0).then(|| Shrinker::start(percent));
+    let service = DiskService { options, devices, stores: Arc::clone(&stores), shown, shrinker };
+    agent.disks().iter().for_each(|disk| service.add(disk));
     let attaching = options.storage_network.map(|network| {
         tokio::spawn(storage_network::serve(network, at, Arc::clone(&stores), Arc::clone(&who)))
     });
@@ -188,7 +185,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         agent,
         stores,
         cache,
-        classes,
+        shown: service.shown.subscribe(),
         skipped: refused,
         refusals,
         who: Arc::clone(member.credentials()),
@@ -201,13 +198,16 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     drop(starting);
     let (node, took) = (member.name().node.clone(), began.elapsed().as_secs_f64());
     notify(&format!("ready: {count} disks of {node} on {at} (started in {took:.1} s)"));
-    // Both waits are cancel safe. Only Kubernetes changes the sets, and it restarts the agent.
+    // All waits are cancel safe. Only Kubernetes changes the sets, and it restarts the agent.
     tokio::select! {
         signal = signals.next() => tracing::info!(signal, "stopping"),
+        () = service.add_late(&mut late, &pages.agent) => {}
         () = sets_change(&options.devices, &sets), if !has_disks => {
             tracing::info!("the device sets of this node have changed; stopping, so that the next start uses them");
         }
     }
+    drop(late);
+    let shrinking = service.shrinker.map(|shrinker| shrinker.task);
     for task in servers.iter().chain([&announcing, &reporting, &serving]).chain(&attaching).chain(&shrinking)
     {
         task.abort();
@@ -219,6 +219,52 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     // The socket may not exist.
     let _ = std::fs::remove_file(&socket);
     closed
+}
+
+/// What the status page shows besides the reports of the open disks.
+struct ShownDisks {
+    /// The class of each open disk, in the order of the disks.
+    classes: Vec<Option<DeviceClass>>,
+    /// The disks that are still being opened.
+    late: Vec<PathBuf>,
+}
+
+/// Puts open disks into service.
+struct DiskService<'a> {
+    options: &'a ServerOptions,
+    devices: Vec<Device>,
+    stores: Arc<AgentServer>,
+    shown: watch::Sender<ShownDisks>,
+    shrinker: Option<Shrinker>,
+}
+
+impl DiskService<'_> {
+    fn add(&self, disk: &Disk) {
+        let class = self.options.devices.class_of(disk.path(), &self.devices);
+        if let Some((class, is_stated)) = class {
+            self.stores.status().add_class(disk.store().disk(), class, is_stated);
+        }
+        self.shown.send_modify(|shown| shown.classes.push(class.map(|(class, _)| class)));
+        if let Some(shrinker) = &self.shrinker {
+            shrinker.add(disk.path(), disk.store());
+        }
+        self.stores.add_disk(disk.store().disk(), disk.store_in_cluster());
+    }
+
+    /// Adds the disks that open after the start. It never returns.
+    async fn add_late(&self, late: &mut Opening<Opened>, agent: &RwLock<Option<NodeAgent>>) {
+        while let Some((_, opened)) = late.next().await {
+            self.shown.send_modify(|shown| shown.late = late.pending());
+            if let Ok(Some(disk)) = opened.inspect_err(disks::warn_without)
+                && let Some(agent) = agent.write().await.as_mut()
+            {
+                tracing::info!(path = %disk.path().display(), "a disk has opened late; serving it");
+                self.add(&disk);
+                agent.push(disk);
+            }
+        }
+        std::future::pending().await
+    }
 }
 
 /// Formats the blank devices of `sets`. Returns the plans for the disks to open, and what became of each device.
@@ -271,8 +317,7 @@ struct AgentPages {
     stores: Arc<AgentServer>,
     /// The cache of the bucket.
     cache: Option<ExtentCache>,
-    /// The class of each disk, in the order of the disks.
-    classes: Vec<Option<DeviceClass>>,
+    shown: watch::Receiver<ShownDisks>,
     /// The reason for each skipped device.
     skipped: Vec<String>,
     refusals: Arc<Refusals>,
@@ -293,7 +338,7 @@ impl StatusSource for AgentPages {
         Box::pin(async {
             let agent = self.agent.read().await;
             let mut disks = agent.as_ref()?.disk_reports();
-            for (disk, class) in disks.iter_mut().zip(&self.classes) {
+            for (disk, class) in disks.iter_mut().zip(&self.shown.borrow().classes) {
                 disk.class = class.map(|class| class.to_string());
             }
             let failed = disks.iter().filter(|disk| disk.state != DiskState::Ok);
@@ -311,6 +356,10 @@ impl StatusSource for AgentPages {
                 let message = "the metadata service is not answering this agent's heartbeats";
                 problems.push(Problem::new(Code::MetadataUnreachable, message));
             }
+            problems.extend(self.shown.borrow().late.iter().map(|path| {
+                let why = "it hangs, or its index is being rebuilt";
+                Problem::new(Code::DiskAway, format!("disk {} is not open yet: {why}", path.display()))
+            }));
             let skipped = self.skipped.iter().map(|why| format!("a device is not used: {why}"));
             problems.extend(skipped.map(|message| Problem::new(Code::DiskUnused, message)));
             problems.extend(filesystems::problems());

@@ -11,7 +11,9 @@ use placement::verify;
 use store::{ClusterId, DiskId, FormatOptions};
 use types::{Epoch, GroupId, SessionId, VolumeId};
 
-use crate::{NodeAgent, OpenError, Options, format};
+use crate::keep_free::Shrinker;
+use crate::opening::OnHang;
+use crate::{Disk, NodeAgent, OpenError, Options, format};
 
 const LEN: usize = 9000;
 const CLUSTER: ClusterId = ClusterId([7; 16]);
@@ -154,10 +156,11 @@ async fn the_space_that_a_disk_file_has_returned_is_still_owed_after_a_restart()
     let path = new_disk_of(folder.path(), 11, 128 << 20).await;
     let start = async || {
         // No filesystem has that much free.
-        let mut agent = NodeAgent::keeping_free(100);
-        agent.add(path.clone(), &clock(), options()).await.expect("opened");
-        let task = crate::keep_free::start(vec![(path.clone(), agent.disks()[0].store().clone())], 100);
-        (agent, task)
+        let disk = Disk::open(path.clone(), &clock(), options(), 1, 100, OnHang::Fail).await.expect("opened");
+        let (mut agent, shrinker) = (NodeAgent::default(), Shrinker::start(100));
+        shrinker.add(disk.path(), disk.store());
+        agent.push(disk);
+        (agent, shrinker.task)
     };
     let ((agent, task), began) = (start().await, Instant::now());
     // The report follows the shrinking.

@@ -162,6 +162,9 @@ async fn check_disks(
         let report = disk.store().verify(|done| progress(done.fragments, done.fragments_total)).await;
         let report = report.with_context(|| format!("cannot read {}", disk.path().display()))?;
         let at = disk.path().display();
+        findings.problems.extend(disk.recovery().rebuilt_after.iter().map(|cause| {
+            format!("{at}: {cause}; the next start rebuilds its index from the fragments, as this check has done in memory")
+        }));
         let damaged = report.damaged.iter().map(|(id, why)| format!("{at}: fragment {id}: {why}"));
         findings.problems.extend(damaged);
         let taken = report

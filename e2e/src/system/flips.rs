@@ -25,8 +25,8 @@ use crate::harness::served::Up;
 const KINDS: &[(&str, Cost)] = &[
     ("identity", Cost::Metadata),
     ("superblock", Cost::Metadata),
-    ("journal", Cost::Metadata),
-    ("checkpoint", Cost::Metadata),
+    ("journal", Cost::Index),
+    ("checkpoint", Cost::Index),
     ("fragment header", Cost::Extent),
     ("fragment data", Cost::Blocks),
     ("log header", Cost::Metadata),
@@ -54,6 +54,8 @@ const TUNING: &str = "raft_log_bytes=16777216,journal_bytes=8388608,segment_byte
 enum Cost {
     /// It is healed, or refused with a sentence.
     Metadata,
+    /// Nothing, because the index is rebuilt.
+    Index,
     /// The bytes of one extent are EIO.
     Extent,
     /// The block that it is in is EIO: two of a file's if they do not lie alike.
@@ -223,7 +225,7 @@ impl Bench {
         let log = fs::read_to_string(&self.up.log).context("read what it said")?;
         ensure!(!log.contains("panicked"), "it panicked:\n{log}");
         if let Some(refused) = refused {
-            ensure!(cost == Cost::Metadata, "data keeps it from starting: {refused}");
+            ensure!(cost == Cost::Metadata, "the flip keeps it from starting: {refused}");
             return sentence(&log, &path).map(|()| Verdict::Refused);
         }
         if seen.is_all_right() {
@@ -250,7 +252,7 @@ impl Bench {
             }
             Cost::Extent => EXTENT_MAX + BLOCK,
             Cost::Blocks => 2 * BLOCK,
-            Cost::Nothing => 0,
+            Cost::Index | Cost::Nothing => bail!("data is lost: {seen:?}"),
         };
         ensure!(seen.refused.is_empty(), "names are lost to a flip of data: {seen:?}");
         ensure!(seen.unread.len() == 1, "more than one file is lost: {seen:?}");

@@ -11,6 +11,7 @@ pub mod growth;
 pub mod heal;
 pub mod hung_disks;
 pub mod intents;
+pub mod late_disk;
 pub mod leases;
 mod lost;
 pub mod metadata_space;

@@ -4,11 +4,15 @@ use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::mpsc;
+use std::thread;
 
 use device::{BlockDev, IoBuf, IoClass};
 use rustix::fs::{Mode, OFlags};
 use store::{ClusterId, DiskId, Superblock};
 use types::{BLOCK, ByteOffset};
+
+use crate::opening::LATE_AFTER;
 
 /// Both ends of a blank device have this many zeros. The store applies the same test before it formats.
 const END: u64 = 1 << 20;
@@ -45,8 +49,15 @@ pub(super) enum Content {
 }
 
 /// The size and the content of a file or block device. It is opened read-only and without a lock, which disturbs neither its user
-/// nor udev.
+/// nor udev. A device that hangs is left to its own thread.
 pub(super) fn read(path: &Path) -> io::Result<(u64, Content)> {
+    let ((tell, result), path) = (mpsc::channel(), path.to_owned());
+    // The receiver may have been dropped.
+    thread::Builder::new().name("disk-survey".into()).spawn(move || drop(tell.send(read_ends(&path))))?;
+    result.recv_timeout(LATE_AFTER).map_err(|_| io::ErrorKind::TimedOut)?
+}
+
+fn read_ends(path: &Path) -> io::Result<(u64, Content)> {
     let mut file = open(path, OFlags::empty())?;
     let bytes = file.seek(SeekFrom::End(0))? / BLOCK * BLOCK;
     let len = bytes.min(END);

@@ -38,6 +38,8 @@ struct State {
     shortfall: u64,
     broken: bool,
     hung: bool,
+    quarantined: bool,
+    rebuilt: bool,
     /// The error that all reads return, if any.
     unread: Option<IoError>,
     before_reads: Option<Hook>,
@@ -108,6 +110,8 @@ impl MemoryStore {
                 shortfall: 0,
                 broken: false,
                 hung: false,
+                quarantined: false,
+                rebuilt: false,
                 unread: None,
                 before_reads: None,
                 before_puts: None,
@@ -133,6 +137,18 @@ impl MemoryStore {
     /// recover.
     pub fn set_hung(&self, hung: bool) {
         self.state.lock().hung = hung;
+    }
+
+    /// Makes the store count as failed although it answers, like a disk after a hang.
+    pub fn quarantine(&self) {
+        self.state.lock().quarantined = true;
+    }
+
+    /// Loses the fences, like a disk whose index was rebuilt.
+    pub fn rebuild_index(&self) {
+        let mut state = self.state.lock();
+        state.epochs.clear();
+        state.rebuilt = true;
     }
 
     /// Makes all reads fail with this error, or succeed again with `None`. [`IoError::Gone`] simulates an
@@ -311,11 +327,20 @@ impl FragmentStore for MemoryStore {
 
     fn has_failed(&self) -> bool {
         let state = self.state.lock();
-        state.broken || state.hung
+        state.broken || state.hung || state.quarantined
     }
 
     fn may_recover(&self) -> bool {
-        self.state.lock().hung
+        let state = self.state.lock();
+        state.hung || state.quarantined
+    }
+
+    fn end_quarantine(&self) {
+        self.state.lock().quarantined = false;
+    }
+
+    fn has_rebuilt_index(&self) -> bool {
+        self.state.lock().rebuilt
     }
 
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {

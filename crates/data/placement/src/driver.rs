@@ -376,6 +376,9 @@ impl Driver {
     /// Reconciles the groups with the state of the disks and nodes. To be called every second or so.
     #[border::boxed]
     pub async fn reconcile(&self) -> Result<(), DriverError> {
+        if self.stores().values().any(|store| store.may_recover()) {
+            plan::needed_after_hang(&self.view()).iter().for_each(|store| store.end_quarantine());
+        }
         if self.patience.is_none() && !self.has(Feature::Jobs) {
             let all_work = self.presence().all_work();
             let is_whole = self.snapshot().iter().all(Group::is_whole);

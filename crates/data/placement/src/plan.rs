@@ -28,7 +28,7 @@ use types::Feature;
 
 pub(crate) use draw::{can_form_group, groups_max};
 pub(crate) use groups::can_be_written;
-pub(crate) use slots::stuck_slots;
+pub(crate) use slots::{needed_after_hang, stuck_slots};
 
 use crate::view::View;
 

@@ -8,12 +8,14 @@
 //! | A session ends, or a volume is gone. | those that were not visited yet | at once |
 //! | A session settles extents, whose puts may have failed. | those | within a minute |
 //! | A disk misses a deletion or a visit, or a stray has to stay. | those | within a minute, if the disk works |
+//! | A disk's index is rebuilt. | all | at once, after the disk is fenced again (`rebuilt`) |
 //! | The leader changes. | those that the last leader had yet to visit | at once |
 //! | The metadata is restored. | all | when the data of the lost history is no longer kept |
 //!
 //! A slow `round` over all fragments finds whatever else there is.
 
 pub(crate) mod ranges;
+mod rebuilt;
 pub(crate) mod round;
 mod sessions;
 
@@ -151,6 +153,9 @@ impl Sweep {
             let volumes = self.sessions.refresh(self.driver.service(), &mut ended).await?;
             self.next_refresh = now + 2 * pace.watch_every + PAUSE_PER_VOLUME * volumes;
             self.visit_all_disks(&ended);
+        }
+        for disk in self.driver.fence_rebuilt_disks().await {
+            self.due.insert(disk, Ranges::everything());
         }
         if now >= self.next_release {
             self.release_every = (self.release_every * 8).min(RELEASE_EVERY[1]).min(pace.sweep_every);

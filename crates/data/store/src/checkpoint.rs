@@ -93,7 +93,7 @@ pub(crate) fn bytes_needed(fragments: u64, groups: u64) -> u64 {
     fragments * ENTRY_BYTES as u64 + groups * GROUP_BYTES as u64
 }
 
-/// Returns a chunk's length without padding, from its header. The chunk must already have been verified.
+/// Returns a chunk's length without padding, as its header states it.
 pub(crate) fn chunk_len(head: &[u8]) -> u32 {
     u32_at(head, 40)
 }
@@ -244,6 +244,35 @@ pub(crate) async fn read(
         return Err(CheckpointError::Damaged { at: area.at });
     }
     Ok(())
+}
+
+/// Calls `each` with the records of the intact chunks in an area, which may belong to several checkpoints. It passes over
+/// damage in the first `len` bytes, and stops at any later one.
+pub(crate) async fn salvage(
+    dev: &dyn BlockDev,
+    disk: DiskId,
+    area: Region,
+    len: u64,
+    mut each: impl FnMut(CheckpointRecord),
+) {
+    let mut at = 0;
+    while at < area.len {
+        match read_chunk(dev, disk, area, at).await {
+            Some(chunk) => {
+                at += (chunk.len as u64).next_multiple_of(BLOCK);
+                chunk.records.into_iter().for_each(&mut each);
+            }
+            None if at < len => at += BLOCK,
+            None => return,
+        }
+    }
+}
+
+async fn read_chunk(dev: &dyn BlockDev, disk: DiskId, area: Region, at: u64) -> Option<Chunk> {
+    let read = |len: usize| dev.read(ByteOffset(area.at + at), IoBuf::zeroed(len), IoClass::Read);
+    let head = read(BLOCK as usize).await.ok().filter(|head| head[..4] == MAGIC[..])?;
+    let len = (chunk_len(&head) as usize).clamp(CHUNK_HEADER, CHUNK_BYTES).next_multiple_of(BLOCK as usize);
+    decode_chunk(&read(len).await.ok()?, disk, at).map(|(chunk, _)| chunk)
 }
 
 struct Chunk {

@@ -95,32 +95,10 @@ impl Checkpointer<'_> {
     /// Copies the index shard by shard to the inactive area while puts continue. Then points the superblock
     /// at the new checkpoint, and only afterwards frees journal segments.
     pub(crate) async fn take(&mut self, state: OpenState) -> Result<(), IoError> {
-        let shared = self.shared;
-        let old = self.superblock;
-        let slot = if old.checkpoint.len == 0 { 0 } else { 1 - old.checkpoint.slot };
-        let area = shared.layout.checkpoints[slot as usize];
-        let sequence = old.sequence + 1;
-        let mut writer = checkpoint::Writer::new(&*shared.dev, shared.disk, area, sequence);
-        let journal_from = self.beat.applied.load(Ordering::Acquire);
-        shared.index.set_being_copied(true);
-        let (mut entries, share) = (shared.index.entries(), shared.index.len() as usize / SHARDS + 1);
-        for shard in 0..SHARDS {
-            // The index may have grown meanwhile.
-            let most = if shard + 1 < SHARDS { share } else { usize::MAX };
-            let entries: Vec<_> = entries.by_ref().take(most).collect();
-            writer.shard(shard as u32, journal_from, &entries).await?;
-        }
-        let groups: Vec<_> = shared.groups().iter().map(|(id, group)| (*id, *group)).collect();
-        for (id, group) in groups {
-            writer.group(id, group).await?;
-        }
-        for run in shared.bad.runs() {
-            writer.bad(run).await?;
-        }
-        let checkpoint = writer.finish(slot, journal_from).await?;
-        shared.index.set_being_copied(false);
+        let (shared, old) = (self.shared, self.superblock);
+        let (sequence, journal_from) = (old.sequence + 1, self.beat.applied.load(Ordering::Acquire));
+        let checkpoint = write_checkpoint(shared, &old, journal_from).await?;
         self.beat.checkpoint.store(checkpoint.len, Ordering::Relaxed);
-        shared.dev.flush().await?;
         self.name(Superblock { checkpoint, sequence, state, ..old }).await?;
         self.log.free_before(Lsn(journal_from));
         shared.checkpoints.fetch_add(1, Ordering::Relaxed);
@@ -135,6 +113,36 @@ impl Checkpointer<'_> {
         self.superblock = superblock;
         Ok(())
     }
+}
+
+/// Durably copies the index to the area that `old` does not refer to, for the superblock that follows it.
+pub(crate) async fn write_checkpoint(
+    shared: &Shared,
+    old: &Superblock,
+    journal_from: u64,
+) -> Result<CheckpointRef, IoError> {
+    let slot = if old.checkpoint.len == 0 { 0 } else { 1 - old.checkpoint.slot };
+    let area = shared.layout.checkpoints[slot as usize];
+    let mut writer = checkpoint::Writer::new(&*shared.dev, shared.disk, area, old.sequence + 1);
+    shared.index.set_being_copied(true);
+    let (mut entries, share) = (shared.index.entries(), shared.index.len() as usize / SHARDS + 1);
+    for shard in 0..SHARDS {
+        // The index may have grown meanwhile.
+        let most = if shard + 1 < SHARDS { share } else { usize::MAX };
+        let entries: Vec<_> = entries.by_ref().take(most).collect();
+        writer.shard(shard as u32, journal_from, &entries).await?;
+    }
+    let groups: Vec<_> = shared.groups().iter().map(|(id, group)| (*id, *group)).collect();
+    for (id, group) in groups {
+        writer.group(id, group).await?;
+    }
+    for run in shared.bad.runs() {
+        writer.bad(run).await?;
+    }
+    let checkpoint = writer.finish(slot, journal_from).await?;
+    shared.index.set_being_copied(false);
+    shared.dev.flush().await?;
+    Ok(checkpoint)
 }
 
 /// Returns the reference for a disk without a checkpoint: the index starts empty, and replay starts at

@@ -12,9 +12,9 @@ use crate::checkpointer::no_checkpoint;
 use crate::commit::Driver;
 use crate::error::{Damage, FormatError, GrowError, OpenError};
 use crate::layout::{ClusterId, DiskId, ENDS, FormatOptions, Layout};
-use crate::roots;
 use crate::store::Store;
 use crate::superblock::{OpenState, Superblock, VERSION, segment_is_sound};
+use crate::{rebuild, recovery, roots};
 
 /// How to open a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,6 +82,8 @@ pub struct RecoveryReport {
     /// The number of stale or corrupt superblock copies. They were repaired, unless the disk is open
     /// read-only.
     pub copies_healed: u32,
+    /// Why the index was rebuilt from the fragments, if it was. A read-only open rebuilds it only in memory.
+    pub rebuilt_after: Option<OpenError>,
     /// How long the open took.
     pub took: Duration,
 }
@@ -127,7 +129,8 @@ pub async fn format(dev: &dyn BlockDev, options: &FormatOptions) -> Result<(), F
 
 /// Opens a disk. The store serves reads immediately, and puts and deletes while the driver runs.
 ///
-/// Crash recovery completes before this returns, so every acknowledged change is present.
+/// Crash recovery completes before this returns, so every acknowledged change is present. A damaged index is rebuilt, which
+/// reads the whole disk and can undo deletions and fences.
 #[border::boxed]
 pub async fn open(
     dev: Arc<dyn BlockDev>,
@@ -142,11 +145,22 @@ pub async fn open(
     };
     check_identity(&superblock, &options)?;
     let stray = roots::stray(&copies, &superblock);
-    let clock_after = Arc::clone(&clock);
-    let (store, driver, mut report) =
-        crate::recovery::recover(dev, clock, superblock, options, &stray).await?;
+    let read_only = options.read_only || superblock.unknown_ro_compat() != 0;
+    let options = OpenOptions { read_only, ..options };
+    let recover = || recovery::recover(Arc::clone(&dev), Arc::clone(&clock), superblock, options, &stray);
+    let mut opened = recover().await;
+    // A read error may pass, and a rebuild takes long.
+    if opened.as_ref().is_err_and(rebuild::mends) {
+        opened = recover().await;
+    }
+    let (store, driver, mut report) = match opened {
+        Err(cause) if rebuild::mends(&cause) => {
+            rebuild::rebuild(dev, Arc::clone(&clock), superblock, options, &stray, cause).await?
+        }
+        opened => opened?,
+    };
     report.copies_healed = stray.len() as u32;
-    report.took = clock_after.elapsed().saturating_sub(started);
+    report.took = clock.elapsed().saturating_sub(started);
     Ok((store, driver, report))
 }
 

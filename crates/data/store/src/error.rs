@@ -6,7 +6,7 @@ use types::{ByteSize, FragmentId};
 use crate::layout::{ClusterId, DiskId, TooSmall};
 use crate::record::RecordError;
 
-/// What is damaged on a disk that cannot be opened.
+/// What is damaged on a disk.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Damage {
     /// No two copies of the superblock agree.
@@ -35,6 +35,9 @@ pub enum Damage {
     /// Two fragments claim one block, or one lies outside the data region.
     #[error("the blocks of fragment {0} are outside the data region or overlap another fragment")]
     Overlap(FragmentId),
+    /// A rebuilt index does not fit its checkpoint area, because deleted fragments have returned.
+    #[error("its index cannot be rebuilt, because it has no room for the {0} fragments that were found")]
+    TooManyFragments(u64),
 }
 
 /// Why a disk cannot be opened. Nothing was changed on it.

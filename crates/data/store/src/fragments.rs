@@ -243,6 +243,15 @@ pub trait FragmentStore: Send + Sync + 'static {
         false
     }
 
+    /// Asks that a disk which answers again after a hang no longer counts as failed. That takes a few seconds, and does
+    /// nothing while it still hangs.
+    fn end_quarantine(&self) {}
+
+    /// Returns whether the index was rebuilt when the disk was opened. It may have lost fences and deletions then.
+    fn has_rebuilt_index(&self) -> bool {
+        false
+    }
+
     /// Reads `range` of a fragment's stored bytes, verified.
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>>;
 

@@ -13,6 +13,8 @@
 //! | `fragments` | the interface of every fragment store |
 //! | `mover` | the interface of a process that reads and writes the bucket |
 //! | `disk`, `recovery` | formatting, opening and growing a disk; replay after a crash |
+//! | `rebuild`, `scan` | rebuilding a damaged index; finding fragments by their headers |
+//! | `signature` | the signature that `blkid` finds |
 //! | `store`, `shared`, `error` | the API of an open disk; the state shared with the driver; errors |
 //! | `admission`, `put_data` | the limit on puts in flight, and each volume's window; the checks of their data |
 //! | `commit`, `record` | the driver: group commit of the journal, and its records |
@@ -50,13 +52,16 @@ mod metadata_copy;
 mod mover;
 mod put_data;
 mod read;
+mod rebuild;
 mod recode;
 mod record;
 mod recovery;
 mod room;
 mod roots;
 mod salvage;
+mod scan;
 mod shared;
+mod signature;
 mod store;
 mod superblock;
 mod survey;

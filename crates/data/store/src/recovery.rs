@@ -13,8 +13,8 @@
 //! The flushed mark advances only in step 5, together with or after the rollback. If recovery is interrupted
 //! before then, the next open verifies the same tail again.
 //!
-//! A read error in step 2 fails the open. It does not show that the fragment is incomplete, and rolling back
-//! could discard acknowledged data.
+//! Damage or a read error ends the recovery, and `rebuild` takes over. A read error in step 2 does not show that the
+//! fragment is incomplete, and rolling back could discard acknowledged data.
 //!
 //! A read-only open skips step 5, and rolls back only in memory.
 
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use clock::Clock;
-use device::{BlockDev, Durability};
+use device::{BlockDev, Durability, IoError};
 use journal::{Log, Lsn, Recovery, Room, Start};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -47,15 +47,38 @@ use crate::superblock::{OpenState, Superblock};
 
 /// The state that recovery collects from the checkpoint and the journal, besides the index.
 #[derive(Default)]
-struct Replayed {
+pub(crate) struct Replayed {
     groups: BTreeMap<GroupId, Group>,
     /// The fragments put above the journal's flushed mark, each with the entries that it replaced since its
     /// last deletion, oldest first.
-    tail: HashMap<FragmentId, Vec<Entry>>,
+    pub(crate) tail: HashMap<FragmentId, Vec<Entry>>,
     /// The runs recorded as bad, by first block. A run that a fragment still occupies is dropped from the
     /// list later.
-    bad: BTreeMap<u64, Run>,
+    pub(crate) bad: BTreeMap<u64, Run>,
     records: u64,
+}
+
+impl Replayed {
+    /// Takes a record of a checkpoint.
+    pub(crate) fn load(&mut self, record: CheckpointRecord, index: &Index) {
+        match record {
+            CheckpointRecord::Shard(part) => {
+                for (id, entry) in part.entries {
+                    // The allocator is still empty, so a replaced entry has no blocks to free.
+                    let _ = index.insert(&id, entry);
+                }
+            }
+            CheckpointRecord::Group(id, group) => self.raise(id, group),
+            CheckpointRecord::Bad(run) => _ = self.bad.insert(run.block, run),
+        }
+    }
+
+    fn raise(&mut self, id: GroupId, group: Group) {
+        let known = self.groups.entry(id).or_insert(group);
+        if group.epoch >= known.epoch {
+            *known = group;
+        }
+    }
 }
 
 pub(crate) async fn recover(
@@ -65,23 +88,22 @@ pub(crate) async fn recover(
     options: OpenOptions,
     stray: &[u32],
 ) -> Result<(Store, Driver, RecoveryReport), OpenError> {
-    let read_only = options.read_only || found.unknown_ro_compat() != 0;
     let index = Index::new();
     let mut replayed = Replayed::default();
     let from_checkpoint = load_checkpoint(&*dev, &found, &index, &mut replayed).await?;
 
     let shape = shape_of(&found.layout, found.disk, found.segment_bytes);
     let start = Start::At { start: Lsn(found.checkpoint.journal_from), flushed: Lsn(found.journal_flushed) };
-    let (log, mut journal) = if read_only {
+    let (log, mut journal) = if options.read_only {
         (None, Recovery::read(Arc::clone(&dev), shape, start).await.map_err(journal_error)?)
     } else {
         let (log, journal) = Log::open(Arc::clone(&dev), shape, start).await.map_err(journal_error)?;
         (Some(log), journal)
     };
-    replay(&mut journal, &index, &mut replayed).await?;
+    replay(&mut journal, &index, &mut replayed, |_| ()).await?;
 
     let (queue, receiver) = mpsc::unbounded_channel();
-    let shared = Arc::new(assemble(dev, clock, &found, options, index, &mut replayed, queue, read_only));
+    let shared = Arc::new(assemble(dev, clock, &found, options, index, &mut replayed, queue));
     let mut report = RecoveryReport {
         incarnation: found.incarnation,
         flushed: journal.flushed().0,
@@ -98,8 +120,7 @@ pub(crate) async fn recover(
 
     let mut superblock = found;
     if let Some(log) = &log {
-        shared.look_for_room().await?;
-        crate::roots::heal(&*shared.dev, &found, stray).await?;
+        prepare(&shared, &found, stray).await?;
         superblock = resolve_tail(&shared, log, found, undo).await?;
         report.incarnation = superblock.incarnation;
         report.flushed = superblock.journal_flushed;
@@ -118,26 +139,18 @@ async fn load_checkpoint(
     let named = &superblock.checkpoint;
     let area = superblock.layout.checkpoints[named.slot as usize];
     if named.len > 0 {
-        checkpoint::read(dev, superblock.disk, area, named, |record| match record {
-            CheckpointRecord::Shard(part) => {
-                for (id, entry) in part.entries {
-                    // The allocator is still empty, so a replaced entry has no blocks to free.
-                    let _ = index.insert(&id, entry);
-                }
-            }
-            CheckpointRecord::Group(id, group) => {
-                replayed.groups.insert(id, group);
-            }
-            CheckpointRecord::Bad(run) => {
-                replayed.bad.insert(run.block, run);
-            }
-        })
-        .await?;
+        checkpoint::read(dev, superblock.disk, area, named, |record| replayed.load(record, index)).await?;
     }
     Ok(index.len())
 }
 
-async fn replay(journal: &mut Recovery, index: &Index, replayed: &mut Replayed) -> Result<(), OpenError> {
+/// Applies the journal's records, and shows each one to `note`.
+pub(crate) async fn replay(
+    journal: &mut Recovery,
+    index: &Index,
+    replayed: &mut Replayed,
+    mut note: impl FnMut(&Record),
+) -> Result<(), OpenError> {
     let mark = journal.flushed();
     while let Some(batch) = journal.next().await.map_err(journal_error)? {
         for record in batch.records() {
@@ -150,6 +163,7 @@ async fn replay(journal: &mut Recovery, index: &Index, replayed: &mut Replayed) 
                 RecordError::UnknownType(_) => OpenError::NewerJournal(error),
                 RecordError::Malformed(_) => OpenError::Damaged(Damage::Record(error)),
             })?;
+            note(&record);
             apply(record, batch.end > mark, index, replayed)?;
             replayed.records += 1;
         }
@@ -170,12 +184,7 @@ fn apply(record: Record, in_tail: bool, index: &Index, replayed: &mut Replayed) 
             replayed.tail.remove(&id);
             let _ = index.remove(&id);
         }
-        Record::GroupEpoch { group, epoch, state } => {
-            let known = replayed.groups.entry(group).or_insert(Group { epoch, state });
-            if epoch >= known.epoch {
-                *known = Group { epoch, state };
-            }
-        }
+        Record::GroupEpoch { group, epoch, state } => replayed.raise(group, Group { epoch, state }),
         Record::BadBlocks { run } => {
             replayed.bad.insert(run.block, run);
         }
@@ -187,8 +196,7 @@ fn apply(record: Record, in_tail: bool, index: &Index, replayed: &mut Replayed) 
     Ok(())
 }
 
-#[allow(clippy::too_many_arguments)]
-fn assemble(
+pub(crate) fn assemble(
     dev: Arc<dyn BlockDev>,
     clock: Arc<dyn Clock>,
     superblock: &Superblock,
@@ -196,7 +204,6 @@ fn assemble(
     index: Index,
     replayed: &mut Replayed,
     queue: mpsc::UnboundedSender<Op>,
-    read_only: bool,
 ) -> Shared {
     let blocks = superblock.layout.data.len / BLOCK;
     let reserve = blocks * u64::from(options.reserve_per_mille.min(1000)) / 1000;
@@ -218,7 +225,8 @@ fn assemble(
         queue,
         // A delete record takes 40 bytes, plus 24 if it needs a bad-block record.
         delete_ids_max: ((batch_bytes - 64) / 64).min(1024),
-        read_only,
+        read_only: options.read_only,
+        is_rebuilt: false,
         poisoned: AtomicBool::new(false),
         checkpoints: AtomicU64::new(0),
         closed: AtomicBool::new(false),
@@ -267,8 +275,7 @@ async fn verify_tail(
 async fn is_whole(shared: &Shared, id: FragmentId, entry: Entry) -> Result<bool, OpenError> {
     match shared.verify_fragment(id, entry).await {
         Ok(_) => Ok(true),
-        // A read error does not prove that the fragment is incomplete, so fail the open instead of rolling
-        // back.
+        // A read error does not prove that the fragment is incomplete.
         Err(ReadError::Io(error)) => Err(OpenError::Io(error)),
         Err(_) => Ok(false),
     }
@@ -292,9 +299,16 @@ fn build_bitmap(shared: &Shared) -> Result<(), OpenError> {
     Ok(())
 }
 
+/// Readies a disk for its next superblock, whose flush also covers the signature.
+pub(crate) async fn prepare(shared: &Shared, found: &Superblock, stray: &[u32]) -> Result<(), IoError> {
+    shared.look_for_room().await?;
+    crate::roots::heal(&*shared.dev, found, stray).await?;
+    crate::signature::write(&*shared.dev, found.disk).await
+}
+
 /// Makes the rollback durable and writes a new superblock. Nothing may be acknowledged before this completes.
 /// The replayed batches were already flushed when the journal was opened.
-async fn resolve_tail(
+pub(crate) async fn resolve_tail(
     shared: &Arc<Shared>,
     log: &Log,
     found: Superblock,

@@ -86,7 +86,7 @@ pub(crate) async fn reserve_fixed(dev: &dyn BlockDev, layout: &Layout) -> Result
 }
 
 /// Preallocates a byte range if necessary, and returns whether it is now fully preallocated.
-async fn has_room(dev: &dyn BlockDev, part: Range<u64>) -> Result<bool, IoError> {
+pub(crate) async fn has_room(dev: &dyn BlockDev, part: Range<u64>) -> Result<bool, IoError> {
     Ok(dev.reserved_end(part.clone())? == part.end || dev.reserve(part).await?)
 }
 

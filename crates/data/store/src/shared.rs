@@ -82,6 +82,8 @@ pub(crate) struct Shared {
     /// split.
     pub(crate) delete_ids_max: usize,
     pub(crate) read_only: bool,
+    /// Whether this open has rebuilt the index.
+    pub(crate) is_rebuilt: bool,
     pub(crate) poisoned: AtomicBool,
     /// Checkpoints that were taken since the open.
     pub(crate) checkpoints: AtomicU64,

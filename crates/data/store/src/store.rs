@@ -248,7 +248,11 @@ impl Shared {
                 Admitted::Full(_) => return Err(PutError::NoSpace(put.stored_len)),
             };
             handed = back;
-            let read = self.read_header(put.id, pinned.entry).await;
+            let mut read = self.read_header(put.id, pinned.entry).await;
+            // A rebuild keeps torn puts, and their writers try again.
+            if self.is_rebuilt && writer != NO_VOLUME {
+                read = self.verify_fragment(put.id, pinned.entry).await.and(read);
+            }
             match self.judged(&pinned.entry, read) {
                 Ok(header) if same_content(&header, put) => return Ok(PutAck::AlreadyHave),
                 Ok(header) if header.crcs.contains(&GAP_CRC) => damaged = Some(pinned.entry),
@@ -473,6 +477,10 @@ impl FragmentStore for Store {
 
     fn has_failed(&self) -> bool {
         self.is_poisoned()
+    }
+
+    fn has_rebuilt_index(&self) -> bool {
+        self.shared.is_rebuilt
     }
 
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {

@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use device::{IoError, IoVec};
 use identity::{Credentials, Name, Role};
+use parking_lot::RwLock;
 use prost::Message as _;
 use request_id::{RequestId, warn_limited};
 use rpc::{BoxFuture, Limits, Message, Refused, RefusedCode, Rejection, Serve};
@@ -40,9 +41,8 @@ const LIST_MAX: u32 = 16_384;
 /// The server of an agent's disks.
 pub struct AgentServer {
     me: Weak<AgentServer>,
-    disks: BTreeMap<DiskId, Arc<dyn FragmentStore>>,
-    backlogs: BTreeMap<DiskId, Arc<Backlog>>,
-    read_rooms: BTreeMap<DiskId, ReadRoom>,
+    disks: RwLock<BTreeMap<DiskId, Arc<ServedDisk>>>,
+    limits: Limits,
     others: PeerAgents,
     mover: OnceLock<Arc<dyn BucketMover>>,
     served: AtomicU64,
@@ -51,6 +51,13 @@ pub struct AgentServer {
     grants: Grants,
     trusts_callers: AtomicBool,
     rejected: Box<dyn Fn(Rejection) + Send + Sync>,
+}
+
+/// A disk, with the room for its calls.
+struct ServedDisk {
+    store: Arc<dyn FragmentStore>,
+    backlog: Arc<Backlog>,
+    read_room: ReadRoom,
 }
 
 /// The head and bulk of an answer, or the error of the disk.
@@ -64,20 +71,21 @@ impl AgentServer {
         limits: Limits,
         rejected: impl Fn(Rejection) + Send + Sync + 'static,
     ) -> Arc<AgentServer> {
-        Arc::new_cyclic(|me| AgentServer {
+        let server = Arc::new_cyclic(|me| AgentServer {
             me: Weak::clone(me),
             grants: Grants::default(),
             trusts_callers: AtomicBool::new(false),
-            backlogs: disks.iter().map(|(disk, _)| (*disk, Backlog::new(&limits))).collect(),
-            read_rooms: disks.iter().map(|(disk, _)| (*disk, ReadRoom::new())).collect(),
-            disks: disks.into_iter().collect(),
+            disks: RwLock::default(),
+            limits: limits.clone(),
             others: PeerAgents::new(who, limits),
             mover: OnceLock::new(),
             served: AtomicU64::new(0),
             writes: Arc::default(),
             status: AgentStatus::default(),
             rejected: Box::new(rejected),
-        })
+        });
+        disks.into_iter().for_each(|(disk, store)| server.add_disk(disk, store));
+        server
     }
 
     /// Serves the bucket too. Only the first call counts.
@@ -85,14 +93,20 @@ impl AgentServer {
         self.mover.get_or_init(|| mover);
     }
 
+    /// Serves one more disk. The next heartbeat announces it.
+    pub fn add_disk(&self, disk: DiskId, store: Arc<dyn FragmentStore>) {
+        let served = ServedDisk { store, backlog: Backlog::new(&self.limits), read_room: ReadRoom::new() };
+        self.disks.write().insert(disk, Arc::new(served));
+    }
+
     /// The disks.
-    pub fn disks(&self) -> &BTreeMap<DiskId, Arc<dyn FragmentStore>> {
-        &self.disks
+    pub fn disks(&self) -> BTreeMap<DiskId, Arc<dyn FragmentStore>> {
+        self.disks.read().iter().map(|(disk, served)| (*disk, Arc::clone(&served.store))).collect()
     }
 
     /// Their state, as a heartbeat or a map has it.
     pub(crate) fn disk_heads(&self) -> Vec<DiskHead> {
-        let disks = self.disks.iter().map(|(disk, store)| {
+        let disks = self.disks().into_iter().map(|(disk, store)| {
             let space = store.space();
             let (total, free) = (space.total, space.free);
             let (failed, grown) = (store.has_failed(), store.grown_space());
@@ -102,6 +116,7 @@ impl AgentServer {
                 free,
                 failed,
                 hung: store.may_recover(),
+                rebuilt: store.has_rebuilt_index(),
                 node: 0,
                 grown_free: grown.free,
                 ceded: total.saturating_sub(grown.total),
@@ -206,9 +221,13 @@ impl AgentServer {
         }
     }
 
-    fn disk(&self, id: &[u8]) -> Result<&Arc<dyn FragmentStore>, Refused> {
+    pub(crate) fn disk(&self, id: &[u8]) -> Result<Arc<dyn FragmentStore>, Refused> {
+        Ok(Arc::clone(&self.served_disk(id)?.store))
+    }
+
+    fn served_disk(&self, id: &[u8]) -> Result<Arc<ServedDisk>, Refused> {
         let id = disk_id(id)?;
-        self.disks.get(&id).ok_or_else(|| Refused {
+        self.disks.read().get(&id).cloned().ok_or_else(|| Refused {
             code: RefusedCode::Failed,
             why: format!("disk {id} is not on this node"),
         })
@@ -220,8 +239,8 @@ impl AgentServer {
         Ok(match known {
             Call::Put | Call::Replace => {
                 let head: PutCall = decode(&head)?;
-                let disk = self.disk(&head.disk)?;
-                let (backlog, retries) = (&self.backlogs[&disk_id(&head.disk)?], head.retries_if_busy);
+                let served = self.served_disk(&head.disk)?;
+                let (disk, backlog, retries) = (&served.store, &served.backlog, head.retries_if_busy);
                 let (put, bytes) = (head.put()?, bulk.iter().map(|part| part.len()).sum::<usize>());
                 if bytes < put.stored_len as usize {
                     return Err(
@@ -249,14 +268,14 @@ impl AgentServer {
             Call::Fetch => {
                 let head: FetchCall = decode(&head)?;
                 let (fetch, from) = head.read()?;
-                let fetching = Arc::clone(self.disk(&head.disk)?).fetch(fetch, self.others.store(from));
+                let fetching = self.disk(&head.disk)?.fetch(fetch, self.others.store(from));
                 Box::pin(fetched(fetching))
             }
             Call::Recode => {
                 let head: RecodeCall = decode(&head)?;
                 let (recode, from) = head.read()?;
                 let from = from.into_iter().map(|(place, id)| (self.others.store(place), id)).collect();
-                Box::pin(fetched(Arc::clone(self.disk(&head.disk)?).recode(recode, from)))
+                Box::pin(fetched(self.disk(&head.disk)?.recode(recode, from)))
             }
             Call::Fence => {
                 let head: FenceCall = decode(&head)?;
@@ -327,7 +346,7 @@ impl AgentServer {
             }
             Call::Grow => {
                 let head: GrowCall = decode(&head)?;
-                let disk = Arc::clone(self.disk(&head.disk)?);
+                let disk = self.disk(&head.disk)?;
                 Box::pin(async move {
                     let has_grown = disk.grow().await;
                     Ok((GrowDone { has_grown, free: disk.space().free }.encode_to_vec(), IoVec::new()))

@@ -74,7 +74,7 @@ impl AgentStatus {
         self.unused.lock().clone()
     }
 
-    /// Adds the class of a disk to the heartbeats. Call it once for each disk, before the first heartbeat.
+    /// Adds the class of a disk to the heartbeats. Call it once for each disk, before a heartbeat announces it.
     pub fn add_class(&self, disk: DiskId, class: DeviceClass, is_stated: bool) {
         self.classes.lock().push(ClassHead { disk: disk.0.to_vec(), class: class.to_string(), is_stated });
     }

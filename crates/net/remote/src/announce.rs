@@ -71,6 +71,8 @@ async fn send_heartbeats(metadata: &Link, at: SocketAddr, stores: &AgentServer, 
         let done = heard.as_ref().ok().and_then(|answer| decode::<HereDone>(&answer.head).ok());
         if let Some(done) = &done {
             stores.grants().note(done);
+            let needed = done.needed.iter().filter_map(|disk| stores.disk(disk).ok());
+            needed.for_each(|store| store.end_quarantine());
         }
         stores.status().note(done.map(|done| done.unused));
         was_heard = heard.is_ok();

@@ -331,6 +331,9 @@ pub(crate) struct DiskHead {
     /// In a heartbeat: it is `failed` only because it hangs, or did recently.
     #[prost(bool, tag = "9")]
     pub hung: bool,
+    /// In a heartbeat: its index was rebuilt when it was opened.
+    #[prost(bool, tag = "10")]
+    pub rebuilt: bool,
 }
 
 impl DiskHead {
@@ -419,6 +422,9 @@ pub(crate) struct HereDone {
     /// Why the cluster does not use disks of the agent, in a sentence each.
     #[prost(string, repeated, tag = "4")]
     pub unused: Vec<String>,
+    /// The disks whose quarantine after a hang is to end.
+    #[prost(bytes = "vec", repeated, tag = "5")]
+    pub needed: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Message)]

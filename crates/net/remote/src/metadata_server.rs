@@ -108,7 +108,8 @@ impl MetadataServer {
                         relay.pending(&peer.node, uplink)
                     });
                     let unused = nodes.heartbeat(&peer, call).await?;
-                    let done = HereDone { unused, ..nodes.access_changes().since(known) };
+                    let needed = nodes.take_needed_disks(&peer.node);
+                    let done = HereDone { unused, needed, ..nodes.access_changes().since(known) };
                     Ok([done.encode_to_vec(), UplinkDone { request }.encode_to_vec()].concat())
                 })
             }

@@ -197,17 +197,7 @@ impl Nodes {
         let at = address(&call.at)?;
         let mut said = Vec::new();
         for disk in &call.disks {
-            said.push((
-                disk_id(&disk.disk)?,
-                Said {
-                    space: disk.space(),
-                    grown: disk.grown_space(),
-                    shortfall: disk.shortfall,
-                    failed: disk.failed,
-                    hung: disk.hung,
-                    level: call.level,
-                },
-            ));
+            said.push((disk_id(&disk.disk)?, Said::in_heartbeat(disk, call.level)));
         }
         let process = Process { at, life: call.life, level: call.level, served: call.served };
         if let Some(agent) = self.agents.lock().get_mut(&peer.node)
@@ -262,6 +252,13 @@ impl Nodes {
             tracing::warn!(node = peer.node, %error, "cannot use a newly added disk yet");
         }
         Ok(unused)
+    }
+
+    /// The disks of a node whose quarantine the driver has asked to end since the last call.
+    pub(crate) fn take_needed_disks(&self, node: &str) -> Vec<Vec<u8>> {
+        let agents = self.agents.lock();
+        let disks = agents.get(node).into_iter().flat_map(|agent| &agent.disks);
+        disks.filter(|(_, store)| store.take_needed()).map(|(disk, _)| disk.0.to_vec()).collect()
     }
 
     /// Updates an agent from its heartbeat.

@@ -6,6 +6,7 @@ mod reads;
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use device::{IoError, IoVec};
@@ -28,8 +29,8 @@ use crate::kind;
 use crate::messages::digests::DigestsCall;
 use crate::messages::reads::ReadCall;
 use crate::messages::{
-    CheckDone, FenceCall, FetchCall, FetchDone, GrowCall, GrowDone, HaveDone, HeatDone, IdsCall, KnownGroup,
-    ListCall, ListDone, UsageCall, UsageDone, fragment_id,
+    CheckDone, DiskHead, FenceCall, FetchCall, FetchDone, GrowCall, GrowDone, HaveDone, HeatDone, IdsCall,
+    KnownGroup, ListCall, ListDone, UsageCall, UsageDone, fragment_id,
 };
 use crate::mover::RemoteMover;
 use crate::recode::RecodeCall;
@@ -49,8 +50,17 @@ pub(crate) struct Said {
     pub(crate) failed: bool,
     /// See [`FragmentStore::may_recover`]. Only the metadata service knows it.
     pub(crate) hung: bool,
+    /// See [`FragmentStore::has_rebuilt_index`]. Only the metadata service knows it.
+    pub(crate) rebuilt: bool,
     /// The highest feature level that its agent supports. Only the metadata service knows it; elsewhere it is 0.
     pub(crate) level: u32,
+}
+
+impl Said {
+    pub(crate) fn in_heartbeat(disk: &DiskHead, level: u32) -> Said {
+        let DiskHead { shortfall, failed, hung, rebuilt, .. } = *disk;
+        Said { space: disk.space(), grown: disk.grown_space(), shortfall, failed, hung, rebuilt, level }
+    }
 }
 
 /// The client of a disk on another node.
@@ -63,6 +73,8 @@ pub(crate) struct RemoteStore {
     /// Whether a client uses this store. For a client, the disk counts as failed while its node is silent, and deletes
     /// are refused. The placement driver uses its own timeouts.
     is_for_client: bool,
+    /// Whether the answer to its node's next heartbeat is to end its quarantine.
+    is_needed: AtomicBool,
 }
 
 impl RemoteStore {
@@ -77,7 +89,13 @@ impl RemoteStore {
 
     fn with(disk: DiskId, link: Arc<AgentLink>, said: Said, is_for_client: bool) -> RemoteStore {
         let to = DiskLink::new(disk, link);
-        RemoteStore { disk, to, said: Arc::new(Mutex::new(said)), observed: Arc::default(), is_for_client }
+        let (said, is_needed) = (Arc::new(Mutex::new(said)), AtomicBool::new(false));
+        RemoteStore { disk, to, said, observed: Arc::default(), is_for_client, is_needed }
+    }
+
+    /// Whether [`FragmentStore::end_quarantine`] was called since the last call of this.
+    pub(crate) fn take_needed(&self) -> bool {
+        self.is_needed.swap(false, Ordering::Relaxed)
     }
 
     /// Updates the report of its node.
@@ -204,6 +222,14 @@ impl FragmentStore for RemoteStore {
 
     fn may_recover(&self) -> bool {
         self.said().hung
+    }
+
+    fn end_quarantine(&self) {
+        self.is_needed.store(true, Ordering::Relaxed);
+    }
+
+    fn has_rebuilt_index(&self) -> bool {
+        self.said().rebuilt
     }
 
     fn has_failed(&self) -> bool {

@@ -6,6 +6,7 @@ mod departures;
 mod devices;
 mod digests;
 mod fetch;
+mod late_disks;
 mod levels;
 mod locality;
 mod on_demand;

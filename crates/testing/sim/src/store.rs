@@ -101,7 +101,7 @@ fn lie_somewhere(seed: u64, report: &mut Report) {
 }
 
 /// Opens a disk that was cut during operation `op` and compares it with what was promised; now and then cuts the
-/// recovery too, uses the recovered store, or makes a block of the journal unreadable.
+/// recovery too, uses the recovered store, or makes a block of the index unreadable.
 fn survive(disk: &SimDisk, life: &Life, op: u64, rng: &mut Rng) -> Result<(), String> {
     let drawn = rng.below(8);
     if drawn == 0 {
@@ -128,17 +128,17 @@ fn survive(disk: &SimDisk, life: &Life, op: u64, rng: &mut Rng) -> Result<(), St
     Ok(())
 }
 
-/// A block of the journal answers EIO: the open is refused, or nothing is missing.
+/// A block of the journal or of a checkpoint answers EIO: nothing is missing.
 fn survive_unreadable(disk: &SimDisk, life: &Life, op: u64, rng: &mut Rng) -> Result<(), String> {
-    let block = (1 << 20) + rng.below(32) * 4096;
+    let block = (1 << 20) + rng.below(32 + 4 + 2 * 16) * 4096;
     disk.inject(Fault::Unreadable(ByteOffset(block)));
-    match open(disk) {
-        Ok(opened) => {
-            let checked = life.model.check(&opened.store, op);
-            checked.map_err(|text| format!("with byte {block} unreadable: {text}"))
-        }
-        Err(_) => Ok(()),
-    }
+    let checked = match open(disk) {
+        Ok(opened) if opened.store.has_rebuilt_index() => life.model.check_nothing_lost(&opened.store, op),
+        Ok(opened) => life.model.check(&opened.store, op),
+        Err(_) if op <= life.formatted_at => Ok(()),
+        Err(error) => Err(format!("cannot be opened: {error}")),
+    };
+    checked.map_err(|text| format!("with byte {block} unreadable: {text}"))
 }
 
 /// The recovered store takes new fragments, and has them after a kill.

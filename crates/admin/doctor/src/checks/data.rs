@@ -43,7 +43,7 @@ fn remedy(facts: &Facts<'_>, disk: &DiskReport) -> (String, String) {
     }
     let retire = facts.holdfast(&format!("disk fail {}", disk.uuid));
     if disk.hung {
-        let advice = "find the cause in the kernel log; the disk returns by itself within five minutes of the last hang";
+        let advice = "find the cause in the kernel log; the disk returns by itself five minutes after the last hang, or at once if writes need it";
         return (advice.into(), facts.on_node(disk.node.as_deref().unwrap_or("NODE"), "dmesg"));
     }
     if disk.state == DiskState::Failed {

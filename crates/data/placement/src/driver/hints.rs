@@ -33,6 +33,8 @@ pub(crate) struct Hints {
     pub(crate) cleaned: BTreeSet<(DiskId, GroupId)>,
     /// See [`Driver::note_undeleted`].
     pub(crate) undeleted: BTreeMap<DiskId, crate::sweep::ranges::Ranges>,
+    /// Disks whose index was rebuilt, and which the sweep has yet to fence and visit.
+    pub(crate) rebuilt: BTreeSet<DiskId>,
     /// A disk that has arrived is being searched for fragments that belong elsewhere.
     pub(crate) is_searching_disk: bool,
     /// Volumes that are to be checked, because a fragment could not be replaced or a finding has changed.
@@ -240,6 +242,7 @@ impl Driver {
     }
 
     pub(super) fn audit_groups_of(&self, disks: &[DiskId]) {
+        self.note_rebuilt_indexes(disks);
         if planted_bugs::is(planted_bugs::Bug::NoAuditAfterRestart) {
             return;
         }

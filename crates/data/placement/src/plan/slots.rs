@@ -1,11 +1,13 @@
 //! Slots of disks that are absent: when they are given up, return, or are rebuilt elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use namespace::{Command, SlotState};
+use store::FragmentStore;
 use types::Redundancy;
 
-use super::groups::is_writable;
+use super::groups::{can_be_written, is_writable};
 use super::targets::{Purpose, Targets};
 use crate::presence::Successors;
 use crate::view::{GroupView, View};
@@ -64,6 +66,20 @@ fn awaited_zone(view: &View) -> Option<(&str, BTreeSet<Redundancy>)> {
         .map(GroupView::redundancy)
         .any(|scheme| scheme.width() > 1 && view.schemes.contains(&scheme) && !served.contains(&scheme));
     writes_wait.then_some((zone, served))
+}
+
+/// The disks that count as failed because of a hang, and that reads or writes may be waiting for.
+pub(crate) fn needed_after_hang(view: &View) -> Vec<&Arc<dyn FragmentStore>> {
+    let blocked = view.groups.iter().filter(|group| !is_writable(view, group));
+    let needed: BTreeSet<usize> = blocked.flat_map(|group| &group.slots).map(|slot| slot.disk).collect();
+    // A disk that has lost its slots can still form a new group.
+    let lacks_disks = view.pools.iter().any(|pool| !can_be_written(view, *pool));
+    let disks = view
+        .disks
+        .iter()
+        .enumerate()
+        .filter(|(at, disk)| needed.contains(at) || lacks_disks && disk.slots == 0);
+    disks.filter_map(|(_, disk)| disk.store.as_ref()).filter(|store| store.may_recover()).collect()
 }
 
 /// Returns Absent slots to their own disks, once those work again.

@@ -1,5 +1,6 @@
 //! The placement driver over many nodes, which fail and return.
 
+mod hangs;
 mod moving;
 mod rebuild;
 mod returning;

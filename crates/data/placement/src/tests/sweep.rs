@@ -118,6 +118,30 @@ async fn a_disk_that_returns_is_visited_for_what_it_has_missed() {
 }
 
 #[tokio::test]
+async fn a_disk_whose_index_was_rebuilt_is_fenced_and_swept() {
+    let (mut bench, mount) = Bench::new().await;
+    let extent = mount.seal().await;
+    mount.session.close().await.expect("closed");
+    bench.run(70).await;
+    let at = bench.cluster.groups.iter().position(|group| group.id == extent.group).expect("its group");
+    let (disk, store) = (DiskId([at as u8 + 1; 16]), Arc::clone(&bench.cluster.stores[at]));
+    let put_again = async |epoch| {
+        let (deleted, bytes) = put(fragment(extent.group, &extent), epoch, &[7; super::LEN]);
+        store.put(deleted, bytes).await
+    };
+    put_again(Epoch(0)).await.expect("there is no fence");
+    bench.driver.restarted(disk);
+    assert_eq!((bench.run(70).await, bench.others()), (0, 1), "a restart alone costs no visit");
+
+    store.rebuild_index();
+    bench.driver.restarted(disk);
+    bench.run(70).await;
+    assert_eq!(bench.others(), 0);
+    assert!(matches!(put_again(Epoch(0)).await, Err(store::PutError::StaleEpoch { .. })));
+    assert_eq!(bench.run(600).await, 0, "once is enough");
+}
+
+#[tokio::test]
 async fn a_new_leader_continues_the_round_and_the_visits() {
     let (mut bench, mount) = Bench::new().await;
     mount.seal().await;

@@ -7,6 +7,8 @@ mod faults;
 mod growing;
 mod life;
 mod real;
+mod rebuild;
 mod refusals;
 mod replace;
 mod salvage;
+mod signature;

@@ -144,48 +144,6 @@ async fn any_two_copies_of_the_superblock_suffice_and_the_others_heal() {
 }
 
 #[tokio::test]
-async fn a_damaged_checkpoint_or_journal_is_refused_and_nothing_is_changed() {
-    let disk = formatted(BYTES).await;
-    let running = open(&disk).await;
-    for n in 0..20 {
-        put(&running.store, n, &content(n, 0, 100)).await.expect("put");
-    }
-    running.close().await;
-    let running = open(&disk).await;
-    for n in 20..23 {
-        put(&running.store, n, &content(n, 0, 100)).await.expect("put");
-    }
-    let layout = running.store.superblock().layout;
-    let slot = running.store.superblock().checkpoint.slot as usize;
-    running.kill().await;
-
-    let hurt = disk.fork();
-    hurt.poke(layout.checkpoints[slot].at + 100, &[0xff]);
-    assert_eq!(why(&hurt).await, OpenError::Damaged(Damage::Checkpoint { at: layout.checkpoints[slot].at }));
-    // Corruption in the inactive checkpoint area is harmless.
-    let idle = disk.fork();
-    idle.poke(layout.checkpoints[1 - slot].at + 100, &[0xff]);
-    assert_eq!(open(&idle).await.report.fragments, 23);
-
-    // Corrupt the record of a put that a later batch marks as durable. Find it by searching the journal for
-    // its ID.
-    let needle = id(21).to_bytes();
-    let journal = disk.peek(layout.journal.at, layout.journal.len as usize);
-    let at = journal.windows(32).position(|window| window == needle).expect("the record of a put");
-    let hurt = disk.fork();
-    hurt.poke(layout.journal.at + at as u64, &[0xff]);
-    let before = hurt.peek(0, BYTES as usize);
-    let error = why(&hurt).await;
-    assert!(matches!(error, OpenError::Damaged(Damage::Journal { .. })), "{error:?}");
-    let hurt_eio = disk.fork();
-    hurt_eio
-        .inject(device::Fault::Unreadable(types::ByteOffset(layout.journal.at + at as u64 / 4096 * 4096)));
-    let error = why(&hurt_eio).await;
-    assert!(matches!(error, OpenError::Io(_) | OpenError::Damaged(Damage::Journal { .. })), "{error:?}");
-    assert!(hurt.peek(0, BYTES as usize) == before, "a refused disk was changed");
-}
-
-#[tokio::test]
 async fn disks_that_are_too_small_or_cut_oddly_are_not_formatted() {
     let error = store::format(&SimDisk::new(1 << 20), &small()).await;
     assert!(matches!(error, Err(FormatError::TooSmall(_))), "{error:?}");

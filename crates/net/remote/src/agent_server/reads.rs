@@ -16,8 +16,8 @@ use types::VolumeId;
 use super::{AgentServer, Call, Done};
 use crate::failure::Failure;
 use crate::kind;
+use crate::messages::decode;
 use crate::messages::reads::{RangeDone, Read, ReadCall, ReadDone, answer_bytes};
-use crate::messages::{decode, disk_id};
 
 /// Reads of at most this many bytes do not wait behind larger ones.
 const SMALL: usize = 64 << 10;
@@ -80,8 +80,8 @@ fn must_be_file_data(peer: &Name, (id, _): &Read) -> Result<(), Refused> {
 impl AgentServer {
     pub(super) async fn read(&self, peer: &Arc<Name>, head: &[u8]) -> Result<Done, Refused> {
         let call: ReadCall = decode(head)?;
-        let disk = &**self.disk(&call.disk)?;
-        let room = &self.read_rooms[&disk_id(&call.disk)?];
+        let served = self.served_disk(&call.disk)?;
+        let (disk, room) = (&*served.store, &served.read_room);
         let first = call.first()?;
         let reader = call.reader_or(first.0.extent.volume);
         // Agents read only for rebuilds, but those of release 0.2 do not mark their reads as background I/O.

@@ -88,6 +88,9 @@ impl Model {
 
     /// Compares a store that was opened after a cut during operation `op` with the promises.
     pub(crate) fn check(&self, store: &Store, op: u64) -> Result<(), String> {
+        if store.has_rebuilt_index() {
+            return Err("the index was damaged".to_owned());
+        }
         self.check_known(store)?;
         for (counter, events) in &self.events {
             let allowed = Model::allowed(events, op);
@@ -106,6 +109,17 @@ impl Model {
         }
         let report = now(store.verify(|_| ())).map_err(|error| error.to_string())?;
         if report.is_clean() { Ok(()) } else { Err(format!("{report:?}")) }
+    }
+
+    /// The same after a rebuild of the index, which may bring back what was deleted or torn. The workloads give an ID several
+    /// contents, which a rebuild cannot put in order.
+    pub(crate) fn check_nothing_lost(&self, store: &Store, op: u64) -> Result<(), String> {
+        for (counter, events) in &self.events {
+            if !Model::allowed(events, op).contains(&None) && !matches!(read(store, *counter), Ok(Some(_))) {
+                return Err(format!("fragment {counter} is lost in the rebuild"));
+            }
+        }
+        self.check_nothing_wrong(store)
     }
 
     /// The same for a disk that did not keep what it promised: things may be missing or damaged, never wrong.
