@@ -25,7 +25,7 @@ jobs:
   binaries:
     strategy:
       matrix:
-        commit: [HEAD, 9211baad, 9d007024]
+        commit: [HEAD, 1afb8b3b, 9d007024]
     runs-on: ubuntu-24.04
     container: rust:1.95-bookworm
     steps:
@@ -77,7 +77,7 @@ jobs:
       volumes: ["/dev:/dev", "/lib/modules:/lib/modules:ro", "/mnt/tests:/var/tmp"]
     env:
       HOLDFAST_BINARY: /opt/tested-HEAD/holdfast
-      HOLDFAST_OLD_BINARY: /opt/tested-9211baad/holdfast
+      HOLDFAST_OLD_BINARY: /opt/tested-1afb8b3b/holdfast
       HOLDFAST_0_2_BINARY: /opt/tested-9d007024/holdfast
       HOLDFAST_XFSTESTS: /opt/xfstests
       HOLDFAST_PYNFS: /opt/pynfs

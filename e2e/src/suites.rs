@@ -218,6 +218,7 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("console::browser", Full, system::console::browser),
         suite("identifiers", Gate, system::identifiers::run),
         suite("doctor::one-machine", Gate, system::doctor::run),
+        suite("doctor::reports", Gate, system::doctor::reports::run),
         suite("doctor::cluster", Full, system::doctor::in_cluster),
         suite("bad-input", Gate, system::bad_input::run),
         suite("real-work", Gate, |run, tally| real_work::run(run, tally, &ways::PLAIN[0])),

@@ -12,6 +12,7 @@ mod overview;
 pub(crate) mod replicas;
 pub mod report;
 mod safety;
+mod survival;
 mod volume_backups;
 mod wrapped_keys;
 

@@ -397,6 +397,7 @@ impl StatusSource for MetadataPages {
                 ..placed
             }
             .with_problems(problems);
+            let report = about::with_survival(report, backend);
             let report = Activity::gather(None, []).add_to(about::with_read_only_partitions(report));
             Some(StatusSnapshot {
                 report: with_certificate(about::with_hung_disks(report), &self.common.who),

@@ -89,6 +89,10 @@ pub async fn report(parts: &Parts, since: Instant) -> Report {
             .map(|backend| about::with_volumes(about::metadata(&parts.dir, &backend.service, None), backend)),
         ..report
     };
+    let report = match backend {
+        Some(backend) => about::with_survival(report, backend),
+        None => report,
+    };
     activity(parts).add_to(about::with_hung_disks(report).with_problems(
         lost.chain(resuming).chain(failed).chain(problems).chain(daemon::filesystems::problems()),
     ))

@@ -139,7 +139,8 @@ pub fn json(machine: &Machine, args: &str) -> anyhow::Result<Value> {
     serde_json::from_str(&text).with_context(|| format!("parse the output of `holdfast {args}`"))
 }
 
-fn issue_certificates(machines: &Machines) -> anyhow::Result<()> {
+/// Issues the certificates of all roles. If the first machine has metadata, they are for its cluster.
+pub fn issue_certificates(machines: &Machines) -> anyhow::Result<()> {
     let (first, data) = (&machines.all[0], Role::Metadata.data());
     let mut cluster = String::new();
     if first.path(&data).exists() {

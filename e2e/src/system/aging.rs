@@ -9,7 +9,7 @@
 //! | `crowded` | a database without rest on disks that are mostly full |
 //! | `remedies` | each way out of full disks |
 //! | `replicated` | databases that are replicated to another site |
-//! | `upgrade` | a volume that the last release has bloated |
+//! | `upgrade` | volumes that the last release has aged |
 
 mod backups;
 pub mod crowded;

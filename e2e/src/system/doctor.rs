@@ -1,6 +1,7 @@
 //! `holdfast doctor` names real faults, and its commands fix them. `holdfast support-bundle` leaks no planted secret.
 
 mod cluster;
+pub mod reports;
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;

@@ -7,12 +7,12 @@ use anyhow::{Context, ensure};
 use tooling::tree;
 
 use super::interface::{self, Version};
-use super::released::{backed_up, features, replicated, stored};
+use super::released::{backed_up, features, repacked, replicated, servers, stored};
 use crate::harness::installation::Layout;
 use crate::harness::scratch;
 
 /// The releases that were recorded with `record-release`. The stages `released` and `interface` test against each.
-pub const RELEASES: [&str; 3] = ["9b5ba43", "9d007024", "9211baad"];
+pub const RELEASES: [&str; 4] = ["9b5ba43", "9d007024", "9211baad", "1afb8b3b"];
 
 /// Writes a fixture. Its arguments are a scratch directory, the release's binary and the directory of its fixtures.
 type Recorder = fn(&Path, &Path, &Path) -> anyhow::Result<()>;
@@ -49,6 +49,8 @@ pub fn record(Args { release, xtask, source }: Args) -> anyhow::Result<()> {
     for (name, record) in [
         ("backups", backed_up::record as Recorder),
         ("features", features::record),
+        ("carriers", repacked::record),
+        ("sets of servers", servers::record),
         ("sites", replicated::record),
     ] {
         let scratch = scratch::empty("record")?;

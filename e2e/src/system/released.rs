@@ -1,6 +1,6 @@
 //! Stage `released`: data that released versions wrote can still be read and changed.
 //!
-//! `stored`, `features`, `backed_up` and `replicated` open the recorded installations of each release.
+//! `stored`, `features`, `backed_up`, `repacked`, `servers` and `replicated` open the recorded installations of each release.
 //! This file tests the older fixtures of [`RELEASED`]: a stopped and a
 //! killed data directory with disk files of 256 MiB, opened on one machine and as a cluster. A long run also upgrades a running `up`
 //! of that version.
@@ -9,8 +9,10 @@ pub mod backed_up;
 pub mod features;
 mod listing;
 mod moved;
+pub mod repacked;
 pub mod replicated;
 mod sample;
+pub mod servers;
 pub mod stored;
 
 use std::fs;
@@ -65,10 +67,24 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
                 backed_up::restores(&scratch, &fixture)
             });
         }
+        if fixture.join(repacked::ARCHIVE).exists() {
+            let scratch = run.scratch("repacked")?;
+            tally.test("released", &format!("carriers of {release}"), || repacked::opens(&scratch, &fixture));
+            let scratch = run.scratch("repacked-bucket")?;
+            tally.test("released", &format!("carriers in the bucket of {release}"), || {
+                repacked::rebuilds(&scratch, &fixture)
+            });
+        }
         if run.full && fixture.join(features::ARCHIVE).exists() {
             let scratch = run.scratch("prefix")?;
             tally.test("released", &format!("prefix of {release} is continued"), || {
                 features::continues(&scratch, &fixture)
+            });
+        }
+        if run.full && fixture.join(servers::ARCHIVE).exists() {
+            let scratch = run.scratch("servers")?;
+            tally.test("released", &format!("server sets of {release}"), || {
+                servers::opens(&scratch, &fixture)
             });
         }
         if run.full && fixture.join(replicated::ARCHIVE).exists() {

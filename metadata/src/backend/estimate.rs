@@ -88,7 +88,7 @@ fn estimate(all: &[Slots], volumes: &[Option<Redundancy>]) -> (DataReport, Optio
     };
     let warning = |(_, redundancy, held)| {
         format!(
-            "data is at risk: some files have {}; see the status of the metadata leader",
+            "data is at risk: some files may have only {}; see the status of the metadata leader",
             share(held, redundancy)
         )
     };

@@ -32,15 +32,25 @@ struct Copies {
     disks: Vec<Uuid>,
     /// Whether it holds the data of strict volumes, which no drain moves.
     is_pinned: bool,
+    /// Whether it takes no new data.
+    is_closed: bool,
+    /// Whether its disks have reported that it has no data.
+    is_empty: bool,
 }
 
 impl Copies {
-    fn of(group: &Group) -> Copies {
+    fn of(group: &Group, is_empty: bool) -> Copies {
         let is_held = |slot: &&Slot| {
             slot.state == SlotState::In && slot.store.as_ref().is_some_and(|store| !store.has_failed())
         };
         let disks = group.slots.iter().filter(is_held).map(|slot| Uuid::from_bytes(slot.disk.0)).collect();
-        Copies { redundancy: group.redundancy(), disks, is_pinned: group.place.is_pinned }
+        Copies {
+            redundancy: group.redundancy(),
+            disks,
+            is_pinned: group.place.is_pinned,
+            is_closed: group.is_closed(),
+            is_empty,
+        }
     }
 }
 
@@ -61,7 +71,9 @@ impl Survey {
     pub fn new(backend: &Backend, admin: Admin, report: Report, members: Vec<Member>) -> Survey {
         let jobs = report.placement.as_ref().map_or(&[][..], |placement| &placement.jobs);
         let groups = Demand::of(backend, jobs).relevant(&backend.driver.for_writers(), &report.disks);
-        Survey { admin, report, members, groups: groups.iter().map(Copies::of).collect() }
+        let empty = backend.driver.empty_groups();
+        let groups = groups.iter().map(|group| Copies::of(group, empty.contains(&group.id))).collect();
+        Survey { admin, report, members, groups }
     }
 
     /// The overview. Without claims, its totals have only what the history needs.

@@ -20,6 +20,7 @@ use crate::backend::{Backend, replicas};
 use crate::{Replica, Service, last_backup};
 
 pub use crate::backend::estimate::{seen_by_client, seen_by_follower};
+pub use crate::backend::survival::with_survival;
 
 /// Fills in what the process that places the data knows: the state, copies, disks, jobs and scrub. `local` lists the disks
 /// that are open in this process, and `elsewhere` describes those of other nodes.
@@ -31,8 +32,11 @@ pub async fn placed(
     process: Report,
 ) -> Report {
     let mut disks = disks(dir, backend, local, elsewhere).await;
-    let (all, placement) = (backend.driver.for_writers(), backend.driver.report());
+    let (all, mut placement) = (backend.driver.for_writers(), backend.driver.report());
     let demand = Demand::of(backend, &placement.jobs);
+    if placement.survives_zone_loss == Some(false) && !demand.has_single_copies() {
+        placement.survives_zone_loss = backend.driver.redundant_data_survives_zone_loss();
+    }
     // No agent reports a disk that is away.
     let nodes = placement.nodes.iter().flat_map(|node| node.disks.iter().map(move |disk| (disk, &node.name)));
     let nodes: BTreeMap<&Uuid, &String> = nodes.collect();
@@ -46,6 +50,7 @@ pub async fn placed(
     (data.groups, data.slots_stuck) =
         (all.len() as u64, (backend.driver.stuck_slots() as u64).min(data.slots_absent));
     data.copies_max = demand.most_copies();
+    let of_trash = demand.trash_problem();
     data.unread_partitions = demand.unread;
     if backend.driver.has(types::Feature::Repacking) {
         data.repacking_waits_for = backend.driver.clients_without_carriers();
@@ -71,7 +76,7 @@ pub async fn placed(
         placement: Some(placement),
         ..process
     }
-    .with_problems(problems.into_iter().chain(of_bucket).chain(of_backups))
+    .with_problems(problems.into_iter().chain(of_trash).chain(of_bucket).chain(of_backups))
 }
 
 /// Counts the copies that their slots only seem to have. Returns the warning about them.

@@ -9,7 +9,7 @@ use status::admin::{JobKind, JobReport};
 use status::problem::{Code, Problem};
 use status::text::listed;
 use status::{DataReport, DiskReport, DiskState, UpState};
-use types::{ByteSize, Redundancy, VolumeId, VolumeLocality};
+use types::{ByteSize, GroupId, Redundancy, VolumeId, VolumeLocality};
 
 use crate::backend::Backend;
 use crate::partitions::source::Listed;
@@ -19,8 +19,14 @@ use crate::partitions::source::Listed;
 pub(super) struct Demand {
     /// For each redundancy, whether any volume that writes with it has data.
     schemes: BTreeMap<Redundancy, bool>,
-    /// The nodes of strict volumes.
-    strict_nodes: BTreeSet<String>,
+    /// The same without the trash. A deleted volume counts only if it has snapshots, or a clone in use.
+    live: BTreeMap<Redundancy, bool>,
+    /// The nodes of strict volumes, each with whether any of those is not deleted.
+    strict_nodes: BTreeMap<String, bool>,
+    /// The unreadable groups that have data of no volume in use.
+    unused: BTreeSet<GroupId>,
+    /// The names of the deleted volumes that have data in those groups.
+    stranded_trash: BTreeSet<String>,
     /// Whether a change of redundancy is unfinished or a partition is unread, so that any group may hold data.
     converting: bool,
     /// The partitions whose volumes are not known for certain.
@@ -32,9 +38,15 @@ impl Demand {
     pub fn of(backend: &Backend, jobs: &[JobReport]) -> Demand {
         let (mut demand, default) = (Demand::default(), Redundancy::copies(backend.driver.default_copies()));
         let (mut in_use, mut purged) = (BTreeSet::new(), Vec::new());
+        let (mut live, mut deleted) = (BTreeSet::new(), BTreeMap::new());
+        let stranded = backend.readability.monitor.stranded();
         let listed = backend.service.each_volume(|volume| {
             if !volume.holds_data() {
                 return;
+            }
+            match volume.is_deleted() {
+                true => _ = deleted.insert(volume.id, volume.clone()),
+                false => _ = live.insert(volume.id),
             }
             let has_snapshots = backend.snapshots.has_any(volume.id);
             let is_unused = volume.is_deleted() && volume.inodes == 0 && !has_snapshots;
@@ -49,21 +61,57 @@ impl Demand {
             let shared = backend.driver.ancestors_of(&in_use).into_values().flatten().collect();
             demand.add_purged(&purged, &shared, default);
         }
+        if !deleted.is_empty() {
+            let sources = backend.driver.ancestors_of(&live).into_values().flatten();
+            for source in sources.filter_map(|id| deleted.get(&id)) {
+                demand.live.extend(schemes_of(source, default).map(|scheme| (scheme, true)));
+            }
+        }
         demand.unread = listed.as_ref().map(Listed::partitions).unwrap_or_default();
-        demand.converting = listed.is_err()
-            || !demand.unread.is_empty()
-            || jobs.iter().any(|job| job.kind == JobKind::Redundancy);
+        let knows_all = listed.is_ok() && demand.unread.is_empty();
+        demand.converting = !knows_all || jobs.iter().any(|job| job.kind == JobKind::Redundancy);
+        if knows_all {
+            demand.add_stranded(stranded, &live, &deleted);
+        }
         demand
     }
 
     fn add(&mut self, volume: &VolumeInfo, default: Redundancy, has_snapshots: bool) {
         let has_data = volume.used > 0 || volume.is_deleted() || has_snapshots;
-        for redundancy in volume.options.redundancies().map(|redundancy| redundancy.unwrap_or(default)) {
-            for scheme in [redundancy, redundancy.as_copies()] {
-                *self.schemes.entry(scheme).or_default() |= has_data;
+        for scheme in schemes_of(volume, default) {
+            *self.schemes.entry(scheme).or_default() |= has_data;
+            if !volume.is_deleted() || has_snapshots {
+                *self.live.entry(scheme).or_default() |= has_data;
             }
         }
-        self.strict_nodes.extend(strict_node(volume).map(str::to_owned));
+        if let Some(node) = strict_node(volume) {
+            *self.strict_nodes.entry(node.to_owned()).or_default() |= !volume.is_deleted();
+        }
+    }
+
+    /// Notes which of the unreadable groups, given with the volumes that have data in them, no `live` volume needs.
+    fn add_stranded(
+        &mut self,
+        stranded: BTreeMap<GroupId, BTreeSet<VolumeId>>,
+        live: &BTreeSet<VolumeId>,
+        deleted: &BTreeMap<VolumeId, VolumeInfo>,
+    ) {
+        for (group, users) in stranded.into_iter().filter(|(_, users)| users.is_disjoint(live)) {
+            let in_trash = users.iter().filter_map(|id| deleted.get(id));
+            self.stranded_trash
+                .extend(in_trash.map(|volume| String::from_utf8_lossy(&volume.name).into_owned()));
+            self.unused.insert(group);
+        }
+    }
+
+    /// The warning about data that is unavailable, but that only deleted volumes have.
+    pub fn trash_problem(&self) -> Option<Problem> {
+        let names = listed(&self.stranded_trash);
+        let message = format!(
+            "some data in the trash is only on unreachable disks, so deleted volumes ({names}) and their snapshots cannot be \
+             restored; bring those disks back, or run `holdfast volume purge`"
+        );
+        (!names.is_empty()).then(|| Problem::new(Code::TrashUnavailable, message).about(names))
     }
 
     /// Adds the purged strict volumes whose data clones still share. The others are of no use, but if they ever had a snapshot or a
@@ -77,23 +125,44 @@ impl Demand {
     /// Whether a group is pinned to a node that has no strict volume any more, so that it only awaits removal.
     fn is_abandoned(&self, group: &Group) -> bool {
         group.place.is_pinned
-            && group.place.nodes.first().is_some_and(|node| !self.strict_nodes.contains(&**node))
+            && group.place.nodes.first().is_some_and(|node| !self.strict_nodes.contains_key(&**node))
+    }
+
+    /// Whether a volume in use could write nowhere without this group. `working` are the redundancies that have other groups.
+    fn is_needed_for_writes(&self, group: &Group, working: &BTreeSet<Redundancy>) -> bool {
+        let scheme = group.redundancy();
+        match group.place.nodes.first().filter(|_| group.place.is_pinned) {
+            Some(node) => self.strict_nodes.get(&**node) == Some(&true),
+            None => {
+                let is_wanted = self.live.is_empty() || self.live.contains_key(&scheme);
+                !group.is_closed() && is_wanted && !working.contains(&scheme)
+            }
+        }
     }
 
     /// The fewest copies of any file, and how many that file should have. `groups` are the [relevant](Demand::relevant) ones, and
-    /// `stored` the redundancies that have fragments. A redundancy without data counts only if it lacks copies, or none has data.
+    /// `stored` the redundancies that have fragments. A redundancy without data outside the trash counts only if it lacks copies, or
+    /// none has data.
     pub fn fewest_copies(&self, groups: &[Group], stored: &BTreeSet<Redundancy>) -> (u64, u64) {
         let width = |scheme: Redundancy| scheme.as_copies().width();
         let has_data = |scheme: Redundancy| {
-            stored.contains(&scheme) && (self.converting || self.schemes.get(&scheme) == Some(&true))
+            stored.contains(&scheme) && (self.converting || self.live.get(&scheme) == Some(&true))
         };
         let counts = |group: &&Group| has_data(group.redundancy()) || group.held() < group.slots.len();
         let rank = |group: &Group| (group.copies_held(), Reverse(width(group.redundancy())));
-        let worst = groups.iter().filter(counts).map(rank).min().or_else(|| groups.iter().map(rank).min());
+        let is_live = |group: &&Group| self.live.contains_key(&group.redundancy());
+        let worst = (groups.iter().filter(counts).map(rank).min())
+            .or_else(|| groups.iter().filter(is_live).map(rank).min())
+            .or_else(|| groups.iter().map(rank).min());
         // During a conversion to more copies, all volumes may want more than the worst group has.
-        let lowest = self.schemes.keys().copied().map(width).min().unwrap_or(0);
+        let lowest = self.live.keys().copied().map(width).min().unwrap_or(0);
         let (now, Reverse(wanted)) = worst.unwrap_or((0, Reverse(0)));
         (now as u64, wanted.max(lowest) as u64)
+    }
+
+    /// Whether data outside the trash may be meant to have only one copy.
+    pub fn has_single_copies(&self) -> bool {
+        self.converting || self.live.get(&Redundancy::copies(1)) == Some(&true)
     }
 
     /// The most copies that any volume asks for.
@@ -112,6 +181,12 @@ impl Demand {
                 // All its disks were retired, so it only awaits removal.
                 return false;
             }
+            if group.copies_held() == 0
+                && self.unused.contains(&group.id)
+                && !self.is_needed_for_writes(group, &working)
+            {
+                return false;
+            }
             match self.schemes.get(&scheme) {
                 _ if self.converting => true,
                 _ if self.is_abandoned(group) => false,
@@ -123,6 +198,12 @@ impl Demand {
         };
         groups.iter().filter(matters).cloned().collect()
     }
+}
+
+/// The redundancies in which a volume stores data.
+fn schemes_of(volume: &VolumeInfo, default: Redundancy) -> impl Iterator<Item = Redundancy> {
+    let redundancies = volume.options.redundancies().map(move |redundancy| redundancy.unwrap_or(default));
+    redundancies.flat_map(|redundancy| [redundancy, redundancy.as_copies()])
 }
 
 fn strict_node(volume: &VolumeInfo) -> Option<&str> {
@@ -287,23 +368,51 @@ mod tests {
         assert_eq!(ids(&[(1, false)], false, &groups[..1], &disks), [1], "nothing can be written");
     }
 
+    fn volume(id: u32, name: &str, used: u64, options: VolumeOptions) -> VolumeInfo {
+        VolumeInfo {
+            id: VolumeId(id),
+            name: name.into(),
+            limit: 1,
+            limit_inodes: 1,
+            used,
+            leaving: 0,
+            dead: 0,
+            inodes: used,
+            counting: Ino(0),
+            options,
+        }
+    }
+
+    #[test]
+    fn an_unreadable_group_counts_only_if_a_volume_in_use_needs_it() {
+        let [live, deleted] = [(1, "live"), (2, "old~2")]
+            .map(|(id, name)| volume(id, name, 1, VolumeOptions::with_copies(Some(1))));
+        let judged = |users: Option<&[u32]>, groups: &[Group]| {
+            let mut demand = Demand::default();
+            [&live, &deleted].into_iter().for_each(|one| demand.add(one, Redundancy::copies(3), false));
+            let stranded = users.map(|users| (GroupId(1), users.iter().copied().map(VolumeId).collect()));
+            demand.add_stranded(
+                stranded.into_iter().collect(),
+                &[live.id].into(),
+                &[(deleted.id, deleted.clone())].into(),
+            );
+            let counts = demand.relevant(groups, &[]).iter().any(|group| group.id == GroupId(1));
+            (counts, demand.trash_problem().is_some_and(|problem| problem.message.contains("old~2")))
+        };
+        let groups = [group(1, 1, 0), group(2, 1, 1)];
+        assert_eq!(judged(None, &groups), (true, false), "it has not been checked");
+        assert_eq!(judged(Some(&[]), &groups), (false, false));
+        assert_eq!(judged(Some(&[2]), &groups), (false, true));
+        assert_eq!(judged(Some(&[1, 2]), &groups), (true, false));
+        assert_eq!(judged(Some(&[]), &groups[..1]), (true, false), "nothing can be written");
+    }
+
     #[test]
     fn the_groups_of_a_lost_node_count_only_while_its_strict_data_is_in_use() {
         let strict = |id, node, name: &str, used| {
             let mut options = VolumeOptions::with_copies(Some(1));
             options.set("locality", "strict").and(options.set("node", node)).expect("valid options");
-            VolumeInfo {
-                id: VolumeId(id),
-                name: name.into(),
-                limit: 1,
-                limit_inodes: 1,
-                used,
-                leaving: 0,
-                dead: 0,
-                inodes: used,
-                counting: Ino(0),
-                options,
-            }
+            volume(id, name, used, options)
         };
         let groups = [(1, "up", 1), (2, "lost", 0)].map(|(id, node, held)| {
             let mut group = group(id, 1, held);
@@ -370,7 +479,7 @@ mod tests {
         let fewest = |single_has_data, stored: &[u8], groups: &[Group]| {
             let copies = Redundancy::copies;
             let demand = Demand {
-                schemes: [(copies(1), single_has_data), (copies(2), true)].into(),
+                live: [(copies(1), single_has_data), (copies(2), true)].into(),
                 ..Demand::default()
             };
             demand.fewest_copies(groups, &stored.iter().copied().map(copies).collect())

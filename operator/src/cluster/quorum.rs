@@ -93,7 +93,7 @@ pub fn degraded(group: &Group) -> Option<Assessment> {
             "the metadata replica on {} is unavailable; {}{}",
             named(&away),
             if spare > 0 {
-                "the cluster can tolerate one more failure"
+                "the metadata can tolerate one more failure"
             } else {
                 "another failure will block file operations"
             },

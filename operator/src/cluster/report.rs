@@ -63,6 +63,8 @@ pub struct Placement {
     pub marked_nodes: Vec<status::marks::MarkedNode>,
     /// The state of stretch mode, if it is on.
     pub stretch: Option<Box<status::stretch::StretchReport>>,
+    /// The failures that all files survive. Release 0.4 does not send it.
+    pub survival: Option<status::survival::Survival>,
 }
 
 /// A subset of [`status::MetadataReport`].

@@ -428,7 +428,12 @@ fn assess_serving(
     if let Some((message, next)) = larger {
         return assessment(ClusterPhase::Ready, "NearFull", message, Some(next));
     }
-    assessment(ClusterPhase::Ready, "Serving", quorum::serving(&observed.sets), None)
+    let mut message = quorum::serving(&observed.sets);
+    if let Some(survival) = &report.placement.survival {
+        message.extend(survival.is_limited_by_metadata().then(|| format!("; fault tolerance: {survival}")));
+        message.extend(survival.crowded_zone.as_ref().map(|zone| format!("; {zone}")));
+    }
+    assessment(ClusterPhase::Ready, "Serving", message, None)
 }
 
 #[cfg(test)]

@@ -355,6 +355,16 @@ fn copies_follow_the_nodes_also_after_the_first_volume() {
 }
 
 #[test]
+fn a_ready_cluster_says_that_its_metadata_is_weaker_than_its_data() {
+    let mut observed = serving();
+    let survival = serde_json::json!({"data_copies": 2, "metadata_copies": 1, "crowded_zone": {"name": "a", "voters": 1}});
+    observed.report.as_mut().expect("a report").placement.survival =
+        serde_json::from_value(survival).expect("valid");
+    let message = of(&cluster(), &observed).message.unwrap_or_default();
+    assert!(message.contains("the metadata has only one copy; zone a has the only"), "{message}");
+}
+
+#[test]
 fn replicas_are_told_with_who_leads_and_who_is_away() {
     let three = || Observed { sets: group(&["a", "b", "c"]).into(), ..serving() };
     let status = of(&cluster(), &three());

@@ -40,9 +40,11 @@ fn notices(report: &Report) -> String {
     let old = old.map(|nodes| {
         format!("repacking waits for the upgrade of the clients on {}", status::text::listed(nodes))
     });
-    for line in [report.why.clone(), follower_notice(report), no_disks, zones(&placement), paused, old]
-        .into_iter()
-        .flatten()
+    let tolerance = report.survival().map(|survival| format!("fault tolerance: {survival}"));
+    for line in
+        [report.why.clone(), follower_notice(report), no_disks, tolerance, zones(&placement), paused, old]
+            .into_iter()
+            .flatten()
     {
         text.push_str(&format!("{}\n", escaped(&line)));
     }
@@ -125,9 +127,17 @@ pub fn follower_notice(report: &Report) -> Option<String> {
 fn zones(placement: &PlacementReport) -> Option<String> {
     let zones: BTreeSet<&str> =
         placement.nodes.iter().map(|node| node.zone.as_str()).filter(|zone| !zone.is_empty()).collect();
-    let verdict = match placement.survives_zone_loss? {
-        true => "all data survives the loss of any one zone",
-        false => "some data has all its copies in one zone and would not survive its loss",
+    let survival = placement.survival.as_deref();
+    let crowded = survival.and_then(|survival| survival.crowded_zone.as_ref()).map(ToString::to_string);
+    let verdict = match (placement.survives_zone_loss?, survival.and_then(|survival| survival.zone)) {
+        (false, _) => "some data has all its copies in one zone and would not survive its loss",
+        (true, Some(true)) => "all data survives the loss of any one zone",
+        (true, Some(false)) => {
+            crowded.as_deref().unwrap_or("the loss of a zone could cost the metadata its quorum now")
+        }
+        (true, None) => {
+            "the file data survives the loss of any one zone, but it is not known whether the metadata does"
+        }
     };
     let verdict = match &placement.stretch {
         Some(stretch) => {

@@ -63,6 +63,7 @@ fn usage(claim: &Claim) -> Vec<(&'static str, String)> {
     let parts = claim.policy.as_ref().and_then(|policy| policy.data_size);
     let percent = claim.used_bytes as f64 * 100.0 / volume.limit_bytes.max(1) as f64;
     fields.extend([
+        ("fault tolerance", claim.survival.as_ref().map(ToString::to_string).unwrap_or_default()),
         ("mode", types::block::mode(volume.block).to_owned()),
         ("requested", size(claim.requested_bytes)),
         (

@@ -572,8 +572,11 @@ pub struct PlacementReport {
     pub groups_closed: u64,
     /// Groups with two copies on one node.
     pub groups_colocated: u64,
-    /// Whether every group keeps a copy if any one zone is lost; `None` with fewer than two zones.
+    /// Whether every group keeps a copy if any one zone is lost; `None` with fewer than two zones. It ignores the metadata.
     pub survives_zone_loss: Option<bool>,
+    /// The failures that all files survive, with their metadata; `None` while that is not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub survival: Option<Box<crate::survival::Survival>>,
     /// The state of stretch mode, if it is on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stretch: Option<Box<crate::stretch::StretchReport>>,

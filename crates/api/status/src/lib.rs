@@ -15,6 +15,7 @@
 //! | `volume_backup` | requests about volume backups, their targets, plans and restores, and their state |
 //! | `damage` | what can be read, and with how many copies |
 //! | `growth` | whether a volume gets more copies as nodes join |
+//! | `survival` | the lost disks, nodes and zones that files survive with their metadata |
 //! | `location` | where the data of a volume is, and the space of each device class |
 //! | `space` | what the used space of the disks holds |
 //! | `bucket` | the state of the bucket, and the temperature of data |
@@ -94,6 +95,7 @@ pub mod snapshot;
 pub mod space;
 pub mod spread;
 pub mod stretch;
+pub mod survival;
 pub mod text;
 pub mod token;
 pub mod variables;

@@ -130,6 +130,9 @@ pub struct Claim {
     /// Whether some of its data may lack a copy or a shard.
     #[serde(default)]
     pub lacks_copies: bool,
+    /// The lost disks that its files survive; `None` without data on the disks, or until those are checked again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub survival: Option<crate::survival::Survival>,
     /// Its size.
     pub requested_bytes: u64,
     /// Its file data, as df(1) shows it.
@@ -163,6 +166,7 @@ impl Claim {
             why: None,
             problems: Vec::new(),
             lacks_copies: false,
+            survival: None,
             requested_bytes: 0,
             used_bytes: 0,
             stored_bytes: None,

@@ -16,7 +16,7 @@ use tooling::{conda, setup, shell, tree};
 
 use super::steps::Steps;
 use super::work::{self, Work};
-use super::{Outcome, nodes, ours, tenants};
+use super::{Outcome, nodes, ours};
 use crate::harness::child::OwnedChild;
 use crate::harness::wait;
 use crate::kubernetes::cluster::Cluster;
@@ -29,7 +29,7 @@ const PACKAGES: &[setup::Package] =
     &[("docker-registry", &["/usr/bin/docker-registry"]), ("skopeo", &["/usr/bin/skopeo"])];
 
 /// The commit of the previous release, and the tag that its chart asks for.
-const PREVIOUS: (&str, &str) = ("9211baad", "0.3.0");
+const PREVIOUS: (&str, &str) = ("1afb8b3b", "0.4.0");
 
 /// The registry's user, with the bcrypt hash of [`PASSWORD`].
 const USERS: &str = "publisher:$2b$04$2flTxkXkAeb.B08Rh89boubhOqwSy8d5QVSYHLTpC0B3kldPJyMBm\n";
@@ -54,7 +54,7 @@ pub fn install(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-/// Installs the previous release from its checkout, upgrades it to this one under load, and enforces node access.
+/// Installs the previous release from its checkout, and upgrades it to this one under load. Node access stays enforced.
 pub fn upgrade(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     const TEST: &str = "release-upgrade";
     let Some(lab) = empty_lab(cluster)? else { return Ok(needs_empty_lab()) };
@@ -66,7 +66,6 @@ pub fn upgrade(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
         return Ok(Outcome::Skipped(need));
     }
     let steps = Steps::new(&lab, TEST, MANUAL, image)?;
-    steps.add_page(tenants::NODE_ACCESS)?;
     Publisher::start(&lab, TEST)?.release()?;
     crate::kubernetes::load(lab.dir(), Some(&fs::canonicalize(old)?), tag)?;
     let chart = lab.dir().join(TEST).join("previous.tar");
@@ -79,9 +78,7 @@ pub fn upgrade(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     let pause = work.pause(|| ours::replace_all(cluster, &format!("/team/holdfast:{VERSION}"), upgrade))?;
     println!("{TEST}: the longest pause of a writer was {pause:.1} s");
     release::wait_ready(cluster)?;
-    let pause = work.pause(|| steps.run("audit; enforce").map(drop))?;
-    println!("{TEST}: while enforcement was turned on, it was {pause:.1} s");
-    ensure!(pause <= work::PAUSE_MAX, "enforcement made a writer wait for {pause:.1} s");
+    steps.run("stays_enforced")?;
     work.finish()?;
     release::wait_ready(cluster)?;
     steps.run("helm test holdfast --namespace holdfast-system; all_have_pulled")?;

@@ -8,7 +8,7 @@ use super::steps::Steps;
 use super::{Outcome, nodes};
 use crate::kubernetes::cluster::Cluster;
 
-pub(super) const NODE_ACCESS: &str = "docs/operate/node-access.md";
+const NODE_ACCESS: &str = "docs/operate/node-access.md";
 
 /// The default length of the outage.
 const OUTAGE_SECONDS: u32 = 40;

@@ -36,6 +36,8 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("POST", "/metadata/leave/ID", ""),
     ("GET", "/api/v1/whoami", ""),
     ("GET", "/api/v1/overview", ""),
+    ("GET", "/api/v1/findings", ""),
+    ("GET", "/api/v1/causes", ""),
     ("GET", "/api/v1/claims", ""),
     ("GET", "/api/v1/claims/source", ""),
     ("GET", "/api/v1/nodes", ""),
@@ -54,18 +56,19 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("POST", "/api/v1/sessions/evict", r#"{"id":"ID/1"}"#),
 ];
 
-/// Gives the metadata leader a snapshot, a clone, a job and a volume in the trash to report.
-const PREPARATIONS: [&str; 6] = [
+/// Gives the metadata leader a snapshot, a clone, a job, a volume in the trash and an encrypted one to report.
+const PREPARATIONS: [&str; 7] = [
     "volume create source --size 64MiB --redundancy replica:1",
     "policy set source --compression lz4 --wait",
     "snapshot create first source",
     "volume clone source@first clone",
     "volume create deleted --size 64MiB --redundancy replica:1",
     "volume delete deleted --yes",
+    "volume create secret --size 64MiB --redundancy replica:1 --encryption aes-256-gcm",
 ];
 
 /// Commands with `--json` that only the metadata leader answers, and their arguments.
-const LEADER_COMMANDS: [(&str, &str); 18] = [
+const LEADER_COMMANDS: [(&str, &str); 20] = [
     ("volume list", ""),
     ("volume describe", "clone"),
     ("volume set", "source"),
@@ -84,6 +87,8 @@ const LEADER_COMMANDS: [(&str, &str); 18] = [
     ("top", ""),
     ("fsck", ""),
     ("metadata partitions", ""),
+    ("metadata servers", ""),
+    ("key list", "secret"),
 ];
 
 /// An installation under observation.

@@ -25,8 +25,8 @@ const PRODUCT: [&str; 10] = [
 /// Crates in those directories that are not part of the product.
 const TOOLS: [&str; 2] = ["sim", "tooling"];
 
-/// The parameters of a StorageClass for volume options and backups. Each must be the value of a constant.
-const PARAMETERS: [&str; 18] = [
+/// The parameters of a StorageClass for volume options, backups and partitions. Each must be the value of a constant.
+const PARAMETERS: [&str; 23] = [
     "redundancy",
     "consistency",
     "compression",
@@ -45,6 +45,11 @@ const PARAMETERS: [&str; 18] = [
     "maxMetadataOps",
     "backupTarget",
     "backupSchedule",
+    "backupAt",
+    "backupTimeZone",
+    "backupKeepAfterDeletion",
+    "kmsKey",
+    "spreadMetadata",
 ];
 
 /// The other parameters. Each must be in the constant `NAMES` of the settings.

@@ -23,7 +23,7 @@ use crate::system::released::released_program;
 const OLD_BINARY: &str = "HOLDFAST_OLD_BINARY";
 
 /// The commit of the latest release.
-const RELEASE: &str = "9211baad";
+const RELEASE: &str = "1afb8b3b";
 
 /// The leader tries to raise the level every second, so it has tried several times within this.
 const STAYS_FOR: Duration = Duration::from_secs(4);

@@ -39,13 +39,13 @@ const CLONES: [(&str, &str); 3] =
 const IN_BUCKET: [&str; 3] = ["mirrored", "cold", "of-mirrored"];
 
 /// A machine with three disks and a bucket.
-struct Machine {
-    up: Up,
-    s3: S3,
+pub(super) struct Machine {
+    pub up: Up,
+    pub s3: S3,
 }
 
 impl Machine {
-    fn prepare(dir: &Path, binary: &Path) -> anyhow::Result<Machine> {
+    pub fn prepare(dir: &Path, binary: &Path) -> anyhow::Result<Machine> {
         let s3 = S3::start(&dir.join("s3"), false)?;
         let mut up = Up { program: binary.to_owned(), ..Up::in_folder(dir, "256MiB") };
         fs::write(dir.join("keys"), format!("1:{}", "k".repeat(32)))?;
@@ -56,14 +56,14 @@ impl Machine {
     }
 
     /// Gives the machine its three disks. Only paths inside the data directory are recorded as relative ones.
-    fn name_disks(&mut self) -> anyhow::Result<()> {
+    pub fn name_disks(&mut self) -> anyhow::Result<()> {
         let disks = self.up.data.join("disks");
         self.up.args.extend((0..3).map(|number| format!("--disk={}/disk-{number}", disks.display())));
         Ok(fs::create_dir_all(disks)?)
     }
 
     /// Erases the machine, and rebuilds it from its bucket.
-    fn rebuild(&self) -> anyhow::Result<()> {
+    pub fn rebuild(&self) -> anyhow::Result<()> {
         fs::remove_dir_all(&self.up.data)?;
         let (store, recovery_key) = self.s3.flags()?;
         let mut rebuild = Command::new(tree::holdfast());
@@ -72,22 +72,22 @@ impl Machine {
         Ok(fs::create_dir_all(self.up.data.join("disks"))?)
     }
 
-    fn start<'a>(&self, volumes: impl IntoIterator<Item = &'a str>) -> anyhow::Result<Served> {
+    pub fn start<'a>(&self, volumes: impl IntoIterator<Item = &'a str>) -> anyhow::Result<Served> {
         let mut up = self.up.clone();
         volumes.into_iter().try_for_each(|volume| up.also_mount(volume).map(drop))?;
         up.start()
     }
 
-    fn mount(&self, volume: &str) -> PathBuf {
+    pub fn mount(&self, volume: &str) -> PathBuf {
         self.up.mount.with_file_name(volume)
     }
 
-    fn ask(&self, lines: &[&str]) -> anyhow::Result<()> {
+    pub fn ask(&self, lines: &[&str]) -> anyhow::Result<()> {
         lines.iter().try_for_each(|line| self.up.ask(line).map(drop))
     }
 
     /// Lists the files of mounted volumes.
-    fn list<'a>(&self, volumes: impl IntoIterator<Item = &'a str>) -> anyhow::Result<Listing> {
+    pub fn list<'a>(&self, volumes: impl IntoIterator<Item = &'a str>) -> anyhow::Result<Listing> {
         let mut listing = Listing::new();
         for volume in volumes {
             listing::walk(&self.mount(volume), &format!("{volume}/"), &mut listing)?;

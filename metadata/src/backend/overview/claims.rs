@@ -144,11 +144,14 @@ impl<'a> Facts<'a> {
         };
         let traffic = reported().map(|stats| stats.traffic).chain([in_servers]).sum();
         let cached_bytes = reported().map(|stats| stats.cached_bytes).fold(0, u64::saturating_add);
+        let copies =
+            policy.stored.as_ref().filter(|stored| stored.is_current).and_then(|stored| stored.fewest_copies);
         Claim {
             health,
             why: problem::why(&problems),
             problems,
             lacks_copies,
+            survival: self.report.survival().zip(copies).map(|(all, copies)| all.of_data(copies)),
             requested_bytes: details.size_bytes,
             used_bytes: details.used_bytes,
             stored_bytes: policy.data_size.map(|size| size.stored_bytes),

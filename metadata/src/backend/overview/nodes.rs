@@ -31,6 +31,10 @@ pub(super) fn all(report: &Report, members: &[Member], groups: &[Copies], claims
         index(report.disks.iter().map(|disk| (disk.node.as_deref().unwrap_or(Survey::THIS_MACHINE), disk)));
     let storage_of: BTreeMap<&String, &NodeReport> = storage.iter().map(|node| (&node.name, node)).collect();
     let groups_of = index(groups.iter().flat_map(|group| group.disks.iter().map(move |disk| (*disk, group))));
+    let is_writable = |group: &&Copies| {
+        !group.is_closed && !group.is_pinned && group.disks.len() == group.redundancy.width()
+    };
+    let writable = index(groups.iter().filter(is_writable).map(|group| (group.redundancy, group)));
     let drained = storage.iter().filter(|node| node.state == NodeState::Drained);
     let drained: BTreeSet<&Uuid> = drained.flat_map(|node| &node.disks).collect();
     let waiting_for =
@@ -39,7 +43,15 @@ pub(super) fn all(report: &Report, members: &[Member], groups: &[Copies], claims
     let nodes = names.into_iter().map(|name| {
         let own: Vec<Member> = all_of(&members_of, &name.as_str()).cloned().collect();
         let disks: Vec<DiskReport> = all_of(&disks_of, &name.as_str()).cloned().collect();
-        let groups: Vec<&Copies> = disks.iter().flat_map(|disk| all_of(&groups_of, &disk.uuid)).collect();
+        let stays = |disk: &Uuid| !drained.contains(disk) && disks.iter().all(|own| own.uuid != *disk);
+        // An empty group is no loss if new data has another one.
+        let is_spare = |group: &Copies| {
+            group.is_empty
+                && !group.is_pinned
+                && all_of(&writable, &group.redundancy).any(|other| other.disks.iter().all(stays))
+        };
+        let groups = disks.iter().flat_map(|disk| all_of(&groups_of, &disk.uuid));
+        let groups: Vec<&Copies> = groups.filter(|group| !is_spare(group)).collect();
         let (health, problems) = verdict(problems(&own, &disks));
         let node = Node {
             name: name.clone(),

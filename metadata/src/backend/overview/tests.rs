@@ -23,6 +23,8 @@ fn group(copies: u8, nodes: &str) -> Copies {
         redundancy: Redundancy::copies(copies),
         disks: nodes.chars().map(disk).collect(),
         is_pinned: false,
+        is_closed: false,
+        is_empty: false,
     }
 }
 
@@ -53,6 +55,9 @@ fn a_node_can_be_turned_off_only_if_data_and_quorum_can_spare_it() {
     assert_eq!(spare("", &[group(1, "a")]), "bc");
     assert_eq!(spare("", &[group(3, "ab")]), "c");
     assert_eq!(spare("b", &[]), "b");
+    let empty = |nodes| Copies { is_empty: true, ..group(1, nodes) };
+    assert_eq!(spare("", &[group(1, "a"), empty("b"), empty("c")]), "bc");
+    assert_eq!(spare("", &[empty("a")]), "bc", "nothing could be written");
 }
 
 #[test]

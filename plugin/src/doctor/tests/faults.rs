@@ -30,6 +30,13 @@ pub const ALL: &[Fault] = &[
         (w.overview.report, w.kubernetes.nodes[2].is_ready, w.pod("metadata-0").ready_seconds) =
             (None, false, None);
     }),
+    ("quorum Warning [db web]", "metadata replicas", |w| {
+        let node = |zone| json!({"name": zone, "zone": zone, "state": "active", "online": true, "disks": [], "has_data": true});
+        let placement = w.report().placement.get_or_insert_default();
+        placement.nodes = parsed(json!(["a", "b", "c"].map(node)));
+        placement.survival =
+            parsed(json!({"metadata_copies": 3, "crowded_zone": {"name": "a", "replicas": 2, "voters": 3}}));
+    }),
     ("stretch Warning [db web]", "node stretch", |w| stretch(w, 0, 0)),
     ("stretch Warning [db web]", "disk rebalance", |w| stretch(w, 1, 1)),
     (
@@ -84,6 +91,9 @@ pub const ALL: &[Fault] = &[
             "redundancy": "replica:3", "compression": "", "encryption": "", "dedupe": false, "tier": "local",
             "rotation_blocker": Problem::new(Code::TooManyKeys, "no room"),
         }))
+    }),
+    ("copies Warning []", "volume list --deleted", |w| {
+        w.report().problems.push(Problem::new(Code::TrashUnavailable, "").about("old~3"))
     }),
     ("copies Warning []", "holdfast fsck", |w| {
         let data = &mut w.report().data;

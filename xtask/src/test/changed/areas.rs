@@ -34,7 +34,7 @@ const AREAS: &[(&str, Reach, &str)] = &[
     ("docs/operate/disaster.md", Listed, "cluster::disaster"),
     ("docs/operate/kubectl.md", Listed, "cluster::plugin"),
     ("docs/operate/namespace-limits.md", Listed, "cluster::tenants"),
-    ("docs/operate/node-access.md", Listed, "cluster::access cluster::release-upgrade"),
+    ("docs/operate/node-access.md", Listed, "cluster::access"),
     ("docs/operate/nodes-and-disks.md", Listed, "cluster::rename"),
     ("docs/operate/prometheus-operator.md", Listed, "cluster::prometheus"),
     ("docs/operate/rebuild.md", Listed, "cluster::rebuild"),

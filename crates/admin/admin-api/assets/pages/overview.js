@@ -38,11 +38,11 @@ function judge({ health, report, totals }, findings) {
   if (health === "degraded" || totals.unhealthy_claims > 0) return ["warn", "Working, but needs attention"];
   if (!totals.claims) return ["good", `Ready for the first ${claimNoun()}`];
   // A single copy of data or metadata works, but does not survive the loss of its disk.
-  return [
-    "good",
-    report.data.copies_now > 1 && report.metadata.copies > 1 ? "Your data is safe" : "Everything is working",
-  ];
+  return ["good", survivalOf(report.placement)?.disks > 0 ? "Your data is safe" : "Everything is working"];
 }
+
+/** The failures that all files survive, with their metadata. Release 0.4 does not report them. */
+const survivalOf = (placement) => placement && newer(placement, "survival", null);
 
 function verdict(overview, findings) {
   const [tone, headline] = judge(overview, findings);
@@ -143,12 +143,14 @@ const fewestCopies = ({ copies_now, copies, at_risk }) =>
 
 function protection({ data, metadata, scrub, bucket, placement }) {
   const age = (seconds) => (seconds === null ? "none" : `${duration(seconds)} ago`);
+  const survival = survivalOf(placement);
   return card(
     "Protection",
     null,
     facts({
       "Fewest copies of any file": data.groups > 0 && fewestCopies(data),
-      "Survives the loss of a zone": { true: "yes", false: "no" }[placement?.survives_zone_loss],
+      "Lost disks that all files survive": survival && count(survival.disks),
+      "Survives the loss of a zone": survival && { true: "yes", false: "no" }[newer(survival, "zone", null)],
       "Metadata replicas": metadata && count(metadata.copies),
       "Last metadata backup": metadata && age(metadata.backup_age_seconds),
       "Recovery point in the bucket": bucket && age(bucket.recovery_point_age_seconds),

@@ -98,8 +98,11 @@ pub(super) fn register(gauges: &mut Gauges<'_>, report: &Report) {
     gauge("data_misplaced_volumes", help, None, all(checked.map(|checked| checked.misplaced_volumes)));
     let help = "Placement groups with two copies on one node";
     gauge("data_groups_colocated", help, None, all(Some(placement.groups_colocated)));
-    let help = "1 if all data survives the loss of any one zone; absent with fewer than two zones";
-    gauge("data_survives_zone_loss", help, None, all(placement.survives_zone_loss.map(u64::from)));
+    let survival = report.survival();
+    let help = "1 if the data and the metadata's quorum survive the loss of any one zone; absent with fewer than two zones";
+    gauge("data_survives_zone_loss", help, None, all(survival.and_then(|all| all.zone).map(u64::from)));
+    let help = "Disks that can be lost at once while a copy of all data and of the metadata remains";
+    gauge("data_tolerated_disk_losses", help, None, all(survival.map(|all| all.disks)));
 
     let has = |code: Code| u64::from(report.problems.iter().any(|problem| problem.code == code));
     let help = "1 while file data uses the primary network because the storage network fails somewhere";

@@ -149,7 +149,7 @@ fn full() -> Report {
         stretch: serde_json::from_value(stretch).expect("a report"),
         jobs: vec![job(5, JobState::Paused)],
         draining_disks: vec![Uuid::nil()],
-        survives_zone_loss: Some(true),
+        survival: Some(Box::new(status::survival::Survival { zone: Some(true), ..Default::default() })),
         ..PlacementReport::default()
     };
     let scrub = Some(ScrubReport { last_pass: Some(9), ..ScrubReport::default() });

@@ -58,9 +58,26 @@ fn remedy(facts: &Facts<'_>, disk: &DiskReport) -> (String, String) {
     (advice, facts.restart("agent", disk.node.as_deref().unwrap_or("NODE")))
 }
 
+fn unavailable_trash(facts: &Facts<'_>, report: &Report) -> Option<Draft> {
+    let problem = report.problems.iter().find(|problem| problem.code == Code::TrashUnavailable)?;
+    Some(Draft {
+        code: problem.code,
+        severity: Warning,
+        summary: format!(
+            "deleted volumes ({}) cannot be restored from the trash",
+            problem.subject.as_deref()?
+        ),
+        cause: "some of their data is only on disks that do not answer; no volume in use needs it".into(),
+        advice: "bring those disks back; if they are gone for good, purge these volumes".into(),
+        command: facts.holdfast("volume list --deleted"),
+        claims: Vec::new(),
+    })
+}
+
 pub(super) fn copies(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(report) = facts.leader() else { return };
     let data = &report.data;
+    found.extend(unavailable_trash(facts, report));
     // The node of a strict volume leaves the state as it is.
     let is_named = report.problems.iter().any(|problem| problem.code == Code::DataUnavailable);
     let is_lost = (report.state == UpState::Failed || is_named) && data.copies_now == 0;

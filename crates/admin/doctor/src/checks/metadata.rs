@@ -1,5 +1,7 @@
 //! Checks of the metadata service: whether it has answered, its quorum, its backups, and snapshot schedules.
 
+use std::collections::BTreeSet;
+
 use status::backup::BackupProtection;
 use status::disk_copies::DiskCopies;
 use status::finding::Severity::{Failure, Warning};
@@ -103,6 +105,7 @@ pub(super) fn quorum(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let is_one_away = metadata.replicas.iter().any(|replica| replica.state == ReplicaState::Away);
     let lacking = || metadata.further_sets().filter(|set| set.servers.iter().any(|server| !server.up));
     found.extend(lacking().map(|set| metadata_sets::away(facts, metadata, set)));
+    found.extend(crowded_zone(facts));
     found.extend(metadata_sets::paused(facts, metadata));
     found.extend(metadata_sets::uneven(facts, metadata).or_else(|| metadata_sets::waiting(facts, metadata)));
     // A server that is away is missing from every partition of its set.
@@ -112,6 +115,30 @@ pub(super) fn quorum(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     };
     let partitions = metadata.partitions.iter().flat_map(|all| &all.partitions);
     found.extend(partitions.filter(|one| !is_explained(one)).filter_map(|one| of_partition(facts, one)));
+}
+
+/// With two zones, one of them has to have the majority. Stretch mode has a check of its own.
+fn crowded_zone(facts: &Facts<'_>) -> Option<Draft> {
+    let placement = facts.leader()?.placement.as_ref().filter(|placement| placement.stretch.is_none())?;
+    let crowded = placement.survival.as_ref()?.crowded_zone.as_ref()?;
+    let zones = placement.nodes.iter().map(|node| node.zone.as_str()).filter(|zone| !zone.is_empty());
+    let zones = BTreeSet::from_iter(zones);
+    let advice = match crowded.name.is_empty() {
+        true => "set the zones of the nodes that have metadata replicas",
+        false => {
+            "place three or five replicas so that no zone has a majority of them; see \
+                  docs/operate/nodes-and-disks.md#metadata-replicas"
+        }
+    };
+    (zones.len() >= 3).then(|| Draft {
+        code: Code::PoorSpread,
+        severity: Warning,
+        summary: crowded.to_string(),
+        cause: format!("the metadata replicas are not spread over the zones {}", listed(&zones)),
+        advice: advice.into(),
+        command: facts.holdfast("metadata replicas"),
+        claims: facts.all_claims(),
+    })
 }
 
 fn of_partition(facts: &Facts<'_>, partition: &PartitionReport) -> Option<Draft> {
@@ -140,7 +167,7 @@ fn missing_votes(facts: &Facts<'_>, up: usize, voters: usize, cause: String, com
     let effect = match spare {
         None => "all file operations wait",
         Some(0) => "one more failure stops all file operations",
-        Some(_) => "the cluster tolerates one more failure",
+        Some(_) => "the metadata tolerates one more failure",
     };
     Draft {
         code: if spare.is_none() { Code::NoQuorum } else { Code::ReplicaAway },
@@ -236,7 +263,7 @@ pub(super) fn backup(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     found.extend(overdue.map(|copies| copies_behind(facts, copies)));
     let (age, back_up) =
         (metadata.backup_age_seconds, facts.holdfast("metadata backup holdfast-metadata.backup"));
-    let is_only_copy = metadata.copies <= 1
+    let is_only_copy = report.survival().map_or(metadata.copies, |survival| survival.metadata_copies) <= 1
         && metadata.disk_copies.is_none()
         && report.bucket.is_none()
         && facts.overview.totals.used_bytes > 0

@@ -142,6 +142,8 @@ codes! {
     DataAtRisk = "data-at-risk",
     /// Some data has no reachable copy.
     DataUnavailable = "data-unavailable",
+    /// Some data of deleted volumes has no reachable copy. No volume in use needs it.
+    TrashUnavailable = "trash-unavailable",
     /// The background check found files or snapshots that cannot be read.
     DataUnreadable = "data-unreadable",
     /// Some data is stored with a lower redundancy than its policy, or a volume cannot get the copies that new nodes allow.
@@ -150,7 +152,7 @@ codes! {
     TooManyKeys = "too-many-keys",
     /// The operator cannot use the KMS, so new mounts of its volumes wait, or it cannot move or rotate a volume's key.
     KmsFailing = "kms-failing",
-    /// Several copies of some data are on one node or in one zone.
+    /// Several copies of some data or of the metadata are on one node or in one zone.
     PoorSpread = "poor-spread",
     /// In stretch mode, a data center or the witness does not respond, or the link between the data centers is cut.
     ZoneDown = "zone-down",

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use namespace::SlotState;
 use status::admin::{NodeReport, NodeState, PlacementReport};
-use types::Redundancy;
+use types::{GroupId, Redundancy};
 
 use crate::driver::Driver;
 use crate::records::uuid;
@@ -15,14 +15,6 @@ impl Driver {
     pub fn report(&self) -> PlacementReport {
         let view = self.view();
         let leaving = || view.disks.iter().filter(|disk| disk.is_draining && !disk.is_retired);
-        let survives = |group: &GroupView| {
-            let complete = group.slots.iter().filter(|slot| slot.state == SlotState::In);
-            let zones: Vec<Option<usize>> = complete.map(|slot| view.zone(slot.disk)).collect();
-            zones.iter().all(|lost| zones.iter().filter(|zone| *zone != lost).count() >= group.needed.into())
-        };
-        // A closed, empty group never gets data.
-        let with_data =
-            || view.groups.iter().filter(|group| !(group.is_closed && group.is_measured && group.bytes == 0));
         PlacementReport {
             jobs: self.active_jobs().into_iter().map(|job| job.report).collect(),
             nodes: self.node_reports(&view),
@@ -30,10 +22,17 @@ impl Driver {
             draining_disks: leaving().filter(|disk| disk.job.is_some()).map(|disk| uuid(disk.id)).collect(),
             drained_disks: leaving().filter(|disk| disk.job.is_none()).map(|disk| uuid(disk.id)).collect(),
             groups_closed: view.groups.iter().filter(|group| group.is_closed).count() as u64,
-            groups_colocated: with_data().filter(|group| view.colocated_slot(group).is_some()).count() as u64,
+            groups_colocated: with_data(&view).filter(|group| view.colocated_slot(group).is_some()).count()
+                as u64,
             stretch: self.stretch_report_of(&view),
-            survives_zone_loss: (view.zones.len() > 1).then(|| with_data().all(survives)),
+            survives_zone_loss: survives_zone_loss(&view, 1),
+            survival: None,
         }
+    }
+
+    /// As [`PlacementReport::survives_zone_loss`], without the groups that are meant to have one copy.
+    pub fn redundant_data_survives_zone_loss(&self) -> Option<bool> {
+        survives_zone_loss(&self.view(), 2)
     }
 
     /// The redundancies of the groups that may have fragments.
@@ -43,6 +42,16 @@ impl Driver {
             .iter()
             .filter(|group| !group.is_measured || group.bytes > 0)
             .map(GroupView::redundancy)
+            .collect()
+    }
+
+    /// The groups whose disks have reported that they are empty.
+    pub fn empty_groups(&self) -> BTreeSet<GroupId> {
+        let view = self.view();
+        view.groups
+            .iter()
+            .filter(|group| group.is_measured && group.bytes == 0)
+            .map(|group| group.id)
             .collect()
     }
 
@@ -75,4 +84,20 @@ impl Driver {
         });
         nodes.filter(|node| !node.disks.is_empty()).collect()
     }
+}
+
+/// A closed, empty group never gets data.
+fn with_data(view: &View) -> impl Iterator<Item = &GroupView> {
+    view.groups.iter().filter(|group| !(group.is_closed && group.is_measured && group.bytes == 0))
+}
+
+/// Whether the groups of at least this width can be read without any one zone.
+fn survives_zone_loss(view: &View, width_min: usize) -> Option<bool> {
+    let survives = |group: &GroupView| {
+        let complete = group.slots.iter().filter(|slot| slot.state == SlotState::In);
+        let zones: Vec<Option<usize>> = complete.map(|slot| view.zone(slot.disk)).collect();
+        zones.iter().all(|lost| zones.iter().filter(|zone| *zone != lost).count() >= group.needed.into())
+    };
+    (view.zones.len() > 1)
+        .then(|| with_data(view).filter(|group| group.slots.len() >= width_min).all(survives))
 }

@@ -7,6 +7,7 @@
 //! only a result with faults can be outdated, by a deletion or a repair. Those are checked again sooner.
 
 mod schedule;
+mod stranded;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -210,7 +210,7 @@ impl<'a> Impact<'a> {
             [&self.waiting, &self.unwritable, &self.degraded].iter().any(|all| all.contains(claim))
         };
         match draft.code {
-            Code::DataAtRisk => true,
+            Code::DataAtRisk | Code::TrashUnavailable => true,
             Code::DataUnavailable => {
                 self.has_waiting_claims() || !self.facts.overview.claims.iter().any(Claim::waits_for_disks)
             }

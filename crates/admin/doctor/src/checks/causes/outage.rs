@@ -50,7 +50,8 @@ pub(super) fn describe(facts: &Facts<'_>, outage: &Outage<'_>, observed: &[Obser
         draft.cause = format!("{}: {}", pod.summary, pod.cause);
         (draft.advice, draft.command) = (pod.advice.clone(), pod.command.clone());
     }
-    maintenance::note_removal(facts, outage, &impact, with(Code::DataUnavailable).is_some(), &mut draft);
+    let has_only_copy = with(Code::DataUnavailable).or(with(Code::TrashUnavailable)).is_some();
+    maintenance::note_removal(facts, outage, &impact, has_only_copy, &mut draft);
     draft.claims = impact.claims();
     let symptoms = explained.iter().map(|at| (*at, is_described(outage, observed[*at].draft.code))).collect();
     Some(Cause { check, draft, effects, symptoms })

@@ -219,6 +219,23 @@ async fn the_monitor_follows_the_disks_and_spares_idle_volumes() {
 }
 
 #[tokio::test]
+async fn an_unreadable_group_names_its_volumes_only_after_a_check() {
+    let (nodes, mount, _) = Nodes::with_files(1, &[10], 0).await;
+    let (monitor, mut backlog) = (Monitor::new(Arc::clone(&nodes.driver)), Backlog::default());
+    monitor.pass(&mut backlog).await.expect("checked");
+    let row = mount.seal().await;
+    mount.file("new", &row).await;
+    nodes.snapshot_as("a");
+    let clone = nodes.clone_as("clone", 1, 1);
+    nodes.destroy(10);
+    assert!(monitor.stranded().is_empty(), "the last check does not know the file");
+    monitor.pass(&mut backlog).await.expect("checked");
+    let mut stranded = monitor.stranded();
+    assert_eq!(stranded.remove(&row.group), Some([nodes.cluster.volume, clone].into()));
+    assert!(stranded.values().all(|volumes| volumes.is_empty()));
+}
+
+#[tokio::test]
 async fn only_danger_makes_the_monitor_exceed_the_budget() {
     let (nodes, mount, rows) = Nodes::with_files(1, &[10], 2).await;
     let (monitor, mut backlog) = (Monitor::new(Arc::clone(&nodes.driver)), Backlog::default());
