@@ -34,8 +34,10 @@ fn judge(report: &Report, zone_of: &dyn Fn(&str) -> String) -> Option<Survival> 
     let groups = raft_groups(metadata);
     let fewest =
         |of: &dyn Fn(&[Voter]) -> usize| groups.iter().map(|group| of(group)).min().unwrap_or(0) as u64;
-    let metadata_copies = fewest(&|group| working(group).count());
-    let metadata_nodes = fewest(&|group| tally(working(group), str::to_owned).len());
+    // These are on different nodes, but one may share a device with the replica.
+    let on_disks = metadata.disk_copies.as_ref().map_or(0, |copies| copies.current);
+    let metadata_copies = fewest(&|group| working(group).count()).max(on_disks);
+    let metadata_nodes = fewest(&|group| tally(working(group), str::to_owned).len()).max(on_disks);
     let spare_votes = fewest(&|group| working(group).count().saturating_sub(quorum(group)));
     let of_disks = Survival { metadata_copies, spare_votes, ..Survival::default() }.of_data(data.copies_now);
 
@@ -108,6 +110,7 @@ mod tests {
 
     use serde_json::{Value, json};
     use status::admin::PlacementReport;
+    use status::disk_copies::DiskCopies;
     use uuid::Uuid;
 
     use super::{MetadataReport, Report, Survival, judge};
@@ -165,6 +168,17 @@ mod tests {
             let survival = judged(&report(data_copies, nodes));
             let said = survival.to_string().replace(", which can lose the last changes", "");
             assert_eq!((survival.disks, said.as_str()), (disks, text), "{data_copies} copies, {nodes}");
+        }
+    }
+
+    #[test]
+    fn the_copies_on_the_data_disks_count_while_they_are_up_to_date() {
+        for (current, disks) in [(2, 1), (1, 0)] {
+            let mut report = report(2, "a1");
+            report.metadata.as_mut().expect("metadata").disk_copies =
+                Some(DiskCopies { wanted: 2, current, ..DiskCopies::default() });
+            let survival = judged(&report);
+            assert_eq!((survival.disks, survival.nodes), (disks, Some(disks)));
         }
     }
 
