@@ -301,15 +301,16 @@ async fn sets_change(options: &DeviceOptions, sets: &[DeviceSet]) {
 
 /// Returns the disk counters to send in a heartbeat. The list is empty while the agent is stopping.
 fn counters(agent: &RwLock<Option<NodeAgent>>) -> Vec<DiskCounters> {
-    let disks = agent.try_read().ok().and_then(|agent| agent.as_ref().map(NodeAgent::disk_reports));
-    let of = |disk: &DiskReport| DiskCounters {
+    let Ok(agent) = agent.try_read() else { return Vec::new() };
+    let of = |(disk, open): (DiskReport, &Disk)| DiskCounters {
+        has_metadata_copy: open.store().has_metadata_copy(),
         disk: disk.uuid.as_bytes().to_vec(),
         fragments: disk.fragments,
         withheld: disk.withheld_bytes,
         checkpoints: disk.checkpoints,
         path: std::path::absolute(&disk.path).as_ref().unwrap_or(&disk.path).to_string_lossy().into_owned(),
     };
-    disks.iter().flatten().map(of).collect()
+    agent.iter().flat_map(|agent| agent.disk_reports().into_iter().zip(agent.disks())).map(of).collect()
 }
 
 struct AgentPages {

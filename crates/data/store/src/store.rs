@@ -107,6 +107,11 @@ impl Store {
         self.shared.index.len().saturating_sub(self.shared.index.usage_of(METADATA_COPY).fragments)
     }
 
+    /// Returns whether any fragment belongs to a copy of the metadata.
+    pub fn has_metadata_copy(&self) -> bool {
+        self.shared.index.usage_of(METADATA_COPY).fragments > 0
+    }
+
     /// Returns the size of the data region in bytes, including fragment headers and the allocator's reserve.
     pub fn capacity(&self) -> u64 {
         self.shared.alloc.blocks() * BLOCK

@@ -25,6 +25,9 @@ pub struct DiskCounters {
     /// Its device or file; empty from an agent of release 0.2.
     #[prost(string, tag = "5")]
     pub path: String,
+    /// Whether it has a copy of the metadata, which `fragments` leaves out.
+    #[prost(bool, tag = "6")]
+    pub has_metadata_copy: bool,
 }
 
 /// The class of a disk.

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use namespace::PlacementChange;
-use store::{DiskId, FragmentStore};
+use store::{DiskId, FragmentStore, METADATA_COPY};
 
 use super::{Driver, DriverError};
 use crate::records::uuid;
@@ -18,6 +18,11 @@ const ALL_KNOWN: &str = "disk/all-known";
 
 fn forgotten_key(disk: DiskId) -> String {
     format!("disk/forgotten/{}", uuid(disk))
+}
+
+async fn has_data(store: &dyn FragmentStore) -> bool {
+    store.usage().await.is_ok_and(|groups| !groups.is_empty())
+        || store.list(METADATA_COPY, None, 1).await.is_ok_and(|copy| !copy.is_empty())
 }
 
 impl Driver {
@@ -56,7 +61,7 @@ impl Driver {
         disks: &[(DiskId, Arc<dyn FragmentStore>)],
     ) -> Result<(), DriverError> {
         for (disk, store) in disks {
-            if self.has_never_used(*disk) && store.usage().await.is_ok_and(|groups| !groups.is_empty()) {
+            if self.has_never_used(*disk) && has_data(store.as_ref()).await {
                 return Err(DriverError::Foreign(*disk));
             }
         }

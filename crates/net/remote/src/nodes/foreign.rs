@@ -50,13 +50,13 @@ impl Nodes {
         let new: Vec<_> = disks.extract_if(.., |(disk, _)| self.driver.has_never_used(*disk)).collect();
         let (mut reasons, mut empty) = (Vec::new(), Vec::new());
         for (disk, said) in new {
-            match counters.iter().find(|counters| counters.disk == disk.0).map(|counters| counters.fragments)
-            {
-                Some(1..) => {
+            let counted = counters.iter().find(|counters| counters.disk == disk.0);
+            match counted.map(|counters| counters.fragments > 0 || counters.has_metadata_copy) {
+                Some(true) => {
                     *self.foreign.reported.lock() = Some(Instant::now());
                     reasons.push(DriverError::Foreign(disk).to_string());
                 }
-                Some(0) if !said.failed => empty.push((disk, said)),
+                Some(false) if !said.failed => empty.push((disk, said)),
                 // A later heartbeat may tell whether it is empty.
                 _ => {}
             }
