@@ -83,6 +83,7 @@ pub(crate) async fn rebuild(
         }
     }
     shared.alloc.measure_runs();
+    shared.count_metadata_copy(0);
 
     let (log, superblock) = match shared.read_only {
         true => (None, found),
