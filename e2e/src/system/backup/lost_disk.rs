@@ -30,6 +30,8 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     tally.test("backup", "one machine loses each disk in turn", || one_machine(&scratch, run.seed));
     let scratch = run.scratch("lost-node")?;
     tally.test("backup", "two nodes lose each disk in turn", || two_nodes(&scratch, run.seed));
+    let scratch = run.scratch("empty-start")?;
+    tally.test("backup", "empty metadata leaves the copies alone", || empty_start(&scratch));
     Ok(())
 }
 
@@ -171,5 +173,46 @@ fn two_nodes(scratch: &Path, seed: u64) -> anyhow::Result<()> {
         })?;
     }
     until(PATIENCE, "was fsck clean", || Ok(cluster.ask(["fsck"]).is_ok()))?;
+    served.stop().map(drop)
+}
+
+/// The only file is small, so the disks have nothing but the copies. Metadata in an empty directory must not take them.
+fn empty_start(scratch: &Path) -> anyhow::Result<()> {
+    let capacity = [format!("--capacity={CAPACITY}")];
+    let mut cluster = Loopback::start(scratch, Launcher::built().tuned(TUNING), "a", &[], None)?;
+    cluster.add_agent("agent-a", "a", &capacity)?;
+    cluster.add_agent("agent-b", "b", &capacity)?;
+    let data = scratch.join("metadata");
+    // The command also prints the status when it fails.
+    let status = || {
+        let output =
+            Launcher::built().command(None).args(["status", "--json", "--data"]).arg(&data).output()?;
+        anyhow::Ok(serde_json::from_slice::<Value>(&output.stdout).unwrap_or_default())
+    };
+    let list = |field: &str| anyhow::Ok(status()?[field].as_array().cloned().unwrap_or_default());
+    until(PATIENCE, "did both disks join", || Ok(list("disks")?.len() == 2))?;
+    let mut args: Vec<String> = cluster.client_flags("client", "b")?.into();
+    args.push("--redundancy=replica:2".into());
+    let up = Up { args, ..Up::in_folder(scratch, CAPACITY) };
+    let served = up.start()?;
+    fs::write(served.mount().join("small"), "kept")?;
+    until(PATIENCE, "were there two copies", || Ok(status()?["metadata"]["disk_copies"]["current"] == 2))?;
+    served.stop()?;
+    ensure!(list("disks")?.iter().all(|disk| disk["fragments"] == 0), "a disk has file data");
+    cluster.metadata.stop()?;
+
+    fs::remove_dir_all(&data)?;
+    cluster.metadata.restart()?;
+    until(PATIENCE, "were both disks refused", || {
+        ensure!(list("disks")?.is_empty(), "the empty metadata has taken a disk");
+        Ok(list("problems")?.iter().filter(|problem| problem["code"] == "disk-refused").count() == 2)
+    })?;
+    cluster.metadata.stop()?;
+    cluster.agents[0].daemon.stop()?;
+    restore(&data, &[&scratch.join("agent-a/disks/disk-0")])?;
+    cluster.metadata.restart()?;
+    cluster.agents[0].daemon.restart()?;
+    let served = up.start()?;
+    ensure!(fs::read(served.mount().join("small"))? == b"kept", "the file has changed");
     served.stop().map(drop)
 }
