@@ -329,6 +329,7 @@ fn suites() -> Vec<(Suite, Body)> {
         }),
         exclusive("cluster::doctor", Full, |_, tally| kubernetes::full(tally, 3, &["doctor"])),
         exclusive("cluster::restore", Full, |_, tally| kubernetes::full(tally, 3, &["restore"])),
+        exclusive("cluster::lost-disk", Full, |_, tally| kubernetes::full(tally, 2, &["copies"])),
         exclusive("cluster::kills", Full, |_, tally| kubernetes::full(tally, 3, &["kills", "leader"])),
         exclusive("cluster::ca-rotation", Full, |_, tally| kubernetes::full(tally, 3, &["ca-rotation"])),
         exclusive("cluster::ca-secret", Full, |_, tally| kubernetes::full(tally, 3, &["ca-secret"])),

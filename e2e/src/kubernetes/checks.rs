@@ -13,6 +13,7 @@ mod cache;
 mod churn;
 mod claim;
 mod console;
+mod copies;
 mod deleted_node;
 mod disaster;
 mod doctor;
@@ -101,6 +102,7 @@ const LONG: &[(&str, Check)] = &[
     ("deleted-node", deleted_node::run),
     ("reinstall", reinstall::run),
     ("restore", restore::run),
+    ("copies", copies::run),
     ("snapshots", snapshots::run),
     ("policies", policies::run),
     ("cache", cache::run),
