@@ -132,8 +132,8 @@ fn one_machine(scratch: &Path, seed: u64) -> anyhow::Result<()> {
 fn two_nodes(scratch: &Path, seed: u64) -> anyhow::Result<()> {
     let capacity = [format!("--capacity={CAPACITY}")];
     let mut cluster = Loopback::start(scratch, Launcher::built().tuned(TUNING), "a", &[], None)?;
-    cluster.add_agent("agent-a", "a", &capacity)?;
-    cluster.add_agent("agent-b", "b", &capacity)?;
+    cluster.add_agent("data-a", "a", &capacity)?;
+    cluster.add_agent("data-b", "b", &capacity)?;
     let status =
         |cluster: &Loopback| anyhow::Ok(serde_json::from_str::<Value>(&cluster.ask(["status", "--json"])?)?);
     let disks =
@@ -152,11 +152,11 @@ fn two_nodes(scratch: &Path, seed: u64) -> anyhow::Result<()> {
         cluster.metadata.kill()?;
         cluster.agents[lost].daemon.kill()?;
         kill(served, log)?;
-        for data in ["metadata".to_owned(), format!("agent-{lost_node}")] {
+        for data in ["metadata".to_owned(), format!("data-{lost_node}")] {
             fs::remove_dir_all(scratch.join(data))?;
         }
 
-        let disk = scratch.join(format!("agent-{left_node}/disks/disk-0"));
+        let disk = scratch.join(format!("data-{left_node}/disks/disk-0"));
         ensure!(restore(&scratch.join("metadata"), &[&disk]).is_err(), "a disk that is in use was read");
         cluster.agents[left].daemon.stop()?;
         restore(&scratch.join("metadata"), &[&disk])?;
@@ -180,8 +180,8 @@ fn two_nodes(scratch: &Path, seed: u64) -> anyhow::Result<()> {
 fn empty_start(scratch: &Path) -> anyhow::Result<()> {
     let capacity = [format!("--capacity={CAPACITY}")];
     let mut cluster = Loopback::start(scratch, Launcher::built().tuned(TUNING), "a", &[], None)?;
-    cluster.add_agent("agent-a", "a", &capacity)?;
-    cluster.add_agent("agent-b", "b", &capacity)?;
+    cluster.add_agent("data-a", "a", &capacity)?;
+    cluster.add_agent("data-b", "b", &capacity)?;
     let data = scratch.join("metadata");
     // The command also prints the status when it fails.
     let status = || {
@@ -209,7 +209,7 @@ fn empty_start(scratch: &Path) -> anyhow::Result<()> {
     })?;
     cluster.metadata.stop()?;
     cluster.agents[0].daemon.stop()?;
-    restore(&data, &[&scratch.join("agent-a/disks/disk-0")])?;
+    restore(&data, &[&scratch.join("data-a/disks/disk-0")])?;
     cluster.metadata.restart()?;
     cluster.agents[0].daemon.restart()?;
     let served = up.start()?;
