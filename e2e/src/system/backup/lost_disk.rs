@@ -139,7 +139,7 @@ fn two_nodes(scratch: &Path, seed: u64) -> anyhow::Result<()> {
     let disks =
         |cluster: &Loopback| anyhow::Ok(status(cluster)?["disks"].as_array().cloned().unwrap_or_default());
     until(PATIENCE, "did both disks join", || Ok(disks(&cluster)?.len() == 2))?;
-    let mut args: Vec<String> = cluster.client_flags("client", "b")?.into();
+    let mut args: Vec<String> = cluster.client_flags("operator", "b")?.into();
     args.push("--redundancy=replica:2".into());
     let up = Up { args, ..Up::in_folder(scratch, CAPACITY) };
     let mut served = up.start()?;
@@ -191,7 +191,7 @@ fn empty_start(scratch: &Path) -> anyhow::Result<()> {
     };
     let list = |field: &str| anyhow::Ok(status()?[field].as_array().cloned().unwrap_or_default());
     until(PATIENCE, "did both disks join", || Ok(list("disks")?.len() == 2))?;
-    let mut args: Vec<String> = cluster.client_flags("client", "b")?.into();
+    let mut args: Vec<String> = cluster.client_flags("operator", "b")?.into();
     args.push("--redundancy=replica:2".into());
     let up = Up { args, ..Up::in_folder(scratch, CAPACITY) };
     let served = up.start()?;
