@@ -11,7 +11,7 @@ use clock::{Clock, SystemClock};
 use daemon::data_dir::{DataDir, SetupState};
 use daemon::local_access::LocalAccess;
 use daemon::member::Member;
-use daemon::registration::register;
+use daemon::registration::{register, skip_used_incarnations};
 use daemon::starting::Starting;
 use daemon::tuning::Tuning;
 use extents::{ExtentCache, Placement};
@@ -320,6 +320,7 @@ impl Start<'_> {
         let service = member.service();
         if self.left.is_empty() {
             member.meet().await?;
+            skip_used_incarnations(&mut self.dir, service.as_ref()).await?;
             register(&mut self.dir, service.as_ref()).await?;
         }
         let placement = member.placement().await?;
