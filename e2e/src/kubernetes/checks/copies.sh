@@ -111,7 +111,7 @@ read_back() {
     stop_pod
 }
 
-is_retired() { holds "all(disk['uuid'] != '$(< disk)' for disk in s['disks'])" || kubectl holdfast disk fail "$(< disk)"; }
+is_retired() { holds "all(disk['uuid'] != '$(< disk)' for disk in s['disks'])" || kubectl holdfast disk fail --yes "$(< disk)"; }
 
 retire() {
     await is_retired
