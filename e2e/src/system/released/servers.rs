@@ -30,7 +30,9 @@ struct Cluster {
 impl Cluster {
     fn start(dir: &Path, binary: &Path) -> anyhow::Result<Cluster> {
         let machines = Machines::start(dir, 6, binary)?;
-        machines.all[0].run(&format!("mkdir -p {MOUNT}"))?;
+        for machine in &machines.all {
+            machine.run(&format!("mkdir -p /var/lib/holdfast {MOUNT}"))?;
+        }
         issue_certificates(&machines)?;
         let mut cluster = Cluster { machines, jobs: Vec::new() };
         for (at, machine) in cluster.machines.all.iter().enumerate() {
