@@ -9,6 +9,7 @@ use types::{DeviceClass, Errno, VolumeId, VolumeOptions};
 
 use crate::admin::growth::{Choice, can_grow, choice_key};
 use crate::driver::{Driver, DriverError};
+use crate::plan::avoidance::is_spot;
 use crate::records::Job;
 use crate::view::View;
 
@@ -31,10 +32,12 @@ pub(crate) struct Grower {
     due: BTreeMap<VolumeId, (u8, Duration)>,
 }
 
-/// The number of nodes with a disk of this class that takes new data.
+/// The number of nodes with a disk of this class that takes new data. Spot nodes do not count: they vanish together, and the volume
+/// would go on needing them.
 fn nodes_with(view: &View, class: Option<DeviceClass>) -> u8 {
     let disks = view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk) && disk.suits(class));
-    u8::try_from(disks.filter_map(|disk| disk.node).collect::<BTreeSet<_>>().len()).unwrap_or(u8::MAX)
+    let nodes = disks.filter_map(|disk| disk.node).filter(|node| !is_spot(view, *node));
+    u8::try_from(nodes.collect::<BTreeSet<_>>().len()).unwrap_or(u8::MAX)
 }
 
 impl Grower {

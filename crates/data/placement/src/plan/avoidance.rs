@@ -61,7 +61,7 @@ pub(crate) fn needed(view: &View) -> BTreeSet<usize> {
     used
 }
 
-fn is_spot(view: &View, node: usize) -> bool {
+pub(crate) fn is_spot(view: &View, node: usize) -> bool {
     view.nodes[node].mark.is_some_and(|record| record.mark == NodeMark::Spot)
 }
 

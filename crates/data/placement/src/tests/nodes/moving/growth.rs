@@ -6,11 +6,13 @@ use std::time::Duration;
 use namespace::{Command, Reply, SnapshotChange, SnapshotId, VolumeInfo};
 use status::admin::{AdminAnswer, AdminRequest, JobKind, JobState};
 use status::growth::{Growth, SetGrowth};
+use status::marks::NodeMark;
 use types::{Feature, VolumeId, VolumeOptions};
 
 use super::super::{MINUTE, Nodes, SECOND};
 use super::full::{COPY, DISK};
 use super::groups::{add, cluster, create, options_of, purge, used};
+use super::marks::mark;
 use super::placed::{Volume, count, modify};
 use crate::growth::Grower;
 use crate::records::job_key;
@@ -135,6 +137,17 @@ async fn only_nodes_with_disks_of_the_class_count() {
     settle(&nodes).await;
     let automatic = Growth::Automatic { up_to: 3, obstacle: None };
     assert_eq!((copies(&nodes, "a").await, growth(&nodes, "a").await), (Some(2), Some(automatic)));
+}
+
+#[tokio::test]
+async fn a_tainted_node_gets_a_copy_and_a_spot_node_does_not() {
+    let mut nodes = growing_cluster(&[10]).await;
+    let volume = Volume::new(&nodes, "a", "", 4).await;
+    mark(&nodes, &[(2, NodeMark::Spot), (3, NodeMark::Tainted), (4, NodeMark::Spot)]).await;
+    join(&mut nodes, &[20, 30, 40]).await;
+    settle(&nodes).await;
+    nodes.assert_intact(&volume.mount, &volume.rows, 2).await;
+    assert_eq!(used(&nodes), [10, 30]);
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use super::full::{COPY, DISK};
 use super::groups::{add, cluster, options_of, used};
 use super::placed::Volume;
 
-async fn mark(nodes: &Nodes, marks: &[(u8, NodeMark)]) {
+pub(super) async fn mark(nodes: &Nodes, marks: &[(u8, NodeMark)]) {
     let marks = marks.iter().map(|(node, mark)| (format!("node{node}"), *mark)).collect();
     assert_eq!(nodes.ask(AdminRequest::MarkNodes { marks }).await, AdminAnswer::Done);
     nodes.pass(2 * SECOND).await;
