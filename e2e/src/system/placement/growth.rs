@@ -34,6 +34,7 @@ fn grows(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.create("kept", "--partition 1")?;
     cluster.ask("policy set kept --redundancy replica:1")?;
     cluster.create("local", "--locality strict --node node-1")?;
+    cluster.lab.create_by_mount(4, "mounted")?;
     let written = ["first", "second", "mounted", "local"];
     cluster.mount(1, &written)?;
     written.into_iter().try_for_each(|volume| cluster.write(1, file(volume)))?;
@@ -45,9 +46,8 @@ fn grows(cluster: &mut Cluster) -> anyhow::Result<()> {
 
     cluster.lab.kill(&target(METADATA)?)?;
     (2..=3).try_for_each(|number| cluster.add_agent(number))?;
-    cluster.mount(2, &["late"])?;
+    cluster.lab.create_by_mount(4, "late")?;
     have(cluster, &["late"], "replica:3")?;
-    cluster.unmount(2)?;
     cluster.eventually(|| have(cluster, &GROWING, "replica:3"))?;
     cluster.await_jobs()?;
     have(cluster, &CHOSEN, "replica:1")?;
@@ -57,7 +57,8 @@ fn grows(cluster: &mut Cluster) -> anyhow::Result<()> {
     let sources = ["first", "second", "mounted", "second", "local"];
     GROWING.into_iter().zip(sources).try_for_each(|(volume, source)| {
         has(&cluster.lab.mount(2).join(volume).join("file"), &file(source).bytes())
-    })
+    })?;
+    cluster.unmount(2)
 }
 
 fn have(cluster: &Cluster, volumes: &[&str], redundancy: &str) -> anyhow::Result<()> {

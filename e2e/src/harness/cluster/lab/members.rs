@@ -185,6 +185,18 @@ impl Lab {
         self.add(&name, &["up", "--data", &data, "--metadata", &service], &more)
     }
 
+    /// Has a client create a volume without any options by mounting it, and removes the client. That takes an operator's certificate.
+    pub fn create_by_mount(&mut self, number: u8, volume: &str) -> anyhow::Result<()> {
+        let name = format!("client-{number}");
+        self.prepare(&name, "operator", number, 0)?;
+        let mount = self.mount(number);
+        fs::create_dir_all(&mount).context("create a mount point")?;
+        let (data, service) = (self.text(&format!("{name}/data")), self.service());
+        let at = format!("--mount={volume}={}", mount.display());
+        self.add(&name, &["up", "--data", &data, "--metadata", &service], &[at])?;
+        self.remove_client(number)
+    }
+
     /// Starts `holdfast gateway` with these arguments. Faults address it as `client-NUMBER`.
     pub fn add_gateway(&mut self, number: u8, args: &[&str]) -> anyhow::Result<()> {
         let (name, node) = (format!("client-{number}"), format!("node-{number}.gateway"));
