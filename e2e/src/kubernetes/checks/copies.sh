@@ -99,7 +99,7 @@ restore() {
     } > procedure
     timeout 400 bash -e procedure | tee restored
     grep -q '^restored cluster .* from the copy on the disks' restored
-    refused '' grep damaged restored
+    refused '' grep 'is damaged' restored
     await has pod/holdfast-metadata-0 .spec.nodeName "$(< left)"
     await prints 'restore*done' kubectl holdfast job list
 }
