@@ -155,7 +155,7 @@ async fn the_search_waits_for_a_disk_only_while_that_may_hold_missing_data() {
         assert!(matches!(nodes.ask(AdminRequest::RemoveDisk { disk }).await, AdminAnswer::Job(_)));
         nodes.run(10 * SECOND).await;
         let removal = nodes.latest(JobKind::Remove);
-        assert!(says(&removal, JobState::Running, "the job `restore` may need its data"), "{removal:?}");
+        assert!(says(&removal, JobState::Running, "the job `restore` has not finished"), "{removal:?}");
         assert!(!nodes.driver.view().disks.iter().any(|disk| disk.is_retired), "the last copies are retired");
         match returns {
             true => nodes.arrive(30).await,
