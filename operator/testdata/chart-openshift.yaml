@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 45bb3293
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 4889fd65
 ---
 apiVersion: v1
 kind: Namespace
