@@ -108,9 +108,9 @@ pub fn short(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
             history.end(totals)
         });
         if run.full {
-            tally.test("mixed", "a corrupt only copy", || {
+            tally.test("mixed", "a corrupt only copy and a corrupt index", || {
                 let mut history = History::start(run, "corrupt", run.seed, false, 1)?;
-                history.play(&["move a corrupt only copy", "scrub"])?;
+                history.play(&["move a corrupt only copy", "corrupt an index", "scrub"])?;
                 history.end(totals)
             });
             tally.test("mixed", "upkeep in stretch mode", || {

@@ -118,6 +118,7 @@ pub const ACTIONS: &[Action] = &[
     row("crash an agent", 1, &[], faults::crash_agent),
     row("read during an outage", 1, &[], outage::read_during_outage),
     row("corrupt a disk", 1, &[], faults::rot),
+    row("corrupt an index", 1, &[], faults::rot_index),
     row("move a corrupt only copy", 1, &["disk drain", "disk undrain"], faults::move_corrupt_copy),
     row("destroy disks", 2, &["disk fail"], faults::destroy),
     row("destroy the oldest disk", 1, &["disk fail"], faults::destroy_oldest),

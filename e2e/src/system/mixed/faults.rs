@@ -103,6 +103,43 @@ struct Range {
     extent: Option<String>,
 }
 
+impl Range {
+    /// Flips a bit at this offset of the range.
+    fn flip(&self, world: &World, part: &str, offset: u64) -> anyhow::Result<()> {
+        let (disk, mut byte) = (files::open(&world.lab.data(part)?.join(&self.file))?, [0]);
+        disk.read_exact_at(&mut byte, self.at + offset)?;
+        Ok(disk.write_all_at(&[byte[0] ^ 1], self.at + offset).and_then(|()| disk.sync_data())?)
+    }
+}
+
+/// Stops an agent. Returns its name, and the map of its disk.
+fn stop_and_map(world: &mut World, number: u8) -> anyhow::Result<(String, Vec<Range>)> {
+    outage::begin(world, &[number])?;
+    let part = format!("agent-{number}");
+    let map = world.output_on(&part, "dump --map --json")?;
+    Ok((part, serde_json::from_slice(&map.stdout).with_context(|| shell::printed(&map))?))
+}
+
+/// Flips a bit in the index of a disk. The agent must rebuild it, and lose nothing.
+pub fn rot_index(world: &mut World) -> Played {
+    let number = any_agent(world);
+    world.unmount()?;
+    world.await_copies()?;
+    let (part, map) = stop_and_map(world, number)?;
+    let of_kind = |kind: &str| map.iter().find(|range| range.kind == kind);
+    if let Some(range) = of_kind("checkpoint").or_else(|| of_kind("journal")) {
+        let offset = world.random.below(range.len.min(64));
+        world.note(format_args!("flip a bit in the {} of {}", range.kind, node(number)));
+        range.flip(world, &part, offset)?;
+    }
+    // The last record of a journal only looks torn.
+    let is_damaged = shell::printed(&world.output_on(&part, "fsck")?).contains("rebuilds its index");
+    outage::end(world, &[number])?;
+    world.await_copies()?;
+    audit::audit(world)?;
+    Ok(if is_damaged { Done } else { Skipped })
+}
+
 /// Stops an agent, and flips a bit in up to `most` fragments of its disk whose volume `is_meant`. Returns their number.
 fn flip_bits(
     world: &mut World,
@@ -110,19 +147,14 @@ fn flip_bits(
     most: usize,
     is_meant: impl Fn(&World, &Volume) -> bool,
 ) -> anyhow::Result<usize> {
-    outage::begin(world, &[number])?;
-    let part = format!("agent-{number}");
-    let map = world.output_on(&part, "dump --map --json")?;
-    let map: Vec<Range> = serde_json::from_slice(&map.stdout).with_context(|| shell::printed(&map))?;
+    let (part, map) = stop_and_map(world, number)?;
     let mut flipped = 0;
     for range in map.iter().filter(|range| range.kind == "fragment data") {
         let id = range.extent.as_deref().and_then(|extent| extent.split('.').next()?.parse().ok());
         let volume = world.model.volumes.values().find(|volume| Some(volume.id) == id);
         if flipped < most && volume.is_some_and(|volume| is_meant(world, volume)) {
-            let (disk, mut byte) = (files::open(&world.lab.data(&part)?.join(&range.file))?, [0]);
-            let at = range.at + world.random.below(range.len);
-            disk.read_exact_at(&mut byte, at)?;
-            disk.write_all_at(&[byte[0] ^ 1], at).and_then(|()| disk.sync_data())?;
+            let offset = world.random.below(range.len);
+            range.flip(world, &part, offset)?;
             flipped += 1;
         }
     }
