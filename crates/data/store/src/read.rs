@@ -1,12 +1,12 @@
 //! Verified fragment reads. The index entry holds the header's checksum, and the header holds the checksum of
-//! each data block. A bad header costs nothing: it is computed again from the data, and the index verifies the result.
+//! each data block. A bad header costs nothing: it is computed again from the data, verified by the index, and rewritten.
 
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use checksum::crc32c;
-use device::{IoBuf, IoClass, IoError, IoVec};
+use device::{Durability, IoBuf, IoClass, IoError, IoVec};
 use types::{BLOCK, BlockSet, ByteOffset, FragmentId, VolumeId};
 
 use crate::fragments::{Checked, Put, ReadError, Verified};
@@ -124,7 +124,7 @@ impl Shared {
         results
     }
 
-    /// Verifies a range whose header could not be read. `None` if the header is not the cause, or the data is bad too.
+    /// Verifies a range whose header could not be read, and rewrites the header. `None` if the header is not the cause, or the data is bad too.
     async fn verify_without_header(
         &self,
         planned: Planned,
@@ -142,7 +142,16 @@ impl Shared {
         let Entry { epoch, block, stored_len, .. } = entry;
         let content_crc = checksum::content_crc(&crcs);
         let header = Header { epoch, id, disk: self.disk, block, stored_len, crcs, content_crc };
-        let header = self.checked(&header.encode(&[]).0, id, entry).ok()?;
+        let (encoded, _) = header.encode(&[]);
+        let header = self.checked(&encoded, id, entry).ok()?;
+        // The pin keeps the block, and a torn write leaves it no worse.
+        if !self.read_only && self.check().is_ok() {
+            match self.dev.write(ByteOffset(block * BLOCK), vec![encoded], Durability::Buffered, class).await
+            {
+                Ok(_) => tracing::warn!(disk = %self.disk, %id, "rewrote the bad header of a fragment"),
+                Err(error) => tracing::warn!(disk = %self.disk, %id, %error, "cannot rewrite a bad header"),
+            }
+        }
         Some(self.verify_range(&Planned { blocks: Blocks::WithCachedHeader(header, data), ..planned }, done))
     }
 

@@ -32,7 +32,7 @@ pub fn heals(up: &Up, files: &Files) -> anyhow::Result<Verdict> {
     served.stop()?;
     let said = said(up)?;
     ensure!(!said.contains("panicked"), "it panicked:\n{said}");
-    if !was_met {
+    if !was_met && !said.contains("rewrote the bad header") {
         return Ok(Verdict::Void);
     }
     up.fsck().context("it says that all copies are good")?;

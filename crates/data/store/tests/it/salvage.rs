@@ -98,12 +98,16 @@ async fn a_bad_header_costs_no_data_unless_a_block_is_bad_too() {
         let first = place(&running.store, id(1), 0);
         running.close().await;
         let header = ByteOffset(first.0 - BLOCK);
-        disk.inject(if is_sector { Fault::Unreadable(header) } else { Fault::Rot(header, 1) });
+        let damage =
+            || disk.inject(if is_sector { Fault::Unreadable(header) } else { Fault::Rot(header, 1) });
+        damage();
         let running = open(&disk).await;
+        assert!(running.store.check(id(1)).await.is_err(), "the scrub must notice it");
         assert_eq!(get(&running.store, 1).await, Ok(content(1, 0, LEN)));
-        assert!(running.store.check(id(1)).await.is_err(), "the scrub must have it rewritten");
+        assert!(running.store.check(id(1)).await.is_ok(), "the read has rewritten it");
         running.close().await;
 
+        damage();
         disk.inject(Fault::Rot(first, 1));
         let flaws = examine(&open(&disk).await.store, id(1)).await.flaws;
         assert_eq!((flaws.all(), flaws.unreadable.is_empty()), (BlockSet::whole(LEN as u32), !is_sector));
