@@ -35,6 +35,9 @@ pub enum Damage {
     /// Two fragments claim one block, or one lies outside the data region.
     #[error("the blocks of fragment {0} are outside the data region or overlap another fragment")]
     Overlap(FragmentId),
+    /// The header of this fragment was unreadable when the index was rebuilt.
+    #[error("its index lacks fragment {0}, which has become readable")]
+    Unlisted(FragmentId),
     /// A rebuilt index does not fit its checkpoint area, because deleted fragments have returned.
     #[error("its index cannot be rebuilt, because it has no room for the {0} fragments that were found")]
     TooManyFragments(u64),

@@ -6,6 +6,9 @@
 //! 3. Write a checkpoint to the other area, and a superblock whose journal starts beyond all that was ever written.
 //! 4. Zero the journal, which mends its bad sectors.
 //!
+//! An unreadable block may be the header of a fragment. It is withheld together with the free blocks after it, and an open that
+//! can read it rebuilds again.
+//!
 //! Nothing that an open reads is changed before the superblock, so a crash only repeats the rebuild. A read-only open stops
 //! after step 2.
 
@@ -17,13 +20,14 @@ use clock::Clock;
 use device::{BlockDev, IoError};
 use journal::{Log, Lsn, Recovery, Start};
 use tokio::sync::mpsc;
-use types::FragmentId;
+use types::{BLOCK, FragmentId};
 
 use crate::checkpoint::{self, CheckpointRecord};
 use crate::checkpointer::write_checkpoint;
 use crate::commit::Driver;
 use crate::disk::{OpenOptions, RecoveryReport, journal_error, shape_of};
 use crate::error::{Damage, OpenError};
+use crate::header::BLOCKS_MAX;
 use crate::index::{Entry, Index, Run};
 use crate::record::Record;
 use crate::recovery::{self, Replayed};
@@ -48,10 +52,10 @@ struct Remains {
 
 /// Whether a recovery has failed for a reason that a rebuild removes.
 pub(crate) fn mends(error: &OpenError) -> bool {
-    use Damage::{Checkpoint, Journal, Overlap, Record};
+    use Damage::{Checkpoint, Journal, Overlap, Record, Unlisted};
     matches!(
         error,
-        OpenError::Damaged(Checkpoint { .. } | Journal { .. } | Record(_) | Overlap(_))
+        OpenError::Damaged(Checkpoint { .. } | Journal { .. } | Record(_) | Overlap(_) | Unlisted(_))
             | OpenError::Io(IoError::Failed { op: "read", .. })
     )
 }
@@ -74,12 +78,15 @@ pub(crate) async fn rebuild(
     let shared = Arc::new(Shared { is_rebuilt: true, ..empty });
 
     let unreadable = fill(&shared, remains).await?;
-    for run in withheld.into_values().chain(unreadable) {
-        if shared.mark(run) {
-            shared.bad.suspect(run);
-            if !shared.withhold(run) {
-                shared.release(run);
-            }
+    // The scan has just read the single blocks again.
+    withheld.into_values().filter(|run| run.blocks > 1).for_each(|run| _ = set_aside(&shared, run));
+    for block in unreadable.iter().rev() {
+        if set_aside(&shared, Run { block: *block, blocks: 1 }) {
+            let is_free = |block: &u64| {
+                block * BLOCK < shared.layout.data.end() && !shared.is_taken(Run { block: *block, blocks: 1 })
+            };
+            let blocks = (block + 1..block + u64::from(BLOCKS_MAX)).take_while(is_free).count() as u32;
+            _ = blocks > 0 && set_aside(&shared, Run { block: block + 1, blocks });
         }
     }
     shared.alloc.measure_runs();
@@ -100,6 +107,32 @@ pub(crate) async fn rebuild(
     };
     let store = Store { shared: Arc::clone(&shared), opened: superblock };
     Ok((store, Driver::new(shared, receiver, log, superblock), report))
+}
+
+/// Withholds a run if it is free, and the list has room.
+fn set_aside(shared: &Shared, run: Run) -> bool {
+    if !shared.mark(run) {
+        return false;
+    }
+    shared.bad.suspect(run);
+    let is_withheld = shared.withhold(run);
+    if !is_withheld {
+        shared.release(run);
+    }
+    is_withheld
+}
+
+/// Fails if a block that a rebuild could not read is now the header of a fragment that the index lacks.
+pub(crate) async fn check_withheld(shared: &Shared) -> Result<(), OpenError> {
+    for Run { block, .. } in shared.bad.runs().into_iter().filter(|run| run.blocks == 1) {
+        if let Ok(Ok(header)) = crate::describe::header_at(&*shared.dev, block).await
+            && (header.disk, header.block) == (shared.disk, block)
+            && shared.index.get(&header.id).is_none()
+        {
+            return Err(OpenError::Damaged(Damage::Unlisted(header.id)));
+        }
+    }
+    Ok(())
 }
 
 async fn salvage(dev: &Arc<dyn BlockDev>, found: &Superblock) -> Result<Remains, OpenError> {
@@ -140,7 +173,7 @@ async fn salvage(dev: &Arc<dyn BlockDev>, found: &Superblock) -> Result<Remains,
 }
 
 /// Fills the empty index and the allocator. Returns the blocks that cannot be read.
-async fn fill(shared: &Shared, remains: Remains) -> Result<Vec<Run>, IoError> {
+async fn fill(shared: &Shared, remains: Remains) -> Result<Vec<u64>, IoError> {
     let Remains { index, replayed, deleted, is_current } = remains;
     let mut unsettled = HashSet::new();
     for (id, entry) in index.entries().take_while(|_| is_current) {
@@ -179,7 +212,7 @@ async fn fill(shared: &Shared, remains: Remains) -> Result<Vec<Run>, IoError> {
             let _ = shared.index.insert(&id, entry);
         }
     }
-    Ok(scan.unreadable.into_iter().map(|block| Run { block, blocks: 1 }).collect())
+    Ok(scan.unreadable)
 }
 
 /// Chooses between two fragments with one ID, of which the index has the `rival`. `known` is what the damaged index had.

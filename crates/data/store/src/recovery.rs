@@ -116,6 +116,7 @@ pub(crate) async fn recover(
     };
     let undo = verify_tail(&shared, replayed.tail, &mut report.undone).await?;
     build_bitmap(&shared)?;
+    crate::rebuild::check_withheld(&shared).await?;
     report.fragments = shared.index.len();
 
     let mut superblock = found;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use device::{Fault, IoError, Keep, OpKind, SimDisk};
+use device::{BlockDev, Durability, Fault, IoBuf, IoClass, IoError, Keep, OpKind, SimDisk};
 use store::describe::{self, UsedKind};
 use store::{
     Damage, FormatOptions, FragmentStore, Header, OpenError, OpenOptions, PutAck, PutError, ReadError, Store,
@@ -116,6 +116,38 @@ async fn a_power_cut_at_any_step_of_a_rebuild_loses_nothing() {
             }
         }
         assert!(rebuilds.iter().all(|count| *count > 0), "{rebuilds:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_fragment_whose_header_was_unreadable_during_a_rebuild_returns() {
+    let (disk, bytes) = (formatted(BYTES).await, content(1, 0, 50_000));
+    let running = open(&disk).await;
+    put(&running.store, 1, &bytes).await.expect("put");
+    let at = running.store.entry(&id(1)).expect("there").block * BLOCK;
+    running.close().await;
+    let header = disk.peek(at, BLOCK as usize);
+    disk.inject(Fault::Unreadable(ByteOffset(at)));
+    disk.inject(Fault::Unreadable(ByteOffset(places(&disk, UsedKind::Checkpoint).await[0])));
+    let running = open(&disk).await;
+    assert_eq!(get(&running.store, 1).await, Err(ReadError::NotFound(id(1))));
+    let mut n = 2;
+    while put(&running.store, n, &content(n, 0, 20_000)).await.is_ok() {
+        n += 1;
+    }
+    running.close().await;
+    let running = open(&disk).await;
+    assert_eq!(running.report.rebuilt_after, None);
+    running.close().await;
+
+    // A write ends the error.
+    let block = vec![IoBuf::from_bytes(&header)];
+    disk.write(ByteOffset(at), block, Durability::Buffered, IoClass::Log).await.expect("written");
+    for cause in [Some(OpenError::Damaged(Damage::Unlisted(id(1)))), None] {
+        let running = open(&disk).await;
+        assert_eq!((&running.report.rebuilt_after, running.store.withheld()), (&cause, 0));
+        assert_eq!(get(&running.store, 1).await.as_ref(), Ok(&bytes));
+        running.close().await;
     }
 }
 
