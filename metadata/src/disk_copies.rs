@@ -66,6 +66,8 @@ pub(crate) struct Setup {
     pub(crate) cluster: [u8; 16],
     /// The default number of copies of file data on one machine; `None` in a cluster.
     pub(crate) machine_copies: Option<u8>,
+    /// Changes whenever the scrub begins or ends a pass. It does not see the copies, so they are verified then.
+    pub(crate) scrub_mark: Box<dyn Fn() -> u64 + Send + Sync>,
     /// Whether the disks may have the metadata. If not, existing copies are deleted.
     pub(crate) is_allowed: bool,
 }

@@ -29,6 +29,9 @@ const WRITE_EVERY: Duration = Duration::from_secs(5);
 /// Each fragment of a copy is verified once in this time.
 const VERIFY_EVERY: Duration = Duration::from_secs(86_400);
 
+/// The fragments of each copy that one look verifies for the scrub.
+const SCRUBBED_AT_ONCE: u64 = 16;
+
 /// Reclaim waits for this long after the last copy has failed. Then it goes on, because deleting must free space.
 const RECLAIM_WAITS: Duration = Duration::from_secs(60);
 
@@ -65,6 +68,8 @@ pub(super) struct Writer {
     next_look: Instant,
     written_at: Instant,
     verified_at: Instant,
+    /// The last [`Setup::scrub_mark`], and the fragments of each copy that are still to be verified for it.
+    scrub: (u64, u64),
     /// When there last was one copy, and when there were all.
     had_one: Instant,
     had_all: Instant,
@@ -74,6 +79,7 @@ impl Writer {
     pub(super) fn new(setup: Setup, report: watch::Sender<Option<DiskCopies>>) -> Writer {
         let now = Instant::now();
         Writer {
+            scrub: ((setup.scrub_mark)(), 0),
             setup,
             report,
             wanted: 0,
@@ -353,19 +359,24 @@ impl Writer {
         self.settle(outcomes);
     }
 
-    /// Verifies one fragment of each copy, if that is due.
+    /// Verifies the fragments of each copy that are due.
     async fn verify(&mut self) {
         let Some(most) = self.copies().map(Holder::fragments).max() else { return };
-        if self.verified_at.elapsed() < VERIFY_EVERY.div_f64(most as f64) {
-            return;
+        let mark = (self.setup.scrub_mark)();
+        if mark != self.scrub.0 {
+            self.scrub = (mark, most);
         }
-        self.verified_at = Instant::now();
-        let outcomes =
-            join_all(self.holders.iter_mut().map(|holder| async move {
+        let for_scrub = self.scrub.1.min(SCRUBBED_AT_ONCE);
+        self.scrub.1 -= for_scrub;
+        let is_due = self.verified_at.elapsed() >= VERIFY_EVERY.div_f64(most as f64);
+        for _ in 0..for_scrub.max(is_due.into()) {
+            self.verified_at = Instant::now();
+            let outcomes = join_all(self.holders.iter_mut().map(|holder| async move {
                 if holder.is_sealed { holder.verify_next().await } else { Ok(()) }
             }))
             .await;
-        self.settle(outcomes);
+            self.settle(outcomes);
+        }
     }
 
     fn publish(&mut self) {
