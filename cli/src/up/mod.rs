@@ -113,15 +113,16 @@ fn check(args: &UpArgs) -> anyhow::Result<()> {
 
 /// Rejects a new data directory for disks that can bring their own back.
 async fn must_have_no_copy(args: &UpArgs, tuning: &Tuning) -> anyhow::Result<()> {
-    let mut flags = String::new();
+    let (mut flags, mut has_copy) = (String::new(), false);
     for disk in &args.disks {
-        if recovery::restore::has_copy_of_machine(disk.clone(), tuning).await {
+        if let Some(is_there) = recovery::restore::has_copy_of_machine(disk.clone(), tuning).await {
+            has_copy |= is_there;
             flags.push_str(&format!(" --disk {}", disk.display()));
         }
     }
     let data = args.data.display();
     anyhow::ensure!(
-        flags.is_empty(),
+        !has_copy,
         "{data} is new, but its disks belong to an existing filesystem; if the disk with its data directory is only not \
          mounted, mount it; if that disk is lost, run `holdfast metadata restore{flags} --data {data}`"
     );

@@ -37,14 +37,14 @@ async fn open(paths: &[PathBuf], tuning: &Tuning) -> anyhow::Result<(Uuid, NodeA
     Ok((Uuid::from_bytes(cluster.0), agent, found))
 }
 
-/// Whether this disk has a copy of the metadata of one machine. Changes nothing.
+/// Whether this disk has a copy of the metadata of one machine; `None` if it cannot be read, or is blank. Changes nothing.
 #[border::boxed]
-pub async fn has_copy_of_machine(disk: PathBuf, tuning: &Tuning) -> bool {
-    let Ok((_, agent, found)) = open(&[disk], tuning).await else { return false };
+pub async fn has_copy_of_machine(disk: PathBuf, tuning: &Tuning) -> Option<bool> {
+    let (_, agent, found) = open(&[disk], tuning).await.ok()?;
     let has_copy = found.newest.is_some_and(|copy| copy.machine_copies().is_some());
     // The caller reports what is wrong with the disk when it opens it.
     let _ = agent.close().await;
-    has_copy
+    Some(has_copy)
 }
 
 pub(super) fn run(
