@@ -147,7 +147,7 @@ impl Driver {
                  is unavailable",
                 self.search_advice()
             ),
-            (Need::GoodCopy, true) => format!("{only_good}; wait for their repair, which needs free space"),
+            (Need::GoodCopy, true) => format!("{only_good}; wait for their repair"),
             (Need::GoodCopy, false) => format!("{only_good}; bring the disk back"),
             (Need::BadSectors, _) => format!(
                 "disk {id} returns read errors for data that no other disk has; wait for the errors to pass, replace the \

@@ -1,6 +1,6 @@
 //! Whether an extent can be read, with how many copies, and whether data that no disk has may still return.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::{ExtentRow, SlotState};
 use status::admin::{FileFault, JobState};
@@ -8,7 +8,7 @@ use status::text::listed;
 use store::{BucketError, DiskId};
 use types::{BlockSet, ExtentId, FragmentKind, Redundancy};
 
-use crate::damage::coverage::Coverage;
+use crate::damage::coverage::{Coverage, may_restore};
 use crate::driver::{Driver, DriverError};
 use crate::records::{Goal, RESTORE, RESTORE_COMPLETE};
 use crate::{Ownership, copies};
@@ -128,8 +128,19 @@ impl<'a> Probe<'a> {
 
     /// Why the data that was found missing may return.
     pub(super) fn reasons(&self) -> Vec<String> {
+        let failing: BTreeSet<DiskId> = {
+            let records = self.driver.records();
+            let all = records.findings.extents.values().flatten();
+            all.filter(|(_, finding)| !finding.flaws().unreadable.is_empty())
+                .map(|(spot, _)| spot.0)
+                .collect()
+        };
+        let errors = failing.iter().map(|disk| {
+            format!("disk {disk} returns read errors, which may pass; if they last, replace the files that need those sectors")
+        });
+        let reasons = Vec::from_iter(self.may_return.iter().cloned().chain(errors));
         // Without any other reason, only an extent in the bucket counts as missing.
-        if self.may_return.is_empty() { vec![BUCKET_UNKNOWN.to_owned()] } else { self.may_return.clone() }
+        if reasons.is_empty() { vec![BUCKET_UNKNOWN.to_owned()] } else { reasons }
     }
 
     /// The health of those extents that are still alive.
@@ -212,12 +223,25 @@ impl<'a> Probe<'a> {
             }
         }
         let needed = usize::from(group.needed);
-        let health = |found: Coverage| match verdict(needed, found.found(), silent, may_return) {
-            Some(fault) if found.is_too_few() => Health::Faulty(fault),
-            Some(fault) => Health::Partly(fault, found.lost()),
-            None => Health::OnDisks { redundancy: group.redundancy(), copies: found.found() + 1 - needed },
+        let health = |row: &ExtentRow, found: Coverage| {
+            let may_return = may_return || found.found() < needed && self.may_read_again(row, found.lost());
+            match verdict(needed, found.found(), silent, may_return) {
+                Some(fault) if found.is_too_few() => Health::Faulty(fault),
+                Some(fault) => Health::Partly(fault, found.lost()),
+                None => {
+                    Health::OnDisks { redundancy: group.redundancy(), copies: found.found() + 1 - needed }
+                }
+            }
         };
-        rows.iter().zip(found).map(|(row, found)| (row.id, health(found))).collect()
+        rows.iter().zip(found).map(|(row, found)| (row.id, health(row, found))).collect()
+    }
+
+    /// Whether a disk that stays may have any of these blocks of an extent behind a read error.
+    fn may_read_again(&self, row: &ExtentRow, lost: BlockSet) -> bool {
+        let records = self.driver.records();
+        records.findings.extents.get(&row.id).into_iter().flatten().any(|((disk, id), finding)| {
+            Some(*disk) != self.without && may_restore(finding.flaws().unreadable, *id, row.stored_len, lost)
+        })
     }
 
     fn is_blob_suspect(&self, row: &ExtentRow) -> bool {

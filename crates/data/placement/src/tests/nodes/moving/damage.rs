@@ -82,7 +82,8 @@ async fn a_drain_carries_the_good_blocks_of_an_only_copy_over() {
         assert_eq!(nodes.state(10), [], "the slot has moved");
         assert_eq!(nodes.readable_blocks(&mount, &rows[1]).await, [0, 2]);
         nodes.elect(1, &[10, 20]).await;
-        assert_eq!(nodes.unreadable_files().await, [("/f1".into(), FileFault::Lost, 4_096)]);
+        let verdict = if fault == Fault::Bit { FileFault::Lost } else { FileFault::Missing };
+        assert_eq!(nodes.unreadable_files().await, [("/f1".into(), verdict, 4_096)]);
         if fault == Fault::Bit {
             assert_eq!((job.state, nodes.disks[&10].fragments()), (JobState::Done, 0));
             continue;
