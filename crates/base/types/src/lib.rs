@@ -13,6 +13,7 @@
 //! | `option_table`, `option_kind` | the table that describes each option, and the parsers of their values |
 //! | `placement` | device classes, locality and spread: the options that say where data lies |
 //! | `block` | block volumes: their file, its size and their space limit |
+//! | `blocks` | sets of the blocks of an extent or a fragment |
 //! | `kms` | the option `kmsKey`, and volume keys that a KMS wraps |
 //! | `limits` | a volume's limits on throughput and operations, and its use of the read cache |
 //! | `volume_changes` | the validated changes of a request to modify a volume |
