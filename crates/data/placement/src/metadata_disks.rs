@@ -8,6 +8,7 @@ use extents::Stores;
 use store::{DiskId, StoreFuture};
 
 use crate::driver::Driver;
+use crate::plan::avoidance::is_spot;
 
 /// Resolves to whether the dead extents that were listed before the call may be freed. They may not while the copies of the
 /// metadata take them for alive.
@@ -30,11 +31,15 @@ impl Driver {
         stores
     }
 
-    /// Up to `count` working disks on different nodes. Those that `has_copy` stay, unless they are being drained.
+    /// Up to `count` working disks on different nodes. Those that `has_copy` stay, unless they are being drained. Spot
+    /// nodes come last.
     pub fn disks_for_metadata(&self, count: usize, has_copy: &dyn Fn(DiskId) -> bool) -> Vec<DiskId> {
         let view = self.view();
         let mut disks: Vec<_> = view.disks.iter().filter(|disk| disk.works && !disk.is_retired).collect();
-        disks.sort_by_key(|disk| (disk.is_draining, !has_copy(disk.id), Reverse(disk.space.free)));
+        disks.sort_by_key(|disk| {
+            let is_spot = disk.node.is_some_and(|node| is_spot(&view, node));
+            (disk.is_draining, is_spot, !has_copy(disk.id), Reverse(disk.space.free))
+        });
         let mut nodes = BTreeSet::new();
         disks.iter().filter(|disk| nodes.insert(disk.node)).take(count).map(|disk| disk.id).collect()
     }

@@ -51,6 +51,7 @@ async fn a_node_that_is_marked_before_it_joins_never_gets_a_slot() {
     add(&mut nodes, 40, DISK).await;
     nodes.pass(SECOND).await;
     assert_eq!(nodes.state(40), []);
+    assert!(!nodes.driver.disks_for_metadata(3, &|disk| disk == id(40)).contains(&id(40)));
 }
 
 #[tokio::test]
