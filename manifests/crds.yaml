@@ -1147,7 +1147,7 @@ spec:
                 nullable: true
                 type: string
               conditions:
-                description: Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves all data, including in the `Degraded` and `Updating` phases. `DrainWaiting` is true while a drain has to wait. `RollbackPossible` is true from the start of an upgrade until its feature level is raised. `Reconciling` exists while pods are being created or replaced, and `Stalled` while the spec needs your action.
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves all data, including in the `Degraded` and `Updating` phases. `DrainWaiting` is true while a drain has to wait. `RollbackPossible` is true from the start of an upgrade until its feature level is raised. `SpotNodesAvoided` and `MetadataSurvivesZoneLoss` are false while data or metadata is placed at risk. `Reconciling` exists while pods are being created or replaced, and `Stalled` while the spec needs your action.
                 items:
                   properties:
                     lastTransitionTime:
