@@ -1,5 +1,6 @@
 //! A simulated disk that can be slow, hang or lose its power. It is a FUSE file under a loop device, with ext4 on it.
 
+mod bad_sector;
 mod image;
 mod image_file;
 
@@ -14,6 +15,7 @@ use random::Random;
 use rustix::mount::UnmountFlags;
 use tooling::shell;
 
+pub use self::bad_sector::BadSector;
 use self::image::Image;
 pub use self::image::{Cut, Loss};
 use self::image_file::ImageFile;

@@ -9,7 +9,7 @@
 //! | module | has |
 //! |---|---|
 //! | `actions` | the table of actions, where a new feature is added |
-//! | `files`, `volumes`, `placement`, `locations`, `upkeep`, `stretch`, `servers`, `faults`, `outage`, `backups`, `block`, `cache` | the actions |
+//! | `files`, `volumes`, `placement`, `locations`, `upkeep`, `stretch`, `servers`, `faults`, `rot`, `outage`, `backups`, `block`, `cache` | the actions |
 //! | `world`, `model` | the cluster; what it must contain |
 //! | `audit`, `reports` | reading everything; judging the output of the tools |
 //! | `planted` | false reports that the audit must catch |
@@ -27,6 +27,7 @@ mod outage;
 mod placement;
 mod planted;
 mod reports;
+mod rot;
 mod servers;
 mod stretch;
 mod upkeep;
@@ -97,7 +98,7 @@ const STRETCHED: &[&str] = &[
 /// What a history on two sets of metadata servers has in addition.
 const WITH_SETS: [&str; 4] = ["move a partition", "move a partition", "crash a set", "crash a set"];
 
-/// Runs the guard and the short history, and beyond the gate one with corrupt data and one in stretch mode.
+/// Runs the guard and the short history, and beyond the gate one with bad blocks and one in stretch mode.
 pub fn short(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     tally.test("mixed", "every command is mixed in or excluded", actions::guard);
     with_totals(|totals| {
@@ -108,9 +109,15 @@ pub fn short(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
             history.end(totals)
         });
         if run.full {
-            tally.test("mixed", "a corrupt only copy and a corrupt index", || {
+            tally.test("mixed", "bad blocks in only copies and in an index", || {
                 let mut history = History::start(run, "corrupt", run.seed, false, 1)?;
-                history.play(&["move a corrupt only copy", "corrupt an index", "scrub"])?;
+                history.play(&[
+                    "move a corrupt only copy",
+                    "move past a passing read error",
+                    "move past a bad sector",
+                    "corrupt an index",
+                    "scrub",
+                ])?;
                 history.end(totals)
             });
             tally.test("mixed", "upkeep in stretch mode", || {

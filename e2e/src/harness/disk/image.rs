@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 use random::Random;
 
 /// The unit in which writes are kept or lost.
-const BLOCK: u64 = 4096;
+pub(super) const BLOCK: u64 = 4096;
 
 /// What a disk writes at once even while its power fails.
 const SECTOR: usize = 512;

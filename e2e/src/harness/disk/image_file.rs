@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -10,7 +11,7 @@ use anyhow::Context;
 use fuser::{
     BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
     INodeNo, LockOwner, MountOption, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen,
-    ReplyWrite, Request, WriteFlags,
+    ReplyStatfs, ReplyWrite, Request, WriteFlags,
 };
 use parking_lot::{Mutex, MutexGuard};
 use random::Random;
@@ -39,10 +40,18 @@ struct Delay {
     waiting: u64,
 }
 
+/// The bytes whose reads fail, and how many reads have failed since that was set.
+#[derive(Default)]
+struct Unreadable {
+    bytes: Range<u64>,
+    failures: u64,
+}
+
 /// A served disk; dropped, it goes away with all that is on it.
 pub struct ImageFile {
     image: Arc<Mutex<Image>>,
     delay: Arc<Mutex<Delay>>,
+    unreadable: Arc<Mutex<Unreadable>>,
     path: PathBuf,
     _session: BackgroundSession,
 }
@@ -55,9 +64,14 @@ impl ImageFile {
         config.mount_options = vec![MountOption::FSName("forgetful".into()), MountOption::RW];
         config.n_threads = Some(THREADS);
         let delay = Arc::<Mutex<Delay>>::default();
-        let file = OneFile { image: Arc::clone(&image), delay: Arc::clone(&delay) };
+        let unreadable = Arc::<Mutex<Unreadable>>::default();
+        let file = OneFile {
+            image: Arc::clone(&image),
+            delay: Arc::clone(&delay),
+            unreadable: Arc::clone(&unreadable),
+        };
         let session = fuser::spawn_mount(file, folder, &config).context("mount the simulated disk")?;
-        Ok(ImageFile { image, delay, path: folder.join(FILE), _session: session })
+        Ok(ImageFile { image, delay, unreadable, path: folder.join(FILE), _session: session })
     }
 
     /// Where the file is.
@@ -87,6 +101,11 @@ impl ImageFile {
         std::mem::replace(&mut delay.requests, delay.waiting)
     }
 
+    /// Fails the reads of these bytes from now on. Returns how many reads the previous range has failed.
+    pub fn set_unreadable(&self, bytes: Range<u64>) -> u64 {
+        std::mem::replace(&mut *self.unreadable.lock(), Unreadable { bytes, failures: 0 }).failures
+    }
+
     /// How many blocks wait for a flush.
     pub fn unflushed(&self) -> usize {
         self.image.lock().unflushed()
@@ -96,6 +115,7 @@ impl ImageFile {
 struct OneFile {
     image: Arc<Mutex<Image>>,
     delay: Arc<Mutex<Delay>>,
+    unreadable: Arc<Mutex<Unreadable>>,
 }
 
 impl OneFile {
@@ -159,6 +179,11 @@ impl Filesystem for OneFile {
         }
     }
 
+    fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
+        // An agent leaves a share of its disk file's filesystem free.
+        reply.statfs(1 << 30, 1 << 30, 1 << 30, 2, 0, 4096, 255, 4096);
+    }
+
     fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         // Past the page cache: a write that is in memory elsewhere would be no write of this disk.
         reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO);
@@ -175,6 +200,12 @@ impl Filesystem for OneFile {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        let mut unreadable = self.unreadable.lock();
+        if offset < unreadable.bytes.end && unreadable.bytes.start < offset + u64::from(size) {
+            unreadable.failures += 1;
+            return reply.error(Errno::EIO);
+        }
+        drop(unreadable);
         match self.with(|image| image.read(offset, size as usize)) {
             Ok(bytes) => reply.data(&bytes),
             Err(errno) => reply.error(errno),

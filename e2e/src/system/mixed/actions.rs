@@ -9,7 +9,7 @@ use tooling::tree;
 
 use super::world::World;
 use super::{
-    audit, backups, block, cache, faults, files, locations, outage, placement, servers, stretch, upkeep,
+    audit, backups, block, cache, faults, files, locations, outage, placement, rot, servers, stretch, upkeep,
     volumes,
 };
 use crate::system::interface::commands::subcommands;
@@ -117,9 +117,11 @@ pub const ACTIONS: &[Action] = &[
     row("crash the metadata service", 1, &[], faults::crash_metadata),
     row("crash an agent", 1, &[], faults::crash_agent),
     row("read during an outage", 1, &[], outage::read_during_outage),
-    row("corrupt a disk", 1, &[], faults::rot),
-    row("corrupt an index", 1, &[], faults::rot_index),
-    row("move a corrupt only copy", 1, &["disk drain", "disk undrain"], faults::move_corrupt_copy),
+    row("corrupt a disk", 1, &[], rot::rot_copies),
+    row("corrupt an index", 1, &[], rot::rot_index),
+    row("move a corrupt only copy", 1, &["disk drain", "disk undrain"], rot::move_rotten_copy),
+    row("move past a passing read error", 1, &["disk drain", "disk undrain"], rot::move_past_read_error),
+    row("move past a bad sector", 1, &["disk drain", "disk undrain"], rot::move_past_bad_sector),
     row("destroy disks", 2, &["disk fail"], faults::destroy),
     row("destroy the oldest disk", 1, &["disk fail"], faults::destroy_oldest),
     row("audit", 2, &[], audit::audit),

@@ -2,26 +2,23 @@
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, ensure};
 use random::content;
-use serde::Deserialize;
 use status::DiskState;
 use status::admin::JobKind;
-use tooling::shell;
 
 use super::actions::Outcome::{Done, Skipped};
 use super::actions::Played;
 use super::files::{self, Spot};
-use super::model::{Condition, File, Model, Place, State, Volume, directory_of};
-use super::placement::{any_agent, scrub_pass};
+use super::model::{Condition, Model, Place, State, directory_of};
+use super::placement::any_agent;
 use super::reports::{Listing, Precision, fsck};
 use super::servers;
-use super::volumes::{self, create_with, tolerated};
-use super::world::{METADATA, World, agent, node};
-use super::{audit, outage, upkeep};
+use super::volumes::tolerated;
+use super::world::{METADATA, World, agent};
+use super::{audit, outage};
 use crate::harness::wait::until;
 use crate::system::shared::nodes::target;
 
@@ -91,147 +88,6 @@ pub fn crash_agent(world: &mut World) -> Played {
     (0..2).try_for_each(|_| files::create(world).map(drop))?;
     world.sync()?;
     outage::end(world, &[number]).map(|()| Done)
-}
-
-/// A line of `dump --map`.
-#[derive(Deserialize)]
-struct Range {
-    file: PathBuf,
-    at: u64,
-    len: u64,
-    kind: String,
-    extent: Option<String>,
-}
-
-impl Range {
-    /// Flips a bit at this offset of the range.
-    fn flip(&self, world: &World, part: &str, offset: u64) -> anyhow::Result<()> {
-        let (disk, mut byte) = (files::open(&world.lab.data(part)?.join(&self.file))?, [0]);
-        disk.read_exact_at(&mut byte, self.at + offset)?;
-        Ok(disk.write_all_at(&[byte[0] ^ 1], self.at + offset).and_then(|()| disk.sync_data())?)
-    }
-}
-
-/// Stops an agent. Returns its name, and the map of its disk.
-fn stop_and_map(world: &mut World, number: u8) -> anyhow::Result<(String, Vec<Range>)> {
-    outage::begin(world, &[number])?;
-    let part = format!("agent-{number}");
-    let map = world.output_on(&part, "dump --map --json")?;
-    Ok((part, serde_json::from_slice(&map.stdout).with_context(|| shell::printed(&map))?))
-}
-
-/// Flips a bit in the index of a disk. The agent must rebuild it, and lose nothing.
-pub fn rot_index(world: &mut World) -> Played {
-    let number = any_agent(world);
-    world.unmount()?;
-    world.await_copies()?;
-    let (part, map) = stop_and_map(world, number)?;
-    let of_kind = |kind: &str| map.iter().find(|range| range.kind == kind);
-    if let Some(range) = of_kind("checkpoint").or_else(|| of_kind("journal")) {
-        let offset = world.random.below(range.len.min(64));
-        world.note(format_args!("flip a bit in the {} of {}", range.kind, node(number)));
-        range.flip(world, &part, offset)?;
-    }
-    // The last record of a journal only looks torn.
-    let is_damaged = shell::printed(&world.output_on(&part, "fsck")?).contains("rebuilds its index");
-    outage::end(world, &[number])?;
-    world.await_copies()?;
-    audit::audit(world)?;
-    Ok(if is_damaged { Done } else { Skipped })
-}
-
-/// Stops an agent, and flips a bit in up to `most` fragments of its disk whose volume `is_meant`. Returns their number.
-fn flip_bits(
-    world: &mut World,
-    number: u8,
-    most: usize,
-    is_meant: impl Fn(&World, &Volume) -> bool,
-) -> anyhow::Result<usize> {
-    let (part, map) = stop_and_map(world, number)?;
-    let mut flipped = 0;
-    for range in map.iter().filter(|range| range.kind == "fragment data") {
-        let id = range.extent.as_deref().and_then(|extent| extent.split('.').next()?.parse().ok());
-        let volume = world.model.volumes.values().find(|volume| Some(volume.id) == id);
-        if flipped < most && volume.is_some_and(|volume| is_meant(world, volume)) {
-            let offset = world.random.below(range.len);
-            range.flip(world, &part, offset)?;
-            flipped += 1;
-        }
-    }
-    world.note(format_args!("flip a bit in {flipped} fragments of {}", node(number)));
-    ensure!(
-        flipped == 0 || !world.output_on(&part, "fsck")?.status.success(),
-        "fsck misses the flipped bits"
-    );
-    outage::end(world, &[number])?;
-    world.await_copies().map(|()| flipped)
-}
-
-/// Flips a bit in each fragment of one disk that has a copy elsewhere. The scrub must repair them.
-pub fn rot(world: &mut World) -> Played {
-    let number = any_agent(world);
-    let has_copies =
-        |world: &World, volume: &Volume| world.weakest[&volume.family] >= world.worst_loss.max(1);
-    let targets = world.model.names(|volume| volume.state == State::Live && has_copies(world, volume));
-    // With a bucket, their data may have left the disks.
-    if targets.is_empty() || world.has_bucket {
-        create_with(world, "ec:2+2", "")?;
-    }
-    world.unmount()?;
-    world.await_copies()?;
-    // Shards that an earlier loss has taken count as bad copies for good.
-    let bad_before = scrub_pass(world)?;
-    let flipped = flip_bits(world, number, usize::MAX, has_copies)?;
-    world.eventually(|| {
-        let bad = scrub_pass(world)?;
-        ensure!(bad <= bad_before, "the scrub still finds {bad} bad copies instead of {bad_before}");
-        Ok(())
-    })?;
-    world.count("corrupt fragments", flipped);
-    Ok(if flipped == 0 { Skipped } else { Done })
-}
-
-/// Flips a bit in a repacked volume with one copy, and drains its disk. A new leader follows each step. The tools must
-/// name exactly the files that fail, and the drain may cost no further one.
-pub fn move_corrupt_copy(world: &mut World) -> Played {
-    // A backup would keep the damage.
-    if world.backup.is_some() {
-        return Ok(Skipped);
-    }
-    let name = upkeep::repacked_file(world, "replica:1")?.volume;
-    world.unmount()?;
-    world.await_copies()?;
-    let (id, mut drained) = (world.model.volumes[&name].id, None);
-    for number in world.agents.clone() {
-        if flip_bits(world, number, 1, |_, volume| volume.id == id)? > 0 {
-            drained = Some(number);
-            break;
-        }
-    }
-    let number = drained.context("void: no disk has the volume's data")?;
-    world.model.volume(&name).tree.files.values_mut().for_each(File::expose);
-    ensure!(scrub_pass(world)? > 0, "the scrub misses the flipped bit");
-    let elect = |world: &mut World| world.lab.kill(&target("leader")?).and_then(|()| world.await_agents());
-    elect(world)?;
-    audit::audit(world)?;
-    let files = world.model.volumes[&name].tree.files.values();
-    let (damaged, intact): (Vec<_>, Vec<_>) = files.partition(|file| file.condition == Condition::Damaged);
-    ensure!(damaged.len() < intact.len(), "one bit has cost {} files", damaged.len());
-
-    world.add_peer_of(number)?;
-    let disk = world.disk(number)?;
-    world.run(&format!("disk drain {disk}"))?;
-    elect(world)?;
-    world.run(&format!("disk drain {disk} --wait"))?;
-    elect(world)?;
-    audit::audit(world)?;
-    world.run(&format!("disk undrain {disk}"))?;
-    volumes::erase(world, &name)?;
-    world.eventually(|| {
-        let data = world.status()?.data;
-        ensure!(data.damaged_copies == 0, "the deleted data still counts as damaged: {data:?}");
-        Ok(Done)
-    })
 }
 
 /// How many lost nodes each file must survive, by its place and number.
