@@ -1,4 +1,4 @@
-# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 84cbcba1
+# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 72f16639
 ---
 apiVersion: v1
 kind: Namespace

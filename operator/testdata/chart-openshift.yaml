@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 4889fd65
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum de35b34a
 ---
 apiVersion: v1
 kind: Namespace
