@@ -84,22 +84,19 @@ impl Backend {
         may_copy: bool,
         tuning: &Tuning,
     ) -> Backend {
-        let (routed, path) = (driver.shared_service(), dir.path().join("scrub.json"));
-        let scrub = Scrubbing::start(driver.clone(), routed.clone(), clock.clone(), path, scrub_days);
-        let control = scrub.control();
         let disk_copies = DiskCopies::start(disk_copies::Setup {
             service: service.clone(),
             driver: driver.clone(),
             clock: clock.clone(),
             cluster: *dir.identity().cluster.as_bytes(),
             machine_copies: service.term().is_none().then_some(dir.identity().copies),
-            scrub_mark: Box::new(move || {
-                let report = control.report();
-                2 * report.passes + u64::from(report.fragments > 0)
-            }),
             is_allowed: may_copy,
         });
-        let background = Background::start(driver.clone(), bad_copies, routed, clock.clone(), tuning.pace());
+        let routed = driver.shared_service();
+        let background =
+            Background::start(driver.clone(), bad_copies, routed.clone(), clock.clone(), tuning.pace());
+        let path = dir.path().join("scrub.json");
+        let scrub = Scrubbing::start(driver.clone(), routed, clock.clone(), path, scrub_days);
         let rate = tuning.intent_rate.unwrap_or_else(lease_server::intent_rate);
         tokio::spawn(admission::watch(Arc::downgrade(&service), Arc::downgrade(&driver), rate));
         Backend {

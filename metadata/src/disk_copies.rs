@@ -23,7 +23,7 @@ use std::time::Duration;
 use clock::Clock;
 use meta_client::CallError;
 use placement::Driver;
-use store::{DeleteError, DiskId, ListError, PutError, ReadError};
+use store::{DeleteError, DiskId, ListError, PutError, ReadError, StoreFuture};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -66,10 +66,31 @@ pub(crate) struct Setup {
     pub(crate) cluster: [u8; 16],
     /// The default number of copies of file data on one machine; `None` in a cluster.
     pub(crate) machine_copies: Option<u8>,
-    /// Changes whenever the scrub begins or ends a pass. It does not see the copies, so they are verified then.
-    pub(crate) scrub_mark: Box<dyn Fn() -> u64 + Send + Sync>,
     /// Whether the disks may have the metadata. If not, existing copies are deleted.
     pub(crate) is_allowed: bool,
+}
+
+/// What another task asks the writer.
+enum Question {
+    /// See [`placement::CopyBarrier`].
+    MayReclaim(oneshot::Sender<bool>),
+    /// See [`placement::CopyScrub`].
+    Scrub(oneshot::Sender<u64>),
+}
+
+/// A function that asks a question. It resolves to the default once the writer has stopped.
+fn asker<T: Default + Send + 'static>(
+    asking: mpsc::Sender<Question>,
+    question: fn(oneshot::Sender<T>) -> Question,
+) -> Arc<dyn Fn() -> StoreFuture<T> + Send + Sync> {
+    Arc::new(move || {
+        let (asking, (answer, answered)) = (asking.clone(), oneshot::channel());
+        Box::pin(async move {
+            // A failure drops `answer`.
+            let _ = asking.send(question(answer)).await;
+            answered.await.unwrap_or_default()
+        })
+    })
 }
 
 /// The task that keeps the copies up to date. Dropping it stops it, as a crash would.
@@ -80,16 +101,11 @@ pub(crate) struct DiskCopies {
 }
 
 impl DiskCopies {
-    /// Call it before reclaim starts.
+    /// Call it before reclaim and the scrub start.
     pub(crate) fn start(setup: Setup) -> DiskCopies {
-        let (asking, asked) = mpsc::channel::<oneshot::Sender<bool>>(1);
-        setup.driver.offload().copy_barrier = Some(Arc::new(move || {
-            let asking = asking.clone();
-            Box::pin(async move {
-                let (answer, answered) = oneshot::channel();
-                asking.send(answer).await.is_ok() && answered.await.unwrap_or(false)
-            })
-        }));
+        let (asking, asked) = mpsc::channel(1);
+        setup.driver.offload().copy_barrier = Some(asker(asking.clone(), Question::MayReclaim));
+        setup.driver.offload().copy_scrub = Some(asker(asking, Question::Scrub));
         let ((reporting, report), (stop, stopped)) = (watch::channel(None), oneshot::channel());
         let task = tokio::spawn(Writer::new(setup, reporting).run(asked, stopped));
         DiskCopies { report, stop: Some(stop), task }

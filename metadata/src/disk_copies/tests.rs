@@ -1,6 +1,5 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clock::SystemClock;
@@ -22,7 +21,6 @@ struct Machine {
     service: Arc<Service>,
     driver: Arc<Driver>,
     disks: [Arc<MemoryStore>; 2],
-    scrubs: Arc<AtomicU64>,
     _data: tempfile::TempDir,
 }
 
@@ -42,13 +40,11 @@ impl Machine {
         let stores = (1..).zip(&disks).map(|(n, disk)| (DiskId([n; 16]), disk.clone() as _)).collect();
         let (driver, _) = Driver::start(service.clone(), stores, 2).await.unwrap();
         driver.raise_level(namespace::FEATURE_LEVEL).await.unwrap();
-        Machine { service, driver, disks, scrubs: Arc::default(), _data: data }
+        Machine { service, driver, disks, _data: data }
     }
 
     fn start(&self, is_allowed: bool) -> DiskCopies {
-        let scrubs = Arc::clone(&self.scrubs);
         DiskCopies::start(Setup {
-            scrub_mark: Box::new(move || scrubs.load(Ordering::Relaxed)),
             service: self.service.clone(),
             driver: self.driver.clone(),
             clock: Arc::new(SystemClock::new()),
@@ -172,7 +168,9 @@ async fn a_small_change_costs_one_fragment_and_damage_is_bridged_or_reported() {
     assert!(machine.read(&[1]).await == (None, true));
     machine.assert_current(&[0, 1]).await;
 
-    machine.scrubs.store(1, Ordering::Relaxed);
+    let scrub = machine.driver.offload().copy_scrub.clone().expect("set");
+    assert_eq!((scrub().await, copies.report().map(|report| report.current)), (2, Some(2)));
+    assert_eq!(scrub().await, 0);
     for disk in 0..2 {
         until("the scrub has the copy replaced", async || !machine.series_on(disk).await.contains(&series))
             .await;

@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::feed::Feed;
 use super::format::{ChangesHead, PIECE, Seal, Series};
 use super::holder::{Disk, Holder};
-use super::{CopyError, Setup};
+use super::{CopyError, Question, Setup};
 use crate::{Backup, BackupError};
 
 /// The interval between two looks at the disks.
@@ -28,9 +28,6 @@ const WRITE_EVERY: Duration = Duration::from_secs(5);
 
 /// Each fragment of a copy is verified once in this time.
 const VERIFY_EVERY: Duration = Duration::from_secs(86_400);
-
-/// The fragments of each copy that one look verifies for the scrub.
-const SCRUBBED_AT_ONCE: u64 = 16;
 
 /// Reclaim waits for this long after the last copy has failed. Then it goes on, because deleting must free space.
 const RECLAIM_WAITS: Duration = Duration::from_secs(60);
@@ -68,8 +65,6 @@ pub(super) struct Writer {
     next_look: Instant,
     written_at: Instant,
     verified_at: Instant,
-    /// The last [`Setup::scrub_mark`], and the fragments of each copy that are still to be verified for it.
-    scrub: (u64, u64),
     /// When there last was one copy, and when there were all.
     had_one: Instant,
     had_all: Instant,
@@ -79,7 +74,6 @@ impl Writer {
     pub(super) fn new(setup: Setup, report: watch::Sender<Option<DiskCopies>>) -> Writer {
         let now = Instant::now();
         Writer {
-            scrub: ((setup.scrub_mark)(), 0),
             setup,
             report,
             wanted: 0,
@@ -101,10 +95,10 @@ impl Writer {
         }
     }
 
-    /// Runs until the sender of `stopped` is dropped. `asked` has the questions of reclaim.
+    /// Runs until the sender of `stopped` is dropped.
     pub(super) async fn run(
         mut self,
-        mut asked: mpsc::Receiver<oneshot::Sender<bool>>,
+        mut asked: mpsc::Receiver<Question>,
         mut stopped: oneshot::Receiver<()>,
     ) {
         loop {
@@ -114,21 +108,50 @@ impl Writer {
             self.publish();
             // All of these are cancel safe.
             tokio::select! {
-                Some(answer) = asked.recv() => {
-                    if self.wanted > 0 && self.holders.is_empty() {
-                        // The disks may just have returned.
-                        self.look().await;
-                    }
-                    self.write_if_dirty().await;
-                    // Reclaim may have stopped.
-                    let _ = answer.send(self.may_reclaim());
-                }
+                Some(question) = asked.recv() => self.answer(question).await,
                 piece = next_piece(&mut self.base) => self.write_base(piece).await,
                 () = self.has_many_changes.notified() => self.write_if_dirty().await,
                 () = clock::sleep_aligned(LOOK_EVERY) => self.next_look = Instant::now(),
                 _ = &mut stopped => break,
             }
         }
+        self.catch_up().await;
+    }
+
+    /// The task that has asked may have stopped.
+    async fn answer(&mut self, question: Question) {
+        match question {
+            Question::MayReclaim(answer) => {
+                if self.wanted > 0 && self.holders.is_empty() {
+                    // The disks may just have returned.
+                    self.look().await;
+                }
+                self.write_if_dirty().await;
+                let _ = answer.send(self.may_reclaim());
+            }
+            Question::Scrub(answer) => _ = answer.send(self.scrub().await),
+        }
+    }
+
+    /// Verifies all fragments, and replaces the copies that fail. Returns their number.
+    async fn scrub(&mut self) -> u64 {
+        let mut bad = 0;
+        for _ in 0..self.copies().map(Holder::fragments).max().unwrap_or(0) {
+            bad += self.verify_next().await;
+            if self.written_at.elapsed() >= WRITE_EVERY {
+                self.write_if_dirty().await;
+            }
+        }
+        if bad > 0 {
+            self.next_attempt = Instant::now();
+            self.catch_up().await;
+            self.publish();
+        }
+        bad
+    }
+
+    /// Writes the changes, and the bases that are missing.
+    async fn catch_up(&mut self) {
         self.look().await;
         self.write_if_dirty().await;
         while self.base.is_some() && !self.has_all_chosen() {
@@ -193,7 +216,10 @@ impl Writer {
         if self.written_at.elapsed() >= WRITE_EVERY {
             self.write_if_dirty().await;
         }
-        self.verify().await;
+        let most = self.copies().map(Holder::fragments).max();
+        if most.is_some_and(|most| self.verified_at.elapsed() >= VERIFY_EVERY.div_f64(most as f64)) {
+            self.verify_next().await;
+        }
         if Instant::now() < self.next_attempt || self.base.is_some() {
             return;
         }
@@ -359,24 +385,17 @@ impl Writer {
         self.settle(outcomes);
     }
 
-    /// Verifies the fragments of each copy that are due.
-    async fn verify(&mut self) {
-        let Some(most) = self.copies().map(Holder::fragments).max() else { return };
-        let mark = (self.setup.scrub_mark)();
-        if mark != self.scrub.0 {
-            self.scrub = (mark, most);
-        }
-        let for_scrub = self.scrub.1.min(SCRUBBED_AT_ONCE);
-        self.scrub.1 -= for_scrub;
-        let is_due = self.verified_at.elapsed() >= VERIFY_EVERY.div_f64(most as f64);
-        for _ in 0..for_scrub.max(is_due.into()) {
-            self.verified_at = Instant::now();
-            let outcomes = join_all(self.holders.iter_mut().map(|holder| async move {
+    /// Verifies one fragment of each copy. Returns the number of copies that have failed.
+    async fn verify_next(&mut self) -> u64 {
+        self.verified_at = Instant::now();
+        let outcomes =
+            join_all(self.holders.iter_mut().map(|holder| async move {
                 if holder.is_sealed { holder.verify_next().await } else { Ok(()) }
             }))
             .await;
-            self.settle(outcomes);
-        }
+        let failed = outcomes.iter().filter(|outcome| outcome.is_err()).count();
+        self.settle(outcomes);
+        failed as u64
     }
 
     fn publish(&mut self) {

@@ -74,7 +74,7 @@ pub use damage::coverage::DamagedCopies;
 pub use driver::space::{Area, UsableSpace};
 pub use driver::{Driver, DriverError};
 pub use feasibility::explain_unplaceable;
-pub use metadata_disks::CopyBarrier;
+pub use metadata_disks::{CopyBarrier, CopyScrub};
 pub use offload::{
     BlobSearch, BlobsSearched, DRILL, DeathBarrier, IsNeeded, Offload, OrderHandler, Ownership, Readable,
 };

@@ -14,6 +14,9 @@ use crate::plan::avoidance::is_spot;
 /// metadata take them for alive.
 pub type CopyBarrier = Arc<dyn Fn() -> StoreFuture<bool> + Send + Sync>;
 
+/// Verifies the copies of the metadata, replaces the damaged ones, and resolves to their number.
+pub type CopyScrub = Arc<dyn Fn() -> StoreFuture<u64> + Send + Sync>;
+
 impl Driver {
     /// The number of lost disks that the best-protected data survives.
     pub fn most_tolerated(&self) -> usize {

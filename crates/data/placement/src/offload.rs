@@ -80,6 +80,8 @@ pub struct Offload {
     pub barrier: Option<DeathBarrier>,
     /// Set if the disks may have copies of the metadata, which must learn of a death before reclaim acts on it.
     pub copy_barrier: Option<crate::CopyBarrier>,
+    /// Set together with it. Each pass of the scrub calls it, because no group has those copies.
+    pub copy_scrub: Option<crate::CopyScrub>,
     /// Selects the dead extents that reclaim must keep for a recovery point.
     pub is_needed: Option<IsNeeded>,
     /// Extents that placement wants uploaded, with their stored bytes.

@@ -82,6 +82,8 @@ pub struct Scrub {
     is_ending: bool,
     /// Whether the end of the pass still waits for those.
     is_patient: bool,
+    /// The damaged copies of the metadata, once this pass has verified them.
+    bad_metadata: Option<u64>,
     /// When the disks were last looked at, in seconds since 1970.
     planned: u64,
     /// Without it, steps have neither pauses nor a timeout.
@@ -117,6 +119,7 @@ impl Scrub {
             running: FuturesUnordered::new(),
             is_ending: false,
             is_patient: false,
+            bad_metadata: None,
             planned: 0,
             pace: None,
         }
@@ -247,6 +250,7 @@ impl Scrub {
         let skipped =
             std::mem::take(&mut self.disks).into_values().filter(|(_, phase)| *phase != Phase::Done);
         self.state.skipped_disks = skipped.count() as u64;
+        self.state.bad_in_pass += self.bad_metadata.take().unwrap_or(0);
         let ScrubState { bad_in_pass, fragments, bytes, skipped_disks, .. } = self.state;
         tracing::info!(fragments, bytes, bad = bad_in_pass, skipped_disks, "a scrub pass is complete");
         self.state.finish(now);

@@ -76,11 +76,6 @@ impl Shared {
 }
 
 impl ScrubControl {
-    /// The progress of the scrub.
-    pub fn report(&self) -> ScrubReport {
-        self.0.report()
-    }
-
     /// Carries out a request of the user `by`. A change is durable on return; a request that changes nothing writes nothing.
     #[border::boxed]
     pub async fn handle(&self, by: &str, request: ScrubRequest) -> AdminAnswer {

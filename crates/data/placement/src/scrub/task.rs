@@ -199,6 +199,10 @@ impl Task {
             self.scrub.halt();
             return (RETRY, Some("waiting for disks: none can be reached".to_string()));
         }
+        let copy_scrub = self.shared.driver.offload().copy_scrub.clone();
+        if let Some(verify) = copy_scrub.filter(|_| self.scrub.bad_metadata.is_none()) {
+            self.scrub.bad_metadata = Some(verify().await);
+        }
         let (began, now) = (self.shared.clock.elapsed(), self.shared.now());
         self.scrub.is_patient = !self.scrub.is_ending
             || began.saturating_sub(*self.waiting_since.get_or_insert(began)) < DISK_PATIENCE;
