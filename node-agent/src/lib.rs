@@ -36,4 +36,5 @@ mod sysfs;
 mod tests;
 
 pub use agent::{CloseError, Disk, DiskStatus, FormatError, NodeAgent, OpenError, Options, format};
+pub use opening::cluster_of;
 pub use sysfs::detect_class;

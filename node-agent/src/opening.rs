@@ -119,6 +119,14 @@ pub(crate) async fn open_device(
     Ok(opened.expect("the thread sends its result")?)
 }
 
+/// The cluster to which a disk belongs. Changes nothing, and gives a hung disk up.
+pub async fn cluster_of(path: &Path, options: device::OpenOptions) -> Result<store::ClusterId, OpenError> {
+    let disk = open_device(path, options, OnHang::Fail).await?;
+    let read = timeout(HUNG_AFTER, store::describe::superblocks(&disk)).await;
+    let (_, superblock) = read.map_err(|_| OpenError::Hung(path.to_owned()))?;
+    Ok(superblock.map_err(|source| OpenError::Store { path: path.to_owned(), source })?.cluster)
+}
+
 #[cfg(test)]
 mod tests {
     use std::path::PathBuf;

@@ -236,7 +236,14 @@ impl Start<'_> {
         let agent = disks::open(dir, copies, &plans, 0, &clock, &tuning).await;
         let disks_open = began.elapsed();
         let service = match opening {
-            Some(opening) => opening.await.context("cannot open the metadata service")??,
+            Some(opening) => {
+                opening.await.context("cannot open the metadata service")?.map_err(|error| match copies {
+                    1 => error,
+                    _ => anyhow::anyhow!(
+                        "{error:#}; if the metadata is damaged, see docs/operate/metadata-copies.md"
+                    ),
+                })?
+            }
             None => make_service(dir, clock.clone(), &tuning, on_failure).await?,
         };
         let (mut agent, service) = (agent?, Arc::new(service));

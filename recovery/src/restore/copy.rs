@@ -26,10 +26,7 @@ use crate::{Terminal, runtime};
 /// Opens disks without a data directory, and without changing them. They must all be of the first one's cluster.
 async fn open(paths: &[PathBuf], tuning: &Tuning) -> anyhow::Result<(Uuid, NodeAgent, FoundCopies)> {
     let first = paths.first().context("give a disk with --disk")?;
-    let cannot = || format!("cannot open the disk {}", first.display());
-    let disk = device::open_disk(first, tuning.device()).with_context(cannot)?;
-    let cluster = store::describe::superblocks(&disk).await.1.with_context(cannot)?.cluster;
-    drop(disk);
+    let cluster = node_agent::cluster_of(first, tuning.device()).await?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let options = node_agent::Options { cluster, read_only: true, device: tuning.device() };
     let agent = NodeAgent::open(paths, &clock, options).await?;
@@ -41,7 +38,8 @@ async fn open(paths: &[PathBuf], tuning: &Tuning) -> anyhow::Result<(Uuid, NodeA
 #[border::boxed]
 pub async fn has_copy_of_machine(disk: PathBuf, tuning: &Tuning) -> Option<bool> {
     let (_, agent, found) = open(&[disk], tuning).await.ok()?;
-    let has_copy = found.newest.is_some_and(|copy| copy.machine_copies().is_some());
+    // Other disks may have the rest of a damaged one.
+    let has_copy = found.has_damage || found.newest.is_some_and(|copy| copy.machine_copies().is_some());
     // The caller reports what is wrong with the disk when it opens it.
     let _ = agent.close().await;
     Some(has_copy)
