@@ -241,6 +241,9 @@ async fn check_extents(
                         faults.narrow(row.id, lost);
                     }
                 }
+                if problems.iter().any(Problem::is_read_error) {
+                    faults.note_read_error(row.id);
+                }
             }
             for problem in problems {
                 match problem {

@@ -68,6 +68,11 @@ impl Problem {
             Problem::NoGroup { .. } | Problem::Lacks { .. } | Problem::Away { .. } => false,
         }
     }
+
+    /// Whether a disk has failed to read a fragment that it has. That may pass.
+    pub fn is_read_error(&self) -> bool {
+        matches!(self, Problem::Unreadable { source: ReadError::Io(_), .. })
+    }
 }
 
 /// Garbage: fragments that no live extent needs, of dead extents or of writers that died. It is reclaimed when the cluster runs.

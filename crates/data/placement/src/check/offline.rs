@@ -15,7 +15,7 @@ use store::DiskId;
 use types::{BlockSet, ExtentId, FragmentId, VolumeId};
 
 use super::files::{self, Names};
-use super::health::{BUCKET_UNKNOWN, away, verdict};
+use super::health::{BUCKET_UNKNOWN, away, read_errors, verdict};
 use super::{LOOK, backup_queries, has_missing};
 
 /// The reason why data that has moved since a backup returns.
@@ -32,6 +32,7 @@ pub struct Faults {
     placeholders: BTreeSet<ExtentId>,
     may_return: Vec<String>,
     is_bucket_unknown: bool,
+    has_read_errors: bool,
     /// The slots of the fragments of those extents that were found on any disk, by location.
     elsewhere: BTreeMap<FragmentId, BTreeSet<u8>>,
 }
@@ -71,6 +72,13 @@ impl Faults {
         match lost.is_empty() {
             true => _ = self.extents.remove(&extent),
             false => _ = self.lost_blocks.insert(extent, lost),
+        }
+    }
+
+    /// Notes that a disk returns read errors for a noted extent.
+    pub fn note_read_error(&mut self, extent: ExtentId) {
+        if let Some(fault @ FileFault::Lost) = self.extents.get_mut(&extent) {
+            (*fault, self.has_read_errors) = (FileFault::Missing, true);
         }
     }
 
@@ -125,6 +133,7 @@ impl Faults {
     pub fn list(mut self, rows: &dyn Rows) -> Result<CheckPage, RowsError> {
         let moved = self.moved();
         self.may_return.extend((!moved.is_empty()).then(|| MOVED.to_owned()));
+        self.may_return.extend(self.has_read_errors.then(|| read_errors("a disk")));
         self.extents.extend(moved.into_iter().map(|id| (id, FileFault::Missing)));
         let mut page = CheckPage { is_extended: true, ..CheckPage::default() };
         let owners: BTreeSet<VolumeId> = self.extents.keys().map(|id| id.volume).collect();
