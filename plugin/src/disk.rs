@@ -23,7 +23,8 @@ use crate::text::escaped;
 
 /// Without this, "no file would lose data" reads as if the disk could be pulled.
 const STILL_WORKS: &str = "this disk still works and may have the only copy of some data, which `disk fail` \
-                           would copy first; keep it connected until it is retired";
+                           would copy first; keep it connected until it is retired. This check has read no \
+                           data, so run `holdfast scrub start --wait` first to find bad blocks";
 
 /// Runs a subcommand of `disk`.
 pub fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
