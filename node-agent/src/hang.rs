@@ -212,6 +212,10 @@ impl<S: FragmentStore> FragmentStore for Watched<S> {
         self.store.has_rebuilt_index()
     }
 
+    fn has_unread_headers(&self) -> bool {
+        self.store.has_unread_headers()
+    }
+
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {
         self.ask(|store| store.read(id, range))
     }

@@ -40,6 +40,7 @@ struct State {
     hung: bool,
     quarantined: bool,
     rebuilt: bool,
+    has_unread_headers: bool,
     /// The error that all reads return, if any.
     unread: Option<IoError>,
     before_reads: Option<Hook>,
@@ -112,6 +113,7 @@ impl MemoryStore {
                 hung: false,
                 quarantined: false,
                 rebuilt: false,
+                has_unread_headers: false,
                 unread: None,
                 before_reads: None,
                 before_puts: None,
@@ -149,6 +151,11 @@ impl MemoryStore {
         let mut state = self.state.lock();
         state.epochs.clear();
         state.rebuilt = true;
+    }
+
+    /// Sets [`FragmentStore::has_unread_headers`].
+    pub fn set_unread_headers(&self, has_some: bool) {
+        self.state.lock().has_unread_headers = has_some;
     }
 
     /// Makes all reads fail with this error, or succeed again with `None`. [`IoError::Gone`] simulates an
@@ -341,6 +348,10 @@ impl FragmentStore for MemoryStore {
 
     fn has_rebuilt_index(&self) -> bool {
         self.state.lock().rebuilt
+    }
+
+    fn has_unread_headers(&self) -> bool {
+        self.state.lock().has_unread_headers
     }
 
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {

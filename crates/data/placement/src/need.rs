@@ -34,6 +34,8 @@ pub(crate) enum Need {
     GoodCopy,
     /// It returns errors for blocks that no other disk has.
     BadSectors,
+    /// Some data is missing, and the disk may have it under a header that it could not read.
+    UnreadHeaders,
     /// A rebuild may yet find its source damaged.
     Rebuild,
 }
@@ -86,6 +88,7 @@ impl Driver {
         let is_rebuilding = matches!(parting, Parting::Removal) && !disk.works && view.is_rebuilding();
         (findings.extents.values().find_map(|findings| self.need_for(view, at, parting, findings)))
             .or_else(|| self.may_have_missing_data(view, at).then_some(Need::GoodCopy))
+            .or_else(|| self.may_hide_missing_data(disk).then_some(Need::UnreadHeaders))
             .or(is_rebuilding.then_some(Need::Rebuild))
     }
 
@@ -125,9 +128,16 @@ impl Driver {
         let volumes = self.records().missing.clone();
         let hints = self.hints();
         // An earlier leader has found such extents, and this one does not know their groups yet.
-        let is_unchecked = volumes.iter().any(|volume| !hints.missing_in.contains_key(volume));
+        let is_unchecked =
+            volumes.iter().any(|volume| hints.missing_in.get(volume).is_none_or(BTreeSet::is_empty));
         let mut groups = hints.missing_in.values().flatten();
         !view.disks[at].works && (is_unchecked || groups.any(|group| may_have_held(view, at, *group)))
+    }
+
+    fn may_hide_missing_data(&self, disk: &DiskView) -> bool {
+        let is_any_stored = !self.records().missing.is_empty();
+        disk.store.as_ref().is_some_and(|store| store.has_unread_headers())
+            && (is_any_stored || !self.hints().missing_in.is_empty())
     }
 
     /// A need in words, with the way out that loses nothing.
@@ -151,7 +161,11 @@ impl Driver {
             (Need::GoodCopy, false) => format!("{only_good}; bring the disk back"),
             (Need::BadSectors, _) => format!(
                 "disk {id} returns read errors for data that no other disk has; wait for the errors to pass, replace the \
-                 files that `holdfast fsck` lists"
+                 files that `holdfast fsck` lists and flatten the clones that had them"
+            ),
+            (Need::UnreadHeaders, _) => format!(
+                "disk {id} may have missing data behind read errors that it met while its index was rebuilt; restart its \
+                 agent to try again, replace the files that `holdfast fsck` lists"
             ),
             (Need::Rebuild, _) => "the disk is unavailable, and its copies are being rebuilt".to_owned(),
         }

@@ -252,6 +252,12 @@ pub trait FragmentStore: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether a rebuild of the index has left blocks that could not be read when the disk was opened. The disk may then
+    /// have fragments that it does not list, and that a later open finds.
+    fn has_unread_headers(&self) -> bool {
+        false
+    }
+
     /// Reads `range` of a fragment's stored bytes, verified.
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>>;
 

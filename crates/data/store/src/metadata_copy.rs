@@ -10,7 +10,7 @@ use types::{BLOCK, GroupId};
 use crate::fragments::{Put, PutAck, PutError, Space};
 use crate::header::blocks_of;
 use crate::shared::Shared;
-use crate::store::Payload;
+use crate::store::{Payload, Store};
 
 /// The group in the IDs of these fragments.
 pub const METADATA_COPY: GroupId = GroupId(u32::MAX);
@@ -41,5 +41,17 @@ impl Shared {
         };
         self.count_metadata_copy(0);
         stored
+    }
+}
+
+impl Store {
+    /// Returns the number of stored fragments of file data.
+    pub fn fragments(&self) -> u64 {
+        self.shared.index.len().saturating_sub(self.shared.index.usage_of(METADATA_COPY).fragments)
+    }
+
+    /// Returns whether any fragment belongs to a copy of the metadata.
+    pub fn has_metadata_copy(&self) -> bool {
+        self.shared.index.usage_of(METADATA_COPY).fragments > 0
     }
 }

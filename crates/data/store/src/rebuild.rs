@@ -15,6 +15,7 @@
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use clock::Clock;
 use device::{BlockDev, IoError};
@@ -80,11 +81,11 @@ pub(crate) async fn rebuild(
     let unreadable = fill(&shared, remains).await?;
     // The scan has just read the single blocks again.
     withheld.into_values().filter(|run| run.blocks > 1).for_each(|run| _ = set_aside(&shared, run));
+    let is_unknown = |block: &u64| !shared.is_taken(Run { block: *block, blocks: 1 });
+    shared.has_unread_headers.store(unreadable.iter().any(is_unknown), Ordering::Relaxed);
     for block in unreadable.iter().rev() {
         if set_aside(&shared, Run { block: *block, blocks: 1 }) {
-            let is_free = |block: &u64| {
-                block * BLOCK < shared.layout.data.end() && !shared.is_taken(Run { block: *block, blocks: 1 })
-            };
+            let is_free = |block: &u64| block * BLOCK < shared.layout.data.end() && is_unknown(block);
             let blocks = (block + 1..block + u64::from(BLOCKS_MAX)).take_while(is_free).count() as u32;
             _ = blocks > 0 && set_aside(&shared, Run { block: block + 1, blocks });
         }
@@ -125,7 +126,9 @@ fn set_aside(shared: &Shared, run: Run) -> bool {
 /// Fails if a block that a rebuild could not read is now the header of a fragment that the index lacks.
 pub(crate) async fn check_withheld(shared: &Shared) -> Result<(), OpenError> {
     for Run { block, .. } in shared.bad.runs().into_iter().filter(|run| run.blocks == 1) {
-        if let Ok(Ok(header)) = crate::describe::header_at(&*shared.dev, block).await
+        let read = crate::describe::header_at(&*shared.dev, block).await;
+        shared.has_unread_headers.fetch_or(read.is_err(), Ordering::Relaxed);
+        if let Ok(Ok(header)) = read
             && (header.disk, header.block) == (shared.disk, block)
             && shared.index.get(&header.id).is_none()
         {

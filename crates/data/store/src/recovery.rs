@@ -228,6 +228,7 @@ pub(crate) fn assemble(
         delete_ids_max: ((batch_bytes - 64) / 64).min(1024),
         read_only: options.read_only,
         is_rebuilt: false,
+        has_unread_headers: false.into(),
         poisoned: AtomicBool::new(false),
         checkpoints: AtomicU64::new(0),
         closed: AtomicBool::new(false),

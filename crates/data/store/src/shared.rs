@@ -84,6 +84,8 @@ pub(crate) struct Shared {
     pub(crate) read_only: bool,
     /// Whether this open has rebuilt the index.
     pub(crate) is_rebuilt: bool,
+    /// See [`FragmentStore::has_unread_headers`](crate::FragmentStore::has_unread_headers). Only the open sets it.
+    pub(crate) has_unread_headers: AtomicBool,
     pub(crate) poisoned: AtomicBool,
     /// Checkpoints that were taken since the open.
     pub(crate) checkpoints: AtomicU64,

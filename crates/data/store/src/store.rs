@@ -102,16 +102,6 @@ impl Store {
         &self.opened
     }
 
-    /// Returns the number of stored fragments of file data.
-    pub fn fragments(&self) -> u64 {
-        self.shared.index.len().saturating_sub(self.shared.index.usage_of(METADATA_COPY).fragments)
-    }
-
-    /// Returns whether any fragment belongs to a copy of the metadata.
-    pub fn has_metadata_copy(&self) -> bool {
-        self.shared.index.usage_of(METADATA_COPY).fragments > 0
-    }
-
     /// Returns the size of the data region in bytes, including fragment headers and the allocator's reserve.
     pub fn capacity(&self) -> u64 {
         self.shared.alloc.blocks() * BLOCK
@@ -486,6 +476,10 @@ impl FragmentStore for Store {
 
     fn has_rebuilt_index(&self) -> bool {
         self.shared.is_rebuilt
+    }
+
+    fn has_unread_headers(&self) -> bool {
+        self.shared.has_unread_headers.load(Ordering::Relaxed)
     }
 
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {

@@ -117,6 +117,7 @@ impl AgentServer {
                 failed,
                 hung: store.may_recover(),
                 rebuilt: store.has_rebuilt_index(),
+                unread_headers: store.has_unread_headers(),
                 node: 0,
                 grown_free: grown.free,
                 ceded: total.saturating_sub(grown.total),

@@ -334,6 +334,9 @@ pub(crate) struct DiskHead {
     /// In a heartbeat: its index was rebuilt when it was opened.
     #[prost(bool, tag = "10")]
     pub rebuilt: bool,
+    /// In a heartbeat: it may have fragments whose headers a rebuild could not read.
+    #[prost(bool, tag = "11")]
+    pub unread_headers: bool,
 }
 
 impl DiskHead {

@@ -52,14 +52,25 @@ pub(crate) struct Said {
     pub(crate) hung: bool,
     /// See [`FragmentStore::has_rebuilt_index`]. Only the metadata service knows it.
     pub(crate) rebuilt: bool,
+    /// See [`FragmentStore::has_unread_headers`]. Only the metadata service knows it.
+    pub(crate) unread_headers: bool,
     /// The highest feature level that its agent supports. Only the metadata service knows it; elsewhere it is 0.
     pub(crate) level: u32,
 }
 
 impl Said {
     pub(crate) fn in_heartbeat(disk: &DiskHead, level: u32) -> Said {
-        let DiskHead { shortfall, failed, hung, rebuilt, .. } = *disk;
-        Said { space: disk.space(), grown: disk.grown_space(), shortfall, failed, hung, rebuilt, level }
+        let DiskHead { shortfall, failed, hung, rebuilt, unread_headers, .. } = *disk;
+        Said {
+            space: disk.space(),
+            grown: disk.grown_space(),
+            shortfall,
+            failed,
+            hung,
+            rebuilt,
+            unread_headers,
+            level,
+        }
     }
 }
 
@@ -230,6 +241,10 @@ impl FragmentStore for RemoteStore {
 
     fn has_rebuilt_index(&self) -> bool {
         self.said().rebuilt
+    }
+
+    fn has_unread_headers(&self) -> bool {
+        self.said().unread_headers
     }
 
     fn has_failed(&self) -> bool {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use extents::{BadCopy, Placement};
 use namespace::{ExtentRow, SlotState};
 use status::admin::{FileFault, JobState};
 use status::text::listed;
@@ -72,6 +73,13 @@ pub(super) fn away(disks: &[DiskId]) -> Option<String> {
     (!disks.is_empty()).then(|| format!("{what} unavailable and could not be searched: {}", listed(disks)))
 }
 
+/// The reason why data may return from a disk that fails to read it.
+pub(super) fn read_errors(disk: &str) -> String {
+    format!(
+        "{disk} returns read errors, which may pass; if they last, replace the files that need those sectors"
+    )
+}
+
 /// Whether the search after a restore has yet to start, is running, was stopped, or has to run again.
 pub(crate) fn is_search_unfinished(driver: &Driver) -> bool {
     let restored = driver.state().restored;
@@ -135,10 +143,17 @@ impl<'a> Probe<'a> {
                 .map(|(spot, _)| spot.0)
                 .collect()
         };
-        let errors = failing.iter().map(|disk| {
-            format!("disk {disk} returns read errors, which may pass; if they last, replace the files that need those sectors")
+        let unread = self.driver.with_unread_headers().into_iter().map(|disk| {
+            format!(
+                "disk {disk} met read errors while its index was rebuilt; restart its agent to try again, and if the errors \
+                 last, replace the files"
+            )
         });
-        let reasons = Vec::from_iter(self.may_return.iter().cloned().chain(errors));
+        let retired =
+            self.has_retired_disks().then(|| "it is being copied if a retired disk has it".to_owned());
+        let errors = failing.iter().map(|disk| read_errors(&format!("disk {disk}")));
+        let reasons =
+            Vec::from_iter(self.may_return.iter().cloned().chain(errors).chain(unread).chain(retired));
         // Without any other reason, only an extent in the bucket counts as missing.
         if reasons.is_empty() { vec![BUCKET_UNKNOWN.to_owned()] } else { reasons }
     }
@@ -173,11 +188,31 @@ impl<'a> Probe<'a> {
                     let in_bucket = self.in_bucket(&rows[&id], fault).await;
                     in_bucket.fault().map_or(in_bucket, |fault| Health::Partly(fault, blocks))
                 }
+                Health::Faulty(FileFault::Lost) if self.takes_from_retired_disk(&rows[&id]).await => {
+                    Health::Faulty(FileFault::Missing)
+                }
                 again => again,
             };
             health.insert(id, again);
         }
         Ok(health)
+    }
+
+    fn has_retired_disks(&self) -> bool {
+        self.driver.stores().keys().any(|disk| !self.driver.is_in_use(*disk))
+    }
+
+    /// Requests the repair of an extent if a retired disk has it. Nothing else searches those for absent fragments.
+    async fn takes_from_retired_disk(&self, row: &ExtentRow) -> bool {
+        let driver = self.driver;
+        let Some(group) = driver.group(row.group).filter(|_| self.has_retired_disks()) else { return false };
+        let found = copies::locate(driver, group.fragment(row.id, row.layout, 0)).await;
+        let is_there =
+            found.len() >= group.needed.into() && found.iter().any(|(disk, _)| !driver.is_in_use(*disk));
+        for (index, slot) in group.present().filter(|_| is_there) {
+            driver.bad_copy(BadCopy { row: *row, index, disk: slot.disk });
+        }
+        is_there
     }
 
     async fn on_disks(&self, mut rows: Vec<ExtentRow>) -> BTreeMap<ExtentId, Health> {
@@ -223,8 +258,11 @@ impl<'a> Probe<'a> {
             }
         }
         let needed = usize::from(group.needed);
+        let may_be_unlisted = !self.driver.with_unread_headers().is_empty();
         let health = |row: &ExtentRow, found: Coverage| {
-            let may_return = may_return || found.found() < needed && self.may_read_again(row, found.lost());
+            let may_return = may_return
+                || found.found() < needed && self.may_read_again(row, found.lost())
+                || found.is_too_few() && may_be_unlisted;
             match verdict(needed, found.found(), silent, may_return) {
                 Some(fault) if found.is_too_few() => Health::Faulty(fault),
                 Some(fault) => Health::Partly(fault, found.lost()),

@@ -121,7 +121,7 @@ impl Jobs {
                 }
             }
         }
-        Ok(None)
+        Ok(need().filter(|_| store.has_unread_headers()))
     }
 }
 

@@ -14,6 +14,21 @@ impl Driver {
                 self.hints().rebuilt.insert(*disk);
             }
         }
+        if self.with_unread_headers().iter().any(|disk| disks.contains(disk)) {
+            // Any volume may lack data, until its next check says otherwise.
+            let volumes = Vec::from_iter(self.schemes().volumes.keys().copied());
+            let mut hints = self.hints();
+            for volume in volumes {
+                hints.lacks_fragments.insert(volume);
+                hints.missing_in.entry(volume).or_default();
+            }
+        }
+    }
+
+    /// The disks in use that may have fragments which they do not list.
+    pub(crate) fn with_unread_headers(&self) -> Vec<DiskId> {
+        let flagged = self.stores().into_iter().filter(|(_, store)| store.has_unread_headers());
+        flagged.map(|(disk, _)| disk).filter(|disk| self.is_in_use(*disk)).collect()
     }
 
     /// Fences the noted disks, and returns those that are done. The others stay noted.

@@ -131,13 +131,14 @@ async fn a_fragment_whose_header_was_unreadable_during_a_rebuild_returns() {
     disk.inject(Fault::Unreadable(ByteOffset(places(&disk, UsedKind::Checkpoint).await[0])));
     let running = open(&disk).await;
     assert_eq!(get(&running.store, 1).await, Err(ReadError::NotFound(id(1))));
+    assert!(running.store.has_unread_headers());
     let mut n = 2;
     while put(&running.store, n, &content(n, 0, 20_000)).await.is_ok() {
         n += 1;
     }
     running.close().await;
     let running = open(&disk).await;
-    assert_eq!(running.report.rebuilt_after, None);
+    assert_eq!((&running.report.rebuilt_after, running.store.has_unread_headers()), (&None, true));
     running.close().await;
 
     // A write ends the error.
@@ -146,6 +147,7 @@ async fn a_fragment_whose_header_was_unreadable_during_a_rebuild_returns() {
     for cause in [Some(OpenError::Damaged(Damage::Unlisted(id(1)))), None] {
         let running = open(&disk).await;
         assert_eq!((&running.report.rebuilt_after, running.store.withheld()), (&cause, 0));
+        assert!(!running.store.has_unread_headers());
         assert_eq!(get(&running.store, 1).await.as_ref(), Ok(&bytes));
         running.close().await;
     }

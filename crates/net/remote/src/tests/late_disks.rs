@@ -14,6 +14,7 @@ use crate::{AgentServer, announce};
 async fn the_leader_learns_of_a_rebuilt_index_and_ends_the_quarantine_of_a_needed_disk() {
     let cluster = Cluster::new();
     let (nodes, at) = metadata(&cluster).await;
+    nodes.driver().provide(types::Redundancy::copies(1)).await.expect("provided");
     let who = cluster.credentials(Role::Agent, "other");
     let agent = AgentServer::new(Vec::new(), who, Limits::default(), |_| ());
     let link = cluster.link(at, Role::Metadata, Role::Agent);
@@ -22,9 +23,11 @@ async fn the_leader_learns_of_a_rebuilt_index_and_ends_the_quarantine_of_a_neede
 
     let disk = Arc::new(MemoryStore::new(64 << 20));
     disk.rebuild_index();
+    disk.set_unread_headers(true);
     agent.add_disk(DiskId([1; 16]), disk.clone());
     let seen = || nodes.driver().snapshot().first().and_then(|group| group.slots[0].store.clone());
     until("the disk", || seen().is_some_and(|store| store.has_rebuilt_index())).await;
+    assert!(seen().is_some_and(|store| store.has_unread_headers()));
 
     disk.quarantine();
     until("the quarantine", || seen().is_some_and(|store| store.may_recover())).await;

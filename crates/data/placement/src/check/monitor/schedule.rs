@@ -209,6 +209,11 @@ impl Monitor {
         if std::mem::replace(&mut backlog.disks, Arc::clone(&disks)) != disks {
             backlog.changed.extend(backlog.volumes.keys());
         }
+        // No check would end the suspicion of a volume without data.
+        self.driver
+            .hints()
+            .missing_in
+            .retain(|id, groups| !groups.is_empty() || backlog.volumes.contains_key(id));
         let suspects = std::mem::take(&mut self.driver.hints().lacks_fragments);
         let state = self.state.lock();
         let clones = state.volumes.iter().filter(|(_, (_, checked))| {

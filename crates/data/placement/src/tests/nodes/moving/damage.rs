@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use extents::BadCopy;
+use extents::memory::MemoryStore;
 use namespace::{ExtentRow, FEATURE_LEVEL};
 use status::admin::{AdminAnswer, AdminRequest, FileFault, JobState, NodeState};
-use store::FragmentStore;
+use store::{Fetch, FragmentStore};
 use types::{BlockSet, FragmentId};
 
 use super::{LEN, MINUTE, Mount, Nodes, SECOND, id};
@@ -195,6 +196,35 @@ async fn a_new_leader_keeps_the_disk_for_a_copy_that_only_a_check_has_missed() {
 }
 
 #[tokio::test]
+async fn a_disk_with_unread_headers_stays_while_data_is_missing_and_supplies_it_once_retired() {
+    let (mut nodes, _mount, rows) = Nodes::with_files(1, &[10], 2).await;
+    let (name, disk) = (nodes.copy_on(10, &rows[1]), Arc::clone(&nodes.disks[&10]));
+    let (hidden, stored_len) = (Arc::new(MemoryStore::new(64 << 20)), rows[1].stored_len);
+    let fetch = |epoch| Fetch { id: name, epoch, from: name, stored_len, content_crc: None, replaces: false };
+    let epoch = nodes.driver.group(name.group).expect("a group").epoch;
+    Arc::clone(&hidden).fetch(fetch(epoch), disk.clone()).await.expect("copied");
+    disk.delete(vec![name]).await.expect("deleted");
+    disk.set_unread_headers(true);
+    nodes.elect(1, &[10]).await;
+    nodes.add(20, 64 << 20).await;
+    let job = nodes.job(AdminRequest::RemoveDisk { disk: uuid(id(10)) }, 3 * SECOND).await;
+    assert!(job.message.as_ref().is_some_and(|why| why.contains("restart its agent")), "{job:?}");
+    nodes.check_in_background().await;
+    nodes.assert_refused(10, "restart its agent").await;
+    assert_eq!(nodes.unreadable_files().await, [("/f1".into(), FileFault::Missing, LEN as u64)]);
+
+    nodes.ask(AdminRequest::FailDisk { disk: uuid(id(10)), accept_data_loss: true }).await;
+    nodes.run(3 * SECOND).await;
+    assert_eq!(nodes.unreadable_files().await, [("/f1".into(), FileFault::Lost, LEN as u64)]);
+    let epoch = nodes.driver.group(name.group).expect("a group").epoch;
+    disk.fetch(fetch(epoch), hidden).await.expect("copied back");
+    nodes.arrive(10).await;
+    assert_eq!(nodes.unreadable_files().await, [("/f1".into(), FileFault::Missing, LEN as u64)]);
+    assert_eq!(nodes.report(20, &rows[1]).await, Repaired::Written);
+    assert_eq!(nodes.unreadable_files().await, []);
+}
+
+#[tokio::test]
 async fn a_change_of_redundancy_gives_the_good_blocks_their_new_copies() {
     let (nodes, mount, rows) = Nodes::with_files(1, &[10, 20, 30], 1).await;
     let disk = nodes.driver.group(rows[0].group).expect("its group").slots[0].disk.0[0];
@@ -234,7 +264,7 @@ async fn a_bad_block_in_a_carrier_costs_one_file_and_goes_with_it() {
     nodes.damage(10, &carrier, 3 * 7 + 2, Fault::Sector);
     assert_eq!(nodes.report(10, &carrier).await, Repaired::NoSource);
     nodes.elect(1, &[10]).await;
-    let [(path, FileFault::Lost, 808)] = &nodes.unreadable_files().await[..] else {
+    let [(path, FileFault::Missing, 808)] = &nodes.unreadable_files().await[..] else {
         panic!("{:?}", nodes.unreadable_files().await)
     };
     assert_eq!(repack(&nodes).await, carrier, "the block is in use");
