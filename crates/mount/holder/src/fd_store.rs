@@ -104,8 +104,8 @@ pub enum KeepError {
     /// The mount number is 0 or is used by another mount.
     #[error("mount {0} already exists")]
     Taken(u32),
-    /// The store has reached its limit of 512 mounts or 4,096 descriptors.
-    #[error("the descriptor store is full")]
+    /// The store has reached its limit of mounts or descriptors.
+    #[error("one process serves at most {MOUNTS_MAX} mounts, with {ITEMS_MAX} descriptors in all")]
     Full,
     /// The message is not a change of the store.
     #[error("the message does not change the descriptor store")]
