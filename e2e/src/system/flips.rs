@@ -19,6 +19,7 @@ use tooling::shell;
 use files::{BLOCK, Files, Seen};
 
 use super::{Run, Tally};
+use crate::harness::disk::BadSector;
 use crate::harness::served::Up;
 
 /// Every kind of region that there is, and what a flip in it may cost.
@@ -91,7 +92,23 @@ enum Verdict {
 /// Flips bits in each kind of region on one disk, and then in data that has copies on two.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     flip_kinds(run, tally, 1, KINDS)?;
-    flip_kinds(run, tally, 2, KINDS_OF_TWO)
+    flip_kinds(run, tally, 2, KINDS_OF_TWO)?;
+    let scratch = run.scratch("sector")?;
+    tally.test("flips", "the offline check calls no file behind a read error lost", || read_error(&scratch));
+    Ok(())
+}
+
+fn read_error(scratch: &Path) -> anyhow::Result<()> {
+    let up = Up { tuning: TUNING.into(), ..Up::in_folder(scratch, "300MiB") };
+    let served = up.start()?;
+    fs::write(served.mount().join("file"), random::content(1, 100_000))?;
+    served.stop()?;
+    let (disk, at, _) = fragments(&up)?.pop().context("void: there is no fragment")?;
+    let sector = BadSector::cover(&up.data.join(disk), at, &scratch.join("served"))?;
+    let said = format!("{:#}", up.ask("fsck").err().context("fsck misses the error")?);
+    ensure!(said.contains("missing: /file") && said.contains("read errors"), "{said}");
+    ensure!(sector.recover() > 0, "void: no read has failed");
+    up.fsck()
 }
 
 fn flip_kinds(run: &Run, tally: &mut Tally, copies: u32, kinds: &[(&str, Cost)]) -> anyhow::Result<()> {

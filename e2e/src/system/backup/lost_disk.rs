@@ -32,6 +32,8 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     tally.test("backup", "two nodes lose each disk in turn", || two_nodes(&scratch, run.seed));
     let scratch = run.scratch("empty-start")?;
     tally.test("backup", "empty metadata leaves the copies alone", || empty_start(&scratch));
+    let scratch = run.scratch("advice")?;
+    tally.test("backup", "up names the restore with all disks", || advice(&scratch, run.seed));
     Ok(())
 }
 
@@ -127,6 +129,26 @@ fn one_machine(scratch: &Path, seed: u64) -> anyhow::Result<()> {
     until(PATIENCE, "was fsck clean", || Ok(with(&disks).fsck().is_ok()))?;
     served.stop()?;
     with(&disks).fsck()
+}
+
+/// Only two of three disks have a copy of the metadata, but the restore needs all to find the data.
+fn advice(scratch: &Path, seed: u64) -> anyhow::Result<()> {
+    let mut up = Up { tuning: TUNING.into(), ..Up::in_folder(scratch, CAPACITY) };
+    let disks = ["first", "second", "third"].map(|name| scratch.join(name).display().to_string());
+    up.args.push("--redundancy=replica:2".into());
+    up.args.extend(disks.iter().map(|disk| format!("--disk={disk}")));
+    let served = up.start()?;
+    Content::write(served.mount(), seed)?.change(served.mount(), &|| served.status())?;
+    served.stop()?;
+    let refusal = || up.command().output().map(|output| shell::printed(&output));
+
+    fs::remove_dir_all(up.data.join("meta/rows/tables"))?;
+    let said = refusal()?;
+    ensure!(said.contains("docs/operate/metadata-copies.md"), "{said}");
+    fs::remove_dir_all(&up.data)?;
+    let said = refusal()?;
+    ensure!(said.contains(&format!("metadata restore --disk {} --data", disks.join(" --disk "))), "{said}");
+    Ok(())
 }
 
 fn two_nodes(scratch: &Path, seed: u64) -> anyhow::Result<()> {
