@@ -82,7 +82,8 @@ fn find<'a>(catalog: &'a [Entry], name: &str, args: &Args) -> Vec<(&'a Entry, Op
         "" => Some((entry, None)),
         rest => Some((entry, Some(rest.strip_prefix("::")?.to_owned()))),
     });
-    found.collect()
+    // The name of one suite may begin with that of another.
+    Vec::from_iter(found.max_by_key(|(entry, _)| entry.suite.name.len()))
 }
 
 #[cfg(test)]
@@ -114,6 +115,7 @@ pub mod tests {
             ("cluster::smoke", Smoke),
             ("cluster::drain", Full),
             ("unit::two_way", Long),
+            ("postgres::crash", Long),
         ];
         let entry =
             |(number, (name, tier))| Entry { suite: Suite::new(name, tier), kind: Kind::System, number };
@@ -134,6 +136,7 @@ pub mod tests {
             ("--only cluster", "cluster::smoke"),
             ("postgres nodes::growth", "nodes::growth postgres"),
             ("vfs::tests::a unit::vfs::tests::b", "unit::vfs tests::a tests::b"),
+            ("postgres::crash", "postgres::crash"),
             ("two-way", "unit::two_way"),
             ("unit::two-way::tests::a", "unit::two_way tests::a"),
             ("nodes::heal::a-test nodes::heal", "nodes::heal"),
