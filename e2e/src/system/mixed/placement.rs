@@ -75,7 +75,15 @@ pub fn remove_node(world: &mut World) -> Played {
     // The leader may have forgotten the node already, or may need a moment to be sure that it is down.
     world.eventually(|| if world.disk(number).is_ok() { world.ask(&line).map(drop) } else { Ok(()) })?;
     world.commands.push(line);
-    world.await_copies().context("rebuild the data of the removed node").map(|()| Done)
+    world.await_copies().context("rebuild the data of the removed node")?;
+    // The leader keeps an absent disk of a group with lost data, because it might have that data.
+    if world.worst_loss > 0
+        && let Ok(disk) = world.disk(number)
+        && let Err(error) = world.run(&format!("disk fail {disk} --accept-data-loss"))
+    {
+        ensure!(world.disk(number).is_err(), "{error:#}");
+    }
+    Ok(Done)
 }
 
 pub fn rebalance(world: &mut World) -> Played {
