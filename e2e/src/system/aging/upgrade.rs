@@ -31,10 +31,12 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         (0..40).try_for_each(|_| world.play_day())?;
         backups.take(&world)?;
         ensure!(world.status()?.data.repacked_bytes > 0, "void: the old release has repacked nothing");
-        upgrade(&mut world)?;
-        world.rest()?;
+        upgrade_servers(&mut world)?;
         backups.restore_last(&mut world, "before")?;
+        age_and_upgrade_client(&mut world)?;
+        // Until now, the snapshot of the last backup has held the data of its day.
         backups.take(&world)?;
+        world.rest()?;
         backups.restore_last(&mut world, "after")?;
         world.compare_all()?;
         world.cluster.lab.down()
@@ -42,13 +44,16 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Upgrades the servers, lets the old client overwrite data that they then repack, and upgrades that client.
-fn upgrade(world: &mut World) -> anyhow::Result<()> {
+fn upgrade_servers(world: &mut World) -> anyhow::Result<()> {
     world.cluster.lab.set_program(&tree::holdfast())?;
     for name in [METADATA, "agent-1", "agent-2", "agent-3", "client-9"] {
         world.cluster.lab.restart(&target(name)?)?;
     }
-    world.cluster.await_disks()?;
+    world.cluster.await_disks()
+}
+
+/// Lets the old client overwrite data that the new servers then repack, and upgrades that client.
+fn age_and_upgrade_client(world: &mut World) -> anyhow::Result<()> {
     (0..10).try_for_each(|_| world.play_day())?;
     world.cluster.eventually(|| {
         ensure!(world.status()?.data.repacked_bytes > 0, "nothing is repacked under an old client");
