@@ -7,7 +7,7 @@
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -185,7 +185,12 @@ impl Source {
         // A pod controls the path, so the lookup must not be able to escape from the volume.
         let inside = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let dir = rustix::fs::openat2(&volume, &self.path, flags, Mode::empty(), inside)?;
+        let open = |volume: &OwnedFd| rustix::fs::openat2(volume, &self.path, flags, Mode::empty(), inside);
+        let dir = match open(&volume) {
+            // Something is mounted on the way, as when a container engine binds its directory onto itself.
+            Err(Errno::XDEV) => open(&crate::copied::without_submounts(volume.as_fd())?),
+            opened => opened,
+        }?;
         let dev = rustix::fs::fstat(&dir)?.st_dev;
         if (rustix::fs::major(dev), rustix::fs::minor(dev)) != self.dev {
             return Err(Errno::NOENT);

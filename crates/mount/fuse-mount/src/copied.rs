@@ -11,12 +11,17 @@ use rustix::mount::{MountAttrFlags, MoveMountFlags, OpenTreeFlags, move_mount, o
 /// Bind-mounts `from`, the open root of a mount, on the open directory `on`, with exactly these attributes. Both may be open
 /// with `O_PATH`; no request is sent to the mount's engine.
 pub fn copy(from: BorrowedFd<'_>, on: BorrowedFd<'_>, attributes: MountAttrFlags) -> io::Result<()> {
-    let flags =
-        OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_EMPTY_PATH;
-    let copy = open_tree(from, c"", flags)?;
+    let copy = without_submounts(from)?;
     set_attributes(&copy, attributes)?;
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
     Ok(move_mount(copy.as_fd(), c"", on, c"", flags)?)
+}
+
+/// A detached bind mount of an open directory, which shows what other mounts cover below it. Needs `CAP_SYS_ADMIN`.
+pub(crate) fn without_submounts(dir: BorrowedFd<'_>) -> rustix::io::Result<OwnedFd> {
+    let flags =
+        OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_EMPTY_PATH;
+    open_tree(dir, c"", flags)
 }
 
 /// The attributes that can differ between two mounts of one superblock.
