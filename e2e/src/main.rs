@@ -14,9 +14,11 @@ mod kubernetes;
 mod suites;
 mod system;
 
+use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use status::variables::UNPROTECTED_MOUNT_POINT;
 use tooling::turn::{self, Need};
 
 #[derive(Parser)]
@@ -52,6 +54,18 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    // Tests delete their directories in many ways, all of which an immutable mount point would stop. Every program that they
+    // start must inherit the variable, and setting it in a running process is not safe.
+    if std::env::var_os(UNPROTECTED_MOUNT_POINT).is_none()
+        && let Ok(program) = std::env::current_exe()
+    {
+        let mut again = std::process::Command::new(program);
+        eprintln!(
+            "xtask: {}",
+            again.args(std::env::args_os().skip(1)).env(UNPROTECTED_MOUNT_POINT, "1").exec()
+        );
+        return ExitCode::FAILURE;
+    }
     let done = match Args::parse().command {
         Command::Suites => suites::list(),
         Command::Suite(args) => suites::run(args),

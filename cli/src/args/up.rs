@@ -38,6 +38,13 @@ pub struct UpArgs {
         value_parser = OsStringValueParser::new().try_map(mount))]
     pub mounts: Vec<MountArg>,
 
+    /// Leave the directories of --mount as they are, and mount over their files.
+    ///
+    /// By default they must be empty, and become immutable, so that no program writes there while the volume is not
+    /// mounted. `chattr -i DIR` undoes that.
+    #[arg(long, conflicts_with = "run")]
+    pub unprotected_mount_point: bool,
+
     /// Serve the mounts of a local CSI driver, through sockets in DIR.
     ///
     /// Use instead of --mount. These mounts outlive this process: the next `holdfast up` with the same
@@ -168,6 +175,13 @@ pub struct UpArgs {
 }
 
 impl UpArgs {
+    /// Whether mount points must be empty, and refuse writes while they are not mounted.
+    pub fn protects_mount_points(&self) -> bool {
+        let is_for_test =
+            std::env::var_os(status::variables::UNPROTECTED_MOUNT_POINT).is_some_and(|set| !set.is_empty());
+        !self.unprotected_mount_point && !is_for_test
+    }
+
     /// The options of the volumes that `--mount` creates. `node` is the name of this machine in its cluster.
     pub fn new_volumes(&self, copies: Option<u8>, node: Option<&str>) -> Result<VolumeOptions, OptionError> {
         let encryption = if self.key_file.is_some() { Encryption::Aes256Gcm } else { Encryption::None };

@@ -139,6 +139,7 @@ async fn until_the_end(
     link.ready()?;
     if link.is_awaited() {
         notify(&running(pages).await?.greeting(started.elapsed()).await?);
+        daemon::stdout::notify_systemd();
         link.greeted()?;
     }
     loop {

@@ -47,6 +47,10 @@ pub fn hold(args: &HolderArgs) -> anyhow::Result<ExitCode> {
         ),
         Begin::Join => join(args)?,
     };
+    if let (Start::Resume(kept), true) = (&start, args.up.run.is_none() && args.up.protects_mount_points()) {
+        // Release 0.4 may have made these mounts.
+        kept.mounts().for_each(|mount| fuse_mount::protect_below(&mount.place.dir));
+    }
     let mut program = std::env::current_exe().context("cannot locate the holdfast binary")?;
     loop {
         let mut arguments = vec!["engine".into()];

@@ -48,7 +48,7 @@ pub fn plan(args: &UpArgs) -> anyhow::Result<Plan> {
     };
     // Whether a volume is read-only is not known yet.
     let features = Features { is_shared: args.shared, passthrough: args.file_cache_bytes() > 0 };
-    let mounts = mounts(&args.mounts, &args.data, features)?;
+    let mounts = mounts(&args.mounts, &args.data, features, args.protects_mount_points())?;
     args.reads.read_cache_dir.as_deref().map_or(Ok(()), |cache| not_in_a_mount(cache, &mounts))?;
     let disks = disks(args, dir.as_ref())?;
     let metrics = args.metrics_address().map(bind_metrics).transpose()?;
@@ -57,7 +57,12 @@ pub fn plan(args: &UpArgs) -> anyhow::Result<Plan> {
 
 /// Plans the mounts. Each needs a separate directory on which nothing is mounted. A volume is shared if it is named
 /// more than once, or if `features` says so.
-fn mounts(asked: &[MountArg], data: &Path, features: Features) -> anyhow::Result<Vec<holder::Plan>> {
+fn mounts(
+    asked: &[MountArg],
+    data: &Path,
+    features: Features,
+    is_protected: bool,
+) -> anyhow::Result<Vec<holder::Plan>> {
     let mut plans: Vec<holder::Plan> = Vec::new();
     for MountArg { volume, dir } in asked {
         let dir = client::check_mount_point(dir)?;
@@ -71,12 +76,16 @@ fn mounts(asked: &[MountArg], data: &Path, features: Features) -> anyhow::Result
                 dir.display()
             );
         }
+        if is_protected {
+            fuse_mount::check_empty(&dir)?;
+        }
         let is_shared =
             features.is_shared || asked.iter().filter(|mount| mount.volume == *volume).count() > 1;
         plans.push(holder::Plan {
             dir,
             volume: volume.clone(),
             features: Features { is_shared, ..features },
+            is_protected,
         });
     }
     Ok(plans)
@@ -215,14 +224,18 @@ mod tests {
             MountArg { volume: volume.to_string(), dir }
         });
         for (are_shared, expected) in [(false, [true, false, true]), (true, [true; 3])] {
-            let plans =
-                mounts(&asked, Path::new("/nowhere"), Features { is_shared: are_shared, passthrough: false })
-                    .expect("separate directories");
+            let plans = mounts(
+                &asked,
+                Path::new("/nowhere"),
+                Features { is_shared: are_shared, passthrough: false },
+                true,
+            )
+            .expect("separate directories");
             assert_eq!(plans.iter().map(|plan| plan.features.is_shared).collect::<Vec<_>>(), expected);
         }
         let twice = [asked[0].clone(), asked[0].clone()];
         refusal(
-            mounts(&twice, Path::new("/nowhere"), Features::default()),
+            mounts(&twice, Path::new("/nowhere"), Features::default(), true),
             "overlap; choose separate directories",
         );
     }

@@ -33,6 +33,7 @@ const LIVES: &[Life] = &[
     ("two volumes have a mount each, and one of them goes", two_volumes),
     ("a volume that is taken from its node leaves its mount there", taken::taken),
     ("up warns once about a mount directory that is not empty", hidden::warns_once),
+    ("nothing is written under the mount point while up is stopped", hidden::protects),
     ("the pipe that up prints to is closed", unheard),
     ("the engine is ended for want of memory", memory::short),
 ];

@@ -11,3 +11,6 @@ pub const NO_DISK_COPIES: &str = "HOLDFAST_NO_DISK_COPIES";
 
 /// `--rollback-window`.
 pub const ROLLBACK_WINDOW: &str = "HOLDFAST_ROLLBACK_WINDOW";
+
+/// `--unprotected-mount-point`, for tests.
+pub const UNPROTECTED_MOUNT_POINT: &str = "HOLDFAST_TEST_UNPROTECTED_MOUNT_POINT";

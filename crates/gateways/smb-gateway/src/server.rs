@@ -48,6 +48,7 @@ impl Samba {
         }
         for share in &mut config.shares {
             share.dir = share.dir.join(".").canonicalize().map_err(failed("share", &share.dir))?;
+            refuse_other_filesystem(&share.dir)?;
             refuse_block_volume(&share.dir)?;
         }
         let users = read_users(&config)?;
@@ -203,6 +204,19 @@ fn spawn(data: &Path) -> Result<Child, SmbError> {
     command.stdin(Stdio::piped()).stdout(io::stderr()).spawn().map_err(not_installed)
 }
 
+/// Before its volume is mounted, a share is an ordinary directory. The mount would hide what clients have stored there.
+fn refuse_other_filesystem(dir: &Path) -> Result<(), SmbError> {
+    /// `FUSE_SUPER_MAGIC` of linux/magic.h.
+    const FUSE: rustix::fs::FsWord = 0x6573_5546;
+    if rustix::fs::statfs(dir).map_err(io::Error::from).map_err(failed("share", dir))?.f_type != FUSE {
+        return Err(SmbError::Invalid(format!(
+            "{} is not on a Holdfast volume; mount the volume before you start the gateway",
+            dir.display()
+        )));
+    }
+    Ok(())
+}
+
 /// Samba sees only a directory, so a block volume is recognized by an attribute of its mount.
 fn refuse_block_volume(dir: &Path) -> Result<(), SmbError> {
     if rustix::fs::getxattr(dir, types::block::MARKER_XATTR, &mut [0_u8; 8][..]).is_ok() {
@@ -220,4 +234,14 @@ fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
 
 fn failed(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> SmbError {
     move |cause| SmbError::File { verb, path: path.to_owned(), cause }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_directory_without_its_volume_is_not_shared() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let refused = super::refuse_other_filesystem(dir.path()).expect_err("nothing is mounted");
+        assert!(refused.to_string().contains("not on a Holdfast volume"), "{refused}");
+    }
 }

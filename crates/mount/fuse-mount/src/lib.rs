@@ -10,6 +10,7 @@
 //! | `place` | mount and unmount |
 //! | `point` | resolving a mount point; detecting and detaching stale mounts |
 //! | `privileged`, `fusermount` | mounting as root; mounting as a regular user |
+//! | `underlying` | keeping writes out of a mount point while nothing is mounted |
 //! | `table` | the mount table |
 //! | `init` | the FUSE_INIT negotiation |
 //! | `control` | the limit on background requests of a live mount |
@@ -36,6 +37,7 @@ mod privileged;
 mod resend;
 mod sync;
 mod table;
+mod underlying;
 mod warm;
 
 pub use apart::{apart, stay_apart};
@@ -56,4 +58,5 @@ pub use point::is_dead;
 pub use resend::{RESENT, ask_for_resend};
 pub use sync::{SYNC, sync};
 pub use table::{Row, mount_of, rows};
+pub use underlying::{check_empty, protect_below, protected};
 pub use warm::{WARM, WarmError, warm};

@@ -26,6 +26,12 @@ pub enum MountError {
     /// The mount point is not a directory.
     #[error("the mount point {} is not a directory; choose a directory", .0.display())]
     NotADirectory(PathBuf),
+    /// The mount would hide files.
+    #[error(
+        "the mount point {} is not empty, and the mount would hide its files; move them away, choose another \
+         directory, or add --unprotected-mount-point", .0.display()
+    )]
+    NotEmpty(PathBuf),
     /// Another filesystem is mounted on the mount point.
     #[error("{} is in use: {what} is mounted there; unmount it or choose another directory", .dir.display())]
     Busy {

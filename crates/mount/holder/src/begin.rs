@@ -33,6 +33,8 @@ pub struct Plan {
     pub volume: String,
     /// The features to negotiate with the kernel.
     pub features: fuse_mount::Features,
+    /// Whether the directory is [protected](fuse_mount::protected) against writes while the volume is not mounted.
+    pub is_protected: bool,
 }
 
 /// Where a holder gets its initial mounts and descriptors.
@@ -161,8 +163,9 @@ pub(crate) fn mount(plans: &[Plan], kept: &mut FdStore) -> Result<(), HoldError>
 }
 
 fn mount_one(plan: &Plan, number: u32, kept: &mut FdStore) -> Result<(), HoldError> {
+    let begin = || fuse_mount::begin_as(&plan.dir, &format!("holdfast:{}", plan.volume), plan.features);
     let NewMount { device, place, agreed } =
-        fuse_mount::begin_as(&plan.dir, &format!("holdfast:{}", plan.volume), plan.features)?;
+        if plan.is_protected { fuse_mount::protected(&plan.dir, begin) } else { begin() }?;
     let device = Item { mount: number, name: Name::device(), descriptor: Arc::new(device) };
     kept.add_mount(StoredMount { number, volume: plan.volume.clone(), place: place.clone(), agreed })
         .and_then(|()| kept.put(device))

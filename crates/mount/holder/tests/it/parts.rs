@@ -34,7 +34,12 @@ fn part() {
         set_parent_process_death_signal(Some(Signal::KILL)).expect("ends with the test");
     }
     let plans = || {
-        vec![Plan { dir: folder.join("mount"), volume: "tested".to_string(), features: Default::default() }]
+        vec![Plan {
+            dir: folder.join("mount"),
+            volume: "tested".to_string(),
+            features: Default::default(),
+            is_protected: false,
+        }]
     };
     match part.as_str() {
         "engine" => engine(&folder),
