@@ -71,6 +71,7 @@ fn need_of(command: &Command) -> Need<'_> {
         Command::Journal { .. }
         | Command::ForRequest { .. }
         | Command::Touch { .. }
+        | Command::TouchAll { .. }
         | Command::Unpin { .. }
         | Command::UnpinAll { .. }
         | Command::Lock { .. }

@@ -135,6 +135,7 @@ fn owner_of(command: &Command) -> Owner {
         | Command::Fallocate { .. }
         | Command::CopyRange { .. }
         | Command::Touch { .. }
+        | Command::TouchAll { .. }
         | Command::Journal { .. }
         | Command::SetQuota { .. }
         | Command::RemoveQuota { .. }
@@ -220,6 +221,7 @@ pub(super) fn check_lease(caller: &Caller, request: &LeaseRequest) -> Result<(),
         | LeaseAction::AwaitFlush { .. }
         | LeaseAction::ListMarks { .. }
         | LeaseAction::AcquireOnly { .. }
+        | LeaseAction::Atimes { .. }
         | LeaseAction::Pace { .. } => 0,
     };
     if count > LEASES_PER_MESSAGE {

@@ -113,6 +113,8 @@ pub enum Feature {
     GrowingRedundancy,
     /// The metadata has copies without a vote, where there are too few nodes for more voters.
     MetadataCopies,
+    /// Reads on shared mounts update the atime, and recall no lease for that.
+    SharedAtimes,
 }
 
 impl Feature {
@@ -168,7 +170,10 @@ impl Feature {
             | Feature::LoggedWrites
             | Feature::LockLeases
             | Feature::LateCommits => 3,
-            Feature::DamageRepacking | Feature::GrowingRedundancy | Feature::MetadataCopies => 4,
+            Feature::DamageRepacking
+            | Feature::GrowingRedundancy
+            | Feature::MetadataCopies
+            | Feature::SharedAtimes => 4,
         }
     }
 

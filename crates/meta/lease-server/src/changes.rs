@@ -12,7 +12,7 @@ use namespace::{
     Answer, Command, Commit, Content, Envelope, Expected, FileKind, Journaled, Lease, Query, Reply,
     SnapshotChange, TargetName, Targets,
 };
-use types::{Ino, SessionId, VolumeId};
+use types::{Ino, Nanos, SessionId, VolumeId};
 
 use crate::server::Server;
 use crate::stalled::{Unstored, needs_contents};
@@ -72,6 +72,7 @@ impl Server {
             (&Command::TwoWay(volume, _), None) => {
                 return Box::pin(async move { server.change(volume, envelope, send).await });
             }
+            (Command::TouchAll { reads }, Some(slot)) => Some(Effect::Touches(slot.volume, reads.clone())),
             (Command::ReserveInodes, Some(slot)) => Some(Effect::Reserves(slot.volume, slot.session)),
             (Command::CloseSession { volume, session } | Command::FenceSession { volume, session }, _) => {
                 Some(Effect::ClosesSession(*volume, *session))
@@ -127,6 +128,15 @@ impl Server {
             Effect::Reserves(volume, session) => {
                 if let (Some(volume), Reply::Reserved { first, count }) = (self.loaded(volume), reply) {
                     volume.with(|table, _| table.note_reserved(session, *first..=Ino(first.0 + count - 1)));
+                }
+            }
+            Effect::Touches(volume, reads) => {
+                if let (Some(volume), Reply::Done) = (self.loaded(volume), reply)
+                    && let Answer::Time(time) = self.common.service.read(Query::Time).await?
+                {
+                    // The clock of a reader may be ahead.
+                    let reads = reads.into_iter().map(|(ino, at)| (ino, at.min(time)));
+                    volume.atimes.lock().add(reads, self.common.now());
                 }
             }
             Effect::ChangesBlocked(volume) => self.volume(volume).await?.find_blocked().await?,
@@ -185,6 +195,8 @@ fn stores_extents(item: &Journaled) -> bool {
 enum Effect {
     /// The command reserves inode numbers for files that a session will create.
     Reserves(VolumeId, SessionId),
+    /// The command updates atimes that other sessions may have cached.
+    Touches(VolumeId, Vec<(Ino, Nanos)>),
     ClosesSession(VolumeId, SessionId),
     /// The command may close sessions from a node's earlier start, in any volume.
     ClosesAnySession,

@@ -15,11 +15,13 @@
 //! | `late` | the names of the sessions that keep others waiting |
 //! | `blocked` | files that wait for the replay of a lost mount's intents; which mount is asked for it |
 //! | `stalled` | files whose writes a live mount cannot store: their attributes, and the commands that wait for them |
+//! | `atimes` | the recent reads, with which mounts update their cached atimes |
 //! | `flushes` | has the mounts of a volume flush before a snapshot |
 //! | `pace` | the request that mounts send every second, and their shares of the volume's limits |
 //! | `traffic` | whether volumes compete for the log, and which are above their share of the intent log |
 //! | `stats` | counters, and the report of what is contended |
 
+mod atimes;
 mod blocked;
 mod changes;
 mod flushes;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use leases::{Access, Renewal, Request, Verdict};
 use meta_client::CallError;
 use namespace::{
-    Answer, Downgrade, Lease, LeaseAction, LeaseRequest, LeaseResponse, LockTable, Query, REPLAY_WANTED,
-    WHOLE_VOLUME, is_lock_lease,
+    ATIMES_MOVED, Answer, Downgrade, Lease, LeaseAction, LeaseRequest, LeaseResponse, LockTable, Query,
+    REPLAY_WANTED, WHOLE_VOLUME, is_lock_lease,
 };
 use tokio::time::{Instant, timeout_at};
 use types::{Feature, Ino, Nanos, SessionId};
@@ -69,6 +69,7 @@ impl Server {
                 true => Ok(volume.flushes.poll(flushed, waits).await),
                 false => Ok(LeaseResponse::Fenced),
             },
+            LeaseAction::Atimes { after } => Ok(volume.atimes.lock().after(after)),
             LeaseAction::MakeWay { uses, waits } => volume.make_way(session, uses, waits).await,
             LeaseAction::Pace { demand } => volume.pace(session, demand).await,
             LeaseAction::FlushMounts => volume.flush_mounts().await.map(LeaseResponse::Flushed),
@@ -156,6 +157,11 @@ impl Volume {
                 recalls.insert(0, Downgrade { ino: REPLAY_WANTED, keeps: Lease::None, serial: 0 });
             }
             if !recalls.is_empty() || !waits || timeout_at(until, woken).await.is_err() {
+                if recalls.len() < namespace::LEASES_PER_MESSAGE
+                    && self.atimes.lock().has_recent(self.common.now())
+                {
+                    recalls.insert(0, Downgrade { ino: ATIMES_MOVED, keeps: Lease::None, serial: 0 });
+                }
                 return Ok(LeaseResponse::Recalls(recalls));
             }
         }
@@ -196,7 +202,7 @@ impl Volume {
         let Sender { session, generation } = sender;
         let is_valid = lease >= Lease::Read
             && !inos.contains(&WHOLE_VOLUME)
-            && self.may_lease_locks(session, &inos).await?
+            && self.may_lease_locks(session, &inos, lease).await?
             && self.with(|table, _| table.is_current(session, generation));
         let granted = match is_valid && !inos.is_empty() {
             true => self.grant(sender, &inos, lease, wanted).await,
@@ -261,7 +267,12 @@ impl Volume {
     }
 
     /// Whether a request names no lock lease, or only one that the session could use now. Any other would only have to be recalled.
-    async fn may_lease_locks(&self, session: SessionId, inos: &[Ino]) -> Result<bool, CallError> {
+    async fn may_lease_locks(
+        &self,
+        session: SessionId,
+        inos: &[Ino],
+        lease: Lease,
+    ) -> Result<bool, CallError> {
         let ino = match *inos {
             [key] if is_lock_lease(key) => namespace::leased_inode(key),
             _ => return Ok(!inos.iter().copied().any(is_lock_lease)),
@@ -270,6 +281,9 @@ impl Volume {
         let level = self.common.service.read(namespace::row_of_level()).await?;
         if !namespace::shows_feature(&level, Feature::LockLeases) {
             return Ok(false);
+        }
+        if lease < Lease::Write {
+            return Ok(true);
         }
         let rows = self.common.rows(Query::LockRows { volume: self.id, ino }).await?;
         Ok(LockTable::of_rows(session, ino, &rows).is_some())

@@ -43,6 +43,7 @@ pub(crate) struct Volume {
     /// files already reported as overdue.
     pub(crate) finding: tokio::sync::Mutex<BTreeSet<Ino>>,
     pub(crate) flushes: Flushes,
+    pub(crate) atimes: Mutex<crate::atimes::Atimes>,
     /// One table for each limit.
     pub(crate) shares: Mutex<[Shares; 3]>,
 }
@@ -74,7 +75,17 @@ impl Volume {
         let (waiters, polls, rota, records, late, finding, shares) = Default::default();
         let state = Mutex::new(State { table, waiters, polls, fenced: 0, rota });
         let flushes = Flushes::new(common.leader);
-        Arc::new(Volume { id, common, state, records, late, finding, flushes, shares })
+        Arc::new(Volume {
+            id,
+            common,
+            state,
+            records,
+            late,
+            finding,
+            flushes,
+            atimes: Mutex::default(),
+            shares,
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -362,6 +362,43 @@ impl Leases {
         Ok(())
     }
 
+    /// Takes a read lease on the locks of a file, or renews its use. The service then recalls it before it answers the lock request
+    /// of another session. A leader of release 0.4 refuses it while other sessions have locks on the file.
+    ///
+    /// # Errors
+    /// If the session is over.
+    pub async fn watch_locks(&self, ino: Ino) -> Result<(), SessionError> {
+        /// A grant is void if a recall overtakes it.
+        const ATTEMPTS: u32 = 4;
+        let key = namespace::lock_lease(ino);
+        for _ in 0..ATTEMPTS {
+            self.await_return(key).await;
+            let is_expired = self.state().holdings.remaining(self.now()).is_zero();
+            if is_expired
+                || self.holds(key, Lease::Read)
+                || self.acquire(vec![key], Lease::Read, true).await?.0.is_empty()
+            {
+                break;
+            }
+        }
+        self.state().holdings.touch(key, self.now());
+        Ok(())
+    }
+
+    /// Fetches the next reads that have updated atimes, and advances `position`.
+    ///
+    /// # Errors
+    /// If the session is over.
+    pub async fn atimes_after(&self, position: &mut u64) -> Result<Vec<(Ino, Nanos)>, SessionError> {
+        match self.ask(0, LeaseAction::Atimes { after: *position }).await? {
+            LeaseResponse::Atimes { reads, position: last } => {
+                *position = last;
+                Ok(reads)
+            }
+            _ => Ok(Vec::new()),
+        }
+    }
+
     /// Requests a read lease on an ancestor directory of an inode that the mount changes, so that the
     /// ancestor's name need not be checked for each change. Its `parent` is leased too if nothing conflicts.
     /// The mode `close-to-open` takes no other read leases.
@@ -420,7 +457,9 @@ impl Leases {
         for_pages: bool,
     ) -> Result<(Vec<Ino>, Nanos), SessionError> {
         let action = match inos[..] {
-            [ino] if namespace::is_lock_lease(ino) => LeaseAction::AcquireOnly { ino },
+            [ino] if lease == Lease::Write && namespace::is_lock_lease(ino) => {
+                LeaseAction::AcquireOnly { ino }
+            }
             // A mount that buffers nothing has no use for the whole volume, whose lease would make all its files wait if it fails.
             [ino] if lease == Lease::Write && !for_pages && !self.writes_back() => {
                 LeaseAction::AcquireOnly { ino }

@@ -264,6 +264,7 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
             fallocate::fallocate(tx, *ino, *mode, *offset, *len, *kill_priv)
         }
         Command::Touch { ino, at } => attrs::touch(tx, *ino, *at),
+        Command::TouchAll { reads } => crate::atimes::touch_all(tx, reads),
         Command::CopyRange { from, from_offset, to, to_offset, len, kill_priv } => {
             let from = copy::FilePosition { ino: *from, offset: *from_offset };
             let to = copy::FilePosition { ino: *to, offset: *to_offset };

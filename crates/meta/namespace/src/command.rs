@@ -480,6 +480,10 @@ pub enum Command {
         /// The time of the read. A time in the future counts as now.
         at: Nanos,
     },
+    /// Records the reads of a shared mount that were due for an atime update, each with its time. It recalls no lease, and
+    /// skips removed inodes. Idempotent.
+    #[allow(missing_docs)]
+    TouchAll { reads: Vec<(Ino, Nanos)> },
     /// Applies, in order, commands that a mount has already run locally. It stops at the first whose result differs from what
     /// the mount told its caller. If the caller is still waiting, a refusal is simply that command's reply, and the batch
     /// continues.

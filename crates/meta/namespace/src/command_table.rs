@@ -120,6 +120,7 @@ impl Command {
             }
             Command::ResumeFrom { .. } => Spec::of(Feature::FenceRecords, WITH_EXTENDED_INTENTS, None),
             Command::RestoreUnsent { .. } => Spec::of(Feature::LockLeases, WITH_EXTENDED_INTENTS, None),
+            Command::TouchAll { .. } => Spec::of(Feature::SharedAtimes, WITH_EXTENDED_INTENTS, None),
             Command::RecordScope { volume, .. } => {
                 Spec::of(Feature::LeaseScopes, WITH_EXTENDED_INTENTS, Some(*volume))
             }

@@ -34,11 +34,12 @@ pub(crate) const FOR_REQUEST: u8 = 52;
 
 /// The tags of commands that may not be nested in another command. They either contain commands themselves, or may be
 /// unknown to a release that knows the enclosing command.
-pub(crate) const STANDS_ALONE: [u8; 9] = [
+pub(crate) const STANDS_ALONE: [u8; 10] = [
     JOURNAL,
     FOR_REQUEST,
     RESUME_FROM,
     RESTORE_UNSENT,
+    TOUCH_ALL,
     PUBLISH,
     SET_SESSION_KIND,
     PLACEMENT,
@@ -53,6 +54,9 @@ const UNLOCK: u8 = 49;
 /// The tags of [`Command::ResumeFrom`] and [`Command::RestoreUnsent`].
 const RESUME_FROM: u8 = 56;
 const RESTORE_UNSENT: u8 = 77;
+
+/// The tag of [`Command::TouchAll`].
+const TOUCH_ALL: u8 = 78;
 
 /// The tags of [`Command::Publish`] and [`Command::SetSessionKind`].
 const PUBLISH: u8 = 74;
@@ -341,6 +345,7 @@ wire_enum!(Command {
     75 => SetSessionKind(kind),
     76 => RecordScope { volume, session, highest, scope },
     77 => RestoreUnsent { fenced, locks },
+    78 => TouchAll { reads },
     60 => Rewrite { ino, from, extents, to },
 });
 

@@ -23,10 +23,15 @@ pub const WHOLE_VOLUME: Ino = Ino(0);
 /// treats it as the recall of a lease that it does not hold.
 pub const REPLAY_WANTED: Ino = Ino(u64::MAX);
 
+/// A recall of this number tells the mount to send [`LeaseAction::Atimes`]. A mount of release 0.4 treats it as the recall of a
+/// lease that it does not hold.
+pub const ATIMES_MOVED: Ino = Ino(u64::MAX - 1);
+
 /// The lowest key of a lease on a file's locks. All inode numbers are below it.
 pub const FIRST_LOCK_LEASE: Ino = Ino(1 << 63);
 
-/// The key of the lease on a file's locks. Its holder grants them itself. It is independent of the leases on the file.
+/// The key of the lease on a file's locks, which is independent of the leases on the file. The holder of a write lease grants the
+/// locks itself. That of a read lease may have closed the file, and is asked before another session's lock is refused.
 pub fn lock_lease(file: Ino) -> Ino {
     Ino(file.0 | FIRST_LOCK_LEASE.0)
 }
@@ -170,6 +175,11 @@ pub enum LeaseAction {
         /// The inode, or a [`lock_lease`].
         ino: Ino,
     },
+    /// Asks which inodes were read lately, so that the mount can update the atimes that it has cached: `Atimes`.
+    Atimes {
+        /// The position in the last response of this leadership, or 0.
+        after: u64,
+    },
 }
 
 /// An inode that an operation reads or changes.
@@ -249,6 +259,13 @@ pub enum LeaseResponse {
     Pace(Pace),
     /// The first [`LEASES_PER_MESSAGE`] marks of the range, by ascending inode.
     Marks(Vec<FoundMark>),
+    /// The next [`LEASES_PER_MESSAGE`] reads that the service has recorded.
+    Atimes {
+        /// The inodes, each with the time of its read.
+        reads: Vec<(Ino, Nanos)>,
+        /// The position of the last one.
+        position: u64,
+    },
 }
 
 /// Whether the mounts of a volume have flushed.
@@ -280,6 +297,7 @@ wire_enum!(LeaseAction {
     14 => Mark { number, stalled, ended },
     15 => ListMarks { first, last },
     16 => AcquireOnly { ino },
+    17 => Atimes { after },
 });
 wire_enum!(LeaseResponse {
     0 => Done,
@@ -294,6 +312,7 @@ wire_enum!(LeaseResponse {
     12 => Busy,
     13 => Pace(pace),
     15 => Marks(marks),
+    17 => Atimes { reads, position },
 });
 
 /// Records the highest lease that a shared session may hold.

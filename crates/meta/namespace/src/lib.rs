@@ -20,7 +20,7 @@
 //! | `slots`, `sessions`, `opened` | exactly-once commands; opening, closing and fencing sessions; the open sessions |
 //! | `fenced` | the record of a fenced session, with which its mount resumes |
 //! | `names`, `remove`, `rename`, `cycle` | directories: lookup, create, link; unlink, rmdir; renameat2; cycles of corrupt parents |
-//! | `attrs`, `xattrs`, `acl` | attributes, extended attributes, access control lists |
+//! | `attrs`, `atimes`, `xattrs`, `acl` | attributes, the atimes of shared mounts, extended attributes, access control lists |
 //! | `commit`, `write`, `map`, `truncate`, `fallocate`, `copy` | file data: writes of exclusive and shared mounts, the extent map, truncation, preallocation, range copies |
 //! | `intent` | the intent log: small synced writes that no commit includes yet |
 //! | `pace` | the messages with which a mount follows its volume, and gets its share of the limits |
@@ -60,6 +60,7 @@ extern crate alloc;
 mod acl;
 mod answer;
 mod apply;
+mod atimes;
 mod attrs;
 pub mod backup_plans;
 mod backups;
@@ -149,6 +150,7 @@ mod xattrs;
 pub use acl::ACCESS_ACL;
 pub use answer::{query, query_present};
 pub use apply::apply;
+pub use atimes::{READS_PER_COMMAND, atime_after_read, row_after_read};
 pub use attrs::is_due_for_touch;
 pub use backups::release::forget_backups;
 pub use backups::rows::BackupState;
@@ -202,8 +204,8 @@ pub use journal::{
 };
 pub use keys::{NAMESPACE_TABLE, RAFT_TABLE, is_of_disks, volume_of_range};
 pub use lease::{
-    Downgrade, FIRST_LOCK_LEASE, Flushed, InodeUse, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest,
-    LeaseResponse, REPLAY_WANTED, WHOLE_VOLUME, is_lock_lease, leased_inode, lock_lease,
+    ATIMES_MOVED, Downgrade, FIRST_LOCK_LEASE, Flushed, InodeUse, LEASES_PER_MESSAGE, Lease, LeaseAction,
+    LeaseRequest, LeaseResponse, REPLAY_WANTED, WHOLE_VOLUME, is_lock_lease, leased_inode, lock_lease,
 };
 pub use lease_scope::{InoRanges, LeaseScope, lease_scopes, rows_of_lease_scopes};
 pub use level::{feature_level, level_in, row_of_level, shows_feature};

@@ -88,6 +88,7 @@ impl Command {
             Command::Unpin { .. }
             | Command::UnpinAll { .. }
             | Command::Unlock { .. }
+            | Command::TouchAll { .. }
             | Command::ReserveInodes
             | Command::SetSessionKind(..) => return Targets::default(),
             // These are about the cluster, sessions or whole volumes, and change no file that is mounted.

@@ -192,7 +192,7 @@ async fn a_node_that_may_read_changes_no_file() {
     // The commit is for a file that does not exist.
     assert_eq!(
         passed.join(" "),
-        "Unpin Replay Commit Touch Journal CountQuota UnpinAll Lock Unlock ForRequest ResumeFrom RestoreUnsent \
+        "Unpin Replay Commit Touch TouchAll Journal CountQuota UnpinAll Lock Unlock ForRequest ResumeFrom RestoreUnsent \
          ReserveInodes SetSessionKind Rewrite"
     );
     let key = Command::Policy(VOLUME, SESSION, PolicyChange::SetKey { old: vec![1], new: vec![2] });

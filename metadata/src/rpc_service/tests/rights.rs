@@ -128,6 +128,7 @@ pub(super) fn with_slot() -> Vec<Command> {
         Command::Fallocate { ino, mode: FallocateMode::Zero, offset: 0, len: 1, kill_priv: false },
         Command::CopyRange { from: ino, from_offset: 0, to: ino, to_offset: 9, len: 1, kill_priv: false },
         Command::Touch { ino, at: Nanos(1) },
+        Command::TouchAll { reads: vec![] },
         Command::Journal { commands: vec![] },
         Command::SetQuota { dir: ino, bytes: Some(1), inodes: None },
         Command::RemoveQuota { dir: ino },

@@ -192,6 +192,16 @@ impl Cache {
         self.bytes = (self.bytes + group.bytes).saturating_sub(before);
     }
 
+    /// Updates the atime in the cached row of an inode, which has this key, for a read that the service has recorded.
+    pub(super) fn touch(&mut self, ino: Ino, key: &[u8], at: types::Nanos) {
+        self.readings.overtake(ino);
+        if let Some(row) = self.groups.get_mut(&ino).and_then(|group| group.rows.get_mut(key))
+            && let Some(touched) = namespace::row_after_read(row, at)
+        {
+            *row = touched;
+        }
+    }
+
     /// The journaled command `seq` may have changed the data or the size of an inode.
     pub(super) fn changed_content(&mut self, ino: Ino, seq: Seq) {
         self.groups.entry(ino).or_default().content = seq;

@@ -300,6 +300,15 @@ impl WriteBackClient {
         if may_have_changes { self.send_journal(last).await } else { self.check() }
     }
 
+    /// Updates the cached atimes for reads that the service has recorded.
+    #[border::boxed]
+    pub async fn follow_reads(&self, reads: &[(Ino, types::Nanos)]) {
+        let (volume, mut state) = (self.info().volume, self.lock().await);
+        for (ino, at) in reads {
+            state.cache.touch(*ino, &namespace::inode_key(volume, *ino), *at);
+        }
+    }
+
     /// Marks files as stalled, so that their write leases can be returned without a flush. That return must have begun. Returns
     /// `false` if the leader is too old to know marks.
     ///

@@ -128,6 +128,7 @@ fn lease_messages_have_the_bytes_of_the_format() {
         ),
         (LeaseAction::ListMarks { first: Ino(4), last: Ino(5) }, [&[15][..], &word(4), &word(5)].concat()),
         (LeaseAction::AcquireOnly { ino: Ino(4) }, [&[16][..], &word(4)].concat()),
+        (LeaseAction::Atimes { after: 4 }, [&[17][..], &word(4)].concat()),
         (LeaseAction::Join { leader: 4 }, [&[2][..], &word(4)].concat()),
         (
             LeaseAction::Acquire { inos: vec![Ino(4)], lease: Lease::Write, for_pages: false },

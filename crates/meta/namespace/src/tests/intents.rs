@@ -286,6 +286,10 @@ fn version_13_as_it_was_written() {
         ),
         (Command::RestoreUnsent { fenced: session, locks: vec![] }, "4d 0300000000000000 00000000"),
         (
+            Command::TouchAll { reads: vec![(Ino(9), types::Nanos(5))] },
+            "4e 01000000 0900000000000000 0500000000000000",
+        ),
+        (
             Command::ReopenBeside { volume: VOLUME, session, epoch: types::Epoch(2), nonce: 1 },
             "1f 01000000 0300000000000000 02000000 0100000000000000",
         ),
