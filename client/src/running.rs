@@ -219,6 +219,7 @@ impl RunningVolume {
     /// Repeats a failed flush until the session ends, or the intent log has all that is left.
     async fn flush_until_stored(&self) -> Result<(), vfs::FlushAllError> {
         let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+        self.vfs.send_last_reads().await;
         loop {
             let flushed = self.vfs.flush_everything().await;
             let is_stored = self.session.sync().await.is_ok() && flushed.is_ok();

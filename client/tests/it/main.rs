@@ -4,6 +4,7 @@
 
 mod intents;
 mod moved;
+mod overlay;
 mod rollback;
 mod service;
 mod shared;

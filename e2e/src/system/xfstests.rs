@@ -24,7 +24,6 @@ use crate::harness::served::Up;
 const CHECKOUT: &str = "HOLDFAST_XFSTESTS";
 
 const FAILURES: &str = include_str!("xfstests/failures.txt");
-const EXCLUSIVE_FAILURES: &str = include_str!("xfstests/exclusive-failures.txt");
 const SHARED_FAILURES: &str = include_str!("xfstests/shared-failures.txt");
 const EXCLUDED: &str = include_str!("xfstests/excluded.txt");
 
@@ -97,7 +96,7 @@ pub fn run(run: &Run, tally: &mut Tally, is_shared: bool, part: usize) -> anyhow
 }
 
 fn expected_failures(is_shared: bool) -> anyhow::Result<TestList> {
-    TestList::parse(&[FAILURES, if is_shared { SHARED_FAILURES } else { EXCLUSIVE_FAILURES }].join("\n"))
+    TestList::parse(&[FAILURES, if is_shared { SHARED_FAILURES } else { "" }].join("\n"))
 }
 
 /// Builds the checkout, and returns the names of the group's tests.
@@ -187,10 +186,10 @@ impl Sandbox {
 
 #[cfg(test)]
 mod tests {
-    use super::{EXCLUDED, EXCLUSIVE_FAILURES, FAILURES, SHARED_FAILURES, TestList};
+    use super::{EXCLUDED, FAILURES, SHARED_FAILURES, TestList};
 
     #[test]
     fn each_listed_test_has_one_reason() -> anyhow::Result<()> {
-        TestList::parse(&[FAILURES, EXCLUSIVE_FAILURES, SHARED_FAILURES, EXCLUDED].join("\n")).map(drop)
+        TestList::parse(&[FAILURES, SHARED_FAILURES, EXCLUDED].join("\n")).map(drop)
     }
 }

@@ -90,6 +90,10 @@ impl Filesystem for CachedMount {
         Arc::clone(&self.inner).handle(op, ctx)
     }
 
+    fn attach(&self, kernel: std::sync::Weak<dyn vfs::Kernel>) {
+        self.inner.attach(kernel);
+    }
+
     fn throttle(&self) -> Option<Arc<Throttle>> {
         self.inner.throttle()
     }

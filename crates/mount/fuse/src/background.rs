@@ -11,7 +11,7 @@
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -49,8 +49,10 @@ pub(crate) struct BackgroundLimit {
     reads: AtomicUsize,
     /// Whether the adjusting task is running, or must not start yet because a failover is in progress.
     is_busy: AtomicBool,
+    /// The limit as the task has last seen it.
+    current: AtomicU16,
     device: OwnedFd,
-    dev: (u32, u32),
+    pub(crate) dev: (u32, u32),
     max: u16,
     runtime: Runtime,
 }
@@ -61,6 +63,7 @@ impl BackgroundLimit {
         Ok(Arc::new(BackgroundLimit {
             reads: AtomicUsize::new(0),
             is_busy: AtomicBool::new(kept.was_served),
+            current: AtomicU16::new(BACKGROUND_MAX),
             device: kept.device.try_clone()?,
             dev: kept.place.dev,
             max: if kept.requests.is_some() { LIMIT_MAX_WITH_SLOTS } else { LIMIT_MAX },
@@ -83,6 +86,11 @@ impl BackgroundLimit {
     /// Undoes [`BackgroundLimit::begin_read`].
     pub(crate) fn end_read(&self) {
         self.reads.fetch_sub(1, Ordering::SeqCst);
+    }
+
+    /// How many background requests the kernel sends at a time.
+    pub(crate) fn current(&self) -> u16 {
+        self.current.load(Ordering::Relaxed)
     }
 
     /// The reads that wait.
@@ -125,6 +133,7 @@ impl BackgroundLimit {
             if limit != limit_before {
                 control.set_limit(limit)?;
             }
+            self.current.store(limit, Ordering::Relaxed);
             if limit == BACKGROUND_MAX {
                 return Ok(());
             }

@@ -11,7 +11,7 @@
 //! | `answer`, `listing`, `convert` | conversion of outcomes to replies |
 //! | `pages` | page cache invalidation for changes that the kernel does not see |
 //! | `parked` | waiting reads, which reach the runtime only when their data has come |
-//! | `users` | the processes that keep a mount busy |
+//! | `users`, `callers` | the processes that keep a mount busy; the open files and mount options of its callers |
 //! | `session` | the lifecycle of a mount |
 //! | `resume`, `resent_requests`, `prefault` | serving a mount that another process holds; resent requests; prefaulted memory for failover |
 //! | `stats` | operation counts and latencies |
@@ -19,6 +19,7 @@
 
 mod answer;
 mod background;
+mod callers;
 mod channel;
 mod convert;
 mod listing;

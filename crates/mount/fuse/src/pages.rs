@@ -286,6 +286,10 @@ impl Filesystem for PageCoherence {
         Arc::clone(&self.inner).handle(op, ctx)
     }
 
+    fn attach(&self, kernel: std::sync::Weak<dyn vfs::Kernel>) {
+        self.inner.attach(kernel);
+    }
+
     fn throttle(&self) -> Option<Arc<Throttle>> {
         self.inner.throttle()
     }

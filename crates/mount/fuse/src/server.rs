@@ -162,6 +162,16 @@ impl Server {
         }
     }
 
+    /// See [`Filesystem::attach`].
+    pub(crate) fn attach(&self, kernel: std::sync::Weak<dyn vfs::Kernel>) {
+        self.shared.filesystem.attach(kernel);
+    }
+
+    /// The kernel's limit on background requests.
+    pub(crate) fn background(&self) -> &BackgroundLimit {
+        &self.shared.background
+    }
+
     /// The tracker of the requests that are resent after a failover.
     pub(crate) fn resent_requests(&self) -> &ResentRequests {
         &self.shared.resent_requests

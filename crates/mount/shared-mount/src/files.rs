@@ -31,6 +31,7 @@ impl SharedMount {
     /// invalidation during the request keeps it from caching one that no lease covers.
     pub(crate) async fn getxattr(&self, ctx: Ctx, ino: Ino, name: Vec<u8>) -> Result<Outcome, Errno> {
         if name == b"security.capability" && self.is_about_to_lose_capabilities(ctx, ino) {
+            self.vfs.note_capability_query(ino);
             return Err(Errno::ENODATA);
         }
         let (leases, is_acl) = (self.leases(), name.starts_with(b"system.posix_acl_"));

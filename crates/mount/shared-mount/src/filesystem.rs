@@ -12,6 +12,10 @@ impl Filesystem for SharedMount {
         Box::pin(async move { SharedMount::serve(&self, op, ctx).await })
     }
 
+    fn attach(&self, kernel: std::sync::Weak<dyn vfs::Kernel>) {
+        self.vfs.set_kernel(kernel);
+    }
+
     fn throttle(&self) -> Option<Arc<Throttle>> {
         self.vfs.throttle().if_limited()
     }

@@ -8,10 +8,12 @@
 //! Locking a range is idempotent. A request that the kernel resends after an engine failure is therefore simply run
 //! again, and needs no command slot while it waits.
 
+mod closing;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use meta_client::{LockRoute, SessionError};
@@ -30,14 +32,6 @@ use crate::mount::SharedMount;
 const POLL_MIN: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_millis(50);
 
-/// The kernel reports the last close of an open file only after close(2) has returned. A non-blocking flock(2) is
-/// therefore retried once after this time, in case such a close is in progress on any mount. Conflicts of record locks
-/// are too frequent for that, so they are retried only after a close on this mount.
-const CLOSE_MAX: Duration = Duration::from_millis(10);
-
-/// A close whose release has not arrived after this time was not the last one.
-const RECENT_CLOSE: Duration = Duration::from_secs(1);
-
 /// How often the service is asked who owns the awaited locks, which makes it notice dead nodes.
 const TEST_EVERY: Duration = Duration::from_secs(2);
 
@@ -54,8 +48,8 @@ struct Owned {
     /// Whether the owner may believe that it holds a lock. Before that, the service may have granted a request whose
     /// caller still waits.
     is_told: bool,
-    /// When a descriptor of `handle` was last closed after that request. It may have been the last one.
-    closed: Option<Duration>,
+    /// Whether a descriptor of `handle` was closed after that request. It may have been the last one.
+    is_closed: bool,
 }
 
 /// The locks that this mount may have, and the requests that wait for one.
@@ -72,6 +66,8 @@ pub(crate) struct Locks {
     orders: Mutex<BTreeMap<(Ino, LockOwner), Order>>,
     /// Read-locked by each final close that releases locks.
     releasing: RwLock<()>,
+    /// Counts those closes when they end.
+    releases: AtomicU64,
     /// Signals a local unlock, after which a waiter on this mount may have been granted the lock.
     unlocked: Notify,
 }
@@ -138,31 +134,14 @@ impl Locks {
     fn note(&self, ino: Ino, owner: LockOwner, handle: u64) {
         let mut owned = self.owned();
         let known = owned.entry((ino, owner)).or_default();
-        *known = Owned { handle, asked: known.asked + 1, is_told: known.is_told, closed: None };
+        *known = Owned { handle, asked: known.asked + 1, is_told: known.is_told, is_closed: false };
     }
 
     /// Like `note`, for an owner that is being told that it holds a lock.
     fn note_told(&self, ino: Ino, owner: LockOwner, handle: u64) {
         let mut owned = self.owned();
         let asked = owned.get(&(ino, owner)).map_or(0, |known| known.asked);
-        owned.insert((ino, owner), Owned { handle, asked: asked + 1, is_told: true, closed: None });
-    }
-
-    /// Records that a descriptor of an open file was closed.
-    fn note_closed(&self, ino: Ino, handle: Handle, now: Duration) {
-        for (_, owned) in self.owned().range_mut(owners_of(ino)) {
-            if owned.handle == handle.0 {
-                owned.closed = Some(now);
-            }
-        }
-    }
-
-    /// Whether the release of a lock of this kind may be overdue; see [`CLOSE_MAX`].
-    fn may_be_stale(&self, ino: Ino, kind: LockKind, now: Duration) -> bool {
-        let is_closed = |((_, owner), owned): (&(Ino, LockOwner), &Owned)| {
-            owner.kind == kind && owned.closed.is_some_and(|closed| now < closed + RECENT_CLOSE)
-        };
-        kind == LockKind::Flock || self.owned().range(owners_of(ino)).any(is_closed)
+        owned.insert((ino, owner), Owned { handle, asked: asked + 1, is_told: true, is_closed: false });
     }
 
     async fn order(&self, ino: Ino, owner: LockOwner) -> InOrder<'_> {
@@ -253,7 +232,7 @@ impl SharedMount {
     pub(crate) async fn lock(&self, ctx: Ctx, ino: Ino, lock: Lock, waits: bool) -> Result<Outcome, Errno> {
         self.find_locks().await?;
         let entry = waits.then(|| self.locks.begin(ctx.unique, ino, lock));
-        let may_be_stale = self.locks.may_be_stale(ino, lock.owner.kind, self.clock.elapsed());
+        let closes = self.locks.closes(ino);
         let mut is_retry = false;
         let request = loop {
             let order = self.locks.order(ino, lock.owner).await;
@@ -265,7 +244,7 @@ impl SharedMount {
                 }
                 LockRoute::Local(_) => drop(order),
             }
-            if is_retry || !self.may_be_closed(may_be_stale).await {
+            if is_retry || !self.has_released(&closes).await {
                 return Err(Errno::EAGAIN);
             }
             is_retry = true;
@@ -300,7 +279,7 @@ impl SharedMount {
         })?;
         let request = entry.as_ref().map_or(0, |entry| entry.request);
         self.locks.note(ino, lock.owner, lock.handle);
-        let may_be_stale = self.locks.may_be_stale(ino, lock.owner.kind, self.clock.elapsed());
+        let closes = self.locks.closes(ino);
         let mut is_retry = false;
         loop {
             let waits = entry.as_ref().is_some_and(|entry| !entry.waiting.is_interrupted());
@@ -325,7 +304,7 @@ impl SharedMount {
                 Ok(other) => return Err(errno::of_wrong_reply(&other)),
             }
             let Some(entry) = &entry else {
-                if is_retry || !self.may_be_closed(may_be_stale).await {
+                if is_retry || !self.has_released(&closes).await {
                     return Err(Errno::EAGAIN);
                 }
                 is_retry = true;
@@ -348,19 +327,6 @@ impl SharedMount {
                 reply => return reply == Ok(Reply::Done),
             }
         }
-    }
-
-    /// Whether a close may have released a lock without the last attempt seeing it. Waits for such closes to finish.
-    /// `may_be_stale` must be from before that attempt.
-    async fn may_be_closed(&self, may_be_stale: bool) -> bool {
-        if may_be_stale {
-            self.clock.sleep(CLOSE_MAX).await;
-        }
-        let is_closing = self.locks.releasing.try_write().is_err();
-        if is_closing {
-            drop(self.locks.releasing.write().await);
-        }
-        is_closing || may_be_stale
     }
 
     /// Runs an idempotent command that belongs to no kernel request. `Reply::Failed` becomes an error.
@@ -441,9 +407,10 @@ impl SharedMount {
         owner: LockOwner,
         range: LockRange,
     ) -> Result<Outcome, Errno> {
-        let may_be_stale = self.locks.may_be_stale(ino, owner.kind, self.clock.elapsed());
+        self.find_locks().await?;
+        let closes = self.locks.closes(ino);
         let found = self.test_lock(ino, owner, range).await?;
-        if matches!(found, Outcome::Lock(Some(_))) && self.may_be_closed(may_be_stale).await {
+        if matches!(found, Outcome::Lock(Some(_))) && self.has_released(&closes).await {
             return self.test_lock(ino, owner, range).await;
         }
         Ok(found)
@@ -505,36 +472,6 @@ impl SharedMount {
         }
     }
 
-    /// Handles close(2) of one descriptor, which releases all record locks of its process on the file, whichever
-    /// descriptor took them.
-    pub(crate) async fn close(&self, ino: Ino, handle: Handle, owner: u64) {
-        self.unlock_all(ino, LockOwner { kind: LockKind::Record, id: owner }).await;
-        self.locks.note_closed(ino, handle, self.clock.elapsed());
-        if let Some(throttle) = self.vfs.throttle().if_limited()
-            && !self.locks.of_handle(ino, handle).is_empty()
-        {
-            throttle.expect_release(handle);
-        }
-    }
-
-    /// Handles the last close of an open file by releasing that open file's locks, for which the kernel sends no
-    /// unlock.
-    pub(crate) async fn release(&self, ino: Ino, handle: Handle) {
-        self.vfs.throttle().note_release(handle);
-        // The locks may have been taken under an earlier engine.
-        _ = self.find_locks().await;
-        let owners = self.locks.of_handle(ino, handle);
-        if !owners.is_empty() {
-            let _releasing = self.locks.releasing.read().await;
-            for owner in owners {
-                let _order = self.locks.order(ino, owner).await;
-                if self.locks.find(ino, owner).is_some_and(|now| now.handle == handle.0) {
-                    self.unlock_all(ino, owner).await;
-                }
-            }
-        }
-    }
-
     /// Loads the locks that were taken under an earlier engine.
     async fn find_locks(&self) -> Result<(), Errno> {
         if self.before.is_none() {
@@ -555,6 +492,7 @@ impl SharedMount {
                 })?;
                 for LockedFile { ino, owner, handle } in found {
                     self.locks.note_told(ino, owner, handle);
+                    self.locks.note_closed(ino, Handle(handle));
                 }
             }
         };

@@ -77,6 +77,8 @@ pub struct SharedMount {
     pub(crate) released: Released,
     pub(crate) rollbacks: Rollbacks,
     pub(crate) locks: Locks,
+    /// The handles that were open on files with lost locks when this mount began.
+    pub(crate) lost_handles: Vec<(Ino, vfs::Handle)>,
     pub(crate) last_lookups: LastLookups,
 }
 
@@ -89,6 +91,8 @@ impl SharedMount {
         leases.set_supported(vfs.may_take_leases());
         let expiry = open_files.as_mut().and_then(OpenFiles::take_expiry);
         let refusals = open_files.as_mut().map(OpenFiles::take_refusals).unwrap_or_default();
+        let lost_handles =
+            open_files.iter().flat_map(|table| table.handles_of(&vfs.files_with_lost_locks())).collect();
         let pages = open_files.map(|open_files| Pages::new(open_files, before.is_some(), leases));
         SharedMount {
             lifetimes: Lifetimes::new(expires_names, before.is_some(), expiry),
@@ -110,6 +114,7 @@ impl SharedMount {
             released: Released::default(),
             rollbacks: Rollbacks::default(),
             locks: Locks::default(),
+            lost_handles,
             last_lookups: LastLookups::default(),
         }
     }

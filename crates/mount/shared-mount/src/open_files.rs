@@ -181,6 +181,15 @@ impl OpenFiles {
         self.found.iter().filter(|(.., fact)| matches!(fact, Fact::Pages(_))).map(|(_, id, _)| *id).collect()
     }
 
+    /// The open files among these, according to those records.
+    pub(crate) fn handles_of(&self, inos: &[Ino]) -> Vec<(Ino, Handle)> {
+        let open = self.found.iter().filter_map(|(_, id, fact)| match fact {
+            Fact::Open(handle) => Some((id.ino(), *handle)),
+            _ => None,
+        });
+        open.filter(|(ino, _)| inos.contains(ino)).collect()
+    }
+
     /// Removes the records of those pages.
     pub(crate) fn forget_pages(&mut self) {
         let pages: Vec<_> = self.found.extract_if(.., |(.., fact)| matches!(fact, Fact::Pages(_))).collect();

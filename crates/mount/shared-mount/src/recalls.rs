@@ -6,11 +6,12 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use meta_client::{Polled, SessionError};
-use namespace::{Downgrade, Lease, REPLAY_WANTED, WHOLE_VOLUME, is_lock_lease};
+use namespace::{ATIMES_MOVED, Downgrade, Lease, REPLAY_WANTED, WHOLE_VOLUME, is_lock_lease, leased_inode};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -52,9 +53,12 @@ impl SharedMount {
     #[border::boxed]
     pub async fn run_leases(self: Arc<Self>) {
         let (replay_wanted, flushing) = (Notify::new(), self.stalls.begin());
+        let (atimes_moved, leader) = (Notify::new(), AtomicU64::new(0));
         let error = tokio::select! {
             biased;
-            error = self.poll_leases(&replay_wanted) => error,
+            error = self.poll_leases(&replay_wanted, &atimes_moved, &leader) => error,
+            error = self.fetch_atimes_when(&atimes_moved, &leader) => error,
+            error = self.send_atimes() => error,
             error = self.end_marks() => error,
             error = self.return_idle_leases() => error,
             error = self.replay_when(&replay_wanted) => error,
@@ -78,9 +82,36 @@ impl SharedMount {
         }
     }
 
-    async fn poll_leases(self: &Arc<Self>, replay_wanted: &Notify) -> SessionError {
+    /// Reports this mount's reads. Never returns.
+    async fn send_atimes(&self) -> SessionError {
+        loop {
+            sleep(BEAT).await;
+            self.vfs.send_reads().await;
+        }
+    }
+
+    /// Follows the reads of other mounts whenever the service has some. Each leader numbers them anew. Never returns.
+    async fn fetch_atimes_when(&self, moved: &Notify, leader: &AtomicU64) -> SessionError {
+        let (mut position, mut numbered_by) = (0, 0);
+        loop {
+            moved.notified().await;
+            let current = leader.load(Ordering::Relaxed);
+            if current != numbered_by {
+                (position, numbered_by) = (0, current);
+            }
+            // The poll notices if the session is over.
+            let _ = self.vfs.fetch_reads(&mut position).await;
+        }
+    }
+
+    async fn poll_leases(
+        self: &Arc<Self>,
+        replay_wanted: &Notify,
+        atimes_moved: &Notify,
+        last_leader: &AtomicU64,
+    ) -> SessionError {
         let (leases, mut returns) = (self.leases(), JoinSet::new());
-        let (mut after, mut last_leader) = (0, 0);
+        let mut after = 0;
         let mut read_by_others = (Instant::now(), 0);
         loop {
             while returns.try_join_next().is_some() {}
@@ -92,12 +123,14 @@ impl SharedMount {
             let mut polled = tokio::select! {
                 biased;
                 polled = leases.poll(after) => polled,
-                () = self.expiry() => Ok(Polled::Reset { leader: last_leader, had_leases: false }),
+                () = self.expiry() => Ok(Polled::Reset { leader: last_leader.load(Ordering::Relaxed), had_leases: false }),
             };
-            if let Ok(Polled::Recalls(_, recalls)) = &mut polled
-                && recalls.extract_if(.., |recall| recall.ino == REPLAY_WANTED).count() > 0
-            {
-                replay_wanted.notify_one();
+            if let Ok(Polled::Recalls(_, recalls)) = &mut polled {
+                for (key, wanted) in [(REPLAY_WANTED, replay_wanted), (ATIMES_MOVED, atimes_moved)] {
+                    if recalls.extract_if(.., |recall| recall.ino == key).count() > 0 {
+                        wanted.notify_one();
+                    }
+                }
             }
             match polled {
                 Ok(Polled::Recalls(_, recalls)) if recalls.is_empty() => sleep_until(sent + POLL_MIN).await,
@@ -132,7 +165,8 @@ impl SharedMount {
                     }
                 }
                 Ok(Polled::Reset { leader, had_leases }) => {
-                    (after, last_leader) = (0, leader);
+                    after = 0;
+                    last_leader.store(leader, Ordering::Relaxed);
                     match self.rejoin(leader, had_leases).await {
                         Ok(true) => {}
                         Ok(false) => sleep_until(sent + POLL_MIN).await,
@@ -230,7 +264,7 @@ impl SharedMount {
         leases.release(generation, &returned).await
     }
 
-    /// Sends the locks that the mount has granted itself. The kernel caches nothing under these leases.
+    /// Frees the locks of closed files, and sends the locks that the mount has granted itself. The kernel caches nothing under these leases.
     async fn return_lock_leases(
         &self,
         generation: u64,
@@ -240,6 +274,7 @@ impl SharedMount {
             return Ok(());
         }
         let _returning = self.leases().begin_return(returned.iter().map(|one| one.ino).collect());
+        self.settle_closes(returned.iter().map(|one| leased_inode(one.ino))).await;
         let lowered: Vec<_> = returned.iter().map(|one| (one.ino, one.keeps)).collect();
         self.vfs.client().lower_leases(&lowered).await?;
         self.leases().release(generation, &returned).await
@@ -311,7 +346,7 @@ impl SharedMount {
         let may_be_stored_to = |ino| self.pages.as_ref().is_some_and(|pages| pages.may_be_stored_to(ino));
         let keeps = |(ino, lease, idle): (Ino, Lease, Duration)| match lease {
             _ if is_lock_lease(ino) => {
-                (lease < Lease::Write || idle >= WRITE_IDLE).then_some((ino, Lease::None))
+                (lease < Lease::Read || idle >= WRITE_IDLE).then_some((ino, Lease::None))
             }
             _ if excess > 0 && ino != WHOLE_VOLUME && !has_pages(ino) => {
                 excess -= 1;
@@ -329,7 +364,7 @@ impl SharedMount {
     }
 }
 
-/// Takes the lock leases out of a list. They are returned entirely, because only a write lease on locks is of use.
+/// Takes the lock leases out of a list. They are returned entirely.
 fn take_lock_leases(returned: &mut Vec<Downgrade>) -> Vec<Downgrade> {
     let of_locks = returned.extract_if(.., |one| is_lock_lease(one.ino));
     of_locks.map(|one| Downgrade { keeps: Lease::None, ..one }).collect()

@@ -20,7 +20,7 @@ mod stale_pages;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use meta_client::SessionError;
@@ -28,7 +28,7 @@ use namespace::Answer;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use types::{Errno, Ino};
-use vfs::{Ctx, Filesystem, Loss, Op, OpFuture, Outcome, Throttle};
+use vfs::{Ctx, Filesystem, Kernel, Loss, Op, OpFuture, Outcome, Throttle};
 
 use self::lost_locks::LostLocks;
 use crate::mount::SharedMount;
@@ -49,6 +49,7 @@ pub struct Resumable {
     changed: Notify,
     paused: Mutex<Paused>,
     lost_locks: LostLocks,
+    kernel: OnceLock<Weak<dyn Kernel>>,
 }
 
 #[derive(Clone, Default)]
@@ -98,7 +99,7 @@ impl Resumable {
     /// Serves calls with `mount`, for as long as its session lasts.
     pub fn new(mount: Arc<SharedMount>) -> Resumable {
         let resumable = Resumable::default();
-        resumable.lost_locks.inherit(&mount.vfs);
+        resumable.lost_locks.inherit(&mount);
         resumable.change(|current| current.mount = Some(mount));
         resumable
     }
@@ -143,8 +144,8 @@ impl Resumable {
     /// Serves all calls with `mount` from now on. Its arena must be the [`Loss::next_arena`].
     pub fn resume(&self, mount: Arc<SharedMount>, mut loss: Loss) {
         mount.vfs.inherit_loss(&loss);
-        self.lost_locks.inherit(&mount.vfs);
         self.lost_locks.add(&mount.vfs, std::mem::take(&mut loss.locks));
+        self.lost_locks.inherit(&mount);
         {
             let mut paused = self.paused.lock();
             loss.accepted.append(&mut paused.accepted);
@@ -153,7 +154,10 @@ impl Resumable {
             paused.forget_answered();
             paused.unwritten.clear();
         }
-        self.change(|current| current.mount = Some(mount));
+        self.change(|current| {
+            self.kernel.get().into_iter().for_each(|kernel| mount.vfs.set_kernel(Weak::clone(kernel)));
+            current.mount = Some(mount);
+        });
     }
 
     /// No further session will be opened. Calls fail once the present one is over.
@@ -306,6 +310,11 @@ fn refuse(mount: &SharedMount, op: &Op, ctx: Ctx) -> Errno {
 impl Filesystem for Resumable {
     fn handle(self: Arc<Self>, op: Op, ctx: Ctx) -> OpFuture {
         Box::pin(async move { self.serve(op, ctx).await })
+    }
+
+    fn attach(&self, kernel: Weak<dyn Kernel>) {
+        let _ = self.kernel.set(Weak::clone(&kernel));
+        self.mount().into_iter().for_each(|mount| mount.vfs.set_kernel(Weak::clone(&kernel)));
     }
 
     fn throttle(&self) -> Option<Arc<Throttle>> {

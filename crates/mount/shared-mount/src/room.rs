@@ -13,6 +13,9 @@ use crate::mount::SharedMount;
 const WAITS: u32 = 25;
 const WAIT: Duration = Duration::from_millis(100);
 
+/// How often it checks while the volume is full and has removed files that are not reclaimed yet: for a minute.
+const WAITS_FOR_RECLAIM: u32 = 600;
+
 /// How many more checks for free space are worthwhile because this mount has removed something. Inodes without data
 /// count too, although no counter of the volume shows them until they are reclaimed.
 #[derive(Default)]
@@ -48,7 +51,12 @@ impl SharedMount {
 
     /// Whether to retry an operation that has failed `tries` times. If so, it waits briefly before returning.
     pub(crate) async fn should_retry(&self, ctx: Ctx, error: Errno, tries: u32) -> Result<bool, Errno> {
-        if !matches!(error, Errno::ENOSPC | Errno::EDQUOT) || tries >= WAITS || self.is_over() {
+        if !matches!(error, Errno::ENOSPC | Errno::EDQUOT) || self.is_over() {
+            return Ok(false);
+        }
+        // Other users may delete files all the time, which frees nothing of a quota.
+        let may_be_slow = error == Errno::ENOSPC && tries < WAITS_FOR_RECLAIM;
+        if tries >= WAITS && !(may_be_slow && self.vfs.volume_info().await?.leaving > 0) {
             return Ok(false);
         }
         // Drops the record of the refusal.

@@ -1,11 +1,13 @@
 //! Several mounts of one volume, over the real state machine and extents, in memory.
 
+mod atimes;
 mod block;
 mod coherence;
 mod compact;
 mod datasets;
 mod files;
 mod intents;
+mod kernel;
 mod leases;
 mod lock_leases;
 mod locks;

@@ -11,6 +11,7 @@ use crate::errno;
 use crate::interrupt::EarlyReply;
 use crate::node::{Node, NodeState, has_data, without_set_id};
 use crate::op::{Ctx, Outcome, TimeToLive};
+use crate::overlay::Step;
 use crate::vfs::Vfs;
 
 /// How long the kernel may cache a directory entry, or its absence. Names change only through this mount, and
@@ -97,6 +98,9 @@ impl Vfs {
             && state.is_stable(dirty.as_ref(), is_predictable && newest == attr)
             && !(has_set_id(&newest) && self.may_be_written(&state));
         let mut shown = state.shown(newest, dirty.as_ref(), self.volume.now());
+        if self.is_shared() {
+            self.unsent_reads.apply_to(&mut shown);
+        }
         // Archivers treat a file without blocks as empty and skip reading it. But data written through
         // mmap(2) may exist only in the kernel's page cache, so report one block.
         let is_hole = has_data(shown.kind) && shown.size > 0 && shown.allocated == 0;
@@ -166,20 +170,23 @@ impl Vfs {
         let node = self.node(ino);
         // This lock keeps out writes and atime updates while the attributes change.
         let _alone = node.size.write().await;
-        let kill_priv = kill_priv || self.truncate_kills_priv(&node, &set).await?;
+        let kill_priv = !self.is_of_copy_up(ctx, &node, &set).await?
+            && (kill_priv
+                || self.is_unflagged_truncation(ctx, &node, &set).await?
+                || self.truncate_kills_priv(&node, &set).await?);
         let attr = if set == SetAttr::default() && !kill_priv {
             self.set_nothing(ctx, &node).await?
         } else {
             self.change_attr(ctx, &node, set, kill_priv).await?
         };
+        node.state().last_step = Step::of_change(ctx, &set);
         let (attr, ttl) = self.show(&node, attr);
         Ok(Outcome::Attr { attr, ttl: ttl.attr })
     }
 
-    /// Handles a SETATTR request that sets nothing. The kernel sends one in two cases. Before a write that
-    /// must clear set-id bits, nothing needs doing, because the write carries its own flag. For chown(2) with
-    /// both IDs -1, which anyone may call on any file, the bits are cleared as for every chown, provided that
-    /// the caller may change the file.
+    /// Handles a SETATTR request that sets nothing. The kernel sends one in two cases. Before a write, it stands for
+    /// the removal of set-id bits or of capabilities. For chown(2) with both IDs -1, which anyone may call on any file,
+    /// the bits are cleared as for every chown, provided that the caller may change the file.
     async fn set_nothing(&self, ctx: Ctx, node: &Node) -> Result<Attr, Errno> {
         let attr = self.known_attr(node).await?;
         // A chown also clears the bits of pipes and devices, whose writes never reach this filesystem.
@@ -189,7 +196,10 @@ impl Vfs {
         }
         let is_in_chown = ctx.is_in_chown(&*self.volume.clock).await;
         if !is_in_chown.unwrap_or_else(|| !self.may_be_written(&node.state())) {
-            return Ok(attr);
+            return match self.is_before_unprivileged_write(ctx, node) {
+                true => self.change_attr(ctx, node, SetAttr::default(), true).await,
+                false => Ok(attr),
+            };
         }
         match ctx.owns(attr.uid) {
             Some(true) => self.change_attr(ctx, node, SetAttr::default(), true).await,
@@ -302,29 +312,45 @@ impl Vfs {
         Ok(attr)
     }
 
-    /// Records that a file was read. The new atime is visible at once, and the flusher stores it later.
-    pub(crate) fn touch(&self, node: &Node) {
-        /// The most atime updates that wait for the flusher. Further reads leave the atime unchanged, as
-        /// relatime allows.
+    /// Records that a file was read. The new atime is visible at once, and is stored later.
+    pub(crate) fn touch(&self, ctx: Ctx, node: &Node) {
+        /// The most atime updates that wait for the flusher, which is woken at half of that. Further reads leave the
+        /// atime unchanged.
         const TOUCHED_MAX: usize = 4096;
-        // On a shared mount, atime updates would turn every read into a change, which recalls the leases of
-        // all other readers. A device is read and written all the time, so it would need an update every second.
-        if self.is_shared() || self.is_block() {
+        // A device is read and written all the time, so it would need an update every second.
+        if self.is_block() || self.is_shared() && !self.may_share_atimes() {
             return;
         }
         let now = self.volume.now();
         let dirty = self.arena.summary(node.ino);
-        let mut state = node.state();
-        let Some(attr) = state.attr() else { return };
-        let shown = state.shown(attr, dirty.as_ref(), now);
-        if state.touched.is_some() || !state.is_due_for_touch(&shown, now) || self.volume.broken().is_some() {
+        let shown = {
+            let state = node.state();
+            let Some(attr) = state.attr().filter(|_| state.touched.is_none()) else { return };
+            let mut shown = state.shown(attr, dirty.as_ref(), now);
+            if self.is_shared() && state.is_due_for_touch(&shown, now) {
+                self.unsent_reads.apply_to(&mut shown);
+            }
+            if !state.is_due_for_touch(&shown, now) {
+                return;
+            }
+            shown
+        };
+        let is_unwanted =
+            || ctx.is_visible() && self.kernel().is_some_and(|kernel| kernel.keeps_atimes(ctx.pid));
+        if self.volume.broken().is_some() || self.space.is_read_only() || is_unwanted() {
             return;
         }
-        let mut touched = self.flusher.touched();
-        if touched.len() < TOUCHED_MAX {
+        if self.is_shared() {
+            return self.unsent_reads.add(&shown, now);
+        }
+        let (mut state, mut touched) = (node.state(), self.flusher.touched());
+        if touched.len() < TOUCHED_MAX && !state.is_gone() {
             touched.insert(node.ino);
             state.touched = Some(now);
             state.atime_is_untold = true;
+            if touched.len() == TOUCHED_MAX / 2 {
+                self.volume.work.notify_one();
+            }
         }
     }
 

@@ -42,6 +42,11 @@ const CHOWNS: &[libc::c_long] = &[
     libc::SYS_lchown,
 ];
 
+/// System calls that list extended attributes. The first number is that of listxattrat(2), and the others are those of 32-bit
+/// programs.
+const LISTINGS: &[libc::c_long] =
+    &[libc::SYS_listxattr, libc::SYS_llistxattr, libc::SYS_flistxattr, 465, 232, 233, 234];
+
 /// System calls that rename a file.
 const RENAMES: &[libc::c_long] = &[
     libc::SYS_renameat2,
@@ -79,8 +84,9 @@ const ASYNCHRONOUS: &[libc::c_long] = &[
 ];
 
 /// How many times, and at what interval, /proc is polled for the system call of a caller that has not gone to
-/// sleep yet. On a busy machine the caller may first have to wait for a CPU.
-const LOOKS: u32 = 1_000;
+/// sleep yet. On a busy machine, or in a throttled cgroup, the caller may first have to wait long for a CPU. The
+/// limit is for a caller that was killed, and no longer waits for this request.
+const LOOKS: u32 = 30_000;
 const LOOK: Duration = Duration::from_millis(1);
 
 /// The most ancestors of a caller that are looked up.
@@ -99,6 +105,16 @@ impl Ctx {
     /// Whether the caller's writes keep a file's set-id bits.
     pub fn keeps_set_id(self) -> bool {
         self.has(CAP_FSETID)
+    }
+
+    /// As [`Ctx::keeps_set_id`], whatever credentials the request has. `None` if /proc does not show the caller.
+    pub(crate) fn process_keeps_set_id(self) -> Option<bool> {
+        Process::look(self.pid).map(|process| process.may(CAP_FSETID))
+    }
+
+    /// Whether /proc shows the caller under its ID, as long as it lives.
+    pub fn is_visible(self) -> bool {
+        is_visible(self.pid)
     }
 
     /// Whether the caller may see `trusted.*` extended attributes.
@@ -144,6 +160,11 @@ impl Ctx {
     /// Whether the caller is in chown(2) or a variant of it. `None` if that cannot be determined.
     pub async fn is_in_chown(self, clock: &dyn Clock) -> Option<bool> {
         is_one_of(CHOWNS, &self.syscall(clock).await?)
+    }
+
+    /// Whether the caller is in listxattr(2) or a variant of it. `None` if that cannot be determined.
+    pub(crate) async fn is_in_listxattr(self, clock: &dyn Clock) -> Option<bool> {
+        is_one_of(LISTINGS, &self.syscall(clock).await?)
     }
 
     /// Whether the caller is in rename(2) or a variant of it. `None` if that cannot be determined.

@@ -185,6 +185,8 @@ impl Vfs {
                 announced_in = round;
             }
             let comes = self.space.others_shrank() || !has_waited && self.space.has_rivals() || is_announced;
+            // Reclaim may be slow, but the space of removed files is certain to come.
+            let shrank = shrank || self.space.last_known().is_some_and(|volume| volume.leaving > 0);
             // Other users may delete files all the time, which frees nothing of this owner's quota.
             let shrank = shrank && (!has_waited || owners_have_room(growth));
             if shrank || only_disks_are_full && comes {

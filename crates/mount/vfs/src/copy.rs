@@ -72,7 +72,7 @@ impl Vfs {
                 bytes => self.written(ctx, None, to.handle.is_sync(), bytes).await?,
             },
         };
-        self.touch(&source);
+        self.touch(ctx, &source);
         Ok(outcome)
     }
 
@@ -151,7 +151,8 @@ impl Vfs {
         let first = |offset: u64| if offset < BLOCK { BLOCK - offset } else { BYTES_MAX };
         let len = len.min(first(from.offset)).min(first(to.offset));
         let bytes =
-            match self.read(from.ino, from.handle, from.offset, len as u32, ReadFlags::default()).await? {
+            match self.read(ctx, from.ino, from.handle, from.offset, len as u32, ReadFlags::default()).await?
+            {
                 Outcome::Bytes(bytes) => bytes,
                 _ => return Err(Errno::EIO),
             };

@@ -2,10 +2,11 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use types::{Errno, Ino};
 
+use crate::kernel::Kernel;
 use crate::op::{Ctx, Op, Outcome};
 use crate::resent::StaleKernelState;
 use crate::throttle::Throttle;
@@ -24,6 +25,9 @@ pub trait Filesystem: Send + Sync + 'static {
     /// The returned future runs to completion even if the calling process or the mount goes away. It is dropped early
     /// only when the runtime shuts down. A read can be told to end early with an [`Abandonment`](crate::Abandonment).
     fn handle(self: Arc<Self>, op: Op, ctx: Ctx) -> OpFuture;
+
+    /// Connects the filesystem with its kernel, before the first request.
+    fn attach(&self, _kernel: Weak<dyn Kernel>) {}
 
     /// Returns the throttle, if the volume has a limit. The adapter waits for a [`Ticket`](crate::Ticket) of it before it
     /// calls [`Self::handle`]. Must not block.
@@ -81,6 +85,10 @@ impl Filesystem for Vfs {
             Op::StatFs { ino } => Box::pin(async move { self.statfs_in_time(ino).await }),
             op => Box::pin(async move { self.dispatch(op, ctx).await }),
         }
+    }
+
+    fn attach(&self, kernel: Weak<dyn Kernel>) {
+        self.set_kernel(kernel);
     }
 
     fn throttle(&self) -> Option<Arc<Throttle>> {

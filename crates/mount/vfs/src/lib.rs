@@ -6,10 +6,11 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `filesystem` | the trait that protocol adapters call |
+//! | `filesystem`, `kernel` | the trait that protocol adapters call; what a mount can ask about its kernel |
 //! | `op`, `vfs`, `volume` | the operations; their dispatch; access to the volume's metadata and data |
 //! | `names`, `name_locks`, `dir`, `open`, `attr`, `xattr`, `caller` | names and attributes; permission checks that the kernel does not make |
 //! | `write`, `flusher`, `flush`, `pending_commits` | buffered writes and fallocate(2); flush scheduling; flushing; commits that are not durable yet |
+//! | `overlay` | set-ID bits and capabilities below overlayfs |
 //! | `before_naming` | the order of a file's content and its new name |
 //! | `seal`, `layout`, `pack` | how dirty ranges become extents |
 //! | `path_policy`, `path_space` | the storage policy of a file, and renames between policies; the space of its device class |
@@ -47,6 +48,7 @@ mod handle;
 mod in_flight;
 mod intents;
 mod interrupt;
+mod kernel;
 mod layout;
 mod memory;
 mod name_locks;
@@ -56,6 +58,7 @@ mod notice;
 mod op;
 mod open;
 mod orphans;
+mod overlay;
 mod owner_quota;
 mod pack;
 mod path_policy;
@@ -90,6 +93,7 @@ pub use dir::UPLOADS_DIR;
 pub use filesystem::{Filesystem, OpFuture};
 pub use flusher::FlushAllError;
 pub use in_flight::{Flight, InFlight};
+pub use kernel::Kernel;
 pub use memory::Memory;
 pub use notice::Notice;
 

@@ -90,11 +90,11 @@ impl Vfs {
         Ok(Outcome::Done)
     }
 
-    pub(crate) async fn readlink(&self, ino: Ino) -> Result<Outcome, Errno> {
+    pub(crate) async fn readlink(&self, ctx: Ctx, ino: Ino) -> Result<Outcome, Errno> {
         match self.volume.ask(Query::ReadLink { volume: self.volume.id(), ino }).await? {
             Answer::Bytes(target) => {
                 let node = self.node(ino);
-                self.touch(&node);
+                self.touch(ctx, &node);
                 Ok(Outcome::Bytes(target))
             }
             other => Err(errno::of_wrong_answer(&other)),

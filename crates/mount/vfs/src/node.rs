@@ -85,6 +85,8 @@ pub(crate) struct NodeState {
     pub(crate) touched: Option<Nanos>,
     /// The atime has changed since the attributes were last reported to the kernel.
     pub(crate) atime_is_untold: bool,
+    /// The last request that concerned the set-ID bits or the capabilities.
+    pub(crate) last_step: crate::overlay::Step,
     /// For each handle that has reported a late error: its serial number, and the error count that it
     /// reported.
     pub(crate) told: Vec<(u32, u32)>,
@@ -159,6 +161,13 @@ impl NodeState {
         self.unsure = self.unsure.max(now);
         if !self.gone {
             self.attr = None;
+        }
+    }
+
+    /// Updates the cached atime for a read that the service has recorded.
+    pub(crate) fn follow_read(&mut self, at: Nanos) {
+        if let Some(attr) = &mut self.attr {
+            attr.atime = namespace::atime_after_read(attr.atime, attr.mtime, attr.ctime, at);
         }
     }
 

@@ -42,12 +42,12 @@ impl Vfs {
             // Reads from the page cache never reach this filesystem, so update the atime on open. Dropping
             // the cached pages of a just-written file, only to see its reads, would cost more than an atime
             // update without a read.
-            self.touch(&node);
+            self.touch(ctx, &node);
         }
         Ok(Outcome::Opened { handle, keep_cache: true, direct: false })
     }
 
-    pub(crate) async fn opendir(&self, ino: Ino) -> Result<Outcome, Errno> {
+    pub(crate) async fn opendir(&self, ctx: Ctx, ino: Ino) -> Result<Outcome, Errno> {
         let node = self.node(ino);
         let attr = self.known_attr(&node).await?;
         if !is_directory(&attr) {
@@ -63,7 +63,7 @@ impl Vfs {
         let direct = state.opens > 1;
         drop(state);
         let flags = OpenFlags { read: true, ..OpenFlags::default() };
-        self.touch(&node);
+        self.touch(ctx, &node);
         let keep_cache = !self.reparented().remove(&ino);
         Ok(Outcome::Opened { handle: self.new_handle(ino, flags), keep_cache, direct })
     }

@@ -70,6 +70,7 @@ struct Sources<'a> {
 impl Vfs {
     pub(crate) async fn read(
         &self,
+        ctx: crate::Ctx,
         ino: Ino,
         handle: Handle,
         offset: u64,
@@ -115,7 +116,7 @@ impl Vfs {
             self.throttle.refund_read(chunks.len() as u64);
         }
         if !flags.keeps_atime {
-            self.touch(&node);
+            self.touch(ctx, &node);
         }
         Ok(if flags.vectored { Outcome::Chunks(chunks) } else { Outcome::Bytes(chunks.into_vec()) })
     }

@@ -13,10 +13,12 @@
 //! | `other_writers` | renames, links and syncs that wait for the stalled files of other mounts |
 //! | `loss`, `unreported` | changes lost with a fenced session; losses that no call has reported |
 //! | `inherited` | the replies of fenced sessions, which the arena keeps |
+//! | `atimes` | atime updates, which recall no lease |
 //! | `privileges` | removal of file capabilities when data changes |
 //! | `compact` | compaction of small writes beside other writers |
 //! | `tally` | the writes in the mode `strict` that the mode `cached` would buffer |
 
+mod atimes;
 mod buffer;
 mod compact;
 mod inherited;
@@ -34,6 +36,7 @@ use meta_client::{Leases, SessionError, WriteBackClient};
 use namespace::{Answer, Command, Query, QuotaInfo, Reply, VolumeInfo};
 use types::{Consistency, Errno, Feature, Ino};
 
+pub(crate) use self::atimes::UnsentReads;
 pub(crate) use self::buffer::credit_for;
 pub(crate) use self::compact::Pieces;
 pub(crate) use self::inherited::inherited_replies;

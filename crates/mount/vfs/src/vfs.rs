@@ -28,7 +28,7 @@ use crate::read::MemoryCacheStats;
 use crate::read_ahead::{ReadAhead, ReadAheadStats};
 use crate::reservations::DiskReservations;
 use crate::room::DiskRoom;
-use crate::shared::{BeingLogged, Pieces, Tallies, Unreported};
+use crate::shared::{BeingLogged, Pieces, Tallies, Unreported, UnsentReads};
 use crate::space::Space;
 use crate::table::{NodeRef, Table};
 use crate::throttle::Throttle;
@@ -115,6 +115,8 @@ pub struct Vfs {
     pub(crate) pieces: Pieces,
     pub(crate) tallies: Tallies,
     pub(crate) unreported: Unreported,
+    pub(crate) unsent_reads: UnsentReads,
+    pub(crate) kernel: std::sync::OnceLock<std::sync::Weak<dyn crate::Kernel>>,
     /// The open handles of a block volume's file that have failed a request, because they had lost writes.
     pub(crate) failed_devices: Mutex<HashSet<Handle>>,
     serial: AtomicU32,
@@ -163,6 +165,8 @@ impl Vfs {
             pieces: Pieces::default(),
             tallies: Tallies::default(),
             unreported: Unreported::default(),
+            unsent_reads: UnsentReads::default(),
+            kernel: std::sync::OnceLock::new(),
             failed_devices: Mutex::default(),
             serial: AtomicU32::new(serial),
             resumed: false,
@@ -221,7 +225,9 @@ impl Vfs {
             Op::Lookup { parent, name } => self.lookup(parent, &name).await,
             Op::Forget { ino, count } => self.forget(ino, count),
             Op::UndoLookup { ino } => self.undo_lookup(ino),
-            Op::Read { ino, handle, offset, len, flags } => self.read(ino, handle, offset, len, flags).await,
+            Op::Read { ino, handle, offset, len, flags } => {
+                self.read(ctx, ino, handle, offset, len, flags).await
+            }
             Op::Write { ino, handle, offset, data, flags } => {
                 self.write(ctx, ino, handle, offset, &data, flags).await
             }
@@ -229,7 +235,7 @@ impl Vfs {
             Op::Open { ino, flags } => self.open(ctx, ino, flags).await,
             Op::Release { ino, handle } | Op::ReleaseDir { ino, handle } => self.release(ino, handle),
             Op::Fsync { ino, handle, data_only: _ } => self.fsync(ino, handle).await,
-            Op::OpenDir { ino } => self.opendir(ino).await,
+            Op::OpenDir { ino } => self.opendir(ctx, ino).await,
             Op::ReadDir { ino, handle: _, after, max, plus } => self.readdir(ino, after, max, plus).await,
             Op::SyncFs => match Box::pin(self.flush_accepted()).await {
                 Ok(()) => self.unreported.take_any().map(|()| Outcome::Done),
@@ -245,7 +251,7 @@ impl Vfs {
             Op::SetAttr { ino, set, kill_priv, by_path: _ } => {
                 Box::pin(self.setattr(ctx, ino, set, kill_priv)).await
             }
-            Op::ReadLink { ino } => self.readlink(ino).await,
+            Op::ReadLink { ino } => self.readlink(ctx, ino).await,
             Op::Create { parent, name, kind, mode, umask, open } => {
                 Box::pin(self.create(ctx, parent, name, kind, mode, umask, open)).await
             }

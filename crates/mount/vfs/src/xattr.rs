@@ -7,6 +7,7 @@ use types::{Errno, Ino};
 use crate::caller::{CHECKED, UNNAMED};
 use crate::errno;
 use crate::op::{Ctx, Outcome};
+use crate::overlay::{CAPABILITY, Step};
 use crate::vfs::Vfs;
 
 /// Access control lists, which the kernel enforces; see acl(5).
@@ -71,10 +72,18 @@ impl Vfs {
             self.flush_all_of(&node, &no_flush).await?;
         }
         node.state().leased.has_no_capability = false;
+        let step = match &command {
+            Command::SetXattr { name, .. } if name == CAPABILITY => Some(Step::SetCapability(ctx.pid)),
+            Command::RemoveXattr { name, .. } if name == CAPABILITY => Some(Step::RemovedCapability(ctx.pid)),
+            _ => None,
+        };
         // Changing an extended attribute changes the ctime.
         let changing = node.change();
         let reply = self.call_for_inode(ctx, command).await?;
         drop(changing);
+        if let Some(step) = step {
+            node.state().last_step = step;
+        }
         match reply {
             Reply::Done | Reply::Attr(_) => Ok(Outcome::Done),
             other => Err(errno::of_wrong_reply(&other)),
@@ -86,6 +95,9 @@ impl Vfs {
             return Ok(Outcome::Bytes(b"true".to_vec()));
         }
         check_name(&name)?;
+        if name == CAPABILITY {
+            self.note_capability_query(ino);
+        }
         if self.is_removed_by_write(ino, &name) {
             return Err(Errno::ENODATA);
         }
@@ -98,7 +110,12 @@ impl Vfs {
     pub(crate) async fn listxattr(&self, ctx: Ctx, ino: Ino) -> Result<Outcome, Errno> {
         match self.volume.ask(Query::ListXattr { volume: self.volume.id(), ino }).await? {
             Answer::Names(mut names) => {
-                if names.iter().any(|name| name.starts_with(TRUSTED)) && !ctx.is_admin() {
+                // Overlayfs lists them for a copy-up, with privileges that its caller may lack.
+                if names.iter().any(|name| name.starts_with(TRUSTED))
+                    && !ctx.is_admin()
+                    && (self.kernel().is_none()
+                        || ctx.is_in_listxattr(&*self.volume.clock).await != Some(false))
+                {
                     names.retain(|name| !name.starts_with(TRUSTED));
                 }
                 names.retain(|name| !self.is_removed_by_write(ino, name));
@@ -110,7 +127,6 @@ impl Vfs {
 
     /// Whether the commit of a buffered write will remove this attribute.
     fn is_removed_by_write(&self, ino: Ino, name: &[u8]) -> bool {
-        name == b"security.capability"
-            && self.table.find(ino).is_some_and(|node| node.state().kill_priv.is_some())
+        name == CAPABILITY && self.table.find(ino).is_some_and(|node| node.state().kill_priv.is_some())
     }
 }

@@ -87,6 +87,7 @@ pub(super) struct Reply {
     op_class: OpClass,
     waits: bool,
     abandonment: Option<Arc<Abandonment>>,
+    _counted: Option<super::backlog::Counted>,
 }
 
 impl Reply {
@@ -110,6 +111,7 @@ impl Reply {
             op_class: OpClass::from(op),
             waits: false,
             abandonment: None,
+            _counted: connection.agreed.is_shared().then(|| connection.backlog.count(op)).flatten(),
         }
     }
 

@@ -2,15 +2,18 @@
 
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::pin::Pin;
 use std::sync::Arc;
 
 use fuse_mount::NegotiatedInit;
 use rustix::io::retry_on_intr;
-use types::Errno;
-use vfs::Chunks;
+use types::{Errno, Ino};
+use vfs::{Chunks, Handle, Kernel};
 
+use super::backlog::Backlog;
 use super::slots::{Purpose, RequestSlot};
 use super::waiting::Waiting;
+use crate::callers::Callers;
 use crate::server::Server;
 
 /// The kernel rejects replies with an errno of this value or higher.
@@ -63,11 +66,32 @@ pub(super) struct Connection {
     pub(super) agreed: NegotiatedInit,
     pub(super) server: Arc<Server>,
     pub(super) waiting: Waiting,
+    /// Only a shared mount counts its requests there. An exclusive one leaves locks to the kernel.
+    pub(super) backlog: Arc<Backlog>,
+    callers: Callers,
+}
+
+impl Kernel for Connection {
+    fn await_releases(self: Arc<Self>, handles: Vec<Handle>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(async move {
+            let slots = || u64::from(self.server.background().current());
+            self.backlog.await_releases(&handles, || super::session::has_more(&self), slots).await;
+        })
+    }
+
+    fn has_open(&self, pid: u32, inos: &[Ino]) -> Option<bool> {
+        self.callers.has_open(pid, inos)
+    }
+
+    fn keeps_atimes(&self, tid: u32) -> bool {
+        self.callers.keeps_atimes(tid)
+    }
 }
 
 impl Connection {
     pub(super) fn new(device: OwnedFd, agreed: NegotiatedInit, server: Arc<Server>) -> Connection {
-        Connection { device, agreed, server, waiting: Waiting::default() }
+        let callers = Callers::new(server.background().dev);
+        Connection { device, agreed, server, waiting: Waiting::default(), backlog: Arc::default(), callers }
     }
 
     pub(super) fn device(&self) -> BorrowedFd<'_> {

@@ -8,6 +8,7 @@
 //! | `slots` | saving requests for the next engine, where the kernel cannot resend them |
 //! | `answer` | the pending reply to a request |
 //! | `waiting` | requests whose caller is killed while they wait |
+//! | `backlog` | whether the kernel still has the release of a closed file to deliver |
 //! | `invalidate` | notifications that invalidate the kernel's caches |
 //! | `session`, `readers` | the reader threads, and how many of them run |
 //!
@@ -16,6 +17,7 @@
 
 mod answer;
 mod attr;
+mod backlog;
 mod buffer;
 mod connection;
 mod header;

@@ -33,6 +33,7 @@ use types::Errno;
 use vfs::{Op, Outcome};
 
 use super::answer::Reply;
+use super::backlog::Reader;
 use super::buffer::{Buffer, HEAD};
 use super::connection::{Connection, Ticket};
 use super::header::Header;
@@ -86,6 +87,7 @@ fn serve(
     slots: Option<(Arc<RequestSlots>, Vec<RequestSlot>)>,
 ) -> io::Result<watch::Receiver<Option<Ended>>> {
     let connection = Arc::new(Connection::new(device, agreed, Arc::new(server)));
+    connection.server.attach(Arc::<Connection>::downgrade(&connection));
     let (tell, ended) = watch::channel(None);
     let (slots, mut left) = slots.unzip();
     let (readers, why) = (Readers::new(limits), Mutex::new(None));
@@ -218,7 +220,7 @@ fn finish(connection: &Arc<Connection>, buffer: &mut Buffer, left: Vec<RequestSl
         match Header::parse(buffer.head()) {
             Ok(header) if connection.is_awaited(header.unique) => {
                 awaited += 1;
-                take(connection, buffer, Some(&slot));
+                take(connection, buffer, Some(&slot), None);
             }
             _ => slot.end(),
         }
@@ -229,10 +231,12 @@ fn finish(connection: &Arc<Connection>, buffer: &mut Buffer, left: Vec<RequestSl
 /// Reads and runs requests. Returns `None` if the connection continues without this thread.
 fn read_on(pool: &Arc<Pool>, buffer: &mut Buffer, reading: Option<&Arc<RequestSlot>>) -> Option<Ended> {
     let (connection, mut aborted) = (&pool.connection, false);
+    let reader = connection.agreed.is_shared().then(|| connection.backlog.add_reader());
     loop {
         if !connection.server.resent_requests().is_over() && !has_more(connection) {
             connection.server.resends_ended();
         }
+        reader.iter().for_each(|reader| reader.begin_read());
         let read = match reading {
             Some(slot) => slot.read(connection.device()).map(|request| buffer.fill(request)),
             None => buffer.read(connection.device()),
@@ -240,7 +244,7 @@ fn read_on(pool: &Arc<Pool>, buffer: &mut Buffer, reading: Option<&Arc<RequestSl
         match read {
             Ok(()) => {
                 pool.readers.begin_request(|| pool.add_reader());
-                take(connection, buffer, reading);
+                take(connection, buffer, reading, reader.as_deref());
                 if !pool.readers.end_request() {
                     return None;
                 }
@@ -263,7 +267,7 @@ fn read_on(pool: &Arc<Pool>, buffer: &mut Buffer, reading: Option<&Arc<RequestSl
 }
 
 /// Whether a request can be read without blocking.
-fn has_more(connection: &Connection) -> bool {
+pub(super) fn has_more(connection: &Connection) -> bool {
     let device = connection.device();
     let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
     let found = rustix::event::poll(&mut [PollFd::new(&device, PollFlags::IN)], Some(&at_once));
@@ -272,7 +276,12 @@ fn has_more(connection: &Connection) -> bool {
 }
 
 /// Decodes and runs the request in `buffer`. `slot` is the request slot that saves it, if any.
-fn take(connection: &Arc<Connection>, buffer: &mut Buffer, slot: Option<&Arc<RequestSlot>>) {
+fn take(
+    connection: &Arc<Connection>,
+    buffer: &mut Buffer,
+    slot: Option<&Arc<RequestSlot>>,
+    reader: Option<&Reader>,
+) {
     let mut header = match Header::parse(buffer.head()) {
         Ok(header) => header,
         // Without its request ID, the request cannot be answered.
@@ -284,7 +293,7 @@ fn take(connection: &Arc<Connection>, buffer: &mut Buffer, slot: Option<&Arc<Req
     header.resent |= slot.is_some_and(|slot| slot.purpose == Purpose::Left);
     let ticket = Ticket { unique: header.unique, slot: slot.cloned() };
     match call(connection, &header, buffer) {
-        Ok(call) => run(connection, &header, ticket, call),
+        Ok(call) => run(connection, &header, ticket, call, reader),
         Err(error) => {
             let (opcode, bytes) = (header.opcode, buffer.received());
             tracing::error!(opcode, bytes, %error, "received a malformed FUSE request");
@@ -305,11 +314,12 @@ fn call(connection: &Connection, header: &Header, buffer: &mut Buffer) -> Result
     request(header, &buffer.whole()[body], asked)
 }
 
-fn run(connection: &Arc<Connection>, header: &Header, ticket: Ticket, call: Call) {
+fn run(connection: &Arc<Connection>, header: &Header, ticket: Ticket, call: Call, reader: Option<&Reader>) {
     let server = &connection.server;
     match call {
         Call::Run(op, shape) => {
             let reply = Reply::new(connection, header, ticket, &op, shape);
+            reader.iter().for_each(|reader| reader.end_read());
             server.run(header.ctx(), op, reply);
         }
         Call::Refuse(error) => _ = connection.reply(&ticket, Err(error)),

@@ -2,21 +2,26 @@
 //!
 //! A lock is restored if nobody else has had a conflicting one in between, and if its file is as its owner left it. Otherwise it is
 //! lost. As on NFS and CephFS, I/O through the descriptors that were open on such a file then fails until all its lost locks are
-//! released. A lock often guards other files too, so a process that has lost an exclusive lock cannot change anything until it
-//! releases that lock. Nor can its descendants if it is an flock(2), which they inherit: flock(1) takes one, and runs its command in
-//! a child.
+//! released. A lock often guards other files too, so whoever may rely on a lost exclusive lock cannot change anything until then.
+//! That is not only the process that took it: after `flock 9` it has exited, and the shell and its children continue. So a caller may
+//! make changes only if neither it nor an ancestor has the locked file open.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use namespace::{LockKind, LockOwner, LostLock, clear_lock_range};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use types::Ino;
 use vfs::{Ctx, Handle, LockLoss, Loss, Op, Vfs};
 
 use super::Resumable;
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
+
+/// How long a thread is known to be unrelated to the lost locks. Finding that out takes a millisecond or more.
+const UNRELATED_FOR: Duration = Duration::from_secs(1);
 
 impl Resumable {
     /// Gets those locks back that can be restored, and has the fence record deleted. The holder must have the arena of `mount`, in
@@ -43,29 +48,49 @@ pub(super) struct LostLocks {
     files: Mutex<BTreeMap<Ino, LockedFile>>,
     /// Lets calls skip the mutex while no lock is lost.
     has_any: AtomicBool,
+    /// The threads that were found to be unrelated, and when.
+    unrelated: Mutex<HashMap<u32, Instant>>,
 }
 
 struct LockedFile {
     loss: LockLoss,
-    /// The lost locks; empty if only an earlier engine knew them. The old descriptors then fail until they are closed.
+    /// The lost locks, unless only an earlier engine knew them.
     owners: Vec<LostLock>,
+    /// In that case, the handles that were open when the locks were lost. Any of them may have had an exclusive one.
+    handles: Vec<Handle>,
+}
+
+impl LockedFile {
+    fn is_held(&self) -> bool {
+        !self.owners.is_empty() || !self.handles.is_empty()
+    }
 }
 
 impl LostLocks {
     /// Adds the files that an earlier engine has marked.
-    pub(super) fn inherit(&self, vfs: &Vfs) {
+    pub(super) fn inherit(&self, mount: &SharedMount) {
         let mut files = self.files.lock();
-        for ino in vfs.files_with_lost_locks() {
-            files.entry(ino).or_insert_with(|| LockedFile { loss: vfs.lock_loss(ino), owners: Vec::new() });
+        for ino in mount.vfs.files_with_lost_locks() {
+            files.entry(ino).or_insert_with(|| {
+                let loss = mount.vfs.lock_loss(ino);
+                let open =
+                    mount.lost_handles.iter().filter(|(of, handle)| *of == ino && loss.concerns(*handle));
+                LockedFile { loss, owners: Vec::new(), handles: open.map(|(_, handle)| *handle).collect() }
+            });
         }
         self.has_any.store(!files.is_empty(), Ordering::Release);
     }
 
     pub(super) fn add(&self, vfs: &Vfs, locks: Vec<LostLock>) {
+        self.unrelated.lock().clear();
         let mut files = self.files.lock();
         for lock in locks {
             let loss = vfs.lock_loss(lock.ino);
-            let file = files.entry(lock.ino).or_insert_with(|| LockedFile { loss, owners: Vec::new() });
+            let file = files.entry(lock.ino).or_insert_with(|| LockedFile {
+                loss,
+                owners: Vec::new(),
+                handles: Vec::new(),
+            });
             file.loss = loss;
             file.owners.push(lock);
         }
@@ -94,13 +119,18 @@ impl LostLocks {
                 false
             }
         };
-        uses_stale_handle || op.is_non_idempotent() && self.has_lost_exclusive_lock(ctx)
+        // A write-back has no caller.
+        let has_caller = !matches!(op, Op::Write { flags, .. } if flags.write_back);
+        uses_stale_handle || op.is_non_idempotent() && has_caller && self.may_rely_on_lost_lock(vfs, ctx)
     }
 
     fn note_release(&self, vfs: &Vfs, op: &Op) {
         let (Op::Unlock { ino, .. } | Op::Flush { ino, .. } | Op::Release { ino, .. }) = *op else { return };
         let (ino, mut files) = (NodeId(ino).ino(), self.files.lock());
-        let Some(file) = files.get_mut(&ino).filter(|file| !file.owners.is_empty()) else { return };
+        let Some(file) = files.get_mut(&ino).filter(|file| file.is_held()) else { return };
+        if let Op::Release { handle, .. } = *op {
+            file.handles.retain(|open| *open != handle);
+        }
         file.owners.retain_mut(|lock| match *op {
             Op::Unlock { owner, start, last, .. } if owner == lock.owner => {
                 clear_lock_range(&mut lock.ranges, start, last);
@@ -110,29 +140,47 @@ impl LostLocks {
             Op::Release { handle, .. } => lock.handle != handle.0,
             _ => true,
         });
-        if file.owners.is_empty() {
+        if !file.is_held() {
             files.remove(&ino);
             vfs.release_lost_locks(ino);
             self.has_any.store(!files.is_empty(), Ordering::Release);
         }
     }
 
-    /// Whether the caller belongs to a process that has lost an exclusive lock, or has inherited one.
-    fn has_lost_exclusive_lock(&self, ctx: Ctx) -> bool {
-        let mut processes: Vec<(u32, LockKind)> = {
-            let files = self.files.lock();
-            let locks = files.values().flat_map(|file| &file.owners);
-            locks
-                .filter(|lock| lock.ranges.iter().any(|range| range.exclusive))
-                .map(|lock| (lock.pid, lock.owner.kind))
-                .collect()
-        };
-        processes.sort_unstable();
-        processes.dedup();
-        let has_inherited = || {
-            processes.iter().any(|(_, kind)| *kind == LockKind::Flock)
-                && ctx.ancestors().any(|pid| processes.contains(&(pid, LockKind::Flock)))
-        };
-        processes.iter().any(|(pid, _)| ctx.is_thread_of(*pid)) || has_inherited()
+    /// Whether the caller may believe that it has one of the lost exclusive locks, or works for a process that does.
+    fn may_rely_on_lost_lock(&self, vfs: &Vfs, ctx: Ctx) -> bool {
+        // The ID 0 stands for a process that is not known.
+        let (mut inos, mut lockers) = (Vec::new(), Vec::new());
+        for (ino, file) in self.files.lock().iter() {
+            let exclusive = file.owners.iter().filter(|lock| lock.ranges.iter().any(|range| range.exclusive));
+            let before = lockers.len();
+            lockers.extend(exclusive.map(|lock| lock.pid).chain(file.handles.first().map(|_| 0)));
+            inos.extend((lockers.len() > before).then_some(*ino));
+        }
+        if inos.is_empty() {
+            return false;
+        }
+        if !ctx.is_visible() {
+            // The ID is 0 outside the engine's PID namespace, where a locker inside it has no descendants.
+            return ctx.pid != 0 || lockers.contains(&0);
+        }
+        let is_fresh = |found: &Instant| found.elapsed() < UNRELATED_FOR;
+        if self.unrelated.lock().get(&ctx.pid).is_some_and(is_fresh) {
+            return false;
+        }
+        lockers.sort_unstable();
+        lockers.dedup();
+        let kernel = vfs.kernel();
+        let has_open = |pid| kernel.as_ref().map_or(Some(false), |kernel| kernel.has_open(pid, &inos));
+        // An engine without privileges cannot inspect the ancestors of other users, who cannot use its mount either.
+        let is_related = lockers.iter().any(|pid| ctx.is_thread_of(*pid))
+            || has_open(ctx.pid) != Some(false)
+            || ctx.ancestors().any(|pid| lockers.contains(&pid) || has_open(pid) == Some(true));
+        if !is_related {
+            let mut unrelated = self.unrelated.lock();
+            unrelated.retain(|_, found| is_fresh(found));
+            unrelated.insert(ctx.pid, Instant::now());
+        }
+        is_related
     }
 }

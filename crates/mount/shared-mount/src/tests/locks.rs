@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use namespace::{Lock, LockKind, LockOwner, LockRange};
-use types::{Errno, Ino};
+use tokio::time::{Instant, sleep};
+use types::{Consistency, Errno, Ino};
 use vfs::{Ctx, Handle, Op, Outcome};
 
+use super::kernel::FakeKernel;
 use super::{Mount, READ_WRITE, World};
 
 const WHOLE: LockRange = LockRange::whole(true);
@@ -64,26 +67,46 @@ async fn a_lock_goes_with_a_close_of_its_process_or_the_last_of_its_open_file() 
     world.check();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_lock_of_an_open_file_is_gone_for_a_call_that_overtakes_its_release() {
-    let world = World::new();
-    let one = world.mount().await;
-    let (ino, kept) = one.create("f").await;
-    for is_test in [true, false] {
-        let Ok(Outcome::Opened { handle, .. }) = one.run(Op::Open { ino, flags: READ_WRITE }).await else {
-            panic!("it does not open")
-        };
-        assert_eq!(one.lock(ino, owner(LockKind::Record, 5), handle).await, Ok(Outcome::Done));
-        one.run(Op::Flush { ino, handle, owner: 1 }).await.expect("close");
-        assert!(one.is_locked(ino, LockKind::Record).await, "another descriptor may be open");
-        let is_free = async {
-            match is_test {
-                true => !one.is_locked(ino, LockKind::Record).await,
-                false => one.lock(ino, owner(LockKind::Record, 6), kept).await.is_ok(),
-            }
-        };
-        let release = one.run(Op::Release { ino, handle });
-        assert_eq!(tokio::join!(is_free, release), (true, Ok(Outcome::Done)), "{is_test}");
+    let modes = [Consistency::Strict, Consistency::Cached, Consistency::Uncached];
+    for (mode, kind) in modes.into_iter().flat_map(|mode| [(mode, LockKind::Flock), (mode, LockKind::Record)])
+    {
+        let world = World { level: 3, ..World::new() }.with_leases();
+        let (one, other) = (world.mount_as(mode).await, world.mount_as(mode).await);
+        let ((ino, kept), kernel) = (one.create("f").await, Arc::new(FakeKernel::default()));
+        kernel.serve(one.shared.as_ref());
+        for (asker, is_test) in [(&one, true), (&one, false), (&other, false)] {
+            let Ok(Outcome::Opened { handle, .. }) = one.run(Op::Open { ino, flags: READ_WRITE }).await
+            else {
+                panic!("it does not open")
+            };
+            assert_eq!(one.lock(ino, owner(kind, 5), handle).await, Ok(Outcome::Done));
+            let is_free = || async {
+                match is_test {
+                    true => !asker.is_locked(ino, kind).await,
+                    false => asker.lock(ino, owner(kind, 6), kept).await.is_ok(),
+                }
+            };
+            let close = || one.run(Op::Flush { ino, handle, owner: 1 });
+            close().await.expect("close");
+            let began = Instant::now();
+            assert!(!is_free().await, "another descriptor is open");
+            assert_eq!(began.elapsed(), Duration::ZERO, "a refusal waits for no timer");
+
+            close().await.expect("the last close");
+            let queued = kernel.queue.lock().await;
+            let release = async {
+                sleep(Duration::from_secs(1)).await;
+                one.run(Op::Release { ino, handle }).await.expect("release");
+                drop(queued);
+            };
+            assert!(tokio::join!(is_free(), release).0, "{mode} {kind:?} {is_test}");
+            asker
+                .run(Op::Unlock { ino, owner: owner(kind, 6), start: 0, last: u64::MAX })
+                .await
+                .expect("unlock");
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod in_flight;
 mod locks;
+mod lost_locks;
 
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -340,22 +341,6 @@ async fn the_owner_of_a_lost_lock_gets_errors_until_it_unlocks() {
     assert_eq!(node.run_as(THREAD, overwrite(data, b"z")).await, Ok(Outcome::Written(1)));
     assert_eq!((node.run(fsync(file)).await, node.run(fsync(file)).await), (EIO, DONE));
     assert_eq!((node.run(fsync(later)).await, node.mount.shared.vfs.files_with_lost_locks()), (DONE, vec![]));
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_children_of_a_process_share_its_lost_flock() {
-    let (parent, child) = (std::os::unix::process::parent_id(), std::process::id());
-    for (kind, outcome) in [(LockKind::Flock, EIO), (LockKind::Record, Ok(Outcome::Written(1)))] {
-        let mut node = Node::new(Consistency::Strict).await;
-        let ((ino, handle), data) = (node.file("lock", b"-").await, node.file("data", b"-").await);
-        let owner = LockOwner { kind, id: 5 };
-        let lock = Lock { owner, handle: handle.0, pid: parent, range: LockRange::whole(true) };
-        assert_eq!(node.run(Op::SetLock { ino, lock, waits: false }).await, DONE);
-        node.lose_lock(ino, lock).await;
-        assert_eq!(node.run_as(child, overwrite(data, b"x")).await, outcome, "{kind:?}");
-        assert_eq!(node.run(Op::Release { ino, handle }).await, DONE);
-        assert_eq!(node.run_as(child, overwrite(data, b"y")).await, Ok(Outcome::Written(1)));
-    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,10 +10,9 @@ use types::{Errno, Ino};
 use crate::caller::CHECKED;
 use crate::node::{Node, without_set_id};
 use crate::op::Ctx;
+use crate::overlay::CAPABILITY;
 use crate::vfs::Vfs;
 use crate::write::kills_priv;
-
-const CAPABILITY: &[u8] = b"security.capability";
 
 impl Vfs {
     /// The `kill_priv` flag for a command that changes the data of a file with this mode. If the file keeps set-ID bits, the flag
