@@ -93,7 +93,7 @@ pub enum Command {
     Dump(DumpArgs),
     /// Make all earlier writes to a mount durable.
     ///
-    /// Use this command instead of sync(1) or syncfs(2), which Linux 7.3 and older do not pass on.
+    /// It does what `sync -f` does, and on every mount includes the files that are still open or mapped.
     Sync(SyncArgs),
     /// Benchmark a mount against a plain directory and FUSE baselines.
     ///

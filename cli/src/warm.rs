@@ -66,7 +66,7 @@ pub fn run(args: &WarmArgs) -> anyhow::Result<()> {
     let (start, began) = (Instant::now(), SystemClock::new().now());
     let mounts = fuse_mount::rows().context("cannot read the mount table in /proc")?;
     let device = |row: &Row| rustix::fs::makedev(row.dev.0, row.dev.1);
-    let devices = mounts.iter().filter(|row| row.is_holdfast()).map(device).collect();
+    let devices = mounts.iter().filter(|row| row.is_ours()).map(device).collect();
     let roots = args.paths.iter().map(|path| check(path, &devices)).collect::<anyhow::Result<_>>()?;
     let warming = Warming {
         walk: Walk::new(roots),

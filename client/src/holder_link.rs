@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use fuse_mount::{MountPoint, MountState, NegotiatedInit};
+use fuse::SyncPath;
+use fuse_mount::{MountMethod, MountPoint, MountState, NegotiatedInit};
 use holder::{HolderClient, HolderClientError, Item, Role, StoredMount};
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, poll};
@@ -121,7 +122,20 @@ impl Link {
             }
             kept => kept,
         };
-        Ok(HeldMount { device, place, agreed, was_served, requests })
+        let sync = match self.item(number, holder::Name::sync_device()) {
+            Some(device) => {
+                let requests = self.memory(number, name("sync-requests"), "holdfast-sync-requests");
+                SyncPath::Device {
+                    device,
+                    requests: requests.context("cannot set up the memory for in-flight syncs")?,
+                }
+            }
+            None if place.way == MountMethod::Privileged && agreed.passes_sync(place.has_block_device()) => {
+                SyncPath::Request
+            }
+            None => SyncPath::AtClose,
+        };
+        Ok(HeldMount { device, place, agreed, was_served, requests, sync })
     }
 
     /// Registers a mount that the CSI driver created with the holder, and returns its number.
@@ -338,8 +352,10 @@ impl Link {
         let has_replaced = state.kept.find(NO_MOUNT, Name::of_replaced()).is_some();
         if !state.was_used && !self.is_driven && !has_replaced {
             for mount in state.kept.mounts() {
-                // A mount left behind would only return errors. A failure here means that it is already gone.
-                let _ = mount.place.detach();
+                // A mount left behind would only return errors.
+                if matches!(mount.place.look(), Ok(MountState::There)) {
+                    mount.place.give_up();
+                }
             }
         }
         if let Some(client) = state.client.take()

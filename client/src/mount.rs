@@ -125,6 +125,7 @@ impl Mount {
             operations,
             running,
             oldest_request: kernel.waiting_since().map(|since| since.elapsed()).unwrap_or_default(),
+            sync_method: self.kernel.sync_method(),
             files,
             pending: volume.session.pending() as u64,
             locks: locks as u64,

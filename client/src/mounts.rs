@@ -301,12 +301,17 @@ impl Mounts {
         volume: VolumeId,
         name: &str,
         begun: fuse_mount::NewMount,
+        sync_device: Option<std::os::fd::OwnedFd>,
     ) -> anyhow::Result<()> {
         let link = &self.common.link;
         let number = link
             .add(name, begun.place, begun.agreed, begun.device.as_fd())
             .context("cannot register the mount with the holder")?;
         let served = async {
+            if let Some(device) = sync_device {
+                link.keep(number, holder::Name::sync_device(), device.as_fd())
+                    .context("cannot register the mount with the holder")?;
+            }
             let (_, opened) = self.open(number, name, None).await?;
             self.serve(number, name, volume, opened).await
         };
@@ -316,6 +321,13 @@ impl Mounts {
             link.let_go(number);
         }
         served
+    }
+
+    /// Whether a driver may make `fuseblk` mounts. It must not while a rollback to release 0.4 is possible, whose driver would take
+    /// them for foreign ones.
+    pub(crate) fn takes_fuseblk(&self) -> bool {
+        const LEVEL_OF_0_5: u32 = 4;
+        self.common.placement.metadata_features().level >= LEVEL_OF_0_5
     }
 
     /// Whether files of read-only volumes may be copied to this node.

@@ -62,6 +62,8 @@ pub async fn mount_report(mounts: &Mounts, one: &Mounted, volume: Option<&Volume
         operations: stats.answered(),
         oldest_request_seconds: stats.oldest_request.as_secs(),
         resumes: stats.resumes,
+        sync_method: stats.sync_method.name().to_owned(),
+        sync_waits: stats.files.persist_waits,
         session_lost: one.mount.is_over(),
         device_failed: stats.files.device_failed,
     }

@@ -146,8 +146,7 @@ impl RunningVolume {
     }
 
     pub(crate) fn has_buffered_writes(&self) -> bool {
-        // In this order: data leaves the arena only after its commit was queued.
-        self.vfs.has_unlogged_writes() || self.session.has_pending_changes()
+        self.vfs.has_buffered_changes()
     }
 
     /// Aborts the tasks of a volume whose session has ended.

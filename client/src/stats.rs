@@ -13,6 +13,8 @@ pub struct ClientStats {
     pub running: u64,
     /// How long the oldest of them has been waiting. Waits for file locks and for limits are not counted.
     pub oldest_request: Duration,
+    /// How sync(2) waits for the mount.
+    pub sync_method: fuse::SyncMethod,
     /// Nodes, open handles, dirty bytes, flushes.
     pub files: vfs::VfsStats,
     /// Metadata commands that were acknowledged to applications, but not yet sent to the metadata service.

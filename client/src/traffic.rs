@@ -49,6 +49,7 @@ impl TrafficMeter {
             sum.traffic = traffic.into_iter().chain([sum.traffic]).sum();
             sum.dirty_bytes += now.files.dirty_bytes;
             sum.oldest_request_seconds = sum.oldest_request_seconds.max(now.oldest_request.as_secs());
+            sum.sync_waits += now.files.persist_waits;
             sum.lost_files += now.files.lost;
             sum.session_lost |= one.mount.is_over();
             sum.device_failed |= now.files.device_failed;

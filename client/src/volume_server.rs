@@ -57,16 +57,16 @@ struct VolumeHandler<E> {
 }
 
 impl<E: Engine> Handler for VolumeHandler<E> {
-    fn handle(&self, request: Request, device: Option<OwnedFd>) -> Result<Answer, Refusal> {
+    fn handle(&self, request: Request, devices: Vec<OwnedFd>) -> Result<Answer, Refusal> {
         self.runtime.block_on(async {
             let _turn = self.busy.take(&request)?;
-            self.handle_in_turn(request, device).await
+            self.handle_in_turn(request, devices).await
         })
     }
 }
 
 impl<E: Engine> VolumeHandler<E> {
-    async fn handle_in_turn(&self, request: Request, device: Option<OwnedFd>) -> Result<Answer, Refusal> {
+    async fn handle_in_turn(&self, request: Request, devices: Vec<OwnedFd>) -> Result<Answer, Refusal> {
         let guard = self.engine.mounts().await;
         let guard = guard.ok_or_else(|| {
             Refusal::new(
@@ -85,14 +85,15 @@ impl<E: Engine> VolumeHandler<E> {
         match request {
             Request::Attach { volume, dir, dev, mount }
             | Request::AttachShared { volume, dir, dev, mount } => {
-                let device = device.ok_or_else(|| {
+                let mut devices = devices.into_iter();
+                let device = devices.next().ok_or_else(|| {
                     Refusal::new(
                         ErrorCode::Invalid,
                         "the attach request did not include a FUSE file descriptor",
                     )
                 })?;
                 let place = MountPoint { dir, way: MountMethod::Privileged, dev, id: mount };
-                attach(guard, VolumeId(volume), place, device, is_shared).await
+                attach(guard, VolumeId(volume), place, (device, devices.next()), is_shared).await
             }
             Request::Keys { volume, keys } => {
                 let master = codec::MasterKeys::new(
@@ -126,6 +127,7 @@ impl<E: Engine> VolumeHandler<E> {
                         .of(VolumeId(volume.id))
                         .is_some_and(|one| one.mount.is_over() || one.mount.stats().files.device_failed);
                     if matches!(request, Request::Volume { .. }) {
+                        volume.takes_fuseblk = guard.takes_fuseblk();
                         volume.health = guard.health(VolumeId(volume.id)).await;
                     }
                 }
@@ -164,7 +166,7 @@ async fn attach(
     guard: MountsGuard<'_>,
     volume: VolumeId,
     place: MountPoint,
-    device: OwnedFd,
+    (device, sync_device): (OwnedFd, Option<OwnedFd>),
     is_shared: bool,
 ) -> Result<Answer, Refusal> {
     let info = read_in_time(guard.with_volumes(async |volumes| volumes.find(volume).await)).await?;
@@ -178,14 +180,15 @@ async fn attach(
     // A disk is sparse and stays open, so a copy in the file cache would be large and never be used.
     let is_cacheable = !info.options.is_encrypted() && !info.options.is_block();
     let passthrough = info.options.is_read_only && is_cacheable && mounts.has_file_cache();
+    let has_sync_file = sync_device.is_some();
     let begun = tokio::task::spawn_blocking(move || {
         let features = fuse_mount::Features { is_shared, passthrough };
         let agreed = fuse_mount::shake_hands_as(std::os::fd::AsFd::as_fd(&device), features)?;
-        Ok(NewMount { device, place, agreed })
+        Ok(NewMount { device, place, agreed: agreed.with_sync_file(has_sync_file) })
     });
     let begun = begun.await.map_err(failed)?.map_err(|error: fuse_mount::InitError| failed(error))?;
     let name = String::from_utf8_lossy(&info.name).into_owned();
-    match mounts.attach(volume, &name, begun).await {
+    match mounts.attach(volume, &name, begun, sync_device).await {
         Ok(()) => Ok(Answer::Done),
         Err(error) if error.is::<MountedElsewhere>() => Err(Refusal::new(ErrorCode::InUse, error)),
         Err(error) if matches!(error.downcast_ref(), Some(crate::StartError::Locked { .. })) => {

@@ -77,7 +77,7 @@ impl Fake {
             access_modes,
             partition: None,
         };
-        let made = self.handle(request, None).expect("made");
+        let made = self.handle(request, Vec::new()).expect("made");
         self.state().requests.clear();
         let Answer::Volume(volume) = made else { panic!("{made:?}") };
         Handle { cluster: CLUSTER.parse().expect("an id"), volume: volume.id }.to_string()
@@ -145,7 +145,8 @@ fn take_snapshot(
 }
 
 impl Handler for Fake {
-    fn handle(&self, request: Request, device: Option<OwnedFd>) -> Result<Answer, Refusal> {
+    fn handle(&self, request: Request, devices: Vec<OwnedFd>) -> Result<Answer, Refusal> {
+        let device = devices.into_iter().next();
         self.stall(&request);
         let State {
             volumes,
@@ -203,6 +204,7 @@ impl Handler for Fake {
                     inodes_max: None,
                     dir: None,
                     is_fenced: false,
+                    takes_fuseblk: false,
                     is_block: options.is_block(),
                     consistency: options.get(VolumeOptions::CONSISTENCY),
                     // A clone is on the node of its source.

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use fuse_mount::{MountError, MountMethod, Row, is_dead};
+use fuse_mount::{MountError, MountMethod, Row, SyncMethod, is_dead};
 use status::problem::{self, Problem};
 use tonic::{Code, Status};
 use volume_api::{AskError, ErrorCode, Request};
@@ -87,16 +87,21 @@ pub fn stage(
     }
     check_directory(place)?;
     let source = format!("holdfast:{}", volume.name);
+    // A block volume is synced through its own device.
+    let sync =
+        if volume.takes_fuseblk && !volume.is_block { SyncMethod::Request } else { SyncMethod::AtClose };
     for left in (0..tries.max(1)).rev() {
         // This detaches a dead mount that is there: its pods cannot use it any more.
-        let mounted = fuse_mount::mount(&place.path, &source).map_err(|error| refused(&error))?;
+        let (mounted, sync_device) =
+            fuse_mount::mount_with_sync(&place.path, &source, sync).map_err(|error| refused(&error))?;
         let (volume, dir) = (handle.volume, mounted.place.dir.clone());
         let (dev, mount) = (mounted.place.dev, mounted.place.id);
         let request = match wanted.is_shared {
             true => Request::AttachShared { volume, dir, dev, mount },
             false => Request::Attach { volume, dir, dev, mount },
         };
-        match engine.client().attach(&request, mounted.device.as_fd()) {
+        let devices: Vec<_> = [&mounted.device].into_iter().chain(&sync_device).map(AsFd::as_fd).collect();
+        match engine.client().attach(&request, &devices) {
             Ok(_) => break,
             Err(error) => {
                 mounted.place.give_up();

@@ -100,6 +100,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("crash", Gate, crash::power_suite),
         suite("kill", Gate, crash::kill_suite),
         suite("lives", Gate, system::lives::run),
+        suite("syncfs", Gate, system::syncfs::run),
         suite("points", Gate, system::points::run),
         suite("flips", Gate, system::flips::run),
         suite("full", Gate, system::full::run),

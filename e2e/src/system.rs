@@ -55,6 +55,7 @@ pub mod sizing;
 pub mod smb;
 pub mod snapshots;
 pub mod space;
+pub mod syncfs;
 pub mod takeover;
 mod tmpfile;
 pub mod volume_backups;

@@ -79,7 +79,7 @@ pub async fn start(namespace: String) -> anyhow::Result<Arc<dyn Handler>> {
 }
 
 impl Handler for Provisioner {
-    fn handle(&self, request: Request, _: Option<OwnedFd>) -> Result<Answer, Refusal> {
+    fn handle(&self, request: Request, _: Vec<OwnedFd>) -> Result<Answer, Refusal> {
         self.runtime.block_on(async {
             match request {
                 Request::Cluster => Ok(Answer::Cluster { id: self.cluster().await? }),
@@ -368,6 +368,7 @@ fn api_volume(volume: &Volume) -> Result<volume_api::Volume, Refusal> {
             inodes_max: None,
             dir: None,
             is_fenced: false,
+            takes_fuseblk: false,
             is_block: status.is_some_and(|status| status.is_block()),
             consistency: status.and_then(|status| status.consistency.clone()),
             node: status.and_then(|status| status.strict_node()).map(str::to_owned),

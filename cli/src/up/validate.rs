@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use daemon::data_dir::{DataDir, Found, SetupState, inspect};
 use daemon::startup::bind_metrics;
-use fuse_mount::Features;
+use fuse_mount::{Features, SyncMethod};
 use node_agent::plan::{DiskOptions, DiskPlan, capacity_is_of_files, full_paths, known_disks, new_disks};
 
 use crate::args::{MountArg, UpArgs};
@@ -64,6 +64,7 @@ fn mounts(
     is_protected: bool,
 ) -> anyhow::Result<Vec<holder::Plan>> {
     let mut plans: Vec<holder::Plan> = Vec::new();
+    let sync = SyncMethod::numbered(daemon::tuning::Tuning::from_env()?.sync_method.unwrap_or(0));
     for MountArg { volume, dir } in asked {
         let dir = client::check_mount_point(dir)?;
         not_within(&dir, data)?;
@@ -86,6 +87,7 @@ fn mounts(
             volume: volume.clone(),
             features: Features { is_shared, ..features },
             is_protected,
+            sync,
         });
     }
     Ok(plans)

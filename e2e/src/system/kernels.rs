@@ -49,6 +49,7 @@ const PARTS: &[(&str, &str)] = &[
     ("pjdfstest", "pjdfstest::plain"),
     ("exclusive", "kernels::running exclusive-features exclusive-kills"),
     ("shared", "kernels::running shared-features shared-coherence shared-kills"),
+    ("syncfs", "syncfs"),
     ("block", "block::one-machine ext4-survives-an-engine-kill-and-its-discards-free-space"),
 ];
 

@@ -109,7 +109,7 @@ fn copy_of_program(scratch: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Puts a script where a program lies that may be running.
-fn put_script(path: &Path, script: &str) -> anyhow::Result<()> {
+pub(super) fn put_script(path: &Path, script: &str) -> anyhow::Result<()> {
     let new = path.with_extension("new");
     fs::write(&new, format!("#!/bin/sh\n{script}\n")).context("write a script")?;
     fs::set_permissions(&new, PermissionsExt::from_mode(0o755)).context("make it a program")?;

@@ -79,7 +79,7 @@ impl VolumeHandler {
 }
 
 impl Handler for VolumeHandler {
-    fn handle(&self, request: Request, _: Option<OwnedFd>) -> Result<Answer, Refusal> {
+    fn handle(&self, request: Request, _: Vec<OwnedFd>) -> Result<Answer, Refusal> {
         let _turn = self.busy.take(&request)?;
         let leading = self.leading.lock().clone();
         let LeaderServices { service, driver, fencing } = leading
@@ -136,7 +136,7 @@ impl Metadata for RpcHandlers {
         let volume_handler = Arc::clone(&self.volume_handler);
         // It waits for the metadata service on a thread that may block.
         let done = tokio::task::spawn_blocking(move || match serde_json::from_slice(&document) {
-            Ok(request) => volume_handler.handle(request, None).unwrap_or_else(Answer::Refused),
+            Ok(request) => volume_handler.handle(request, Vec::new()).unwrap_or_else(Answer::Refused),
             Err(error) => {
                 Answer::Refused(Refusal::new(ErrorCode::Invalid, format!("invalid request: {error}")))
             }

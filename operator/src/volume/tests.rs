@@ -19,6 +19,7 @@ fn actual() -> volume_api::Volume {
         inodes_max: None,
         dir: None,
         is_fenced: false,
+        takes_fuseblk: false,
         is_block: false,
         consistency: None,
         node: None,

@@ -61,7 +61,7 @@ fn mount_table(report: &Report) -> Table {
         let is_known = mount.inodes > 0;
         table.row([
             mount.volume.clone(),
-            format!("{}{}", mount.dir.display(), if mount.block { " (block)" } else { "" }),
+            format!("{}{}", mount.dir.display(), note_on(mount)),
             known(is_known, ByteSize(mount.limit_bytes)),
             known(is_known, ByteSize(mount.used_bytes)),
             known(is_known, mount.inodes),
@@ -69,6 +69,15 @@ fn mount_table(report: &Report) -> Table {
         ]);
     }
     table
+}
+
+/// What is special about a mount.
+fn note_on(mount: &status::MountReport) -> &'static str {
+    match mount.sync_method.as_str() {
+        _ if mount.block => " (block)",
+        "close" => " (waits at close)",
+        _ => "",
+    }
 }
 
 /// The mounts that have files in the file cache.

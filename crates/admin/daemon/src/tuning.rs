@@ -27,6 +27,8 @@ pub struct Tuning {
     pub threads: Option<u64>,
     /// 1: requests are kept as for a kernel that does not give them again.
     pub slots: Option<u64>,
+    /// The best method for sync(2) that `up` mounts for. 1: a dirty page of the loop device; 2: waiting at each close.
+    pub sync_method: Option<u64>,
     /// Threads that always read requests from the kernel.
     pub readers: Option<u64>,
     /// Milliseconds after the start of a cluster's metadata service in which no node is given up.
@@ -95,6 +97,7 @@ impl Tuning {
                 "arena_bytes" => &mut tuning.arena_bytes,
                 "threads" => &mut tuning.threads,
                 "slots" => &mut tuning.slots,
+                "sync_method" => &mut tuning.sync_method,
                 "readers" => &mut tuning.readers,
                 "cold_ms" => &mut tuning.cold_ms,
                 "away_ms" => &mut tuning.away_ms,

@@ -122,6 +122,7 @@ pub const CHECKS: &[Check] = &[
     everywhere(leases::NAME, leases::holders),
     everywhere("mounts", claims::mounts),
     everywhere(small_writes::NAME, small_writes::small_writes),
+    everywhere("sync-method", claims::sync_method),
     everywhere("full-claims", claims::full),
     everywhere(read_cache::NAME, read_cache::caches),
     everywhere("certificates", nodes::certificates),

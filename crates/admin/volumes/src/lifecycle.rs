@@ -264,6 +264,7 @@ impl Volumes<'_> {
             inodes_max: Some(volume.inode_limit()),
             dir: (self.dir_of)(volume.id),
             is_fenced: false,
+            takes_fuseblk: false,
             is_block: volume.options.is_block(),
             consistency: volume.options.get(VolumeOptions::CONSISTENCY),
             node: volume

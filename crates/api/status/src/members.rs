@@ -113,6 +113,8 @@ pub struct MountStats {
     pub session_lost: bool,
     /// A block device on the mount has lost writes, and fails all requests until it is attached again.
     pub device_failed: bool,
+    /// How many calls have waited for durability since the engine started, because sync(2) does not reach the mount.
+    pub sync_waits: u64,
     /// The bytes of the volume in the read cache of the process.
     pub cached_bytes: u64,
     /// The options, such as `maxIops`, whose limits have slowed it down in the last seconds.

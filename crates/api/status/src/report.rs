@@ -274,6 +274,12 @@ pub struct MountReport {
     /// How often the mount has resumed in a new session since the engine started.
     #[serde(default)]
     pub resumes: u64,
+    /// How sync(2) waits for the mount: `request`, `device` or `close`. Empty before release 0.5.
+    #[serde(default)]
+    pub sync_method: String,
+    /// With the method `close`: how many calls have waited for durability since the engine started.
+    #[serde(default)]
+    pub sync_waits: u64,
 }
 
 /// The scrub: every stored byte is read again in a period.
@@ -322,16 +328,14 @@ pub struct QuotaReport {
 /// How safe the files' data is.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct DataReport {
-    /// How many copies the files of `copies_now` should have. While none is missing, that is the lowest redundancy of any volume
-    /// with data; on a client, of any mounted volume.
+    /// The copies that the files of `copies_now` should have. If none is missing: the fewest of any volume with data, or mounted here.
     pub copies: u64,
     /// The highest redundancy of any volume; on a client, of any mounted volume. Releases 0.1 and 0.2 do not report it.
     #[serde(default)]
     pub copies_max: u64,
     /// How many every file has at least.
     pub copies_now: u64,
-    /// Some files have fewer copies than they should, or two copies on one node. Only the metadata leader knows the
-    /// latter. Meaningless if `groups` is 0, as on an agent.
+    /// Some files have too few copies, or two on one node, which only the leader knows. Meaningless if `groups` is 0, as on an agent.
     pub at_risk: bool,
     /// The metadata partitions whose volumes cannot be read. Their safety is unknown, so `at_risk` is set.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -354,8 +358,7 @@ pub struct DataReport {
     pub fill_total_bytes: u64,
     /// Bytes that slots were filled with since the start.
     pub filled_bytes: u64,
-    /// Copies that have bad blocks, or that a rebuild had to skip, and that are not repaired yet. They count in `copies_now`
-    /// and `at_risk`. Only the metadata leader reports them.
+    /// Unrepaired copies with bad blocks, or that a rebuild skipped. They count in `copies_now` and `at_risk`. Only from the leader.
     #[serde(default)]
     pub damaged_copies: u64,
     /// Extents of which no good copy could be reached when a slot was filled, since the start.

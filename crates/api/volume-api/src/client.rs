@@ -62,7 +62,7 @@ impl Client {
         deadline: Option<Instant>,
     ) -> Result<Answer, AskError> {
         loop {
-            let why = match self.ask_once(request, None, deadline) {
+            let why = match self.ask_once(request, &[], deadline) {
                 Ok(answer) => return answer,
                 Err(why) if why.kind() == io::ErrorKind::WouldBlock => io::ErrorKind::TimedOut.into(),
                 Err(why) => why,
@@ -75,17 +75,17 @@ impl Client {
         }
     }
 
-    /// Sends a request with a mount's `device` beside it; blocks. Never retried: an engine that dies may have read
+    /// Sends a request with a mount's `devices` beside it; blocks. Never retried: an engine that dies may have read
     /// from the device, so after an error the mount is taken away and made anew.
-    pub fn attach(&self, request: &Request, device: BorrowedFd<'_>) -> Result<Answer, AskError> {
-        let asked = self.ask_once(request, Some(device), None);
+    pub fn attach(&self, request: &Request, devices: &[BorrowedFd<'_>]) -> Result<Answer, AskError> {
+        let asked = self.ask_once(request, devices, None);
         asked.unwrap_or_else(|why| Err(AskError::Silent { socket: self.socket.clone(), why }))
     }
 
     fn ask_once(
         &self,
         request: &Request,
-        beside: Option<BorrowedFd<'_>>,
+        beside: &[BorrowedFd<'_>],
         deadline: Option<Instant>,
     ) -> io::Result<Result<Answer, AskError>> {
         let socket = self.connect(deadline)?;

@@ -14,21 +14,23 @@ use serde::de::DeserializeOwned;
 /// The longest packet.
 pub(crate) const PACKET_MAX: usize = 64 << 10;
 
+/// The FUSE devices of a mount and of its sync file.
+const DESCRIPTORS_MAX: usize = 2;
+
 /// Sends a document; waits for room.
 pub(crate) fn send<T: Serialize>(
     socket: BorrowedFd<'_>,
     document: &T,
-    beside: Option<BorrowedFd<'_>>,
+    beside: &[BorrowedFd<'_>],
 ) -> io::Result<()> {
     let bytes = serde_json::to_vec(document)?;
     if bytes.len() > PACKET_MAX {
         let why = format!("document length {} is out of range (at most {PACKET_MAX} bytes)", bytes.len());
         return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
     }
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
     let mut control = SendAncillaryBuffer::new(&mut space);
-    let beside: Vec<BorrowedFd<'_>> = beside.into_iter().collect();
-    if !beside.is_empty() && !control.push(SendAncillaryMessage::ScmRights(&beside)) {
+    if !beside.is_empty() && !control.push(SendAncillaryMessage::ScmRights(beside)) {
         return Err(io::Error::other("the control message has no space for a file descriptor"));
     }
     let sent = || sendmsg(socket, &[IoSlice::new(&bytes)], &mut control, SendFlags::NOSIGNAL);
@@ -37,7 +39,7 @@ pub(crate) fn send<T: Serialize>(
 }
 
 /// Waits for the next document. `None`: the other side is gone.
-pub(crate) fn receive<T: DeserializeOwned>(socket: impl AsFd) -> io::Result<Option<(T, Option<OwnedFd>)>> {
+pub(crate) fn receive<T: DeserializeOwned>(socket: impl AsFd) -> io::Result<Option<(T, Vec<OwnedFd>)>> {
     let mut bytes = vec![0; PACKET_MAX];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(4))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -54,12 +56,12 @@ pub(crate) fn receive<T: DeserializeOwned>(socket: impl AsFd) -> io::Result<Opti
         return Ok(None); // no document is empty
     }
     let bad = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why.to_string());
-    if received.flags.intersects(ReturnFlags::TRUNC | ReturnFlags::CTRUNC) || beside.len() > 1 {
+    if received.flags.intersects(ReturnFlags::TRUNC | ReturnFlags::CTRUNC) || beside.len() > DESCRIPTORS_MAX {
         return Err(bad(&format!(
-            "a packet exceeds {PACKET_MAX} bytes or carries more than one file descriptor"
+            "a packet exceeds {PACKET_MAX} bytes or carries more than {DESCRIPTORS_MAX} file descriptors"
         )));
     }
     let document =
         serde_json::from_slice(&bytes[..received.bytes]).map_err(|error| bad(&error.to_string()))?;
-    Ok(Some((document, beside.into_iter().next())))
+    Ok(Some((document, beside)))
 }

@@ -11,7 +11,7 @@ use crate::VolumeHealth;
 /// Carries out requests.
 pub trait Handler: Send + Sync + 'static {
     /// Carries out one request; may block.
-    fn handle(&self, request: Request, device: Option<OwnedFd>) -> Result<Answer, Refusal>;
+    fn handle(&self, request: Request, devices: Vec<OwnedFd>) -> Result<Answer, Refusal>;
 }
 
 /// A request with the ID for the logs. Release 0.1 sends no ID and ignores it.
@@ -312,6 +312,9 @@ pub struct Volume {
     /// That mount was fenced, or its block device has lost writes. It returns errors until it is replaced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_fenced: bool,
+    /// The engine serves a new mount of the type `fuseblk`. It says so only for [`Request::Volume`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_fuseblk: bool,
     /// It is a block volume. `bytes` is then the size of its device, and `used` the allocated part.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_block: bool,

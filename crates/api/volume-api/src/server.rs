@@ -66,10 +66,10 @@ pub fn serve(listener: OwnedFd, handler: Arc<dyn Handler>) -> io::Result<()> {
 fn answer(socket: &OwnedFd, handler: &dyn Handler) {
     let answer = match receive(socket) {
         Ok(None) => return,
-        Ok(Some((Traced { request_id, request }, device))) => {
+        Ok(Some((Traced { request_id, request }, devices))) => {
             let (request_id, began) =
                 (request_id.map_or_else(RequestId::generate, RequestId), Instant::now());
-            let (result, took) = (request_id.during(|| handler.handle(request, device)), began.elapsed());
+            let (result, took) = (request_id.during(|| handler.handle(request, devices)), began.elapsed());
             match &result {
                 Err(error) => warn_limited!(%request_id, ?took, %error, "refused a volume request"),
                 Ok(_) if took > SLOW => warn_limited!(%request_id, ?took, "served a volume request slowly"),
@@ -82,7 +82,7 @@ fn answer(socket: &OwnedFd, handler: &dyn Handler) {
         }
     };
     // A driver that does not wait for the answer sends the request again.
-    if let Err(error) = send(socket.as_fd(), &answer, None) {
+    if let Err(error) = send(socket.as_fd(), &answer, &[]) {
         tracing::debug!(%error, "cannot send a response");
     }
 }

@@ -16,9 +16,9 @@ use crate::{Answer, AskError, Client, ErrorCode, Refusal, Request};
 struct Echo;
 
 impl Handler for Echo {
-    fn handle(&self, request: Request, device: Option<OwnedFd>) -> Result<Answer, Refusal> {
+    fn handle(&self, request: Request, devices: Vec<OwnedFd>) -> Result<Answer, Refusal> {
         let mut text = String::new();
-        if let Some(device) = device {
+        for device in devices {
             File::from(device).read_to_string(&mut text).expect("read");
         }
         match request {
@@ -46,7 +46,7 @@ fn requests_are_handled_and_a_device_travels_beside_them() {
     std::fs::write(&file, "!").expect("written");
     let request = Request::Attach { volume: 7, dir: "/m".into(), dev: (0, 9), mount: 8 };
     let device = File::open(&file).expect("opened");
-    let answer = client.attach(&request, device.as_fd()).expect("answered");
+    let answer = client.attach(&request, &[device.as_fd()]).expect("answered");
     assert_eq!(answer, Answer::Cluster { id: format!("{request:?}!") });
     let refused = client.ask(&Request::Delete { volume: 3 }, Duration::ZERO);
     let Err(AskError::Refused(Refusal { kind: ErrorCode::InUse, why })) = refused else {

@@ -20,7 +20,7 @@ pub fn apart<T: Send>(device: Option<BorrowedFd<'_>>, call: impl FnOnce() -> T +
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("apart".to_string());
         let run = || {
-            leave_file_table(device);
+            leave_with(device);
             call()
         };
         let ended = thread.spawn_scoped(scope, run)?.join();
@@ -36,10 +36,17 @@ pub fn stay_apart(
 ) -> io::Result<JoinHandle<Arc<OwnedFd>>> {
     let thread = std::thread::Builder::new().name("apart".to_string());
     thread.spawn(move || {
-        leave_file_table(Some(device.as_fd()));
+        leave_with(Some(device.as_fd()));
         work(device.as_fd());
         device
     })
+}
+
+fn leave_with(device: Option<BorrowedFd<'_>>) {
+    leave_file_table(device);
+    if device.is_some() {
+        crate::teardown::outlast_namespace_on_thread();
+    }
 }
 
 #[cfg(test)]

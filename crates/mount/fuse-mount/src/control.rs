@@ -1,15 +1,15 @@
-//! The limit on a connection's background requests, changed through the kernel's `fusectl` filesystem.
+//! The kernel's `fusectl` filesystem: the limit on a connection's background requests, and its abort.
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::sync::OnceLock;
 
-use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::fs::{Mode, OFlags, open, openat};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 
 use crate::init::{BACKGROUND_MAX, CONGESTED_FROM};
+use crate::teardown::ConnectionState;
 
 /// Where most hosts mount `fusectl`. Containers have an empty directory there.
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
@@ -27,33 +27,14 @@ impl BackgroundControl {
     ///
     /// This needs `fusectl` mounted at its usual path, or `CAP_SYS_ADMIN`.
     pub fn open(device: BorrowedFd<'_>, dev: (u32, u32)) -> io::Result<BackgroundControl> {
-        // The name is the kernel's internal form of the device number.
-        let name = ((dev.0 << 20) | dev.1).to_string();
-        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let open_in = |dir: &OwnedFd, name, access| {
-            openat(dir, name, access | OFlags::CLOEXEC, Mode::empty()).map(File::from)
-        };
-        let open_all = |dir: OwnedFd| {
-            let current = io::read_to_string(open_in(&dir, "max_background", OFlags::RDONLY)?)?;
-            io::Result::Ok(BackgroundControl {
-                max_background: open_in(&dir, "max_background", OFlags::WRONLY)?,
-                congestion_threshold: open_in(&dir, "congestion_threshold", OFlags::WRONLY)?,
+        open_files(device, dev, |dir| {
+            let current = io::read_to_string(open_in(dir, "max_background", OFlags::RDONLY)?)?;
+            Ok(BackgroundControl {
+                max_background: open_in(dir, "max_background", OFlags::WRONLY)?,
+                congestion_threshold: open_in(dir, "congestion_threshold", OFlags::WRONLY)?,
                 limit: current.trim().parse().map_err(io::Error::other)?,
             })
-        };
-        let usual = open(format!("{CONNECTIONS}/{name}"), flags, Mode::empty());
-        let control = match usual.map_err(io::Error::from).and_then(open_all) {
-            Ok(control) => control,
-            Err(_) => open_all(openat(private_mount()?, name, flags, Mode::empty())?)?,
-        };
-        // Check that the connection is still alive. The kernel reuses device numbers, so otherwise the files could
-        // belong to another filesystem.
-        let mut watched = [PollFd::new(&device, PollFlags::IN)];
-        rustix::event::poll(&mut watched, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }))?;
-        match watched[0].revents().contains(PollFlags::ERR) {
-            true => Err(io::ErrorKind::NotConnected.into()),
-            false => Ok(control),
-        }
+        })
     }
 
     /// The limit as it was last read or set.
@@ -76,6 +57,37 @@ impl BackgroundControl {
         let limit = self.limit.to_string();
         (0..callers).try_for_each(|_| self.max_background.write_all(limit.as_bytes()))
     }
+}
+
+/// Aborts the connection of `device`, whose mount has the device number `dev`.
+pub(crate) fn abort(device: BorrowedFd<'_>, dev: (u32, u32)) -> io::Result<()> {
+    open_files(device, dev, |dir| open_in(dir, "abort", OFlags::WRONLY))?.write_all(b"1")
+}
+
+/// Calls `open_all` with the directory of a connection.
+fn open_files<T>(
+    device: BorrowedFd<'_>,
+    dev: (u32, u32),
+    open_all: impl Fn(&OwnedFd) -> io::Result<T>,
+) -> io::Result<T> {
+    // The name is the kernel's internal form of the device number.
+    let name = ((dev.0 << 20) | dev.1).to_string();
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let usual = open(format!("{CONNECTIONS}/{name}"), flags, Mode::empty());
+    let files = match usual.map_err(io::Error::from).and_then(|dir| open_all(&dir)) {
+        Ok(files) => files,
+        Err(_) => open_all(&openat(private_mount()?, name, flags, Mode::empty())?)?,
+    };
+    // Check that the connection is still alive. The kernel reuses device numbers, so otherwise the files could
+    // belong to another filesystem.
+    match ConnectionState::of(device)? {
+        ConnectionState::Ended => Err(io::ErrorKind::NotConnected.into()),
+        _ => Ok(files),
+    }
+}
+
+fn open_in(dir: &OwnedFd, name: &str, access: OFlags) -> io::Result<File> {
+    Ok(File::from(openat(dir, name, access | OFlags::CLOEXEC, Mode::empty())?))
 }
 
 /// Returns a detached mount of `fusectl`, which needs no mount point and disappears with this process.

@@ -1,17 +1,14 @@
 //! Unprivileged mounts: the set-uid program fusermount3 mounts, and passes the device through a socket.
 
-use std::io::{self, IoSliceMut};
-use std::mem::MaybeUninit;
-use std::os::fd::OwnedFd;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use rustix::net::{
-    AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SocketFlags, SocketType, recvmsg,
-    socketpair,
-};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 
 use crate::init::TRANSFER_MAX;
+use crate::passing::receive;
 use crate::place::{MountError, ReadAccess, system};
 
 const PROGRAM: &str = "fusermount3";
@@ -44,21 +41,9 @@ fn mount_with(dir: &Path, source: &str, flags: &str) -> Result<OwnedFd, MountErr
         return Err(refused(said(&output)));
     }
     // fusermount3 has exited, so its message is already queued and this cannot block.
-    receive(&ours)
+    receive(ours.as_fd())
         .map_err(system(dir, "recvmsg(2)"))?
         .ok_or_else(|| refused("it returned no file descriptor".to_string()))
-}
-
-fn receive(socket: &OwnedFd) -> io::Result<Option<OwnedFd>> {
-    let mut byte = [0];
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut control = RecvAncillaryBuffer::new(&mut space);
-    recvmsg(socket, &mut [IoSliceMut::new(&mut byte)], &mut control, RecvFlags::CMSG_CLOEXEC)?;
-    let device = control.drain().find_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
-        _ => None,
-    });
-    Ok(device)
 }
 
 /// Unmounts with fusermount3. A busy mount fails with `EBUSY`, as umount2(2) would.

@@ -104,6 +104,10 @@ const ALLOW_IDMAP: u64 = 1 << 40;
 /// as negotiated: an engine of release 0.3 serves the request, and would refuse a mount with an unknown flag.
 const HAS_SYNCFS: u64 = 1 << 44;
 
+/// Not a flag of the kernel: the mount has a sync file. An engine of release 0.4 would not serve that file, which would block
+/// every sync(2) of the node. It refuses a mount with this flag.
+const SYNC_FILE: u64 = 1 << 63;
+
 /// The flags that are required for correct behavior. A kernel that lacks one of them is refused.
 pub const NEEDED: u64 = BIG_WRITES | DONT_MASK | MAX_PAGES | POSIX_ACL;
 
@@ -135,7 +139,7 @@ const LOCKS: u64 = POSIX_LOCKS | FLOCK_LOCKS;
 const SHARED: u64 = EXCLUSIVE | LOCKS | AUTO_INVAL_DATA;
 
 /// All flags that can be negotiated.
-const KNOWN: u64 = EXCLUSIVE | SHARED | PASSTHROUGH;
+const KNOWN: u64 = EXCLUSIVE | SHARED | PASSTHROUGH | SYNC_FILE;
 
 /// Formats flags as names separated by `|`. Unknown flags are shown as a hexadecimal number.
 pub fn names_of(flags: u64) -> String {
@@ -153,6 +157,10 @@ const MAJOR: u32 = 7;
 const MINOR: u32 = 40;
 /// The minor version of Linux 5.10. Older kernels lack system calls that a failover needs, such as close_range(2).
 const MINOR_MIN: u32 = 32;
+/// The minor version of Linux 6.18.
+const MINOR_6_18: u32 = 45;
+/// The inode number of the initial user namespace, which is the same on every Linux system.
+const INITIAL_USER_NAMESPACE: u64 = 0xEFFF_FFFD;
 const OPCODE_INIT: u32 = 26;
 const IN_HEADER: usize = 40;
 #[cfg(test)]
@@ -214,6 +222,21 @@ pub fn shake_hands(device: BorrowedFd<'_>) -> Result<NegotiatedInit, InitError> 
 
 /// As [`shake_hands`], with these features.
 pub fn shake_hands_as(device: BorrowedFd<'_>, features: Features) -> Result<NegotiatedInit, InitError> {
+    negotiate(device, |offer| offer.agree(features))
+}
+
+/// As [`shake_hands`], for the connection of a sync file. Its requests must not wait for each other.
+pub(crate) fn shake_hands_for_sync_file(device: BorrowedFd<'_>) -> Result<NegotiatedInit, InitError> {
+    negotiate(device, |offer| {
+        let flags = offer.flags & (ASYNC_READ | ASYNC_DIO | BIG_WRITES);
+        Ok(NegotiatedInit { flags, max_write: crate::SYNC_WRITE_MAX, ..offer.agree(Features::default())? })
+    })
+}
+
+fn negotiate(
+    device: BorrowedFd<'_>,
+    agree: impl FnOnce(Offer) -> Result<NegotiatedInit, InitError>,
+) -> Result<NegotiatedInit, InitError> {
     // The kernel refuses reads into a smaller buffer.
     let mut buffer = vec![0; 8192];
     let length = loop {
@@ -224,7 +247,7 @@ pub fn shake_hands_as(device: BorrowedFd<'_>, features: Features) -> Result<Nego
         }
     };
     let (unique, offer) = Offer::read(&buffer[..length])?;
-    let agreed = offer.agree(features)?;
+    let agreed = agree(offer)?;
     rustix::io::write(device, &agreed.answer(unique))
         .map_err(|error| InitError::Device("written", error.into()))?;
     Ok(agreed)
@@ -327,12 +350,33 @@ impl NegotiatedInit {
 
     /// Whether the kernel can drop the unused dentries of an inode by its number (FUSE_NOTIFY_PRUNE, Linux 6.18).
     pub fn prunes(&self) -> bool {
-        self.minor >= 45
+        self.minor >= MINOR_6_18
     }
 
     /// Whether SETXATTR of an access control list says if the caller is in the file's group (FUSE_SETXATTR_EXT, Linux 5.13).
     pub fn tells_groups(&self) -> bool {
         self.flags & SETXATTR_EXT != 0
+    }
+
+    /// Whether the kernel sends FUSE_SYNCFS for a mount that root has made: with FUSE_HAS_SYNCFS unless that was in a user namespace,
+    /// and from Linux 6.18 on if the mount `has_block_device`.
+    pub fn passes_sync(&self, has_block_device: bool) -> bool {
+        let is_trusted = || {
+            rustix::fs::stat("/proc/self/ns/user")
+                .map_or(true, |found| found.st_ino == INITIAL_USER_NAMESPACE)
+        };
+        has_block_device && self.minor >= MINOR_6_18 || self.offered & HAS_SYNCFS != 0 && is_trusted()
+    }
+
+    /// Records whether the mount has a sync file.
+    #[must_use]
+    pub fn with_sync_file(self, has_one: bool) -> NegotiatedInit {
+        NegotiatedInit { flags: if has_one { self.flags | SYNC_FILE } else { self.flags }, ..self }
+    }
+
+    /// Whether the mount has a sync file.
+    pub fn has_sync_file(&self) -> bool {
+        self.flags & SYNC_FILE != 0
     }
 
     /// Encodes the reply to FUSE_INIT: a `fuse_out_header` and a `fuse_init_out`.

@@ -5,11 +5,16 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use crate::init::{Features, InitError, NegotiatedInit, shake_hands_as};
+use crate::privileged::Detached;
+use crate::sync::SyncMethod;
 use crate::table::rows;
-use crate::{fusermount, point, privileged};
+use crate::{block, fusermount, point, privileged};
 
 /// The filesystem type in the mount table. The kernel treats the part after the dot as a FUSE subtype.
 pub(crate) const FSTYPE: &str = "fuse.holdfast";
+
+/// The type of a mount that has a block device.
+pub(crate) const BLOCK_FSTYPE: &str = "fuseblk.holdfast";
 
 /// The device behind every FUSE mount.
 const DEVICE: &str = "/dev/fuse";
@@ -158,9 +163,22 @@ pub fn begin(dir: &Path, source: &str) -> Result<NewMount, MountError> {
 
 /// As [`begin`], with these features.
 pub fn begin_as(dir: &Path, source: &str, features: Features) -> Result<NewMount, MountError> {
-    let Mounted { device, place } = mount(dir, source)?;
+    begin_with_sync(dir, source, features, SyncMethod::AtClose).map(|(begun, _)| begun)
+}
+
+/// As [`begin_as`], but it mounts with [`mount_with_sync`].
+pub fn begin_with_sync(
+    dir: &Path,
+    source: &str,
+    features: Features,
+    best: SyncMethod,
+) -> Result<(NewMount, Option<OwnedFd>), MountError> {
+    let (Mounted { device, place }, sync_device) = mount_with_sync(dir, source, best)?;
     match shake_hands_as(device.as_fd(), features) {
-        Ok(agreed) => Ok(NewMount { device, place, agreed }),
+        Ok(agreed) => {
+            let agreed = agreed.with_sync_file(sync_device.is_some());
+            Ok((NewMount { device, place, agreed }, sync_device))
+        }
         Err(error) => {
             place.give_up();
             Err(error.into())
@@ -206,8 +224,34 @@ pub fn check_mount_point(dir: &Path) -> Result<PathBuf, MountError> {
 /// Mounts `source` on `dir`, replacing any stale Holdfast mounts there. Every access to the new mount blocks until
 /// FUSE_INIT is answered.
 pub fn mount(dir: &Path, source: &str) -> Result<Mounted, MountError> {
+    mount_with_sync(dir, source, SyncMethod::AtClose).map(|(mounted, _)| mounted)
+}
+
+/// As [`mount`], prepared for the first method from `best` on that works here. For [`SyncMethod::Device`], it also returns the
+/// FUSE device of the sync file, which must be kept and served with the mount.
+///
+/// The last unmount of a mount that [has a block device](MountPoint::has_block_device) waits for its server.
+pub fn mount_with_sync(
+    dir: &Path,
+    source: &str,
+    best: SyncMethod,
+) -> Result<(Mounted, Option<OwnedFd>), MountError> {
     let dir = check_mount_point(dir)?;
     let way = MountMethod::of_this_process();
+    if way == MountMethod::Privileged {
+        match block::create(source, best) {
+            Ok(Some((new, sync_device))) => {
+                attach_or_replace(&dir, &new)?;
+                return Ok((identify(new.device, dir, way)?, sync_device));
+            }
+            Ok(None) => {}
+            Err(error) => tracing::warn!(
+                dir = %dir.display(),
+                %error,
+                "cannot mount with a loop device, through which sync would reach the mount; small files will be slower"
+            ),
+        }
+    }
     let device = match way {
         MountMethod::Privileged => mount_or_replace(&dir, source)?,
         MountMethod::Fusermount => {
@@ -215,7 +259,7 @@ pub fn mount(dir: &Path, source: &str) -> Result<Mounted, MountError> {
             fusermount::mount(&dir, source)?
         }
     };
-    identify(device, dir, way)
+    Ok((identify(device, dir, way)?, None))
 }
 
 /// As [`mount`], with the options `ro`, `nosuid` and `nodev`.
@@ -235,20 +279,31 @@ fn identify(device: OwnedFd, dir: PathBuf, way: MountMethod) -> Result<Mounted, 
     let row = rows()
         .map_err(at)?
         .into_iter()
-        .rfind(|row| row.dir == dir && row.fstype == FSTYPE)
+        .rfind(|row| row.dir == dir && row.is_ours())
         .ok_or_else(|| at(io::Error::from(io::ErrorKind::NotFound)))?;
     Ok(Mounted { device, place: MountPoint { dir, way, dev: row.dev, id: row.id } })
 }
 
-/// Mounts as root. If possible, a stale mount stays until the new mount is in place. Otherwise running applications
-/// could write to the underlying directory.
+/// Mounts as root.
 fn mount_or_replace(dir: &Path, source: &str) -> Result<OwnedFd, MountError> {
+    replace_stale(dir, || privileged::replace(dir, source))?
+        .map_or_else(|| privileged::mount(dir, source), Ok)
+}
+
+fn attach_or_replace(dir: &Path, new: &Detached) -> Result<(), MountError> {
+    replace_stale(dir, || new.replace(dir))?
+        .map_or_else(|| new.attach(dir).map_err(system(dir, "move_mount(2)")), Ok)
+}
+
+/// Calls `replace` if a stale mount is on `dir`, so that it stays until the new mount is in place. Otherwise running applications
+/// could write to the underlying directory. With `None`, nothing is mounted there.
+fn replace_stale<T>(dir: &Path, replace: impl FnOnce() -> io::Result<T>) -> Result<Option<T>, MountError> {
     point::clear(dir, MountMethod::Privileged, 1)?;
     if point::has_dead(dir)? {
-        match privileged::replace(dir, source) {
-            Ok(device) => {
+        match replace() {
+            Ok(replaced) => {
                 point::tell_detached(dir);
-                return Ok(device);
+                return Ok(Some(replaced));
             }
             Err(error) => {
                 tracing::debug!(dir = %dir.display(), %error, "cannot replace a stale mount in place")
@@ -256,10 +311,15 @@ fn mount_or_replace(dir: &Path, source: &str) -> Result<OwnedFd, MountError> {
         }
         point::clear(dir, MountMethod::Privileged, 0)?;
     }
-    privileged::mount(dir, source)
+    Ok(None)
 }
 
 impl MountPoint {
+    /// Whether the mount has the type `fuseblk`. Its device number is then that of its loop device.
+    pub fn has_block_device(&self) -> bool {
+        self.dev.0 != 0
+    }
+
     /// Checks whether the mount still exists, and whether another mount covers it. The mount is identified by its
     /// device number, because its mount ID differs between mount namespaces, and so between containers.
     pub fn look(&self) -> io::Result<MountState> {
@@ -282,7 +342,11 @@ impl MountPoint {
 
     /// Detaches a mount that cannot be used; an error is only logged.
     pub fn give_up(&self) {
-        if let Err(error) = self.unmount(true) {
+        let detached = match self.has_block_device() {
+            true => privileged::abort_and_detach(&self.dir),
+            false => self.unmount(true),
+        };
+        if let Err(error) = detached {
             tracing::warn!(dir = %self.dir.display(), %error, "cannot detach a failed mount");
         }
     }

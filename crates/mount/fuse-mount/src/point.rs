@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use crate::apart::apart;
-use crate::place::{FSTYPE, MountError, MountMethod, system};
+use crate::place::{MountError, MountMethod, system};
 use crate::table::{Row, rows};
 use crate::{fusermount, privileged};
 
@@ -85,7 +85,7 @@ fn top(dir: &Path) -> Result<Option<Row>, MountError> {
 /// Whether the topmost mount on `dir` is a stale Holdfast mount. Any other mount there is an error.
 pub(crate) fn has_dead(dir: &Path) -> Result<bool, MountError> {
     let Some(row) = top(dir)? else { return Ok(false) };
-    match (row.fstype == FSTYPE).then(|| ask(dir)) {
+    match row.is_ours().then(|| ask(dir)) {
         Some(Some(Err(Errno::NOTCONN))) => Ok(true),
         Some(None) => Err(MountError::Silent(dir.to_path_buf())),
         _ => Err(MountError::Busy { dir: dir.to_path_buf(), what: row.describe() }),

@@ -58,22 +58,48 @@ fn mount_with(
     }
 }
 
-/// Replaces the mount on `dir` without ever exposing the underlying directory, by mounting beneath it first. Needs
-/// Linux 6.5.
-pub(crate) fn replace(dir: &Path, source: &str) -> io::Result<OwnedFd> {
+/// A new mount that is attached nowhere yet.
+pub(crate) struct Detached {
+    pub(crate) mount: OwnedFd,
+    pub(crate) device: OwnedFd,
+}
+
+/// Creates a mount of the type `kind`, which is `fuse` or `fuseblk`, with `more` options.
+pub(crate) fn create(kind: &str, source: &str, more: &[(&'static str, String)]) -> io::Result<Detached> {
     let device = open_device().map_err(io::Error::other)?;
-    let new = fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    let new = fsopen(kind, FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_set_string(&new, "source", source)?;
     if let Some((_, subtype)) = FSTYPE.split_once('.') {
         fsconfig_set_string(&new, "subtype", subtype)?;
     }
-    options(&device).iter().try_for_each(|(name, value)| fsconfig_set_string(&new, *name, value))?;
+    options(&device)
+        .iter()
+        .chain(more)
+        .try_for_each(|(name, value)| fsconfig_set_string(&new, *name, value))?;
     FLAGS.iter().try_for_each(|name| fsconfig_set_flag(&new, *name))?;
     fsconfig_create(&new)?;
-    let new = fsmount(new.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
-    move_mount(new.as_fd(), "", rustix::fs::CWD, dir, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | BENEATH)?;
-    unmount(dir, true)?;
-    Ok(device)
+    let mount = fsmount(new.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
+    Ok(Detached { mount, device })
+}
+
+impl Detached {
+    /// Attaches the mount to `dir`.
+    pub(crate) fn attach(&self, dir: &Path) -> io::Result<()> {
+        Ok(move_mount(&self.mount, "", rustix::fs::CWD, dir, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
+    }
+
+    /// Replaces the mount on `dir` without ever exposing the underlying directory, by mounting beneath it first. Needs
+    /// Linux 6.5.
+    pub(crate) fn replace(&self, dir: &Path) -> io::Result<()> {
+        move_mount(&self.mount, "", rustix::fs::CWD, dir, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | BENEATH)?;
+        unmount(dir, true)
+    }
+}
+
+/// [Replaces](Detached::replace) the mount on `dir` with a plain one.
+pub(crate) fn replace(dir: &Path, source: &str) -> io::Result<OwnedFd> {
+    let new = create("fuse", source, &[])?;
+    new.replace(dir).map(|()| new.device)
 }
 
 /// Unmounts `dir`. A busy mount fails with `EBUSY` unless `lazily` is set. May block until the mount's last requests
@@ -81,6 +107,12 @@ pub(crate) fn replace(dir: &Path, source: &str) -> io::Result<OwnedFd> {
 pub(crate) fn unmount(dir: &Path, lazily: bool) -> io::Result<()> {
     let flags = if lazily { UnmountFlags::DETACH } else { UnmountFlags::empty() };
     Ok(apart(None, || rustix::mount::unmount(dir, flags | UnmountFlags::NOFOLLOW))??)
+}
+
+/// Aborts the FUSE connection and unmounts lazily, which then waits for no reply.
+pub(crate) fn abort_and_detach(dir: &Path) -> io::Result<()> {
+    let flags = UnmountFlags::FORCE | UnmountFlags::DETACH | UnmountFlags::NOFOLLOW;
+    Ok(apart(None, || rustix::mount::unmount(dir, flags))??)
 }
 
 /// Aborts the FUSE connection. A mount that is in use stays in the mount table.

@@ -6,7 +6,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-use crate::place::FSTYPE;
+use crate::place::{BLOCK_FSTYPE, FSTYPE};
 
 /// One entry of the mount table.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,13 +25,6 @@ pub struct Row {
     pub fstype: String,
     /// The mount source, such as `holdfast:VOLUME`.
     pub source: String,
-}
-
-impl Row {
-    /// Whether this is a mount of a Holdfast volume, or a bind mount of one.
-    pub fn is_holdfast(&self) -> bool {
-        self.fstype == FSTYPE
-    }
 }
 
 /// Reads the mount table. Of several mounts on the same path, later entries cover earlier ones.
@@ -88,9 +81,9 @@ impl Row {
         format!("{} ({})", self.source, self.fstype)
     }
 
-    /// Whether it is a mount of Holdfast.
+    /// Whether it is a mount of a Holdfast volume, or a bind mount of one.
     pub fn is_ours(&self) -> bool {
-        self.fstype == FSTYPE
+        self.fstype == FSTYPE || self.fstype == BLOCK_FSTYPE
     }
 
     /// Whether the mount point is strictly below `dir`.

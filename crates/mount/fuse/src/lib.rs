@@ -6,7 +6,7 @@
 //! | module | has |
 //! |---|---|
 //! | `channel` | reading and parsing requests, sending replies |
-//! | `server` | execution of operations, and their wait for the volume's limits |
+//! | `server` | execution of operations, and their waits for the volume's limits and for durability |
 //! | `background` | the kernel's limit on background requests |
 //! | `answer`, `listing`, `convert` | conversion of outcomes to replies |
 //! | `pages` | page cache invalidation for changes that the kernel does not see |
@@ -36,8 +36,8 @@ mod users;
 
 pub use background::BackgroundRoom;
 pub use channel::{ReaderLimits, drop_names, prune, send_notices, still_known};
-pub use fuse_mount::{MountError, check_mount_point, sync};
-pub use resume::{HeldMount, ResumeError, request_memory};
+pub use fuse_mount::{MountError, SyncMethod, check_mount_point, sync};
+pub use resume::{HeldMount, ResumeError, SyncPath, request_memory};
 pub use session::{Ended, Session, UnmountError};
 pub use stats::{BUCKETS, Failures, FuseStats, LATENCY_BOUNDS_US, OpKind, OpStats};
 pub use users::User;

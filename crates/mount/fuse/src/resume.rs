@@ -3,8 +3,7 @@
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 
-use fuse_mount::{MountPoint, NegotiatedInit};
-use rustix::event::{PollFd, PollFlags, Timespec};
+use fuse_mount::{ConnectionState, MountPoint, NegotiatedInit, SyncMethod};
 
 /// A mount whose device another process keeps open.
 #[derive(Debug)]
@@ -20,13 +19,32 @@ pub struct HeldMount {
     /// Shared memory from [`request_memory`] into which requests are read, so that they outlive this process. The
     /// holder keeps it with the device. It is needed only if the kernel cannot resend requests safely.
     pub requests: Option<OwnedFd>,
+    /// How sync(2) waits for the mount.
+    pub sync: SyncPath,
+}
+
+/// A [`SyncMethod`], with the descriptors that it needs.
+#[derive(Debug, Default)]
+pub enum SyncPath {
+    /// See [`SyncMethod::Request`].
+    #[default]
+    Request,
+    /// See [`SyncMethod::Device`].
+    Device {
+        /// A duplicate of the FUSE device of the sync file.
+        device: OwnedFd,
+        /// As [`HeldMount::requests`], for that device.
+        requests: OwnedFd,
+    },
+    /// See [`SyncMethod::AtClose`].
+    AtClose,
 }
 
 impl From<fuse_mount::NewMount> for HeldMount {
-    /// Wraps a new mount that relies on the kernel to resend requests.
+    /// Wraps a new mount that relies on the kernel to resend requests, and to pass on sync(2).
     fn from(begun: fuse_mount::NewMount) -> HeldMount {
         let fuse_mount::NewMount { device, place, agreed } = begun;
-        HeldMount { device, place, agreed, was_served: false, requests: None }
+        HeldMount { device, place, agreed, was_served: false, requests: None, sync: SyncPath::Request }
     }
 }
 
@@ -36,6 +54,14 @@ pub fn request_memory() -> io::Result<OwnedFd> {
 }
 
 impl HeldMount {
+    pub(crate) fn sync_method(&self) -> SyncMethod {
+        match self.sync {
+            SyncPath::Request => SyncMethod::Request,
+            SyncPath::Device { .. } => SyncMethod::Device,
+            SyncPath::AtClose => SyncMethod::AtClose,
+        }
+    }
+
     /// Fails if resuming would leave callers blocked forever, because the kernel cannot resend their requests.
     pub(crate) fn check(&self) -> Result<(), ResumeError> {
         match (self.agreed.resends(), self.was_served) {
@@ -67,9 +93,7 @@ impl HeldMount {
 
     /// Whether the FUSE connection has ended.
     fn is_gone(&self) -> bool {
-        let mut watched = [PollFd::new(&self.device, PollFlags::IN)];
-        let polled = rustix::event::poll(&mut watched, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
-        polled.is_ok() && watched[0].revents().contains(PollFlags::ERR)
+        matches!(ConnectionState::of(self.device.as_fd()), Ok(ConnectionState::Ended))
     }
 }
 
@@ -82,6 +106,9 @@ pub enum ResumeError {
     /// The requests that the previous engine saved cannot be read.
     #[error("cannot open the requests saved by the previous engine")]
     Requests(#[source] io::Error),
+    /// The loop device or the file behind it cannot be used.
+    #[error("cannot use the loop device of the mount")]
+    SyncFile(#[source] io::Error),
     /// A newer release created the mount, with FUSE features that this release does not support.
     #[error(
         "the mount uses FUSE features that this release does not support; use the release that mounted it, or a newer one"

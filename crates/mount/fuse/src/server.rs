@@ -8,6 +8,7 @@
 //! is faster than waking their threads. The other readers continue meanwhile, and handle further syncs like any other
 //! operation.
 
+mod persist;
 mod throttled;
 
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use fuse_mount::SyncMethod;
 use inline_poll::Scope;
 use namespace::Cred;
 use request_id::{RequestId, SLOW, warn_limited};
@@ -22,12 +24,14 @@ use tokio::runtime::Handle as Runtime;
 use types::Errno;
 use vfs::{Ctx, Filesystem, Op, Outcome, StaleKernelState, Ticket};
 
+use self::persist::Persisting;
 use self::throttled::Throttled;
 use crate::answer::Answer;
 use crate::background::BackgroundLimit;
 use crate::listing::Estimate;
 use crate::parked::spawn_when_woken;
 use crate::resent_requests::ResentRequests;
+use crate::resume::HeldMount;
 use crate::stats::{FuseStats, OpKind};
 
 /// Runs the operations of one mount.
@@ -49,6 +53,8 @@ struct Shared {
     background: Arc<BackgroundLimit>,
     resent_requests: ResentRequests,
     throttled: Throttled,
+    /// `None` unless changes wait until they are durable.
+    persisting: Option<Arc<Persisting>>,
 }
 
 /// The bookkeeping of an operation in progress.
@@ -65,21 +71,22 @@ struct Running {
 }
 
 impl Server {
-    /// `threads` is the minimum number of reader threads. `resumes` says whether an earlier engine served the mount.
+    /// `threads` is the minimum number of reader threads.
     pub(crate) fn new(
         filesystem: Arc<dyn Filesystem>,
         runtime: Runtime,
         stats: Arc<FuseStats>,
         background: Arc<BackgroundLimit>,
         threads: usize,
-        resumes: bool,
+        kept: &HeldMount,
     ) -> Server {
         Server {
             shared: Arc::new(Shared {
                 filesystem,
                 stats,
                 background,
-                resent_requests: ResentRequests::new(resumes),
+                resent_requests: ResentRequests::new(kept.was_served),
+                persisting: (kept.sync_method() == SyncMethod::AtClose).then(Arc::default),
                 throttled: Throttled::default(),
             }),
             runtime,
@@ -114,9 +121,9 @@ impl Server {
         let _in_runtime = self.runtime.enter();
         let is_sync = match &op {
             Op::Write { flags, .. } => flags.sync,
-            op => matches!(op, Op::Fsync { .. } | Op::FsyncDir { .. } | Op::SyncFs),
+            op => matches!(op, Op::Fsync { .. } | Op::FsyncDir { .. } | Op::SyncFs | Op::SyncAccepted),
         };
-        let mut future = request_id.during(|| Arc::clone(&shared.filesystem).handle(op, ctx));
+        let mut future = request_id.during(|| shared.handle(op, ctx));
         let mut poll = || request_id.during(|| future.as_mut().poll(&mut Context::from_waker(Waker::noop())));
         let place = is_sync.then(|| SyncPermit::take(self)).flatten();
         // The scope ends after the reply is sent, so that the wake-ups that it has deferred do not delay the reply.
@@ -172,6 +179,11 @@ impl Server {
         &self.shared.background
     }
 
+    /// Whether `op` will wait until its change is durable.
+    pub(crate) fn persists(&self, op: &Op) -> bool {
+        self.shared.persisting.is_some() && persist::awaited_by(op).is_some()
+    }
+
     /// The tracker of the requests that are resent after a failover.
     pub(crate) fn resent_requests(&self) -> &ResentRequests {
         &self.shared.resent_requests
@@ -194,7 +206,8 @@ impl Server {
 
     /// Tells the filesystem that a request's caller was interrupted; see [`Filesystem::interrupt`].
     pub(crate) fn interrupt(&self, unique: u64, is_killed: bool) -> Option<Result<Outcome, Errno>> {
-        if self.hurry(unique) {
+        let persisting = self.shared.persisting.as_ref();
+        if self.hurry(unique) || persisting.is_some_and(|all| all.interrupt(unique, is_killed)) {
             return None;
         }
         self.shared.filesystem.interrupt(unique, is_killed)

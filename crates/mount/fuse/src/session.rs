@@ -5,16 +5,16 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use fuse_mount::{MountPoint, MountState};
+use fuse_mount::{MountPoint, MountState, SyncMethod};
 use rustix::io::Errno;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
 use vfs::Filesystem;
 
 use crate::background::{BackgroundLimit, BackgroundRoom};
-use crate::channel::{self, ReaderLimits};
+use crate::channel::{self, ReaderLimits, SyncFileServer};
 use crate::pages::PageCoherence;
-use crate::resume::{HeldMount, ResumeError};
+use crate::resume::{HeldMount, ResumeError, SyncPath};
 use crate::server::Server;
 use crate::stats::FuseStats;
 use crate::users::{self, User};
@@ -67,6 +67,7 @@ pub struct Session {
     ended: watch::Receiver<Option<Ended>>,
     filesystem: Weak<dyn Filesystem>,
     background: Weak<BackgroundLimit>,
+    sync_method: SyncMethod,
 }
 
 impl Session {
@@ -99,13 +100,34 @@ impl Session {
         let background = BackgroundLimit::new(kept, runtime.clone())
             .map_err(|source| ResumeError::System { call: "fcntl(2)", source })?;
         let (readers, limit) = (readers.into(), Arc::downgrade(&background));
-        let server =
-            Server::new(served, runtime, Arc::clone(&stats), background, readers.min, kept.was_served);
-        let ended = channel::take_over(server, kept, readers)?;
+        // First, because a sync must wait for every change that the mount accepts.
+        let sync_file = match &kept.sync {
+            SyncPath::Device { device, requests } => {
+                let started =
+                    SyncFileServer::start(kept, (device, requests), filesystem.clone(), runtime.clone());
+                Some(started.map_err(ResumeError::SyncFile)?)
+            }
+            SyncPath::Request | SyncPath::AtClose => None,
+        };
+        let server = Server::new(served, runtime, Arc::clone(&stats), background, readers.min, kept);
+        let ended = channel::take_over(server, kept, readers)
+            .inspect_err(|_| sync_file.into_iter().for_each(SyncFileServer::stop))?;
         if kept.agreed.is_shared() {
             fuse_mount::mark_bind_mounts(fuse_mount::Watched::Device(kept.place.dev));
         }
-        Ok(Session { place: kept.place.clone(), stats, ended, filesystem, background: limit })
+        Ok(Session {
+            place: kept.place.clone(),
+            stats,
+            ended,
+            filesystem,
+            background: limit,
+            sync_method: kept.sync_method(),
+        })
+    }
+
+    /// How sync(2) waits for this mount.
+    pub fn sync_method(&self) -> SyncMethod {
+        self.sync_method
     }
 
     /// Returns a handle for raising the kernel's limit on background requests.
@@ -113,7 +135,7 @@ impl Session {
         BackgroundRoom::new(Weak::clone(&self.background))
     }
 
-    /// Stores all writes, including the kernel's dirty pages, as syncfs(2) would if the kernel passed it on.
+    /// Stores all writes, including the kernel's dirty pages.
     pub async fn sync(&self) -> Result<(), types::Errno> {
         let Some(filesystem) = self.filesystem.upgrade() else { return Ok(()) };
         let ctx = vfs::Ctx { cred: namespace::Cred { uid: 0, gid: 0 }, pid: 0, unique: 0, resent: false };

@@ -44,6 +44,8 @@ macro_rules! kinds {
                     $(Op::$kind { .. } => OpKind::$kind,)*
                     // This internal operation has no FUSE request, and counts as a forget.
                     Op::UndoLookup { .. } => OpKind::Forget,
+                    Op::SyncAccepted => OpKind::SyncFs,
+                    Op::Persist { .. } => OpKind::Fsync,
                 }
             }
         }

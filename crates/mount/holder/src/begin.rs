@@ -35,6 +35,8 @@ pub struct Plan {
     pub features: fuse_mount::Features,
     /// Whether the directory is [protected](fuse_mount::protected) against writes while the volume is not mounted.
     pub is_protected: bool,
+    /// The best method for sync(2) that the mount may use.
+    pub sync: fuse_mount::SyncMethod,
 }
 
 /// Where a holder gets its initial mounts and descriptors.
@@ -163,12 +165,14 @@ pub(crate) fn mount(plans: &[Plan], kept: &mut FdStore) -> Result<(), HoldError>
 }
 
 fn mount_one(plan: &Plan, number: u32, kept: &mut FdStore) -> Result<(), HoldError> {
-    let begin = || fuse_mount::begin_as(&plan.dir, &format!("holdfast:{}", plan.volume), plan.features);
-    let NewMount { device, place, agreed } =
+    let source = format!("holdfast:{}", plan.volume);
+    let begin = || fuse_mount::begin_with_sync(&plan.dir, &source, plan.features, plan.sync);
+    let (NewMount { device, place, agreed }, sync_device) =
         if plan.is_protected { fuse_mount::protected(&plan.dir, begin) } else { begin() }?;
-    let device = Item { mount: number, name: Name::device(), descriptor: Arc::new(device) };
+    let item = |name, descriptor| Item { mount: number, name, descriptor: Arc::new(descriptor) };
     kept.add_mount(StoredMount { number, volume: plan.volume.clone(), place: place.clone(), agreed })
-        .and_then(|()| kept.put(device))
+        .and_then(|()| kept.put(item(Name::device(), device)))
+        .and_then(|()| sync_device.map_or(Ok(()), |device| kept.put(item(Name::sync_device(), device))))
         .map_err(|error| {
             place.give_up();
             HoldError::Start(error.to_string())

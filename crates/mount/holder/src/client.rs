@@ -78,6 +78,7 @@ impl HolderClient {
     }
 
     fn greet(socket: OwnedFd, role: Role) -> Result<HolderClient, HolderClientError> {
+        fuse_mount::outlast_namespace();
         let client = HolderClient { socket, start: 0 };
         client.send(&Message::Hello { role }, None)?;
         let (Message::Welcome { start, .. }, life) = client.receive()? else {
@@ -103,6 +104,7 @@ impl HolderClient {
 
     /// Reads the descriptor store that this process [left](FdStore::leave) on descriptor 0 before it called exec.
     pub fn left() -> Result<FdStore, HolderClientError> {
+        fuse_mount::outlast_namespace();
         HolderClient { socket: copy(std::io::stdin())?, start: 0 }.receive_all()
     }
 

@@ -52,6 +52,11 @@ impl Name {
         Name("requests".to_string())
     }
 
+    /// The name of the /dev/fuse descriptor of a mount's sync file, if it has one.
+    pub fn sync_device() -> Name {
+        Name("sync-device".to_string())
+    }
+
     /// Validates `name`.
     pub fn new(name: &str) -> Result<Name, NameError> {
         let fits = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';

@@ -42,6 +42,7 @@ use crate::oom;
 use crate::peer::Peer;
 use crate::replace::{Next, Trial};
 use crate::socket::ReceiveError;
+use crate::unmounts::Unmounts;
 
 /// The maximum number of messages read from one peer before the other peers are served.
 const TURN: usize = 64;
@@ -156,6 +157,7 @@ pub(crate) struct Holder {
     pub(crate) adopted: fn(),
     /// Whether the other end of the `stop` descriptor is still open.
     told: bool,
+    unmounts: Unmounts,
 }
 
 impl Holder {
@@ -165,6 +167,7 @@ impl Holder {
     }
 
     fn new(options: Options) -> Result<Holder, HoldError> {
+        fuse_mount::outlast_namespace();
         let (mut kept, mut empty_until) = (FdStore::default(), None);
         match options.start {
             Start::Mount(plans) => mount(&plans, &mut kept)?,
@@ -206,6 +209,7 @@ impl Holder {
             upgrade: options.upgrade,
             adopted: options.adopted,
             told: true,
+            unmounts: Unmounts::new(),
         })
     }
 
@@ -226,6 +230,7 @@ impl Holder {
                 self.engine.iter().for_each(Engine::kill);
                 return Ok(Ended::HandedOver);
             }
+            self.unmounts.check(&self.kept, self.engine.as_ref().is_some_and(|engine| engine.serves));
             let happened = self.wait(listener, stop)?;
             // Process the engine's messages before its death. They may store a descriptor or announce a shutdown.
             for id in happened.peers {
@@ -284,7 +289,10 @@ impl Holder {
         }
         let empty_until = self.empty_until.filter(|_| self.giver.is_none());
         let next_until = self.next.as_ref().map(|next| next.until);
-        let until = [empty_until, self.due, next_until, self.safe_exit()].into_iter().flatten().min();
+        let until = [empty_until, self.due, next_until, self.safe_exit(), self.unmounts.due(&self.kept)]
+            .into_iter()
+            .flatten()
+            .min();
         let timeout = until.map(|until| {
             // Round up, because waking too early would make the loop spin.
             let rest = until.saturating_duration_since(Instant::now()) + Duration::from_millis(1);
@@ -418,8 +426,8 @@ impl Holder {
     /// Whether an engine has stored a descriptor for a mount. From then on, applications may have written to the
     /// mounts.
     fn has_accepted(&self) -> bool {
-        let device = Name::device();
-        self.kept.names().any(|(mount, name)| mount != 0 && name != device.as_str())
+        let own = [Name::device(), Name::sync_device()];
+        self.kept.names().any(|(mount, name)| mount != 0 && own.iter().all(|own| name != own.as_str()))
     }
 
     fn stop(&mut self, stop: BorrowedFd<'_>) -> Option<Ended> {

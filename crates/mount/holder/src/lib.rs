@@ -14,6 +14,7 @@
 //! | `peer` | a connection, and the messages queued for it |
 //! | `engine` | starting and monitoring the engine, and restarting it with backoff |
 //! | `replace` | live upgrade of the engine |
+//! | `unmounts` | completing the unmounts that no engine answers |
 //! | `fd_store` | the descriptor store |
 //! | `standby` | a standby holder, in another container |
 //! | `client` | the client for engines and standby holders |
@@ -31,6 +32,7 @@ mod replace;
 mod rules;
 mod socket;
 mod standby;
+mod unmounts;
 mod wire;
 
 pub use begin::{HoldError, Options, Plan, Start};

@@ -96,11 +96,16 @@ impl LoopDevice {
         if self.is_on("loop/autoclear")? {
             ioctl::cancel_clear(&device).map_err(self.failed("keep"))?;
         }
-        // LOOP_CONFIGURE silently falls back to buffered I/O.
-        if !self.is_on("loop/dio")? && ioctl::send(&device, Command::SetDirectIo, 1).is_err() {
+        self.use_direct_io(&device)?;
+        settings::apply(&self.sysfs());
+        Ok(())
+    }
+
+    /// LOOP_CONFIGURE silently falls back to buffered I/O.
+    pub(crate) fn use_direct_io(self, device: &File) -> Result<(), LoopError> {
+        if !self.is_on("loop/dio")? && ioctl::send(device, Command::SetDirectIo, 1).is_err() {
             return Err(LoopError::NoDirectIo(self.number));
         }
-        settings::apply(&self.sysfs());
         Ok(())
     }
 
@@ -201,7 +206,7 @@ impl LoopDevice {
         Err(LoopError::Gone(self.number))
     }
 
-    fn make_node(self) -> io::Result<PathBuf> {
+    pub(crate) fn make_node(self) -> io::Result<PathBuf> {
         let number = sysfs::attribute(self.name(), "dev")?;
         let parsed = number.split_once(':');
         let parsed =
@@ -240,11 +245,11 @@ impl LoopDevice {
         Ok(self.attribute(name)? == Some(1))
     }
 
-    fn failed(self, action: &'static str) -> impl Fn(io::Error) -> LoopError {
+    pub(crate) fn failed(self, action: &'static str) -> impl Fn(io::Error) -> LoopError {
         move |source| LoopError::System { action, number: self.number, source }
     }
 }
 
-fn is(error: &io::Error, errnos: &[i32]) -> bool {
+pub(crate) fn is(error: &io::Error, errnos: &[i32]) -> bool {
     error.raw_os_error().is_some_and(|errno| errnos.contains(&errno))
 }

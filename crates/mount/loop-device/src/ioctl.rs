@@ -79,6 +79,16 @@ pub(crate) fn configure(
     let name = name.as_os_str().as_bytes();
     let name = &name[name.len().saturating_sub(NAME_SIZE - 1)..];
     info.file_name[..name.len()].copy_from_slice(name);
+    bind(device, backing, info)
+}
+
+/// Binds `backing` until the device's last close.
+pub(crate) fn configure_transient(device: &File, backing: &File, is_direct: bool) -> io::Result<()> {
+    let flags = FLAG_AUTOCLEAR | if is_direct { FLAG_DIRECT_IO } else { 0 };
+    bind(device, backing, Info { flags, ..NO_INFO })
+}
+
+fn bind(device: &File, backing: &File, info: Info) -> io::Result<()> {
     let (fd, block_size) = (backing.as_raw_fd() as u32, types::block::SECTOR as u32);
     let config = Config { fd, block_size, info, reserved: [0; 8] };
     // SAFETY: the kernel reads one `struct loop_config`, which has the layout of `Config`.

@@ -5,6 +5,8 @@
 //! effect. It is set atomically with the backing file, and sysfs shows it without calling that file's filesystem.
 //! `LOOP_GET_STATUS64` would not do: it hangs while a FUSE server is away, and fails once the mount is dead.
 //!
+//! The [transient](attach_transient) devices of `fuseblk` mounts need no tag, because they end with their mount.
+//!
 //! Nothing here logs, so that callers can run it on a thread with a private descriptor table.
 
 mod device;
@@ -14,12 +16,14 @@ mod settings;
 pub mod sysfs;
 #[cfg(test)]
 mod tests;
+mod transient;
 
 use std::io;
 use std::path::Path;
 
 pub use device::LoopDevice;
 pub use nodes::{check_support, is_node_name};
+pub use transient::{Transient, attach_transient, backing_path, open_by_number};
 
 /// How many numbers a caller should try. An attempt fails only if another process takes the number first.
 pub const ATTEMPTS: usize = 16;

@@ -46,7 +46,7 @@ pub(crate) fn resolve(op: &mut Op) -> NodeId {
         | Op::UndoLookup { ino: id }
         | Op::Create { parent: id, .. }
         | Op::Rename { parent: id, .. } => NodeId(*id),
-        Op::SyncFs => NodeId(Ino::ROOT),
+        Op::SyncFs | Op::SyncAccepted => NodeId(Ino::ROOT),
         Op::CopyRange { ino, to, .. } => {
             resolve(ino);
             resolve(to)
@@ -67,6 +67,7 @@ pub(crate) fn resolve(op: &mut Op) -> NodeId {
         | Op::SetLock { ino, .. }
         | Op::Unlock { ino, .. }
         | Op::Fsync { ino, .. }
+        | Op::Persist { ino }
         | Op::OpenDir { ino }
         | Op::ReadDir { ino, .. }
         | Op::ReleaseDir { ino, .. }

@@ -204,6 +204,12 @@ pub enum Op {
     FsyncDir { ino: Ino, handle: Handle, data_only: bool },
     /// Makes all earlier writes and changes durable: `Done`.
     SyncFs,
+    /// As `SyncFs`, for a sync in which the kernel has already written its dirty pages. It leaves the page cache alone, and
+    /// needs no other process if only access times have changed.
+    SyncAccepted,
+    /// Makes the earlier writes to one inode durable, and all earlier changes of names and attributes: `Done`. Unlike `Fsync`,
+    /// it leaves write-back errors for the application's own calls.
+    Persist { ino: Ino },
     /// statfs(2): `StatFs`, for the innermost directory quota that contains the inode, or else for the
     /// volume.
     StatFs {

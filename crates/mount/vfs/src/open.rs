@@ -145,6 +145,28 @@ impl Vfs {
         self.report_late_error(&self.node(ino), handle).map(|()| Outcome::Done)
     }
 
+    /// Whether applications have made changes that exist only in this node's memory. Access times do not count.
+    pub fn has_buffered_changes(&self) -> bool {
+        // In this order: data leaves the arena only after its commit was queued.
+        self.has_unlogged_writes() || self.volume.session.has_pending_changes()
+    }
+
+    /// Whether a sync has nothing to wait for, and nothing to report about the session.
+    pub(crate) fn is_all_durable(&self) -> bool {
+        !self.has_buffered_changes() && self.volume.broken().is_none()
+    }
+
+    /// Serves [`Op::Persist`](crate::Op::Persist). A block device asks for durability itself.
+    pub(crate) async fn persist(&self, ino: Ino) -> Result<(), Errno> {
+        if self.is_block() || !self.has_buffered_changes() {
+            return Ok(());
+        }
+        self.persist_waits.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let before = self.volume.session.mark();
+        let stored = self.log_or_flush(&self.node(ino)).await?;
+        self.wait_durable_to(stored.map_or(before, |place| place.max(before))).await
+    }
+
     /// Fails once after a loss in this file that no call has reported. If the session has ended, the next
     /// session reports it instead.
     fn take_unreported(&self, ino: Ino) -> Result<(), Errno> {

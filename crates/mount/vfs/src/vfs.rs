@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use arena::Arena;
 use clock::Clock;
@@ -74,6 +74,8 @@ pub struct VfsStats {
     pub lost: u64,
     /// A block device that is still open has failed a request, because it had lost writes.
     pub device_failed: bool,
+    /// How often [`Op::Persist`] had to wait.
+    pub persist_waits: u64,
     /// What compaction has done.
     pub compaction: CompactionStats,
     /// What read-ahead has fetched and wasted.
@@ -119,6 +121,8 @@ pub struct Vfs {
     pub(crate) kernel: std::sync::OnceLock<std::sync::Weak<dyn crate::Kernel>>,
     /// The open handles of a block volume's file that have failed a request, because they had lost writes.
     pub(crate) failed_devices: Mutex<HashSet<Handle>>,
+    /// See [`VfsStats::persist_waits`].
+    pub(crate) persist_waits: AtomicU64,
     serial: AtomicU32,
     /// A previous engine served this mount, so files that it opened may still be open.
     pub(crate) resumed: bool,
@@ -168,6 +172,7 @@ impl Vfs {
             unsent_reads: UnsentReads::default(),
             kernel: std::sync::OnceLock::new(),
             failed_devices: Mutex::default(),
+            persist_waits: AtomicU64::new(0),
             serial: AtomicU32::new(serial),
             resumed: false,
             found_nameless: Mutex::default(),
@@ -237,10 +242,12 @@ impl Vfs {
             Op::Fsync { ino, handle, data_only: _ } => self.fsync(ino, handle).await,
             Op::OpenDir { ino } => self.opendir(ctx, ino).await,
             Op::ReadDir { ino, handle: _, after, max, plus } => self.readdir(ino, after, max, plus).await,
-            Op::SyncFs => match Box::pin(self.flush_accepted()).await {
+            Op::SyncAccepted if self.is_all_durable() => self.unreported.take_any().map(|()| Outcome::Done),
+            Op::SyncFs | Op::SyncAccepted => match Box::pin(self.flush_accepted()).await {
                 Ok(()) => self.unreported.take_any().map(|()| Outcome::Done),
                 Err(failed) => Err(failed.errno),
             },
+            Op::Persist { ino } => Box::pin(self.persist(ino)).await.map(|()| Outcome::Done),
             Op::FsyncDir { ino, handle, .. } => self.fsync_dir(ino, handle).await,
             // The rarer operations are boxed, because a future is as large as its largest branch.
             Op::SetAttr { ino, set, kill_priv, by_path: _ }
@@ -325,6 +332,7 @@ impl Vfs {
             flushes: self.flusher.flushes.load(Ordering::Relaxed),
             flush_failures: self.flusher.failures.load(Ordering::Relaxed),
             lost: self.flusher.lost.load(Ordering::Relaxed),
+            persist_waits: self.persist_waits.load(Ordering::Relaxed),
             device_failed: !self.failed_devices.lock().is_empty(),
             compaction: self.compaction.stats(),
             read_ahead: self.read_ahead.stats(),

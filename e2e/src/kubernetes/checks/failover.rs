@@ -138,7 +138,8 @@ fn move_from(
 pub fn wait_back(cluster: &Cluster, lab: &Lab, node: &str) -> anyhow::Result<()> {
     wait::until(BACK_MAX, &format!("was {node} back without a mount of its old pods"), || {
         let taints = format!("--output=jsonpath={{.spec.taints[?(@.key==\"{TAINT}\")].key}}");
-        let mounts = format!("grep -c fuse.holdfast /proc/$(cat /srv/{node}/pid)/mountinfo || true");
+        let mounts =
+            format!("grep -c ' - fuse[a-z]*.holdfast ' /proc/$(cat /srv/{node}/pid)/mountinfo || true");
         Ok(cluster.ask(&["get", "node", node, &taints])?.is_empty() && lab.run(&mounts)? == "0\n")
     })?;
     ours::wait_whole(cluster)

@@ -106,7 +106,7 @@ pub fn host_root(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
         "--output=jsonpath={.metadata.uid}",
     ])?;
     let writer = format!(
-        "cd \"$(awk '/pods.{uid}.volumes.*fuse.holdfast/ {{print $2}}' /proc/mounts)\"; test -f sub/file
+        "cd \"$(awk '/pods.{uid}.volumes.*fuse[a-z]*.holdfast/ {{print $2}}' /proc/mounts)\"; test -f sub/file
          (until [ -e /tmp/go ]; do sleep 0.2; done; echo monitor) >> sub/file 2> /dev/null &"
     );
     site.sh("monitor", &writer)?;

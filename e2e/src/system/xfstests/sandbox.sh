@@ -60,7 +60,7 @@ done
 python3 /drop_caches.py /run/drop_caches /mnt/test /mnt/scratch &
 
 # xfstests requires that df shows the type without a subtype.
-printf '#!/bin/sh\n/bin/df "$@" | sed s/fuse.holdfast/fuse/\n' >/usr/local/bin/df
+printf '#!/bin/sh\n/bin/df "$@" | sed -E "s/fuse(blk)?.holdfast/fuse/"\n' >/usr/local/bin/df
 chmod +x /usr/local/bin/df
 cat >local.config <<END
 export FSTYP=fuse FUSE_SUBTYP=.holdfast RESULT_BASE=/output/results

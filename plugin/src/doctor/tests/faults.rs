@@ -249,6 +249,7 @@ pub const ALL: &[Fault] = &[
     ("mounts Failure [db]", "client --field-selector spec.nodeName=n1", |w| {
         w.mount().oldest_request_seconds = 30
     }),
+    ("sync-method Hint [db]", "findmnt -t fuse.holdfast", |w| w.mount().sync_waits = 100),
     ("small-writes Hint [db]", "migrate apps/db --storage-class holdfast-shared", small_writes),
     ("lease-holders Warning [db]", "session list", |w| late_holder(w, 3, None)),
     ("lease-holders Warning [db]", "session list", |w| late_holder(w, 11, Some("fenced"))),

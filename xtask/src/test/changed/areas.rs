@@ -112,7 +112,7 @@ const AREAS: &[(&str, Reach, &str)] = &[
     ("e2e/tools/", Everything, "cluster"),
 ];
 
-const MOUNTS: &str = "shared strict cached fsx pjdfstest postgres block limits read-cache kernels xfstests memory intents size::background";
+const MOUNTS: &str = "shared strict cached syncfs fsx pjdfstest postgres block limits read-cache kernels xfstests memory intents size::background";
 const METADATA: &str = "nodes shared snapshots quota join host size sizing intents sim-bugs";
 const DATA: &str = "nodes placement policies bucket read-cache size space sim sim-bugs";
 const REPLICATOR: &str = "placement::sites block::features mixed released interface";

@@ -124,6 +124,8 @@ fn full() -> Report {
         oldest_request_seconds: 40,
         session_lost: true,
         device_failed: false,
+        sync_method: "request".into(),
+        sync_waits: 0,
         resumes: 2,
     };
     let disk = DiskReport {

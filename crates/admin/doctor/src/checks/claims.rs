@@ -1,6 +1,6 @@
 //! Checks of single claims: their mounts, their free space, and their provisioning.
 
-use status::finding::Severity::{Failure, Warning};
+use status::finding::Severity::{Failure, Hint, Warning};
 use status::members::{MountStats, STALLED_SECONDS};
 use status::overview::Claim;
 use status::problem::Code;
@@ -19,6 +19,42 @@ const FULL: u128 = 99;
 
 /// Provisioning may take this many seconds.
 const PENDING_SECONDS_MAX: u64 = 60;
+
+/// So many calls must have waited for durability before that is worth a hint.
+const SYNC_WAITS_MIN: u64 = 100;
+
+pub(super) fn sync_method(facts: &Facts<'_>, found: &mut Vec<Draft>) {
+    for claim in &facts.overview.claims {
+        for mount in &claim.mounts {
+            let waits = mount.stats.as_ref().map_or(0, |stats| stats.sync_waits);
+            if waits < SYNC_WAITS_MIN {
+                continue;
+            }
+            let advice = match claim.namespace {
+                Some(_) => {
+                    "once the feature level is raised, stop all pods of the claim on that node and start them again; if the \
+                            hint returns, load the node's loop module"
+                }
+                None => {
+                    "stop `holdfast up` there and start it again, as root and with access to loop devices"
+                }
+            };
+            found.push(Draft {
+                code: Code::SlowSyncMethod,
+                severity: Hint,
+                summary: format!("small files of {} on {} are slower than they could be", claim.title(), mount.node),
+                cause: format!(
+                    "sync does not reach this mount, because it was made before the upgrade to release 0.5 was complete, without \
+                     root, or without a loop device; so it uses the sync method close, and {waits} calls have waited until their \
+                     change was durable"
+                ),
+                advice: advice.into(),
+                command: facts.on_node(&mount.node, "findmnt -t fuse.holdfast"),
+                claims: vec![claim.title()],
+            });
+        }
+    }
+}
 
 pub(super) fn mounts(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     for claim in &facts.overview.claims {

@@ -206,6 +206,8 @@ codes! {
     LateLeaseHolder = "late-lease-holder",
     /// Programs wait for many small writes to a volume in the mode `strict`, which the mode `cached` would buffer.
     ManySmallWrites = "many-small-writes",
+    /// `sync` does not reach a mount, so each close of a written file and each change of a name waits until it is durable. It is only a hint.
+    SlowSyncMethod = "slow-sync-method",
 
     // Certificates
     /// The certificate has expired or will soon, or its renewal keeps failing.

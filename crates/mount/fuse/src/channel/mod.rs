@@ -9,6 +9,7 @@
 //! | `answer` | the pending reply to a request |
 //! | `waiting` | requests whose caller is killed while they wait |
 //! | `backlog` | whether the kernel still has the release of a closed file to deliver |
+//! | `sync_file` | the second connection, through which older kernels pass on sync(2) |
 //! | `invalidate` | notifications that invalidate the kernel's caches |
 //! | `session`, `readers` | the reader threads, and how many of them run |
 //!
@@ -27,6 +28,7 @@ mod readers;
 mod reply;
 mod session;
 mod slots;
+mod sync_file;
 mod waiting;
 mod wire;
 
@@ -34,3 +36,4 @@ pub use invalidate::{drop_names, prune, send_notices, still_known};
 pub(crate) use invalidate::{drop_pages, forget_attributes};
 pub use readers::ReaderLimits;
 pub(crate) use session::take_over;
+pub(crate) use sync_file::SyncFileServer;

@@ -75,7 +75,7 @@ pub(super) fn request(header: &Header, body: &[u8], asked: Asked) -> Result<Call
         code::INTERRUPT => Ok(Call::Interrupt(call.u64()? & !fuse_mount::RESENT)),
         code::DESTROY => Ok(Call::Done),
         code::NOTIFY_REPLY => Ok(Call::Ignore),
-        code::SYNCFS => run(Op::SyncFs, Shape::Empty),
+        code::SYNCFS => run(Op::SyncAccepted, Shape::Empty),
         code::IOCTL => ioctl(ino, call),
         code::GETLK | code::SETLK | code::SETLKW => lock(header, call),
         // After `ENOSYS` the kernel stops sending this opcode and uses its default. For example, poll(2) then always

@@ -308,6 +308,10 @@ fn call(connection: &Connection, header: &Header, buffer: &mut Buffer) -> Result
         let head: [u8; HEAD] = buffer.head().try_into().map_err(|_| Malformed::Short)?;
         return write(header, &head[HEADER_LEN..], connection.agreed.is_shared(), || buffer.take_data());
     }
+    // The sync file does the work. This way, it is tested on kernels that do not need it.
+    if header.opcode == opcode::SYNCFS && connection.agreed.has_sync_file() {
+        return Ok(Call::Refuse(Errno::ENOSYS));
+    }
     let server = &connection.server;
     let (names, plus) = (server.names_fit.ask(), server.plus_fit.ask());
     let asked = Asked { names, plus, tells_groups: connection.agreed.tells_groups() };

@@ -23,8 +23,9 @@
 //!   started and what its result is.
 //! - A wait for a file lock is passed there on every signal, because fcntl(2) and flock(2) are documented to be
 //!   interruptible.
-//! - Closing a file always runs to completion. So does a write of dirty pages: it names whichever thread started the
-//!   write-back, and the kernel drops the data if it fails.
+//! - Closing a file always runs to completion, but need not wait until the file is durable.
+//! - A write of dirty pages runs to completion too: it names whichever thread started the write-back, and the kernel drops
+//!   the data if it fails.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

@@ -55,7 +55,7 @@ impl Server {
                 return shared.finish(&running, Err(Errno::EINTR), answer);
             }
             running.note_wait(&shared);
-            let future = request_id.during(|| Arc::clone(&shared.filesystem).handle(op, ctx));
+            let future = request_id.during(|| shared.handle(op, ctx));
             let result = request_id.scope(Abandonment::scope(answer.abandonment(), future)).await;
             shared.finish(&running, result, answer);
         });

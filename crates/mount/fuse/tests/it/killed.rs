@@ -227,7 +227,14 @@ fn from_elsewhere() -> Option<Fixture> {
     let runtime = crate::runtime();
     let memory = Memory::new();
     let begun = fuse_mount::shake_hands(device.as_fd()).map(|agreed| {
-        let kept = HeldMount { device, place: place.clone(), agreed, was_served: false, requests: None };
+        let kept = HeldMount {
+            device,
+            place: place.clone(),
+            agreed,
+            was_served: false,
+            requests: None,
+            sync: Default::default(),
+        };
         Session::resume(memory.clone(), &kept, 1, runtime.handle().clone()).map(|session| (session, agreed))
     });
     let Ok(Ok((session, agreed))) = begun else {
@@ -260,4 +267,21 @@ fn a_change_that_has_begun_is_finished_before_its_caller_is_gone() {
     mount.memory.gate.add_permits(2);
     assert_eq!(maker.0.wait().expect("waitpid").signal(), Some(libc::SIGKILL));
     assert!(fs::metadata(mount.path("d")).expect("it was made").is_dir());
+}
+
+#[test]
+fn where_sync_does_not_arrive_changes_wait_for_durability_and_their_callers_can_be_killed() {
+    let at_close = |kept: &mut HeldMount| kept.sync = fuse::SyncPath::AtClose;
+    let Some((mount, _)) = crate::scaling::mount(1.into(), |memory| memory, at_close) else { return };
+    let persists = || mount.memory.asked(|op, _| matches!(op, Op::Persist { .. }).then_some(())).len();
+    fs::write(mount.path("f"), b"some").expect("written");
+    assert_eq!(fs::read(mount.path("f")).expect("read"), b"some");
+    assert_eq!(persists(), 1, "only the close of the written file waits");
+    mount.memory.stall(|op| matches!(op, Op::Persist { .. }));
+    for (program, arguments) in [("cp", &["f", "g"][..]), ("mkdir", &["d"])] {
+        let mut waiter = Waiter::start(&mount, program, arguments);
+        assert!(waiter.is_there(), "{program}");
+        waiter.ends_at_once(program);
+    }
+    assert!(mount.path("d").is_dir(), "the change has happened");
 }

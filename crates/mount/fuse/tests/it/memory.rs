@@ -326,6 +326,8 @@ impl Tree {
             | Op::Release { .. }
             | Op::Fsync { .. }
             | Op::SyncFs
+            | Op::SyncAccepted
+            | Op::Persist { .. }
             | Op::ReleaseDir { .. }
             | Op::FsyncDir { .. }
             | Op::SetLock { .. }

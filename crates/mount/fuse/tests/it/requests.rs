@@ -73,7 +73,14 @@ impl Resumed {
         let requests = fuse::request_memory().expect("memory");
         let memory = File::from(requests.try_clone().expect("a copy"));
         memory.write_all_at(found, 0).expect("written");
-        let kept = HeldMount { device, place, agreed, was_served: true, requests: Some(requests) };
+        let kept = HeldMount {
+            device,
+            place,
+            agreed,
+            was_served: true,
+            requests: Some(requests),
+            sync: Default::default(),
+        };
         let (filesystem, runtime) = (Memory::new(), crate::runtime());
         let session = Session::resume(filesystem.clone(), &kept, 1, runtime.handle().clone());
         Resumed { filesystem, memory, session, _runtime: runtime }

@@ -17,7 +17,7 @@ use crate::memory::Memory;
 use crate::{ALONE, Fixture, folder, runtime, wait_until};
 
 /// Mounts a tree behind `wrap`. `prepare` may change the mount before it is served.
-fn mount(
+pub fn mount(
     readers: ReaderLimits,
     wrap: impl FnOnce(Arc<Memory>) -> Arc<dyn Filesystem>,
     prepare: impl FnOnce(&mut HeldMount),

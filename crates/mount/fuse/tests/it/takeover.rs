@@ -120,7 +120,14 @@ fn read_kept(folder: &Path, device: OwnedFd) -> HeldMount {
         id: n[6],
     };
     let requests = OpenOptions::new().read(true).write(true).open(folder.join("requests")).ok();
-    HeldMount { device, place, agreed, was_served: true, requests: requests.map(OwnedFd::from) }
+    HeldMount {
+        device,
+        place,
+        agreed,
+        was_served: true,
+        requests: requests.map(OwnedFd::from),
+        sync: Default::default(),
+    }
 }
 
 fn start(part: &str, folder: &Path, input: Stdio) -> Child {
@@ -353,7 +360,8 @@ fn a_mount_is_not_resumed_as_something_else() {
     let runtime = crate::runtime();
     let resume = |agreed| {
         let (device, place) = (device.try_clone().expect("a descriptor"), place.clone());
-        let kept = HeldMount { device, place, agreed, was_served: true, requests: None };
+        let kept =
+            HeldMount { device, place, agreed, was_served: true, requests: None, sync: Default::default() };
         Session::resume(Memory::new(), &kept, 2, runtime.handle().clone())
     };
     let other = resume(NegotiatedInit { flags: agreed.flags | 1 << 60, ..agreed });

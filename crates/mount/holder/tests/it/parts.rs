@@ -39,6 +39,7 @@ fn part() {
             volume: "tested".to_string(),
             features: Default::default(),
             is_protected: false,
+            sync: fuse_mount::SyncMethod::AtClose,
         }]
     };
     match part.as_str() {

@@ -28,14 +28,14 @@ async fn a_write_that_is_to_be_durable_is_whatever_its_file_was_opened_with() {
 
 #[tokio::test]
 async fn a_sync_of_the_mount_makes_all_durable_that_came_before() {
-    for syncs in [false, true] {
-        let mut bench = Bench::new().await;
+    for sync in [None, Some(Op::SyncFs), Some(Op::SyncAccepted)] {
+        let (mut bench, syncs) = (Bench::new().await, sync.is_some());
         let (first, second) = (bench.create("first").await, bench.create("second").await);
         for (ino, handle) in [first, second] {
             bench.write(ino, handle, 0, &[7; 9000]).await.expect("write");
         }
-        if syncs {
-            assert_eq!(bench.run(Op::SyncFs).await, Ok(Outcome::Done));
+        if let Some(sync) = sync {
+            assert_eq!(bench.run(sync).await, Ok(Outcome::Done));
         }
         bench.power_cut().await;
         for name in ["first", "second"] {

@@ -56,6 +56,7 @@ impl Ticket {
             Op::Fsync { .. }
             | Op::FsyncDir { .. }
             | Op::SyncFs
+            | Op::SyncAccepted
             | Op::Fallocate { .. }
             | Op::CopyRange { .. } => 0,
             _ => return Some(Ticket::of_metadata(throttle)),

@@ -394,7 +394,7 @@ fn requests_without_an_operation() {
     let op = Op::Warm { ino: INO, handle: HANDLE, offset: 5, len: 6, began: types::Nanos(7) };
     assert_eq!(call(code::IOCTL, &warm), Ok(Call::Run(op, Shape::Ioctl)));
     assert!(call(code::IOCTL, &warm[..warm.len() - 1]).is_err());
-    assert_eq!(call(code::SYNCFS, &[0; 8]), Ok(Call::Run(Op::SyncFs, Shape::Empty)));
+    assert_eq!(call(code::SYNCFS, &[0; 8]), Ok(Call::Run(Op::SyncAccepted, Shape::Empty)));
     for (opcode, mode) in [(code::GETLK, libc::F_UNLCK), (code::GETLK, 7), (code::SETLK, 7)] {
         assert_eq!(call(opcode, &lock_body(mode, 0)), Ok(Call::Refuse(Errno::EINVAL)));
     }
