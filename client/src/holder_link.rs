@@ -173,7 +173,7 @@ impl Link {
         Ok(memory)
     }
 
-    /// The memory for a shared mount's table of open files, which is empty at the first call.
+    /// The memory for a mount's table of open files, which is empty at the first call.
     pub fn open_files(&self, mount: u32) -> io::Result<OwnedFd> {
         self.memory(mount, name("opens"), "holdfast-open-files")
     }

@@ -17,7 +17,7 @@
 //! | `running` | the background tasks and the stop of an open volume, which a gateway uses without a kernel |
 //! | `heartbeat`, `stats` | a mount's periodic work, and its counters |
 //! | `keys` | the key of an encrypted volume |
-//! | `snapshots` | the flush that the metadata service requests before a snapshot |
+//! | `exclusive` | the poll of an exclusive mount: its lease on the volume, and the flush before a snapshot |
 //! | `mounts`, `mounted` | all mounts of an engine, and its start; one of them with its volume |
 //! | `holder_link` | the connection to the holder, which keeps the mounts' descriptors |
 //! | `volume_server` | the server of the volume API: attach, flush and detach for a CSI driver |
@@ -26,6 +26,7 @@
 //! | `unmount` | unmounting at shutdown |
 
 mod error;
+mod exclusive;
 mod heartbeat;
 pub mod holder_link;
 mod keys;
@@ -40,7 +41,6 @@ mod report;
 mod running;
 mod serve;
 mod shared;
-mod snapshots;
 mod start;
 mod stats;
 mod strict_writes;

@@ -249,13 +249,15 @@ impl Mounts {
             ..
         } = &self.common;
         let kept = link.mount(number, was_served, tuning.slots == Some(1))?;
-        let open_files = kept.agreed.leases_pages().then(|| link.open_files(number)).transpose();
+        let caches_pages = !kept.agreed.is_shared() || kept.agreed.leases_pages();
+        let open_files = caches_pages.then(|| link.open_files(number)).transpose();
         let cached_files = kept.agreed.passes_through().then(|| link.cached_files(number)).transpose();
         let cached_files = cached_files.context("cannot set up the table of cached files")?;
         Ok(MountOptions {
             kept,
             file_cache: cached_files.map(|table| (Arc::clone(&self.common.file_cache), table)),
             open_files: open_files.context("cannot set up the table of open files")?,
+            lease_term: (!is_alone).then_some(meta_client::EXCLUSIVE_TERM),
             threads: tuning.readers.map_or(READERS, |readers| readers as usize),
             session: SessionOptions {
                 keys: None,

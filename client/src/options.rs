@@ -20,8 +20,11 @@ use crate::keys::{Keys, UnlockError};
 pub struct MountOptions {
     /// The mount, whose device the holder keeps.
     pub kept: HeldMount,
-    /// Memory for the table of open files, which the holder keeps, on a shared mount that caches pages.
+    /// Memory for the table of open files, which the holder keeps, on a mount that caches pages.
     pub open_files: Option<OwnedFd>,
+    /// How long an exclusive mount serves after its last contact with the metadata service. `None` if no other node can get the
+    /// volume.
+    pub lease_term: Option<Duration>,
     /// On a mount with passthrough: the file cache, and memory for the table of its files there, which the holder keeps.
     pub file_cache: Option<(Arc<FileCache>, OwnedFd)>,
     /// Threads that always read requests from the kernel; 2 is a good number. More are added under load.

@@ -93,7 +93,12 @@ impl RunningVolume {
         );
         let (flushed, compacted) = (Arc::clone(&vfs), Arc::clone(&vfs));
         let (stop_flusher, stop) = stop_channel();
-        let flusher = tokio::spawn(async move { flushed.run_flusher(stop).await });
+        let flusher = tokio::spawn(async move {
+            tokio::select! {
+                () = flushed.run_flusher(stop) => {}
+                () = flushed.watch_stalls() => {}
+            }
+        });
         let counted = Arc::clone(&vfs);
         let counting = tokio::spawn(async move {
             counted.learn_size().await;

@@ -1,6 +1,7 @@
 //! Connects an open volume to the kernel.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use file_cache::CachedMount;
 use shared_mount::Resumable;
@@ -8,13 +9,13 @@ use tokio::runtime::Handle as Runtime;
 use vfs::Filesystem;
 
 use crate::error::StartError;
+use crate::exclusive::Poller;
 use crate::mount::Mount;
 use crate::open_volume::{blocking, tell_left_open};
 use crate::options::MountOptions;
 use crate::recovery::{Current, Recovery};
 use crate::running::RunningVolume;
 use crate::shared::Kernel;
-use crate::snapshots;
 use crate::start::Opened;
 
 impl Opened {
@@ -34,16 +35,21 @@ impl Opened {
 
     async fn connect(self) -> Result<Mount, StartError> {
         let Opened { options, volume, loss, keep } = self;
-        let MountOptions { kept, open_files, file_cache, threads, session } = options;
+        let MountOptions { kept, mut open_files, lease_term, file_cache, threads, session } = options;
         let readers = fuse::ReaderLimits {
             min: threads,
             max: budget::sizing().threads,
             of_process: (session.memory.plan.requests / u64::from(kept.agreed.max_write.max(1))) as usize,
         };
-        let clock = Arc::clone(&session.clock);
+        let (clock, service) = (Arc::clone(&session.clock), Arc::clone(&session.service));
+        // The files of a read-only volume never change.
+        let term = lease_term.filter(|_| !kept.agreed.is_shared() && !volume.is_read_only);
+        if term.is_some() && volume.vfs.may_take_leases() {
+            volume.vfs.set_lease(Duration::ZERO);
+        }
         let (mut shared, mut recovery) = (None, None);
         if kept.agreed.is_shared() {
-            let kernel = Kernel::of(&kept, open_files)?;
+            let kernel = Kernel::of(&kept, open_files.take())?;
             if loss.is_none() {
                 shared = Some(kernel.mount(Arc::clone(&volume.vfs), Arc::clone(&clock), kept.was_served)?);
             }
@@ -65,8 +71,8 @@ impl Opened {
         // The file cache layer is dropped with the threads that serve the mount.
         let cached = cached.as_ref().map_or_else(Weak::new, Arc::downgrade);
         let runtime = Runtime::current();
-        let kernel =
-            Arc::new(blocking(move || fuse::Session::resume(filesystem, &kept, readers, runtime)).await??);
+        let serve = move || fuse::Session::resume_with(filesystem, &kept, open_files, readers, runtime);
+        let kernel = Arc::new(blocking(serve).await??);
 
         let current = match (&recovery, loss) {
             // Dropping pages needs the kernel's requests to be read.
@@ -84,10 +90,10 @@ impl Opened {
             _ => {
                 let poll = match shared.clone() {
                     Some(shared) => tokio::spawn(shared.run_leases()),
-                    None => tokio::spawn(snapshots::flush_on_request(
-                        Arc::clone(&kernel),
-                        Arc::clone(&volume.vfs),
-                    )),
+                    None => {
+                        let (kernel, vfs) = (Arc::clone(&kernel), Arc::clone(&volume.vfs));
+                        tokio::spawn(Poller { kernel, vfs, service, term }.run())
+                    }
                 };
                 Current::new(RunningVolume::start(volume, shared, clock, poll))
             }

@@ -519,6 +519,9 @@ impl StatusSource for MetadataPages {
                 return Err(RequestError::Elsewhere(self.elsewhere()));
             };
             let (volume, session) = sessions::find(service.as_ref(), &id).await?;
+            // The eviction may wait for the mount's lease, and must not delay a change of leadership.
+            let evicting = Arc::clone(evicting);
+            drop(leading);
             Ok(evicting.evict(volume, session).await.map_err(|error| anyhow!("{error}"))?)
         })
     }

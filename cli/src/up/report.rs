@@ -81,6 +81,11 @@ pub async fn report(parts: &Parts, since: Instant) -> Report {
         );
         Problem::new(Code::MountStalled, message).about(&name)
     });
+    let held = parts.mounts.all().into_iter().filter_map(|one| {
+        let message =
+            format!("the mount of volume {} is holding back: {}", one.name, one.mount.stats().files.held?);
+        Some(Problem::new(Code::MountStalled, message).about(&one.name))
+    });
     let failed: Vec<Problem> = mounts.iter().filter_map(device_problem).collect();
     let report = Report {
         mounts,
@@ -94,7 +99,7 @@ pub async fn report(parts: &Parts, since: Instant) -> Report {
         None => report,
     };
     activity(parts).add_to(about::with_hung_disks(report).with_problems(
-        lost.chain(resuming).chain(failed).chain(problems).chain(daemon::filesystems::problems()),
+        lost.chain(resuming).chain(failed).chain(problems).chain(held).chain(daemon::filesystems::problems()),
     ))
 }
 

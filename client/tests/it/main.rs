@@ -2,6 +2,7 @@
 //!
 //! As root with /dev/fuse; elsewhere each test says that it was skipped.
 
+mod held;
 mod intents;
 mod moved;
 mod overlay;
@@ -60,6 +61,7 @@ impl World {
         self.meta.register(1, self.starts);
         MountOptions {
             open_files: None,
+            lease_term: None,
             file_cache: None,
             kept: fuse_mount::begin(&self.dir, "holdfast:main").expect("a mount").into(),
             threads: 2,

@@ -74,6 +74,7 @@ fn mount_as(world: &World, dir: &Path, consistency: Option<Consistency>) -> Moun
     let features = fuse_mount::Features { is_shared: true, passthrough: false };
     let options = MountOptions {
         file_cache: None,
+        lease_term: None,
         kept: fuse_mount::begin_as(dir, "holdfast:main", features).expect("a mount").into(),
         threads: 2,
         session: client::SessionOptions {

@@ -9,6 +9,7 @@ mod fenced;
 mod file_sets;
 pub mod growth;
 pub mod heal;
+mod held;
 pub mod hung_disks;
 pub mod intents;
 pub mod late_disk;
@@ -62,6 +63,7 @@ pub fn on_one_cluster(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         ("the clocks of nodes differ, and are set", clocks::run),
         ("strangers are turned away, and cost little", strangers),
         ("a volume leaves a client that is cut off, and nothing of that one comes later", fenced::run),
+        ("a client that is cut off holds changes back, and stops serving before its volume moves", held::run),
         ("all lose their power at once", power),
     ];
     if run.full {

@@ -5,7 +5,8 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use meta_client::{MetaService, evict_command};
 use namespace::{
-    Answer, Command, Envelope, OpenSession, Query, SessionInfo, VolumeInfo, open_sessions, sessions_of,
+    Answer, Command, Envelope, LeaseAction, LeaseRequest, OpenSession, Query, SessionInfo, VolumeInfo,
+    open_sessions, sessions_of,
 };
 use status::SessionReport;
 use status::volume::AVAILABLE;
@@ -112,10 +113,23 @@ pub async fn close_left(
     let is_left = |info: &SessionInfo| info.node == node && !ours.contains(&(info.volume, info.session));
     for left in sessions.into_iter().filter(is_left) {
         tracing::warn!(%volume, session = %left.session, "closing a stale session of a previous engine");
-        let command =
-            evict_command(service, volume, left.session).await.context("cannot close a stale session")?;
-        done(service, command, "cannot close a stale session").await?;
+        close_own(service, left).await?;
     }
+    Ok(())
+}
+
+/// Closes a session of this node whose mount has stopped serving, if it is still open. Nobody waits for its lease any longer.
+#[border::boxed]
+pub async fn close_own(service: &dyn MetaService, info: SessionInfo) -> anyhow::Result<()> {
+    const WHAT: &str = "cannot close a stale session";
+    let SessionInfo { volume, session, .. } = info;
+    if !service.read_sessions(Query::Sessions { volume }).await.context(WHAT)?.contains(&info) {
+        return Ok(());
+    }
+    // If this fails, the command waits until the lease has expired.
+    let action = LeaseAction::Release(Vec::new());
+    let _ = service.lease(LeaseRequest { volume, session, generation: 0, action }).await;
+    done(service, evict_command(service, volume, session).await.context(WHAT)?, WHAT).await?;
     Ok(())
 }
 

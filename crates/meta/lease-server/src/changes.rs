@@ -25,6 +25,14 @@ impl Server {
     pub(crate) fn call(self: &Arc<Self>, envelope: Envelope, send: SendBy) -> MetaFuture<Reply> {
         let now = self.common.now();
         self.common.traffic.lock().note(&envelope, now);
+        if let Command::FenceSession { volume, session } = envelope.command {
+            let server = Arc::clone(self);
+            // The mount stops once it hears of the revocation, so the command must follow even if its caller goes away.
+            return Box::pin(RunToEnd::new(async move {
+                server.revoke(volume, session).await?;
+                server.pass(envelope, send).await
+            }));
+        }
         let journal = envelope.slot.filter(|_| matches!(envelope.command, Command::Journal { .. }));
         let writer = journal.and_then(|slot| {
             let volume = self.loaded(slot.volume)?;

@@ -16,6 +16,7 @@
 //! | `blocked` | files that wait for the replay of a lost mount's intents; which mount is asked for it |
 //! | `stalled` | files whose writes a live mount cannot store: their attributes, and the commands that wait for them |
 //! | `atimes` | the recent reads, with which mounts update their cached atimes |
+//! | `exclusive` | the lease of an exclusive mount on its volume, for whose end a fence waits |
 //! | `flushes` | has the mounts of a volume flush before a snapshot |
 //! | `pace` | the request that mounts send every second, and their shares of the volume's limits |
 //! | `traffic` | whether volumes compete for the log, and which are above their share of the intent log |
@@ -24,6 +25,7 @@
 mod atimes;
 mod blocked;
 mod changes;
+mod exclusive;
 mod flushes;
 mod late;
 mod make_way;

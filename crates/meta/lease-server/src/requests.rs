@@ -52,6 +52,9 @@ impl Server {
                 volume.acquire(sender, vec![ino], Lease::Write, Wanted::Unbuffered).await
             }
             LeaseAction::Release(returned) => {
+                if returned.is_empty() {
+                    volume.exclusive.release(session);
+                }
                 let was_late = volume.with(|table, now| table.release(session, generation, &returned, now));
                 if was_late {
                     volume.poll_of(session).notify_waiters();
@@ -66,7 +69,7 @@ impl Server {
                 table.marks_in(first, last, session, namespace::LEASES_PER_MESSAGE).collect()
             }))),
             LeaseAction::AwaitFlush { flushed, waits } => match volume.is_open(session).await? {
-                true => Ok(volume.flushes.poll(flushed, waits).await),
+                true => Ok(volume.poll_exclusive(session, flushed, waits).await),
                 false => Ok(LeaseResponse::Fenced),
             },
             LeaseAction::Atimes { after } => Ok(volume.atimes.lock().after(after)),

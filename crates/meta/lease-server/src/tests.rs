@@ -2,6 +2,7 @@
 //! be made to misbehave.
 
 mod deadlines;
+mod exclusive;
 mod leaders;
 mod marks;
 mod pace;

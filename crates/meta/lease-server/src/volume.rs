@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use types::{Ino, SessionId, VolumeId};
 
 use crate::blocked::{Blocked, Rota};
+use crate::exclusive::ExclusiveLease;
 use crate::flushes::Flushes;
 use crate::late::{LateHolders, Outcome};
 use crate::records::Records;
@@ -43,6 +44,7 @@ pub(crate) struct Volume {
     /// files already reported as overdue.
     pub(crate) finding: tokio::sync::Mutex<BTreeSet<Ino>>,
     pub(crate) flushes: Flushes,
+    pub(crate) exclusive: ExclusiveLease,
     pub(crate) atimes: Mutex<crate::atimes::Atimes>,
     /// One table for each limit.
     pub(crate) shares: Mutex<[Shares; 3]>,
@@ -74,7 +76,7 @@ impl Volume {
     pub(crate) fn new(id: VolumeId, table: Table, common: Arc<Common>) -> Arc<Volume> {
         let (waiters, polls, rota, records, late, finding, shares) = Default::default();
         let state = Mutex::new(State { table, waiters, polls, fenced: 0, rota });
-        let flushes = Flushes::new(common.leader);
+        let (flushes, exclusive) = (Flushes::new(common.leader), ExclusiveLease::default());
         Arc::new(Volume {
             id,
             common,
@@ -83,6 +85,7 @@ impl Volume {
             late,
             finding,
             flushes,
+            exclusive,
             atimes: Mutex::default(),
             shares,
         })

@@ -30,5 +30,8 @@ pub const SERVICE_TERM: Duration = Duration::from_secs(10);
 /// How long a mount relies on its leases after it has sent a poll. The difference allows for clocks that run at different rates.
 pub const MOUNT_TERM: Duration = Duration::from_secs(9);
 
+/// As [`MOUNT_TERM`], for the lease of an exclusive mount on its volume. It is shorter, because the kernel's caches end after it.
+pub const EXCLUSIVE_TERM: Duration = Duration::from_secs(8);
+
 #[cfg(test)]
 mod tests;

@@ -334,6 +334,16 @@ impl WriteBackClient {
         self.queue.acked() >= place.0
     }
 
+    /// The position up to which all commands are durable.
+    pub fn durable(&self) -> LogPosition {
+        LogPosition(self.queue.acked())
+    }
+
+    /// Whether the service refused changes when it was last heard from, because it is read-only.
+    pub fn is_refused(&self) -> bool {
+        self.queue.is_refused()
+    }
+
     /// Whether the session has ended, so that no further command can become durable.
     pub fn is_over(&self) -> bool {
         self.queue.over().is_some()

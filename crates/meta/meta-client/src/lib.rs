@@ -40,6 +40,7 @@ pub use exclusive::{
     WriteBackOptions,
 };
 pub use fenced::{evict_command, fence_command, find_fence_record};
+pub use leases::EXCLUSIVE_TERM;
 pub use leasing::{Leases, Polled, Returning};
 pub use remote::{Remote, Wire, WireError, WireFuture};
 pub use run_to_end::RunToEnd;

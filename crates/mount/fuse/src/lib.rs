@@ -10,6 +10,8 @@
 //! | `background` | the kernel's limit on background requests |
 //! | `answer`, `listing`, `convert` | conversion of outcomes to replies |
 //! | `pages` | page cache invalidation for changes that the kernel does not see |
+//! | `open_caches`, `open_table` | dropping the caches of open files when an exclusive mount has lost its lease; the list of those files |
+//! | `mapping` | mappings of memory that outlives the engine |
 //! | `parked` | waiting reads, which reach the runtime only when their data has come |
 //! | `users`, `callers` | the processes that keep a mount busy; the open files and mount options of its callers |
 //! | `session` | the lifecycle of a mount |
@@ -23,6 +25,9 @@ mod callers;
 mod channel;
 mod convert;
 mod listing;
+mod mapping;
+mod open_caches;
+mod open_table;
 mod pages;
 mod parked;
 mod prefault;
@@ -37,6 +42,7 @@ mod users;
 pub use background::BackgroundRoom;
 pub use channel::{ReaderLimits, drop_names, prune, send_notices, still_known};
 pub use fuse_mount::{MountError, SyncMethod, check_mount_point, sync};
+pub use open_caches::CacheDropper;
 pub use resume::{HeldMount, ResumeError, SyncPath, request_memory};
 pub use session::{Ended, Session, UnmountError};
 pub use stats::{BUCKETS, Failures, FuseStats, LATENCY_BOUNDS_US, OpKind, OpStats};

@@ -36,6 +36,7 @@ use types::{Errno, FILE_SIZE_MAX, Ino};
 use vfs::{Ctx, Filesystem, Handle, Op, OpFuture, Outcome, SeekTo, StaleKernelState, Throttle};
 
 use crate::channel::{drop_pages, forget_attributes};
+use crate::open_caches::{CacheDropper, OpenCaches};
 
 /// How long a use of the page cache counts as recent. Writes normally take far less time, and the kernel itself drops
 /// pages that were filled before a write began.
@@ -67,6 +68,7 @@ pub(crate) struct PageCoherence {
     inner: Arc<dyn Filesystem>,
     /// The [notifier](fuse_mount::notifier) of the mount.
     device: Arc<OwnedFd>,
+    caches: Arc<OpenCaches>,
     /// The files that are written with O_DIRECT, each with the time of its last page cache use.
     files: Mutex<HashMap<Ino, Option<Instant>>>,
     /// The ranges to invalidate once a request has been answered, by request ID.
@@ -79,16 +81,25 @@ pub(crate) struct PageCoherence {
 }
 
 impl PageCoherence {
-    pub(crate) fn new(inner: Arc<dyn Filesystem>, device: OwnedFd) -> PageCoherence {
+    pub(crate) fn new(inner: Arc<dyn Filesystem>, device: OwnedFd, caches: OpenCaches) -> PageCoherence {
         PageCoherence {
             inner,
             device: Arc::new(device),
+            caches: Arc::new(caches),
             files: Mutex::default(),
             after_reply: Mutex::default(),
             jobs: OnceLock::new(),
             writing: tokio::sync::Mutex::default(),
             writes: AtomicU64::new(0),
         }
+    }
+
+    fn pass(&self, op: Op, ctx: Ctx) -> OpFuture {
+        self.caches.handle(Arc::clone(&self.inner), op, ctx)
+    }
+
+    pub(crate) fn cache_dropper(&self) -> CacheDropper {
+        CacheDropper::new(Some((Arc::clone(&self.caches), Arc::clone(&self.device))))
     }
 
     /// Starts tracking a file that was opened for direct writes. The kernel itself drops the pages that it has cached
@@ -184,7 +195,7 @@ impl PageCoherence {
         let (mut written, mut window) = (0..0, PAGE);
         loop {
             let op = Op::Seek { ino, handle, offset, to };
-            let found = Arc::clone(&self.inner).handle(op, ctx).await;
+            let found = self.pass(op, ctx).await;
             let hole = match (to, &found) {
                 (SeekTo::Data, Ok(Outcome::Offset(data))) => offset..*data,
                 (SeekTo::Data, Err(Errno::ENXIO)) => offset..FILE_SIZE_MAX,
@@ -216,7 +227,7 @@ impl Filesystem for PageCoherence {
             Op::Open { ino, flags } if flags.direct && flags.write => self.track_direct_file(*ino),
             Op::Create { open: Some(flags), .. } if flags.direct => {
                 return Box::pin(async move {
-                    let outcome = Arc::clone(&self.inner).handle(op, ctx).await?;
+                    let outcome = self.pass(op, ctx).await?;
                     if let Outcome::Created { attr, .. } = &outcome {
                         self.track_direct_file(attr.ino);
                     }
@@ -228,7 +239,7 @@ impl Filesystem for PageCoherence {
             Op::Write { ino, offset, flags, .. } if flags.direct => {
                 let (ino, offset, since) = (*ino, *offset, Instant::now());
                 return Box::pin(async move {
-                    let outcome = Arc::clone(&self.inner).handle(op, ctx).await?;
+                    let outcome = self.pass(op, ctx).await?;
                     if let Outcome::Written(len @ 1..) = outcome
                         && self.may_be_stale(ino, since)
                     {
@@ -242,7 +253,7 @@ impl Filesystem for PageCoherence {
             Op::Write { ino, offset, data, .. } => {
                 let (ino, mut refused) = (*ino, *offset..offset.saturating_add(data.len() as u64));
                 self.uses_pages(ino);
-                let write = Arc::clone(&self.inner).handle(op, ctx);
+                let write = self.pass(op, ctx);
                 return Box::pin(async move {
                     let result = write.await;
                     if let Ok(Outcome::Written(len)) = result {
@@ -268,7 +279,7 @@ impl Filesystem for PageCoherence {
                             _ => written.await,
                         }
                     }
-                    Arc::clone(&self.inner).handle(op, ctx).await
+                    self.pass(op, ctx).await
                 });
             }
             // A parallel write may have cleared set-ID bits, which the kernel does not notice. The file cannot be executed
@@ -283,7 +294,7 @@ impl Filesystem for PageCoherence {
             }
             _ => {}
         }
-        Arc::clone(&self.inner).handle(op, ctx)
+        self.pass(op, ctx)
     }
 
     fn attach(&self, kernel: std::sync::Weak<dyn vfs::Kernel>) {

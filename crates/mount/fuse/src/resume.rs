@@ -106,6 +106,9 @@ pub enum ResumeError {
     /// The requests that the previous engine saved cannot be read.
     #[error("cannot open the requests saved by the previous engine")]
     Requests(#[source] io::Error),
+    /// The table of open files cannot be read or created.
+    #[error("cannot open the table of open files")]
+    OpenFiles(#[source] io::Error),
     /// The loop device or the file behind it cannot be used.
     #[error("cannot use the loop device of the mount")]
     SyncFile(#[source] io::Error),

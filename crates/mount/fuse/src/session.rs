@@ -1,7 +1,7 @@
 //! The lifecycle of a mount: serving, syncing and unmounting it.
 
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
@@ -13,8 +13,9 @@ use vfs::Filesystem;
 
 use crate::background::{BackgroundLimit, BackgroundRoom};
 use crate::channel::{self, ReaderLimits, SyncFileServer};
+use crate::open_caches::{CacheDropper, OpenCaches};
 use crate::pages::PageCoherence;
-use crate::resume::{HeldMount, ResumeError, SyncPath};
+use crate::resume::{HeldMount, ResumeError, SyncPath, request_memory};
 use crate::server::Server;
 use crate::stats::FuseStats;
 use crate::users::{self, User};
@@ -67,6 +68,8 @@ pub struct Session {
     ended: watch::Receiver<Option<Ended>>,
     filesystem: Weak<dyn Filesystem>,
     background: Weak<BackgroundLimit>,
+    /// Of an exclusive mount.
+    pages: Weak<PageCoherence>,
     sync_method: SyncMethod,
 }
 
@@ -86,20 +89,37 @@ impl Session {
         readers: impl Into<ReaderLimits>,
         runtime: Runtime,
     ) -> Result<Session, ResumeError> {
-        let stats = Arc::new(FuseStats::new());
+        Session::resume_with(filesystem, kept, None, readers.into(), runtime)
+    }
+
+    /// As [`Session::resume`]. An exclusive mount lists its open files in `open_files`, a memory file that is empty at first and
+    /// that the next engine gets too.
+    pub fn resume_with(
+        filesystem: Arc<dyn Filesystem>,
+        kept: &HeldMount,
+        open_files: Option<OwnedFd>,
+        readers: ReaderLimits,
+        runtime: Runtime,
+    ) -> Result<Session, ResumeError> {
+        let (stats, mut pages) = (Arc::new(FuseStats::new()), Weak::new());
         // A shared mount keeps the kernel's pages coherent itself, under its leases.
         let filesystem: Arc<dyn Filesystem> = match kept.agreed.is_shared() {
             true => filesystem,
             false => {
                 let notifier = fuse_mount::notifier(kept.device.as_fd());
                 let notifier = notifier.map_err(|source| ResumeError::System { call: "fcntl(2)", source })?;
-                Arc::new(PageCoherence::new(filesystem, notifier))
+                let memory = open_files.map_or_else(request_memory, Ok);
+                let caches = memory.and_then(|memory| OpenCaches::new(memory, kept.was_served));
+                let caches = caches.map_err(ResumeError::OpenFiles)?;
+                let coherent = Arc::new(PageCoherence::new(filesystem, notifier, caches));
+                pages = Arc::downgrade(&coherent);
+                coherent
             }
         };
         let (served, filesystem) = (Arc::clone(&filesystem), Arc::downgrade(&filesystem));
         let background = BackgroundLimit::new(kept, runtime.clone())
             .map_err(|source| ResumeError::System { call: "fcntl(2)", source })?;
-        let (readers, limit) = (readers.into(), Arc::downgrade(&background));
+        let limit = Arc::downgrade(&background);
         // First, because a sync must wait for every change that the mount accepts.
         let sync_file = match &kept.sync {
             SyncPath::Device { device, requests } => {
@@ -115,14 +135,13 @@ impl Session {
         if kept.agreed.is_shared() {
             fuse_mount::mark_bind_mounts(fuse_mount::Watched::Device(kept.place.dev));
         }
-        Ok(Session {
-            place: kept.place.clone(),
-            stats,
-            ended,
-            filesystem,
-            background: limit,
-            sync_method: kept.sync_method(),
-        })
+        let (place, sync_method) = (kept.place.clone(), kept.sync_method());
+        Ok(Session { place, stats, ended, filesystem, background: limit, pages, sync_method })
+    }
+
+    /// Returns the means to drop the kernel's caches of an exclusive mount's open files.
+    pub fn cache_dropper(&self) -> CacheDropper {
+        self.pages.upgrade().map_or_else(|| CacheDropper::new(None), |pages| pages.cache_dropper())
     }
 
     /// How sync(2) waits for this mount.

@@ -143,6 +143,12 @@ impl SharedMount {
         let is_checked = !self.is_second_attempt(ctx, id, op) && is_retried(op) && self.caches_names();
         let has_two_paths = has_two_paths(op);
         let _locker = self.expires_exactly().then(|| self.lifetimes.lockers.enter(id, op));
+        if let Err(errno) = self.vfs.admit(op, ctx).await {
+            if matches!(op, Op::Write { flags, .. } if flags.direct) {
+                self.rollbacks.expect(id.ino(), ctx);
+            }
+            return Err(errno);
+        }
         let _using = self.use_turn(id, op);
         let is_write = matches!(op, Op::Write { .. });
         let taken = if is_write { Op::SyncFs } else { std::mem::replace(op, Op::SyncFs) };

@@ -83,7 +83,7 @@ impl Filesystem for Vfs {
     fn handle(self: Arc<Self>, op: Op, ctx: Ctx) -> OpFuture {
         match op {
             Op::StatFs { ino } => Box::pin(async move { self.statfs_in_time(ino).await }),
-            op => Box::pin(async move { self.dispatch(op, ctx).await }),
+            op => Box::pin(async move { self.serve_exclusive(op, ctx).await }),
         }
     }
 

@@ -22,7 +22,7 @@ use crate::node::Node;
 use crate::vfs::Vfs;
 
 /// A buffered write is due for a flush at this age.
-const AGE_MAX: Duration = Duration::from_secs(1);
+pub(crate) const AGE_MAX: Duration = Duration::from_secs(1);
 
 /// How long closed files are collected before they are flushed. Files that are flushed together share the
 /// disk's cache flushes (group commit). An fsync does not wait for this; it flushes its file at once.

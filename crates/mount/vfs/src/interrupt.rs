@@ -101,6 +101,13 @@ pub(crate) struct Running<'a> {
     unique: u64,
 }
 
+impl Running<'_> {
+    /// Unregisters a change that has not begun. Returns `false` if its caller was told that it is canceled.
+    pub(crate) fn end_if_wanted(self) -> bool {
+        self.changes.map().remove(&self.unique).is_none_or(|change| !change.unwanted)
+    }
+}
+
 impl Drop for Running<'_> {
     fn drop(&mut self) {
         self.changes.map().remove(&self.unique);

@@ -19,6 +19,7 @@
 //! | `space`, `charge`, `quota`, `reservations`, `room`, `statfs` | space reservation: `ENOSPC` and `EDQUOT`; free space |
 //! | `owner_quota`, `allowances` | user and group quotas: setting them, and chown(2); the bytes that each owner may still write |
 //! | `throttle` | the volume's limits on bytes and operations per second |
+//! | `hold` | requests that wait while changes cannot be stored, or while the lease of an exclusive mount has expired |
 //! | `memory` | the memory budget of all mounts |
 //! | `compact`, `dedupe` | compaction; deduplication |
 //! | `shared` | what differs on a shared mount: buffering under leases, write-through, compaction beside other writers |
@@ -45,6 +46,7 @@ mod flush;
 mod flusher;
 mod follow;
 mod handle;
+mod hold;
 mod in_flight;
 mod intents;
 mod interrupt;
@@ -92,6 +94,7 @@ pub use compact::CompactionStats;
 pub use dir::UPLOADS_DIR;
 pub use filesystem::{Filesystem, OpFuture};
 pub use flusher::FlushAllError;
+pub use hold::{HoldReason, since_boot};
 pub use in_flight::{Flight, InFlight};
 pub use kernel::Kernel;
 pub use memory::Memory;

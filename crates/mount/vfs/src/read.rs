@@ -31,6 +31,7 @@ use namespace::{Answer, Attr, Lease, Query};
 use types::{Errno, FILE_SIZE_MAX, Ino};
 
 pub use self::abandon::Abandonment;
+pub(crate) use self::abandon::unless_abandoned;
 pub use self::chunks::Chunks;
 use self::fetch::Placed;
 pub(crate) use self::fetch::fetch;
@@ -265,7 +266,7 @@ impl Vfs {
             };
             let shown = at..end.min(attr.size);
             let parts: Vec<Part> = segments.iter().filter_map(|segment| Part::of(segment, &shown)).collect();
-            let placed = abandon::unless_abandoned(pin!(self.fetch_parts(parts, sources))).await;
+            let placed = unless_abandoned(pin!(self.fetch_parts(parts, sources))).await;
             let placed = placed.ok_or(Errno::EINTR)?;
             // Bytes that no extent contains are inline at the start of the file, and zeros elsewhere.
             let pad = |chunks: &mut Chunks, until: u64| {

@@ -8,6 +8,7 @@ mod direct;
 mod discards;
 mod files;
 mod full;
+mod held;
 mod intents;
 mod interrupted;
 mod lost;

@@ -16,6 +16,7 @@ use types::{Errno, Ino};
 use crate::compact::{Compaction, CompactionStats};
 use crate::copy;
 use crate::flusher::Flusher;
+use crate::hold::{Hold, HoldReason};
 use crate::intents::Intents;
 use crate::interrupt::Changes;
 use crate::memory::{Memory, SealBudget};
@@ -74,6 +75,8 @@ pub struct VfsStats {
     pub lost: u64,
     /// A block device that is still open has failed a request, because it had lost writes.
     pub device_failed: bool,
+    /// Why requests are held back, if they are.
+    pub held: Option<HoldReason>,
     /// How often [`Op::Persist`] had to wait.
     pub persist_waits: u64,
     /// What compaction has done.
@@ -100,6 +103,7 @@ pub struct Vfs {
     pub(crate) warming: SealBudget,
     pub(crate) changes: Changes,
     pub(crate) throttle: Arc<Throttle>,
+    pub(crate) hold: Hold,
     pub(crate) flusher: Flusher,
     pub(crate) intents: Intents,
     pub(crate) being_logged: BeingLogged,
@@ -159,6 +163,7 @@ impl Vfs {
             warming: SealBudget::new(&memory.reads),
             changes: Changes::default(),
             throttle,
+            hold: Hold::default(),
             intents: Intents::default(),
             being_logged: BeingLogged::default(),
             unreplayed: RwLock::default(),
@@ -334,6 +339,7 @@ impl Vfs {
             lost: self.flusher.lost.load(Ordering::Relaxed),
             persist_waits: self.persist_waits.load(Ordering::Relaxed),
             device_failed: !self.failed_devices.lock().is_empty(),
+            held: self.hold.reason().filter(|_| !self.is_over()),
             compaction: self.compaction.stats(),
             read_ahead: self.read_ahead.stats(),
             memory_cache: self.read_ahead.memory_cache.stats(),

@@ -31,7 +31,8 @@ pub(crate) struct Volume {
     pub(crate) ended: Notify,
     /// Wakes the flusher.
     pub(crate) work: Notify,
-    /// Wakes writers that wait for the arena: space was freed, a flush has ended, or the session has ended.
+    /// Wakes requests that wait for the arena or are held back: space was freed, a flush has ended, the hold has changed, or the
+    /// session has ended.
     pub(crate) freed: Arc<Notify>,
 }
 

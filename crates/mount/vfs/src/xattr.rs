@@ -18,7 +18,7 @@ const TRUSTED: &[u8] = b"trusted.";
 
 /// Checks that an attribute name is supported. Other `system.` attributes have a meaning to the kernel that
 /// this filesystem does not implement.
-fn check_name(name: &[u8]) -> Result<(), Errno> {
+pub(crate) fn check_name(name: &[u8]) -> Result<(), Errno> {
     if LISTS.contains(&name) {
         return Ok(());
     }

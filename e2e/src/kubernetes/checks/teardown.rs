@@ -124,7 +124,7 @@ pub fn host_root(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-/// While the metadata is unavailable, idle pods terminate and a pod with buffered writes waits.
+/// While the metadata is unavailable, idle pods terminate. Those with buffered writes or a subPath do so afterward.
 pub fn outage(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     if let Some(need) = super::missing_class(cluster)? {
         return Ok(Outcome::Skipped(need));
@@ -150,18 +150,21 @@ pub fn outage(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     }
     let replicas = ours::pods(cluster, Part::Metadata)?;
     let deleted = replicas.iter().try_for_each(|pod| lab.freeze_metadata(&pod.name)).and_then(|()| {
-        std::thread::sleep(REPUBLISH);
-        // Reading may change an access time, which must not count as a buffered write.
-        site.sh("exclusive", "true < /data/file")?;
+        // These calls come first, because the mounts serve only for a few more seconds.
         site.sh("writer", "echo buffered >> /data/file")?;
-        ["exclusive", "sub-path", "shared"].iter().try_for_each(|pod| site.delete(pod, GONE_MAX))?;
+        // Reading may change an access time, which must not count as a buffered write.
+        site.sh("exclusive", "timeout -s KILL 5 sh -c 'true < /data/file' || true")?;
+        std::thread::sleep(REPUBLISH);
+        ["exclusive", "shared"].iter().try_for_each(|pod| site.delete(pod, GONE_MAX))?;
+        // Kubelet examines a subPath with stat(2), which waits for the mount's lease.
+        let _ = site.delete("sub-path", Duration::from_secs(5));
         ensure!(site.delete("writer", GONE_MAX).is_err(), "a pod terminated before its writes were stored");
         Ok(())
     });
     lab.thaw_metadata()?;
     deleted?;
     ours::wait_replicas(cluster, replicas.len())?;
-    site.delete("writer", RETRIED_MAX)?;
+    ["writer", "sub-path"].iter().try_for_each(|pod| site.delete(pod, RETRIED_MAX))?;
     site.pod("reader", new, claimed("writer"), "")?;
     site.ready("reader", RETRIED_MAX)?;
     let found = site.sh("reader", "cat /data/file")?;

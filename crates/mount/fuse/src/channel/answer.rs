@@ -172,7 +172,7 @@ impl Answer for Reply {
             OpClass::Read { fills_pages: true } => Mode::FillsPages,
             _ => Mode::Answer,
         };
-        self.abandonment = matches!(self.op_class, OpClass::Read { .. }).then(Arc::default);
+        self.abandonment = matches!(mode, Mode::Answer | Mode::FillsPages).then(Arc::default);
         let (ticket, abandonment) = (self.ticket.clone(), self.abandonment());
         let waiter = Waiter { ticket, pid: self.pid, mode, shape: self.shape, abandonment };
         self.connection.waiting.begin(self.request, waiter);

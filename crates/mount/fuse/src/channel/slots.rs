@@ -24,15 +24,14 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
-use std::ptr::NonNull;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::Ordering;
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FallocateFlags, fallocate};
-use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 
 use super::buffer::HEAD;
+use crate::mapping::Mapping;
 use crate::prefault;
 
 const MAGIC: [u8; 8] = *b"HFREQS\x01\x00";
@@ -226,68 +225,5 @@ impl Drop for RequestSlot {
             }
         }
         self.slots.state().free.push((mapping, self.allocated.min(PAGE)));
-    }
-}
-
-/// The memory of one slot.
-struct Mapping {
-    at: NonNull<u8>,
-    len: usize,
-    /// The slot's offset in the memory file.
-    offset: u64,
-}
-
-// SAFETY: the mapping is plain memory that is not tied to any thread.
-#[allow(unsafe_code)]
-unsafe impl Send for Mapping {}
-// SAFETY: threads share only the length word, which is atomic. The other bytes are accessed only by the thread that
-// is handling the slot's request.
-#[allow(unsafe_code)]
-unsafe impl Sync for Mapping {}
-
-impl Mapping {
-    fn new(memory: BorrowedFd<'_>, offset: u64, len: usize) -> io::Result<Mapping> {
-        let access = ProtFlags::READ | ProtFlags::WRITE;
-        // SAFETY: the kernel chooses the address, so the new mapping overlaps no existing memory.
-        #[allow(unsafe_code)]
-        let at = unsafe { mmap(std::ptr::null_mut(), len, access, MapFlags::SHARED, memory, offset)? };
-        let at = NonNull::new(at.cast()).ok_or_else(|| io::Error::other("mmap returned a null address"))?;
-        Ok(Mapping { at, len, offset })
-    }
-
-    /// The slot's first word: the length of its request, or 0 if the slot is empty.
-    fn length(&self) -> &AtomicU32 {
-        // SAFETY: the mapping is page-aligned and at least one page long.
-        #[allow(unsafe_code)]
-        unsafe {
-            AtomicU32::from_ptr(self.at.as_ptr().cast())
-        }
-    }
-
-    /// The first `len` bytes of the slot, capped at its size.
-    fn bytes(&self, len: usize) -> &[u8] {
-        // SAFETY: the slice lies within the mapping, which lives as long as `self`.
-        #[allow(unsafe_code)]
-        unsafe {
-            std::slice::from_raw_parts(self.at.as_ptr(), len.min(self.len))
-        }
-    }
-
-    fn bytes_mut(&mut self) -> &mut [u8] {
-        // SAFETY: the slice covers exactly the mapping, which lives as long as `self`, and `self` is mutably
-        // borrowed.
-        #[allow(unsafe_code)]
-        unsafe {
-            std::slice::from_raw_parts_mut(self.at.as_ptr(), self.len)
-        }
-    }
-}
-
-impl Drop for Mapping {
-    fn drop(&mut self) {
-        // SAFETY: this value owns the mapping, and no reference to it is left.
-        #[allow(unsafe_code)]
-        let unmapped = unsafe { munmap(self.at.as_ptr().cast(), self.len) };
-        debug_assert!(unmapped.is_ok(), "{unmapped:?}");
     }
 }

@@ -98,6 +98,31 @@ async fn only_the_content_of_a_stalled_file_waits_and_nothing_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_held_write_delays_no_recall() {
+    let (world, reader, writer, files) = cut_off(&["stalled"]).await;
+    // Puts wait instead of failing, as they do for agents that are away.
+    let disks = Arc::new(RwLock::new(()));
+    let away = Arc::clone(&disks).write_owned().await;
+    world.store.set_hung(false);
+    world.store.before_puts(move |_| {
+        let disks = Arc::clone(&disks);
+        Box::pin(async move { drop(disks.read().await) })
+    });
+    let vfs = Arc::clone(&writer.shared.vfs);
+    tokio::spawn(async move { vfs.watch_stalls().await });
+    assert_eq!(size(&reader, files[0].0).await, 100_000);
+    sleep(SOON).await;
+    let (ino, _) = soon(writer.create("held")).await;
+    let bytes = pattern(100_000, 2);
+    let mut write = Box::pin(writer.write(ino, 0, &bytes));
+    assert!(timeout(SOON, &mut write).await.is_err(), "the write was accepted");
+    assert_eq!(soon(reader.lookup(Ino::ROOT, "held")).await.map(|attr| attr.size), Ok(0));
+    drop(away);
+    assert_eq!(soon(write).await, Ok(100_000));
+    assert!(reader.read(ino, 0, 1 << 20).await == Ok(bytes));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_sync_and_an_append_follow_the_stalled_writes() {
     let (world, reader, _writer, files) = cut_off(&["file"]).await;
     assert_eq!(size(&reader, files[0].0).await, 100_000);

@@ -39,7 +39,7 @@ impl Abandonment {
 }
 
 /// Waits for `fetch`, which must be safe to drop. Returns `None` if the read is abandoned first.
-pub(super) async fn unless_abandoned<F: Future>(mut fetch: Pin<&mut F>) -> Option<F::Output> {
+pub(crate) async fn unless_abandoned<F: Future>(mut fetch: Pin<&mut F>) -> Option<F::Output> {
     poll_fn(|context| {
         if let Poll::Ready(fetched) = fetch.as_mut().poll(context) {
             return Poll::Ready(Some(fetched));
