@@ -77,6 +77,14 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("shared::cached", Full, |run, tally| {
             shared::nodes::run_in(run, tally, Some("cached"), shared::nodes::TIMED)
         }),
+        suite("shared::races", Gate, |run, tally| {
+            shared::nodes::run_in(run, tally, Some("cached"), shared::races::ALL)
+        }),
+        suite("shared::more-races", Full, |run, tally| {
+            ["strict", "close-to-open"]
+                .into_iter()
+                .try_for_each(|mode| shared::nodes::run_in(run, tally, Some(mode), shared::races::ALL))
+        }),
         suite("shared::refused", Full, |run, tally| shared::nodes::run(run, tally, shared::nodes::REFUSED)),
         suite("shared::moving", Full, shared::moving::run),
         suite("shared::holders", Full, shared::holders::run),

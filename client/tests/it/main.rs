@@ -2,6 +2,7 @@
 //!
 //! As root with /dev/fuse; elsewhere each test says that it was skipped.
 
+mod close_to_open;
 mod held;
 mod intents;
 mod moved;
@@ -9,7 +10,6 @@ mod overlay;
 mod rollback;
 mod service;
 mod shared;
-mod stale_paths;
 
 use std::fs::{self, File};
 use std::io::{self, Write};

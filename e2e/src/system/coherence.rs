@@ -84,7 +84,7 @@ pub struct Args {
     #[arg(long, default_value_t = 0)]
     pub seconds: u64,
 
-    /// Expect failovers: calls may be slow, and a directory that was moved may return ESTALE.
+    /// Expect failovers: calls may be slow.
     #[arg(long)]
     pub patient: bool,
 
@@ -219,14 +219,14 @@ struct World {
 }
 
 impl World {
-    fn new(Args { dirs, patient, .. }: &Args, name: &str) -> anyhow::Result<World> {
+    fn new(Args { dirs, .. }: &Args, name: &str) -> anyhow::Result<World> {
         let first = dirs.first().context("there is no mount")?;
         // As the model has it, whatever the umask is.
         fs::DirBuilder::new()
             .mode(0o700)
             .create(first.join(name))
             .with_context(|| format!("make {name} in {}", first.display()))?;
-        let clients: Vec<Client> = dirs.iter().map(|dir| Client::new(dir.join(name), *patient)).collect();
+        let clients: Vec<Client> = dirs.iter().map(|dir| Client::new(dir.join(name))).collect();
         Ok(World { tree: Tree::new(dirs.len()), clients })
     }
 

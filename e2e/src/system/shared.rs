@@ -9,6 +9,7 @@ pub mod moving;
 mod nfs;
 pub mod nodes;
 pub mod outages;
+pub mod races;
 pub mod stalls;
 mod storms;
 mod suites;

@@ -94,8 +94,8 @@ pub enum Bug {
     MapOutlivesLease = 42,
     /// The files that a fenced mount has logged are served before their replay.
     IntentsNotBlocked = 43,
-    /// A mount opens a file for writing without checking that the name which led to it still exists.
-    StalePathUnchecked = 44,
+    /// A new engine assumes that the callers of its predecessor have woken up soon after their replies.
+    EarlierCallersUnwatched = 44,
     /// A holder that polls is awaited for as long as it takes to return a lease.
     RecallWithoutDeadline = 45,
     /// A new leader keeps every file of the volume waiting for a holder that cannot flush.
@@ -154,11 +154,13 @@ pub enum Bug {
     StaleRosterDeletes = 72,
     /// The old copy of a moved extent is deleted because it has a bad block, although the new one lacks blocks that it may have.
     DamagedStrayDeleted = 73,
+    /// A mount answers a fill at the end of a truncated file while the kernel may still have the old size.
+    KernelSizeUnchecked = 74,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 73] = [
+    pub const ALL: [Bug; 74] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -202,7 +204,7 @@ impl Bug {
         Bug::MergeMixesBytes,
         Bug::MapOutlivesLease,
         Bug::IntentsNotBlocked,
-        Bug::StalePathUnchecked,
+        Bug::EarlierCallersUnwatched,
         Bug::RecallWithoutDeadline,
         Bug::HolderBlocksVolume,
         Bug::FenceWithoutGrace,
@@ -232,6 +234,7 @@ impl Bug {
         Bug::MoveEnlargesGroup,
         Bug::StaleRosterDeletes,
         Bug::DamagedStrayDeleted,
+        Bug::KernelSizeUnchecked,
     ];
 
     /// Whether the bug shows only with several Raft replicas.
@@ -261,6 +264,7 @@ impl Bug {
         self.is_in_lease_protocol()
             || (Bug::MapOutlivesLease as u8..=Bug::WakeUpAssumed as u8).contains(&(self as u8))
             || matches!(self, Bug::StalledWritesDiscarded | Bug::MarksNotRepeated | Bug::LockNotRecalled)
+            || self == Bug::KernelSizeUnchecked
     }
 
     /// Whether the bug is in the lease protocol itself. The crate `protocol-models` also catches these bugs.

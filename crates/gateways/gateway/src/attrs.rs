@@ -57,7 +57,7 @@ impl Volume {
 
     /// Changes attributes without any check.
     pub(crate) async fn apply(&self, ino: Ino, set: SetAttr, kill_priv: bool) -> Result<Attr, Errno> {
-        let attr = attr_of(self.run(Op::SetAttr { ino, set, kill_priv, by_path: false }).await?)?;
+        let attr = attr_of(self.run(Op::SetAttr { ino, set, kill_priv }).await?)?;
         self.make_durable().await.map(|()| attr)
     }
 

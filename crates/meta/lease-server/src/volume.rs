@@ -44,8 +44,8 @@ pub(crate) struct Volume {
     /// files already reported as overdue.
     pub(crate) finding: tokio::sync::Mutex<BTreeSet<Ino>>,
     pub(crate) flushes: Flushes,
-    pub(crate) exclusive: ExclusiveLease,
     pub(crate) atimes: Mutex<crate::atimes::Atimes>,
+    pub(crate) exclusive: ExclusiveLease,
     /// One table for each limit.
     pub(crate) shares: Mutex<[Shares; 3]>,
 }
@@ -74,9 +74,9 @@ impl Drop for Admission {
 
 impl Volume {
     pub(crate) fn new(id: VolumeId, table: Table, common: Arc<Common>) -> Arc<Volume> {
-        let (waiters, polls, rota, records, late, finding, shares) = Default::default();
+        let (waiters, polls, rota, records, late, finding, exclusive, shares) = Default::default();
         let state = Mutex::new(State { table, waiters, polls, fenced: 0, rota });
-        let (flushes, exclusive) = (Flushes::new(common.leader), ExclusiveLease::default());
+        let flushes = Flushes::new(common.leader);
         Arc::new(Volume {
             id,
             common,
@@ -85,8 +85,8 @@ impl Volume {
             late,
             finding,
             flushes,
-            exclusive,
             atimes: Mutex::default(),
+            exclusive,
             shares,
         })
     }

@@ -215,6 +215,11 @@ impl Leases {
         holdings.lease(ino) > Lease::None && holdings.remaining(self.now()).is_zero()
     }
 
+    /// Whether the mount's leases are certain to be in force.
+    pub fn is_in_term(&self) -> bool {
+        !self.state().holdings.remaining(self.now()).is_zero()
+    }
+
     /// Whether the mount has joined and its leases have run out since.
     pub fn has_expired(&self) -> bool {
         let holdings = &self.state().holdings;

@@ -10,6 +10,7 @@
 //! | `background` | the kernel's limit on background requests |
 //! | `answer`, `listing`, `convert` | conversion of outcomes to replies |
 //! | `pages` | page cache invalidation for changes that the kernel does not see |
+//! | `truncations` | the order of a truncation and the reads beside it |
 //! | `open_caches`, `open_table` | dropping the caches of open files when an exclusive mount has lost its lease; the list of those files |
 //! | `mapping` | mappings of memory that outlives the engine |
 //! | `parked` | waiting reads, which reach the runtime only when their data has come |
@@ -37,6 +38,7 @@ mod server;
 mod session;
 mod shards;
 mod stats;
+mod truncations;
 mod users;
 
 pub use background::BackgroundRoom;

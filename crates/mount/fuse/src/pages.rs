@@ -29,6 +29,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use namespace::SetAttr;
 use parking_lot::Mutex;
 use process::page_size;
 use tokio::sync::oneshot;
@@ -37,6 +38,7 @@ use vfs::{Ctx, Filesystem, Handle, Op, OpFuture, Outcome, SeekTo, StaleKernelSta
 
 use crate::channel::{drop_pages, forget_attributes};
 use crate::open_caches::{CacheDropper, OpenCaches};
+use crate::truncations::Truncations;
 
 /// How long a use of the page cache counts as recent. Writes normally take far less time, and the kernel itself drops
 /// pages that were filled before a write began.
@@ -78,6 +80,7 @@ pub(crate) struct PageCoherence {
     writing: tokio::sync::Mutex<()>,
     /// The number of writes so far to any file. It shows whether a write-back produced any writes.
     writes: AtomicU64,
+    truncations: Truncations,
 }
 
 impl PageCoherence {
@@ -91,6 +94,7 @@ impl PageCoherence {
             jobs: OnceLock::new(),
             writing: tokio::sync::Mutex::default(),
             writes: AtomicU64::new(0),
+            truncations: Truncations::default(),
         }
     }
 
@@ -235,7 +239,21 @@ impl Filesystem for PageCoherence {
                 });
             }
             // A mapping fills pages even if its descriptor has O_DIRECT.
-            Op::Read { ino, flags, .. } if flags.fills_pages => self.uses_pages(*ino),
+            Op::Read { ino, offset, len, flags, .. } if flags.fills_pages => {
+                let (ino, offset, len) = (*ino, *offset, *len as usize);
+                self.uses_pages(ino);
+                let fill = self.pass(op, ctx);
+                return Box::pin(async move {
+                    let filled = fill.await?;
+                    if let Some(short) = filled.bytes_read().filter(|read| *read < len) {
+                        self.truncations.outlast(ino, offset, short as u64).await;
+                    }
+                    Ok(filled)
+                });
+            }
+            Op::SetAttr { ino, set: SetAttr { size: Some(size), .. }, .. } => {
+                self.truncations.begin(*ino, *size, ctx)
+            }
             Op::Write { ino, offset, flags, .. } if flags.direct => {
                 let (ino, offset, since) = (*ino, *offset, Instant::now());
                 return Box::pin(async move {
@@ -253,6 +271,7 @@ impl Filesystem for PageCoherence {
             Op::Write { ino, offset, data, .. } => {
                 let (ino, mut refused) = (*ino, *offset..offset.saturating_add(data.len() as u64));
                 self.uses_pages(ino);
+                self.truncations.note_write(ino);
                 let write = self.pass(op, ctx);
                 return Box::pin(async move {
                     let result = write.await;
@@ -310,6 +329,7 @@ impl Filesystem for PageCoherence {
         if let Some((ino, range)) = refused {
             drop(self.submit(ino, range));
         }
+        self.truncations.answered(unique);
         self.inner.answered(unique);
     }
 

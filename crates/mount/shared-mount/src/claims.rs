@@ -8,11 +8,8 @@
 //! The kernel may answer the first lookup from its cache. The engine then relies on its record of the names that it has
 //! let the kernel cache.
 
-use std::time::Duration;
-
 use namespace::{Attr, FileKind};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::time::sleep;
 use types::Errno;
 use vfs::{Call, Ctx, Op};
 
@@ -22,13 +19,6 @@ use crate::references::Place;
 
 /// The number of slots for remembering threads. If two threads share a slot, the later one wins.
 const CALLERS: usize = 1_024;
-
-/// For how long after a name was given a lifetime a rename(2) may be between its two lookups.
-const BETWEEN_LOOKUPS: Duration = Duration::from_secs(60);
-
-/// How many times, and at what interval, a caller that is still running is inspected.
-const LOOKS: u32 = 1_000;
-const LOOK: Duration = Duration::from_millis(1);
 
 /// What a thread has looked up last.
 #[derive(Default)]
@@ -84,37 +74,43 @@ impl SharedMount {
     /// name since.
     pub(crate) async fn retire_if_moved(&self, ctx: Ctx, place: &Place, attr: &Attr) -> Result<(), Errno> {
         match self.last_lookups.take(ctx.pid) {
+            // The kernel has this name already, from a rename on this mount for example. An overlay whose file got another node
+            // ID would fail with `ESTALE` from then on.
+            _ if self.references.at(place).is_some_and(|id| id.ino() == attr.ino) => {}
             Last::Found(before, id) if id.ino() == attr.ino && before != *place => {
-                self.retire_if_gone(id, &before, attr).await?;
+                self.retire_if_gone(ctx, id, &before, attr).await?;
             }
             // A failover may have happened between the two lookups. But a directory may just be part of the path, and
             // its dentry must then stay.
             Last::Unknown
                 if self.before.is_some()
                     && attr.kind == FileKind::File
-                    && ctx.is_in_rename(&*self.clock).await == Some(true) =>
+                    && ctx.is_in_rename(&*self.clock).await == Some(true)
+                    && !self.stack_of(ctx).await.is_in_overlay =>
             {
                 let known = self.known_from_before(&[attr.ino]).await;
                 known.into_iter().for_each(|id| self.references.retire_given_before(id));
             }
             _ => {
                 for before in self.cached_sources(ctx, place, attr).await {
-                    self.retire_if_gone(NodeId(attr.ino), &before, attr).await?;
+                    self.retire_if_gone(ctx, NodeId(attr.ino), &before, attr).await?;
                 }
             }
         }
         Ok(())
     }
 
-    async fn retire_if_gone(&self, id: NodeId, before: &Place, attr: &Attr) -> Result<(), Errno> {
+    async fn retire_if_gone(&self, ctx: Ctx, id: NodeId, before: &Place, attr: &Attr) -> Result<(), Errno> {
         match self.find(before).await {
             Ok(there) if there.ino == attr.ino => {}
             Err(Errno::EIO) => return Err(Errno::EIO),
-            // The ends of a FIFO or socket meet in the kernel's inode, and an alias would be a different inode. Make
-            // the kernel walk both paths again instead.
+            // The ends of a FIFO or socket meet in the kernel's inode, and an alias would be a different inode. A
+            // rename finds no target instead, and so it is sent.
             _ if matches!(attr.kind, FileKind::Fifo | FileKind::Socket) => {
                 self.dentries.relocate(id, before, None);
-                return Err(Errno::ESTALE);
+                if self.call_of(ctx).await == Some(Call::Rename) {
+                    return Err(Errno::ENOENT);
+                }
             }
             _ => self.references.retire(id),
         }
@@ -123,24 +119,19 @@ impl SharedMount {
 
     /// The other names of an inode, if the caller may be in rename(2) and have taken one of them from the kernel's cache.
     async fn cached_sources(&self, ctx: Ctx, place: &Place, attr: &Attr) -> Vec<Place> {
-        let id = NodeId(attr.ino);
-        let threads =
-            self.lifetimes.wakeups.threads.as_ref().filter(|_| self.references.at(place) != Some(id));
-        let Some(threads) = threads else { return Vec::new() };
-        let mut others = self.dentries.cached(id, BETWEEN_LOOKUPS);
+        let mut others = self.dentries.of(NodeId(attr.ino));
         // The kernel cannot move a directory to another parent during a rename, so it walks both paths once more.
         others.retain(|other| {
             other != place && (attr.kind != FileKind::Directory || other.parent == place.parent)
         });
-        for _ in 0..if others.is_empty() { 0 } else { LOOKS } {
-            match threads.call(ctx.pid) {
-                Some(Call::Running) => sleep(LOOK).await,
-                Some(Call::Rename) => break,
-                // If the caller's thread is not visible, an expiry waiting for a lock is the only sign of a rename.
-                None if self.lifetimes.has_names(attr.ino) => break,
-                _ => return Vec::new(),
-            }
+        if others.is_empty() {
+            return others;
         }
-        others
+        match self.call_of(ctx).await {
+            Some(Call::Rename | Call::Running) => others,
+            // If the caller's thread is not visible, an expiry waiting for a lock is the only sign of a rename.
+            None if self.lifetimes.has_names(attr.ino) => others,
+            _ => Vec::new(),
+        }
     }
 }

@@ -6,7 +6,6 @@ use namespace::{ACCESS_ACL, Attr, FileKind};
 use types::{Consistency, Errno, Ino};
 use vfs::{Ctx, Op, OpenFlags, Outcome, TimeToLive, without_set_id};
 
-use crate::lifetimes::Shown;
 use crate::mount::{NO_TIME, SharedMount};
 use crate::references::{Creation, Place};
 
@@ -73,7 +72,7 @@ impl SharedMount {
         };
         let id = self.references.add(&attr, place.clone());
         let ttl = TimeToLive {
-            entry: place.map_or(NO_TIME.entry, |place| self.name_lifetime(ctx, id, attr.kind, &place, stamp)),
+            entry: place.map_or(NO_TIME.entry, |place| self.name_lifetime(ctx, id, &place, stamp)),
             ..NO_TIME
         };
         let Some(handle) = handle else { return Ok(Outcome::Entry { nodeid: id.0, attr, ttl }) };
@@ -96,10 +95,11 @@ impl SharedMount {
     }
 
     /// Opens a file that another mount created, and reports it as newly created, so the kernel checks no permissions.
-    /// In any doubtful case it returns `ESTALE`, and the kernel walks the path again, but only once.
+    /// In any doubtful case it returns `ESTALE`, and the kernel walks the path again. It then finds the file, unless that
+    /// was removed.
     async fn open_existing(&self, ctx: Ctx, place: &Place, flags: OpenFlags) -> Result<Outcome, Errno> {
         let entering = self.entering.begin();
-        let Shown { attr, stamp, .. } = self.find_shown(ctx, place).await?;
+        let attr = self.find_shown(ctx, place).await?.attr;
         if !self.surely_may_open(ctx, place, &attr, flags).await? {
             return Err(Errno::ESTALE);
         }
@@ -108,9 +108,6 @@ impl SharedMount {
         let attr = if flags.truncate { Attr { size: 0, allocated: 0, ..attr } } else { attr };
         match self.open(ctx, id, OpenFlags { write: flags.write || flags.truncate, ..flags }).await {
             Ok(Outcome::Opened { handle, keep_cache, direct }) => {
-                if self.caches_names() {
-                    self.dentries.note(id, place.clone(), stamp, false);
-                }
                 Ok(Outcome::Created { nodeid: id.0, attr, ttl: NO_TIME, handle, keep_cache, direct })
             }
             other => {

@@ -1,10 +1,9 @@
 //! Attributes and data of files.
 
-use namespace::{FileKind, Lease};
+use namespace::{ACCESS_ACL, FileKind, Lease};
 use types::{Consistency, Errno, FILE_SIZE_MAX, Ino};
 use vfs::{Call, Ctx, Op, OpenFlags, Outcome};
 
-use crate::lifetimes::Shown;
 use crate::mount::{NO_TIME, SharedMount};
 use crate::nodeid::NodeId;
 
@@ -17,13 +16,16 @@ impl SharedMount {
         if self.leases().is_doubtful(id.ino()) {
             Box::pin(self.recall_doubtful_pages(id)).await;
         }
+        if !self.leases().is_in_term() {
+            Box::pin(self.end_names_in(id)).await;
+        }
         let mut shown = self.shown(ctx, || Op::GetAttr { ino: id.ino() }).await?;
         if shown.attr.kind == FileKind::Directory && self.is_gated(id) {
             Box::pin(self.wait_at_gate(ctx, id)).await?;
             shown = self.shown(ctx, || Op::GetAttr { ino: id.ino() }).await?;
         }
         self.references.note_attr(&shown.attr);
-        self.announce_growth(id, &shown.attr).await;
+        self.announce_growth(ctx, id, shown.attr.size).await;
         Ok(Outcome::Attr { attr: shown.attr, ttl: self.attr_lifetime(ctx, id, &shown) })
     }
 
@@ -33,6 +35,9 @@ impl SharedMount {
         if name == b"security.capability" && self.is_about_to_lose_capabilities(ctx, ino) {
             self.vfs.note_capability_query(ino);
             return Err(Errno::ENODATA);
+        }
+        if name == ACCESS_ACL && self.remembers_names() {
+            return Box::pin(self.recent_acl(ctx, ino, Op::GetXattr { ino, name })).await;
         }
         let (leases, is_acl) = (self.leases(), name.starts_with(b"system.posix_acl_"));
         let stamp = leases.stamp();
@@ -51,10 +56,9 @@ impl SharedMount {
     /// The kernel then asks for the file's capabilities only in order to remove them (`notify_change` in fs/attr.c). The command
     /// that sets the owner does that anyway, so the answer is not worth a round trip.
     fn is_about_to_lose_capabilities(&self, ctx: Ctx, ino: Ino) -> bool {
-        let threads = self.lifetimes.wakeups.threads.as_ref();
         self.vfs.has_writers(ino)
             && !self.leases().holds(ino, Lease::Read)
-            && threads.is_some_and(|threads| threads.call(ctx.pid) == Some(Call::SetOwner))
+            && self.call_now(ctx) == Some(Call::SetOwner)
     }
 
     pub(crate) async fn setattr(&self, ctx: Ctx, id: NodeId, op: Op) -> Result<Outcome, Errno> {
@@ -81,22 +85,12 @@ impl SharedMount {
         }
     }
 
-    pub(crate) async fn open(&self, ctx: Ctx, id: NodeId, flags: OpenFlags) -> Result<Outcome, Errno> {
-        let shown = self.shown(ctx, || Op::GetAttr { ino: id.ino() }).await?;
-        self.open_shown(ctx, id, flags, shown).await
-    }
-
-    /// Opens a file whose attributes were just read.
+    /// Opens a file.
     ///
     /// A descriptor uses the page cache only if it cannot write. A cached write would fill pages, and choose the offset of an
     /// append, before the engine hears of it. The reads of other descriptors use the engine's memory cache.
-    pub(crate) async fn open_shown(
-        &self,
-        ctx: Ctx,
-        id: NodeId,
-        flags: OpenFlags,
-        shown: Shown,
-    ) -> Result<Outcome, Errno> {
+    pub(crate) async fn open(&self, ctx: Ctx, id: NodeId, flags: OpenFlags) -> Result<Outcome, Errno> {
+        let shown = self.shown(ctx, || Op::GetAttr { ino: id.ino() }).await?;
         let (ino, leases) = (id.ino(), self.leases());
         if shown.attr.kind == FileKind::Directory && flags.write {
             return Err(Errno::EISDIR);
@@ -104,6 +98,7 @@ impl SharedMount {
         let is_covered = match leases.consistency() {
             Consistency::Strict | Consistency::Cached => leases.holds(ino, Lease::Read),
             Consistency::CloseToOpen => {
+                self.recent.forget(ino);
                 if self.references.last_version(ino) != Some(shown.attr.version()) {
                     self.invalidate_attributes(vec![ino]).await;
                 }
@@ -123,7 +118,7 @@ impl SharedMount {
             Ok(keep_cache) => {
                 // Left to the first read, the notice would void its GETATTR, which may report a truncation.
                 if is_cached {
-                    self.announce_growth(id, &shown.attr).await;
+                    self.announce_growth(ctx, id, shown.attr.size).await;
                 }
                 Ok(Outcome::Opened { handle, keep_cache, direct: !is_cached })
             }

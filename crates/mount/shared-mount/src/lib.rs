@@ -14,15 +14,17 @@
 //! | `resumable` | a mount that continues in a new session after a fence |
 //! | `turns` | how long a recall waits for a file that one mount writes while others read it |
 //! | `lifetimes` | how long the kernel caches attributes and names, and their invalidation |
-//! | `stale_paths`, `dentries`, `retries` | the refusal of calls that may have followed a stale name; the names that the kernel may have; the kernel's second attempts |
+//! | `recent` | the names that a mount in the mode `close-to-open` remembers for a second |
+//! | `callers` | the inspection of the threads that wait for replies |
 //! | `pages`, `open_files`, `ranges` | the kernel's pages under leases; the table of open files, which outlives the engine; sets of byte ranges |
-//! | `claims` | renames of one file on two mounts at once |
+//! | `claims`, `dentries` | renames of one file on two mounts at once; the names that the kernel may have |
 //! | `locks` | fcntl(2) and flock(2) |
 //! | `nodeid`, `references` | the kernel's node IDs; its lookup counts and dentries, and directories that other mounts move |
 //! | `orphans` | the release of removed inodes, after the lookups that may have found them |
 //! | `rollback` | the kernel's rollback of failed writes, which is refused |
 //! | `room`, `statfs` | waiting for the space of removed files to be reclaimed; reporting free space |
 
+mod callers;
 mod claims;
 mod create;
 mod dentries;
@@ -39,12 +41,11 @@ mod orphans;
 mod pages;
 mod ranges;
 mod recalls;
+mod recent;
 mod references;
 mod resumable;
-mod retries;
 mod rollback;
 mod room;
-mod stale_paths;
 mod stalls;
 mod statfs;
 #[cfg(test)]
@@ -56,4 +57,4 @@ pub use mount::{Notify, Parts, SharedMount};
 pub use open_files::OpenFiles;
 pub use orphans::{AskKernel, DoneLater, EntryName, InodesLater, PruneKernel};
 pub use resumable::Resumable;
-pub use vfs::{Call, ProcThreads, ThreadState, Threads};
+pub use vfs::{Call, ProcThreads, Stack, ThreadState, Threads};

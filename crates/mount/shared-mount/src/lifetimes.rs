@@ -8,11 +8,13 @@
 //! |---|---|
 //! | `wakeups` | when a lifetime has begun |
 //! | `ending` | the invalidations before a lease is returned |
+//! | `inherited` | the lifetimes that an earlier engine gave out |
 //! | `lockers` | the slow requests behind which no expiry may queue |
 //! | `gates` | what keeps callers from names that cannot be expired at once |
 
 mod ending;
 mod gates;
+mod inherited;
 mod lockers;
 mod wakeups;
 
@@ -23,29 +25,30 @@ use std::time::Duration;
 
 use namespace::{Attr, FileKind, Lease};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 use types::{Consistency, Errno, Ino};
 use vfs::{Ctx, Op, Outcome, Threads, without_set_id};
 
 use self::gates::Gates;
+use self::inherited::Inherited;
 use self::lockers::Lockers;
 use self::wakeups::{Wakeup, Wakeups};
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
-use crate::open_files::Expiry;
+use crate::open_files::{Expiry, Slot};
 use crate::references::Place;
 
 /// The longest lifetime.
-const LIFETIME: Duration = Duration::from_secs(1);
+pub(crate) const LIFETIME: Duration = Duration::from_secs(1);
 
 /// A lifetime given within this time will still be valid when a listing has been processed.
 const FRESH: Duration = Duration::from_millis(600);
 
-/// The kernel starts a lifetime when the caller wakes up. Where the engine cannot observe that, it assumes that this happens within
-/// this time of the reply. A later caller can revive a removed name; `stale_paths` keeps changes from following it.
+/// The kernel starts a lifetime when the caller wakes up. A caller that the engine cannot observe gets lifetimes only for
+/// attributes, whose invalidation it cannot undo. It is assumed to wake within this time of the reply.
 const WAKE_MAX: Duration = Duration::from_millis(100);
 
-/// How long a recall waits for an expiry before it closes a gate, and how long a caller waits at one before it is refused.
+/// How long a recall waits for an expiry before it closes a gate, and how long a caller waits at one before it is inspected.
 const PATIENCE: Duration = Duration::from_millis(5);
 
 /// How far the recorded expiry runs ahead, so that it need not be written for each reply.
@@ -62,6 +65,8 @@ pub(crate) struct Shown {
     pub(crate) is_stable: bool,
     /// The lease stamp from before they were read.
     pub(crate) stamp: u64,
+    /// For how long `recent` has had them.
+    pub(crate) age: Duration,
 }
 
 /// What the kernel may still be caching.
@@ -71,12 +76,9 @@ pub(crate) struct Lifetimes {
     pub(crate) lockers: Arc<Lockers>,
     gates: Arc<Gates>,
     expires_names: bool,
-    /// After a failover: when everything that the previous engine gave out has expired.
-    inherited_until: Option<Instant>,
-    /// Like `inherited_until`, but set only if the previous engine may have left a gate closed.
-    inherited_gate: Option<Instant>,
-    /// When this engine began.
-    began: Instant,
+    inherited: Inherited,
+    /// The records of the threads that have lately got lifetimes, for the next engine.
+    callers: Mutex<HashMap<u32, Slot>>,
     /// When everything that this engine gives out has expired, for the next engine. A mount of release 0.1 has no place for it.
     expiry: Option<Mutex<Expiry>>,
 }
@@ -118,18 +120,21 @@ impl Given {
 }
 
 impl Lifetimes {
-    pub(crate) fn new(expires_names: bool, is_resumed: bool, expiry: Option<Expiry>) -> Lifetimes {
-        let latest = end_of(Instant::now());
-        let inherited_until = is_resumed.then(|| expiry.as_ref().map_or(latest, Expiry::at).min(latest));
+    /// `callers` are those that an earlier engine has recorded.
+    pub(crate) fn new(
+        expires_names: bool,
+        is_resumed: bool,
+        expiry: Option<Expiry>,
+        callers: Vec<(u32, Slot)>,
+    ) -> Lifetimes {
         Lifetimes {
             given: Mutex::default(),
             wakeups: Arc::default(),
             lockers: Arc::default(),
             gates: Arc::default(),
             expires_names,
-            inherited_until,
-            inherited_gate: inherited_until.filter(|_| expiry.as_ref().is_none_or(Expiry::is_gated)),
-            began: Instant::now(),
+            inherited: Inherited::new(is_resumed, expiry.as_ref(), callers),
+            callers: Mutex::default(),
             expiry: expiry.map(Mutex::new),
         }
     }
@@ -138,7 +143,7 @@ impl Lifetimes {
     fn record_expiry(&self, now: Instant) -> bool {
         let Some(expiry) = &self.expiry else { return true };
         let mut expiry = expiry.lock();
-        let is_gated = || self.gates.is_any_closed() || self.inherited_gate.is_some_and(|until| now < until);
+        let is_gated = || self.gates.is_any_closed() || self.inherited.is_gated(now, &self.wakeups);
         end_of(now) <= expiry.at() || expiry.set(end_of(now) + EXPIRY_STEP, is_gated()).is_ok()
     }
 
@@ -188,7 +193,7 @@ impl Lifetimes {
     }
 
     /// Forgets what has expired. Call it about once a second.
-    pub(crate) fn trim(&self) {
+    fn trim(&self) {
         self.wakeups.trim();
         let now = Instant::now();
         self.given().retain(|_, given| {
@@ -198,36 +203,25 @@ impl Lifetimes {
             !given.attr.is_empty() || !given.names.is_empty() || given.recalled.is_some()
         });
     }
-
-    /// Whether the names that an earlier engine gave out may still be alive. Those of the mode `close-to-open` have no recorded expiry.
-    pub(crate) fn may_have_inherited_names(&self) -> bool {
-        self.inherited_until.is_some() && self.began.elapsed() < 2 * LIFETIME
-    }
-
-    /// Waits until the kernel caches nothing that an earlier engine gave it.
-    pub(crate) async fn outlast_inherited(&self) {
-        if let Some(until) = self.inherited_until {
-            sleep_until(until).await;
-        }
-    }
 }
 
 impl SharedMount {
-    /// Lets the mount observe its callers, so that it can expire names exactly. Its adapter must report each reply with
-    /// [`vfs::Filesystem::replied`]. Without this, or if the kernel cannot expire names, the mode `strict` caches none.
+    /// Lets the mount observe its callers, without which the kernel may cache no names. Its adapter must report each reply with
+    /// [`vfs::Filesystem::replied`].
     #[must_use]
     pub fn with_threads(mut self, threads: Arc<dyn Threads>) -> SharedMount {
-        if self.lifetimes.expires_names
-            && matches!(self.leases().consistency(), Consistency::Strict | Consistency::Cached)
-        {
-            self.lifetimes.wakeups = Arc::new(Wakeups::new(threads));
-        }
+        self.lifetimes.wakeups = Arc::new(Wakeups::new(threads));
         self
     }
 
-    /// Whether names are expired without relying on when their callers wake.
-    pub(crate) fn expires_exactly(&self) -> bool {
-        self.lifetimes.wakeups.threads.is_some()
+    /// Whether the kernel may cache names. If it cannot expire them, each removal on another mount waits until they have run out.
+    pub(crate) fn caches_names(&self) -> bool {
+        self.threads().is_some()
+            && match self.leases().consistency() {
+                Consistency::Cached => true,
+                Consistency::Strict => self.lifetimes.expires_names,
+                Consistency::CloseToOpen | Consistency::Uncached => false,
+            }
     }
 
     /// Runs a lookup or a getattr. If the lease came only with the answer, it is run once more, so that the kernel may cache it.
@@ -241,7 +235,7 @@ impl SharedMount {
                 _ => return Err(Errno::ENOENT),
             };
             if is_repeat || leases.is_current(attr.ino, stamp) || !leases.holds(attr.ino, Lease::Read) {
-                return Ok(Shown { attr, is_stable: !ttl.is_zero(), stamp });
+                return Ok(Shown { attr, is_stable: !ttl.is_zero(), stamp, age: Duration::ZERO });
             }
             is_repeat = true;
         }
@@ -257,9 +251,9 @@ impl SharedMount {
             }
             _ if shown.attr.kind == FileKind::Directory && self.is_gated(id) => Duration::ZERO,
             Consistency::Uncached => Duration::ZERO,
-            Consistency::CloseToOpen => LIFETIME,
+            Consistency::CloseToOpen => LIFETIME.saturating_sub(shown.age),
             Consistency::Strict | Consistency::Cached => {
-                let wakeup = self.lifetimes.wakeups.of(ctx);
+                let wakeup = self.wakeup_of(ctx);
                 self.give(id.ino(), shown.stamp, |given, _| {
                     given.attr.retain(|earlier| !wakeup.outlasts(earlier));
                     given.attr.push(wakeup);
@@ -269,34 +263,21 @@ impl SharedMount {
     }
 
     /// The lifetime of a name that was looked up after `stamp`, and is about to be sent to the kernel.
-    pub(crate) fn name_lifetime(
-        &self,
-        ctx: Ctx,
-        id: NodeId,
-        kind: FileKind,
-        place: &Place,
-        stamp: u64,
-    ) -> Duration {
-        let lifetime = match self.leases().consistency() {
-            _ if !self.caches_names() => return Duration::ZERO,
-            _ if !id.is_primary() || !place.parent.is_primary() => Duration::ZERO,
-            _ if !self.retries.allows_lifetime(ctx.pid) => Duration::ZERO,
-            // No request shows that a path led through a symbolic link, so an open could not check it.
-            Consistency::CloseToOpen if kind == FileKind::Symlink => Duration::ZERO,
-            Consistency::CloseToOpen => LIFETIME,
-            _ if self.is_name_contended(id.ino(), place, stamp) => Duration::ZERO,
-            consistency => match self.lifetimes.wakeups.of(ctx) {
-                wakeup if consistency == Consistency::Strict && !wakeup.is_observed => Duration::ZERO,
-                wakeup => self.give(id.ino(), stamp, |given, now| {
-                    given.names.retain(|name| {
-                        name.is_live(now) && !(name.place == *place && wakeup.outlasts(&name.wakeup))
-                    });
-                    given.names.push(GivenName::new(place, wakeup));
-                }),
-            },
+    pub(crate) fn name_lifetime(&self, ctx: Ctx, id: NodeId, place: &Place, stamp: u64) -> Duration {
+        let may_cache = self.caches_names()
+            && id.is_primary()
+            && place.parent.is_primary()
+            && !self.is_name_contended(id.ino(), place, stamp);
+        let Some(wakeup) = may_cache.then(|| self.wakeup_of(ctx)).filter(|wakeup| wakeup.is_observed) else {
+            return Duration::ZERO;
         };
-        self.dentries.note(id, place.clone(), stamp, !lifetime.is_zero());
-        lifetime
+        self.give(id.ino(), stamp, |given, now| {
+            given
+                .names
+                .retain(|name| name.is_live(now) && !(name.place == *place && wakeup.outlasts(&name.wakeup)));
+            given.names.push(GivenName::new(place, wakeup));
+            self.dentries.note(id, place);
+        })
     }
 
     /// Whether a recall of the name is likely, and would be slow: callers keep the lock of a directory that several mounts change.

@@ -17,11 +17,10 @@ use crate::nodeid::{self, NodeId};
 use crate::open_files::OpenFiles;
 use crate::orphans::{AskKernel, InodesLater, PruneKernel};
 use crate::pages::Pages;
+use crate::recent::Recent;
 use crate::references::{Place, References};
-use crate::retries::{Retries, has_two_paths};
 use crate::rollback::Rollbacks;
 use crate::room::Removed;
-use crate::stale_paths::is_retried;
 use crate::stalls::Stalls;
 use crate::statfs::Released;
 use crate::turns::Turns;
@@ -64,7 +63,7 @@ pub struct SharedMount {
     pub(crate) notify: Notify,
     pub(crate) lifetimes: Lifetimes,
     pub(crate) dentries: Dentries,
-    pub(crate) retries: Retries,
+    pub(crate) recent: Recent,
     pub(crate) pages: Option<Pages>,
     pub(crate) turns: Turns,
     pub(crate) stalls: Stalls,
@@ -90,14 +89,14 @@ impl SharedMount {
         let leases = vfs.leases().expect("a shared mount has a shared session");
         leases.set_supported(vfs.may_take_leases());
         let expiry = open_files.as_mut().and_then(OpenFiles::take_expiry);
-        let refusals = open_files.as_mut().map(OpenFiles::take_refusals).unwrap_or_default();
+        let callers = open_files.as_mut().map(OpenFiles::take_callers).unwrap_or_default();
         let lost_handles =
             open_files.iter().flat_map(|table| table.handles_of(&vfs.files_with_lost_locks())).collect();
         let pages = open_files.map(|open_files| Pages::new(open_files, before.is_some(), leases));
         SharedMount {
-            lifetimes: Lifetimes::new(expires_names, before.is_some(), expiry),
+            lifetimes: Lifetimes::new(expires_names, before.is_some(), expiry, callers),
             dentries: Dentries::default(),
-            retries: Retries::new(refusals),
+            recent: Recent::default(),
             pages,
             turns: Turns::default(),
             stalls: Stalls::default(),
@@ -140,9 +139,8 @@ impl SharedMount {
         let id = nodeid::resolve(op);
         // The kernel updates what it caches of the node ID that it used. Only an inode's own number has such caches.
         let is_through_alias = op.is_non_idempotent() && !id.is_primary();
-        let is_checked = !self.is_second_attempt(ctx, id, op) && is_retried(op) && self.caches_names();
-        let has_two_paths = has_two_paths(op);
-        let _locker = self.expires_exactly().then(|| self.lifetimes.lockers.enter(id, op));
+        let _changing = self.begin_change(op);
+        let _locker = self.caches_names().then(|| self.lifetimes.lockers.enter(id, op));
         if let Err(errno) = self.vfs.admit(op, ctx).await {
             if matches!(op, Op::Write { flags, .. } if flags.direct) {
                 self.rollbacks.expect(id.ino(), ctx);
@@ -155,15 +153,9 @@ impl SharedMount {
         let (kept, op) = (&*op, taken);
         let outcome = match op {
             _ if is_write => self.write(ctx, id, kept).await,
-            Op::Lookup { parent, name } => {
-                let place = Place::new(parent, name);
-                let found = self.lookup(ctx, &place).await;
-                self.follow_lookup(ctx.pid, &place, &found);
-                found
-            }
+            Op::Lookup { parent, name } => self.lookup(ctx, &Place::new(parent, name)).await,
             Op::GetAttr { .. } => self.getattr(ctx, id).await,
             Op::GetXattr { ino, name } => self.getxattr(ctx, ino, name).await,
-            Op::Open { flags, .. } if is_checked => Box::pin(self.open_checked(ctx, id, flags)).await,
             Op::Open { flags, .. } => Box::pin(self.open(ctx, id, flags)).await,
             Op::Read { ino, handle, offset, len, mut flags } => {
                 if flags.fills_pages {
@@ -182,11 +174,8 @@ impl SharedMount {
                 self.pages.iter().for_each(|pages| pages.close(id, handle));
                 self.run(op, ctx).await
             }
-            op => Box::pin(self.handle_others(op, id, ctx, is_checked)).await,
+            op => Box::pin(self.handle_others(op, id, ctx)).await,
         };
-        if is_checked && matches!(outcome, Err(Errno::ESTALE)) {
-            self.expect_retry(ctx, id, has_two_paths);
-        }
         if is_through_alias {
             Box::pin(self.invalidate_primary(id.ino())).await;
         }
@@ -194,10 +183,7 @@ impl SharedMount {
     }
 
     /// Handles the rarer operations. They are separate because a future is as large as its largest branch.
-    async fn handle_others(&self, op: Op, id: NodeId, ctx: Ctx, is_checked: bool) -> Result<Outcome, Errno> {
-        if is_checked {
-            self.check_paths(ctx, id, &op).await?;
-        }
+    async fn handle_others(&self, op: Op, id: NodeId, ctx: Ctx) -> Result<Outcome, Errno> {
         match op {
             Op::SetAttr { .. } => self.setattr(ctx, id, op).await,
             Op::Create { parent, name, kind, mode, umask, open } => {
@@ -278,6 +264,7 @@ impl SharedMount {
 
     async fn release_unused(&self) -> Result<(), Errno> {
         self.vfs.trim().await;
+        self.recent.trim();
         self.check_session().await;
         Box::pin(self.free_deleted_stalls()).await;
         Box::pin(self.give_up_forgotten()).await.map(drop)

@@ -1,5 +1,7 @@
 //! Names: lookups, listings, links, unlinks and renames.
 
+use std::time::Duration;
+
 use namespace::{Answer, Attr, FileKind, Lease, Query};
 use tokio::time::Instant;
 use types::{Consistency, Errno, Ino};
@@ -21,23 +23,21 @@ impl SharedMount {
             Err(Errno::ENOENT) => return Ok(Outcome::NoEntry { ttl: NO_TIME.entry }),
             Err(error) => return Err(error),
         };
-        self.announce_growth(id, &shown.attr).await;
-        let entry = if may_cache {
-            self.name_lifetime(ctx, id, shown.attr.kind, place, shown.stamp)
-        } else {
-            NO_TIME.entry
-        };
-        Ok(Outcome::Entry {
-            nodeid: id.0,
-            attr: shown.attr,
-            ttl: TimeToLive { entry, attr: self.attr_lifetime(ctx, id, &shown) },
-        })
+        self.announce_growth(ctx, id, shown.attr.size).await;
+        let entry = if may_cache { self.name_lifetime(ctx, id, place, shown.stamp) } else { NO_TIME.entry };
+        // The caller's request for the attributes of a moved directory confirms the move.
+        let is_moving = shown.attr.kind == FileKind::Directory && self.references.is_moving(ctx.pid);
+        let attr = if is_moving { NO_TIME.attr } else { self.attr_lifetime(ctx, id, &shown) };
+        Ok(Outcome::Entry { nodeid: id.0, attr: shown.attr, ttl: TimeToLive { entry, attr } })
     }
 
     /// Looks a name up for the kernel, and counts the reference. Also returns whether the name may get a lifetime.
     async fn refer_to(&self, ctx: Ctx, place: &Place) -> Result<(NodeId, Shown, bool), Errno> {
         let mut entering = self.entering.begin();
-        let mut shown = self.find_shown(ctx, place).await?;
+        let mut shown = match self.remembers_names() && !matches!(place.name.as_slice(), b"." | b"..") {
+            true => Box::pin(self.find_recent(ctx, place)).await?,
+            false => self.find_shown(ctx, place).await?,
+        };
         match place.name.as_slice() {
             // Only a file handle leads to these two.
             b"." => {
@@ -46,7 +46,7 @@ impl SharedMount {
             b".." => return Ok((self.references.add_by_handle(None, &shown.attr), shown, false)),
             _ => {}
         }
-        let mut may_move = false;
+        let (mut given_before, mut may_move) = (self.given_before(ctx, &shown.attr).await, false);
         if self.references.has_elsewhere(&shown.attr, place) {
             // This may be a local rename whose reply raced with this lookup. That rename may be waiting for `entering`.
             drop(entering);
@@ -55,16 +55,13 @@ impl SharedMount {
             self.renaming.pass().await;
             entering = self.entering.begin();
             shown = self.find_shown(ctx, place).await?;
+            given_before = self.given_before(ctx, &shown.attr).await;
         }
         Box::pin(self.retire_if_moved(ctx, place, &shown.attr)).await?;
-        let given_before = self.given_before(&shown.attr).await;
         let lookup = Lookup { pid: ctx.pid, time: self.clock.elapsed(), may_move, given_before };
         let is_slow =
             self.leases().consistency() == Consistency::Strict && self.may_drop_pages_slowly(&shown.attr);
         let id = self.references.add_found(&shown.attr, place.clone(), lookup);
-        if is_slow && self.caches_names() {
-            self.dentries.note(id, place.clone(), shown.stamp, false);
-        }
         drop(entering);
         self.last_lookups.note(ctx.pid, place.clone(), id);
         Ok((id, shown, !is_slow))
@@ -79,16 +76,20 @@ impl SharedMount {
                 || self.pages.as_ref().is_some_and(|pages| pages.is_open(NodeId(attr.ino))))
     }
 
-    /// The node ID that an earlier engine gave the kernel for a directory. With a different ID the kernel would drop
-    /// the dentry, and working directories would lose their paths.
-    async fn given_before(&self, attr: &Attr) -> Option<NodeId> {
-        if attr.kind != FileKind::Directory || self.before.is_none() {
+    /// The node ID that an earlier engine gave the kernel for a directory that it has at the place of this lookup. With a different
+    /// ID the kernel would drop the dentry, and working directories would lose their paths.
+    ///
+    /// If the kernel has the directory elsewhere, it is recorded like any that another mount has moved.
+    async fn given_before(&self, ctx: Ctx, attr: &Attr) -> Option<NodeId> {
+        if attr.kind != FileKind::Directory || self.before.is_none() || self.references.has(attr.ino) {
             return None;
         }
-        match self.references.ids_of(attr.ino).is_empty() {
-            true => self.known_from_before(&[attr.ino]).await.first().copied(),
-            false => None,
+        let id = *self.known_from_before(&[attr.ino]).await.first()?;
+        if Box::pin(self.stack_of(ctx)).await.is_new_lookup {
+            self.references.enter_given_before(id);
+            return None;
         }
+        Some(id)
     }
 
     /// The attributes of the inode that currently has this name.
@@ -108,7 +109,7 @@ impl SharedMount {
     pub(crate) async fn readdir(&self, ctx: Ctx, dir: NodeId, op: Op) -> Result<Outcome, Errno> {
         let (_entering, leases) = (self.entering.begin(), self.leases());
         if !self.caches_names() {
-            return self.list_names(ctx, op).await;
+            return self.list_names(ctx, dir, op).await;
         }
         let mut stamp = leases.stamp();
         let mut outcome = self.run(op.clone(), ctx).await?;
@@ -137,8 +138,8 @@ impl SharedMount {
                 self.lifetimes.is_fresh(attr.ino, &place, now) && self.references.at(&place) == Some(id);
             if !needs_lookup && !is_cached && self.references.add_listed(&attr, place.clone()) {
                 *ttl = TimeToLive {
-                    entry: self.name_lifetime(ctx, id, attr.kind, &place, stamp),
-                    attr: self.attr_lifetime(ctx, id, &Shown { attr, is_stable, stamp }),
+                    entry: self.name_lifetime(ctx, id, &place, stamp),
+                    attr: self.attr_lifetime(ctx, id, &Shown { attr, is_stable, stamp, age: Duration::ZERO }),
                 };
             } else {
                 entry.attr = None;
@@ -148,8 +149,11 @@ impl SharedMount {
     }
 
     /// A listing for a kernel that looks every name up again. If it asks for attributes, they are only brought into the engine's cache.
-    async fn list_names(&self, ctx: Ctx, op: Op) -> Result<Outcome, Errno> {
+    async fn list_names(&self, ctx: Ctx, dir: NodeId, op: Op) -> Result<Outcome, Errno> {
         let Op::ReadDir { ino, handle, after, max, plus } = op else { return Err(Errno::EINVAL) };
+        if plus && self.remembers_names() {
+            return self.list_and_remember(ctx, dir, op).await;
+        }
         let names = self.run(Op::ReadDir { ino, handle, after, max, plus: false }, ctx).await?;
         if plus && self.leases().holds(ino, Lease::Read) {
             // The lookups report an error themselves.

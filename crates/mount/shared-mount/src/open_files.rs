@@ -2,7 +2,7 @@
 //!
 //! The kernel keeps open files and their pages across a failover. The next engine must know them in order to drop the pages
 //! before it returns the leases that covered them. It also keeps names and attributes, so the header says when those expire.
-//! The table also lists the threads that are repeating a refused call, which the next engine must not refuse again.
+//! The table also lists the threads that have lately got a lifetime, because one that wakes up late extends it.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -13,7 +13,7 @@ use namespace::Lease;
 use tokio::time::Instant;
 
 use types::{Errno, Ino};
-use vfs::{Ctx, Handle};
+use vfs::Handle;
 
 use crate::nodeid::NodeId;
 
@@ -22,7 +22,7 @@ const RECORD: usize = 16;
 /// The first half of the first record. The second half is the [`Expiry`].
 const MAGIC: [u8; 8] = *b"HFOPENS\x01";
 
-/// The bit of the expiry for [`Expiry::is_gated`]. An engine of release 0.2 reads a late time, and waits for its longest lifetime.
+/// The bit of the expiry for [`Expiry::is_gated`].
 const GATED: u64 = 1 << 63;
 
 /// The facts from here on are sizes, up to the lowest handle.
@@ -40,32 +40,6 @@ pub(crate) enum Fact {
     Size(u64),
 }
 
-/// A request that was refused with `ESTALE`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Refusal {
-    /// The ID of the refused thread; never 0.
-    pub(crate) pid: u32,
-    /// The low 32 bits of the request's number.
-    unique: u32,
-}
-
-impl Refusal {
-    pub(crate) fn of(ctx: Ctx) -> Refusal {
-        Refusal { pid: ctx.pid, unique: ctx.unique as u32 }
-    }
-
-    /// A refusal whose second attempt has already looked up a name, so the refused request cannot be resent. Real
-    /// requests have even numbers.
-    pub(crate) fn after_lookup(pid: u32, has_missed: bool) -> Refusal {
-        Refusal { pid, unique: has_missed.into() }
-    }
-
-    /// Whether the thread's last lookup found nothing, which may have ended its call.
-    pub(crate) fn has_missed(self) -> bool {
-        self.unique == 1
-    }
-}
-
 /// The position of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Slot(u64);
@@ -77,7 +51,7 @@ pub struct OpenFiles {
     /// The number of records, including the header.
     count: u64,
     found: Vec<(Slot, NodeId, Fact)>,
-    refusals: Vec<(Slot, Refusal)>,
+    callers: Vec<(u32, Slot)>,
     expiry: Option<Expiry>,
 }
 
@@ -153,18 +127,14 @@ impl OpenFiles {
         let word = u64::from_le_bytes(*expiry);
         let at = origin.0 + Duration::from_nanos(word & !GATED).saturating_sub(uptime);
         let expiry = Some(Expiry { memory: memory.try_clone()?, origin, at, is_gated: word & GATED != 0 });
-        let (free, found, refusals) = Default::default();
-        let mut table = OpenFiles { memory, free, count: 1, found, refusals, expiry };
+        let (free, found, callers) = Default::default();
+        let mut table = OpenFiles { memory, free, count: 1, found, callers, expiry };
         for record in bytes.as_chunks::<RECORD>().0.iter().skip(1) {
             let (slot, record) = (Slot(table.count), u128::from_le_bytes(*record));
             table.count += 1;
             match (record as u64, (record >> u64::BITS) as u64) {
                 (0, 0) => table.free.push(slot),
-                (0, word) => {
-                    table
-                        .refusals
-                        .push((slot, Refusal { pid: word as u32, unique: (word >> u32::BITS) as u32 }));
-                }
+                (0, word) => table.callers.push((word as u32, slot)),
                 (id, word) => table.found.push((slot, NodeId(Ino(id)), Fact::of(word))),
             }
         }
@@ -196,9 +166,9 @@ impl OpenFiles {
         pages.into_iter().for_each(|(slot, ..)| self.remove(slot));
     }
 
-    /// The refusals that an earlier engine left. The second call returns nothing.
-    pub(crate) fn take_refusals(&mut self) -> Vec<(Slot, Refusal)> {
-        std::mem::take(&mut self.refusals)
+    /// The threads that an earlier engine has recorded. The second call returns nothing.
+    pub(crate) fn take_callers(&mut self) -> Vec<(u32, Slot)> {
+        std::mem::take(&mut self.callers)
     }
 
     /// The header's expiry. The second call returns nothing.
@@ -218,9 +188,9 @@ impl OpenFiles {
         }
     }
 
-    /// Adds a record of a refusal. It has no node ID, so an engine of release 0.2 treats the record as free.
-    pub(crate) fn add_refusal(&mut self, refusal: Refusal) -> Result<Slot, Errno> {
-        self.add_record(0, u64::from(refusal.pid) | u64::from(refusal.unique) << u32::BITS)
+    /// Adds the record of a thread.
+    pub(crate) fn add_caller(&mut self, tid: u32) -> Result<Slot, Errno> {
+        self.add_record(0, tid.into())
     }
 
     fn add_record(&mut self, id: u64, word: u64) -> Result<Slot, Errno> {
@@ -266,13 +236,12 @@ mod tests {
         let closed = table.add(id, handle).expect("room");
         let kept =
             [handle, Fact::Pages(Lease::Write)].map(|fact| (table.add(id, fact).expect("room"), id, fact));
-        let refusal = Refusal { pid: 5, unique: 6 };
-        let refused = table.add_refusal(refusal).expect("room");
+        let caller = table.add_caller(5).expect("room");
         table.remove(closed);
 
         let mut bytes = Vec::new();
         memory.rewind().and_then(|()| memory.read_to_end(&mut bytes)).expect("its bytes");
-        let words = [1 << 63 | 150, 0, 0, 7, 3 << 60 | 9, 7, 3, 0, 6 << 32 | 5].map(u64::to_le_bytes);
+        let words = [1 << 63 | 150, 0, 0, 7, 3 << 60 | 9, 7, 3, 0, 5].map(u64::to_le_bytes);
         assert_eq!(bytes, [&b"HFOPENS\x01"[..], words.as_flattened()].concat());
         let mut next = open(&memory, 120).expect("the table");
         assert_eq!(
@@ -280,7 +249,7 @@ mod tests {
             Some((Instant::now() + Duration::from_nanos(30), true))
         );
         assert_eq!(next.take_found(), kept);
-        assert_eq!(next.take_refusals(), [(refused, refusal)]);
+        assert_eq!(next.take_callers(), [(5, caller)]);
         assert_eq!(next.add(id, handle), Ok(closed), "a free record is used again");
 
         next.replace(closed, id, Fact::Size(5));

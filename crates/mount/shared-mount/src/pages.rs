@@ -8,6 +8,7 @@
 mod fill;
 mod hold;
 mod recall;
+mod short;
 mod size;
 mod write;
 
@@ -30,7 +31,7 @@ use self::write::Write;
 use crate::lifetimes::Shown;
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
-use crate::open_files::{Fact, OpenFiles, Refusal, Slot};
+use crate::open_files::{Fact, OpenFiles, Slot};
 use crate::ranges::subtract;
 
 /// With this many fills waiting for leases or writes, read-ahead is refused. The kernel has 64 background requests, and writing
@@ -69,6 +70,12 @@ struct File {
     size: u64,
     /// That size in the table. Without it, the next engine would announce any size as growth, which hides a truncation.
     recorded_size: Option<(u64, Slot)>,
+    /// An earlier engine has had the file open, so the kernel may have any size.
+    is_size_unknown: bool,
+    /// Counts the fills that have reached the end of the file.
+    short_fills: u64,
+    /// The sizes of the notices of growth that are under way.
+    growths: Vec<u64>,
     /// Fills that wait for a lease or a write.
     waiting_fills: u32,
     /// While the file's pages are being dropped: the page reads that are held back, each with a channel that allows it
@@ -138,7 +145,8 @@ impl Pages {
         let mut files = HashMap::<NodeId, File>::new();
         for (slot, id, fact) in table.take_found() {
             // The engine may have died before the kernel dropped the old pages.
-            let file = files.entry(id).or_insert_with(|| File { has_old_pages: true, ..File::default() });
+            let file = files.entry(id).or_default();
+            (file.has_old_pages, file.is_size_unknown) = (true, true);
             match fact {
                 Fact::Open(handle) => file.handles.push((handle, slot)),
                 Fact::Size(size) => (file.size, file.recorded_size) = (size, Some((size, slot))),
@@ -198,12 +206,12 @@ impl Pages {
         }
     }
 
-    /// Records a refusal for the next engine, if the table has room.
-    pub(crate) fn record_refusal(&self, refusal: Refusal) -> Option<Slot> {
-        self.state().table.add_refusal(refusal).ok()
+    /// Records a thread for the next engine, if the table has room.
+    pub(crate) fn record_caller(&self, tid: u32) -> Option<Slot> {
+        self.state().table.add_caller(tid).ok()
     }
 
-    pub(crate) fn erase_refusal(&self, slot: Slot) {
+    pub(crate) fn erase_caller(&self, slot: Slot) {
         self.state().table.remove(slot);
     }
 

@@ -216,7 +216,7 @@ impl SharedMount {
         let _returning = self.leases().begin_return(vec![WHOLE_VOLUME]);
         self.lower(&[(WHOLE_VOLUME, Lease::None)]).await?;
         if had_leases {
-            self.lifetimes.outlast_inherited().await;
+            self.outlast_inherited().await;
         }
         Ok(())
     }
@@ -317,7 +317,7 @@ impl SharedMount {
                 Ok(()) => SCAN_WINDOW,
                 Err(_) => WRITE_IDLE,
             };
-            self.lifetimes.trim();
+            self.trim_lifetimes();
             self.turns.trim();
             let (generation, serial) = self.leases().position();
             let idle =

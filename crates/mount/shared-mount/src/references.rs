@@ -56,6 +56,8 @@ struct Reference {
     /// The size and the version in the last reply.
     size: u64,
     version: u64,
+    /// The largest size that the kernel may have. It discards some replies, so a smaller one does not lower this.
+    size_max: u64,
     /// Whether a reply has reported growth since the file was last opened. The kernel may have discarded that reply.
     has_grown: bool,
     /// Whether any reply has given the kernel this inode's attributes.
@@ -153,6 +155,7 @@ impl Table {
 
     fn note_attr(&mut self, attr: &Attr) {
         if let Some(reference) = self.inodes.get_mut(&attr.ino) {
+            reference.size_max = reference.size_max.max(attr.size);
             reference.has_grown |= reference.is_told && attr.size > reference.size;
             (reference.size, reference.version, reference.is_told) = (attr.size, attr.version(), true);
         }
@@ -331,6 +334,16 @@ impl References {
         self.table().set_retired(id, true);
     }
 
+    /// Notes a node ID that an earlier engine gave the kernel, at an unknown place.
+    pub(crate) fn enter_given_before(&self, id: NodeId) {
+        self.table().enter(id);
+    }
+
+    /// Whether any node ID of an inode is recorded.
+    pub(crate) fn has(&self, ino: Ino) -> bool {
+        !self.table().ids(ino).is_empty()
+    }
+
     /// Like [`References::retire`], for a node ID that an earlier engine gave the kernel.
     pub(crate) fn retire_given_before(&self, id: NodeId) {
         self.table().enter(id).is_retired = true;
@@ -397,7 +410,22 @@ impl References {
 
     /// The kernel has extended a file to `end` by a write of its own.
     pub(crate) fn note_write(&self, ino: Ino, end: u64) {
-        self.table().inodes.entry(ino).and_modify(|reference| reference.size = reference.size.max(end));
+        self.table().inodes.entry(ino).and_modify(|reference| {
+            (reference.size, reference.size_max) = (reference.size.max(end), reference.size_max.max(end));
+        });
+    }
+
+    /// The largest size that the kernel may have of a file.
+    pub(crate) fn size_max(&self, ino: Ino) -> u64 {
+        self.table().inodes.get(&ino).map_or(0, |reference| reference.size_max)
+    }
+
+    /// Changes that size.
+    pub(crate) fn update_size_max(&self, ino: Ino, update: impl FnOnce(u64) -> u64) {
+        self.table()
+            .inodes
+            .entry(ino)
+            .and_modify(|reference| reference.size_max = update(reference.size_max));
     }
 
     pub(crate) fn note_attr(&self, attr: &Attr) {

@@ -18,10 +18,11 @@ mod names;
 mod pages;
 mod privileges;
 mod races;
+mod recent;
 mod renames;
 mod resume;
 mod round_trips;
-mod stale_paths;
+mod short_fills;
 mod stalls;
 mod takeover;
 mod tally;
@@ -45,7 +46,10 @@ use test_support::pattern;
 use types::{Consistency, Errno, GroupId, Ino, Nanos, VolumeId};
 use vfs::{Ctx, Filesystem, Handle, Op, OpenFlags, Outcome, ReadFlags, Vfs, WriteFlags};
 
-use crate::{AskKernel, EntryName, InodesLater, Notify, OpenFiles, Parts, PruneKernel, SharedMount};
+use crate::{
+    AskKernel, Call, EntryName, InodesLater, Notify, OpenFiles, Parts, PruneKernel, SharedMount, ThreadState,
+    Threads,
+};
 
 const ROOT: Cred = Cred { uid: 0, gid: 0 };
 
@@ -107,6 +111,25 @@ impl MetaService for Service {
             tokio::task::yield_now().await;
             answer
         })
+    }
+}
+
+/// Threads that all sleep in the same call.
+struct InCall(Mutex<Call>);
+
+impl InCall {
+    fn new(call: Call) -> Arc<InCall> {
+        Arc::new(InCall(Mutex::new(call)))
+    }
+}
+
+impl Threads for InCall {
+    fn state(&self, _: u32) -> Option<ThreadState> {
+        Some(ThreadState { is_runnable: false, cpu: Duration::ZERO })
+    }
+
+    fn call(&self, _: u32) -> Option<Call> {
+        Some(*self.0.lock())
     }
 }
 
@@ -187,12 +210,22 @@ impl World {
     }
 
     async fn mount_as(&self, consistency: Consistency) -> Mount {
+        self.joined(self.over(self.session().await, consistency, None).await).await
+    }
+
+    async fn session(&self) -> SharedSession {
         let service: Arc<dyn MetaService> = match self.leases.clone() {
             Some(leases) => leases,
             None => self.service.clone(),
         };
-        let session = SharedSession::open(service, self.volume, 7, 1).await.expect("a session");
-        self.joined(self.over(session, consistency, None).await).await
+        SharedSession::open(service, self.volume, 7, 1).await.expect("a session")
+    }
+
+    /// A mount that can see its callers.
+    async fn mount_with(&self, consistency: Consistency, threads: Arc<dyn Threads>) -> Mount {
+        let mount = self.over(self.session().await, consistency, None).await;
+        let shared = Arc::into_inner(mount.shared).expect("nothing runs yet").with_threads(threads);
+        self.joined(Mount { shared: Arc::new(shared), ..mount }).await
     }
 
     /// Lets a mount take leases, if the service grants any.

@@ -29,9 +29,6 @@ const CAP_FOWNER: u32 = 3;
 const CAP_FSETID: u32 = 4;
 const CAP_SYS_ADMIN: u32 = 21;
 
-/// `PF_KTHREAD` among the flags of proc_pid_stat(5).
-const KERNEL_THREAD: u32 = 0x0020_0000;
-
 /// System calls that change the owner of a file.
 const CHOWNS: &[libc::c_long] = &[
     libc::SYS_fchownat,
@@ -136,13 +133,6 @@ impl Ctx {
         // not say which mount it came through.
         let mounts = fs::read(format!("/proc/{}/mountinfo", self.pid)).ok()?;
         (!has_mapped_ids(&String::from_utf8_lossy(&mounts))).then_some(process.uid == uid)
-    }
-
-    /// Whether the caller is a thread of the kernel, such as its NFS server. The threads of io_uring belong to their processes.
-    pub fn is_kernel_thread(self) -> bool {
-        is_visible(self.pid)
-            && fs::read_to_string(format!("/proc/{}/stat", self.pid))
-                .is_ok_and(|stat| flags_of(&stat).is_some_and(|flags| flags & KERNEL_THREAD != 0))
     }
 
     /// Whether the caller is a thread of this process.
@@ -258,11 +248,6 @@ fn is_of_kernel(syscall: &str) -> bool {
     syscall.trim_end().ends_with(" 0x0 0x0")
 }
 
-/// The flags in proc_pid_stat(5). The thread's name, which comes before them, may contain anything.
-fn flags_of(stat: &str) -> Option<u32> {
-    stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(6)?.parse().ok()
-}
-
 /// Whether any mount in proc_pid_mountinfo(5) is ID-mapped. The sixth field has each mount's options.
 fn has_mapped_ids(mounts: &str) -> bool {
     let options = mounts.lines().filter_map(|mount| mount.split(' ').nth(5));
@@ -314,7 +299,7 @@ mod tests {
     use futures_util::FutureExt;
     use namespace::Cred;
 
-    use super::{CAP_FSETID, KERNEL_THREAD, Process, UNNAMED, flags_of, has_mapped_ids, is_of_own_namespace};
+    use super::{CAP_FSETID, Process, UNNAMED, has_mapped_ids, is_of_own_namespace};
     use crate::Ctx;
 
     fn ctx(uid: u32, pid: u32) -> Ctx {
@@ -365,12 +350,6 @@ mod tests {
         assert_eq!(seen.await, Some(false));
         drop(end);
         caller.join().expect("it ends");
-    }
-
-    #[test]
-    fn a_thread_of_the_kernel_is_told_from_a_program() {
-        assert_eq!(flags_of("2 (a) b) S 0 0 0 0 -1 2129984 0 0"), Some(KERNEL_THREAD | 0x8040));
-        assert!(!ctx(0, std::process::id()).is_kernel_thread() && !ctx(0, 0).is_kernel_thread());
     }
 
     #[test]

@@ -102,7 +102,9 @@ impl Class {
             Op::StatFs { .. } => Class::Passes,
             Op::GetXattr { name, .. } if xattr::check_name(name).is_err() => Class::Passes,
             // They wait for the service if anything is not stored, and otherwise their answer is true without a lease.
-            Op::Fsync { .. } | Op::FsyncDir { .. } | Op::SyncFs => Class::Passes,
+            Op::Fsync { .. } | Op::FsyncDir { .. } | Op::SyncFs | Op::SyncAccepted | Op::Persist { .. } => {
+                Class::Passes
+            }
             op if !op.is_non_idempotent() => Class::Look,
             // It may have run already, so it cannot be canceled. The service has just confirmed the session.
             _ if ctx.resent => Class::Passes,

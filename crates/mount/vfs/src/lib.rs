@@ -89,7 +89,7 @@ mod xattr;
 #[cfg(test)]
 mod tests;
 
-pub use caller::threads::{Call, ProcThreads, ThreadState, Threads};
+pub use caller::threads::{Call, ProcThreads, Stack, ThreadState, Threads};
 pub use compact::CompactionStats;
 pub use dir::UPLOADS_DIR;
 pub use filesystem::{Filesystem, OpFuture};

@@ -153,9 +153,8 @@ pub enum Op {
     UndoLookup { ino: Ino },
     /// stat(2): `Attr`.
     GetAttr { ino: Ino },
-    /// chmod(2), chown(2), truncate(2), utimensat(2): `Attr`. `by_path` says that the kernel sets the size
-    /// without an open file, for truncate(2) or `O_TRUNC`.
-    SetAttr { ino: Ino, set: SetAttr, kill_priv: bool, by_path: bool },
+    /// chmod(2), chown(2), truncate(2), utimensat(2): `Attr`.
+    SetAttr { ino: Ino, set: SetAttr, kill_priv: bool },
     /// readlink(2): `Bytes`.
     ReadLink { ino: Ino },
     /// mknod(2), mkdir(2), symlink(2): `Entry`. open(2) with `O_CREAT`, `open` given: `Created`.
@@ -325,4 +324,15 @@ pub enum Outcome {
     /// A conflicting lock and the ID of the process that holds it (0 if that is on another node). `None` if
     /// the range is free.
     Lock(Option<(LockRange, u32)>),
+}
+
+impl Outcome {
+    /// How many bytes a read has returned, in either form.
+    pub fn bytes_read(&self) -> Option<usize> {
+        match self {
+            Outcome::Bytes(bytes) => Some(bytes.len()),
+            Outcome::Chunks(chunks) => Some(chunks.len()),
+            _ => None,
+        }
+    }
 }

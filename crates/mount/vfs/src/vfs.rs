@@ -255,14 +255,12 @@ impl Vfs {
             Op::Persist { ino } => Box::pin(self.persist(ino)).await.map(|()| Outcome::Done),
             Op::FsyncDir { ino, handle, .. } => self.fsync_dir(ino, handle).await,
             // The rarer operations are boxed, because a future is as large as its largest branch.
-            Op::SetAttr { ino, set, kill_priv, by_path: _ }
+            Op::SetAttr { ino, set, kill_priv }
                 if set.uid.or(set.gid).is_some() && self.volume.allowances.apply() =>
             {
                 Box::pin(self.chown(ctx, ino, set, kill_priv)).await
             }
-            Op::SetAttr { ino, set, kill_priv, by_path: _ } => {
-                Box::pin(self.setattr(ctx, ino, set, kill_priv)).await
-            }
+            Op::SetAttr { ino, set, kill_priv } => Box::pin(self.setattr(ctx, ino, set, kill_priv)).await,
             Op::ReadLink { ino } => self.readlink(ctx, ino).await,
             Op::Create { parent, name, kind, mode, umask, open } => {
                 Box::pin(self.create(ctx, parent, name, kind, mode, umask, open)).await

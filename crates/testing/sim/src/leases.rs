@@ -3,7 +3,7 @@
 //! Each seed is one world: the real lease server and state machine, and up to four real mounts under simulated kernels, in virtual
 //! time. Every call must see every change that completed before it began, and must end. Nothing synced may be lost, and a lost
 //! write must be reported. No mount may diverge from the service, or be fenced unless it was silent. Every mount must serve again
-//! after its faults.
+//! after its faults. No request gets `ESTALE` unless its inode was removed, and no read returns a zero that nobody wrote.
 //!
 //! | module | has |
 //! |---|---|
@@ -72,7 +72,7 @@ pub const EVENTS: [&str; 29] = [
     "writers in an outage of all",
     "waits through an outage of all",
     "late callers",
-    "refused paths",
+    "refreshed sizes",
     "resumed mounts",
     "reported losses",
     "failovers",

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use random::content;
 use rustix::fs::{
@@ -24,22 +23,16 @@ const PIECE: usize = 128 << 10;
 /// The most bytes of all names, and of one value, of extended attributes.
 const XATTRS: usize = 64 << 10;
 
-/// After a failover a directory that another mount has moved may be ESTALE while a rename(2) runs on this mount: see
-/// docs/reference/semantics.md. None takes this long, whatever is killed.
-const RENAME_MAX: Duration = Duration::from_secs(10);
-
 /// One of the mounts, with what is open there.
 pub struct Client {
     dir: PathBuf,
     slots: [Option<OwnedFd>; SLOTS],
-    /// Its engine is killed now and then.
-    is_killed: bool,
 }
 
 impl Client {
     /// Works in this folder.
-    pub fn new(dir: PathBuf, is_killed: bool) -> Client {
-        Client { dir, slots: Default::default(), is_killed }
+    pub fn new(dir: PathBuf) -> Client {
+        Client { dir, slots: Default::default() }
     }
 
     /// Its folder.
@@ -49,19 +42,6 @@ impl Client {
 
     /// Does it. Of attributes it also tells what no model knows.
     pub fn run(&mut self, call: &Call) -> (Outcome, Option<Stamp>) {
-        let began = Instant::now();
-        loop {
-            match self.run_once(call) {
-                (Outcome::Failed(Errno::STALE), _) if self.is_killed && began.elapsed() < RENAME_MAX => {
-                    // As mv(1) does before it renames. The call itself says what is wrong.
-                    call.routes().into_iter().for_each(|route| _ = fs::lstat(self.path(route)));
-                }
-                done => return done,
-            }
-        }
-    }
-
-    fn run_once(&mut self, call: &Call) -> (Outcome, Option<Stamp>) {
         if let Call::Look { on, aspect: Aspect::Attributes } = call {
             return match self.stat(on) {
                 Ok(stat) => (attributes(&stat), Some(stamp(&stat))),

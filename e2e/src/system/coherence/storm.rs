@@ -117,10 +117,6 @@ pub fn renamed(args: &Args) -> anyhow::Result<()> {
     let (longest, moved) = (Longest::default(), AtomicU64::new(0));
     // Across a failover less is promised of directories: see docs/reference/semantics.md.
     let is_exact = |item: usize| !(args.patient && is_dir(item));
-    let is_away = |item: usize, error: &std::io::Error| match error.kind() {
-        ErrorKind::StaleNetworkFileHandle => !is_exact(item),
-        kind => kind == ErrorKind::NotFound,
-    };
     each(0..movers, |mover| {
         let (dir, mut random) = (&dirs[mover % dirs.len()], Random::new(args.seed + mover as u64));
         for _ in 0..moves {
@@ -133,12 +129,12 @@ pub fn renamed(args: &Args) -> anyhow::Result<()> {
                     balance[item][to].fetch_add(1, Ordering::Relaxed);
                     moved.fetch_add(1, Ordering::Relaxed);
                 }
-                Err(error) if is_away(item, &error) => {}
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => return Err(error).with_context(|| format!("rename item {item}")),
             }
             match longest.time(|| fs::read_to_string(file_of(dir, item, to))) {
                 Ok(text) => ensure!(text == item.to_string(), "item {item} has {text:?} in it"),
-                Err(error) if is_away(item, &error) => {}
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => return Err(error).with_context(|| format!("read item {item}")),
             }
         }

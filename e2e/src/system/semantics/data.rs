@@ -12,6 +12,7 @@ use rustix::fs::OFlags;
 use tooling::shell;
 
 use super::{Behaviour, Place};
+use crate::system::shared::races::read_beside_truncations;
 
 pub const ALL: &[Behaviour] = &[
     ("appends_of_several_processes_stay_whole", appends),
@@ -19,6 +20,7 @@ pub const ALL: &[Behaviour] = &[
     ("dsync_appends_of_several_processes_stay_whole", dsync_appends),
     ("a_write_shows_at_once_to_every_other_process", shows_at_once),
     ("direct_and_buffered_io_see_each_other", direct_and_buffered),
+    ("a_read_beside_a_truncation_returns_no_zeros", beside_truncations),
     ("locks_exclude_other_processes", locks),
     ("times_keep_their_nanoseconds", times),
     ("a_write_moves_mtime_and_ctime", written_times),
@@ -26,6 +28,14 @@ pub const ALL: &[Behaviour] = &[
 
 const WRITERS: usize = 4;
 const RECORDS: usize = 200;
+
+fn beside_truncations(place: &Place) -> anyhow::Result<()> {
+    read_beside_truncations(
+        [&place.dir; 2].map(|dir| dir.as_path()),
+        place.seed,
+        Duration::from_secs(if place.long { 60 } else { 3 }),
+    )
+}
 
 fn appends(place: &Place) -> anyhow::Result<()> {
     append_all(place, 1_000, "append")

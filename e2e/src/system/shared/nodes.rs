@@ -20,7 +20,8 @@ const END_MAX: Duration = Duration::from_secs(20);
 /// Clients of the cluster.
 const CLIENTS: u8 = 4;
 
-type Case = (&'static str, fn(&Run, &mut Lab) -> anyhow::Result<()>);
+/// A test with its name.
+pub type Case = (&'static str, fn(&Run, &mut Lab) -> anyhow::Result<()>);
 
 /// Without faults.
 pub const COHERENCE: &[Case] =
@@ -183,7 +184,7 @@ fn fault(lab: &mut Lab, number: u32) -> anyhow::Result<()> {
 }
 
 /// Kills the engine of the client whose turn it is.
-fn kill_engine(lab: &Lab, turn: u32) -> anyhow::Result<()> {
+pub(super) fn kill_engine(lab: &Lab, turn: u32) -> anyhow::Result<()> {
     let client = format!("client-{}", turn % u32::from(CLIENTS) + 1);
     let engines = served::engines(&lab.home(&client));
     engines.last().with_context(|| format!("{client} has no engine"))?.kill(END_MAX)

@@ -161,8 +161,7 @@ fn setattr(ino: Ino, fields: &mut Fields<'_>) -> Result<Call, Malformed> {
     // chown, which older kernels do not flag. A request that sets nothing must not clear them, because the kernel has
     // not checked its caller's permission.
     let kill_priv = given(fattr::KILL_SUIDGID) || given(fattr::UID | fattr::GID);
-    let by_path = given(fattr::SIZE) && !given(fattr::FH);
-    run(Op::SetAttr { ino, set, kill_priv, by_path }, Shape::Attr)
+    run(Op::SetAttr { ino, set, kill_priv }, Shape::Attr)
 }
 
 fn create(header: &Header, fields: &mut Fields<'_>) -> Result<Call, Malformed> {

@@ -13,12 +13,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use namespace::{Lease, WHOLE_VOLUME};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use types::{Backoff, Consistency, Ino};
+use types::{Backoff, Ino};
 use vfs::Notice;
 
 use super::lockers::Lockers;
-use super::wakeups::Wakeups;
-use super::{GivenName, Lifetimes, PATIENCE, end_of};
+use super::wakeups::{Wakeup, Wakeups};
+use super::{GivenName, LIFETIME, Lifetimes, PATIENCE, WAKE_MAX, end_of};
 use crate::mount::{Notify, SharedMount};
 use crate::nodeid::NodeId;
 use crate::references::Place;
@@ -32,9 +32,12 @@ const LOOK_MAX: Duration = Duration::from_millis(20);
 
 type Names = Vec<Arc<GivenName>>;
 
+/// Inodes, each with the replies that gave the kernel its attributes.
+type Attributes = Vec<(Ino, Vec<Arc<Wakeup>>)>;
+
 /// Returns when the kernel no longer uses these names. Without `notify` they are left to run out.
 async fn expire(names: Names, wakeups: Arc<Wakeups>, lockers: Arc<Lockers>, notify: Option<Notify>) {
-    let (mut woken, mut end) = (Instant::now(), Instant::now());
+    let mut end = Instant::now();
     for name in &names {
         let mut backoff = Backoff::new(RETRY, LOOK_MAX);
         let at = loop {
@@ -43,14 +46,11 @@ async fn expire(names: Names, wakeups: Arc<Wakeups>, lockers: Arc<Lockers>, noti
                 None => sleep(backoff.next_pause()).await,
             }
         };
-        (woken, end) = (woken.max(at), end.max(name.wakeup.end(at)));
+        end = end.max(name.wakeup.end(at));
     }
     match notify {
         _ if names.is_empty() => {}
         Some(notify) => {
-            if woken > Instant::now() {
-                sleep_until(woken).await;
-            }
             let notices = names.iter().map(|name| Notice::Name(name.place.parent.0, name.place.name.clone()));
             lockers.expire(notices.collect(), &notify, end).await;
         }
@@ -60,8 +60,8 @@ async fn expire(names: Names, wakeups: Arc<Wakeups>, lockers: Arc<Lockers>, noti
 }
 
 impl Lifetimes {
-    /// What the kernel may be caching beyond the lowered leases: attributes, with the time of their last reply, and names.
-    fn beyond(&self, lowered: &[(Ino, Lease)]) -> (Vec<(Ino, Instant)>, Names) {
+    /// What the kernel may be caching beyond the lowered leases: attributes and names.
+    fn beyond(&self, lowered: &[(Ino, Lease)]) -> (Attributes, Names) {
         let (mut attrs, mut names) = (Vec::new(), Vec::new());
         let (all, now) = (self.given(), Instant::now());
         for (key, keeps) in lowered.iter().filter(|(_, keeps)| *keeps < Lease::Read) {
@@ -73,8 +73,8 @@ impl Lifetimes {
             for (ino, given) in covered {
                 // The kernel keeps an inode's ACL for as long as its name; see `getxattr`.
                 let wakeups = given.attr.iter().chain(given.live_names(now).map(|name| &name.wakeup));
-                let last = wakeups.filter(|wakeup| !wakeup.is_over(now)).map(|wakeup| wakeup.began).max();
-                attrs.extend(last.map(|at| (*ino, at)));
+                let live: Vec<_> = wakeups.filter(|wakeup| !wakeup.is_over(now)).cloned().collect();
+                attrs.extend((!live.is_empty()).then_some((*ino, live)));
                 names.extend(given.live_names(now).filter(|_| *keeps == Lease::None).cloned());
             }
         }
@@ -85,52 +85,55 @@ impl Lifetimes {
 impl SharedMount {
     /// Ends the lifetimes that the lowered leases no longer allow. Their return must have begun.
     pub(crate) async fn end_lifetimes(&self, lowered: &[(Ino, Lease)]) {
-        let (attrs, mut names) = self.lifetimes.beyond(lowered);
-        let end_names = async {
-            while !names.is_empty() {
-                self.end_names(std::mem::take(&mut names)).await;
-                // An expiry may have waited for the lock of a rename, which has moved the dentry. Where there are gates,
-                // `end_moved_name` deals with that.
-                if !self.expires_exactly() {
-                    names = self.lifetimes.beyond(lowered).1;
-                }
-            }
-        };
-        tokio::join!(self.end_attributes(attrs), end_names);
-        for (ino, keeps) in lowered.iter().filter(|(_, keeps)| *keeps < Lease::Read) {
+        let (attrs, names) = self.lifetimes.beyond(lowered);
+        tokio::join!(self.end_attributes(attrs), self.end_names(names));
+        for (ino, _) in lowered.iter().filter(|(_, keeps)| *keeps < Lease::Read) {
             if let Some(given) = self.lifetimes.given().get_mut(ino) {
                 given.attr.clear();
-            }
-            // No caller can follow these names any more, unless the lease had run out before they were ended.
-            if *keeps == Lease::None && self.leases().consistency() == Consistency::Strict {
-                self.dentries.settle(*ino, |ino| !self.leases().is_doubtful(ino));
             }
         }
     }
 
-    async fn end_attributes(&self, attrs: Vec<(Ino, Instant)>) {
-        let Some(last) = attrs.iter().map(|(_, at)| *at).max() else { return };
-        let mut inos = self.invalidate_attributes(attrs.into_iter().map(|(ino, _)| ino).collect()).await;
-        loop {
-            // The reply that gives the kernel such an inode is still on its way.
-            inos.retain(|ino| self.references.ids_of(*ino).contains(&NodeId(*ino)));
-            if inos.is_empty() || Instant::now() >= end_of(last) {
+    /// The kernel ignores the invalidation of an inode that it does not have yet. So it is repeated until the reply that brings the
+    /// inode has been processed.
+    async fn end_attributes(&self, mut attrs: Attributes) {
+        let mut backoff = Backoff::new(RETRY, LOOK_MAX);
+        let mut is_processed = false;
+        while !attrs.is_empty() {
+            let unknown = self.invalidate_attributes(attrs.iter().map(|(ino, _)| *ino).collect()).await;
+            let unknown: HashSet<Ino> = unknown.into_iter().collect();
+            attrs.retain(|(ino, _)| {
+                unknown.contains(ino) && self.references.ids_of(*ino).contains(&NodeId(*ino))
+            });
+            if attrs.is_empty() || is_processed {
                 return;
             }
-            sleep(RETRY).await;
-            inos = self.invalidate_attributes(inos).await;
+            sleep(backoff.next_pause()).await;
+            // A thread can sleep in the middle of a listing, so its wakeup alone proves too little.
+            is_processed = attrs.iter().flat_map(|(_, wakeups)| wakeups).all(|wakeup| {
+                Instant::now() >= end_of(wakeup.began) && self.lifetimes.wakeups.look(wakeup).is_some()
+            });
         }
+    }
+
+    /// Ends the names in a directory. A late caller may have revived them after their leases ran out, while this process was
+    /// stopped for example.
+    pub(crate) async fn end_names_in(&self, dir: NodeId) {
+        let names = {
+            let (all, now) = (self.lifetimes.given(), Instant::now());
+            let names = all.values().flat_map(|given| given.live_names(now));
+            names.filter(|name| name.place.parent == dir).cloned().collect()
+        };
+        self.end_names(names).await;
     }
 
     /// Returns when no new call can follow these names.
     async fn end_names(&self, names: Names) {
         // A caller that is late holds up only its own names.
-        let (mut groups, now) = (BTreeMap::<Option<u32>, Names>::new(), Instant::now());
+        let mut groups = BTreeMap::<Option<u32>, Names>::new();
         for name in names {
             let tid = Some(name.wakeup.tid);
-            let woken =
-                if groups.contains_key(&tid) { None } else { self.lifetimes.wakeups.look(&name.wakeup) };
-            let is_late = woken.is_none_or(|at| !name.wakeup.is_observed && at > now);
+            let is_late = groups.contains_key(&tid) || self.lifetimes.wakeups.look(&name.wakeup).is_none();
             groups.entry(tid.filter(|_| is_late)).or_default().push(name);
         }
         join_all(groups.into_values().map(|names| self.end_or_gate(names))).await;
@@ -142,10 +145,9 @@ impl SharedMount {
         let notify = expires_names.then_some(&self.notify);
         let expiry = |names| expire(names, Arc::clone(wakeups), Arc::clone(lockers), notify.cloned());
         let mut expired = Box::pin(expiry(names));
-        if !self.expires_exactly() {
-            return expired.await;
-        }
-        if timeout(PATIENCE, &mut expired).await.is_ok() {
+        // A kernel that cannot expire names would keep the gate closed for a whole lifetime. It gets one only for a late caller.
+        let patience = if *expires_names { PATIENCE } else { LIFETIME + WAKE_MAX + PATIENCE };
+        if timeout(patience, &mut expired).await.is_ok() {
             return;
         }
         let closed = self.lifetimes.gates.close(dirs.iter().copied().collect());
@@ -184,7 +186,7 @@ impl SharedMount {
         let is_covered = self.leases().is_current(id.ino(), stamp)
             && self.leases().holds(id.ino(), Lease::Name)
             && !self.lifetimes.gates.is_closed(from.parent);
-        if !is_covered && self.expires_exactly() {
+        if !is_covered {
             self.end_names(self.lifetimes.names_at(id.ino(), to)).await;
         }
     }

@@ -5,8 +5,9 @@
 //! through the directory sends a GETATTR, and the engine holds it back until the names are expired. Their leases can be returned
 //! meanwhile.
 //!
-//! A call that changes the directory checks the permission again after it has taken the lock, which the expiry needs. Such a caller
-//! gets `ESTALE` instead of a long wait. It then drops the lock and starts again, and waits at the gate without it.
+//! A call that changes the directory checks the permission again after it has taken the lock, which the expiry needs. It has passed
+//! the directory before the gate was closed, so it began before the names were removed, and may go on. Its kernel stack shows that.
+//! A caller whose stack cannot be read waits until the names have run out.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,11 +15,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, timeout};
 use types::{Backoff, Errno};
-use vfs::{Call, Ctx};
+use vfs::Ctx;
 
-use super::PATIENCE;
+use super::{Lifetimes, PATIENCE};
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
 
@@ -77,33 +78,25 @@ impl Gates {
 }
 
 impl SharedMount {
-    /// Whether the kernel may have a stale name in a directory.
+    /// Whether the kernel may have a stale name in a directory, now or before an earlier engine's lifetimes have ended.
     pub(crate) fn is_gated(&self, dir: NodeId) -> bool {
-        self.inherited_gate().is_some() || self.lifetimes.gates.is_closed(dir)
+        let Lifetimes { gates, inherited, wakeups, .. } = &self.lifetimes;
+        gates.is_closed(dir) || self.caches_names() && !inherited.is_over(Instant::now(), wakeups)
     }
 
-    /// If an earlier engine has left gates closed: when its names have run out. Until then all gates count as closed.
-    fn inherited_gate(&self) -> Option<Instant> {
-        self.lifetimes.inherited_gate.filter(|until| Instant::now() < *until && self.expires_exactly())
-    }
-
-    /// Holds the caller of a GETATTR until the directory's gate is open. `ESTALE` if it may have the directory's lock.
+    /// Holds the caller of a GETATTR until the directory's gate is open, unless it has passed the directory already.
     pub(crate) async fn wait_at_gate(&self, ctx: Ctx, dir: NodeId) -> Result<(), Errno> {
-        if let Some(until) = self.inherited_gate() {
-            sleep_until(until).await;
+        let Lifetimes { gates, inherited, wakeups, .. } = &self.lifetimes;
+        if inherited.is_gated(Instant::now(), wakeups) {
+            self.outlast_inherited().await;
         }
         let mut backoff = Backoff::new(PATIENCE, LOOK_MAX);
-        while timeout(backoff.next_pause(), self.lifetimes.gates.wait(dir)).await.is_err() {
+        while timeout(backoff.next_pause(), gates.wait(dir)).await.is_err() {
             if self.is_over() {
                 return Err(Errno::EIO);
             }
-            // A second `ESTALE` would reach the program.
-            let threads = self.lifetimes.wakeups.threads.as_ref().filter(|_| !self.retries.follows(ctx.pid));
-            if let Some(call @ (Call::Rename | Call::Link | Call::OnePath)) =
-                threads.and_then(|threads| threads.call(ctx.pid))
-            {
-                self.expect_retry(ctx, dir, call != Call::OnePath);
-                return Err(Errno::ESTALE);
+            if self.stack_of(ctx).await.is_past_walk {
+                break;
             }
         }
         Ok(())

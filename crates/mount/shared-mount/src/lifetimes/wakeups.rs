@@ -16,9 +16,6 @@ use vfs::{Ctx, Op, Threads};
 
 use super::{LIFETIME, WAKE_MAX};
 
-/// A thread that has used this much processor time since its reply has started its lifetimes.
-const PROGRESS: Duration = Duration::from_millis(2);
-
 /// Tracks when one caller wakes up after one reply.
 pub(super) struct Wakeup {
     pub(super) tid: u32,
@@ -47,6 +44,12 @@ pub(crate) struct Wakeups {
 }
 
 impl Wakeup {
+    /// The wakeup after a reply that an earlier engine may have sent.
+    pub(super) fn inherited(tid: u32) -> Wakeup {
+        let stage = Mutex::new(Stage::Answered(Duration::ZERO));
+        Wakeup { tid, unique: 0, began: Instant::now(), is_observed: true, stage }
+    }
+
     /// The time by which the caller is known to wake.
     pub(super) fn woken(&self) -> Option<Instant> {
         match *self.stage.lock() {
@@ -120,6 +123,11 @@ impl Wakeups {
         }
     }
 
+    /// Whether a lifetime that a thread has got may not be over.
+    pub(super) fn has(&self, tid: u32) -> bool {
+        self.last.lock().contains_key(&tid)
+    }
+
     /// Inspects the thread, then returns [`Wakeup::woken`].
     pub(super) fn look(&self, wakeup: &Wakeup) -> Option<Instant> {
         let first = match *wakeup.stage.lock() {
@@ -128,11 +136,11 @@ impl Wakeups {
             Stage::Unanswered => None,
             Stage::Answered(first) => Some(first),
         };
-        let state = self.threads.as_ref()?.state(wakeup.tid);
+        let state = self.threads.as_ref().and_then(|threads| threads.state(wakeup.tid));
         wakeup.advance(match (state, first) {
             (Some(_), None) => return None,
             (Some(state), Some(first)) if state.is_runnable && first.is_zero() => Stage::Answered(state.cpu),
-            (Some(state), Some(first)) if state.is_runnable && state.cpu < first + PROGRESS => return None,
+            (Some(state), Some(first)) if !state.has_woken(first) => return None,
             _ => Stage::Woken(Instant::now()),
         });
         wakeup.woken()

@@ -47,22 +47,6 @@ impl Pages {
         }
     }
 
-    /// Whether to refuse a read-ahead that has found the file shorter than the kernel knows it. The recall for that truncation may
-    /// have overtaken it, and the kernel would then keep its size, and show zeros up to there. It reads a refused page again.
-    fn repeats_read_ahead(&self, id: NodeId, range: Range<u64>, filled: usize) -> bool {
-        if !self.ends_early(id, &range, filled) {
-            return false;
-        }
-        self.resize(id, |file| file.size = file.size.min(range.start + filled as u64));
-        range.end - range.start > process::page_size()
-    }
-
-    /// Whether a fill has ended within its range, and before the size that the kernel knows.
-    fn ends_early(&self, id: NodeId, range: &Range<u64>, filled: usize) -> bool {
-        let end = range.start + filled as u64;
-        end < range.end && self.with_file(id, |file| end < file.size) == Some(true)
-    }
-
     pub(super) fn detach(&self, id: NodeId, range: Range<u64>) -> Detached<'_> {
         self.with_file(id, |file| {
             file.detached.push(range.clone());
@@ -92,14 +76,14 @@ impl SharedMount {
         ctx: Ctx,
     ) -> Result<Outcome, Errno> {
         let Some(pages) = &self.pages else { return self.run(op, ctx).await };
-        let mut filled = self.read_under_lease(pages, id, range.clone(), op.clone(), ctx).await?;
-        // A write of this mount may have extended the file during the read. The kernel would show zeros in its place.
-        if matches!(&filled, Outcome::Bytes(bytes) if pages.ends_early(id, &range, bytes.len())) {
-            filled = Box::pin(self.read_under_lease(pages, id, range.clone(), op, ctx)).await?;
-        }
-        match filled {
-            Outcome::Bytes(bytes) if pages.repeats_read_ahead(id, range, bytes.len()) => Err(Errno::EAGAIN),
-            filled => Ok(filled),
+        let mut tries = 0;
+        loop {
+            let filled = self.read_under_lease(pages, id, range.clone(), op.clone(), ctx).await?;
+            let end = filled.bytes_read().map(|len| range.start + len as u64);
+            let Some(end) = end.filter(|end| *end < range.end) else { return Ok(filled) };
+            if Box::pin(self.may_end_fill(ctx, id, &range, end, &mut tries)).await? {
+                return Ok(filled);
+            }
         }
     }
 

@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use namespace::{Attr, Lease};
+use namespace::Lease;
 use types::FILE_SIZE_MAX;
-use vfs::Notice;
+use vfs::{Ctx, Notice, Op};
 
 use super::{File, Pages, State};
 use crate::mount::SharedMount;
@@ -43,32 +43,71 @@ impl Pages {
     }
 }
 
+/// Lists a notice of growth as under way, until it is dropped.
+struct Growth<'a>(&'a Pages, NodeId, u64);
+
+impl Drop for Growth<'_> {
+    fn drop(&mut self) {
+        self.0.with_file(self.1, |file| {
+            file.growths.iter().position(|size| *size == self.2).map(|at| file.growths.swap_remove(at))
+        });
+    }
+}
+
 impl SharedMount {
     /// Makes sure that the kernel knows that an open file has grown. It discards the attributes of a reply that another reply or an
     /// invalidation has overtaken, and a read would then end at the old size.
-    pub(crate) async fn announce_growth(&self, id: NodeId, attr: &Attr) {
+    pub(crate) async fn announce_growth(&self, ctx: Ctx, id: NodeId, size: u64) {
         let Some(pages) = &self.pages else { return };
         let grown_from = |file: &mut File| {
-            if attr.size <= file.size || !file.is_read() {
-                file.size = attr.size;
+            if size <= file.size || !file.is_read() {
+                file.size = size;
             }
-            Some(file.size).filter(|old| *old < attr.size)
+            (file.size < size).then_some((file.size, file.short_fills))
         };
-        let Some(old) = pages.resize(id, grown_from).flatten() else { return };
-        // A write of this mount may not have dropped its pages yet, and they have zeros behind the old end.
-        let (before, growth) = (Notice::Pages(id.0, old..attr.size), Notice::Size(id.0, attr.size));
-        // The kernel's size may be larger instead, from before a truncation. A short fill would lower it, but one that these
-        // notices overtake leaves a page of zeros.
-        let after = Notice::Pages(id.0, attr.size..FILE_SIZE_MAX);
-        if self.may_have_dirty_pages(id.ino()) {
-            Box::pin(self.notify_unless_stalled(id.ino(), vec![before])).await;
-            (self.notify)(vec![growth]).await;
-            Box::pin(self.notify_unless_stalled(id.ino(), vec![after])).await;
-        } else {
-            (self.notify)(vec![before, growth, after]).await;
+        if let Some(known) = pages.resize(id, grown_from).flatten() {
+            Box::pin(self.raise_size(pages, ctx, id, known, size)).await;
         }
+    }
+
+    /// Raises the kernel's size from `old`, which it had after so many short fills.
+    async fn raise_size(
+        &self,
+        pages: &Pages,
+        ctx: Ctx,
+        id: NodeId,
+        (old, mut fills): (u64, u64),
+        mut size: u64,
+    ) {
+        // A write of this mount may not have dropped its pages yet, and they have zeros behind the old end.
+        self.drop_for_growth(id, old..size).await;
+        // A fill that has reached the end of the file meanwhile may have seen a truncation, and its page has zeros.
+        let mut begins = |file: &mut File, size| {
+            let is_undisputed = std::mem::replace(&mut fills, file.short_fills) == file.short_fills;
+            file.growths.extend(is_undisputed.then_some(size));
+            is_undisputed
+        };
+        while pages.with_file(id, |file| begins(file, size)) == Some(false) {
+            let Ok(shown) = self.shown(ctx, || Op::GetAttr { ino: id.ino() }).await else { return };
+            size = size.min(shown.attr.size);
+        }
+        let growth = Growth(pages, id, size);
+        self.references.update_size_max(id.ino(), |max| max.max(size));
+        (self.notify)(vec![Notice::Size(id.0, size)]).await;
+        drop(growth);
+        // The kernel's size may be larger instead, from before a truncation, with pages of zeros from a mapping.
+        self.drop_for_growth(id, size..FILE_SIZE_MAX).await;
         // Noted only now, so that no other reply relies on a notice that is still under way.
-        pages.resize(id, |file| file.size = if file.size == old { attr.size } else { file.size });
+        pages.resize(id, |file| file.size = if file.size == old { size } else { file.size });
+    }
+
+    async fn drop_for_growth(&self, id: NodeId, range: Range<u64>) {
+        let notices = vec![Notice::Pages(id.0, range)];
+        if self.may_have_dirty_pages(id.ino()) {
+            self.notify_unless_stalled(id.ino(), notices).await;
+        } else {
+            (self.notify)(notices).await;
+        }
     }
 
     /// Drops the pages that were filled while a direct write was under way. The kernel now takes the file to reach to `end`.

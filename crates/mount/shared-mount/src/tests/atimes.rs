@@ -19,7 +19,7 @@ const SPREAD: Duration = Duration::from_secs(3);
 impl Mount {
     async fn set_atime(&self, ino: Ino, atime: Nanos) {
         let set = SetAttr { atime: Some(SetTime::To(atime)), ..SetAttr::default() };
-        self.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false }).await.expect("utimes");
+        self.run(Op::SetAttr { ino, set, kill_priv: false }).await.expect("utimes");
     }
 
     async fn open_to_read(&self, ino: Ino, pid: u32) {
@@ -41,6 +41,7 @@ async fn cached_file(level: u32, mode: Consistency) -> (World, [Mount; 2], Ino) 
     let mounts = [world.mount_as(mode).await, world.mount_as(mode).await];
     let (ino, _) = mounts[1].create("file").await;
     mounts[1].set_atime(ino, OLD).await;
+    mounts[0].run(Op::Lookup { parent: Ino::ROOT, name: b"file".to_vec() }).await.expect("lookup");
     for mount in [&mounts[0], &mounts[1], &mounts[0], &mounts[1]] {
         sleep(2 * SPREAD).await;
         assert_eq!(mount.atime(ino).await, OLD);

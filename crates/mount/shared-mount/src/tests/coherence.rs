@@ -239,7 +239,7 @@ async fn run(count: usize, seed: u64) {
                 let node = tree.0.get_mut(&ino).expect("a file");
                 let (size, mode) = (draw(30_000), draw(0o777) as u32);
                 let set = SetAttr { size: Some(size), mode: Some(mode), ..SetAttr::default() };
-                let set = mount.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false }).await;
+                let set = mount.run(Op::SetAttr { ino, set, kill_priv: false }).await;
                 assert!(matches!(set, Ok(Outcome::Attr { .. })), "{what}: {set:?}");
                 node.data.resize(size as usize, 0);
                 node.mode = mode;

@@ -185,7 +185,7 @@ async fn what_cannot_be_is_refused() {
         (Op::Write { ino: Ino::ROOT, handle, offset: 0, data: vec![1], flags }, Errno::EISDIR),
         (Op::Open { ino: Ino::ROOT, flags: READ_WRITE }, Errno::EISDIR),
         (Op::OpenDir { ino }, Errno::ENOTDIR),
-        (Op::SetAttr { ino, set: size, kill_priv: false, by_path: false }, Errno::EFBIG),
+        (Op::SetAttr { ino, set: size, kill_priv: false }, Errno::EFBIG),
         (rename(RenameFlags { exchange: true, ..RenameFlags::default() }), Errno::ENOENT),
         (rename(RenameFlags { exchange: true, no_replace: true, ..RenameFlags::default() }), Errno::EINVAL),
         (Op::GetXattr { ino, name: b"user.x".to_vec() }, Errno::ENODATA),
@@ -277,7 +277,7 @@ async fn the_rollback_of_a_failed_write_takes_nothing_from_others() {
     let direct = WriteFlags { direct: true, ..WriteFlags::default() };
     assert_eq!(one.write_as(ino, FILE_SIZE_MAX, b"x", direct).await, Err(Errno::EFBIG));
     let set = SetAttr { size: Some(3), ..SetAttr::default() };
-    let cut = || Op::SetAttr { ino, set, kill_priv: false, by_path: false };
+    let cut = || Op::SetAttr { ino, set, kill_priv: false };
     assert_eq!(one.run(cut()).await, Err(Errno::EAGAIN));
     assert_eq!(other.read(ino, 0, 100).await, Ok(b"oneother".to_vec()));
     assert!(one.run(cut()).await.is_ok(), "a truncate of an application");

@@ -114,7 +114,7 @@ async fn only_the_logged_files_of_a_lost_mount_wait_for_the_disks() {
 #[tokio::test(start_paused = true)]
 async fn a_blocked_file_can_be_listed_renamed_and_removed() {
     let (world, writer) = World::with_intents().await;
-    let other = world.mount_as(Consistency::Cached).await;
+    let other = world.mount_with(Consistency::Cached, super::InCall::new(crate::Call::Other)).await;
     let ino = writer.logged_file("file", &pattern(9_000, 1)).await;
     writer.logged_file("removed", &pattern(9_000, 2)).await;
     world.store.set_broken(true);

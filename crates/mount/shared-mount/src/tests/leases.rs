@@ -6,7 +6,8 @@ use namespace::{Command, NewKind, Owner, OwnerLimits, Query, SetAttr};
 use types::{Consistency, Errno, Ino};
 use vfs::{Ctx, Op, Outcome, TimeToLive};
 
-use super::{Mount, READ_WRITE, THREAD, World, pattern};
+use super::{InCall, Mount, READ_WRITE, THREAD, World, pattern};
+use crate::Call;
 
 impl Mount {
     fn buffered(&self) -> u64 {
@@ -37,12 +38,12 @@ async fn each_mode_gives_the_kernel_its_own_lifetimes() {
     world.mount().await.create("file").await;
     let (none, second) = (Duration::ZERO, Duration::from_secs(1));
     for (consistency, entry, attr) in [
-        (Consistency::Strict, none, second),
+        (Consistency::Strict, second, second),
         (Consistency::Cached, second, second),
-        (Consistency::CloseToOpen, second, second),
+        (Consistency::CloseToOpen, none, second),
         (Consistency::Uncached, none, none),
     ] {
-        let mount = world.mount_as(consistency).await;
+        let mount = world.mount_with(consistency, InCall::new(Call::Other)).await;
         assert_eq!(mount.size_and_lifetime("file").await.1, TimeToLive { entry, attr }, "{consistency}");
     }
 }
@@ -83,9 +84,7 @@ async fn files_in_a_directory_of_ones_own_are_created_in_the_journal() {
     assert_eq!(leases.stats().write_grants, 2, "one for each directory");
     assert_eq!(mounts[0].names(dirs[1]).await.map(|names| names.len()), Ok(50));
     let set = SetAttr { mode: Some(0o600), ..SetAttr::default() };
-    assert!(
-        mounts[0].run(Op::SetAttr { ino: files[99], set, kill_priv: false, by_path: false }).await.is_ok()
-    );
+    assert!(mounts[0].run(Op::SetAttr { ino: files[99], set, kill_priv: false }).await.is_ok());
     let seen = mounts[1].shared.ask(Query::GetAttr { volume: world.volume, ino: files[99] }).await;
     assert!(matches!(seen, Ok(namespace::Answer::Attr(attr)) if attr.mode == 0o600), "{seen:?}");
     files.sort();

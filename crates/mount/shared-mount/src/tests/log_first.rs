@@ -156,7 +156,7 @@ async fn an_emptied_file_keeps_no_block_of_its_logged_writes() {
             (SetAttr { size: Some(0), ..SetAttr::default() }, mount.shared.vfs.stats().intents);
         assert_eq!(mount.append(ino, &pattern(20_000, 2)).await, Ok(20_000));
         assert_eq!(mount.shared.vfs.stats().intents, before + 1);
-        let emptied = mount.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false }).await;
+        let emptied = mount.run(Op::SetAttr { ino, set, kill_priv: false }).await;
         let Ok(Outcome::Attr { attr, .. }) = emptied else { panic!("{emptied:?}") };
         assert_eq!((attr.size, attr.allocated), (0, 0));
     }

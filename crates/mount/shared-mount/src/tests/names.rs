@@ -4,8 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta_client::SharedSession;
-use namespace::{ACCESS_ACL, Lease, NewKind, SetAttr};
+use namespace::{ACCESS_ACL, NewKind, SetAttr};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -13,7 +12,7 @@ use types::{Consistency, Errno, Ino};
 use vfs::{Ctx, Filesystem, Handle, Notice, Op, Outcome, RenameFlags, TimeToLive};
 
 use super::{Mount, READ_WRITE, THREAD, World};
-use crate::{Call, SharedMount, ThreadState, Threads};
+use crate::{Call, SharedMount, Stack, ThreadState, Threads};
 
 const MODES: [Consistency; 2] = [Consistency::Strict, Consistency::Cached];
 
@@ -27,6 +26,7 @@ const STARVED: ThreadState = ThreadState { is_runnable: true, ..ASLEEP };
 struct Kernel {
     states: Mutex<HashMap<u32, Option<ThreadState>>>,
     calls: Mutex<HashMap<u32, Call>>,
+    stacks: Mutex<HashMap<u32, Stack>>,
     /// The notices that it has obeyed.
     notices: Mutex<Vec<Notice>>,
     /// Whether the directories are locked, which holds up the expiry of names.
@@ -40,6 +40,10 @@ impl Threads for Kernel {
 
     fn call(&self, tid: u32) -> Option<Call> {
         Some(self.calls.lock().get(&tid).copied().unwrap_or(Call::Other))
+    }
+
+    fn stack(&self, tid: u32) -> Stack {
+        self.stacks.lock().get(&tid).copied().unwrap_or_default()
     }
 }
 
@@ -116,11 +120,6 @@ fn observing(mount: Mount, kernel: &Arc<Kernel>) -> Mount {
 
 impl Scene {
     async fn new(mode: Consistency) -> Scene {
-        Scene::with(mode, observing).await
-    }
-
-    /// `prepare` sets up the mount under test before it starts.
-    async fn with(mode: Consistency, prepare: fn(Mount, &Arc<Kernel>) -> Mount) -> Scene {
         let world = World { level: 2, ..World::new() }.with_leases();
         let other = world.mount_as(Consistency::Uncached).await;
         other.run(make(Ino::ROOT, "dir", NewKind::Directory)).await.expect("mkdir");
@@ -128,14 +127,13 @@ impl Scene {
         for name in ["a", "b"] {
             other.run(make(dir, name, NewKind::File)).await.expect("create");
         }
-        let (states, calls, notices) = Default::default();
-        let kernel = Arc::new(Kernel { states, calls, notices, is_locked: watch::Sender::new(false) });
+        let (states, calls, stacks, notices) = Default::default();
+        let kernel =
+            Arc::new(Kernel { states, calls, stacks, notices, is_locked: watch::Sender::new(false) });
         let table = tempfile::tempfile().expect("a file");
         connect(&world, &kernel, &table);
-        let service = world.leases.clone().expect("a lease server");
-        let session = SharedSession::open(service, world.volume, 7, 1).await.expect("a session");
-        let mount = prepare(world.over(session, mode, None).await, &kernel);
-        tokio::spawn(Arc::clone(&mount.shared).run_leases());
+        let mut mount = observing(world.over(world.session().await, mode, None).await, &kernel);
+        mount.polls = Some(tokio::spawn(Arc::clone(&mount.shared).run_leases()));
         // Until no lease is refused because of the changes above.
         sleep(Duration::from_secs(6)).await;
         let scene = Scene { world, kernel, table, mount, other, dir };
@@ -192,13 +190,15 @@ impl Scene {
 }
 
 #[tokio::test(start_paused = true)]
-async fn strict_caches_names_only_for_callers_that_it_can_observe() {
-    let scene = Scene::new(Consistency::Strict).await;
-    scene.cache(THREAD, scene.dir, "a").await;
-    scene.kernel.set_state(THREAD + 1, None);
-    for pid in [0, THREAD + 1] {
-        let (_, ttl) = scene.lookup(pid, scene.dir, "b").await;
-        assert_eq!((ttl.entry, ttl.attr), (Duration::ZERO, Duration::from_secs(1)));
+async fn names_are_cached_only_for_callers_that_can_be_observed() {
+    for mode in MODES {
+        let scene = Scene::new(mode).await;
+        scene.cache(THREAD, scene.dir, "a").await;
+        scene.kernel.set_state(THREAD + 1, None);
+        for pid in [0, THREAD + 1] {
+            let (_, ttl) = scene.lookup(pid, scene.dir, "b").await;
+            assert_eq!((ttl.entry, ttl.attr), (Duration::ZERO, Duration::from_secs(1)), "{mode}");
+        }
     }
 }
 
@@ -255,9 +255,10 @@ async fn cleaners_do_not_wait_for_each_others_directory_locks() {
         scene.elsewhere(unlink(*dir, "a")).await;
         assert_eq!(scene.walk(THREAD + 1, *dir).await, None, "{mode}: `a` is still cached");
         // This thread has the lock, and checks its permission.
-        kernel.set_call(THREAD + 2, Call::OnePath);
-        assert_eq!(scene.walk(THREAD + 2, *dir).await, Some(Err(Errno::ESTALE)), "{mode}");
-        assert_eq!(scene.walk(THREAD + 2, *dir).await, None, "{mode}: its second attempt waits");
+        kernel.stacks.lock().insert(THREAD + 2, Stack { is_past_walk: true, ..Stack::default() });
+        assert_eq!(scene.walk(THREAD + 2, *dir).await, Some(Ok(())), "{mode}");
+        kernel.stacks.lock().clear();
+        assert_eq!(scene.walk(THREAD + 2, *dir).await, None, "{mode}: its next call waits");
         kernel.is_locked.send_replace(false);
         assert_eq!(scene.walk(THREAD + 2, *dir).await, Some(Ok(())), "{mode}");
         assert!(kernel.has_expired(*dir, "a") && kernel.has_expired(*dir, "b"), "{mode}");
@@ -268,27 +269,55 @@ async fn cleaners_do_not_wait_for_each_others_directory_locks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_gate_refuses_no_call_that_a_lookup_has_made_start_again() {
-    for kind in [NewKind::Fifo, NewKind::Directory] {
-        let scene = Scene::new(Consistency::Strict).await;
-        let (Scene { kernel, dir, other, .. }, caller) = (&scene, THREAD + 2);
-        other.run(make(Ino::ROOT, "old", kind.clone())).await.expect("create");
-        other.run(make(Ino::ROOT, "to", NewKind::Directory)).await.expect("mkdir");
-        let (to, _) = scene.lookup(caller, Ino::ROOT, "to").await;
-        // A thread that finds a directory under two names in a row gets an alias instead of a move.
-        scene.lookup(if kind == NewKind::Fifo { caller } else { THREAD }, Ino::ROOT, "old").await;
-        other.run(rename(Ino::ROOT, "old", to, "new")).await.expect("rename");
-        let found = scene.call(caller, Op::Lookup { parent: to, name: b"new".into() }).await;
-        assert_eq!(found.err(), (kind == NewKind::Fifo).then_some(Errno::ESTALE));
+async fn a_lock_holder_whose_stack_is_hidden_waits_until_the_names_have_run_out() {
+    let scene = Scene::new(Consistency::Strict).await;
+    scene.cache(THREAD, scene.dir, "a").await;
+    scene.kernel.is_locked.send_replace(true);
+    scene.elsewhere(unlink(scene.dir, "a")).await;
+    let began = tokio::time::Instant::now();
+    scene.call(THREAD + 1, Op::GetAttr { ino: scene.dir }).await.expect("it gets no error");
+    assert_eq!(began.elapsed().as_secs(), 1);
+}
 
-        scene.cache(THREAD, *dir, "a").await;
-        kernel.is_locked.send_replace(true);
-        scene.elsewhere(unlink(*dir, "a")).await;
-        for (pid, reply) in [(caller, None), (caller + 1, Some(Err(Errno::ESTALE)))] {
-            kernel.set_call(pid, Call::Rename);
-            assert_eq!(scene.walk(pid, *dir).await, reply, "{kind:?}");
-        }
+#[tokio::test(start_paused = true)]
+async fn the_next_engine_waits_for_a_late_caller_of_its_predecessor() {
+    for mode in MODES {
+        let scene = Scene::new(mode).await;
+        scene.cache(THREAD, scene.dir, "a").await;
+        scene.kernel.set_state(THREAD, Some(STARVED));
+        connect(&scene.world, &scene.kernel, &scene.table);
+        let mount = observing(scene.world.taken_over(scene.mount).await, &scene.kernel);
+        let scene = Scene { mount, ..scene };
+        assert_eq!(scene.walk(THREAD + 1, scene.dir).await, Some(Ok(())), "{mode}: the leases are in force");
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(scene.walk(THREAD + 1, scene.dir).await, None, "{mode}");
+        scene.kernel.set_state(THREAD, Some(ASLEEP));
+        assert_eq!(scene.walk(THREAD + 1, scene.dir).await, None, "{mode}: the name has just been revived");
+        sleep(Duration::from_millis(1_100)).await;
+        assert_eq!(scene.walk(THREAD + 1, scene.dir).await, Some(Ok(())), "{mode}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_that_a_late_caller_revives_after_its_lease_has_run_out_is_not_followed() {
+    let scene = Scene::new(Consistency::Strict).await;
+    scene.cache(THREAD, scene.dir, "a").await;
+    scene.kernel.set_state(THREAD, Some(STARVED));
+    // Like an engine that is stopped, and serves a request before it notices.
+    scene.mount.fall_silent();
+    sleep(Duration::from_secs(20)).await;
+    scene.elsewhere(unlink(scene.dir, "a")).await;
+    scene.kernel.set_state(THREAD, Some(ASLEEP));
+    assert_eq!(scene.walk(THREAD + 1, scene.dir).await, Some(Ok(())));
+    assert!(scene.kernel.has_expired(scene.dir, "a"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_another_thread_has_renamed_keeps_its_node_id() {
+    let scene = Scene::new(Consistency::Strict).await;
+    let file = scene.cache(THREAD, scene.dir, "a").await;
+    scene.call(THREAD + 1, rename(scene.dir, "a", scene.dir, "c")).await.expect("rename");
+    assert_eq!(scene.lookup(THREAD, scene.dir, "c").await.0, file, "an overlay would fail for good");
 }
 
 #[tokio::test(start_paused = true)]
@@ -337,20 +366,6 @@ async fn a_stale_dentry_that_a_rename_moves_is_expired_at_its_new_place() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recall_without_gates_follows_a_rename_that_holds_up_its_expiry() {
-    let scene = Scene::with(Consistency::Cached, |mount, _| mount).await;
-    let Scene { kernel, dir, .. } = &scene;
-    let lowered = [(scene.cache(THREAD, *dir, "a").await, Lease::None)];
-    kernel.is_locked.send_replace(true);
-    tokio::join!(scene.mount.shared.end_lifetimes(&lowered), async {
-        sleep(AT_ONCE).await;
-        scene.call(THREAD, rename(*dir, "a", *dir, "moved")).await.expect("rename");
-        kernel.is_locked.send_replace(false);
-    });
-    assert!(kernel.has_expired(*dir, "moved"));
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_cached_hard_link_that_a_rename_moves_is_expired_at_its_new_place() {
     for mode in MODES {
         let scene = Scene::new(mode).await;
@@ -368,12 +383,15 @@ async fn a_cached_hard_link_that_a_rename_moves_is_expired_at_its_new_place() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn strict_refuses_no_call_because_of_a_name_that_it_has_expired() {
-    let scene = Scene::new(Consistency::Strict).await;
-    let file = scene.cache(THREAD, scene.dir, "a").await;
-    scene.elsewhere(rename(scene.dir, "a", scene.dir, "c")).await;
-    scene.elsewhere(rename(Ino::ROOT, "dir", Ino::ROOT, "old")).await;
-    assert_eq!(scene.call(THREAD, Op::Open { ino: file, flags: READ_WRITE }).await.map(drop), Ok(()));
+async fn no_call_is_refused_because_of_a_rename_on_another_mount() {
+    for mode in MODES {
+        let scene = Scene::new(mode).await;
+        let file = scene.cache(THREAD, scene.dir, "a").await;
+        scene.elsewhere(rename(scene.dir, "a", scene.dir, "c")).await;
+        scene.elsewhere(rename(Ino::ROOT, "dir", Ino::ROOT, "old")).await;
+        assert_eq!(scene.call(THREAD, Op::Open { ino: file, flags: READ_WRITE }).await.map(drop), Ok(()));
+        scene.call(THREAD, make(scene.dir, "new", NewKind::File)).await.expect("create");
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -384,7 +402,7 @@ async fn the_kernel_keeps_no_acl_with_a_name_that_outlives_the_read_lease() {
     assert_eq!(get_acl().await, Err(Errno::ENODATA));
     assert!(!scene.kernel.has_obeyed(&Notice::Attributes(file)), "a lease covers it");
     let set = SetAttr { mode: Some(0o600), ..SetAttr::default() };
-    scene.elsewhere(Op::SetAttr { ino: file, set, kill_priv: false, by_path: false }).await;
+    scene.elsewhere(Op::SetAttr { ino: file, set, kill_priv: false }).await;
     scene.kernel.notices.lock().clear();
     assert_eq!(get_acl().await, Err(Errno::ENODATA));
     assert!(scene.kernel.has_obeyed(&Notice::Attributes(file)) && !scene.kernel.has_expired(scene.dir, "a"));

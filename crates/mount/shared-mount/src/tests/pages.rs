@@ -150,7 +150,7 @@ async fn the_reply_that_reports_a_truncation_comes_without_a_notice_of_growth() 
     let (reader, (ino, _)) = (world.mount().await, writer.create("file").await);
     let resize = async |size| {
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
-        writer.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false }).await.expect("a new size");
+        writer.run(Op::SetAttr { ino, set, kill_priv: false }).await.expect("a new size");
         // A file that was just recalled is not leased.
         sleep(Duration::from_secs(10)).await;
     };
@@ -194,7 +194,7 @@ async fn a_truncation_is_not_taken_for_growth_after_a_failover() {
     reader.run(Op::Open { ino, flags }).await.expect("open");
     for size in [7_000, 3_000, 5_000] {
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
-        writer.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false }).await.expect("a new size");
+        writer.run(Op::SetAttr { ino, set, kill_priv: false }).await.expect("a new size");
         connect();
         reader = world.taken_over(reader).await;
         assert_eq!(size_in(&reader, Op::GetAttr { ino }).await, size);
@@ -219,26 +219,6 @@ async fn a_notice_of_growth_leaves_no_page_at_or_behind_the_end() {
     assert_eq!(size_in(&reader, Op::GetAttr { ino }).await, 7_000);
     let last = [Notice::Size(ino, 7_000), Notice::Pages(ino, 7_000..types::FILE_SIZE_MAX)];
     assert!(obeyed.lock().ends_with(&last), "{:?}", obeyed.lock());
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_read_ahead_that_finds_the_file_truncated_is_refused_once() {
-    let world = World::new().with_leases();
-    let (ours, writer) = (Caching::new(&world).await, world.mount().await);
-    let (ino, _) = writer.create("file").await;
-    let data = pattern(7_000, 1);
-    assert_eq!(writer.write(ino, 0, &data).await, Ok(7_000));
-    let handle = ours.open(ino, false).await;
-    assert_eq!(size_in(&ours.mount, Op::GetAttr { ino }).await, 7_000);
-    let flags = ReadFlags { fills_pages: true, ..ReadFlags::default() };
-    let len = 2 * process::page_size() as u32;
-    let read_ahead = || ours.mount.run(Op::Read { ino, handle, offset: 0, len, flags });
-    assert!(read_ahead().await == Ok(Outcome::Bytes(data.clone())));
-
-    let set = SetAttr { size: Some(3_000), ..SetAttr::default() };
-    writer.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false }).await.expect("a truncation");
-    assert_eq!(read_ahead().await, Err(Errno::EAGAIN));
-    assert!(read_ahead().await == Ok(Outcome::Bytes(data[..3_000].to_vec())));
 }
 
 #[tokio::test(start_paused = true)]

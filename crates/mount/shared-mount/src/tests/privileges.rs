@@ -13,7 +13,7 @@ async fn every_change_of_data_removes_capabilities_and_root_keeps_set_id_bits() 
     let ((ino, _), (source, _)) = (one.create("program").await, one.create("source").await);
     one.write(source, 0, &pattern(100_000, 1)).await.expect("write");
     let (handle, name) = (Handle::new(READ_WRITE, 0, 0), || b"security.capability".to_vec());
-    let set = |set| Op::SetAttr { ino, set, kill_priv: false, by_path: false };
+    let set = |set| Op::SetAttr { ino, set, kill_priv: false };
     let copy = |len| Op::CopyRange {
         ino: source,
         handle,
@@ -57,7 +57,7 @@ async fn a_users_change_clears_set_id_bits_and_capabilities_also_for_the_kernel_
         other.write(source, 0, &pattern(100_000, 1)).await.expect("write");
         let (handle, none) = (Handle::new(READ_WRITE, 0, 0), SetAttr::default());
         let name = || b"security.capability".to_vec();
-        let set = |set, kill_priv| Op::SetAttr { ino, set, kill_priv, by_path: false };
+        let set = |set, kill_priv| Op::SetAttr { ino, set, kill_priv };
         let flags = WriteFlags { kill_priv: true, ..WriteFlags::default() };
         let write = |flags| Op::Write { ino, handle, offset: 0, data: b"data".to_vec(), flags };
         let copy = |len| Op::CopyRange {

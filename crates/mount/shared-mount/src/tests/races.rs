@@ -102,13 +102,14 @@ async fn a_rename_that_another_mount_was_quicker_with_is_no_success() {
 #[tokio::test]
 async fn a_socket_and_a_fifo_get_no_alias() {
     let world = World::new();
-    let [one, other] = [world.mount().await, world.mount().await];
+    let in_rename = super::InCall::new(crate::Call::Rename);
+    let [one, other] = [world.mount_with(types::Consistency::Strict, in_rename).await, world.mount().await];
     for (kind, old, new) in [(NewKind::Socket, "s", "t"), (NewKind::Fifo, "f", "g")] {
         let make = Op::Create { parent: TOP, name: old.into(), kind, mode: 0o600, umask: 0, open: None };
         one.run(make).await.expect("mknod");
         let ino = one.walk(0, TOP, old).await;
         other.mv((TOP, old), (TOP, new)).await;
-        assert_eq!(one.lookup(TOP, new).await, Err(Errno::ESTALE), "the kernel walks both paths again");
+        assert_eq!(one.lookup(TOP, new).await, Err(Errno::ENOENT), "the kernel then sends the rename");
         assert_eq!(one.walk(0, TOP, new).await, ino);
     }
 }
@@ -319,9 +320,7 @@ async fn the_kernel_decides_where_a_creator_may_lack_the_permission() {
     ] {
         for (mode, uid, gid) in [(None, Some(5), Some(5)), (Some(mode), None, None)] {
             let set = SetAttr { mode, uid, gid, ..SetAttr::default() };
-            one.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false })
-                .await
-                .expect("chown and chmod");
+            one.run(Op::SetAttr { ino, set, kill_priv: false }).await.expect("chown and chmod");
         }
         let expected = if may { Ok(ino) } else { Err(Errno::ESTALE) };
         assert_eq!(other.open_as(cred, "f", flags).await, expected, "{mode:o}, {cred:?}, {flags:?}");
@@ -336,7 +335,7 @@ async fn a_visible_creator_opens_the_file_of_another_user_if_it_has_the_permissi
     let (ino, _) = one.create("log").await;
     let change = async |ino, mode, uid| {
         let set = SetAttr { mode: Some(mode), uid: Some(uid), ..SetAttr::default() };
-        one.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false }).await.expect("chown and chmod");
+        one.run(Op::SetAttr { ino, set, kill_priv: false }).await.expect("chown and chmod");
     };
     let this = std::fs::metadata("/proc/self").expect("this process");
     let (cred, owner) = (Cred { uid: this.uid(), gid: this.gid() }, this.uid() + 1);
@@ -367,7 +366,7 @@ async fn a_truncation_succeeds_if_another_mount_writes_between_its_flush_and_its
 
     let began = tokio::time::Instant::now();
     let set = SetAttr { size: Some(50_000), ..SetAttr::default() };
-    let truncate = mount.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false });
+    let truncate = mount.run(Op::SetAttr { ino, set, kill_priv: false });
     let write = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert_eq!(other.write(ino, 0, &[2; 10_000]).await, Ok(10_000));

@@ -417,7 +417,7 @@ async fn a_file_that_was_removed_between_two_sessions_fails_without_harm_to_the_
     assert_eq!(node.world.service.order(Command::CloseSession { volume, session }), Reply::Done);
     while node.world.service.order(Command::Reclaim { volume, steps: 1_000 }) != Reply::Left(0) {}
     let set = SetAttr { mode: Some(0o400), ..SetAttr::default() };
-    for op in [Op::SetAttr { ino: file.0, set, kill_priv: false, by_path: false }, overwrite(file, b"late")] {
+    for op in [Op::SetAttr { ino: file.0, set, kill_priv: false }, overwrite(file, b"late")] {
         assert_eq!(node.run(op.clone()).await, Err(Errno::ESTALE), "{op:?}");
     }
     assert_eq!((node.run(fsync(kept)).await, node.run(Op::SyncFs).await), (DONE, DONE));
@@ -497,7 +497,7 @@ async fn a_truncation_that_holds_dirty_pages_back_fails_instead_of_blocking_the_
     });
     let truncate = |ino, unique| {
         let set = namespace::SetAttr { size: Some(0), ..namespace::SetAttr::default() };
-        let op = Op::SetAttr { ino, set, kill_priv: false, by_path: false };
+        let op = Op::SetAttr { ino, set, kill_priv: false };
         let (front, ctx) = (Arc::clone(&front), Ctx { cred: super::ROOT, pid: 0, unique, resent: false });
         tokio::spawn(async move { front.serve(op, ctx).await })
     };

@@ -201,7 +201,7 @@ async fn a_file_that_tar_extracts_costs_one_commit_for_each_change_and_one_query
         let (ino, handle) = mount.create_in_thread(&file).await;
         assert_eq!(mount.size_in_thread(THREAD, ino).await, 0);
         assert_eq!(mount.write(ino, 0, &vec![1; 1 + 500 * number]).await, Ok(1 + 500 * number as u32));
-        let set = |set, kill_priv| Op::SetAttr { ino, set, kill_priv, by_path: false };
+        let set = |set, kill_priv| Op::SetAttr { ino, set, kill_priv };
         mount.run_in(THREAD, set(SetAttr { mtime: Some(SetTime::To(Nanos(5))), ..none }, false)).await;
         let grant = Op::SetXattr { ino, name: name(), value: vec![1], mode: XattrMode::Set, in_group: None };
         assert_eq!(other.run(grant).await, Ok(Outcome::Done));

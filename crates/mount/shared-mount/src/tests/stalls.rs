@@ -73,7 +73,7 @@ fn unlink(name: &str) -> Op {
 }
 
 fn set_attr(ino: Ino, set: SetAttr) -> Op {
-    Op::SetAttr { ino, set, kill_priv: false, by_path: false }
+    Op::SetAttr { ino, set, kill_priv: false }
 }
 
 #[tokio::test(start_paused = true)]

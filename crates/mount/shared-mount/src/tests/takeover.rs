@@ -47,7 +47,7 @@ async fn what_was_run_is_not_run_again_and_what_was_not_is() {
         Op::Unlink { parent, name: name("m") },
         Op::SetXattr { ino, name: attribute.clone(), value, mode: XattrMode::Create, in_group: None },
         Op::RemoveXattr { ino, name: attribute },
-        Op::SetAttr { ino, set, kill_priv: false, by_path: false },
+        Op::SetAttr { ino, set, kill_priv: false },
         copy(20_000),
         copy(100),
         Op::Fallocate { ino, handle, mode: FallocateMode::Allocate, offset: 2 << 20, len: 4096 },

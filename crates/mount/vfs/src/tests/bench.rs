@@ -462,7 +462,7 @@ impl Bench {
     }
 
     pub(crate) async fn set(&self, ino: Ino, set: SetAttr) -> Result<Attr, Errno> {
-        match self.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false }).await? {
+        match self.run(Op::SetAttr { ino, set, kill_priv: false }).await? {
             Outcome::Attr { attr, .. } => Ok(attr),
             other => panic!("setattr: {other:?}"),
         }

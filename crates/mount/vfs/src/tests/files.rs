@@ -192,7 +192,6 @@ async fn errors_of_data() {
         ino,
         set: SetAttr { size: Some(size), ..SetAttr::default() },
         kill_priv: false,
-        by_path: false,
     };
     let top = i64::MAX as u64;
     let cases = [

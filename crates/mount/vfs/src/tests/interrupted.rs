@@ -20,7 +20,7 @@ type Running = JoinHandle<Result<Outcome, Errno>>;
 
 fn truncate(ino: Ino, size: u64) -> Op {
     let set = SetAttr { size: Some(size), ..SetAttr::default() };
-    Op::SetAttr { ino, set, kill_priv: false, by_path: false }
+    Op::SetAttr { ino, set, kill_priv: false }
 }
 
 impl Bench {

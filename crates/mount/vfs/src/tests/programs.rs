@@ -90,7 +90,7 @@ async fn blocks_of_accepted_data_count_while_it_is_flushed() {
 async fn a_chown_that_sets_nothing_takes_set_id_bits_only_if_its_caller_may_change_the_file() {
     let bench = Bench::new().await;
     let (ino, handle) = bench.create("program").await;
-    let set = |set| Op::SetAttr { ino, set, kill_priv: false, by_path: false };
+    let set = |set| Op::SetAttr { ino, set, kill_priv: false };
     let owned = |mode| SetAttr { uid: Some(7), mode: Some(mode), ..SetAttr::default() };
     let nothing = || set(SetAttr::default());
     bench.run(set(owned(0o4755))).await.expect("chown and chmod");
@@ -118,7 +118,7 @@ async fn a_chown_that_sets_nothing_takes_set_id_bits_from_a_pipe_too() {
     let Ok(Outcome::Created { attr, .. } | Outcome::Entry { attr, .. }) = bench.run(op).await else {
         panic!("no pipe");
     };
-    let nothing = || Op::SetAttr { ino: attr.ino, set: SetAttr::default(), kill_priv: false, by_path: false };
+    let nothing = || Op::SetAttr { ino: attr.ino, set: SetAttr::default(), kill_priv: false };
     assert_eq!(bench.run_as(nothing(), 8).await, Err(Errno::EPERM));
     bench.run(nothing()).await.expect("chown");
     assert_eq!(bench.attr(attr.ino).await.mode, 0o755);
@@ -129,11 +129,11 @@ async fn set_id_bits_that_a_write_has_taken_do_not_refuse_a_chown_that_sets_noth
     let bench = Bench::new().await;
     let (ino, handle) = bench.create("program").await;
     let set = SetAttr { uid: Some(7), mode: Some(0o6755), ..SetAttr::default() };
-    bench.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false }).await.expect("chown and chmod");
+    bench.run(Op::SetAttr { ino, set, kill_priv: false }).await.expect("chown and chmod");
     let flags = WriteFlags { kill_priv: true, ..WriteFlags::default() };
     bench.run(Op::Write { ino, handle, offset: 0, data: b"new".to_vec(), flags }).await.expect("write");
     bench.release(ino, handle).await;
-    let nothing = Op::SetAttr { ino, set: SetAttr::default(), kill_priv: false, by_path: false };
+    let nothing = Op::SetAttr { ino, set: SetAttr::default(), kill_priv: false };
     bench.run_as(nothing, 8).await.expect("there is no bit to take");
 }
 

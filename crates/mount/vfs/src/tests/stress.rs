@@ -56,7 +56,7 @@ async fn work(bench: Arc<Bench>, names: Arc<RwLock<()>>, seed: u64) {
             }
             4 => {
                 let set = SetAttr { size: Some(random.below(9000)), ..SetAttr::default() };
-                bench.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false }).await
+                bench.run(Op::SetAttr { ino, set, kill_priv: false }).await
             }
             5 => {
                 let (name, value) = (b"user.x".to_vec(), vec![1; random.below(9) as usize]);

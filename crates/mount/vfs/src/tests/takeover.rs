@@ -91,7 +91,7 @@ fn choose(random: &mut Random, model: &Model) -> Option<(Op, Model)> {
             let (ino, size) = (ino?, random.below(20_000));
             after.bytes.get_mut(&ino)?.resize(size as usize, 0);
             let set = SetAttr { size: Some(size), ..SetAttr::default() };
-            Op::SetAttr { ino, set, kill_priv: false, by_path: false }
+            Op::SetAttr { ino, set, kill_priv: false }
         }
         5..=6 => Op::Fsync { ino: ino?, handle, data_only: false },
         _ => {

@@ -113,7 +113,7 @@ impl Workload {
         let first = random.below(CELLS as u64) as usize;
         let cells = first..(first + 1 + random.below(4) as usize).min(CELLS);
         let (offset, len) = ((first * CELL) as u64, cells.len() * CELL);
-        let set_attr = |set| Op::SetAttr { ino, set, kill_priv: false, by_path: false };
+        let set_attr = |set| Op::SetAttr { ino, set, kill_priv: false };
         let (op, syncs);
         (*operation, op, syncs) = match random.below(100) {
             choice @ 0..50 => {

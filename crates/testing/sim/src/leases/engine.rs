@@ -26,6 +26,7 @@ use super::agents::Agents;
 use super::kernel::Kernel;
 use super::network::{Link, Node};
 use super::service::{START, VOLUME};
+use super::threads::Proc;
 
 /// Virtual time, with a time of day that differs from the service's by up to a minute.
 struct NodeClock {
@@ -139,7 +140,6 @@ impl Mount {
         if let Some(engine) = self.engine.lock().take() {
             engine.link.kill();
         }
-        *self.node.stopped_until.lock() = Some(Instant::now() + gap);
         sleep(gap + Duration::from_millis(1)).await;
         let (link, (info, arena)) = (self.start_engine(), self.kept()?);
         let filesystem = match self.take_over(&link, info, arena.try_clone()?).await {
@@ -353,7 +353,11 @@ impl Mount {
             expires_names: self.kernel.expires_names,
             open_files: self.open_files()?,
         });
-        let threads = Arc::clone(&self.kernel.threads);
+        let threads = Arc::new(Proc {
+            kernel: Arc::downgrade(&self.kernel),
+            table: Arc::clone(&self.kernel.threads),
+            shows_stacks: self.kernel.shows_stacks,
+        });
         let shared = Arc::new(if self.kernel.shows_threads { shared.with_threads(threads) } else { shared });
 
         let mut tasks = JoinSet::new();

@@ -35,8 +35,10 @@ pub(super) struct Kernel {
     pub(super) threads: Arc<ThreadTable>,
     /// Whether the engine can see `threads`.
     pub(super) shows_threads: bool,
-    /// When the last lifetimes end that a late caller has started: that of a name, and that of attributes.
-    pub(super) late_until: Mutex<(Instant, Instant)>,
+    /// Whether it can read their stacks too.
+    pub(super) shows_stacks: bool,
+    /// When the last lifetime of attributes ends that a late caller has started.
+    pub(super) late_until: Mutex<Instant>,
     /// Without an engine, requests wait for the next one.
     connection: Mutex<Option<Arc<Resumable>>>,
     reconnected: Notify,
@@ -87,6 +89,31 @@ pub(super) struct Dentry {
 fn inode_of(notice: &Notice) -> Ino {
     let (Notice::Attributes(id) | Notice::Pages(id, _) | Notice::Name(id, _) | Notice::Size(id, _)) = notice;
     *id
+}
+
+/// The node IDs that a request of the simulated system calls is about.
+fn inodes_of(op: &Op) -> Vec<Ino> {
+    match *op {
+        Op::Rename { parent, new_parent, .. } => vec![parent, new_parent],
+        Op::Lookup { parent: ino, .. }
+        | Op::Create { parent: ino, .. }
+        | Op::Unlink { parent: ino, .. }
+        | Op::Rmdir { parent: ino, .. }
+        | Op::GetAttr { ino }
+        | Op::SetAttr { ino, .. }
+        | Op::Open { ino, .. }
+        | Op::Read { ino, .. }
+        | Op::Write { ino, .. }
+        | Op::Flush { ino, .. }
+        | Op::Fsync { ino, .. }
+        | Op::Release { ino, .. }
+        | Op::OpenDir { ino }
+        | Op::ReadDir { ino, .. }
+        | Op::ReleaseDir { ino, .. }
+        | Op::SetLock { ino, .. }
+        | Op::Unlock { ino, .. } => vec![ino],
+        _ => Vec::new(),
+    }
 }
 
 impl Counters {
@@ -163,7 +190,8 @@ impl Kernel {
                 Scenario::SlowCaller { shows_threads } => shows_threads,
                 _ => node.dice.percent(75),
             },
-            late_until: Mutex::new((world.began, world.began)),
+            shows_stacks: node.dice.percent(80),
+            late_until: Mutex::new(world.began),
             connection: Mutex::default(),
             reconnected: Notify::new(),
             inodes: Mutex::new(BTreeMap::from([(Ino::ROOT, Arc::downgrade(&root))])),
@@ -223,9 +251,19 @@ impl Kernel {
             }
         };
         self.running.lock().remove(&unique);
+        if matches!(reply, Err(Errno::ESTALE)) && inodes_of(&op).into_iter().all(|id| self.has_name(id)) {
+            let error =
+                anyhow::anyhow!("node {}: ESTALE for {op:?}, although nothing was removed", self.node.number);
+            self.world.failure.lock().get_or_insert(error);
+        }
         self.node.trace(format_args!("thread {pid}, resent {}: {op:?} -> {reply:?}", ctx.resent));
         self.node.dice.delay(0, 40).await;
         reply
+    }
+
+    /// Whether the inode of a node ID has a name in the service's rows.
+    fn has_name(&self, id: Ino) -> bool {
+        self.world.service.has_name(self.inode(id).map_or(id, |inode| inode.ino()))
     }
 
     pub(super) fn inode(&self, id: Ino) -> Option<Arc<Inode>> {
@@ -283,7 +321,7 @@ impl Kernel {
                 }
                 Notice::Size(_, least) => {
                     inode.invalidate(|size| size.max(least));
-                    drop(inode.pages[((least - 1) / PAGE) as usize].lock().await);
+                    drop(inode.pages[(least.saturating_sub(1) / PAGE).min(PAGES - 1) as usize].lock().await);
                 }
             }
         }

@@ -34,7 +34,7 @@ pub(super) enum Outage {
 
 /// The machine of a mount.
 pub(super) struct Node {
-    number: u64,
+    pub(super) number: u64,
     began: Instant,
     pub(super) dice: Dice,
     outage: Mutex<Option<Outage>>,

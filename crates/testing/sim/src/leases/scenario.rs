@@ -59,7 +59,7 @@ impl Scenario {
         let sick = |outage| Scenario::SickHolder { outage, start, leader_change: leader_change(9_000) };
         match seed % 6 {
             0 | 1 => Scenario::Mixed,
-            2 => Scenario::SlowCaller { shows_threads: round % 2 == 1 },
+            2 => Scenario::SlowCaller { shows_threads: round % 4 != 0 },
             3 => {
                 let span = Duration::from_secs([15, 60, 21, 21, 400][(round % 5) as usize]);
                 Scenario::NoAgents {
@@ -86,8 +86,10 @@ impl Scenario {
     pub(super) fn suits_planted_bug(self) -> bool {
         let Some(bug) = Bug::ALL.into_iter().find(|bug| planted_bugs::is(*bug)) else { return true };
         match (bug, self) {
-            (Bug::StalePathUnchecked, _) => self == Scenario::SlowCaller { shows_threads: false },
-            (Bug::WakeUpAssumed, _) => self == Scenario::SlowCaller { shows_threads: true },
+            (Bug::KernelSizeUnchecked, _) => self == Scenario::Mixed,
+            (Bug::WakeUpAssumed | Bug::EarlierCallersUnwatched, _) => {
+                self == Scenario::SlowCaller { shows_threads: true }
+            }
             (Bug::RecallWithoutDeadline | Bug::StalledWritesDiscarded, _) => {
                 matches!(self, Scenario::NoAgents { .. })
             }

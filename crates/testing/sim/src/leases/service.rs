@@ -13,7 +13,7 @@ use namespace::{
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
-use types::{Nanos, SessionId, VolumeId};
+use types::{Ino, Nanos, SessionId, VolumeId};
 
 use super::Dice;
 
@@ -129,6 +129,12 @@ impl Service {
             Some(problem) => bail!("fsck: {problem}"),
             None => Ok(()),
         }
+    }
+
+    /// Whether an inode exists, and has a name.
+    pub(super) fn has_name(&self, ino: Ino) -> bool {
+        let answer = namespace::query(&self.state.lock().rows, &Query::GetAttr { volume: VOLUME, ino });
+        matches!(answer, Ok(Answer::Attr(attr)) if attr.nlink > 0)
     }
 
     /// Ends the last leadership, whose lease server refers to this.

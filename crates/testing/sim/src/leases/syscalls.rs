@@ -51,7 +51,7 @@ impl Thread<'_> {
             let _waking = self.kernel.threads.wake(self.pid);
             sleep(self.lateness).await;
             self.kernel.world.saw("late callers");
-            *self.kernel.late_until.lock() = (Instant::now() + ttl.entry, Instant::now() + ttl.attr);
+            *self.kernel.late_until.lock() = Instant::now() + ttl.attr;
         }
         Ok(outcome)
     }
@@ -66,17 +66,22 @@ impl Thread<'_> {
         call: Call,
         attempt: impl Fn(bool) -> F,
     ) -> Result<T, Errno> {
-        let _in_call = self.kernel.threads.enter(self.pid, call);
+        let _in_call = self.kernel.threads.enter(self.pid, call, None);
         match attempt(false).await {
-            Err(Errno::ESTALE) => self.kernel.world.saw("refused paths"),
-            result => return result,
+            Err(Errno::ESTALE) => attempt(true).await,
+            result => result,
         }
-        attempt(true).await
     }
 
     /// `fuse_permission`, which needs current attributes.
     async fn check_access(&self, inode: &Inode) -> Result<(), Errno> {
         self.stat(inode).await.map(drop)
+    }
+
+    /// The same under the directory's lock.
+    async fn check_locked(&self, dir: &Inode) -> Result<(), Errno> {
+        let _past_walk = self.kernel.threads.pass_walk(self.pid);
+        self.check_access(dir).await
     }
 
     /// Enters the inode of a reply, and gives its name a lifetime. The name keeps its dentry if it has that inode already.
@@ -164,6 +169,11 @@ impl Thread<'_> {
                 return Ok(Attr { size: cached.size, ..attr });
             }
         }
+        self.refresh(inode).await
+    }
+
+    /// `fuse_do_getattr`.
+    pub(super) async fn refresh(&self, inode: &Inode) -> Result<Attr, Errno> {
         let asked = self.kernel.version();
         match self.request(Op::GetAttr { ino: inode.id }).await? {
             Outcome::Attr { attr, ttl } => {
@@ -181,7 +191,7 @@ impl Thread<'_> {
         name: &[u8],
         kind: NewKind,
     ) -> Result<(Ino, Option<File>), Errno> {
-        self.retried(Call::OnePath, |_| self.try_create(dir, name, kind.clone())).await
+        self.retried(Call::Other, |_| self.try_create(dir, name, kind.clone())).await
     }
 
     async fn try_create(
@@ -197,7 +207,7 @@ impl Thread<'_> {
             Err(Errno::ENOENT) => {}
             Err(error) => return Err(error),
         }
-        self.check_access(dir).await?;
+        self.check_locked(dir).await?;
         let flags = OpenFlags { read: true, write: true, exclusive: true, ..OpenFlags::default() };
         let open = (kind == NewKind::File).then_some(flags);
         let op = Op::Create { parent: dir.id, name: name.to_vec(), kind, mode: NEW_MODE, umask: 0, open };
@@ -221,7 +231,7 @@ impl Thread<'_> {
 
     /// unlink(2) or rmdir(2).
     pub(super) async fn remove(&self, dir: &Inode, name: &[u8], is_directory: bool) -> Result<(), Errno> {
-        self.retried(Call::OnePath, |is_forced| self.try_remove(dir, name, is_directory, is_forced)).await
+        self.retried(Call::Other, |is_forced| self.try_remove(dir, name, is_directory, is_forced)).await
     }
 
     async fn try_remove(
@@ -234,7 +244,7 @@ impl Thread<'_> {
         self.check_access(dir).await?;
         let _locked = dir.lock.write().await;
         let inode = self.find(dir, name, is_forced).await?;
-        self.check_access(dir).await?;
+        self.check_locked(dir).await?;
         let (parent, owned) = (dir.id, name.to_vec());
         let op =
             if is_directory { Op::Rmdir { parent, name: owned } } else { Op::Unlink { parent, name: owned } };
@@ -267,8 +277,8 @@ impl Thread<'_> {
             Err(Errno::ENOENT) => None,
             replaced => Some(replaced?),
         };
-        self.check_access(from.0).await?;
-        self.check_access(to.0).await?;
+        self.check_locked(from.0).await?;
+        self.check_locked(to.0).await?;
         let (name, new_name, flags) = (from.1.to_vec(), to.1.to_vec(), RenameFlags::default());
         self.request(Op::Rename { parent: from.0.id, name, new_parent: to.0.id, new_name, flags }).await?;
         from.0.children.lock().remove(from.1);
@@ -282,11 +292,10 @@ impl Thread<'_> {
     /// chmod(2) or truncate(2).
     pub(super) async fn set_attr(&self, inode: &Inode, set: SetAttr) -> Result<(), Errno> {
         let _locked = inode.lock.write().await;
-        let (attr, ttl) =
-            match self.request(Op::SetAttr { ino: inode.id, set, kill_priv: false, by_path: false }).await? {
-                Outcome::Attr { attr, ttl } => (attr, ttl),
-                other => unexpected(&other),
-            };
+        let (attr, ttl) = match self.request(Op::SetAttr { ino: inode.id, set, kill_priv: false }).await? {
+            Outcome::Attr { attr, ttl } => (attr, ttl),
+            other => unexpected(&other),
+        };
         // `fuse_do_setattr` drops pages only if the size has changed.
         let is_resized = inode.cached.lock().size != attr.size;
         inode.invalidate(|_| attr.size);
@@ -326,7 +335,7 @@ impl Thread<'_> {
 
     /// open(2) through /proc/self/fd.
     pub(super) async fn open(&self, inode: Arc<Inode>, read: bool, write: bool) -> Result<File, Errno> {
-        self.retried(Call::OnePath, |_| self.try_open(Arc::clone(&inode), read, write)).await
+        self.retried(Call::Other, |_| self.try_open(Arc::clone(&inode), read, write)).await
     }
 
     /// open(2) for writing, with the last step of its path.
@@ -334,7 +343,7 @@ impl Thread<'_> {
         let attempt = |is_forced| async move {
             self.try_open(self.lookup(dir, name, is_forced).await?, read, true).await
         };
-        self.retried(Call::OnePath, attempt).await
+        self.retried(Call::Other, attempt).await
     }
 
     async fn try_open(&self, inode: Arc<Inode>, read: bool, write: bool) -> Result<File, Errno> {
@@ -380,6 +389,7 @@ impl Thread<'_> {
             return self.fetch(file, 0, PAGES * PAGE).await;
         }
         let (inode, mut bytes) = (&file.inode, Vec::new());
+        let _in_call = self.kernel.threads.enter(self.pid, Call::Read(0), Some(Arc::clone(inode)));
         self.stat(inode).await?;
         for (page, offset) in inode.pages.iter().zip((0..).step_by(PAGE as usize)) {
             if offset >= inode.cached.lock().size {
@@ -391,6 +401,8 @@ impl Thread<'_> {
             } else {
                 let fill = || async move {
                     let asked = self.kernel.version();
+                    // The request waits in the kernel's queue.
+                    self.kernel.node.dice.delay(1, 40).await;
                     self.fetch(file, offset, PAGE).await.map(|filled| (asked, filled))
                 };
                 // The first attempt is the read-ahead, whose errors are not reported.

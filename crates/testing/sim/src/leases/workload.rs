@@ -2,6 +2,7 @@
 //!
 //! A file consists of cells, each filled with one number. Every fourth file is a log, which is only appended to.
 
+mod rewriting;
 mod roles;
 
 use std::collections::BTreeSet;
@@ -240,19 +241,14 @@ impl<'a> Application<'a> {
         is_explained || may_have_waited && self.world.fences().iter().any(may_refuse)
     }
 
-    /// Whether the kernel may have answered a call that `began` then from a lifetime that a late caller has started. The promises
-    /// exclude such attributes, and such names unless a running engine could watch the caller.
+    /// Whether the kernel may have answered a call that `began` then from attributes that a late caller has revived. The promises
+    /// exclude that unless a running engine could watch the caller.
     fn may_be_revived(&self, name: &str, began: Instant) -> bool {
-        let (names, attributes) = *self.mount.kernel.late_until.lock();
-        match name {
-            "lookup" if self.mount.kernel.shows_threads && self.mount.kernel.expires_names => {
-                let stopped_until = *self.mount.node.stopped_until.lock();
-                began < names && stopped_until.is_some_and(|until| names < until + REVIVAL_MAX)
-            }
-            "lookup" => self.mount.mode == Consistency::Cached && began < names,
-            "stat" | "cached read" => began < attributes,
-            _ => false,
-        }
+        let (until, stopped_until) =
+            (*self.mount.kernel.late_until.lock(), *self.mount.node.stopped_until.lock());
+        let is_unwatched =
+            !self.mount.kernel.shows_threads || stopped_until.is_some_and(|end| until < end + REVIVAL_MAX);
+        ["stat", "cached read"].contains(&name) && began < until && is_unwatched
     }
 
     /// Records a call that attempts these changes, and for which no error is expected.

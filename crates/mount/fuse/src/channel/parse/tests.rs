@@ -339,16 +339,13 @@ fn setattr(valid: u32) -> Call {
 
 #[test]
 fn setattr_sets_what_is_flagged() {
-    let run =
-        |set, kill_priv| Call::Run(Op::SetAttr { ino: INO, set, kill_priv, by_path: false }, Shape::Attr);
+    let run = |set, kill_priv| Call::Run(Op::SetAttr { ino: INO, set, kill_priv }, Shape::Attr);
     let none = SetAttr::default();
     assert_eq!(setattr(1 << 0), run(SetAttr { mode: Some(0o4755), ..none }, false));
     assert_eq!(setattr(1 << 1), run(SetAttr { uid: Some(1000), ..none }, true));
     assert_eq!(setattr(1 << 2), run(SetAttr { gid: Some(1001), ..none }, true));
     assert_eq!(setattr(1 << 3 | 1 << 6), run(SetAttr { size: Some(4096), ..none }, false));
-    let truncate =
-        Op::SetAttr { ino: INO, set: SetAttr { size: Some(4096), ..none }, kill_priv: true, by_path: true };
-    assert_eq!(setattr(1 << 3 | 1 << 11), Call::Run(truncate, Shape::Attr));
+    assert_eq!(setattr(1 << 3 | 1 << 11), run(SetAttr { size: Some(4096), ..none }, true));
     let atime = SetTime::To(Nanos::from_parts(-2, 500_000_001));
     assert_eq!(setattr(1 << 4), run(SetAttr { atime: Some(atime), ..none }, false));
     let both = SetAttr { atime: Some(SetTime::Now), mtime: Some(SetTime::To(Nanos(7_000_000_008))), ..none };

@@ -82,6 +82,7 @@ impl Application<'_> {
     pub(in super::super) async fn play_part(mut self) -> anyhow::Result<()> {
         while !self.world.is_ending() {
             let step = match (self.world.scenario, self.mount.number) {
+                (Scenario::Mixed, _) => self.rewrite_or_read().await,
                 (Scenario::SlowCaller { .. }, SICK) => self.call_slowly().await,
                 (Scenario::SlowCaller { .. }, 1) => self.replace().await,
                 (Scenario::SickHolder { start, .. }, BYSTANDER) => self.stand_by(start).await,

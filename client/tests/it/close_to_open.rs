@@ -1,4 +1,4 @@
-//! Names that a real kernel caches in the mode `close-to-open`, and that the other mount changes within their lifetime.
+//! Names that a mount in the mode `close-to-open` has just used, and that the other mount changes.
 
 use std::fs::{self, File};
 use std::io::Write;
