@@ -44,11 +44,12 @@ pub fn run(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     readers.begin()?;
     readers.finish(true).context("after a failover")?;
 
-    lab.cut(&client)?;
-    let (cut, cut_at) = (Instant::now(), SystemTime::now());
     let mut writer = Command::new("sh");
     writer.args(["-c", "i=0; until [ -e stop ]; do echo x >file-$i || exit; i=$((i + 1)); sleep 0.1; done"]);
     let mut writer = writer.current_dir(&mount).spawn()?;
+    until(GOES_ON_WITHIN, "the writer's first files", || Ok(fs::read_dir(&mount)?.count() > 3))?;
+    lab.cut(&client)?;
+    let (cut, cut_at) = (Instant::now(), SystemTime::now());
     sleep(OUTAGE.saturating_sub(cut.elapsed()));
     readers.begin()?;
     let status = lab.status(&format!("client-{OLD}"))?["problems"].to_string();
