@@ -187,11 +187,11 @@ impl Tree {
                 self.node(parent).names.push((name, Ino(ino)));
                 let ttl = TimeToLive { entry: long, attr: long };
                 match open {
-                    Some(_) => Outcome::Created {
+                    Some(flags) => Outcome::Created {
                         nodeid: attr.ino,
                         attr,
                         ttl,
-                        handle: Handle(7),
+                        handle: Handle::new(flags, 0, 7),
                         keep_cache: true,
                         direct: false,
                     },
