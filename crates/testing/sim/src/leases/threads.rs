@@ -15,12 +15,14 @@ use super::syscalls::Thread;
 /// The engine's own thread, which has the kernel refresh a size.
 const REFRESHER: u32 = (1 << 23) - 1;
 
+/// A call with the file that it reads, if any.
+type CallOnFile = (Call, Option<Arc<Inode>>);
+
 #[derive(Default)]
 pub(super) struct ThreadTable {
     /// For each thread, the number of its [`Runnable`] guards.
     runnable: Mutex<BTreeMap<u32, usize>>,
-    /// Each call with the file that it reads, if any.
-    calls: Mutex<BTreeMap<u32, (Call, Option<Arc<Inode>>)>>,
+    calls: Mutex<BTreeMap<u32, CallOnFile>>,
     past_walk: Mutex<BTreeSet<u32>>,
 }
 
