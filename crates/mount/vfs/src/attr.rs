@@ -177,7 +177,14 @@ impl Vfs {
         let attr = if set == SetAttr::default() && !kill_priv {
             self.set_nothing(ctx, &node).await?
         } else {
-            self.change_attr(ctx, &node, set, kill_priv).await?
+            let count = || {
+                let mut state = node.state();
+                state.truncations = state.truncations.wrapping_add(set.size.is_some().into());
+            };
+            count();
+            let changed = self.change_attr(ctx, &node, set, kill_priv).await;
+            count();
+            changed?
         };
         node.state().last_step = Step::of_change(ctx, &set);
         let (attr, ttl) = self.show(&node, attr);

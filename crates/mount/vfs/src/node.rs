@@ -85,6 +85,8 @@ pub(crate) struct NodeState {
     pub(crate) touched: Option<Nanos>,
     /// The atime has changed since the attributes were last reported to the kernel.
     pub(crate) atime_is_untold: bool,
+    /// Counts the beginnings and the ends of truncations, so it is odd during one.
+    pub(crate) truncations: u32,
     /// The last request that concerned the set-ID bits or the capabilities.
     pub(crate) last_step: crate::overlay::Step,
     /// For each handle that has reported a late error: its serial number, and the error count that it

@@ -101,7 +101,7 @@ impl Vfs {
             Sources { ahead: &ahead, caching, has_missed: uses_memory_cache.then_some(&has_missed) };
         let mut has_flushed = false;
         let chunks = loop {
-            match self.read_shown(&node, offset, len, sources).await {
+            match self.read_untorn(&node, offset, len, sources).await {
                 Err(Errno::ENOSPC) => Box::pin(self.volume.until_takes_changes()).await,
                 // Buffered writes may cover the unreadable bytes. After a flush, the map no longer refers to
                 // those bytes.
@@ -120,6 +120,25 @@ impl Vfs {
             self.touch(ctx, &node);
         }
         Ok(if flags.vectored { Outcome::Chunks(chunks) } else { Outcome::Bytes(chunks.into_vec()) })
+    }
+
+    /// Like [`Vfs::read_shown`], but repeats a read that a truncation has overlapped. It would pad the new map to the old size.
+    async fn read_untorn(
+        &self,
+        node: &Node,
+        offset: u64,
+        len: u32,
+        sources: Sources<'_>,
+    ) -> Result<Chunks, Errno> {
+        let mut no_truncation = None;
+        loop {
+            let before = node.state().truncations;
+            let chunks = self.read_shown(node, offset, len, sources).await?;
+            if no_truncation.is_some() || before.is_multiple_of(2) && node.state().truncations == before {
+                return Ok(chunks);
+            }
+            no_truncation = Some(node.size.read().await);
+        }
     }
 
     /// Reads a range of a file, including its buffered writes.

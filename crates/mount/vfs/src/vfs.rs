@@ -247,8 +247,13 @@ impl Vfs {
             Op::Fsync { ino, handle, data_only: _ } => self.fsync(ino, handle).await,
             Op::OpenDir { ino } => self.opendir(ctx, ino).await,
             Op::ReadDir { ino, handle: _, after, max, plus } => self.readdir(ino, after, max, plus).await,
-            Op::SyncAccepted if self.is_all_durable() => self.unreported.take_any().map(|()| Outcome::Done),
-            Op::SyncFs | Op::SyncAccepted => match Box::pin(self.flush_accepted()).await {
+            Op::SyncAccepted => {
+                if !self.is_all_durable() {
+                    Box::pin(self.flush_accepted()).await.map_err(|failed| failed.errno)?;
+                }
+                self.unreported.take_any_for_kernel().map(|()| Outcome::Done)
+            }
+            Op::SyncFs => match Box::pin(self.flush_accepted()).await {
                 Ok(()) => self.unreported.take_any().map(|()| Outcome::Done),
                 Err(failed) => Err(failed.errno),
             },

@@ -3,13 +3,14 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use random::Random;
+use rustix::fs::OFlags;
 use rustix::mount::{MountFlags, UnmountFlags};
 
 use super::nodes::{Case, kill_engine, mounts};
@@ -134,7 +135,9 @@ pub fn read_beside_truncations([written, read]: [&Path; 2], seed: u64, time: Dur
             }
             return Ok(());
         }
-        let (file, mut bytes, mut last) = (File::open(read.join(name))?, vec![0; 1 << 17], 0);
+        let flags = if worker % USERS == 1 { OFlags::DIRECT } else { OFlags::empty() };
+        let file = File::options().read(true).custom_flags(flags.bits() as i32).open(read.join(name))?;
+        let (mut bytes, mut last) = (vec![0; 1 << 17], 0);
         while goes_on() {
             let len = file.read_at(&mut bytes, 0)?;
             let zero = bytes[..len].iter().position(|byte| *byte == 0);

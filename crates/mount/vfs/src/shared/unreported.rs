@@ -20,6 +20,8 @@ struct State {
     files: BTreeMap<Ino, bool>,
     /// Something was lost since the last sync of the whole mount.
     is_any_lost: bool,
+    /// The same for sync(2) and syncfs(2). Any program of the node may call them, and the first ignores errors.
+    is_any_lost_for_kernel: bool,
 }
 
 impl Unreported {
@@ -33,7 +35,7 @@ impl Unreported {
             state.files.pop_first();
         }
         state.files.insert(ino, true);
-        state.is_any_lost = true;
+        (state.is_any_lost, state.is_any_lost_for_kernel) = (true, true);
     }
 
     /// The files that have lost changes in this session.
@@ -56,5 +58,23 @@ impl Unreported {
     /// Fails once after any loss.
     pub(crate) fn take_any(&self) -> Result<(), Errno> {
         if std::mem::take(&mut self.state().is_any_lost) { Err(Errno::EIO) } else { Ok(()) }
+    }
+
+    /// Like [`Unreported::take_any`], for a sync that the kernel has sent.
+    pub(crate) fn take_any_for_kernel(&self) -> Result<(), Errno> {
+        if std::mem::take(&mut self.state().is_any_lost_for_kernel) { Err(Errno::EIO) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Errno, Ino, Unreported};
+
+    #[test]
+    fn a_sync_of_the_node_does_not_hide_a_loss_from_a_sync_of_the_mount() {
+        let losses = Unreported::default();
+        losses.add(Ino(7));
+        assert_eq!([losses.take_any_for_kernel(), losses.take_any_for_kernel()], [Err(Errno::EIO), Ok(())]);
+        assert_eq!([losses.take_any(), losses.take_any()], [Err(Errno::EIO), Ok(())]);
     }
 }
