@@ -347,7 +347,7 @@ impl Filesystem for Memory {
                 return Err(Errno::EACCES); // A distinctive errno, so that tests can recognize this path.
             }
             let stalled = *self.stalled.lock();
-            if ctx.unique != 0 && stalled(&op) {
+            if (ctx.unique != 0 || matches!(op, Op::Persist { .. })) && stalled(&op) {
                 self.waiting.fetch_add(1, Ordering::SeqCst);
                 self.stalls.fetch_add(1, Ordering::SeqCst);
                 let opened = self.gate.acquire().await;
