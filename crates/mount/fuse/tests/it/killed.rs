@@ -277,6 +277,8 @@ fn where_sync_does_not_arrive_changes_wait_for_durability_and_their_callers_can_
     fs::write(mount.path("f"), b"some").expect("written");
     assert_eq!(fs::read(mount.path("f")).expect("read"), b"some");
     assert_eq!(persists(), 1, "only the close of the written file waits");
+    // A real filesystem has no early answer for a change that has ended.
+    *mount.memory.told.lock() = None;
     mount.memory.stall(|op| matches!(op, Op::Persist { .. }));
     for (program, arguments) in [("cp", &["f", "g"][..]), ("mkdir", &["d"])] {
         let mut waiter = Waiter::start(&mount, program, arguments);
