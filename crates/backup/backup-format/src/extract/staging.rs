@@ -42,7 +42,7 @@ pub(super) struct Staging {
     destination: Arc<OwnedFd>,
     /// Whether this attempt has created it.
     pub(super) is_destination_new: bool,
-    /// Whether syncfs(2) covers the data of files. The kernel does not pass it to a FUSE server.
+    /// Whether syncfs(2) covers the data of files. Most FUSE servers never hear of it.
     pub(super) has_syncfs: bool,
     top: Arc<OwnedFd>,
     /// The directory of the volume for which the top stands, without a slash at the end.
