@@ -35,6 +35,8 @@ changes = {
 }
 if IS_ROOT:
     changes["user-renamed"] = as_user(changes["renamed"])
+    changes["user-renamed-opened"] = as_user(
+        lambda path: (changes["renamed"](path), changes["opened"](path + ".new")))
     changes["user-appended"] = as_user(append)
     changes["user-truncated"] = as_user(lambda path: os.truncate(path, 3))
 

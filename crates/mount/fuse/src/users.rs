@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use fuse_mount::{MountPoint, rows};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use types::Ino;
 
 /// A process or mount that prevents an unmount.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -74,20 +75,32 @@ pub(crate) fn find_in_copies(place: &MountPoint) -> Vec<User> {
     users
 }
 
+/// Reports the inodes of a filesystem that any visible process has open or mapped. The mappings come last, because reading them may
+/// wait for a process that waits for the filesystem.
+pub(crate) fn find_open_inodes(dev: (u32, u32), found: impl FnMut(Ino)) {
+    let links = directories().flat_map(|(_, proc)| fs::read_dir(proc.join("fd"))).flatten().flatten();
+    let files = links.flat_map(|link| statx(CWD, link.path(), AtFlags::STATX_DONT_SYNC, StatxFlags::INO));
+    let open = files.filter(|s| (s.stx_dev_major, s.stx_dev_minor) == dev).map(|s| Ino(s.stx_ino));
+    open.chain(directories().flat_map(|(_, proc)| mappings(&proc, dev)).map(|(ino, _)| ino)).for_each(found);
+}
+
+/// The visible processes, each with its directory in /proc.
+pub(crate) fn directories() -> impl Iterator<Item = (u32, PathBuf)> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())))
+}
+
 fn processes(
     place: &MountPoint,
     is_inside: &dyn Fn(&Path) -> bool,
     descriptors: &dyn Fn(&Path) -> Vec<PathBuf>,
 ) -> Vec<User> {
     let mut users = Vec::new();
-    let Ok(processes) = fs::read_dir("/proc") else { return users };
-    for process in processes.flatten() {
-        let Some(pid) = process.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-        let proc = process.path();
+    for (pid, proc) in directories() {
         let mut paths = Vec::new();
         paths.extend(links(&proc, is_inside));
         paths.extend(descriptors(&proc));
-        paths.extend(mappings(&proc, place));
+        paths.extend(mappings(&proc, place.dev).into_iter().map(|(_, path)| path));
         paths.sort();
         paths.dedup();
         let command = fs::read_to_string(proc.join("comm")).unwrap_or_default().trim_end().to_string();
@@ -117,16 +130,17 @@ fn descriptors(proc: &Path, place: &MountPoint) -> Vec<PathBuf> {
         .collect()
 }
 
-fn mappings(proc: &Path, place: &MountPoint) -> Vec<PathBuf> {
-    let wanted = format!("{:02x}:{:02x}", place.dev.0, place.dev.1);
+fn mappings(proc: &Path, (major, minor): (u32, u32)) -> Vec<(Ino, PathBuf)> {
+    let wanted = format!("{major:02x}:{minor:02x}");
     let Ok(maps) = fs::read(proc.join("maps")) else { return Vec::new() };
     String::from_utf8_lossy(&maps)
         .lines()
         .filter_map(|line| {
             // The fields are: address, permissions, offset, device, inode and path.
             let mut fields = line.splitn(6, ' ');
-            let dev = fields.nth(3)?;
-            (dev == wanted).then(|| PathBuf::from(fields.nth(1).unwrap_or_default().trim_start()))
+            fields.nth(3).filter(|dev| *dev == wanted)?;
+            let ino = Ino(fields.next()?.parse().ok()?);
+            Some((ino, PathBuf::from(fields.next().unwrap_or_default().trim_start())))
         })
         .collect()
 }

@@ -8,8 +8,8 @@ use vfs::{Call, Ctx, Stack, Threads};
 
 use crate::mount::SharedMount;
 
-/// How many times, and at what interval, a caller is inspected.
-const LOOKS: u32 = 1_000;
+/// How many times, and at what interval, a caller is inspected that gets no processor time.
+const LOOKS: u32 = 30_000;
 pub(crate) const LOOK: Duration = Duration::from_millis(1);
 
 impl SharedMount {
@@ -22,13 +22,20 @@ impl SharedMount {
         self.threads()?.call(ctx.pid)
     }
 
-    /// Like [`SharedMount::call_now`], but waits a while for the thread to go to sleep.
+    /// Like [`SharedMount::call_now`], but waits for the thread to go to sleep. One that keeps running is not waiting for this
+    /// request, which may be its read-ahead.
     pub(crate) async fn call_of(&self, ctx: Ctx) -> Option<Call> {
+        let mut first_cpu = None;
         for _ in 0..LOOKS {
-            match self.call_now(ctx)? {
-                Call::Running => sleep(LOOK).await,
-                call => return Some(call),
+            let call = self.call_now(ctx)?;
+            if call != Call::Running {
+                return Some(call);
             }
+            let state = self.threads()?.state(ctx.pid)?;
+            if state.has_woken(*first_cpu.get_or_insert(state.cpu)) {
+                return self.call_now(ctx);
+            }
+            sleep(LOOK).await;
         }
         Some(Call::Running)
     }

@@ -85,7 +85,7 @@ impl SharedMount {
             Last::Unknown
                 if self.before.is_some()
                     && attr.kind == FileKind::File
-                    && ctx.is_in_rename(&*self.clock).await == Some(true)
+                    && self.call_of(ctx).await == Some(Call::Rename)
                     && !self.stack_of(ctx).await.is_in_overlay =>
             {
                 let known = self.known_from_before(&[attr.ino]).await;

@@ -16,7 +16,7 @@ impl SharedMount {
         if self.leases().is_doubtful(id.ino()) {
             Box::pin(self.recall_doubtful_pages(id)).await;
         }
-        if !self.leases().is_in_term() {
+        if !self.leases().is_in_term() && !self.references.is_file(id.ino()) {
             Box::pin(self.end_names_in(id)).await;
         }
         let mut shown = self.shown(ctx, || Op::GetAttr { ino: id.ino() }).await?;

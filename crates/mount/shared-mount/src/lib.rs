@@ -16,10 +16,10 @@
 //! | `lifetimes` | how long the kernel caches attributes and names, and their invalidation |
 //! | `recent` | the names that a mount in the mode `close-to-open` remembers for a second |
 //! | `callers` | the inspection of the threads that wait for replies |
-//! | `pages`, `open_files`, `ranges` | the kernel's pages under leases; the table of open files, which outlives the engine; sets of byte ranges |
+//! | `pages`, `open_files` | the kernel's pages under leases; the table of open files, which outlives the engine |
 //! | `claims`, `dentries` | renames of one file on two mounts at once; the names that the kernel may have |
 //! | `locks` | fcntl(2) and flock(2) |
-//! | `nodeid`, `references` | the kernel's node IDs; its lookup counts and dentries, and directories that other mounts move |
+//! | `nodeid`, `references`, `moves` | the kernel's node IDs; its lookup counts and dentries; directories that other mounts move |
 //! | `orphans` | the release of removed inodes, after the lookups that may have found them |
 //! | `rollback` | the kernel's rollback of failed writes, which is refused |
 //! | `room`, `statfs` | waiting for the space of removed files to be reclaimed; reporting free space |
@@ -34,12 +34,12 @@ mod filesystem;
 mod lifetimes;
 mod locks;
 mod mount;
+mod moves;
 mod names;
 mod nodeid;
 mod open_files;
 mod orphans;
 mod pages;
-mod ranges;
 mod recalls;
 mod recent;
 mod references;

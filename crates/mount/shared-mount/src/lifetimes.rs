@@ -35,7 +35,7 @@ use self::lockers::Lockers;
 use self::wakeups::{Wakeup, Wakeups};
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
-use crate::open_files::{Expiry, Slot};
+use crate::open_files::{Caller, Expiry, Slot};
 use crate::references::Place;
 
 /// The longest lifetime.
@@ -125,7 +125,7 @@ impl Lifetimes {
         expires_names: bool,
         is_resumed: bool,
         expiry: Option<Expiry>,
-        callers: Vec<(u32, Slot)>,
+        callers: Vec<(Caller, Slot)>,
     ) -> Lifetimes {
         Lifetimes {
             given: Mutex::default(),

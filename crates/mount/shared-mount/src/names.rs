@@ -46,19 +46,26 @@ impl SharedMount {
             b".." => return Ok((self.references.add_by_handle(None, &shown.attr), shown, false)),
             _ => {}
         }
-        let (mut given_before, mut may_move) = (self.given_before(ctx, &shown.attr).await, false);
+        let (mut given_before, mut movable) = (self.given_before(ctx, &shown.attr).await, None);
         if self.references.has_elsewhere(&shown.attr, place) {
             // This may be a local rename whose reply raced with this lookup. That rename may be waiting for `entering`.
             drop(entering);
-            // The kernel does not repeat the lookup of a name that mkdir(2) or a similar call is about to create.
-            may_move = Box::pin(ctx.is_in_creation(&*self.clock)).await != Some(true);
             self.renaming.pass().await;
+            if self.references.has_elsewhere(&shown.attr, place) {
+                if self.must_be_repeated(ctx, &shown.attr, place).await {
+                    return Err(Errno::ENOENT);
+                }
+                movable = Box::pin(self.prepare_move(ctx, &shown.attr, place)).await;
+            }
             entering = self.entering.begin();
             shown = self.find_shown(ctx, place).await?;
             given_before = self.given_before(ctx, &shown.attr).await;
         }
         Box::pin(self.retire_if_moved(ctx, place, &shown.attr)).await?;
-        let lookup = Lookup { pid: ctx.pid, time: self.clock.elapsed(), may_move, given_before };
+        if self.must_be_repeated(ctx, &shown.attr, place).await {
+            return Err(Errno::ENOENT);
+        }
+        let lookup = Lookup { pid: ctx.pid, time: self.clock.elapsed(), movable, given_before };
         let is_slow =
             self.leases().consistency() == Consistency::Strict && self.may_drop_pages_slowly(&shown.attr);
         let id = self.references.add_found(&shown.attr, place.clone(), lookup);

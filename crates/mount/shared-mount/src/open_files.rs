@@ -25,6 +25,9 @@ const MAGIC: [u8; 8] = *b"HFOPENS\x01";
 /// The bit of the expiry for [`Expiry::is_gated`].
 const GATED: u64 = 1 << 63;
 
+/// The bit of a caller's record for [`Caller::LifetimeEnds`].
+const WOKEN: u64 = 1 << 63;
+
 /// The facts from here on are sizes, up to the lowest handle.
 const SIZE_0: u64 = 4;
 const HANDLE_MIN: u64 = 1 << 60;
@@ -40,6 +43,30 @@ pub(crate) enum Fact {
     Size(u64),
 }
 
+/// What the table says of a thread that has lately got a lifetime.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Caller {
+    /// The thread with this ID may not have woken up yet.
+    Thread(u32),
+    /// It has woken, and its lifetime ends at this time.
+    LifetimeEnds(Instant),
+}
+
+/// One moment, by this process's clock and by the machine's.
+#[derive(Clone, Copy)]
+struct Origin(Instant, Duration);
+
+impl Origin {
+    fn nanos(self, at: Instant) -> u64 {
+        (self.1 + at.saturating_duration_since(self.0)).as_nanos() as u64
+    }
+
+    /// An earlier time than the origin becomes the origin.
+    fn instant(self, nanos: u64) -> Instant {
+        self.0 + Duration::from_nanos(nanos).saturating_sub(self.1)
+    }
+}
+
 /// The position of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Slot(u64);
@@ -51,15 +78,15 @@ pub struct OpenFiles {
     /// The number of records, including the header.
     count: u64,
     found: Vec<(Slot, NodeId, Fact)>,
-    callers: Vec<(u32, Slot)>,
+    callers: Vec<(Caller, Slot)>,
+    origin: Origin,
     expiry: Option<Expiry>,
 }
 
 /// The time by which all names and attributes that the kernel has cached under leases will have expired.
 pub(crate) struct Expiry {
     memory: File,
-    /// One moment, by this process's clock and by the machine's.
-    origin: (Instant, Duration),
+    origin: Origin,
     at: Instant,
     is_gated: bool,
 }
@@ -75,8 +102,7 @@ impl Expiry {
     }
 
     pub(crate) fn set(&mut self, at: Instant, is_gated: bool) -> io::Result<()> {
-        let uptime = self.origin.1 + at.saturating_duration_since(self.origin.0);
-        let word = uptime.as_nanos() as u64 | if is_gated { GATED } else { 0 };
+        let word = self.origin.nanos(at) | if is_gated { GATED } else { 0 };
         self.memory.write_all_at(&word.to_le_bytes(), MAGIC.len() as u64)?;
         (self.at, self.is_gated) = (at, is_gated);
         Ok(())
@@ -113,7 +139,7 @@ impl OpenFiles {
     /// # Errors
     /// The memory cannot be read or written, or has another format.
     pub fn open(mut memory: File, uptime: Duration) -> io::Result<OpenFiles> {
-        let origin = (Instant::now(), uptime);
+        let origin = Origin(Instant::now(), uptime);
         let mut bytes = Vec::new();
         memory.rewind()?;
         memory.read_to_end(&mut bytes)?;
@@ -125,16 +151,19 @@ impl OpenFiles {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "unsupported format version"));
         };
         let word = u64::from_le_bytes(*expiry);
-        let at = origin.0 + Duration::from_nanos(word & !GATED).saturating_sub(uptime);
+        let at = origin.instant(word & !GATED);
         let expiry = Some(Expiry { memory: memory.try_clone()?, origin, at, is_gated: word & GATED != 0 });
         let (free, found, callers) = Default::default();
-        let mut table = OpenFiles { memory, free, count: 1, found, callers, expiry };
+        let mut table = OpenFiles { memory, free, count: 1, found, callers, origin, expiry };
         for record in bytes.as_chunks::<RECORD>().0.iter().skip(1) {
             let (slot, record) = (Slot(table.count), u128::from_le_bytes(*record));
             table.count += 1;
             match (record as u64, (record >> u64::BITS) as u64) {
                 (0, 0) => table.free.push(slot),
-                (0, word) => table.callers.push((word as u32, slot)),
+                (0, word @ WOKEN..) => {
+                    table.callers.push((Caller::LifetimeEnds(origin.instant(word & !WOKEN)), slot));
+                }
+                (0, word) => table.callers.push((Caller::Thread(word as u32), slot)),
                 (id, word) => table.found.push((slot, NodeId(Ino(id)), Fact::of(word))),
             }
         }
@@ -167,7 +196,7 @@ impl OpenFiles {
     }
 
     /// The threads that an earlier engine has recorded. The second call returns nothing.
-    pub(crate) fn take_callers(&mut self) -> Vec<(u32, Slot)> {
+    pub(crate) fn take_callers(&mut self) -> Vec<(Caller, Slot)> {
         std::mem::take(&mut self.callers)
     }
 
@@ -191,6 +220,13 @@ impl OpenFiles {
     /// Adds the record of a thread.
     pub(crate) fn add_caller(&mut self, tid: u32) -> Result<Slot, Errno> {
         self.add_record(0, tid.into())
+    }
+
+    /// Replaces the record of a thread that has woken with the end of its lifetime.
+    pub(crate) fn settle_caller(&self, slot: Slot, end: Instant) {
+        if let Err(error) = self.write(slot, 0, WOKEN | self.origin.nanos(end)) {
+            tracing::error!(%error, "cannot update the record of a caller");
+        }
     }
 
     fn add_record(&mut self, id: u64, word: u64) -> Result<Slot, Errno> {
@@ -249,7 +285,10 @@ mod tests {
             Some((Instant::now() + Duration::from_nanos(30), true))
         );
         assert_eq!(next.take_found(), kept);
-        assert_eq!(next.take_callers(), [(5, caller)]);
+        assert_eq!(next.take_callers(), [(Caller::Thread(5), caller)]);
+        next.settle_caller(caller, Instant::now() + Duration::from_nanos(40));
+        let settled = Caller::LifetimeEnds(Instant::now() + Duration::from_nanos(10));
+        assert_eq!(open(&memory, 150).expect("the table").take_callers(), [(settled, caller)]);
         assert_eq!(next.add(id, handle), Ok(closed), "a free record is used again");
 
         next.replace(closed, id, Fact::Size(5));

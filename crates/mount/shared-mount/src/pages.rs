@@ -24,6 +24,7 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use types::{Consistency, Errno, FILE_SIZE_MAX, Ino};
+use vfs::ranges::subtract;
 use vfs::{Handle, Notice};
 
 use self::hold::Hold;
@@ -32,7 +33,6 @@ use crate::lifetimes::Shown;
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
 use crate::open_files::{Fact, OpenFiles, Slot};
-use crate::ranges::subtract;
 
 /// With this many fills waiting for leases or writes, read-ahead is refused. The kernel has 64 background requests, and writing
 /// back pages needs some of them.
@@ -93,7 +93,7 @@ struct File {
 impl File {
     /// Whether a process may store to its pages.
     fn is_mappable(&self) -> bool {
-        self.handles.iter().any(|(handle, _)| handle.reads() && handle.writes())
+        self.handles.iter().any(|(handle, _)| handle.is_mappable())
     }
 
     fn is_read(&self) -> bool {
@@ -204,11 +204,17 @@ impl Pages {
         if state.files.get(&id).is_some_and(|file| file.handles.is_empty() && file.held_back.is_none()) {
             state.files.remove(&id);
         }
+        state.files.entry(id).and_modify(|file| file.is_size_unknown = true);
     }
 
     /// Records a thread for the next engine, if the table has room.
     pub(crate) fn record_caller(&self, tid: u32) -> Option<Slot> {
         self.state().table.add_caller(tid).ok()
+    }
+
+    /// See [`OpenFiles::settle_caller`].
+    pub(crate) fn settle_caller(&self, slot: Slot, end: Instant) {
+        self.state().table.settle_caller(slot, end);
     }
 
     pub(crate) fn erase_caller(&self, slot: Slot) {
@@ -217,6 +223,13 @@ impl Pages {
 
     pub(crate) fn is_open(&self, id: NodeId) -> bool {
         self.state().files.get(&id).is_some_and(|file| !file.handles.is_empty())
+    }
+
+    /// The handles of a file through which a process may store to its pages.
+    pub(crate) fn mappable_handles(&self, id: NodeId) -> Vec<Handle> {
+        let state = self.state();
+        let handles = state.files.get(&id).into_iter().flat_map(|file| &file.handles);
+        handles.map(|(handle, _)| *handle).filter(|handle| handle.is_mappable()).collect()
     }
 
     fn with_file<T>(&self, id: NodeId, action: impl FnOnce(&mut File) -> T) -> Option<T> {

@@ -123,8 +123,7 @@ impl SharedMount {
 
     /// Like [`SharedMount::find_shown`], but with a recent answer if the caller may get one.
     pub(crate) async fn find_recent(&self, ctx: Ctx, place: &Place) -> Result<Shown, Errno> {
-        let call = self.call_now(ctx);
-        let is_enough = |shown: &Shown| match (call, shown.attr.kind) {
+        let is_enough = |shown: &Shown| match (self.call_now(ctx), shown.attr.kind) {
             (Some(Call::Examine | Call::OpenToRead), FileKind::Directory) => true,
             (Some(Call::Examine), _) => {
                 !self.pages.as_ref().is_some_and(|pages| pages.is_open(NodeId(shown.attr.ino)))

@@ -7,6 +7,8 @@
 //!
 //! So a mount attempts one such move at a time, and none for a while after a move that was not seen to succeed. In the
 //! other cases the directory gets an alias under its new parent, which needs no move.
+//!
+//! That relies on knowing each dentry's parent, so nothing may change it unseen; see `moves`.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -44,10 +46,19 @@ pub(crate) struct Lookup {
     /// The caller's thread.
     pub(crate) pid: u32,
     pub(crate) time: Duration,
-    /// Whether the kernel would walk the path again after a failed dentry move.
-    pub(crate) may_move: bool,
+    /// The dentry that the kernel may try to move, unless it has changed since.
+    pub(crate) movable: Option<Movable>,
     /// The node ID that the kernel has from an earlier process.
     pub(crate) given_before: Option<NodeId>,
+}
+
+/// A directory's dentry that could be moved to another parent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Movable {
+    id: NodeId,
+    /// Its present parent, unless only an earlier engine knew it.
+    pub(crate) parent: Option<NodeId>,
+    lookups: u64,
 }
 
 /// An inode that the kernel refers to.
@@ -63,6 +74,7 @@ struct Reference {
     /// Whether any reply has given the kernel this inode's attributes.
     is_told: bool,
     is_nameless: bool,
+    is_directory: bool,
     /// The inode's node IDs; never empty.
     ids: Vec<Known>,
     /// Set from the creation of a file until the first request for its attributes.
@@ -155,6 +167,7 @@ impl Table {
 
     fn note_attr(&mut self, attr: &Attr) {
         if let Some(reference) = self.inodes.get_mut(&attr.ino) {
+            reference.is_directory = attr.kind == FileKind::Directory;
             reference.size_max = reference.size_max.max(attr.size);
             reference.has_grown |= reference.is_told && attr.size > reference.size;
             (reference.size, reference.version, reference.is_told) = (attr.size, attr.version(), true);
@@ -208,17 +221,23 @@ impl Table {
         parents.take(DEPTH_MAX).any(|parent| parent == id)
     }
 
+    fn movable(&self, ino: Ino, parent: NodeId, time: Duration) -> Option<Movable> {
+        if self.moving.as_ref().is_some_and(|last| time < last.since + PAUSE) {
+            return None;
+        }
+        let known = self.usable(ino).find(|known| !self.is_above(known.id, parent))?;
+        let parent = known.place.as_ref().map(|place| place.parent);
+        Some(Movable { id: known.id, parent, lookups: known.lookups })
+    }
+
     /// Begins the move of a directory's dentry to `parent`, if one may be risked.
     fn begin_move(
         &mut self,
         ino: Ino,
         parent: NodeId,
-        Lookup { pid, time, may_move, .. }: Lookup,
+        Lookup { pid, time, movable, .. }: Lookup,
     ) -> Option<NodeId> {
-        if !may_move || self.moving.as_ref().is_some_and(|last| time < last.since + PAUSE) {
-            return None;
-        }
-        let id = self.usable(ino).map(|known| known.id).find(|id| !self.is_above(*id, parent))?;
+        let Movable { id, .. } = self.movable(ino, parent, time).filter(|now| Some(*now) == movable)?;
         // Until the move is confirmed, the dentry's position in the kernel is unknown.
         self.set_retired(id, true);
         self.moving = Some(Move { id, pid: Some(pid), since: time });
@@ -317,6 +336,27 @@ impl References {
         self.table().moving.as_ref().is_some_and(|moving| moving.pid == Some(pid))
     }
 
+    /// The dentry of a directory that could be moved to `parent` at this time.
+    pub(crate) fn movable(&self, ino: Ino, parent: NodeId, time: Duration) -> Option<Movable> {
+        self.table().movable(ino, parent, time)
+    }
+
+    /// Moves no dentry for a while, as after a move that has failed.
+    pub(crate) fn pause_moves(&self, Movable { id, .. }: Movable, since: Duration) {
+        self.table().moving.get_or_insert(Move { id, pid: None, since }).since = since;
+    }
+
+    /// Whether finding an inode at a place would displace a directory's dentry, or give one another name.
+    pub(crate) fn would_displace(&self, attr: &Attr, place: &Place) -> bool {
+        let table = self.table();
+        let is_directory = |ino| table.inodes.get(&ino).is_some_and(|reference| reference.is_directory);
+        match table.places.get(place) {
+            Some(there) if table.fitting(attr, Some(place)) == Some(*there) => false,
+            Some(there) if is_directory(there.ino()) => true,
+            _ => is_directory(attr.ino) && table.ids(attr.ino).iter().any(|known| known.place.is_some()),
+        }
+    }
+
     /// Notes a request of the thread `pid`, which may tell of a move.
     pub(crate) fn note_request(&self, pid: u32, op: &Op) {
         let mut table = self.table();
@@ -337,6 +377,11 @@ impl References {
     /// Notes a node ID that an earlier engine gave the kernel, at an unknown place.
     pub(crate) fn enter_given_before(&self, id: NodeId) {
         self.table().enter(id);
+    }
+
+    /// Whether an inode is known not to be a directory.
+    pub(crate) fn is_file(&self, ino: Ino) -> bool {
+        self.table().inodes.get(&ino).is_some_and(|reference| reference.is_told && !reference.is_directory)
     }
 
     /// Whether any node ID of an inode is recorded.
@@ -417,7 +462,7 @@ impl References {
 
     /// The largest size that the kernel may have of a file.
     pub(crate) fn size_max(&self, ino: Ino) -> u64 {
-        self.table().inodes.get(&ino).map_or(0, |reference| reference.size_max)
+        self.table().inodes.get(&ino).map_or(u64::MAX, |reference| reference.size_max)
     }
 
     /// Changes that size.

@@ -179,7 +179,7 @@ impl Resumable {
                     if pause.take().is_some_and(|pause: Pause<'_>| pause.is_cancelled()) {
                         return Err(Errno::EINTR);
                     }
-                    if was_accepted || self.lost_locks.refuses(&mount.vfs, &op, ctx) {
+                    if was_accepted || self.lost_locks.refuses(&mount, &op, ctx) {
                         return Err(refuse(&mount, &op, ctx));
                     }
                     let is_close =
@@ -197,7 +197,10 @@ impl Resumable {
                         {
                             return Err(Errno::EIO);
                         }
-                        Some(outcome) if is_last || outcome.is_ok() && !is_close || !mount.is_over() => {
+                        Some(mut outcome) if is_last || outcome.is_ok() && !is_close || !mount.is_over() => {
+                            if let Ok(outcome) = &mut outcome {
+                                self.lost_locks.note_open(&mount, &op, ctx, outcome);
+                            }
                             return outcome;
                         }
                         _ if is_interrupted => return Err(Errno::EINTR),

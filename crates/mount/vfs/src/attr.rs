@@ -203,7 +203,7 @@ impl Vfs {
         }
         let is_in_chown = ctx.is_in_chown(&*self.volume.clock).await;
         if !is_in_chown.unwrap_or_else(|| !self.may_be_written(&node.state())) {
-            return match self.is_before_unprivileged_write(ctx, node) {
+            return match self.is_before_unprivileged_write(ctx, node).await {
                 true => self.change_attr(ctx, node, SetAttr::default(), true).await,
                 false => Ok(attr),
             };

@@ -44,12 +44,13 @@ const CHOWNS: &[libc::c_long] = &[
 const LISTINGS: &[libc::c_long] =
     &[libc::SYS_listxattr, libc::SYS_llistxattr, libc::SYS_flistxattr, 465, 232, 233, 234];
 
-/// System calls that rename a file.
-const RENAMES: &[libc::c_long] = &[
-    libc::SYS_renameat2,
-    libc::SYS_renameat,
+/// System calls that open a file.
+const OPENS: &[libc::c_long] = &[
+    libc::SYS_openat,
+    libc::SYS_openat2,
+    libc::SYS_open_by_handle_at,
     #[cfg(target_arch = "x86_64")]
-    libc::SYS_rename,
+    libc::SYS_open,
 ];
 
 /// System calls that create a name without opening it: the callers of `filename_create` in fs/namei.c.
@@ -157,9 +158,9 @@ impl Ctx {
         is_one_of(LISTINGS, &self.syscall(clock).await?)
     }
 
-    /// Whether the caller is in rename(2) or a variant of it. `None` if that cannot be determined.
-    pub async fn is_in_rename(self, clock: &dyn Clock) -> Option<bool> {
-        is_one_of(RENAMES, &self.syscall(clock).await?)
+    /// Whether the caller is in open(2) or a variant of it. `None` if that cannot be determined.
+    pub(crate) async fn is_in_open(self, clock: &dyn Clock) -> Option<bool> {
+        is_one_of(OPENS, &self.syscall(clock).await?)
     }
 
     /// Whether the caller is in mkdir(2) or another call that creates a name without opening it. A kernel or

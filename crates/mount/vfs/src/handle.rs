@@ -32,6 +32,11 @@ impl Handle {
         self.0 >> 60 & WRITE != 0
     }
 
+    /// Whether a process can store to the file through a shared mapping.
+    pub fn is_mappable(self) -> bool {
+        self.reads() && self.writes()
+    }
+
     /// Whether each write is durable before it returns.
     pub fn is_sync(self) -> bool {
         self.0 >> 60 & SYNC != 0

@@ -17,6 +17,9 @@ pub trait Kernel: Send + Sync {
     /// Whether a visible process has one of these files open. `None` if its descriptors cannot be inspected.
     fn has_open(&self, pid: u32, inos: &[Ino]) -> Option<bool>;
 
+    /// The visible processes that have a file open. This inspects all descriptors of the machine.
+    fn users_of(&self, ino: Ino) -> Vec<u32>;
+
     /// Whether a visible thread reaches the volume only through mounts with the option `noatime` or `ro`, or has exited.
     fn keeps_atimes(&self, tid: u32) -> bool;
 }

@@ -24,7 +24,7 @@
 //! | `compact`, `dedupe` | compaction; deduplication |
 //! | `shared` | what differs on a shared mount: buffering under leases, write-through, compaction beside other writers |
 //! | `block` | what differs on a block volume: flushes, lost writes, the backlog of a shared mount |
-//! | `notice` | cache invalidations that the filesystem sends to the kernel |
+//! | `notice`, `ranges` | cache invalidations that the filesystem sends to the kernel; sets of byte ranges |
 //! | `table`, `node`, `handle`, `orphans` | the inode cache; a cached inode; file handles; removed inodes |
 //! | `interrupt`, `in_flight` | requests whose callers are interrupted or killed; waiting for those that have begun |
 //! | `resent`, `resume` | failover: resent requests; recovery of buffered writes |
@@ -67,6 +67,7 @@ mod path_policy;
 mod path_space;
 mod pending_commits;
 mod quota;
+pub mod ranges;
 mod read;
 mod read_ahead;
 mod replay;

@@ -97,8 +97,11 @@ impl Vfs {
     }
 
     /// Whether the empty SETATTR before a write must clear set-ID bits. A privileged writer sends one only for capabilities.
-    pub(crate) fn is_before_unprivileged_write(&self, ctx: Ctx, node: &Node) -> bool {
+    /// So does an overlay with `metacopy=on`, when it copies the data up during anybody's open(2).
+    pub(crate) async fn is_before_unprivileged_write(&self, ctx: Ctx, node: &Node) -> bool {
         let has_removed_capability = || node.state().last_step == Step::RemovedCapability(ctx.pid);
-        self.kernel().is_some() && !ctx.process_keeps_set_id().unwrap_or_else(has_removed_capability)
+        self.kernel().is_some()
+            && !ctx.process_keeps_set_id().unwrap_or_else(has_removed_capability)
+            && ctx.is_in_open(&*self.volume.clock).await != Some(true)
     }
 }

@@ -1,7 +1,7 @@
 //! Programs that meet another node's changes or a failover, and must notice neither: no `ESTALE`, and no zeros that nobody wrote.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use random::Random;
-use rustix::fs::OFlags;
+use rustix::fs::{CWD, OFlags, RenameFlags, renameat_with};
 use rustix::mount::{MountFlags, UnmountFlags};
 
 use super::nodes::{Case, kill_engine, mounts};
@@ -23,6 +23,7 @@ pub const ALL: &[Case] = &[
     ("files are created beside a log that another node appends to", creators),
     ("an overlay notices neither a failover nor a rename above its layers", overlay),
     ("a directory that another node has moved can be moved on after a failover", moved_directory),
+    ("paths are followed while two nodes move their directories", moving_directories),
     ("a reader gets no zeros from a file that another node rewrites", rewritten),
 ];
 
@@ -109,6 +110,38 @@ fn moved_directory(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     fs::metadata(one.join("q/staying"))?;
     let path = fs::read_link(format!("/proc/self/fd/{}", staying.as_raw_fd()))?;
     ensure!(path == one.join("q/staying"), "an open directory has the path {}", path.display());
+    Ok(())
+}
+
+/// Nothing is removed, so a call can only miss a name or find it taken.
+fn moving_directories(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
+    let roots = folder(lab, "moving")?;
+    for dir in ["p/x", "q/y"].map(|dir| roots[0].join(dir)) {
+        fs::create_dir_all(dir.join("below"))?;
+        fs::write(dir.join("below/file"), "text")?;
+    }
+    let (end, moves) = (Instant::now() + Duration::from_secs(run.count(8, 120)), AtomicU64::new(0));
+    each(0..10, |worker| {
+        let (root, mut random) = (&roots[worker % 2], Random::new(run.seed + worker as u64));
+        while Instant::now() < end {
+            let [one, other] = [(); 2].map(|()| root.join(random.pick(&["p/x", "p/y", "q/x", "q/y"])));
+            let flags = random.pick(&[RenameFlags::NOREPLACE, RenameFlags::EXCHANGE]);
+            let called = match worker / 2 {
+                0 => fs::read(one.join("below/file")).map(drop),
+                1 => fs::read_dir(&one)
+                    .and_then(|mut all| all.try_for_each(|entry| entry?.metadata().map(drop))),
+                _ => renameat_with(CWD, &one, CWD, &other, flags)
+                    .map(|()| _ = moves.fetch_add(1, Ordering::Relaxed))
+                    .map_err(Into::into),
+            };
+            match called {
+                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::AlreadyExists) => {}
+                called => called.with_context(|| format!("worker {worker} at {}", one.display()))?,
+            }
+        }
+        Ok(())
+    })?;
+    ensure!(moves.into_inner() > 20, "void: hardly any directory was moved");
     Ok(())
 }
 

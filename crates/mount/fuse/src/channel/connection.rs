@@ -83,6 +83,11 @@ impl Kernel for Connection {
         self.callers.has_open(pid, inos)
     }
 
+    fn users_of(&self, ino: Ino) -> Vec<u32> {
+        let all = crate::users::directories().map(|(pid, _)| pid);
+        all.filter(|pid| self.callers.has_open(*pid, &[ino]) == Some(true)).collect()
+    }
+
     fn keeps_atimes(&self, tid: u32) -> bool {
         self.callers.keeps_atimes(tid)
     }

@@ -3,6 +3,9 @@
 //! The table of open files says when the last lifetime ends if every caller has woken at once, and lists the threads that have
 //! lately got one. Such a thread may wake at any time, so a new engine watches them all. It returns no inherited lease until their
 //! lifetimes have run out. After the recorded time those leases may have ended, so from then on it also keeps all gates closed.
+//!
+//! Once they have all woken, their records are replaced with the end of the lifetimes. Otherwise each new engine would wait for a
+//! whole lifetime again, and engines that die sooner would never return the leases.
 
 use std::sync::{Arc, OnceLock};
 
@@ -14,30 +17,38 @@ use vfs::Ctx;
 use super::wakeups::{Wakeup, Wakeups};
 use super::{PATIENCE, end_of};
 use crate::mount::SharedMount;
-use crate::open_files::{Expiry, Slot};
+use crate::open_files::{Caller, Expiry, Slot};
 
 /// What the kernel may be caching from an earlier engine.
 pub(super) struct Inherited {
     /// From when on a name may have outlived its lease.
     gated_from: Instant,
-    /// When the lifetimes of punctual callers end.
+    /// When the lifetimes end of the callers that were punctual, or that an earlier engine has seen awake.
     recorded_end: Instant,
-    callers: Mutex<Vec<(Wakeup, Slot)>>,
+    /// The records of the callers, each with its wakeup unless that was seen.
+    callers: Mutex<Vec<(Option<Wakeup>, Slot)>>,
     /// When all lifetimes end. It is known once all callers have woken.
     end: OnceLock<Instant>,
 }
 
 impl Inherited {
-    pub(super) fn new(is_resumed: bool, expiry: Option<&Expiry>, callers: Vec<(u32, Slot)>) -> Inherited {
+    pub(super) fn new(is_resumed: bool, expiry: Option<&Expiry>, callers: Vec<(Caller, Slot)>) -> Inherited {
         let now = Instant::now();
-        let recorded_end =
+        let punctual_end =
             if is_resumed { expiry.map_or(end_of(now), Expiry::at).min(end_of(now)) } else { now };
+        let mut recorded_end = punctual_end;
+        let watch = |(caller, slot)| match caller {
+            Caller::Thread(tid) => (Some(Wakeup::inherited(tid)), slot),
+            Caller::LifetimeEnds(end) => {
+                recorded_end = recorded_end.max(end.min(end_of(now)));
+                (None, slot)
+            }
+        };
+        let callers = Mutex::new(callers.into_iter().map(watch).collect());
         Inherited {
-            gated_from: if expiry.is_none_or(Expiry::is_gated) { now } else { recorded_end },
+            gated_from: if expiry.is_none_or(Expiry::is_gated) { now } else { punctual_end },
             recorded_end,
-            callers: Mutex::new(
-                callers.into_iter().map(|(tid, slot)| (Wakeup::inherited(tid), slot)).collect(),
-            ),
+            callers,
             end: OnceLock::new(),
         }
     }
@@ -48,9 +59,12 @@ impl Inherited {
             return Some(*end);
         }
         let callers = self.callers.lock();
-        let watched = callers.iter().filter(|_| !planted_bugs::is(Bug::EarlierCallersUnwatched));
+        let watched = callers
+            .iter()
+            .flat_map(|(wakeup, _)| wakeup)
+            .filter(|_| !planted_bugs::is(Bug::EarlierCallersUnwatched));
         // Collected first, so that every caller is inspected each time.
-        let ends: Vec<_> = watched.map(|(wakeup, _)| Some(wakeup.end(wakeups.look(wakeup)?))).collect();
+        let ends: Vec<_> = watched.map(|wakeup| Some(wakeup.end(wakeups.look(wakeup)?))).collect();
         let end = ends.into_iter().try_fold(self.recorded_end, |last, end| Some(last.max(end?)))?;
         Some(*self.end.get_or_init(|| end))
     }
@@ -68,12 +82,20 @@ impl Inherited {
 impl SharedMount {
     /// Waits until the kernel caches nothing that an earlier engine gave it.
     pub(crate) async fn outlast_inherited(&self) {
-        loop {
-            match self.lifetimes.inherited.end(&self.lifetimes.wakeups) {
-                Some(end) if end <= Instant::now() => return,
-                Some(end) => return sleep_until(end).await,
+        let inherited = &self.lifetimes.inherited;
+        let end = loop {
+            match inherited.end(&self.lifetimes.wakeups) {
+                Some(end) => break end,
                 None => sleep(PATIENCE).await,
             }
+        };
+        for (wakeup, slot) in inherited.callers.lock().iter_mut() {
+            if let Some((_, pages)) = wakeup.take().zip(self.pages.as_ref()) {
+                pages.settle_caller(*slot, end);
+            }
+        }
+        if Instant::now() < end {
+            sleep_until(end).await;
         }
     }
 

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use types::Errno;
+use vfs::ranges::overlap;
 use vfs::{Ctx, Op, Outcome};
 
 use super::{File, Pages};
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
-use crate::ranges::overlap;
 
 /// A fill that takes longer no longer delays the return of its lease. The service takes a mount for late after 1.5 s.
 const SLOW_FILL: Duration = Duration::from_secs(1);

@@ -15,11 +15,11 @@ use namespace::Lease;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use types::{FILE_SIZE_MAX, Ino};
 use vfs::Notice;
+use vfs::ranges::overlap;
 
 use super::{File, Pages};
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
-use crate::ranges::overlap;
 
 /// How long page reads are held back before the invalidation is assumed to be waiting for them.
 const PATIENCE: Duration = Duration::from_millis(2);

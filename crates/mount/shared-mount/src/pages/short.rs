@@ -19,9 +19,11 @@ use crate::callers::LOOK;
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
 
-/// How often a fill is read again. This ends the wait for a descriptor that its program has reused for another file, and
-/// for a notice of growth that has taken effect unseen and now waits for the fill.
-const TRIES_MAX: u32 = 50;
+/// After this many tries, which take 5 s, a notice of growth is known to have taken effect unseen, and to wait for the fill.
+const GROWTH_TRIES: u32 = 50;
+
+/// After this many, the fill fails. That unlocks its page, for which whatever keeps the kernel's size too large may be waiting.
+const TRIES_MAX: u32 = 2 * GROWTH_TRIES;
 
 /// How many times the kernel's size is inspected before a fill gives way to recalls.
 const REFRESH_LOOKS: u32 = 50;
@@ -37,7 +39,7 @@ impl SharedMount {
     /// Whether a fill of `range` may be answered with data that ends at `end`. If not, it must be read again.
     ///
     /// # Errors
-    /// `EAGAIN` refuses a read-ahead. The kernel then reads the page that it needs by itself.
+    /// `EAGAIN` refuses a read-ahead. The kernel then reads the page that it needs by itself. `EINTR` if the size stays in doubt.
     pub(super) async fn may_end_fill(
         &self,
         ctx: Ctx,
@@ -65,12 +67,13 @@ impl SharedMount {
         if range.end - range.start > process::page_size() {
             return Err(Errno::EAGAIN);
         }
-        if *tries < TRIES_MAX
-            && let Some(Call::Read(fd)) = self.call_of(ctx).await
-            && !self.lower_kernel_size(pages, ctx, (id, fd), range, end).await
+        if let Some(Call::Read(fd)) = self.call_of(ctx).await
+            && !self.lower_kernel_size(pages, ctx, (id, fd), range, end, *tries).await
         {
-            return Ok(false);
+            return if *tries < TRIES_MAX { Ok(false) } else { Err(Errno::EINTR) };
         }
+        // After a failover, the kernel may have the file without any lookup by this engine.
+        self.references.enter_given_before(id);
         pages.with_file(id, |file| file.is_size_unknown = false);
         self.references.update_size_max(id.ino(), |_| end);
         Ok(true)
@@ -85,6 +88,7 @@ impl SharedMount {
         (id, fd): (NodeId, u32),
         range: &Range<u64>,
         end: u64,
+        tries: u32,
     ) -> bool {
         let Some(threads) = self.threads() else { return true };
         let (mut refresh, mut detached, mut largest) = (None, None, 0);
@@ -101,7 +105,7 @@ impl SharedMount {
                 if timeout(LOOK, refresh).await.is_ok() {
                     return false;
                 }
-            } else if pages.with_file(id, File::growth) > Some(largest.max(end)) {
+            } else if tries < GROWTH_TRIES && pages.with_file(id, File::growth) > Some(largest.max(end)) {
                 // A notice from before the truncation is about to raise the size.
                 sleep(LOOK).await;
             } else {

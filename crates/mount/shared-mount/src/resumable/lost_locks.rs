@@ -5,6 +5,9 @@
 //! released. A lock often guards other files too, so whoever may rely on a lost exclusive lock cannot change anything until then.
 //! That is not only the process that took it: after `flock 9` it has exited, and the shell and its children continue. So a caller may
 //! make changes only if neither it nor an ancestor has the locked file open.
+//!
+//! A store to a mapping sends no request, and its write-back has no caller. But the kernel's pages were dropped with the session.
+//! So a file gets no new pages while such a process has it open for reading and writing, as a shared mapping needs.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +17,7 @@ use namespace::{LockKind, LockOwner, LostLock, clear_lock_range};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use types::Ino;
-use vfs::{Ctx, Handle, LockLoss, Loss, Op, Vfs};
+use vfs::{Ctx, Handle, LockLoss, Loss, Op, Outcome, Vfs};
 
 use super::Resumable;
 use crate::mount::SharedMount;
@@ -50,6 +53,9 @@ pub(super) struct LostLocks {
     has_any: AtomicBool,
     /// The threads that were found to be unrelated, and when.
     unrelated: Mutex<HashMap<u32, Instant>>,
+    /// The thread that has opened each handle for reading and writing. If it has exited, or an earlier engine has served it, the
+    /// processes that have the file open take its place.
+    users: Mutex<HashMap<(NodeId, Handle), Vec<u32>>>,
 }
 
 struct LockedFile {
@@ -98,9 +104,22 @@ impl LostLocks {
     }
 
     /// Whether an operation must fail. One that releases lost locks is noted.
-    pub(super) fn refuses(&self, vfs: &Vfs, op: &Op, ctx: Ctx) -> bool {
+    pub(super) fn refuses(&self, mount: &SharedMount, op: &Op, ctx: Ctx) -> bool {
+        if let Op::Release { ino, handle } = *op
+            && handle.is_mappable()
+        {
+            self.users.lock().remove(&(NodeId(ino), handle));
+        }
         if !self.has_any.load(Ordering::Acquire) {
             return false;
+        }
+        let vfs = &*mount.vfs;
+        if let Op::Read { ino, handle, flags, .. } = *op
+            && flags.fills_pages
+            && (handle.is_mappable() && self.may_rely_on_lost_lock(vfs, ctx)
+                || self.may_get_unlocked_stores(mount, NodeId(ino), ctx))
+        {
+            return true;
         }
         let is_stale = |id: Ino, handle: Handle| {
             self.files.lock().get(&NodeId(id).ino()).is_some_and(|file| file.loss.concerns(handle))
@@ -122,6 +141,47 @@ impl LostLocks {
         // A write-back has no caller.
         let has_caller = !matches!(op, Op::Write { flags, .. } if flags.write_back);
         uses_stale_handle || op.is_non_idempotent() && has_caller && self.may_rely_on_lost_lock(vfs, ctx)
+    }
+
+    /// Notes who has opened a file. One that may get no pages loses those that it has, and is read without them.
+    pub(super) fn note_open(&self, mount: &SharedMount, op: &Op, ctx: Ctx, outcome: &mut Outcome) {
+        let (id, handle) = match (op, &*outcome) {
+            (&Op::Open { ino, .. }, &Outcome::Opened { handle, .. })
+            | (_, &Outcome::Created { nodeid: ino, handle, .. }) => (NodeId(ino), handle),
+            _ => return,
+        };
+        if handle.is_mappable() {
+            self.users.lock().insert((id, handle), vec![ctx.pid]);
+        }
+        if let Outcome::Opened { keep_cache, direct, .. } = outcome
+            && self.has_any.load(Ordering::Acquire)
+            && self.may_get_unlocked_stores(mount, id, ctx)
+        {
+            (*keep_cache, *direct) = (false, true);
+        }
+    }
+
+    /// Whether a process that may rely on a lost lock could have a shared mapping of this file.
+    fn may_get_unlocked_stores(&self, mount: &SharedMount, id: NodeId, ctx: Ctx) -> bool {
+        let handles: Vec<_> = mount.pages.iter().flat_map(|pages| pages.mappable_handles(id)).collect();
+        let (_, lockers) = self.exclusive();
+        let Some(kernel) = mount.vfs.kernel().filter(|_| !handles.is_empty() && !lockers.is_empty()) else {
+            return false;
+        };
+        let is_related = |pid: &u32| self.may_rely_on_lost_lock(&mount.vfs, Ctx { pid: *pid, ..ctx });
+        let is_alive = |pid: &u32| *pid == 0 || kernel.has_open(*pid, &[]).is_some();
+        let has_related_user = |handle| {
+            let known = self.users.lock().get(&(id, handle)).cloned();
+            let users = known.filter(|users| users.iter().all(is_alive)).unwrap_or_else(|| {
+                let found = kernel.users_of(id.ino());
+                self.users.lock().insert((id, handle), found.clone());
+                found
+            });
+            users.iter().any(is_related)
+        };
+        // A process that has taken a lock may have inherited the descriptor.
+        lockers.iter().any(|pid| kernel.has_open(*pid, &[id.ino()]) == Some(true))
+            || handles.into_iter().any(has_related_user)
     }
 
     fn note_release(&self, vfs: &Vfs, op: &Op) {
@@ -147,9 +207,8 @@ impl LostLocks {
         }
     }
 
-    /// Whether the caller may believe that it has one of the lost exclusive locks, or works for a process that does.
-    fn may_rely_on_lost_lock(&self, vfs: &Vfs, ctx: Ctx) -> bool {
-        // The ID 0 stands for a process that is not known.
+    /// The files with lost exclusive locks, and the processes that took those. The ID 0 stands for one that is not known.
+    fn exclusive(&self) -> (Vec<Ino>, Vec<u32>) {
         let (mut inos, mut lockers) = (Vec::new(), Vec::new());
         for (ino, file) in self.files.lock().iter() {
             let exclusive = file.owners.iter().filter(|lock| lock.ranges.iter().any(|range| range.exclusive));
@@ -157,6 +216,14 @@ impl LostLocks {
             lockers.extend(exclusive.map(|lock| lock.pid).chain(file.handles.first().map(|_| 0)));
             inos.extend((lockers.len() > before).then_some(*ino));
         }
+        lockers.sort_unstable();
+        lockers.dedup();
+        (inos, lockers)
+    }
+
+    /// Whether the caller may believe that it has one of the lost exclusive locks, or works for a process that does.
+    fn may_rely_on_lost_lock(&self, vfs: &Vfs, ctx: Ctx) -> bool {
+        let (inos, lockers) = self.exclusive();
         if inos.is_empty() {
             return false;
         }
@@ -168,8 +235,6 @@ impl LostLocks {
         if self.unrelated.lock().get(&ctx.pid).is_some_and(is_fresh) {
             return false;
         }
-        lockers.sort_unstable();
-        lockers.dedup();
         let kernel = vfs.kernel();
         let has_open = |pid| kernel.as_ref().map_or(Some(false), |kernel| kernel.has_open(pid, &inos));
         // An engine without privileges cannot inspect the ancestors of other users, who cannot use its mount either.

@@ -12,13 +12,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 use types::{Errno, FILE_SIZE_MAX};
+use vfs::ranges::subtract;
 use vfs::{Notice, Op, Outcome};
 
 use super::{Paused, Resumable};
 use crate::mount::{Notify, SharedMount};
 use crate::nodeid::NodeId;
 use crate::open_files::OpenFiles;
-use crate::ranges::subtract;
 
 /// With this many fills waiting, read-ahead is refused. The kernel has 64 background requests, and writing pages needs some.
 const FILLS_MAX: usize = 32;
@@ -57,11 +57,9 @@ pub(super) fn admit(op: &Op, paused: &mut Paused) -> Result<Option<(NodeId, Rang
 /// The invalidations have overtaken it, so the kernel would keep its old size, and show zeros up to there. After an error of its
 /// read-ahead it reads the page again, and takes the size from that.
 pub(super) fn may_end_in_lost_data(mount: &SharedMount, op: &Op, filled: &Outcome) -> bool {
-    let (Op::Read { ino, handle, len, flags, .. }, Outcome::Bytes(bytes)) = (op, filled) else {
-        return false;
-    };
+    let Op::Read { ino, handle, len, flags, .. } = op else { return false };
     flags.fills_pages
-        && bytes.len() < *len as usize
+        && filled.bytes_read().is_some_and(|read| read < *len as usize)
         && mount.vfs.has_lost_since_open(NodeId(*ino).ino(), *handle)
 }
 

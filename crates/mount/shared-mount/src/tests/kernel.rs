@@ -32,6 +32,10 @@ impl Kernel for FakeKernel {
         Some(self.open.lock().iter().any(|(of, ino)| *of == pid && inos.contains(ino)))
     }
 
+    fn users_of(&self, ino: Ino) -> Vec<u32> {
+        self.open.lock().iter().filter(|(_, open)| *open == ino).map(|(pid, _)| *pid).collect()
+    }
+
     fn keeps_atimes(&self, tid: u32) -> bool {
         self.noatime.lock().contains(&tid)
     }

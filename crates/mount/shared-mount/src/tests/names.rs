@@ -299,6 +299,56 @@ async fn the_next_engine_waits_for_a_late_caller_of_its_predecessor() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_caller_that_one_engine_has_seen_awake_does_not_delay_the_next() {
+    let mut scene = Scene::new(Consistency::Strict).await;
+    scene.cache(THREAD, scene.dir, "a").await;
+    for state in [ASLEEP, STARVED] {
+        scene.kernel.set_state(THREAD, Some(state));
+        connect(&scene.world, &scene.kernel, &scene.table);
+        let mount = observing(scene.world.taken_over(scene.mount).await, &scene.kernel);
+        scene = Scene { mount, ..scene };
+        // The wait of a new engine for the leases of its predecessor, which its death cuts short.
+        let cut_short =
+            tokio::time::timeout(Duration::from_millis(500), scene.mount.shared.outlast_inherited());
+        assert!(cut_short.await.is_err());
+    }
+    sleep(Duration::from_millis(700)).await;
+    assert_eq!(scene.walk(THREAD + 1, scene.dir).await, Some(Ok(())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stale_dentry_is_dropped_before_a_directory_takes_its_place() {
+    let scene = Scene::new(Consistency::Strict).await;
+    let Scene { kernel, dir, .. } = &scene;
+    scene.elsewhere(rename(Ino::ROOT, "dir", Ino::ROOT, "old")).await;
+    scene.elsewhere(make(Ino::ROOT, "dir", NewKind::Directory)).await;
+    kernel.stacks.lock().insert(THREAD, Stack { is_revalidation: true, ..Stack::default() });
+    for name in ["dir", "old"] {
+        let found = scene.call(THREAD, Op::Lookup { parent: Ino::ROOT, name: name.into() }).await;
+        assert!(matches!(found, Ok(Outcome::NoEntry { .. })), "{name}: {found:?}");
+    }
+    // A rename that had the dentry before has moved it, and the kernel has it in the new parent.
+    scene.elsewhere(make(Ino::ROOT, "other", NewKind::Directory)).await;
+    let other = scene.lookup(THREAD + 1, Ino::ROOT, "other").await.0;
+    scene.call(THREAD + 1, rename(Ino::ROOT, "dir", other, "moved")).await.expect("rename");
+    kernel.is_locked.send_replace(true);
+    assert_ne!(scene.lookup(THREAD + 1, Ino::ROOT, "old").await.0, *dir, "the kernel could not move it back");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dentry_is_moved_only_after_the_lookups_in_its_old_parent() {
+    for is_locked in [false, true] {
+        let scene = Scene::new(Consistency::Strict).await;
+        scene.elsewhere(make(Ino::ROOT, "other", NewKind::Directory)).await;
+        let other = scene.lookup(THREAD, Ino::ROOT, "other").await.0;
+        scene.elsewhere(rename(Ino::ROOT, "dir", other, "dir")).await;
+        // A caller that has got the old name has not woken up yet, and will move the dentry back.
+        scene.kernel.is_locked.send_replace(is_locked);
+        assert_eq!(scene.lookup(THREAD, other, "dir").await.0 != scene.dir, is_locked);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_name_that_a_late_caller_revives_after_its_lease_has_run_out_is_not_followed() {
     let scene = Scene::new(Consistency::Strict).await;
     scene.cache(THREAD, scene.dir, "a").await;

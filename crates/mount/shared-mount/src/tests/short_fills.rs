@@ -16,8 +16,9 @@ use crate::{Call, ThreadState, Threads};
 const OLD: u64 = 7_000;
 const NEW: u64 = 3_000;
 
-/// A kernel that discards the reply to its first refresh.
+/// A kernel that discards the replies to its first refreshes.
 struct Kernel {
+    discards: AtomicU64,
     size: AtomicU64,
     refreshes: AtomicU64,
 }
@@ -36,7 +37,7 @@ impl Threads for Kernel {
     }
 
     fn refresh_size(&self, _: u32, _: u32) -> BoxFuture<'static, ()> {
-        if self.refreshes.fetch_add(1, Ordering::Relaxed) == 0 {
+        if self.refreshes.fetch_add(1, Ordering::Relaxed) < self.discards.load(Ordering::Relaxed) {
             return Box::pin(ready(()));
         }
         self.size.store(NEW, Ordering::Relaxed);
@@ -53,10 +54,13 @@ async fn fill(mount: &Mount, (ino, handle): (Ino, Handle), pages: u32) -> Result
 
 #[tokio::test(start_paused = true)]
 async fn a_short_fill_is_answered_only_when_the_kernel_has_the_new_size() {
-    for mode in [Consistency::Strict, Consistency::Cached, Consistency::CloseToOpen] {
+    let modes = [Consistency::Strict, Consistency::Cached, Consistency::CloseToOpen];
+    for (mode, is_counted) in modes.into_iter().flat_map(|mode| [(mode, true), (mode, false)]) {
         let world = World::new().with_leases();
-        let (writer, kernel) =
-            (world.mount().await, Arc::new(Kernel { size: OLD.into(), refreshes: 0.into() }));
+        let (writer, kernel) = (
+            world.mount().await,
+            Arc::new(Kernel { discards: u64::MAX.into(), size: OLD.into(), refreshes: 0.into() }),
+        );
         let (ino, _) = writer.create("file").await;
         assert_eq!(writer.write(ino, 0, &[1; OLD as usize]).await, Ok(OLD as u32));
         *world.page_cache.lock() = Some(Arc::new(|_| Box::pin(ready(Vec::new()))));
@@ -67,12 +71,19 @@ async fn a_short_fill_is_answered_only_when_the_kernel_has_the_new_size() {
         let Ok(Outcome::Opened { handle, .. }) = opened else { panic!("{opened:?}") };
         let file = (ino, handle);
         assert_eq!(fill(&reader, file, 2).await, Ok(Some(OLD as usize)), "{mode}");
+        if !is_counted {
+            // As after a failover: the file is open, but this engine has no lookup of it.
+            reader.forget(ino).await;
+        }
 
         let set = SetAttr { size: Some(NEW), ..SetAttr::default() };
         writer.run(Op::SetAttr { ino, set, kill_priv: false }).await.expect("a truncation");
         // The kernel discards this reply too.
         reader.run(Op::GetAttr { ino }).await.expect("attributes");
         assert_eq!(fill(&reader, file, 2).await, Err(Errno::EAGAIN), "{mode}: read-ahead is refused");
+        assert_eq!(fill(&reader, file, 1).await, Err(Errno::EINTR), "{mode}: the kernel keeps the old size");
+        kernel.refreshes.store(0, Ordering::Relaxed);
+        kernel.discards.store(1, Ordering::Relaxed);
         assert_eq!(fill(&reader, file, 1).await, Ok(Some(NEW as usize)), "{mode}");
         assert_eq!(kernel.size.load(Ordering::Relaxed), NEW, "{mode}");
         assert_eq!(fill(&reader, file, 2).await, Ok(Some(NEW as usize)), "{mode}: no doubt is left");

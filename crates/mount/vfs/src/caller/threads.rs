@@ -7,7 +7,7 @@ use std::{fs, io};
 use futures_util::future::BoxFuture;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
-use super::{RENAMES, field_of, is_visible};
+use super::{field_of, is_visible};
 
 /// System calls that follow a path only to report what they find.
 const EXAMINATIONS: &[libc::c_long] = &[
@@ -28,6 +28,14 @@ const EXAMINATIONS: &[libc::c_long] = &[
     libc::SYS_access,
     #[cfg(target_arch = "x86_64")]
     libc::SYS_readlink,
+];
+
+/// System calls that rename a file.
+const RENAMES: &[libc::c_long] = &[
+    libc::SYS_renameat2,
+    libc::SYS_renameat,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_rename,
 ];
 
 /// System calls that read the file whose descriptor is their first argument.
@@ -103,6 +111,8 @@ pub struct Stack {
     pub is_past_walk: bool,
     /// The request looks up a name for which the kernel has no dentry.
     pub is_new_lookup: bool,
+    /// The request checks a dentry that the kernel has.
+    pub is_revalidation: bool,
     /// An overlay filesystem sends the request.
     pub is_in_overlay: bool,
 }
@@ -209,6 +219,7 @@ fn parse_stack(frames: &str) -> Stack {
         is_past_walk: !has("link_path_walk")
             && functions.iter().any(|function| LOCKED_CHECKS.contains(function)),
         is_new_lookup: has("fuse_lookup"),
+        is_revalidation: has("fuse_dentry_revalidate"),
         is_in_overlay: has("ovl_"),
     }
 }
@@ -270,7 +281,7 @@ mod tests {
         assert!(stack("fuse_permission inode_permission may_delete vfs_unlink").is_past_walk);
         assert_eq!(stack("fuse_permission link_path_walk.part.0.constprop.0 path_openat"), Stack::default());
         assert_eq!(stack("fuse_permission inode_permission lookup_one_common nfsd_lookup"), Stack::default());
-        let in_overlay = Stack { is_in_overlay: true, ..Stack::default() };
+        let in_overlay = Stack { is_in_overlay: true, is_revalidation: true, ..Stack::default() };
         assert_eq!(stack("fuse_dentry_revalidate ovl_revalidate_real lookup_fast"), in_overlay);
         assert!(stack("fuse_lookup_name fuse_lookup __lookup_slow").is_new_lookup);
     }

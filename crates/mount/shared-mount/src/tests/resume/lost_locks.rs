@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use namespace::{Lock, LockKind, LockOwner, LockRange};
 use types::{Consistency, Errno, Ino};
-use vfs::{Handle, Op, Outcome};
+use vfs::{Handle, Op, OpenFlags, Outcome, ReadFlags};
 
+use super::super::READ_WRITE;
 use super::super::kernel::FakeKernel;
 use super::{DONE, EIO, Node, THREAD, overwrite};
 use crate::{OpenFiles, Resumable};
@@ -25,6 +26,22 @@ impl Node {
         assert_eq!(self.run(Op::SetLock { ino, lock, waits: false }).await, DONE);
         self.lose_lock(ino, Lock { range: LockRange::whole(true), ..lock }).await;
         [(ino, handle), data]
+    }
+
+    /// A failover, across which this process has a file open.
+    async fn with_next_engine(mut self, ino: Ino, handle: Handle) -> (Node, Arc<FakeKernel>) {
+        let memory = tempfile::tempfile().expect("a file");
+        let mut table = OpenFiles::open(memory.try_clone().expect("a descriptor"), std::time::Duration::ZERO)
+            .expect("a table");
+        table.add(crate::nodeid::NodeId(ino), crate::open_files::Fact::Open(handle)).expect("room");
+        *self.world.open_files.lock() = Some(memory);
+        *self.world.page_cache.lock() = Some(Arc::new(|_| Box::pin(std::future::ready(Vec::new()))));
+        self.mount = self.world.taken_over(self.mount).await;
+        self.front = Arc::new(Resumable::new(Arc::clone(&self.mount.shared)));
+        let kernel = Arc::new(FakeKernel::default());
+        kernel.serve(self.front.as_ref());
+        kernel.open.lock().push((std::process::id(), ino));
+        (self, kernel)
     }
 }
 
@@ -59,20 +76,47 @@ async fn whoever_has_inherited_a_lost_lock_changes_nothing_until_it_is_closed() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_file_that_the_owner_of_a_lost_lock_could_map_gets_no_pages() {
+    let (mut node, this) = (Node::new(Consistency::Strict).await, std::process::id());
+    let [(lock, locked), _] = node.lost_by(this, LockKind::Flock, true).await;
+    // A new engine has a page cache, and knows the lock's owner by its open file.
+    let (mut node, kernel) = node.with_next_engine(lock, locked).await;
+    node.mount = node.world.joined(node.mount).await;
+    let (ino, _) = node.other.create("mapped").await;
+    assert_eq!(node.other.write(ino, 0, b"data").await, Ok(4));
+    let open = async |pid, flags| match node.run_as(pid, Op::Open { ino, flags }).await {
+        Ok(Outcome::Opened { handle, direct, .. }) => (handle, direct),
+        other => panic!("open: {other:?}"),
+    };
+    let fill = async |handle| {
+        let flags = ReadFlags { fills_pages: true, ..ReadFlags::default() };
+        node.run_as(THREAD, Op::Read { ino, handle, offset: 0, len: 4, flags }).await.map(drop)
+    };
+    let (reads, writes) =
+        (OpenFlags { read: true, ..OpenFlags::default() }, OpenFlags { exclusive: false, ..READ_WRITE });
+    let [(reader, _), (unrelated, _)] = [open(THREAD, reads).await, open(THREAD, writes).await];
+    assert_eq!([fill(reader).await, fill(unrelated).await], [Ok(()); 2]);
+    // An earlier engine has served this open, so the file's users are searched.
+    for (user, outcome) in [(THREAD, Ok(())), (this, Err(Errno::EIO))] {
+        let opened = node.mount.run(Op::Open { ino, flags: writes }).await;
+        let Ok(Outcome::Opened { handle, .. }) = opened else { panic!("{opened:?}") };
+        kernel.open.lock().push((user, ino));
+        assert_eq!(fill(reader).await, outcome, "{user}");
+        kernel.open.lock().pop();
+        assert_eq!(node.run(Op::Release { ino, handle }).await, DONE);
+    }
+    let (owner, _) = open(this, writes).await;
+    assert_eq!([fill(reader).await, fill(owner).await], [Err(Errno::EIO); 2]);
+    assert!(open(THREAD, reads).await.1, "a new reader bypasses the page cache");
+    assert_eq!(node.run(Op::Release { ino: lock, handle: locked }).await, DONE);
+    assert_eq!(fill(owner).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lock_stays_lost_through_a_failover_until_its_file_is_closed() {
     let (mut node, this) = (Node::new(Consistency::Strict).await, std::process::id());
     let [(ino, handle), data] = node.lost_by(THREAD, LockKind::Flock, true).await;
-    let memory = tempfile::tempfile().expect("a file");
-    let mut table = OpenFiles::open(memory.try_clone().expect("a descriptor"), std::time::Duration::ZERO)
-        .expect("a table");
-    table.add(crate::nodeid::NodeId(ino), crate::open_files::Fact::Open(handle)).expect("room");
-    *node.world.open_files.lock() = Some(memory);
-    *node.world.page_cache.lock() = Some(Arc::new(|_| Box::pin(std::future::ready(Vec::new()))));
-    node.mount = node.world.taken_over(node.mount).await;
-    node.front = Arc::new(Resumable::new(Arc::clone(&node.mount.shared)));
-    let kernel = Arc::new(FakeKernel::default());
-    kernel.serve(node.front.as_ref());
-    kernel.open.lock().push((this, ino));
+    let (node, _kernel) = node.with_next_engine(ino, handle).await;
     assert_eq!(node.run_as(this, overwrite(data, b"x")).await, EIO);
     assert_eq!(node.run(Op::Release { ino, handle }).await, DONE);
     assert_eq!(node.mount.shared.vfs.files_with_lost_locks(), []);

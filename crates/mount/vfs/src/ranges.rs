@@ -3,12 +3,12 @@
 use std::ops::Range;
 
 /// Whether any byte is in both sets.
-pub(crate) fn overlap(ranges: &[Range<u64>], others: &[Range<u64>]) -> bool {
+pub fn overlap(ranges: &[Range<u64>], others: &[Range<u64>]) -> bool {
     others.iter().any(|other| ranges.iter().any(|range| range.start < other.end && other.start < range.end))
 }
 
 /// The parts of `ranges` that lie in none of the `holes`.
-pub(crate) fn subtract<'a>(
+pub fn subtract<'a>(
     ranges: &[Range<u64>],
     holes: impl IntoIterator<Item = &'a Range<u64>>,
 ) -> Vec<Range<u64>> {
