@@ -11,7 +11,7 @@ use vfs::{HoldReason, Vfs, since_boot};
 
 /// The pause between polls during a flush, between tries of a flush that has failed, and between checks of the lease. Timers do not
 /// count the time in which the machine is suspended.
-const BEAT: Duration = Duration::from_secs(1);
+pub(crate) const BEAT: Duration = Duration::from_secs(1);
 
 /// The shortest interval between two empty polls. The service responds at once if many polls of this node are waiting.
 const POLL_MIN: Duration = Duration::from_millis(700);
@@ -20,7 +20,7 @@ const POLL_MIN: Duration = Duration::from_millis(700);
 const LEVEL_CHECK: Duration = Duration::from_millis(200);
 
 /// How often an expired lease is checked for its renewal, once the caches are dropped.
-const EXPIRED_CHECK: Duration = Duration::from_millis(100);
+pub(crate) const EXPIRED_CHECK: Duration = Duration::from_millis(100);
 
 /// The background work of an exclusive mount.
 pub(crate) struct Poller {
@@ -98,6 +98,7 @@ impl Poller {
         match client.session().lease(request).await {
             Ok(response) => {
                 if let Some(until) = self.term.map(|term| sent + term).filter(|until| since_boot() < *until) {
+                    self.kernel.record_lease(until);
                     self.vfs.set_lease(until);
                 }
                 Ok(Some(response))

@@ -27,6 +27,7 @@ use volumes::sessions::close_left;
 use volumes::{Volumes, find_volume, open_volume};
 
 pub use self::startup::{PendingRecoveries, find_left, is_closed, is_over};
+use crate::awaited::AwaitedMounts;
 use crate::holder_link::{Link, Name};
 use crate::mounted::Mounted;
 use crate::{
@@ -41,8 +42,10 @@ pub fn arena_bytes(plan: MemoryPlan) -> u64 {
     plan.scale(64, 512) << 20
 }
 
-/// The default number of threads that always read requests from the kernel. Tests can override it.
-const READERS: usize = 2;
+/// The number of threads that always read a mount's requests from the kernel. Tests can override it.
+pub(crate) fn readers(tuning: Tuning) -> usize {
+    tuning.readers.map_or(2, |readers| readers as usize)
+}
 
 /// How long to wait for a volume that another node has mounted. This is longer than it takes to fence a failed node.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -113,6 +116,8 @@ pub struct Mounts {
     served: Mutex<BTreeMap<u32, Arc<Mounted>>>,
     /// The previous engine's mounts that are not served yet, with their volumes.
     resuming: watch::Sender<BTreeMap<u32, (VolumeId, String)>>,
+    /// Those of them whose requests are being read.
+    awaited: Mutex<AwaitedMounts>,
     /// The sessions of the served mounts, and of mounts that are about to be served.
     sessions: Mutex<BTreeMap<u32, (VolumeId, SessionId)>>,
     /// The master keys that a CSI driver has last sent for each volume, until it is detached.
@@ -258,7 +263,7 @@ impl Mounts {
             file_cache: cached_files.map(|table| (Arc::clone(&self.common.file_cache), table)),
             open_files: open_files.context("cannot set up the table of open files")?,
             lease_term: (!is_alone).then_some(meta_client::EXCLUSIVE_TERM),
-            threads: tuning.readers.map_or(READERS, |readers| readers as usize),
+            threads: readers(*tuning),
             session: SessionOptions {
                 keys: None,
                 volume: name.to_string(),
@@ -284,7 +289,8 @@ impl Mounts {
         volume: VolumeId,
         opened: Opened,
     ) -> anyhow::Result<()> {
-        let mount = opened.serve().await?;
+        let awaited = self.awaited.lock().remove(&number);
+        let mount = Opened { awaited, ..opened }.serve().await?;
         let one =
             Arc::new(Mounted { number, name: name.to_string(), volume, mount, flushing: Arc::default() });
         self.served.lock().insert(number, Arc::clone(&one));

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use budget::MemoryPlan;
 use file_cache::CachedMount;
 use shared_mount::Resumable;
 use tokio::runtime::Handle as Runtime;
@@ -17,6 +18,12 @@ use crate::recovery::{Current, Recovery};
 use crate::running::RunningVolume;
 use crate::shared::Kernel;
 use crate::start::Opened;
+
+/// The limits for a mount with at least `min` threads that read requests.
+pub(crate) fn reader_limits(min: usize, mount: &fuse::HeldMount, plan: MemoryPlan) -> fuse::ReaderLimits {
+    let of_process = (plan.requests / u64::from(mount.agreed.max_write.max(1))) as usize;
+    fuse::ReaderLimits { min, max: budget::sizing().threads, of_process }
+}
 
 impl Opened {
     /// Starts serving the volume. The mount is usable when this returns.
@@ -34,13 +41,9 @@ impl Opened {
     }
 
     async fn connect(self) -> Result<Mount, StartError> {
-        let Opened { options, volume, loss, keep } = self;
+        let Opened { options, volume, loss, keep, awaited } = self;
         let MountOptions { kept, mut open_files, lease_term, file_cache, threads, session } = options;
-        let readers = fuse::ReaderLimits {
-            min: threads,
-            max: budget::sizing().threads,
-            of_process: (session.memory.plan.requests / u64::from(kept.agreed.max_write.max(1))) as usize,
-        };
+        let readers = reader_limits(threads, &kept, session.memory.plan);
         let (clock, service) = (Arc::clone(&session.clock), Arc::clone(&session.service));
         // The files of a read-only volume never change.
         let term = lease_term.filter(|_| !kept.agreed.is_shared() && !volume.is_read_only);
@@ -70,9 +73,15 @@ impl Opened {
         let filesystem = cached.clone().map_or(filesystem, |cached| cached);
         // The file cache layer is dropped with the threads that serve the mount.
         let cached = cached.as_ref().map_or_else(Weak::new, Arc::downgrade);
-        let runtime = Runtime::current();
-        let serve = move || fuse::Session::resume_with(filesystem, &kept, open_files, readers, runtime);
-        let kernel = Arc::new(blocking(serve).await??);
+        let kernel = match awaited {
+            Some(awaited) => awaited.serve(filesystem),
+            None => {
+                let runtime = Runtime::current();
+                let serve =
+                    move || fuse::Session::resume_with(filesystem, &kept, open_files, readers, runtime);
+                Arc::new(blocking(serve).await??)
+            }
+        };
 
         let current = match (&recovery, loss) {
             // Dropping pages needs the kernel's requests to be read.

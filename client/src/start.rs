@@ -10,6 +10,7 @@ use namespace::{Answer, Query, SessionInfo};
 use types::{Errno, VolumeId, VolumeOptions};
 use vfs::{Loss, Vfs};
 
+use crate::awaited::Awaited;
 use crate::error::StartError;
 use crate::open_volume::{OpenVolume, blocking, find_volume, open_exclusive, parts};
 use crate::options::MountOptions;
@@ -23,11 +24,13 @@ pub struct Opened {
     /// What the previous engine's session has lost, if it was fenced.
     pub(crate) loss: Option<Loss>,
     pub(crate) keep: KeepArena,
+    /// The mount, if its requests are being read already.
+    pub(crate) awaited: Option<Awaited>,
 }
 
 impl Opened {
     fn new(options: MountOptions, volume: OpenVolume, loss: Option<Loss>) -> Opened {
-        Opened { options, volume, loss, keep: Arc::new(|_| Ok(())) }
+        Opened { options, volume, loss, keep: Arc::new(|_| Ok(())), awaited: None }
     }
 
     /// `keep` is given the arena of each session that replaces a fenced one; see [`open`].

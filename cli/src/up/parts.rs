@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use client::FileCache;
+use client::awaited::{self, AwaitedMounts};
 use client::holder_link::{Link, NO_MOUNT, Name};
 use client::mounts::{self, Common, Mounts, PendingRecoveries};
 use clock::{Clock, SystemClock};
@@ -72,6 +73,7 @@ struct Start<'a> {
     clock: Arc<dyn Clock>,
     dir: DataDir,
     left: PendingRecoveries,
+    awaited: AwaitedMounts,
     /// The connection to a cluster's metadata service.
     metadata: Option<Arc<rpc::Link>>,
     /// The source of the keys that a KMS wraps.
@@ -98,6 +100,9 @@ impl Parts {
             _ => "loading the certificate".to_string(),
         };
         let starting = Starting::announce(&dir, &step);
+        // First, because even the certificate may have to come from the cluster.
+        let awaited =
+            if args.is_client() { awaited::take_over(link, tuning).await? } else { AwaitedMounts::new() };
         let start = Start {
             args,
             tuning,
@@ -105,6 +110,7 @@ impl Parts {
             clock,
             dir,
             left: PendingRecoveries::new(),
+            awaited,
             metadata: None,
             key_client: None,
             began,
@@ -430,7 +436,7 @@ impl Start<'_> {
             incarnation: identity.starts,
             clock: self.clock,
         };
-        let mounts = Mounts::start(common, self.left).await?;
+        let mounts = Mounts::start(common, self.left, self.awaited).await?;
         // Applications wait for this long when an engine has died.
         tracing::info!(served = ?self.began.elapsed(), "started");
         Ok(Parts {

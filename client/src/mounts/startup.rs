@@ -17,6 +17,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use types::VolumeId;
 
 use super::{Common, Mounts, follow_key_file};
+use crate::awaited::AwaitedMounts;
 use crate::holder_link::{Link, Name};
 use crate::{Opened, StartError};
 
@@ -45,12 +46,17 @@ impl Mounts {
     /// [`StartError::Closed`] if all volumes were closed. A mount that cannot be resumed is abandoned only if there are
     /// other mounts, or a CSI driver can recreate it.
     #[border::boxed]
-    pub async fn start(common: Common, found: PendingRecoveries) -> anyhow::Result<Arc<Mounts>> {
+    pub async fn start(
+        common: Common,
+        found: PendingRecoveries,
+        awaited: AwaitedMounts,
+    ) -> anyhow::Result<Arc<Mounts>> {
         let (tell_ended, hear_ended) = mpsc::unbounded_channel();
         let mounts = Arc::new(Mounts {
             common,
             served: Mutex::default(),
             resuming: watch::Sender::default(),
+            awaited: Mutex::new(awaited),
             sessions: Mutex::default(),
             offered: Mutex::default(),
             ended: Mutex::default(),
@@ -90,6 +96,12 @@ impl Mounts {
         if opened.is_empty() && !link.is_driven() {
             // Prefer an error that the next engine can retry to one whose session has ended.
             failed.sort_by_key(|(number, _, error)| (!mounts.was_unmounted(*number, error), !is_over(error)));
+            if failed.iter().all(|(.., error)| is_over(error)) {
+                let awaited = std::mem::take(&mut *mounts.awaited.lock());
+                for one in awaited.values() {
+                    one.fail().await;
+                }
+            }
             match failed.pop() {
                 Some((number, _, error)) if mounts.was_unmounted(number, &error) => return Err(error),
                 Some((_, name, error)) => return Err(error.context(format!("cannot open volume {name}"))),
@@ -97,7 +109,7 @@ impl Mounts {
             }
         }
         for (number, name, error) in failed {
-            mounts.abandon(number, &name, error)?;
+            mounts.abandon(number, &name, error).await?;
         }
         // Serve only once every new mount has an arena. A crash before that leaves nothing to resume, so no write may
         // be accepted.
@@ -165,7 +177,7 @@ impl Mounts {
             let is_abandoned = outcome.is_err();
             let done = match outcome {
                 Ok((volume, one)) => self.serve(number, &name, volume, one).await,
-                Err(error) => self.abandon(number, &name, error),
+                Err(error) => self.abandon(number, &name, error).await,
             };
             if let Err(error) = done {
                 let error = format!("{error:#}");
@@ -185,7 +197,7 @@ impl Mounts {
     }
 
     /// Releases a mount that cannot be opened. Returns the error if the next engine may succeed.
-    fn abandon(&self, number: u32, name: &str, error: anyhow::Error) -> anyhow::Result<()> {
+    async fn abandon(&self, number: u32, name: &str, error: anyhow::Error) -> anyhow::Result<()> {
         if !is_mount_specific(&error) {
             return Err(error.context(format!("cannot open volume {name}")));
         }
@@ -196,6 +208,10 @@ impl Mounts {
                 error,
                 "cannot resume this mount, so it will return errors; other mounts are not affected"
             );
+        }
+        let awaited = self.awaited.lock().remove(&number);
+        if let Some(awaited) = awaited {
+            awaited.abandon().await;
         }
         self.common.link.let_go(number);
         Ok(())

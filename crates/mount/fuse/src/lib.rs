@@ -17,6 +17,7 @@
 //! | `users`, `callers` | the processes that keep a mount busy; the open files and mount options of its callers |
 //! | `session` | the lifecycle of a mount |
 //! | `resume`, `resent_requests`, `prefault` | serving a mount that another process holds; resent requests; prefaulted memory for failover |
+//! | `deferred` | requests that are read before their filesystem is open |
 //! | `stats` | operation counts and latencies |
 //! | `shards` | locks that are split by request number |
 
@@ -25,6 +26,7 @@ mod background;
 mod callers;
 mod channel;
 mod convert;
+mod deferred;
 mod listing;
 mod mapping;
 mod open_caches;
@@ -43,6 +45,7 @@ mod users;
 
 pub use background::BackgroundRoom;
 pub use channel::{ReaderLimits, drop_names, prune, send_notices, still_known};
+pub use deferred::Deferred;
 pub use fuse_mount::{MountError, SyncMethod, check_mount_point, sync};
 pub use open_caches::CacheDropper;
 pub use resume::{HeldMount, ResumeError, SyncPath, request_memory};

@@ -6,12 +6,13 @@
 //! An invalidation waits for each page that a request has locked, and would never reach the pages behind it. So it leaves out the
 //! ranges of waiting requests, and is sent again whenever those change.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::future::poll_fn;
 use std::io;
 use std::ops::Range;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -20,10 +21,13 @@ use request_id::warn_limited;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use types::{Errno, FILE_SIZE_MAX, Ino};
-use vfs::{Filesystem, Notice, Op, OpFuture, Outcome};
+use vfs::ranges::subtract;
+use vfs::{Filesystem, Handle, Notice, Op, OpFuture, Outcome};
 
 use crate::channel::send_notices;
 use crate::open_table::OpenTable;
+use crate::resume::HeldMount;
+use crate::users::find_open_inodes;
 
 /// How often the waiting requests are checked for changes.
 const STEP: Duration = Duration::from_millis(20);
@@ -42,32 +46,30 @@ struct Busy {
 /// The files that the kernel can read without a request.
 pub(crate) struct OpenCaches {
     table: Mutex<OpenTable>,
-    /// Files were opened under an engine that kept no table, so each is added at its next request.
-    is_incomplete: bool,
+    /// The mount's device number, if an earlier engine has served it. That may have been release 0.4, which keeps no table.
+    inherited: Option<(u32, u32)>,
     /// By request ID.
     busy: Mutex<BTreeMap<u64, (Ino, Busy)>>,
 }
 
 impl OpenCaches {
-    pub(crate) fn new(memory: OwnedFd, was_served: bool) -> io::Result<OpenCaches> {
-        let (table, is_new) = OpenTable::open(memory)?;
-        Ok(OpenCaches {
-            table: Mutex::new(table),
-            is_incomplete: is_new && was_served,
-            busy: Mutex::default(),
-        })
+    pub(crate) fn new(memory: OwnedFd, mount: &HeldMount) -> io::Result<Arc<OpenCaches>> {
+        let (table, inherited) =
+            (Mutex::new(OpenTable::open(memory)?), mount.was_served.then_some(mount.place.dev));
+        Ok(Arc::new(OpenCaches { table, inherited, busy: Mutex::default() }))
+    }
+
+    /// See [`OpenTable::lease`].
+    pub(crate) fn lease(&self) -> Option<Duration> {
+        self.table.lock().lease()
+    }
+
+    pub(crate) fn set_lease(&self, until: Duration) {
+        self.table.lock().set_lease(until);
     }
 
     /// Runs an operation on `inner`, and notes what it opens, closes or locks.
     pub(crate) fn handle(self: &Arc<Self>, inner: Arc<dyn Filesystem>, op: Op, ctx: vfs::Ctx) -> OpFuture {
-        if self.is_incomplete
-            && let Op::Read { ino, handle, .. }
-            | Op::Write { ino, handle, .. }
-            | Op::Fsync { ino, handle, .. } = op
-            && ctx.unique != 0
-        {
-            self.add(ino, handle);
-        }
         let (ino, offset, len, is_written) = match op {
             Op::Open { ino, .. } | Op::OpenDir { ino } => return self.open(Some(ino), inner.handle(op, ctx)),
             Op::Create { open: Some(_), .. } | Op::CreateNameless { .. } => {
@@ -110,7 +112,7 @@ impl OpenCaches {
         })
     }
 
-    fn add(&self, ino: Ino, handle: vfs::Handle) {
+    fn add(&self, ino: Ino, handle: Handle) {
         if let Err(error) = self.table.lock().add(ino, handle) {
             warn_limited!(%error, "cannot record an open file; its cache will stay readable if the mount loses its lease");
         }
@@ -129,6 +131,9 @@ impl OpenCaches {
 /// Drops the attributes, pages and listings of a mount's open files. The mount must hold back the requests that would fill them again.
 pub struct CacheDropper {
     mount: Option<(Arc<OpenCaches>, Arc<OwnedFd>)>,
+    /// The files that /proc has shown to be open, and the search for more until it has ended.
+    found: BTreeSet<Ino>,
+    search: Option<Receiver<Ino>>,
     /// What the last invalidation of each file has left out, and whether it has ended.
     sent: HashMap<Ino, (Vec<Busy>, bool)>,
     /// An invalidation returns its file and what it has left out, and whether it could be sent.
@@ -139,13 +144,27 @@ pub struct CacheDropper {
 
 impl CacheDropper {
     pub(crate) fn new(mount: Option<(Arc<OpenCaches>, Arc<OwnedFd>)>) -> CacheDropper {
-        CacheDropper { mount, sent: HashMap::new(), running: JoinSet::new(), behind_writes: JoinSet::new() }
+        let search = mount.as_ref().and_then(|(caches, _)| caches.inherited).map(|dev| {
+            let (found, search) = channel();
+            tokio::task::spawn_blocking(move || find_open_inodes(dev, |ino| _ = found.send(ino)));
+            search
+        });
+        let (found, sent, running, behind_writes) = Default::default();
+        CacheDropper { mount, found, search, sent, running, behind_writes }
     }
 
     /// Works for a few milliseconds. Returns whether everything is dropped that the kernel had cached at the start of this call.
     pub async fn step(&mut self) -> bool {
         let Some((caches, device)) = self.mount.clone() else { return true };
-        let (files, deadline) = (caches.files(), Instant::now() + STEP);
+        let (mut files, deadline) = (caches.files(), Instant::now() + STEP);
+        while let Some(search) = &self.search {
+            match search.try_recv() {
+                Ok(ino) => _ = self.found.insert(ino),
+                Err(TryRecvError::Empty) => break,
+                Err(TryRecvError::Disconnected) => self.search = None,
+            }
+        }
+        self.found.iter().for_each(|ino| _ = files.entry(*ino).or_default());
         let is_sent = |ino: &Ino, busy: &Vec<Busy>| self.sent.get(ino).is_some_and(|sent| sent.0 == *busy);
         let mut due: Vec<_> = files.into_iter().filter(|(ino, busy)| !is_sent(ino, busy)).collect();
         loop {
@@ -154,7 +173,8 @@ impl CacheDropper {
             {
                 self.start(&device, ino, busy);
             }
-            if due.is_empty() && self.sent.values().all(|(_, has_ended)| *has_ended) {
+            if due.is_empty() && self.search.is_none() && self.sent.values().all(|(_, has_ended)| *has_ended)
+            {
                 return true;
             }
             match timeout_at(deadline, self.running.join_next()).await {
@@ -186,21 +206,11 @@ impl CacheDropper {
         }
         let device = Arc::clone(device);
         self.running.spawn_blocking(move || {
-            let notices: Vec<_> = outside(&busy).into_iter().map(|pages| Notice::Pages(ino, pages)).collect();
+            let unlocked =
+                subtract(&[Range { start: 0, end: FILE_SIZE_MAX }], busy.iter().map(|busy| &busy.pages));
+            let notices: Vec<_> = unlocked.into_iter().map(|pages| Notice::Pages(ino, pages)).collect();
             let is_sent = send_notices(device.as_fd(), &notices).is_ok();
             (ino, busy, is_sent)
         });
     }
-}
-
-/// The parts of a file that no request has locked.
-fn outside(busy: &[Busy]) -> Vec<Range<u64>> {
-    let mut locked: Vec<_> = busy.iter().map(|busy| busy.pages.clone()).collect();
-    locked.sort_by_key(|pages| pages.start);
-    let (mut parts, mut at) = (Vec::new(), 0);
-    for pages in locked.into_iter().chain(std::iter::once(FILE_SIZE_MAX..FILE_SIZE_MAX)) {
-        parts.extend((at < pages.start).then_some(at..pages.start));
-        at = at.max(pages.end);
-    }
-    parts
 }

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::time::Duration;
 
 use process::page_size;
 use rustix::fs::{FallocateFlags, fallocate, fstat};
@@ -17,8 +18,8 @@ use crate::mapping::Mapping;
 
 const RECORD: usize = 16;
 
-/// The first record.
-const MAGIC: [u8; RECORD] = *b"HFXOPEN\x01\0\0\0\0\0\0\0\0";
+/// The first half of the first record. The second half is the end of the lease.
+const MAGIC: [u8; 8] = *b"HFXOPEN\x01";
 
 /// The table grows by one page at a time.
 fn records_per_page() -> usize {
@@ -34,19 +35,18 @@ pub(crate) struct OpenTable {
 }
 
 impl OpenTable {
-    /// Reads the table in `memory`, or creates it if that is empty. Also returns whether it is new.
-    pub(crate) fn open(memory: OwnedFd) -> io::Result<(OpenTable, bool)> {
+    /// Reads the table in `memory`, or creates it if that is empty.
+    pub(crate) fn open(memory: OwnedFd) -> io::Result<OpenTable> {
         let pages = (fstat(&memory)?.st_size as u64 / page_size()).max(1);
         let mut table = OpenTable { memory, pages: Vec::new(), records: HashMap::new(), free: Vec::new() };
         (0..pages).try_for_each(|_| table.grow())?;
-        let is_new = *table.record(0) == [0; RECORD];
-        if is_new {
-            *table.record(0) = MAGIC;
+        if *table.record(0) == [0; RECORD] {
+            table.set_lease(Duration::ZERO);
         }
-        if *table.record(0) != MAGIC {
+        if !table.record(0).starts_with(&MAGIC) {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "unsupported format version"));
         }
-        Ok((table, is_new))
+        Ok(table)
     }
 
     /// Maps the next page, and reads its records.
@@ -67,6 +67,17 @@ impl OpenTable {
 
     fn record(&mut self, at: usize) -> &mut [u8; RECORD] {
         &mut self.pages[at / records_per_page()].bytes_mut().as_chunks_mut().0[at % records_per_page()]
+    }
+
+    /// When the mount's lease ends, by [`vfs::since_boot`]. `None` if it has never had one.
+    pub(crate) fn lease(&mut self) -> Option<Duration> {
+        let nanos = (u128::from_le_bytes(*self.record(0)) >> u64::BITS) as u64;
+        (nanos != 0).then(|| Duration::from_nanos(nanos))
+    }
+
+    pub(crate) fn set_lease(&mut self, until: Duration) {
+        *self.record(0) =
+            (u128::from(u64::from_le_bytes(MAGIC)) | until.as_nanos() << u64::BITS).to_le_bytes();
     }
 
     /// Adds a record, unless it exists.
@@ -98,14 +109,15 @@ impl OpenTable {
 mod tests {
     use std::os::unix::fs::FileExt;
 
-    use super::{Handle, Ino, OpenTable, records_per_page};
+    use super::{Duration, Handle, Ino, OpenTable, records_per_page};
 
     #[test]
     fn the_next_engine_finds_the_records_in_this_format() {
         let memory = std::fs::File::from(crate::request_memory().expect("a memfd"));
         let open = || OpenTable::open(memory.try_clone().expect("a descriptor").into());
-        let (mut table, is_new) = open().expect("a new table");
-        assert!(is_new);
+        let mut table = open().expect("a new table");
+        assert_eq!(table.lease(), None);
+        table.set_lease(Duration::from_nanos(5));
         let last = records_per_page() as u64 + 7;
         (7..=last).for_each(|ino| table.add(Ino(ino), Handle(9)).expect("room"));
         (8..last).for_each(|ino| table.remove(Ino(ino), Handle(9)));
@@ -113,12 +125,13 @@ mod tests {
 
         let mut bytes = [0; 48];
         memory.read_exact_at(&mut bytes, 0).expect("its bytes");
-        let words = [0, 7, 9, 0, 0].map(u64::to_le_bytes);
+        let words = [5, 7, 9, 0, 0].map(u64::to_le_bytes);
         assert_eq!(bytes[..], [&b"HFXOPEN\x01"[..], words.as_flattened()].concat());
-        let (next, is_new) = open().expect("the table");
+        let mut next = open().expect("the table");
         let mut found: Vec<Ino> = next.inodes().collect();
         found.sort();
-        assert_eq!((found, is_new), (vec![Ino(7), Ino(last)], false));
+        assert_eq!(found, [Ino(7), Ino(last)]);
+        assert_eq!(next.lease(), Some(Duration::from_nanos(5)));
 
         memory.write_all_at(b"HFXOPEN\x02", 0).expect("another version");
         assert!(open().is_err());

@@ -70,7 +70,7 @@ pub(crate) struct PageCoherence {
     inner: Arc<dyn Filesystem>,
     /// The [notifier](fuse_mount::notifier) of the mount.
     device: Arc<OwnedFd>,
-    caches: Arc<OpenCaches>,
+    pub(crate) caches: Arc<OpenCaches>,
     /// The files that are written with O_DIRECT, each with the time of its last page cache use.
     files: Mutex<HashMap<Ino, Option<Instant>>>,
     /// The ranges to invalidate once a request has been answered, by request ID.
@@ -84,11 +84,11 @@ pub(crate) struct PageCoherence {
 }
 
 impl PageCoherence {
-    pub(crate) fn new(inner: Arc<dyn Filesystem>, device: OwnedFd, caches: OpenCaches) -> PageCoherence {
+    pub(crate) fn new(inner: Arc<dyn Filesystem>, device: OwnedFd, caches: Arc<OpenCaches>) -> PageCoherence {
         PageCoherence {
             inner,
             device: Arc::new(device),
-            caches: Arc::new(caches),
+            caches,
             files: Mutex::default(),
             after_reply: Mutex::default(),
             jobs: OnceLock::new(),

@@ -4,6 +4,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use fuse_mount::{MountPoint, MountState, SyncMethod};
 use rustix::io::Errno;
@@ -109,7 +110,7 @@ impl Session {
                 let notifier = fuse_mount::notifier(kept.device.as_fd());
                 let notifier = notifier.map_err(|source| ResumeError::System { call: "fcntl(2)", source })?;
                 let memory = open_files.map_or_else(request_memory, Ok);
-                let caches = memory.and_then(|memory| OpenCaches::new(memory, kept.was_served));
+                let caches = memory.and_then(|memory| OpenCaches::new(memory, kept));
                 let caches = caches.map_err(ResumeError::OpenFiles)?;
                 let coherent = Arc::new(PageCoherence::new(filesystem, notifier, caches));
                 pages = Arc::downgrade(&coherent);
@@ -142,6 +143,16 @@ impl Session {
     /// Returns the means to drop the kernel's caches of an exclusive mount's open files.
     pub fn cache_dropper(&self) -> CacheDropper {
         self.pages.upgrade().map_or_else(|| CacheDropper::new(None), |pages| pages.cache_dropper())
+    }
+
+    /// When the lease of an exclusive mount ends, as this or an earlier engine has recorded it.
+    pub fn recorded_lease(&self) -> Option<Duration> {
+        self.pages.upgrade()?.caches.lease()
+    }
+
+    /// Records that time for the next engine.
+    pub fn record_lease(&self, until: Duration) {
+        self.pages.upgrade().inspect(|pages| pages.caches.set_lease(until));
     }
 
     /// How sync(2) waits for this mount.

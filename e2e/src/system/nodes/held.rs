@@ -9,6 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, ensure};
 use rustix::io::Errno;
+use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{GOES_ON_WITHIN, target};
@@ -42,7 +43,7 @@ pub fn run(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     // The next engine never hears of these files from the kernel.
     replace_engine(lab)?;
     readers.begin()?;
-    readers.finish(true).context("after a failover")?;
+    readers.finish(&[Ok(())]).context("after a failover")?;
 
     let mut writer = Command::new("sh");
     writer.args(["-c", "i=0; until [ -e stop ]; do echo x >file-$i || exit; i=$((i + 1)); sleep 0.1; done"]);
@@ -56,7 +57,7 @@ pub fn run(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     sleep(CACHED_WITHIN);
     let (healed, healed_at) = (Instant::now(), SystemTime::now());
     lab.heal(&client)?;
-    readers.finish(true).context("after an outage in which nobody took the volume")?;
+    readers.finish(&[Ok(())]).context("after an outage in which nobody took the volume")?;
     ensure!(readers.0.iter().all(|(probe, _)| probe.longest() >= CACHED_WITHIN), "a cache has answered");
     ensure!(status.contains("all calls wait"), "the status does not say why the mount waits: {status}");
     fs::write(mount.join("stop"), "")?;
@@ -79,17 +80,44 @@ pub fn run(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     lab.cut(&client)?;
     evict(lab, &format!("node-{OLD}"))?;
     readers.begin()?;
-    fs::write(lab.add_client(NEW, VOLUME)?.join("balance"), "new")?;
+    let moved = lab.add_client(NEW, VOLUME)?;
+    fs::write(moved.join("balance"), "new")?;
     lab.heal(&client)?;
-    readers.finish(false).context("after the volume has moved")?;
+    readers.finish(&[Err(Errno::IO)]).context("after the volume has moved")?;
     drop(readers);
-    [OLD, NEW].into_iter().try_for_each(|number| lab.remove_client(number))
+    lab.remove_client(OLD)?;
+    restart_during_the_cut(lab, &moved)?;
+    [OLD, NEW].into_iter().try_for_each(|number| lab.remove_client(number))?;
+    // A client that ends by itself leaves its mount, so that nothing is written below it.
+    unmount(&moved, UnmountFlags::DETACH).context("unmount the dead mount")
+}
+
+/// The volume moves back, from a node whose new engine has never reached the metadata service.
+fn restart_during_the_cut(lab: &mut Lab, mount: &Path) -> anyhow::Result<()> {
+    let client = target(&format!("client-{NEW}"))?;
+    fs::write(mount.join("balance"), BALANCE)?;
+    let (mut readers, engine) =
+        (Readers::open(&mount.join("balance"))?, engine_of(lab, NEW).context("no engine")?);
+    lab.cut(&client)?;
+    kill_process(engine, Signal::KILL)?;
+    evict(lab, &format!("node-{NEW}"))?;
+    readers.begin()?;
+    fs::write(lab.add_client(OLD, VOLUME)?.join("balance"), "new")?;
+    lab.heal(&client)?;
+    // The engine ends, because it has no other mount.
+    readers
+        .finish(&[Errno::IO, Errno::CONNABORTED, Errno::NOTCONN].map(Err))
+        .context("after a restart of the engine")
+}
+
+fn engine_of(lab: &Lab, client: u8) -> Option<Pid> {
+    Pid::from_raw(lab.status(&format!("client-{client}")).ok()?["pid"].as_i64()? as i32)
 }
 
 fn replace_engine(lab: &Lab) -> anyhow::Result<()> {
-    let pid = || lab.status(&format!("client-{OLD}")).ok().and_then(|status| status["pid"].as_i64());
+    let pid = || engine_of(lab, OLD);
     let engine = until_some(GOES_ON_WITHIN, "an engine", || Ok(pid()))?;
-    kill_process(Pid::from_raw(engine as i32).context("no process")?, Signal::KILL)?;
+    kill_process(engine, Signal::KILL)?;
     until(GOES_ON_WITHIN, "the next engine", || Ok(pid().is_some_and(|next| next != engine)))
 }
 
@@ -112,13 +140,10 @@ impl Readers {
         stater.begin(Call::Fstat(*stated))
     }
 
-    fn finish(&mut self, has_volume: bool) -> anyhow::Result<()> {
+    fn finish(&mut self, expected: &[Result<(), Errno>]) -> anyhow::Result<()> {
         for (probe, _) in &mut self.0 {
             let result = probe.finish()?.map(drop);
-            ensure!(
-                result == if has_volume { Ok(()) } else { Err(Errno::IO) },
-                "a call ended with {result:?}"
-            );
+            ensure!(expected.contains(&result), "a call ended with {result:?}");
         }
         Ok(())
     }

@@ -23,10 +23,10 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use fuse_mount::NegotiatedInit;
+use fuse_mount::{ConnectionState, NegotiatedInit};
 use parking_lot::{Mutex, RwLock};
 use request_id::warn_limited;
-use rustix::event::{PollFd, PollFlags, Timespec};
+use rustix::event::{PollFd, PollFlags};
 use rustix::io::Errno as SystemErrno;
 use tokio::sync::watch;
 use types::Errno;
@@ -268,11 +268,8 @@ fn read_on(pool: &Arc<Pool>, buffer: &mut Buffer, reading: Option<&Arc<RequestSl
 
 /// Whether a request can be read without blocking.
 pub(super) fn has_more(connection: &Connection) -> bool {
-    let device = connection.device();
-    let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
-    let found = rustix::event::poll(&mut [PollFd::new(&device, PollFlags::IN)], Some(&at_once));
     // If poll(2) fails, assume that a request is queued. That request then shows whether the kernel is still resending.
-    !matches!(found, Ok(0))
+    !matches!(ConnectionState::of(connection.device()), Ok(ConnectionState::Idle))
 }
 
 /// Decodes and runs the request in `buffer`. `slot` is the request slot that saves it, if any.
