@@ -126,7 +126,9 @@ impl Upgrade {
             // Shared mounts of release 0.1 refuse shared mappings.
             load = load.without_mappings();
         }
-        let calls = coherence::Args::new(mounts.clone(), 1_000, run).only(&["calls"]);
+        // The last mount removes the test's tree, which a client of release 0.4 may refuse with `ESTALE`.
+        let new_last = mounts.iter().rev().cloned().collect();
+        let calls = coherence::Args::new(new_last, 1_000, run).only(&["calls"]);
         Lockers::run(&mounts, |lockers| {
             load.run(&mounts[0], |running| self.roll_shared(running, lockers, first))?;
             load.check()?;
