@@ -101,7 +101,11 @@ impl SharedMount {
                     detached.get_or_insert_with(|| pages.detach(id, range.clone()));
                 }
                 // A refresh that lowers the size does not end, but waits for this page too.
-                let refresh = refresh.get_or_insert_with(|| threads.refresh_size(ctx.pid, fd));
+                let refresh = refresh.get_or_insert_with(|| {
+                    // Otherwise its request could announce a growth, which voids its own reply.
+                    pages.note_size(id, size);
+                    threads.refresh_size(ctx.pid, fd)
+                });
                 if timeout(LOOK, refresh).await.is_ok() {
                     return false;
                 }
