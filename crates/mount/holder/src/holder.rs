@@ -462,9 +462,8 @@ impl Holder {
                     self.due = self.due.map(|_| Instant::now());
                 }
                 _ => {
-                    if let Some(engine) = &self.engine {
-                        engine.ask_to_end();
-                    }
+                    // An engine with buffered writes ignores SIGTERM until it has started.
+                    self.engine.iter().for_each(Engine::kill);
                     tracing::error!(
                         "received a second stop signal while no engine was serving; buffered writes are lost"
                     );

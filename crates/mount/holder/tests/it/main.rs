@@ -260,6 +260,21 @@ fn told_to_stop_while_no_engine_serves_it_waits_for_one() {
 }
 
 #[test]
+fn told_twice_to_stop_it_leaves_no_engine_that_is_still_starting() {
+    let Some(mut scene) = scene() else { return };
+    fs::write(scene.folder.join("start-hangs"), "").expect("written");
+    let pid = scene.holder("holder").id() as i32;
+    let starting = || fs::read_to_string(scene.folder.join("starting")).ok()?.parse::<i32>().ok();
+    scene.wait("the engine has an arena", || starting().is_some());
+    let engine = starting().expect("its process");
+    signal(pid, Signal::TERM);
+    scene.wait("the holder waits", || scene.log().contains("shutdown is delayed"));
+    signal(pid, Signal::TERM);
+    assert!(scene.holders[0].wait().expect("it ends").success(), "{}", scene.log());
+    scene.wait("the engine is dead", || fs::read_link(format!("/proc/{engine}/exe")).is_err());
+}
+
+#[test]
 fn what_a_standby_has_outlives_holder_and_engine() {
     let Some(mut scene) = scene() else { return };
     let first = scene.holder("holder").id() as i32;

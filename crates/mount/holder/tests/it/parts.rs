@@ -84,7 +84,8 @@ fn keep(folder: &Path, start: Start, program: Option<&str>) {
     let options =
         Options { program, arguments, socket, start, items, renews: false, upgrade, adopted, hands_over };
     let ended = hold(options, stopped.as_fd()).unwrap_or_else(|error| panic!("{error}"));
-    assert!(matches!(ended, Ended::Done | Ended::Succeeded | Ended::HandedOver), "{ended:?}");
+    let may_give_up = folder.join("starting").exists() && matches!(ended, Ended::GivenUp);
+    assert!(may_give_up || matches!(ended, Ended::Done | Ended::Succeeded | Ended::HandedOver), "{ended:?}");
 }
 
 /// Takes over from the running holder, as an upgraded holder does.
@@ -145,6 +146,10 @@ fn engine(folder: &Path) {
     fuse_mount::ask_for_resend(device.as_fd()).expect("Linux 6.9");
     let (stopped, stop) = UnixStream::pair().expect("sockets");
     signal_hook::low_level::pipe::register(signal_hook::consts::SIGTERM, stop).expect("registered");
+    if fs::remove_file(folder.join("start-hangs")).is_ok() {
+        fs::write(folder.join("starting"), std::process::id().to_string()).expect("written");
+        return std::thread::sleep(Duration::from_secs(120));
+    }
     let mut server = serving::Server::new(device);
     server.stalls = fs::remove_file(folder.join("stall")).is_ok();
     client.ready().expect("told");
