@@ -49,6 +49,27 @@ async fn every_change_of_data_removes_capabilities_and_root_keeps_set_id_bits() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_store_to_a_mapping_keeps_capabilities() {
+    for mode in [Consistency::Strict, Consistency::Cached] {
+        let world = World::new().with_leases();
+        let (mount, other) = (world.mount_as(mode).await, world.mount_as(Consistency::Uncached).await);
+        let ((ino, _), name) = (other.create("program").await, || b"security.capability".to_vec());
+        other.write(ino, 0, &pattern(100_000, 1)).await.expect("write");
+        let grant = Op::SetXattr { ino, name: name(), value: vec![1], mode: XattrMode::Set, in_group: None };
+        other.run(grant).await.expect("setcap");
+        mount.run(Op::Lookup { parent: Ino::ROOT, name: "program".into() }).await.expect("lookup");
+        for write_back in [true, false] {
+            let (handle, flags) =
+                (Handle::new(READ_WRITE, 0, 0), WriteFlags { write_back, ..WriteFlags::default() });
+            let write = Op::Write { ino, handle, offset: 0, data: vec![2; 4096], flags };
+            mount.run(write).await.expect("write");
+            mount.run(Op::Fsync { ino, handle, data_only: false }).await.expect("fsync");
+            assert_eq!(other.run(Op::GetXattr { ino, name: name() }).await.is_ok(), write_back, "{mode:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_users_change_clears_set_id_bits_and_capabilities_also_for_the_kernel_in_every_mode() {
     for mode in [Consistency::Strict, Consistency::Cached, Consistency::CloseToOpen, Consistency::Uncached] {
         let world = World::new().with_leases();

@@ -61,7 +61,7 @@ impl Vfs {
         let is_sync = handle.is_sync() || flags.sync;
         let fits_log = || data.len() as u64 + LOGGED_WRITE_OVERHEAD <= INTENT_MAX && self.logs_intents();
         if (!is_sync || fits_log()) && self.leases().is_some_and(|leases| leases.writes_back()) {
-            let mut buffered = self.buffer(ctx, node, at, data, flags.kill_priv).await;
+            let mut buffered = self.buffer(ctx, node, at, data, flags).await;
             // If the lease is being returned to a reader, wait and buffer again: writing through would add a
             // commit to the flush that the reader waits for. Page write-back must not wait, because returning
             // the lease waits for it.
@@ -70,7 +70,7 @@ impl Vfs {
                 && let Some(leases) = self.leases()
                 && Box::pin(leases.await_return(node.ino)).await
             {
-                buffered = Box::pin(self.buffer(ctx, node, at, data, flags.kill_priv)).await;
+                buffered = Box::pin(self.buffer(ctx, node, at, data, flags)).await;
             }
             match buffered {
                 Err(Errno::EAGAIN) => {}
@@ -86,7 +86,7 @@ impl Vfs {
             }
         }
         if self.should_log_first(ctx, node, data.len(), flags)
-            && Box::pin(self.log_first(ctx, node, at, data, flags.kill_priv)).await?
+            && Box::pin(self.log_first(ctx, node, at, data, flags)).await?
         {
             return Ok(Outcome::Written(data.len() as u32));
         }
@@ -103,9 +103,9 @@ impl Vfs {
         node: &Node,
         at: Option<u64>,
         data: &[u8],
-        clears_set_id: bool,
+        flags: WriteFlags,
     ) -> Result<(), Errno> {
-        let piece = self.piece_under_lease(ctx, node, at, data, clears_set_id).await?;
+        let piece = self.piece_under_lease(ctx, node, at, data, flags).await?;
         self.write_piece(node, &piece).await
     }
 
@@ -116,7 +116,7 @@ impl Vfs {
         node: &Node,
         at: Option<u64>,
         data: &'a [u8],
-        clears_set_id: bool,
+        flags: WriteFlags,
     ) -> Result<Piece<'a>, Errno> {
         let term = Some(self.write_term(node).await?);
         let attr = self.known_attr(node).await?;
@@ -129,7 +129,7 @@ impl Vfs {
         if label != Ino(0) || offset + data.len() as u64 > FILE_SIZE_MAX {
             return Err(Errno::EAGAIN);
         }
-        let kill_priv = self.buffered_write_kills_priv(node, &attr, clears_set_id).await?;
+        let kill_priv = self.buffered_write_kills_priv(node, &attr, flags).await?;
         let owners = self.volume.allowances.owners_of(&attr);
         let (unique, request) = (ctx.unique, ctx.unique);
         Ok(Piece { offset, data, unique, request, is_first: true, kill_priv, label, owners, term })

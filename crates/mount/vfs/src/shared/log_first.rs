@@ -147,13 +147,13 @@ impl Vfs {
         node: &Node,
         at: Option<u64>,
         data: &[u8],
-        clears_set_id: bool,
+        flags: WriteFlags,
     ) -> Result<bool, Errno> {
         let logged = async {
             if self.may_be_two_way().await {
                 return Err(Errno::EAGAIN);
             }
-            let piece = self.piece_under_lease(ctx, node, at, data, clears_set_id).await?;
+            let piece = self.piece_under_lease(ctx, node, at, data, flags).await?;
             let charge = self.charge_disks(&piece).await?;
             self.log_piece(node, &piece, at.is_none(), charge).await.inspect_err(|_| self.give_back(charge))
         };

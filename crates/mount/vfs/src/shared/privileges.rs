@@ -2,14 +2,14 @@
 //!
 //! Linux removes capabilities whoever the writer is, but lets a privileged writer keep set-ID bits. The
 //! kernel leaves both to the server for direct I/O, and does not notice capabilities that another mount has
-//! set. The `kill_priv` flag of a command removes both at once.
+//! set. The `kill_priv` flag of a command removes both at once. A store to a mapping removes neither.
 
 use namespace::{Attr, Command, Query, SetAttr};
 use types::{Errno, Ino};
 
 use crate::caller::CHECKED;
 use crate::node::{Node, without_set_id};
-use crate::op::Ctx;
+use crate::op::{Ctx, WriteFlags};
 use crate::overlay::CAPABILITY;
 use crate::vfs::Vfs;
 use crate::write::kills_priv;
@@ -53,10 +53,13 @@ impl Vfs {
         &self,
         node: &Node,
         attr: &Attr,
-        clears_set_id: bool,
+        flags: WriteFlags,
     ) -> Result<bool, Errno> {
+        if flags.write_back {
+            return Ok(false);
+        }
         self.ensure_no_capability(node).await?;
-        Ok(clears_set_id && without_set_id(attr.mode) != attr.mode)
+        Ok(flags.kill_priv && without_set_id(attr.mode) != attr.mode)
     }
 
     /// Removes the capabilities of a file that only this mount can change at the moment.

@@ -74,7 +74,7 @@ impl Vfs {
             Some(attr) => attr.mode,
             None => self.known_attr(node).await?.mode,
         };
-        let kill_priv = self.kill_priv_flag(node.ino, mode, flags.kill_priv).await?;
+        let kill_priv = !flags.write_back && self.kill_priv_flag(node.ino, mode, flags.kill_priv).await?;
 
         let policy = self.volume.policy_for_write(node.ino).await;
         let (mut extent, mut len): (Option<ExtentRow>, _) = (None, data.len().min(EXTENT_MAX as usize));
