@@ -307,6 +307,7 @@ impl Vfs {
                     state.kill_priv = None;
                 }
                 drop(state);
+                self.hold.progress.note_commit(last.dseq);
                 self.free_records(node, last.dseq);
                 Ok(Before { attr, inline })
             }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use types::Errno;
 
-use self::stalls::{Seals, Stalled};
+use self::stalls::{Progress, Stalled};
 use crate::op::{Ctx, Op, Outcome};
 use crate::read::unless_abandoned;
 use crate::vfs::Vfs;
@@ -53,13 +53,13 @@ pub(crate) struct Hold {
     /// Whether `stalled` has a reason, so that requests need not lock it.
     is_stalled: AtomicBool,
     stalled: Mutex<Stalled>,
-    pub(crate) seals: Seals,
+    pub(crate) progress: Progress,
 }
 
 impl Default for Hold {
     fn default() -> Hold {
-        let (is_stalled, stalled, seals) = Default::default();
-        Hold { lease_until: AtomicU64::new(FOREVER), is_stalled, stalled, seals }
+        let (is_stalled, stalled, progress) = Default::default();
+        Hold { lease_until: AtomicU64::new(FOREVER), is_stalled, stalled, progress }
     }
 }
 

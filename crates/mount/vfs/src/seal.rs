@@ -219,7 +219,7 @@ impl Vfs {
             None => {
                 let (buffer, ranges) = self.gather(node, through, dirty, pack, len).await?;
                 let filled = ranges.iter().map(|range| (range.end - range.start) as usize).sum();
-                let _sealing = self.hold.seals.begin();
+                let _sealing = self.hold.progress.begin_seal(policy);
                 let sealed = self.compaction.seal_when_there_is_room(policy, &buffer, filled).await;
                 (sealed.map_err(|error| seal_failed(node, &error))?, buffer, ranges)
             }
@@ -261,7 +261,7 @@ impl Vfs {
             rest.fill(0);
             Ok::<_, Errno>(buffer)
         };
-        let _sealing = self.hold.seals.begin();
+        let _sealing = self.hold.progress.begin_seal(policy);
         match self.volume.extents.seal_from(policy, len, copy).await? {
             Ok(sealed) => Ok(Some(sealed)),
             Err(error) if error == SealError::NoGroup || errno::of_seal(&error) == Errno::ENOSPC => Ok(None),

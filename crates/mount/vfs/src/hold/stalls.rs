@@ -9,10 +9,10 @@ use std::time::Duration;
 use meta_client::LogPosition;
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::time::Instant;
-use types::{Dseq, Ino};
+use types::{Dseq, Ino, PathPolicy};
 
 use super::HoldReason;
-use crate::flusher::AGE_MAX;
+use crate::flusher::{AGE_MAX, files_at_once};
 use crate::op::Op;
 use crate::vfs::Vfs;
 
@@ -24,26 +24,42 @@ const IDLE: Duration = Duration::from_secs(1);
 const BUSY: Duration = Duration::from_millis(250);
 const HOLDING: Duration = Duration::from_millis(50);
 
-/// Counts the extents that flushes send to the disks.
+/// How many files a sample examines while flushes make progress. Those that make none are the oldest.
+const OLDEST: usize = 256;
+
+/// What the flushes of a mount have done.
 #[derive(Default)]
-pub(crate) struct Seals {
-    begun: AtomicU64,
-    ended: AtomicU64,
+pub(crate) struct Progress {
+    /// The number of extents on their way to the volume's own disks, not to those of a path policy.
+    sealing: AtomicU64,
+    /// The number of extents that any disks have stored or refused.
+    sealed: AtomicU64,
+    /// The newest write that was committed.
+    committed: AtomicU64,
 }
 
 /// A seal in progress, until this is dropped.
-pub(crate) struct Sealing<'a>(&'a Seals);
+pub(crate) struct Sealing<'a> {
+    progress: &'a Progress,
+    has_own_disks: bool,
+}
 
-impl Seals {
-    pub(crate) fn begin(&self) -> Sealing<'_> {
-        self.begun.fetch_add(1, Ordering::Relaxed);
-        Sealing(self)
+impl Progress {
+    pub(crate) fn begin_seal(&self, policy: PathPolicy) -> Sealing<'_> {
+        let has_own_disks = policy.labels() == PathPolicy::INHERIT.labels();
+        self.sealing.fetch_add(has_own_disks.into(), Ordering::Relaxed);
+        Sealing { progress: self, has_own_disks }
+    }
+
+    pub(crate) fn note_commit(&self, last: Dseq) {
+        self.committed.fetch_max(last.0, Ordering::Relaxed);
     }
 }
 
 impl Drop for Sealing<'_> {
     fn drop(&mut self) {
-        self.0.ended.fetch_add(1, Ordering::Relaxed);
+        self.progress.sealing.fetch_sub(self.has_own_disks.into(), Ordering::Relaxed);
+        self.progress.sealed.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -93,44 +109,55 @@ struct Unstored {
 struct Watch<'a> {
     vfs: &'a Vfs,
     journal: Unchanged<LogPosition>,
+    /// The number of ended seals, while one to the volume's own disks is under way.
     seals: Unchanged<u64>,
-    seals_ended: u64,
+    /// That number at any time, and the newest committed write.
+    flushes: Unchanged<(u64, Dseq)>,
     files: FxHashMap<Ino, Unstored>,
 }
 
 impl Watch<'_> {
     fn sample(&mut self, now: Instant) -> Stalled {
-        let (session, seals) = (&self.vfs.volume.session, &self.vfs.hold.seals);
+        let (session, progress) = (&self.vfs.volume.session, &self.vfs.hold.progress);
         let is_failing = session.is_over() || session.is_refused();
         let pending = (!is_failing && session.has_pending_changes()).then(|| session.durable());
         let journal_stall = self.journal.sample(pending, now);
-        let ended = seals.ended.load(Ordering::Relaxed);
+        let sealed = progress.sealed.load(Ordering::Relaxed);
+        let committed = Dseq(progress.committed.load(Ordering::Relaxed));
         let seal_stall =
-            self.seals.sample((seals.begun.load(Ordering::Relaxed) > ended).then_some(ended), now);
-        match std::mem::replace(&mut self.seals_ended, ended) != ended || is_failing {
+            self.seals.sample((progress.sealing.load(Ordering::Relaxed) > 0).then_some(sealed), now);
+        let flush_stall = self.flushes.sample(Some((sealed, committed)), now);
+        match is_failing {
             true => self.files.clear(),
-            false => self.sample_files(now),
+            false => self.sample_files(now, if flush_stall.is_zero() { OLDEST } else { usize::MAX }),
         }
-        let older_than = |age| self.files.iter().filter(move |(_, unstored)| now - unstored.since >= age);
         let all = |reason| Stalled { reason: Some(reason), files: FxHashSet::default() };
         if journal_stall >= STALL {
             return all(HoldReason::Metadata);
         }
-        if seal_stall >= STALL && older_than(STALL).next().is_some() {
+        if seal_stall >= STALL && self.files.values().any(|unstored| now - unstored.since >= STALL) {
             return all(HoldReason::Disks);
         }
-        // A flush may also wait for the file's old data or its map, which does not concern other files.
+        // A flush may also wait for the disks of a path policy, or for the file's old data or its map. While flushes make progress,
+        // a file may just wait for its turn, unless newer writes have passed it.
+        let age = AGE_MAX + STALL;
+        let is_stuck = |unstored: &Unstored| {
+            now - unstored.since >= age && (flush_stall >= age || committed > unstored.last)
+        };
         let has_failed = |ino| self.vfs.table.find(ino).is_some_and(|node| node.state().failing.is_some());
-        let files: FxHashSet<Ino> =
-            older_than(AGE_MAX + STALL).map(|(ino, _)| *ino).filter(|ino| !has_failed(*ino)).collect();
+        let stuck = self.files.iter().filter(|(ino, unstored)| is_stuck(unstored) && !has_failed(**ino));
+        let files: FxHashSet<Ino> = stuck.map(|(ino, _)| *ino).collect();
+        // So many leave the flusher no room for others.
+        if files.len() >= files_at_once() && flush_stall >= STALL {
+            return all(HoldReason::Disks);
+        }
         Stalled { reason: (!files.is_empty()).then_some(HoldReason::Files), files }
     }
 
     /// Writes that are in the intent log count as stored.
-    fn sample_files(&mut self, now: Instant) {
+    fn sample_files(&mut self, now: Instant, max: usize) {
         let (vfs, before) = (self.vfs, std::mem::take(&mut self.files));
-        for dirty in vfs.arena.dirty(usize::MAX).iter().filter(|dirty| !vfs.is_logged(dirty.ino, dirty.last))
-        {
+        for dirty in vfs.arena.dirty(max).iter().filter(|dirty| !vfs.is_logged(dirty.ino, dirty.last)) {
             let is_same =
                 |seen: &&Unstored| seen.first == dirty.first && !vfs.is_logged(dirty.ino, seen.last);
             let fresh = Unstored { first: dirty.first, last: dirty.last, since: now };
@@ -164,8 +191,8 @@ impl Vfs {
     /// Holds changes back whenever earlier ones have not been stored for two seconds, until the future is dropped.
     #[border::boxed]
     pub async fn watch_stalls(&self) {
-        let (journal, seals) = (Unchanged(None), Unchanged(None));
-        let mut watch = Watch { vfs: self, journal, seals, seals_ended: 0, files: FxHashMap::default() };
+        let (journal, seals, flushes) = (Unchanged(None), Unchanged(None), Unchanged(None));
+        let mut watch = Watch { vfs: self, journal, seals, flushes, files: FxHashMap::default() };
         loop {
             let stalled = watch.sample(Instant::now());
             let pause = match stalled.reason {

@@ -18,10 +18,14 @@ const WRITE: u64 = 128 << 10;
 
 /// The mount, and the directory. The hard disk is a file that has yet to grow.
 async fn mixed() -> (Bench, Ino) {
+    mixed_with(MemoryStore::growing(0, HDD)).await
+}
+
+pub(super) async fn mixed_with(hard_disk: MemoryStore) -> (Bench, Ino) {
     let mut bench = Bench::new().await;
     let archive = bench.make(Ino::ROOT, "archive", NewKind::Directory).await;
     bench.vfs.wait_durable().await.expect("durable");
-    for (class, store) in [(Ssd, MemoryStore::new(SSD)), (Hdd, MemoryStore::growing(0, HDD))] {
+    for (class, store) in [(Ssd, MemoryStore::new(SSD)), (Hdd, hard_disk)] {
         let disk = [class as u8; 16];
         bench.service.order(Command::AddDisk { disk, bytes: HDD });
         let Reply::Group(id) = bench.service.order(Command::AddGroup { disks: vec![disk] }) else {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use extents::memory::MemoryStore;
 use meta_client::{CallError, SessionError};
 use namespace::NewKind;
 use tokio::task::JoinHandle;
@@ -10,6 +11,7 @@ use tokio::time::sleep;
 use types::{Errno, Ino};
 
 use super::bench::Bench;
+use crate::flusher::files_at_once;
 use crate::{Filesystem, Handle, HoldReason, Op, Outcome, ReadFlags, WriteFlags, since_boot};
 
 type Call = JoinHandle<Result<Outcome, Errno>>;
@@ -151,6 +153,41 @@ async fn a_file_whose_flush_waits_holds_only_its_own_writes_back() {
     assert!(passes(&bench, write(other, false)).await && !held.is_finished());
     flush(&bench);
     assert_eq!(outcome(held).await, Ok(Outcome::Written(8192)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_disks_of_a_path_policy_hold_only_their_files_back_until_those_stop_the_flusher() {
+    for is_busy in [false, true] {
+        let hard_disk = MemoryStore::new(4 << 20);
+        hard_disk.before_puts(|_| Box::pin(std::future::pending()));
+        let (bench, archive) = super::classes::mixed_with(hard_disk).await;
+        let archived = async |name: usize| {
+            let ino = bench.make(archive, &name.to_string(), NewKind::File).await;
+            let file = (ino, bench.open(ino).await);
+            assert!(passes(&bench, write(file, false)).await);
+            file
+        };
+        let (stuck, other) = (archived(0).await, bench.create("other").await);
+        watch(&bench);
+        flush(&bench);
+        for _ in 0..25 {
+            sleep(MOMENT).await;
+            if is_busy {
+                assert!(passes(&bench, write(other, false)).await);
+                bench.fsync(other.0, other.1).await.expect("stored");
+            } else {
+                sleep(MOMENT).await;
+            }
+        }
+        assert_eq!(bench.vfs.stats().held, Some(HoldReason::Files), "busy: {is_busy}");
+        assert!(!passes(&bench, write(stuck, false)).await && passes(&bench, write(other, false)).await);
+        bench.fsync(other.0, other.1).await.expect("stored");
+        for name in 1..files_at_once() {
+            archived(name).await;
+        }
+        sleep(STALLED).await;
+        assert_eq!(bench.vfs.stats().held, Some(HoldReason::Disks));
+    }
 }
 
 #[tokio::test(start_paused = true)]
