@@ -12,10 +12,9 @@ use daemon::tuning::Tuning;
 use fuse::{Deferred, HeldMount, Session, SyncPath};
 use tokio::runtime::Handle as Runtime;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
-use vfs::{Filesystem, since_boot};
+use vfs::Filesystem;
 
-use crate::exclusive::{BEAT, EXPIRED_CHECK};
+use crate::exclusive::drop_caches_while_expired;
 use crate::holder_link::{Link, Name};
 use crate::mounts::readers;
 use crate::open_volume::blocking;
@@ -54,25 +53,10 @@ pub async fn take_over(link: &Link, tuning: Tuning) -> anyhow::Result<AwaitedMou
             move || (Session::resume_with(filesystem, &kept, Some(open_files), limits, runtime), kept);
         let (kernel, kept) = blocking(serve).await?;
         let kernel = Arc::new(kernel.with_context(|| format!("cannot serve volume {name}"))?);
-        let dropper = tokio::spawn(drop_caches_when_expired(Arc::clone(&kernel), name));
+        let dropper = tokio::spawn(drop_caches_while_expired(Arc::clone(&kernel), name));
         all.insert(number, Awaited { kept, deferred, kernel, dropper });
     }
     Ok(all)
-}
-
-/// Returns only if the mount has no lease.
-async fn drop_caches_when_expired(kernel: Arc<Session>, volume: String) {
-    let Some(until) = kernel.recorded_lease() else { return };
-    while let Some(left) = until.checked_sub(since_boot()) {
-        sleep(left.min(BEAT)).await;
-    }
-    tracing::warn!(volume, "the lease of a mount has expired before it was resumed");
-    let mut caches = kernel.cache_dropper();
-    loop {
-        if caches.step().await {
-            sleep(EXPIRED_CHECK).await;
-        }
-    }
 }
 
 impl Awaited {

@@ -11,7 +11,7 @@ use vfs::{HoldReason, Vfs, since_boot};
 
 /// The pause between polls during a flush, between tries of a flush that has failed, and between checks of the lease. Timers do not
 /// count the time in which the machine is suspended.
-pub(crate) const BEAT: Duration = Duration::from_secs(1);
+const BEAT: Duration = Duration::from_secs(1);
 
 /// The shortest interval between two empty polls. The service responds at once if many polls of this node are waiting.
 const POLL_MIN: Duration = Duration::from_millis(700);
@@ -20,7 +20,7 @@ const POLL_MIN: Duration = Duration::from_millis(700);
 const LEVEL_CHECK: Duration = Duration::from_millis(200);
 
 /// How often an expired lease is checked for its renewal, once the caches are dropped.
-pub(crate) const EXPIRED_CHECK: Duration = Duration::from_millis(100);
+const EXPIRED_CHECK: Duration = Duration::from_millis(100);
 
 /// The background work of an exclusive mount.
 pub(crate) struct Poller {
@@ -37,9 +37,14 @@ impl Poller {
         while !self.vfs.may_take_leases() {
             sleep(LEVEL_CHECK).await;
         }
+        // The kernel may have caches from before the first lease. The pause lets the first poll bring one.
+        if self.term.is_some() && self.kernel.recorded_lease().is_none() {
+            self.kernel.record_lease(since_boot() + BEAT);
+        }
+        let (kernel, volume) = (Arc::clone(&self.kernel), self.vfs.client().info().volume.to_string());
         let error = tokio::select! {
             error = self.answer_requests() => error,
-            () = self.drop_caches_while_expired(), if self.term.is_some() => return,
+            () = drop_caches_while_expired(kernel, volume), if self.term.is_some() => return,
         };
         if error == SessionError::Closed {
             return;
@@ -122,25 +127,23 @@ impl Poller {
     fn lease_left(&self) -> Duration {
         self.vfs.lease_until().saturating_sub(since_boot())
     }
+}
 
-    /// Never returns. The pause at the start lets the first poll bring a lease.
-    async fn drop_caches_while_expired(&self) {
-        let volume = self.vfs.client().info().volume;
-        sleep(BEAT).await;
-        loop {
-            let until = self.vfs.lease_until();
-            if let Some(left) = until.checked_sub(since_boot()) {
-                sleep(left.min(BEAT)).await;
-                continue;
-            }
-            tracing::warn!(%volume, reason = %HoldReason::Lease, "a mount has stopped serving");
-            let mut caches = self.kernel.cache_dropper();
-            while self.vfs.lease_until() == until {
-                if caches.step().await {
-                    sleep(EXPIRED_CHECK).await;
-                }
-            }
-            tracing::info!(%volume, "a mount has renewed its lease and serves again");
+/// Drops the kernel's caches whenever the last lease of a mount has expired, whichever engine has got it. Never returns.
+pub(crate) async fn drop_caches_while_expired(kernel: Arc<fuse::Session>, volume: String) {
+    loop {
+        let lease = kernel.recorded_lease();
+        if let Some(left) = lease.map_or(Some(BEAT), |until| until.checked_sub(since_boot())) {
+            sleep(left.min(BEAT)).await;
+            continue;
         }
+        tracing::warn!(volume, reason = %HoldReason::Lease, "a mount has stopped serving");
+        let mut caches = kernel.cache_dropper();
+        while kernel.recorded_lease() == lease {
+            if caches.step().await {
+                sleep(EXPIRED_CHECK).await;
+            }
+        }
+        tracing::info!(volume, "a mount has renewed its lease and serves again");
     }
 }

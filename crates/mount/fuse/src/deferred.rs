@@ -87,9 +87,10 @@ impl Deferred {
     }
 
     /// Removes a waiting operation. Returns whether there was one.
-    fn withdraw(&self, is_it: impl Fn(&Ctx) -> bool) -> bool {
+    fn withdraw(&self, unique: u64) -> bool {
         let mut queue = self.queue.lock();
-        let at = queue.iter().position(|call| matches!(call, Call::Handle(_, ctx, _) if is_it(ctx)));
+        let at =
+            queue.iter().position(|call| matches!(call, Call::Handle(_, ctx, _) if ctx.unique == unique));
         at.and_then(|at| queue.remove(at)).is_some()
     }
 
@@ -117,9 +118,7 @@ impl Filesystem for Deferred {
                 match timeout(CLOSE_WAIT, &mut work).await {
                     Ok(Ok(work)) => return work.await,
                     Ok(Err(_)) => return Ok(Outcome::Done),
-                    Err(_) if self.withdraw(|waiting| waiting.unique == ctx.unique) => {
-                        return Ok(Outcome::Done);
-                    }
+                    Err(_) if self.withdraw(ctx.unique) => return Ok(Outcome::Done),
                     Err(_) => {}
                 }
             }
@@ -136,6 +135,7 @@ impl Filesystem for Deferred {
     }
 
     fn answered(&self, unique: u64) {
+        // Without the queue's lock once it is open, because every change of the mount comes here.
         match self.opened() {
             Some(inner) => inner.answered(unique),
             None => self.make_in_turn(Call::Answered(unique)),
@@ -172,8 +172,11 @@ impl Filesystem for Deferred {
         if let Some(inner) = self.opened() {
             return inner.interrupt(unique, is_killed);
         }
-        // A resent request may have taken effect, and the kernel must learn of that. Any other ends with `EINTR`.
-        self.withdraw(|ctx| is_killed && ctx.unique == unique && !ctx.resent);
+        // A resent request may have taken effect. The kernel gives those up with `EINTR` too while no engine runs, and
+        // `stale_kernel_state` corrects its caches.
+        if is_killed {
+            self.withdraw(unique);
+        }
         None
     }
 }
@@ -205,15 +208,15 @@ mod tests {
     #[tokio::test]
     async fn calls_begin_in_their_order_unless_their_callers_were_killed_first() {
         let (deferred, log) = (Arc::new(Deferred::default()), Arc::new(Log::default()));
-        let resent = call(&deferred, 2, true);
-        deferred.resends_ended(&[2]);
+        let [resent, killed_resent] = [2, 3].map(|unique| call(&deferred, unique, true));
+        deferred.resends_ended(&[2, 3]);
         let [killed, signaled] = [4, 6].map(|unique| call(&deferred, unique, false));
-        for (unique, is_killed) in [(2, true), (4, true), (6, false)] {
+        for (unique, is_killed) in [(2, false), (3, true), (4, true), (6, false)] {
             deferred.interrupt(unique, is_killed);
         }
-        assert_eq!(killed.await, Err(Errno::EINTR));
+        assert_eq!([killed_resent.await, killed.await], [Err(Errno::EINTR), Err(Errno::EINTR)]);
         deferred.open(log.clone());
-        assert_eq!(*log.0.lock(), ["run 2", "resent [2]", "run 6"]);
+        assert_eq!(*log.0.lock(), ["run 2", "resent [2, 3]", "run 6"]);
         for work in [signaled, resent, call(&deferred, 8, false)] {
             assert_eq!(work.await, Ok(Outcome::Done));
         }

@@ -98,10 +98,20 @@ fn restart_during_the_cut(lab: &mut Lab, mount: &Path) -> anyhow::Result<()> {
     fs::write(mount.join("balance"), BALANCE)?;
     let (mut readers, engine) =
         (Readers::open(&mount.join("balance"))?, engine_of(lab, NEW).context("no engine")?);
+    let mut writer = Command::new("sh");
+    writer.args(["-c", "while echo x; do sleep 0.1; done"]).stdout(fs::File::create(mount.join("log"))?);
+    let mut writer = { writer }.spawn()?;
+    until(GOES_ON_WITHIN, "the writer's first lines", || Ok(fs::metadata(mount.join("log"))?.len() > 2))?;
     lab.cut(&client)?;
+    let problems = || anyhow::Ok(lab.status(&format!("client-{NEW}"))?["problems"].to_string());
+    until(GOES_ON_WITHIN, "the writer is held", || Ok(problems()?.contains(" wait, because")))?;
+    sleep(Duration::from_millis(300));
     kill_process(engine, Signal::KILL)?;
     evict(lab, &format!("node-{NEW}"))?;
     readers.begin()?;
+    // The new engine has read the writer's request by now.
+    writer.kill()?;
+    until(GOES_ON_WITHIN, "the killed writer exits", || Ok(writer.try_wait()?.is_some()))?;
     fs::write(lab.add_client(OLD, VOLUME)?.join("balance"), "new")?;
     lab.heal(&client)?;
     // The engine ends, because it has no other mount.
