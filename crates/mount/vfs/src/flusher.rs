@@ -216,13 +216,13 @@ impl Vfs {
         }
     }
 
-    /// Stores atimes and starts the flushes that are due. Returns the time until another file may be due, or
-    /// `None` if none will be before the next write or the end of a flush.
+    /// Starts storing the atimes and the files that are due. Returns the time until another file may be due, or
+    /// `None` if none will be before the next write or the end of running work.
     async fn flush_round(&self, running: &mut Running<'_>) -> Option<Duration> {
         if self.orphans.due_in(self.volume.clock.elapsed()).is_some_and(|span| span.is_zero()) {
             running.beside(self.release_orphans()).await;
         }
-        running.beside(self.store_touches()).await;
+        running.store_touches();
         if let Some(errno) = self.volume.broken() {
             self.give_up(errno);
             return None;
@@ -250,7 +250,6 @@ impl Vfs {
         /// The shortest pause, so that the flusher does not spin if the clock is changed or clocks disagree.
         const SHORTEST: Duration = Duration::from_millis(5);
         let now = self.volume.clock.elapsed();
-        let touched = !self.flusher.touched().is_empty();
         let pressure = self.is_under_pressure();
         let waits = self.arena.dirty(ROUND).into_iter().filter(|one| !running.contains(one.ino)).map(|one| {
             let failing = self.table.find(one.ino).and_then(|node| node.state().failing);
@@ -260,12 +259,11 @@ impl Vfs {
                 None => AGE_MAX.saturating_sub(self.age(&one)),
             }
         });
-        let soonest = waits
+        waits
             .chain(self.flusher.closed().due_in(now))
             .chain(self.orphans.due_in(now))
             .min()
-            .map(|span| span.max(SHORTEST));
-        if touched { Some(soonest.unwrap_or(AGE_MAX).min(AGE_MAX)) } else { soonest }
+            .map(|span| span.max(SHORTEST))
     }
 
     /// Flushes these files, several at a time. Returns the number of successes, and the errors of the

@@ -23,12 +23,21 @@ pub(super) struct Running<'a> {
     /// Whether any flush has succeeded, and the last error, since the set of files was last empty.
     has_succeeded: bool,
     error: Option<Errno>,
+    /// At most one pass that stores atimes. It may wait for the flush of any file, so no round must wait for it.
+    touches: FuturesUnordered<BoxFuture<'a, ()>>,
 }
 
 impl<'a> Running<'a> {
     pub(super) fn new(vfs: &'a Vfs) -> Running<'a> {
-        let (flushes, waiting, files) = Default::default();
-        Running { vfs, flushes, waiting, files, has_succeeded: false, error: None }
+        let (flushes, waiting, files, touches) = Default::default();
+        Running { vfs, flushes, waiting, files, has_succeeded: false, error: None, touches }
+    }
+
+    /// Starts storing the atimes that are due, unless that is under way.
+    pub(super) fn store_touches(&mut self) {
+        if self.touches.is_empty() && !self.vfs.flusher.touched().is_empty() {
+            self.touches.push(Box::pin(self.vfs.store_touches()));
+        }
     }
 
     pub(super) fn contains(&self, ino: Ino) -> bool {
@@ -53,9 +62,15 @@ impl<'a> Running<'a> {
         self.flushes.len() >= files_at_once()
     }
 
-    /// Resolves when a flush has ended, and never while none runs. Cancel safe.
+    /// Resolves when a flush or a pass over the atimes has ended, and never while none runs. Cancel safe.
     pub(super) async fn next(&mut self) {
-        let Some((ino, result)) = self.flushes.next().await else { return std::future::pending().await };
+        let (ino, result) = tokio::select! {
+            biased;
+            Some(()) = self.touches.next() => return,
+            Some(ended) = self.flushes.next() => ended,
+            else => std::future::pending().await,
+        };
+        self.vfs.hold.progress.note_background_flush();
         if self.files.remove(&ino) == Some(true) && result.is_ok() {
             self.add(ino, false);
         }
@@ -85,9 +100,9 @@ impl<'a> Running<'a> {
         }
     }
 
-    /// Waits until all files are flushed.
+    /// Waits until all files are flushed, and the atimes are stored.
     pub(super) async fn finish(mut self) {
-        while !self.files.is_empty() {
+        while !self.files.is_empty() || !self.touches.is_empty() {
             self.next().await;
         }
     }

@@ -25,6 +25,8 @@ async fn a_file_whose_flush_is_stuck_holds_up_no_later_one() {
     let bench = Bench::new().await;
     let (slow, handle) = bench.create("slow").await;
     bench.write(slow, handle, 0, &[1; 100_000]).await.expect("accepted");
+    bench.read(slow, handle, 0, 1).await.expect("read");
+    assert!(bench.vfs.flusher.touched().contains(&slow), "its atime must wait for the flush too");
     let node = bench.vfs.node(slow);
     let stuck = node.flush.lock().await;
     let mut flusher = pin!(bench.vfs.run_flusher(std::future::pending()));

@@ -36,6 +36,8 @@ pub(crate) struct Progress {
     sealed: AtomicU64,
     /// The newest write that was committed.
     committed: AtomicU64,
+    /// The number of flushes that the flusher has ended. Syncs flush their files themselves.
+    background: AtomicU64,
 }
 
 /// A seal in progress, until this is dropped.
@@ -49,6 +51,10 @@ impl Progress {
         let has_own_disks = policy.labels() == PathPolicy::INHERIT.labels();
         self.sealing.fetch_add(has_own_disks.into(), Ordering::Relaxed);
         Sealing { progress: self, has_own_disks }
+    }
+
+    pub(crate) fn note_background_flush(&self) {
+        self.background.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn note_commit(&self, last: Dseq) {
@@ -88,6 +94,12 @@ impl Stalled {
 /// Measures how long a sampled value has been the same.
 struct Unchanged<T>(Option<(T, Instant)>);
 
+impl<T> Default for Unchanged<T> {
+    fn default() -> Unchanged<T> {
+        Unchanged(None)
+    }
+}
+
 impl<T: PartialEq> Unchanged<T> {
     /// `None` means that nothing is waited for.
     fn sample(&mut self, value: Option<T>, now: Instant) -> Duration {
@@ -113,6 +125,7 @@ struct Watch<'a> {
     seals: Unchanged<u64>,
     /// That number at any time, and the newest committed write.
     flushes: Unchanged<(u64, Dseq)>,
+    background: Unchanged<u64>,
     files: FxHashMap<Ino, Unstored>,
 }
 
@@ -127,6 +140,7 @@ impl Watch<'_> {
         let seal_stall =
             self.seals.sample((progress.sealing.load(Ordering::Relaxed) > 0).then_some(sealed), now);
         let flush_stall = self.flushes.sample(Some((sealed, committed)), now);
+        let flusher_stall = self.background.sample(Some(progress.background.load(Ordering::Relaxed)), now);
         match is_failing {
             true => self.files.clear(),
             false => self.sample_files(now, if flush_stall.is_zero() { OLDEST } else { usize::MAX }),
@@ -148,7 +162,7 @@ impl Watch<'_> {
         let stuck = self.files.iter().filter(|(ino, unstored)| is_stuck(unstored) && !has_failed(**ino));
         let files: FxHashSet<Ino> = stuck.map(|(ino, _)| *ino).collect();
         // So many leave the flusher no room for others.
-        if files.len() >= files_at_once() && flush_stall >= STALL {
+        if files.len() >= files_at_once() && flusher_stall >= STALL {
             return all(HoldReason::Disks);
         }
         Stalled { reason: (!files.is_empty()).then_some(HoldReason::Files), files }
@@ -191,8 +205,8 @@ impl Vfs {
     /// Holds changes back whenever earlier ones have not been stored for two seconds, until the future is dropped.
     #[border::boxed]
     pub async fn watch_stalls(&self) {
-        let (journal, seals, flushes) = (Unchanged(None), Unchanged(None), Unchanged(None));
-        let mut watch = Watch { vfs: self, journal, seals, flushes, files: FxHashMap::default() };
+        let (journal, seals, flushes, background) = Default::default();
+        let mut watch = Watch { vfs: self, journal, seals, flushes, background, files: FxHashMap::default() };
         loop {
             let stalled = watch.sample(Instant::now());
             let pause = match stalled.reason {

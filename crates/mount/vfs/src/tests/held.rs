@@ -185,7 +185,13 @@ async fn the_disks_of_a_path_policy_hold_only_their_files_back_until_those_stop_
         for name in 1..files_at_once() {
             archived(name).await;
         }
-        sleep(STALLED).await;
+        // A sync stores its file without the flusher, which must not hide that the flusher stands still.
+        let mut rounds = 0;
+        while passes(&bench, write(other, false)).await {
+            bench.fsync(other.0, other.1).await.expect("stored");
+            rounds += 1;
+            assert!(MOMENT * rounds < STALLED, "writes are still accepted");
+        }
         assert_eq!(bench.vfs.stats().held, Some(HoldReason::Disks));
     }
 }
