@@ -118,11 +118,12 @@ async fn resume_session(
     for lost in damaged {
         let (ino, dseq) = lost.record.map(|(ino, dseq)| (ino.0, dseq.0)).unzip();
         tracing::error!(at = lost.at, ino, dseq, "a buffered write is corrupt and was lost");
-        if let Some((ino, _)) = lost.record {
-            // Open handles of the file get the error.
-            let told = arena.raise_late_error(ino, Errno::EIO);
-            told.map_err(|error| StartError::Recover(error.into()))?;
-        }
+        // Open handles of the file get the error, and so do the next syncs.
+        let file = lost.record.map(|(ino, _)| ino);
+        let raised = file.map(|ino| arena.raise_late_error(ino, Errno::EIO)).transpose();
+        raised
+            .and_then(|_| arena.mark_unreported(file))
+            .map_err(|error| StartError::Recover(error.into()))?;
     }
     let commands = journal.entries.len();
     let is_acked = journal.entries.last().is_none_or(|last| last.jseq <= journal.acked);

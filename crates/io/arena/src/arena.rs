@@ -33,6 +33,7 @@ use types::{Dseq, EXTENT_MAX, Errno, FILE_SIZE_MAX, Grant, Ino, Nanos};
 use crate::chunks::Chunks;
 use crate::evidence::Evidence;
 use crate::index::{Index, Record, Summary};
+use crate::inherited::MountSync;
 use crate::journal::CommandJournal;
 use crate::late_errors::{LateError, LateErrors};
 use crate::layout::{self, Geometry, Header, Owner, STATE_TIMES_SET};
@@ -163,6 +164,9 @@ impl Arena {
             new.set_header(header)?;
             if keeps_errors {
                 new.errors = old.errors.copy_to(&mut new.memory)?;
+                for sync in MountSync::ALL {
+                    sync.set_loss(&mut new.memory, sync.has_loss(&old.memory)?)?;
+                }
             }
         }
         Ok(next)
@@ -538,11 +542,11 @@ impl Arena {
         self.read().errors.with_errno(errno)
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, State> {
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, State> {
         self.state.read()
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, State> {
+    pub(crate) fn write(&self) -> RwLockWriteGuard<'_, State> {
         self.state.write()
     }
 }

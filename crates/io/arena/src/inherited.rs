@@ -11,6 +11,28 @@ const MARK_AT: u64 = INHERITED.0;
 const HEAD_AT: u64 = INHERITED.0 + 8;
 const REPLIES_AT: u64 = INHERITED.0 + 16;
 
+/// A kind of call that syncs a whole mount. Each reports a loss once. The value is the offset of its flag.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MountSync {
+    /// `holdfast sync`.
+    Command = 4,
+    /// syncfs(2).
+    SystemCall = 5,
+}
+
+impl MountSync {
+    pub(crate) const ALL: [MountSync; 2] = [MountSync::Command, MountSync::SystemCall];
+
+    pub(crate) fn has_loss(self, memory: &Memory) -> Result<bool, MemoryFailed> {
+        let mut flag = [0];
+        memory.read(INHERITED.0 + self as u64, &mut flag).map(|()| flag != [0])
+    }
+
+    pub(crate) fn set_loss(self, memory: &mut Memory, has_loss: bool) -> Result<(), MemoryFailed> {
+        memory.write(INHERITED.0 + self as u64, &[has_loss.into()], &[])
+    }
+}
+
 /// The maximum size in bytes of the replies that are carried over to a new session.
 pub const INHERITED_MAX: usize = (INHERITED.1 - 16) as usize;
 

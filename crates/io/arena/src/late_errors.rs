@@ -1,6 +1,6 @@
 //! Write-back errors of accepted writes, kept so that every open handle of the file reports them once.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use types::{Errno, Ino};
 
@@ -9,6 +9,9 @@ use crate::memory::{Memory, MemoryFailed};
 
 const ENTRY: u64 = 16;
 const ENTRIES: u64 = ERRORS.1 / ENTRY;
+
+/// The bit of an inode's stored count that marks a loss which no call has reported.
+const UNREPORTED: u32 = 1 << 31;
 
 /// An inode's write-back error state. A file handle that last saw a different count has not reported the
 /// latest error yet.
@@ -28,6 +31,8 @@ pub(crate) struct LateErrors {
     /// The indexes of unused table entries below the highest one used.
     free: Vec<u64>,
     shared: LateError,
+    /// The inodes in `own` that are marked as [`UNREPORTED`].
+    pub(crate) unreported: BTreeSet<Ino>,
 }
 
 impl LateErrors {
@@ -66,6 +71,7 @@ impl LateErrors {
     fn remove(&mut self, memory: &mut Memory, ino: Ino, entry: u64) -> Result<(), MemoryFailed> {
         memory.write(ERRORS.0 + entry * ENTRY, &[0; ENTRY as usize], &[])?;
         self.own.remove(&ino);
+        self.unreported.remove(&ino);
         self.free.push(entry);
         Ok(())
     }
@@ -95,6 +101,24 @@ impl LateErrors {
         self.store(memory, (ino, entry), error.count, errno)
     }
 
+    /// Marks or unmarks an inode, if it has its own table entry.
+    pub(crate) fn set_unreported(
+        &mut self,
+        memory: &mut Memory,
+        ino: Ino,
+        is_unreported: bool,
+    ) -> Result<(), MemoryFailed> {
+        let Some(&(entry, LateError { count, errno: Some(errno) })) = self.own.get(&ino) else {
+            return Ok(());
+        };
+        if is_unreported {
+            self.unreported.insert(ino)
+        } else {
+            self.unreported.remove(&ino)
+        };
+        self.store(memory, (ino, entry), count, errno)
+    }
+
     /// The inodes whose last error is `errno`, in ascending order.
     pub(crate) fn with_errno(&self, errno: Errno) -> Vec<Ino> {
         let mut inos: Vec<Ino> = self
@@ -109,7 +133,11 @@ impl LateErrors {
 
     /// Writes the table into the memory of a new arena.
     pub(crate) fn copy_to(&self, memory: &mut Memory) -> Result<LateErrors, MemoryFailed> {
-        let mut copy = LateErrors { free: self.free.clone(), ..LateErrors::default() };
+        let mut copy = LateErrors {
+            free: self.free.clone(),
+            unreported: self.unreported.clone(),
+            ..LateErrors::default()
+        };
         let own = self.own.iter().map(|(ino, (entry, error))| ((*ino, *entry), *error));
         for (place, error) in own.chain([((Ino(0), 0), self.shared)]) {
             if let Some(errno) = error.errno {
@@ -129,7 +157,8 @@ impl LateErrors {
         let error = LateError { count, errno: Some(errno) };
         let mut bytes = [0; ENTRY as usize];
         bytes[..8].copy_from_slice(&ino.0.to_le_bytes());
-        bytes[8..12].copy_from_slice(&error.count.to_le_bytes());
+        let mark = if self.unreported.contains(&ino) { UNREPORTED } else { 0 };
+        bytes[8..12].copy_from_slice(&(count & !UNREPORTED | mark).to_le_bytes());
         bytes[12..].copy_from_slice(&errno.0.to_le_bytes());
         memory.write(ERRORS.0 + entry * ENTRY, &bytes, &[])?;
         match entry {
@@ -149,11 +178,14 @@ impl LateErrors {
                 errors.free.extend((entry > 0).then_some(entry as u64));
                 continue;
             }
-            let error = LateError { count: u32_at(bytes, 8), errno: Some(Errno(errno)) };
-            match entry {
-                0 => errors.shared = error,
-                _ => drop(errors.own.insert(Ino(u64_at(bytes, 0)), (entry as u64, error))),
+            let (ino, count) = (Ino(u64_at(bytes, 0)), u32_at(bytes, 8));
+            let error = LateError { count: count & !UNREPORTED, errno: Some(Errno(errno)) };
+            if entry == 0 {
+                errors.shared = error;
+                continue;
             }
+            errors.own.insert(ino, (entry as u64, error));
+            errors.unreported.extend((count & UNREPORTED != 0).then_some(ino));
         }
         let highest = errors.own.values().map(|(entry, _)| *entry).max().unwrap_or(0);
         errors.free.retain(|entry| *entry < highest);

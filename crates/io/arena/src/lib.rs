@@ -17,7 +17,7 @@
 //! | `chunks`, `memory` | allocation; the memfd |
 //! | `journal`, `ring` | the journal of commands (write-back log); the ring of its entries |
 //! | `evidence` | idempotence after a failover: which writes were already applied |
-//! | `late_errors` | write-back errors, kept until each open handle has reported them |
+//! | `late_errors`, `unreported` | write-back errors, kept until each open handle and each kind of sync has reported them |
 //! | `inherited` | the replies that a shared mount carries from a fenced session to the next one |
 //! | `recover`, `recover_journal` | recovery of writes and of commands after an engine crash |
 //! | `layout`, `entry` | the formats of records and of journal entries |
@@ -39,10 +39,11 @@ mod ring;
 mod state;
 #[cfg(test)]
 mod tests;
+mod unreported;
 
 pub use arena::{AcceptError, Arena, CreateError, Options, RECORD_MAX, Write};
 pub use index::{Record, Summary};
-pub use inherited::INHERITED_MAX;
+pub use inherited::{INHERITED_MAX, MountSync};
 pub use journal::{AppendError, BATCHES_MAX, CommandJournal, Entry, RanEntry};
 pub use late_errors::LateError;
 pub use layout::{LayoutError, Owner};

@@ -170,6 +170,21 @@ impl Ctx {
         Some(is_of_kernel(&syscall) || is_one_of(CREATIONS, &syscall)?)
     }
 
+    /// Whether the caller is in sync(2). `None` if that cannot be determined.
+    pub(crate) async fn is_in_sync(self, clock: &dyn Clock) -> Option<bool> {
+        is_one_of(&[libc::SYS_sync], &self.syscall(clock).await?)
+    }
+
+    /// The caller's process, and when it was started, by [`crate::since_boot`].
+    pub(crate) fn process_start(self) -> Option<(u32, Duration)> {
+        let process = id_in_status(self.pid, "Tgid")?;
+        let stat = fs::read(format!("/proc/{process}/stat")).ok()?;
+        // Field 22 of proc_pid_stat(5), in hundredths of a second. The second field is a name, which may contain anything.
+        let ticks: u64 =
+            String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(19)?.parse().ok()?;
+        Some((process, Duration::from_millis(10 * ticks)))
+    }
+
     /// Whether a size change comes from the kernel undoing the caller's failed asynchronous write, rather
     /// than from a truncation. `None` if that cannot be determined.
     pub async fn is_rolled_back(self, clock: &dyn Clock) -> Option<bool> {
@@ -234,8 +249,13 @@ fn is_of_own_namespace(status: &str) -> bool {
 
 /// The parent of a thread's process, if both can be seen.
 fn parent_of(tid: u32) -> Option<u32> {
+    id_in_status(tid, "PPid")
+}
+
+/// A process ID in a thread's proc_pid_status(5).
+fn id_in_status(tid: u32, field: &str) -> Option<u32> {
     let status = is_visible(tid).then(|| fs::read(format!("/proc/{tid}/status")))?.ok()?;
-    field_of(&String::from_utf8_lossy(&status), "PPid")?.trim().parse().ok().filter(|parent| *parent != 0)
+    field_of(&String::from_utf8_lossy(&status), field)?.trim().parse().ok().filter(|id| *id != 0)
 }
 
 /// Whether a line of proc_pid_syscall(5) names one of these calls.

@@ -327,7 +327,8 @@ impl Vfs {
             self.flusher.lost.fetch_add(1, Ordering::Relaxed);
             tracing::error!(ino = ino.0, "written data was lost");
             self.unreported.add(ino);
-            if let Err(error) = self.arena.raise_late_error(ino, errno) {
+            let raised = self.arena.raise_late_error(ino, errno);
+            if let Err(error) = raised.and_then(|_| self.arena.mark_unreported(Some(ino))) {
                 tracing::error!(ino = ino.0, %error, "cannot record the write-back error for lost data");
             }
         }

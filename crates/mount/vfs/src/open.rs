@@ -167,12 +167,6 @@ impl Vfs {
         self.wait_durable_to(stored.map_or(before, |place| place.max(before))).await
     }
 
-    /// Fails once after a loss in this file that no call has reported. If the session has ended, the next
-    /// session reports it instead.
-    fn take_unreported(&self, ino: Ino) -> Result<(), Errno> {
-        if self.is_shared() && !self.is_over() { self.unreported.take(ino) } else { Ok(()) }
-    }
-
     pub(crate) async fn sync_node(&self, node: &Node, handle: Handle) -> Result<(), Errno> {
         if self.is_shared() {
             self.wait_for_other_writers(node).await?;

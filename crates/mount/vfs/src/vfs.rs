@@ -151,7 +151,7 @@ impl Vfs {
         arena.on_freed(move || freed.notify_waiters());
         let room = DiskRoom::beside(&reservations);
         let (space, flusher) = (Arc::new(Space::new(reservations)), Flusher::default());
-        let pending_commits = Arc::default();
+        let (pending_commits, unreported) = (Arc::default(), Unreported::of(&arena));
         Vfs {
             arena,
             table: Table::new(),
@@ -173,7 +173,7 @@ impl Vfs {
             room,
             pieces: Pieces::default(),
             tallies: Tallies::default(),
-            unreported: Unreported::default(),
+            unreported,
             unsent_reads: UnsentReads::default(),
             kernel: std::sync::OnceLock::new(),
             failed_devices: Mutex::default(),
@@ -251,10 +251,10 @@ impl Vfs {
                 if !self.is_all_durable() {
                     Box::pin(self.flush_accepted()).await.map_err(|failed| failed.errno)?;
                 }
-                self.unreported.take_any_for_kernel().map(|()| Outcome::Done)
+                Box::pin(self.report_loss_to_syncfs(ctx)).await.map(|()| Outcome::Done)
             }
             Op::SyncFs => match Box::pin(self.flush_accepted()).await {
-                Ok(()) => self.unreported.take_any().map(|()| Outcome::Done),
+                Ok(()) => self.report_loss(arena::MountSync::Command).map(|()| Outcome::Done),
                 Err(failed) => Err(failed.errno),
             },
             Op::Persist { ino } => Box::pin(self.persist(ino)).await.map(|()| Outcome::Done),

@@ -3,6 +3,7 @@
 mod in_flight;
 mod locks;
 mod lost_locks;
+mod reports;
 
 use std::os::fd::AsFd;
 use std::sync::Arc;

@@ -134,7 +134,7 @@ impl Loss {
             files.extend((with_lost_data.is_none() && !arena.is_logged_first()).then_some(dirty.ino));
         }
         accepted.sort_unstable();
-        let unreported = Unreported::default();
+        let unreported = Unreported::of(&arena);
         if let Some(raised) = with_lost_data {
             unreported.inherit(raised);
         }
@@ -201,6 +201,9 @@ impl Loss {
         }
         for ino in locked {
             next.raise_late_error(ino, LOCKS_LOST)?;
+        }
+        for ino in self.unraised.iter().filter(|_| keeps_errors) {
+            next.mark_unreported(Some(*ino))?;
         }
         Ok(next)
     }

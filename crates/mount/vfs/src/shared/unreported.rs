@@ -1,10 +1,17 @@
 //! Data losses that no call has reported yet. As on Linux, the next sync reports such a loss even if its file
-//! was opened afterwards.
+//! was opened afterwards. The arena has the marks that a later engine needs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use arena::{Arena, MountSync};
 use parking_lot::{Mutex, MutexGuard};
 use types::{Errno, Ino};
+
+use crate::errno;
+use crate::hold::since_boot;
+use crate::op::Ctx;
+use crate::vfs::Vfs;
 
 /// Beyond this many files, the file with the lowest inode number is forgotten. Handles that were open still
 /// report its loss.
@@ -18,13 +25,17 @@ pub(crate) struct Unreported(Mutex<State>);
 struct State {
     /// The affected files, each with whether its loss occurred in this session.
     files: BTreeMap<Ino, bool>,
-    /// Something was lost since the last sync of the whole mount.
-    is_any_lost: bool,
-    /// The same for sync(2) and syncfs(2). Any program of the node may call them, and the first ignores errors.
-    is_any_lost_for_kernel: bool,
+    /// The time of the last loss under this engine, by [`since_boot`], and the processes whose syncfs(2) has reported it.
+    last: Option<(Duration, BTreeSet<u32>)>,
 }
 
 impl Unreported {
+    /// The losses that an earlier engine has left.
+    pub(crate) fn of(arena: &Arena) -> Unreported {
+        let files = arena.unreported_files().into_iter().map(|ino| (ino, false)).collect();
+        Unreported(Mutex::new(State { files, last: None }))
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock()
     }
@@ -35,7 +46,7 @@ impl Unreported {
             state.files.pop_first();
         }
         state.files.insert(ino, true);
-        (state.is_any_lost, state.is_any_lost_for_kernel) = (true, true);
+        state.last = Some((since_boot(), BTreeSet::new()));
     }
 
     /// The files that have lost changes in this session.
@@ -50,31 +61,39 @@ impl Unreported {
         *self.state() = state;
     }
 
-    /// Fails once after a loss in this file or directory.
-    pub(crate) fn take(&self, ino: Ino) -> Result<(), Errno> {
-        if self.state().files.remove(&ino).is_some() { Err(Errno::EIO) } else { Ok(()) }
-    }
-
-    /// Fails once after any loss.
-    pub(crate) fn take_any(&self) -> Result<(), Errno> {
-        if std::mem::take(&mut self.state().is_any_lost) { Err(Errno::EIO) } else { Ok(()) }
-    }
-
-    /// Like [`Unreported::take_any`], for a sync that the kernel has sent.
-    pub(crate) fn take_any_for_kernel(&self) -> Result<(), Errno> {
-        if std::mem::take(&mut self.state().is_any_lost_for_kernel) { Err(Errno::EIO) } else { Ok(()) }
+    /// Whether the caller's process was running at the last loss, and has not asked since.
+    fn concerns(&self, ctx: Ctx) -> bool {
+        let Some((process, started)) = ctx.process_start() else { return false };
+        self.state().last.as_mut().is_some_and(|(at, told)| started <= *at && told.insert(process))
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::{Errno, Ino, Unreported};
+impl Vfs {
+    /// Fails once after a loss in this file or directory. If the session has ended, the next session reports it instead.
+    pub(crate) fn take_unreported(&self, ino: Ino) -> Result<(), Errno> {
+        if !self.is_shared() || self.is_over() || self.unreported.state().files.remove(&ino).is_none() {
+            return Ok(());
+        }
+        self.arena.mark_reported(ino).map_err(|failed| errno::of_memory(&failed)).and(Err(Errno::EIO))
+    }
 
-    #[test]
-    fn a_sync_of_the_node_does_not_hide_a_loss_from_a_sync_of_the_mount() {
-        let losses = Unreported::default();
-        losses.add(Ino(7));
-        assert_eq!([losses.take_any_for_kernel(), losses.take_any_for_kernel()], [Err(Errno::EIO), Ok(())]);
-        assert_eq!([losses.take_any(), losses.take_any()], [Err(Errno::EIO), Ok(())]);
+    /// Fails once after any loss.
+    pub(crate) fn report_loss(&self, sync: MountSync) -> Result<(), Errno> {
+        match self.arena.take_unreported(sync).map_err(|failed| errno::of_memory(&failed))? {
+            true => Err(Errno::EIO),
+            false => Ok(()),
+        }
+    }
+
+    /// Linux reports a loss to the next syncfs(2), and through every descriptor that was open. The request names no descriptor,
+    /// so each process that was running gets the error. sync(2) sends the same request, and discards its result.
+    pub(crate) async fn report_loss_to_syncfs(&self, ctx: Ctx) -> Result<(), Errno> {
+        let has_none = self.unreported.state().last.is_none()
+            && matches!(self.arena.has_unreported(MountSync::SystemCall), Ok(false));
+        if has_none || ctx.is_in_sync(&*self.volume.clock).await == Some(true) {
+            return Ok(());
+        }
+        let is_concerned = self.unreported.concerns(ctx);
+        self.report_loss(MountSync::SystemCall).and(if is_concerned { Err(Errno::EIO) } else { Ok(()) })
     }
 }
