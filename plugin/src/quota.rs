@@ -140,7 +140,7 @@ fn for_people(quotas: &[QuotaReport]) -> String {
         Some(limit) => format!("{:.0}%", used as f64 / limit as f64 * 100.0),
         None => "-".to_string(),
     };
-    let header = ["DIRECTORY", "BYTES", "LIMIT", "USED", "INODES", "LIMIT", "USED", "STATE"];
+    let header = ["DIRECTORY", "BYTES", "LIMIT", "USED", "INODES", "LIMIT", "USED", "STATE", "DIR INODE"];
     let mut table = Table::new(&header);
     for quota in quotas {
         table.row([
@@ -152,6 +152,7 @@ fn for_people(quotas: &[QuotaReport]) -> String {
             limit(quota.limit_inodes.map(|inodes| inodes.to_string())),
             share(quota.inodes, quota.limit_inodes),
             quota.state.to_string(),
+            quota.ino.to_string(),
         ]);
     }
     table.to_string()
@@ -329,9 +330,12 @@ mod tests {
             quota(10, "/none", Some(0), None),
         ]);
         let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
-        assert_eq!(lines[1], ["(the", "volume)", "1.0", "MiB", "4.0", "MiB", "25%", "7", "-", "-", "set"]);
-        assert_eq!(lines[2], ["/projects/ann", "1.0", "MiB", "-", "-", "7", "14", "50%", "set"]);
-        assert_eq!(lines[3], ["/none", "1.0", "MiB", "0", "B", "-", "7", "-", "-", "set"]);
+        assert_eq!(
+            lines[1],
+            ["(the", "volume)", "1.0", "MiB", "4.0", "MiB", "25%", "7", "-", "-", "set", "1"]
+        );
+        assert_eq!(lines[2], ["/projects/ann", "1.0", "MiB", "-", "-", "7", "14", "50%", "set", "9"]);
+        assert_eq!(lines[3], ["/none", "1.0", "MiB", "0", "B", "-", "7", "-", "-", "set", "10"]);
     }
 
     #[test]

@@ -114,12 +114,13 @@ fn failures(gauges: &mut Gauges<'_>, mounts: &[MountReport]) {
     );
 }
 
+/// The label `dir` is the inode number. Anyone may scrape, so a path would reveal the names in private directories.
 fn directory_quotas(gauges: &mut Gauges<'_>, mounts: &[MountReport]) {
     let quotas: Vec<(Labels, &QuotaReport)> = mounts
         .iter()
         .flat_map(|mount| mount.quotas.iter().map(|quota| (&mount.volume, quota)))
         .map(|(volume, quota)| {
-            (vec![("dir".into(), quota.dir.clone()), ("volume".into(), volume.clone())], quota)
+            (vec![("dir".into(), quota.ino.to_string()), ("volume".into(), volume.clone())], quota)
         })
         .collect();
     let mut quota = |name: &str, help: &str, unit, value: fn(&QuotaReport) -> Option<u64>| {

@@ -276,6 +276,14 @@ fn the_page_about_metrics_has_what_a_scrape_has() {
 }
 
 #[test]
+fn a_quota_is_labeled_with_its_inode_number_and_not_its_path() {
+    let mut report = full();
+    report.mounts[0].quotas[0].dir = "/private/merger-plan".into();
+    let text = text(&report, Vec::new(), &[]);
+    assert!(text.contains("holdfast_quota_used_bytes{dir=\"2\",") && !text.contains("merger-plan"), "{text}");
+}
+
+#[test]
 fn two_mounts_of_a_volume_export_their_total_traffic_and_their_worst_state() {
     let mut report = full();
     report.mounts.push(MountReport {
