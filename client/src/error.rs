@@ -110,6 +110,12 @@ pub enum StartError {
         #[source]
         source: UnlockError,
     },
+    /// A key was given for a volume that would not use it.
+    #[error(
+        "a key was given, but volume '{0}' is not encrypted, so its files would be stored in plaintext; only a new volume \
+         can be encrypted, so copy the files to one, or add --allow-unencrypted to use this one as it is"
+    )]
+    NotEncrypted(String),
     /// The mount cannot be served.
     #[error(transparent)]
     Kernel(#[from] fuse::ResumeError),

@@ -11,9 +11,12 @@ use std::path::Path;
 use anyhow::Context;
 use codec::{KeyError, MasterKeys, VolumeKey};
 use enroll::{FetchKeyError, KeyClient};
-use meta_client::{Session, SessionError};
+use meta_client::{MetaService, Session, SessionError};
 use namespace::{Answer, Lookup, PolicyChange, Reply};
 use types::{Errno, KmsWrapped, VolumeOptions};
+
+use crate::error::StartError;
+use crate::open_volume::find_volume;
 
 /// How a mount of an encrypted volume gets its key.
 pub struct Keys {
@@ -94,6 +97,19 @@ impl Keys {
     pub(crate) fn kept(&self) -> Option<VolumeKey> {
         let mut bytes = [0; VolumeKey::LEN];
         self.memory.read_exact_at(&mut bytes, 0).ok().and_then(|()| VolumeKey::from_bytes(&bytes))
+    }
+}
+
+/// Checks that a key that the user has given for a volume will be used. A volume that does not exist passes.
+///
+/// # Errors
+/// [`StartError::NotEncrypted`], or the volume cannot be looked up.
+#[border::boxed]
+pub async fn require_encrypted(service: &dyn MetaService, name: &str) -> Result<(), StartError> {
+    match find_volume(service, name).await {
+        Ok(volume) if !volume.options.is_encrypted() => Err(StartError::NotEncrypted(name.to_owned())),
+        Ok(_) | Err(StartError::NoVolume(_)) => Ok(()),
+        Err(error) => Err(error),
     }
 }
 

@@ -151,3 +151,21 @@ async fn a_mount_that_has_its_key_needs_no_other_to_resume() {
     keys.master = Some(master(&[(2, "b")]));
     keys.unlock(&volume.session, &options).await.expect("the kept key");
 }
+
+#[tokio::test]
+async fn a_key_is_refused_for_a_volume_that_is_not_encrypted() {
+    let Mounted { service, .. } = Mounted::at(LEVEL).await;
+    service.run(Command::CreateWithOptions {
+        options: VolumeOptions::default(),
+        name: b"plain".to_vec(),
+        limit: 1 << 30,
+        hash_key: [2; 16],
+        mode: 0o755,
+        cred: Cred { uid: 0, gid: 0 },
+    });
+    let refused = super::require_encrypted(service.as_ref(), "plain").await;
+    assert!(matches!(refused, Err(crate::StartError::NotEncrypted(_))), "{refused:?}");
+    for name in ["v", "missing"] {
+        super::require_encrypted(service.as_ref(), name).await.expect(name);
+    }
+}

@@ -57,7 +57,7 @@ pub use fuse::{
     BUCKETS, Ended, Failures, HeldMount, LATENCY_BOUNDS_US, MountError, OpKind, OpStats, UnmountError, User,
     check_mount_point, request_memory, sync,
 };
-pub use keys::{Keys, UnlockError, read_key_file};
+pub use keys::{Keys, UnlockError, read_key_file, require_encrypted};
 pub use mount::{FlushError, Mount};
 pub use mounted::Mounted;
 pub use options::{MountOptions, SessionOptions};

@@ -150,7 +150,7 @@ impl Mounts {
             ours.extend(self.all().iter().map(|one| (one.volume, one.mount.session().session)));
             close_left(service.as_ref(), volume, *node, &ours).await?;
         }
-        let keys = self.keys(number, name, volume, left.is_some()).await?;
+        let keys = self.keys(number, volume, left.is_some()).await?;
         let mut options = self.options(number, name, left.is_some())?;
         options.session.keys = keys;
         let opened = match left {
@@ -172,24 +172,12 @@ impl Mounts {
     }
 
     /// How a mount gets its key, if the volume is encrypted.
-    async fn keys(
-        &self,
-        number: u32,
-        name: &str,
-        volume: VolumeId,
-        was_served: bool,
-    ) -> anyhow::Result<Option<Keys>> {
+    async fn keys(&self, number: u32, volume: VolumeId, was_served: bool) -> anyhow::Result<Option<Keys>> {
         let offered = self.offered.lock().get(&volume).cloned();
         let is_needed = !was_served && {
             let answer = self.service().read(Query::Volume { volume }).await?;
             matches!(answer, Answer::Volume(volume) if volume.options.is_encrypted())
         };
-        if !was_served && !is_needed && (offered.is_some() || self.common.key_file.is_some()) {
-            tracing::warn!(
-                volume = name,
-                "a key was given, but this volume is not encrypted: its files are stored in plaintext"
-            );
-        }
         let key_file = self.common.key_file.as_deref().filter(|_| is_needed && offered.is_none());
         if is_needed || self.common.link.volume_key(number, false).is_ok_and(|kept| kept.is_some()) {
             process::forbid_core_dumps();

@@ -124,12 +124,6 @@ pub async fn open_for_gateway(mut options: SessionOptions) -> Result<RunningVolu
     if info.options.consistency != Some(Consistency::Uncached) {
         options.consistency = Some(Consistency::Cached);
     }
-    if options.keys.as_ref().is_some_and(|keys| keys.master.is_some()) && !info.options.is_encrypted() {
-        tracing::warn!(
-            volume = options.volume,
-            "a key was given, but this volume is not encrypted: its files are stored in plaintext"
-        );
-    }
     let volume = open(&options, &info, |_| Ok(())).await?;
     let shared = Arc::new(SharedMount::without_kernel(Arc::clone(&volume.vfs), Arc::clone(&options.clock)));
     let poll = tokio::spawn(Arc::clone(&shared).run_leases());

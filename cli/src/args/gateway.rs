@@ -97,9 +97,13 @@ pub struct CommonGatewayArgs {
     /// Read the master keys of encrypted volumes from PATH; can be repeated.
     ///
     /// PATH is a key file as for `holdfast up`, or a directory with one file for each version. With VOLUME=,
-    /// it applies only to that volume.
+    /// it applies only to that volume. Each volume to which it applies must be encrypted.
     #[arg(long = "key-file", value_name = "[VOLUME=]PATH", value_parser = key_source)]
     pub key_files: Vec<KeySource>,
+
+    /// Volumes that do not use those keys.
+    #[command(flatten)]
+    pub unencrypted: super::up::UnencryptedArgs,
 
     /// Start if at least one volume can be opened, and restart when another one becomes available.
     #[arg(long)]

@@ -103,9 +103,13 @@ pub struct UpArgs {
     /// Read the master keys of encrypted volumes from FILE.
     ///
     /// Each line is VERSION:KEY, with a number and at least 32 random characters. To rotate, add a line with
-    /// a higher number. Volumes that this command creates are encrypted.
+    /// a higher number. Volumes that this command creates are encrypted, and existing ones must be.
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
+
+    /// Volumes that do not use those keys.
+    #[command(flatten)]
+    pub unencrypted: UnencryptedArgs,
 
     /// Size of each disk file, for example 10GiB; allocated immediately.
     ///
@@ -172,6 +176,24 @@ pub struct UpArgs {
     /// Its cache.
     #[command(flatten)]
     pub cache: super::CacheArgs,
+}
+
+/// What happens to a volume that is not encrypted, although a key was given.
+#[derive(clap::Args, Clone, Debug)]
+pub struct UnencryptedArgs {
+    /// With --key-file, also accept volumes that are not encrypted; their files are stored in plaintext.
+    ///
+    /// HOLDFAST_ALLOW_UNENCRYPTED=1 in the environment has the same effect.
+    #[arg(long)]
+    allow_unencrypted: bool,
+}
+
+impl UnencryptedArgs {
+    /// Whether such a volume is served.
+    pub fn is_allowed(&self) -> bool {
+        self.allow_unencrypted
+            || std::env::var_os(status::variables::ALLOW_UNENCRYPTED).is_some_and(|value| value == "1")
+    }
 }
 
 impl UpArgs {

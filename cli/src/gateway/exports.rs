@@ -210,8 +210,14 @@ impl<'a> Opener<'a> {
     }
 
     async fn open(&self, volume: &str) -> anyhow::Result<RunningVolume> {
+        let master = self.master_keys(volume)?;
+        // A pod gets the Secret of each PersistentVolume, which cannot be changed. `doctor` reports those that do not use it.
+        let is_pod = self.args.cluster.as_ref().is_some_and(|cluster| cluster.enroll.enroll.is_some());
+        if master.is_some() && !is_pod && !self.args.unencrypted.is_allowed() {
+            client::require_encrypted(self.service.as_ref(), volume).await?;
+        }
         let options = SessionOptions {
-            keys: Some(Keys::without_holder(self.master_keys(volume)?, self.member.key_client())?),
+            keys: Some(Keys::without_holder(master, self.member.key_client())?),
             volume: volume.to_owned(),
             arena_bytes: arena_bytes(self.memory.plan),
             memory: Arc::clone(&self.memory),

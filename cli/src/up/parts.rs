@@ -402,6 +402,12 @@ impl Start<'_> {
         agent: NodeAgent,
         new_volumes: VolumeOptions,
     ) -> anyhow::Result<Parts> {
+        // Only the first engine checks, so that no upgrade or failover ends a running mount.
+        if self.args.key_file.is_some() && !self.args.unencrypted.is_allowed() && !self.link.has_served() {
+            for mount in &self.args.mounts {
+                client::require_encrypted(service.as_ref(), &mount.volume).await?;
+            }
+        }
         let identity = self.dir.identity();
         let setup = read_cache::Setup {
             args: &self.args.reads,

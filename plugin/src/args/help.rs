@@ -53,7 +53,10 @@ const WITH_FLAG_GROUPS: [&str; 9] = [
 
 /// Headings and their flags. A name that ends with a hyphen is a prefix.
 const FLAG_GROUPS: [(&str, &[&str]); 7] = [
-    ("Mount options", &["shared", "consistency", "file-cache", "key-file", "unprotected-mount-point"]),
+    (
+        "Mount options",
+        &["shared", "consistency", "file-cache", "key-file", "allow-unencrypted", "unprotected-mount-point"],
+    ),
     ("Read cache options", &["read-cache", "read-cache-dir"]),
     (
         "Disk options",

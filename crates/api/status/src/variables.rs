@@ -1,5 +1,8 @@
 //! Environment variables that stand in for flags. The operator uses them, because an older release would reject the flags.
 
+/// `--allow-unencrypted`.
+pub const ALLOW_UNENCRYPTED: &str = "HOLDFAST_ALLOW_UNENCRYPTED";
+
 /// `--allow-volatile`.
 pub const ALLOW_VOLATILE: &str = "HOLDFAST_ALLOW_VOLATILE";
 

@@ -6,6 +6,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::ensure;
+use status::variables::ALLOW_UNENCRYPTED;
+use tooling::shell;
 
 use super::{BACKGROUND_MAX, MIB, has, refused, with_volume, write_synced};
 use crate::harness::served::Up;
@@ -44,6 +46,8 @@ pub fn no_plaintext(dir: &Path) -> anyhow::Result<()> {
     refused(up.start().map(|_| String::new()), "no key was given")?;
     fs::write(&key_file, format!("1:{old}\n"))?;
     up.args.insert(0, format!("--key-file={}", key_file.display()));
+    let said = shell::printed(&shell::output(up.command().env_remove(ALLOW_UNENCRYPTED))?);
+    ensure!(said.contains("volume 'default' is not encrypted"), "the key was ignored: {said}");
     let served = up.start()?;
     write_files(&up.mount, "plain", PUBLIC)?;
     let large = write_files(&mount, "exclusive", SECRET)?;
@@ -79,10 +83,6 @@ pub fn no_plaintext(dir: &Path) -> anyhow::Result<()> {
     let served = up.start()?;
     write_files(&mount, "shared", SECRET)?;
     write_files(&created, "new", SECRET)?;
-    ensure!(
-        is_stored(&up.log, "this volume is not encrypted")?,
-        "no warning about the volume without encryption"
-    );
     for (mount, prefix) in
         [(&copy, "exclusive"), (&dir.join("second"), "resumed"), (&dir.join("second"), "shared")]
     {
