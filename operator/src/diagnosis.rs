@@ -116,8 +116,10 @@ async fn gather_with(client: &Client, namespace: &str, caches: &Caches) -> Kuber
     let mount_events = [mount_events, map_events].map(|all| noted(all, errors).unwrap_or_default());
     let mount_events = latest_by_object(mount_events.concat());
     let claim_events = latest_by_object(noted(claim_events, errors).unwrap_or_default());
-    let bound: BTreeMap<_, _> =
-        noted(volumes, errors).iter().flatten().filter_map(|volume| convert::binding(volume)).collect();
+    let volumes = noted(volumes, errors).unwrap_or_default();
+    let bound: BTreeMap<_, _> = volumes.iter().filter_map(|volume| convert::binding(volume)).collect();
+    facts.claims_with_secret =
+        volumes.iter().filter_map(|volume| convert::claim_with_secret(volume)).collect();
 
     if let Some(set) = noted(sets, errors).iter().flatten().find(|set| set.name_any() == "holdfast-csi") {
         facts.release = set.annotations().get("meta.helm.sh/release-name").cloned();

@@ -4,6 +4,7 @@
 //! process needs no certificate and no connection to the storage cluster, only access to the API server.
 
 mod deletion;
+mod encryption;
 mod locality;
 mod modify;
 pub(crate) mod references;
@@ -84,11 +85,13 @@ impl Handler for Provisioner {
             match request {
                 Request::Cluster => Ok(Answer::Cluster { id: self.cluster().await? }),
                 Request::Create { name, bytes, options, claim, access_modes, partition } => {
+                    self.check_key_is_used(claim.as_deref(), &options, None).await?;
                     let spread_metadata = partition == Some(PartitionChoice::Spread);
                     let spec = VolumeSpec { spread_metadata, ..new_spec(bytes, &options, claim, &access_modes)? };
                     self.create(&name, bytes, spec).await
                 }
                 Request::Clone { source, snapshot, name, bytes, options, claim, access_modes } => {
+                    self.check_key_is_used(claim.as_deref(), &options, Some(source)).await?;
                     let source = Some(handle::format(&self.cluster().await?, source, snapshot));
                     let spec = VolumeSpec { source, ..new_spec(bytes, &options, claim, &access_modes)? };
                     self.create(&name, bytes, spec).await

@@ -37,6 +37,20 @@ pub(crate) fn parameter<'a>(class: &'a StorageClass, name: &str) -> Option<&'a s
     all.find(|(key, _)| types::spelling::is_one_of(key, &[name])).map(|(_, value)| value.as_str())
 }
 
+/// Refuses a new volume without encryption in a class that names a key Secret.
+pub(crate) fn check_unencrypted(class: &StorageClass) -> anyhow::Result<()> {
+    let has = |name: &str| {
+        class.parameters.as_ref().is_some_and(|all| all.contains_key(&format!("{SIDECAR_PREFIX}{name}")))
+    };
+    anyhow::ensure!(
+        !has("node-stage-secret-name") && !has("node-publish-secret-name"),
+        "StorageClass {} names a key Secret, but the volume would not be encrypted; create the class again with the \
+         parameter `encryption: aes-256-gcm`, or without the Secret",
+        class.name_any()
+    );
+    Ok(())
+}
+
 pub(super) async fn storage_classes(operator: &Operator) -> Result<Vec<StorageClassReport>, HttpError> {
     let report = |class: StorageClass| StorageClassReport {
         name: class.name_any(),

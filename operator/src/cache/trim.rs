@@ -79,13 +79,22 @@ impl Trim for PersistentVolume {
             capacity: spec.capacity,
             claim_ref: spec.claim_ref,
             csi: spec.csi.map(
-                |CSIPersistentVolumeSource { driver, volume_handle, volume_attributes, .. }| {
+                |CSIPersistentVolumeSource {
+                     driver,
+                     volume_handle,
+                     volume_attributes,
+                     node_stage_secret_ref,
+                     node_publish_secret_ref,
+                     ..
+                 }| {
                     let volume_attributes =
                         volume_attributes.filter(|all| all.contains_key(volume_api::BACKUP_TARGET));
                     CSIPersistentVolumeSource {
                         driver,
                         volume_handle,
                         volume_attributes,
+                        node_stage_secret_ref,
+                        node_publish_secret_ref,
                         ..CSIPersistentVolumeSource::default()
                     }
                 },

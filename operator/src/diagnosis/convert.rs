@@ -122,6 +122,13 @@ pub fn binding(volume: &PersistentVolume) -> Option<(String, String)> {
     Some((volume.name_any(), format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?)))
 }
 
+/// The claim of a Holdfast volume whose mounts get a key Secret.
+pub fn claim_with_secret(volume: &PersistentVolume) -> Option<String> {
+    let csi = volume.spec.as_ref()?.csi.as_ref()?;
+    let has_secret = csi.node_stage_secret_ref.is_some() || csi.node_publish_secret_ref.is_some();
+    binding(volume).filter(|_| has_secret).map(|(_, claim)| claim)
+}
+
 /// A claim that waits for Holdfast. `events` are the `ProvisioningFailed` events by UID.
 pub fn pending(
     claim: &PersistentVolumeClaim,

@@ -11,7 +11,10 @@ async fn only_current_problems_of_our_claims_are_gathered() {
     let (api, operator) = MockApi::start().await;
     let named = |name: &str| json!({"namespace": "apps", "name": name, "uid": name, "creationTimestamp": "2020-01-01T00:00:00Z"});
     let volume = |name: &str, driver: &str| json!({"metadata": {"name": name}, "spec": {"csi": {"driver": driver, "volumeHandle": "h"}, "claimRef": named("data")}});
-    api.list("persistentvolumes", json!([volume("ours", DRIVER), volume("theirs", "other")]));
+    let mut keyed = volume("keyed", DRIVER);
+    keyed["spec"]["csi"]["nodeStageSecretRef"] = json!({"name": "keys"});
+    keyed["spec"]["claimRef"] = named("keyed");
+    api.list("persistentvolumes", json!([volume("ours", DRIVER), volume("theirs", "other"), keyed]));
     let (mut events, mut pods) = (Vec::new(), Vec::new());
     for (pod, phase, message) in [
         ("waiting", "Pending", "volume \"ours\" : no engine"),
@@ -48,6 +51,7 @@ async fn only_current_problems_of_our_claims_are_gathered() {
         mounts,
         [("lost", "apps/data", true), ("tagged", "apps/data", true), ("waiting", "apps/data", false)]
     );
+    assert_eq!(Vec::from_iter(&facts.claims_with_secret), ["apps/keyed"]);
     assert_eq!(facts.pending_claims.iter().map(|claim| &claim.name).collect::<Vec<_>>(), ["asked"]);
     assert_eq!((facts.pods, facts.errors[0].as_str()), (None, "cannot list pods: InternalError"));
 }

@@ -15,7 +15,7 @@ use types::{ByteSize, VOLUME_OPTIONS, VolumeOptions, block};
 use volume_api::{BACKUP_PARAMETERS, SIZE_STEP, SPREAD_METADATA};
 
 use super::{CLAIM_UID, SELECTED_NODE};
-use crate::admin::objects::{SIDECAR_PREFIX, requested_bytes};
+use crate::admin::objects::{SIDECAR_PREFIX, check_unencrypted, requested_bytes};
 use crate::admin::quantity;
 use crate::api::string_map;
 use crate::restore::Choices;
@@ -56,6 +56,9 @@ pub fn volume(
             )?
         }
     };
+    if fields.get(VolumeOptions::ENCRYPTION).is_none_or(|cipher| cipher == "none") {
+        check_unencrypted(class)?;
+    }
     if let Some(name) = wanted.volume_attributes_class_name.filter(|name| !name.is_empty()) {
         // Kubernetes requires at least one parameter.
         ensure!(!attributes.is_empty(), "VolumeAttributesClass {name} does not exist; create it");

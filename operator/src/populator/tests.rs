@@ -250,6 +250,20 @@ async fn the_volume_follows_the_claim_and_its_class() {
 }
 
 #[test]
+fn a_class_with_a_key_secret_must_encrypt() {
+    for (cipher, is_accepted) in [("none", false), ("aes-256-gcm", true)] {
+        let parameters = json!({
+            "csi.storage.k8s.io/node-stage-secret-namespace": "shop", "csi.storage.k8s.io/node-stage-secret-name": "keys",
+            "encryption": cipher,
+        });
+        let class = parse(json!({"metadata": {}, "provisioner": DRIVER, "parameters": parameters}));
+        let source = parse(json!({"target": "vault"}));
+        let made = super::objects::volume(&parse(claim("shop")), &class, &BTreeMap::new(), &source, None);
+        assert_eq!(made.is_ok(), is_accepted, "{made:?}");
+    }
+}
+
+#[test]
 fn a_claim_cannot_choose_the_namespace_of_its_secret() {
     let mut claim = claim("shop");
     claim["metadata"]["annotations"] = json!({"team/key": "blue"});

@@ -21,6 +21,8 @@ pub struct Kubernetes {
     pub nodes: Vec<Node>,
     /// The claims that are bound to Holdfast volumes, as `namespace/claim`.
     pub claims: BTreeSet<String>,
+    /// Those of them whose PersistentVolume names a key Secret.
+    pub claims_with_secret: BTreeSet<String>,
     /// The claims that wait for a Holdfast volume.
     pub pending_claims: Vec<PendingClaim>,
     /// The pods of applications that cannot mount a Holdfast volume, or have lost their mount.

@@ -65,6 +65,12 @@ pub const ALL: &[Fault] = &[
             "stored": {"redundancies": ["replica:1"], "is_below_policy": true},
         }))
     }),
+    ("keys Failure [web]", "policy get apps/web", |w| {
+        w.kubernetes.claims_with_secret.insert("apps/web".into());
+        w.overview.claims[1].policy = parsed(json!({
+            "redundancy": "replica:3", "compression": "", "encryption": "none", "dedupe": false, "tier": "local",
+        }))
+    }),
     ("keys Warning []", "describe clusters.holdfast.io", |w| {
         w.kubernetes.clusters.iter_mut().flatten().for_each(|one| one.kms_problem = Some("sealed".into()))
     }),

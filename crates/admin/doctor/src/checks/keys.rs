@@ -1,15 +1,16 @@
-//! Encrypted volumes whose keys cannot be rotated, and the KMS.
+//! Encrypted volumes whose keys cannot be rotated, keys that are not used, and the KMS.
 
 use status::admin::Policy;
-use status::finding::Severity::Warning;
+use status::finding::Severity::{Failure, Warning};
 use status::problem::Code;
 use status::text::shell_word;
-use types::VolumeOptions;
+use types::{Encryption, VolumeOptions};
 
 use super::Draft;
 use crate::Facts;
 
 pub(super) fn keys(facts: &Facts<'_>, found: &mut Vec<Draft>) {
+    found.extend(unused(facts));
     found.extend(kms(facts));
     for claim in &facts.overview.claims {
         let blocker = claim.policy.as_ref().and_then(|policy| policy.rotation_blocker.as_ref());
@@ -24,6 +25,27 @@ pub(super) fn keys(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             claims: vec![claim.title()],
         }));
     }
+}
+
+/// The claims that get a key Secret, and are not encrypted.
+fn unused(facts: &Facts<'_>) -> Option<Draft> {
+    let with_secret = &facts.kubernetes?.claims_with_secret;
+    let claims = facts.claims(|claim| {
+        claim.policy.as_ref().is_some_and(|policy| policy.encryption == Encryption::None.as_str())
+            && with_secret.contains(&claim.title())
+    });
+    let command = facts.holdfast(&format!("policy get {}", shell_word(claims.first()?)));
+    Some(Draft {
+        code: Code::NotEncrypted,
+        severity: Failure,
+        summary: "some claims have a key Secret, but their files are stored in plaintext".into(),
+        cause: "they were created without the parameter encryption".into(),
+        advice:
+            "move each claim with `holdfast migrate` to a StorageClass that has `encryption: aes-256-gcm`"
+                .into(),
+        command,
+        claims,
+    })
 }
 
 fn kms_key(policy: &Policy) -> Option<&String> {

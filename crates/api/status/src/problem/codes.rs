@@ -150,6 +150,8 @@ codes! {
     BelowPolicy = "below-policy",
     /// The key of an encrypted volume cannot be rotated until some of its earlier keys are deleted.
     TooManyKeys = "too-many-keys",
+    /// A claim has a key Secret, but its volume is not encrypted.
+    NotEncrypted = "not-encrypted",
     /// The operator cannot use the KMS, so new mounts of its volumes wait, or it cannot move or rotate a volume's key.
     KmsFailing = "kms-failing",
     /// Several copies of some data or of the metadata are on one node or in one zone.
