@@ -53,6 +53,8 @@ pub struct Parts {
     pub mounts: Arc<Mounts>,
     /// Whether a CSI driver requests the mounts.
     pub is_kubernetes: bool,
+    /// Whether `--key-file` was given.
+    has_key_file: bool,
     /// The certificate of a cluster's client.
     pub credentials: Option<Arc<identity::Credentials>>,
     /// What a cluster's client exchanges with the metadata leader for administrators.
@@ -139,6 +141,8 @@ impl Parts {
         Some(self.backend.as_ref()?.admin(InstallationInfo {
             fixed_sizes: Some(FixedSizes::of(self.dir.path())),
             is_kubernetes: self.is_kubernetes,
+            // Gateways and CSI drivers bring their own keys.
+            lacks_master_key: !self.has_key_file && !self.is_kubernetes && self.gateways.is_none(),
             node_name: Box::new(move |node| {
                 gateway_name(node).or_else(|| Some(Survey::THIS_MACHINE.to_string()))
             }),
@@ -453,6 +457,7 @@ impl Start<'_> {
             agent,
             mounts,
             is_kubernetes: self.args.run.is_some(),
+            has_key_file: self.args.key_file.is_some(),
             credentials: None,
             uplink: None,
             gateways: None,

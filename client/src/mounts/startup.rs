@@ -19,7 +19,7 @@ use types::VolumeId;
 use super::{Common, Mounts, follow_key_file};
 use crate::awaited::AwaitedMounts;
 use crate::holder_link::{Link, Name};
-use crate::{Opened, StartError};
+use crate::{Opened, StartError, UnlockError};
 
 /// How long the other mounts wait for one that is still resuming, once the metadata service answers.
 const RESUMED_WITHIN: Duration = Duration::from_secs(1);
@@ -78,9 +78,7 @@ impl Mounts {
             }
             match mounts.open(number, &name, None).await {
                 // Nothing uses the mounts yet, so the user gets the error instead of a dead mount.
-                Err(error) if matches!(error.downcast_ref(), Some(StartError::Locked { .. })) => {
-                    return Err(error);
-                }
+                Err(error) if has_unusable_key(&error) => return Err(error),
                 outcome => outcomes.push((number, name, outcome)),
             }
         }
@@ -247,6 +245,14 @@ pub fn is_over(error: &anyhow::Error) -> bool {
         Some(StartError::Resume { source: ResumeError::Session(SessionError::Fenced), .. }) => true,
         _ => is_closed(error),
     }
+}
+
+/// Whether a key was given, and does not unlock the volume. A volume for which none was given fails alone.
+fn has_unusable_key(error: &anyhow::Error) -> bool {
+    matches!(
+        error.downcast_ref(),
+        Some(StartError::Locked { source, .. }) if !matches!(source, UnlockError::NoMasterKey)
+    )
 }
 
 /// Whether the error is specific to this mount and would recur on a retry.

@@ -80,6 +80,8 @@ pub struct Installation {
     pub machines: Machines,
     /// The value of `HOLDFAST_TEST_TUNING` for processes that start from now on.
     pub tuning: &'static str,
+    /// Further flags, each after a space, for processes that start from now on.
+    pub flags: &'static str,
     layout: Layout,
     /// The running processes in the order of their start, each with the index of its machine.
     jobs: Vec<(usize, Job)>,
@@ -96,7 +98,7 @@ impl Installation {
         if layout == Layout::Cluster {
             issue_certificates(&machines)?;
         }
-        Ok(Installation { machines, tuning: "", layout, jobs: Vec::new() })
+        Ok(Installation { machines, tuning: "", flags: "", layout, jobs: Vec::new() })
     }
 
     /// The processes on each machine, in the order of their start.
@@ -112,7 +114,8 @@ impl Installation {
         for &role in self.roles() {
             let mut starting = Vec::new();
             for (index, machine) in self.machines.all.iter().enumerate() {
-                let script = Launcher::new("holdfast").tuned(self.tuning).script(&role.args(machine));
+                let script =
+                    Launcher::new("holdfast").tuned(self.tuning).script(&(role.args(machine) + self.flags));
                 starting.push((index, machine.spawn(&script)?));
             }
             starting.iter_mut().try_for_each(|(_, job)| job.wait_ready())?;

@@ -25,8 +25,12 @@ impl Backend {
         fixed_sizes: Option<FixedSizes>,
         clock: &Arc<dyn Clock>,
     ) -> Backend {
-        let installation =
-            InstallationInfo { fixed_sizes, is_kubernetes: false, node_name: Box::new(|_| None) };
+        let installation = InstallationInfo {
+            fixed_sizes,
+            is_kubernetes: false,
+            lacks_master_key: false,
+            node_name: Box::new(|_| None),
+        };
         let service = self.route(service, Access::Inspection);
         let registry = Registry::new(service, Arc::clone(&self.driver), installation, Arc::clone(clock));
         let (running, mut task) = (Arc::clone(&registry), JoinSet::new());

@@ -239,7 +239,12 @@ impl Leading {
     pub fn admin(&self, is_kubernetes: bool) -> Admin {
         let (nodes, recorded) = (Arc::clone(&self.nodes), Arc::clone(&self.client_names));
         let node_name = Box::new(move |node| nodes.name_of(node).or_else(|| recorded.name_of(node)));
-        let mut admin = self.backend.admin(InstallationInfo { fixed_sizes: None, is_kubernetes, node_name });
+        let mut admin = self.backend.admin(InstallationInfo {
+            fixed_sizes: None,
+            is_kubernetes,
+            lacks_master_key: false,
+            node_name,
+        });
         admin.grants = self.grants.gate().table();
         admin
     }

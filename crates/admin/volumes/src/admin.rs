@@ -30,12 +30,17 @@ const MANAGED: &str = "Kubernetes manages these volumes; create, expand or delet
 const NO_KMS: &str =
     "a KMS needs Kubernetes, because only the operator calls it; use a key file, and the kmsKey none";
 
+const NO_MASTER_KEY: &str = "an encrypted volume could not be mounted, because `holdfast up` has no key; restart it with \
+                             --key-file first, and with --allow-unencrypted if it mounts volumes that are not encrypted";
+
 /// The kind of installation that the volumes belong to.
 pub struct InstallationInfo {
     /// On one machine, the volumes that do not follow the size of the disks. `None` in a cluster.
     pub fixed_sizes: Option<FixedSizes>,
     /// Whether an operator or a CSI driver creates and deletes the volumes.
     pub is_kubernetes: bool,
+    /// Whether it is known that no process that could mount a volume has a master key.
+    pub lacks_master_key: bool,
     /// The name of a node by its number, if it is known.
     pub node_name: Box<dyn Fn(u64) -> Option<String> + Send + Sync>,
 }
@@ -256,6 +261,7 @@ impl VolumeAdmin<'_> {
         block::check_size(&wanted, bytes)?;
         let is_new = volume_named(self.service, name).await?.is_none();
         if is_new {
+            ensure!(!(wanted.is_encrypted() && self.installation.lacks_master_key), "{NO_MASTER_KEY}");
             if wanted.cold_redundancy.is_some() {
                 self.redundancy(wanted.cold_redundancy)?;
             }

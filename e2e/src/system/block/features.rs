@@ -54,8 +54,10 @@ impl Machine {
     fn start(dir: &Path, seed: u64, volume_flags: &str) -> anyhow::Result<Machine> {
         let (mut up, keys) = (Up::in_folder(dir, "512MiB"), dir.join("keys"));
         fs::write(&keys, format!("1:{}\n", "k".repeat(32)))?;
-        let image = with_block_volume(&mut up, "disk", &format!("--size {SIZE}{volume_flags}"))?;
+        // This creates the volume `default` without encryption.
+        up.start()?.stop()?;
         up.args.push(format!("--key-file={}", keys.display()));
+        let image = with_block_volume(&mut up, "disk", &format!("--size {SIZE}{volume_flags}"))?;
         let served = up.start()?;
         let filesystem = Filesystem::format(EXT4, LoopDevice::attach(&image)?)?;
         Ok(Machine { workload: Workload::create(&filesystem.dir(), seed)?, filesystem, image, served, up })

@@ -41,7 +41,6 @@ fn beside_up(dir: &Path) -> anyhow::Result<()> {
     let plain = Up::in_folder(dir, "256MiB");
     let (data, served) = (format!("--data={}", plain.data.display()), plain.start()?);
     refused(gateway(dir, &[&data, "--volume=default"]), "with --shared")?;
-    plain.ask("volume create private --encryption aes-256-gcm")?;
     served.stop()?;
 
     fs::create_dir(dir.join("keys"))?;

@@ -104,6 +104,14 @@ impl Observed {
     pub fn start(scratch: &Path, layout: Layout, binary: &Path) -> anyhow::Result<Observed> {
         let mut installation = Installation::prepare(scratch, layout, binary)?;
         installation.start()?;
+        if layout == Layout::OneMachine {
+            // An encrypted volume needs a key. The mounted one exists already, and stays unencrypted.
+            installation.stop()?;
+            installation.machines.all[0]
+                .run(&format!("echo 1:{} > /var/lib/holdfast/keys", "k".repeat(32)))?;
+            installation.flags = " --key-file /var/lib/holdfast/keys";
+            installation.start()?;
+        }
         let machines = &installation.machines.all;
         for machine in machines {
             machine.run(&format!(

@@ -42,12 +42,21 @@ fn write_files(mount: &Path, prefix: &str, text: &str) -> anyhow::Result<Vec<u8>
 pub fn no_plaintext(dir: &Path) -> anyhow::Result<()> {
     let (mut up, key_file) = (Up::in_folder(dir, "256MiB"), dir.join("keys"));
     let [old, new, other] = ["a", "b", "c"].map(|letter| letter.repeat(32));
-    let mount = with_volume(&mut up, "secret", "--encryption aes-256-gcm")?;
-    refused(up.start().map(|_| String::new()), "no key was given")?;
+    let served = up.start()?;
+    refused(up.ask("volume create secret --encryption aes-256-gcm"), "--key-file")?;
+    served.stop()?;
     fs::write(&key_file, format!("1:{old}\n"))?;
     up.args.insert(0, format!("--key-file={}", key_file.display()));
     let said = shell::printed(&shell::output(up.command().env_remove(ALLOW_UNENCRYPTED))?);
     ensure!(said.contains("volume 'default' is not encrypted"), "the key was ignored: {said}");
+    let mount = with_volume(&mut up, "secret", "--encryption aes-256-gcm")?;
+
+    // Without the key, only the encrypted volume fails.
+    let served = Up { args: up.args[1..].to_vec(), ..up.clone() }.start()?;
+    until(BACKGROUND_MAX, "the missing key reported", || is_stored(&up.log, "no key was given"))?;
+    write_synced(&up.mount.join("beside"), PUBLIC.as_bytes())?;
+    served.stop()?;
+
     let served = up.start()?;
     write_files(&up.mount, "plain", PUBLIC)?;
     let large = write_files(&mount, "exclusive", SECRET)?;
@@ -109,9 +118,11 @@ pub fn no_plaintext(dir: &Path) -> anyhow::Result<()> {
 pub fn earlier_key(dir: &Path) -> anyhow::Result<()> {
     let (mut up, key_file) = (Up::in_folder(dir, "256MiB"), dir.join("keys"));
     let (unmounted, good) = (up.clone(), format!("1:{}\n", "a".repeat(32)));
-    let mount = with_volume(&mut up, "secret", "--encryption aes-256-gcm")?;
+    // This creates the volume `default` without encryption.
+    up.start()?.stop()?;
     up.args.push(format!("--key-file={}", key_file.display()));
     fs::write(&key_file, &good)?;
+    let mount = with_volume(&mut up, "secret", "--encryption aes-256-gcm")?;
     let served = up.start()?;
     write_synced(&mount.join("file"), SECRET.as_bytes())?;
     up.ask("snapshot create first secret")?;

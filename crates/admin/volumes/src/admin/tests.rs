@@ -26,6 +26,7 @@ impl Bench {
         let installation = InstallationInfo {
             fixed_sizes,
             is_kubernetes: false,
+            lacks_master_key: false,
             node_name: Box::new(|node| Some(format!("n{node}"))),
         };
         let bench = Bench { service: MemoryService::new(), installation };
@@ -334,6 +335,16 @@ async fn a_clone_says_whether_its_snapshot_lacks_unsynced_writes() {
     }
     let noted = bench.list().await.into_iter().filter(|volume| volume.source_unflushed);
     assert_eq!(noted.map(|volume| volume.name).collect::<Vec<_>>(), ["partial"]);
+}
+
+#[tokio::test]
+async fn an_encrypted_volume_needs_a_process_with_a_key() {
+    let mut bench = Bench::new(None);
+    bench.installation.lacks_master_key = true;
+    let options = [(VolumeOptions::ENCRYPTION.to_owned(), "aes-256-gcm".to_owned())].into();
+    let encrypted = Create { bytes: None, copies: None, consistency: None, options, partition: None };
+    bench.refuses("secret", encrypted, "--key-file").await;
+    bench.volume("plain", create(None, None)).await;
 }
 
 #[tokio::test]

@@ -416,8 +416,12 @@ async fn the_list_says_whether_a_volume_would_get_its_time_in_the_trash() {
 
     let world = World::new();
     world.used_volume("a").await;
-    let installation =
-        crate::InstallationInfo { fixed_sizes: None, is_kubernetes: false, node_name: Box::new(|_| None) };
+    let installation = crate::InstallationInfo {
+        fixed_sizes: None,
+        is_kubernetes: false,
+        lacks_master_key: false,
+        node_name: Box::new(|_| None),
+    };
     for (gib, expected) in [(20, None), (19, Some(EarlyPurge::WhenNeeded)), (4, Some(EarlyPurge::Imminent))] {
         let (service, disks) = (world.service.as_ref(), disks(gib << 30, true));
         let admin = crate::VolumeAdmin {

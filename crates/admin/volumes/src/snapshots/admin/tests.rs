@@ -28,8 +28,12 @@ impl Bench {
     }
 
     async fn ask(&self, request: SnapshotRequest) -> AdminAnswer {
-        let installation =
-            InstallationInfo { fixed_sizes: None, is_kubernetes: false, node_name: Box::new(|_| None) };
+        let installation = InstallationInfo {
+            fixed_sizes: None,
+            is_kubernetes: false,
+            lacks_master_key: false,
+            node_name: Box::new(|_| None),
+        };
         SnapshotAdmin { service: self.0.as_ref(), installation: &installation, measurements: None }
             .handle("test", request)
             .await

@@ -108,8 +108,12 @@ impl Bench {
 
     /// Both listings, and the queries that they have taken.
     async fn list(&self) -> (VolumeReport, Vec<SnapshotReport>, u64) {
-        let installation =
-            &InstallationInfo { fixed_sizes: None, is_kubernetes: false, node_name: Box::new(|_| None) };
+        let installation = &InstallationInfo {
+            fixed_sizes: None,
+            is_kubernetes: false,
+            lacks_master_key: false,
+            node_name: Box::new(|_| None),
+        };
         let (service, before): (&dyn MetaService, _) = (self.service.as_ref(), self.service.reads());
         let measurements = self.keeper.measurements();
         let measurements = Some(measurements.as_ref());
