@@ -37,16 +37,20 @@ const FLUSH_MAX: Duration = Duration::from_secs(20);
 /// Resolves when a server is to stop.
 type Stop = Pin<Box<dyn Future<Output = ()> + Send>>;
 
+/// Says whether a running server accepts requests.
+type Readiness = Arc<dyn Fn() -> bool + Send + Sync>;
+
 /// The server of a protocol, with its socket bound.
 struct Server {
     address: SocketAddr,
     run: Pin<Box<dyn Future<Output = ()> + Send>>,
+    readiness: Readiness,
 }
 
 impl Server {
     /// `run` serves until its [`Stop`] resolves.
     fn new(address: SocketAddr, run: impl Future<Output = ()> + Send + 'static) -> Server {
-        Server { address, run: Box::pin(run) }
+        Server { address, run: Box::pin(run), readiness: Arc::new(|| true) }
     }
 }
 
@@ -103,12 +107,13 @@ async fn serve(
         signal = signals.next() => bail!("stopped by {signal} before the volumes were open"),
     };
     let (gateway, (stop, stopped)) = (exports.gateway(), oneshot::channel::<()>());
-    let Server { address, run } = match start(Arc::clone(&gateway), Box::pin(stopped.map(drop))).await {
-        Ok(server) => server,
-        Err(error) => return exports.close().await.and(Err(error)),
-    };
+    let Server { address, run, readiness } =
+        match start(Arc::clone(&gateway), Box::pin(stopped.map(drop))).await {
+            Ok(server) => server,
+            Err(error) => return exports.close().await.and(Err(error)),
+        };
     let server = tokio::spawn(run);
-    pages.show(Some(&exports));
+    pages.show(Some((&exports, readiness)));
     let names: Vec<&str> = gateway.volumes().iter().map(gateway::Volume::name).collect();
     notify(&format!("ready: serving {} over {} on {address}", names.join(", "), protocol.name));
 

@@ -39,7 +39,7 @@ pub(super) async fn start(args: &NfsArgs, gateway: Arc<Gateway>, stop: Stop) -> 
 
     let (stop_portmapper, stopped) = oneshot::channel::<()>();
     let stop = Box::pin(stop.map(move |()| drop(stop_portmapper)));
-    let Server { address, run } = serve(args.listen, exports.clone(), programs, stop)?;
+    let Server { address, run, .. } = serve(args.listen, exports.clone(), programs, stop)?;
     let table = Table { server: address, programs: listed };
     let portmapper = portmapper::start(args, table, exports, Box::pin(stopped.map(drop))).await?;
     Ok(Server::new(address, futures_util::future::join(run, portmapper).map(drop)))

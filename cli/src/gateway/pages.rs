@@ -7,11 +7,12 @@ use daemon::startup::bind_metrics;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use super::Readiness;
 use super::exports::Exports;
 use crate::args::CommonGatewayArgs;
 
-/// Returns the metrics of a gateway.
-type Scrape = Arc<dyn Fn() -> String + Send + Sync>;
+/// Returns the metrics of a gateway, or `None` while it is not ready.
+type Scrape = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 
 pub(super) struct Pages(watch::Sender<Option<Scrape>>);
 
@@ -21,17 +22,18 @@ impl Pages {
         let (sender, shown) = watch::channel(None::<Scrape>);
         if let Some(at) = args.metrics {
             let at = args.cluster.as_ref().map_or(at, |cluster| cluster.enroll.listening_address(at));
-            let scrape = move || shown.borrow().as_ref().map(|scrape| scrape());
+            let scrape = move || shown.borrow().as_ref().and_then(|scrape| scrape());
             tokio::spawn(daemon::http::serve_scrapes(TcpListener::from_std(bind_metrics(at)?)?, scrape));
         }
         Ok(Pages(sender))
     }
 
-    /// Shows a gateway that is ready, or none.
-    pub(super) fn show(&self, exports: Option<&Exports<'_>>) {
-        self.0.send_replace(exports.map(|exports| {
+    /// Shows a gateway that is running, or none.
+    pub(super) fn show(&self, running: Option<(&Exports<'_>, Readiness)>) {
+        self.0.send_replace(running.map(|(exports, is_ready)| {
             let (gateway, activity) = (exports.gateway(), exports.activity());
-            Arc::new(move || text_of_gateway(&gateway.metrics().text(), &activity())) as Scrape
+            Arc::new(move || is_ready().then(|| text_of_gateway(&gateway.metrics().text(), &activity())))
+                as Scrape
         }));
     }
 }

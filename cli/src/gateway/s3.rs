@@ -21,5 +21,6 @@ pub(super) async fn start(args: &S3Args, gateway: Arc<Gateway>, stop: Stop) -> a
     };
     let server = s3_gateway::Server::new(gateway, config)?;
     let (listener, address) = daemon::startup::listen(args.listen)?;
-    Ok(Server::new(address, server.serve(listener, stop)))
+    let readiness = server.readiness();
+    Ok(Server { readiness, ..Server::new(address, server.serve(listener, stop)) })
 }

@@ -165,7 +165,7 @@ pub async fn serve_scrapes(
             (HEALTHZ, _) => plain(StatusCode::OK, "ok"),
             (READYZ, Some(_)) => plain(StatusCode::OK, "ready"),
             (METRICS, Some(metrics)) => admin_api::reply(StatusCode::OK, OPEN_METRICS, metrics),
-            (READYZ | METRICS, None) => plain(StatusCode::SERVICE_UNAVAILABLE, "starting or stopping"),
+            (READYZ | METRICS, None) => plain(StatusCode::SERVICE_UNAVAILABLE, "not ready; see the log"),
             _ => plain(StatusCode::NOT_FOUND, "not found"),
         })
     };

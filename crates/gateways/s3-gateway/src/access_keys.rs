@@ -1,6 +1,6 @@
 //! The keys file: who may sign requests, as which user, and for which buckets.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use gateway::Caller;
@@ -80,6 +80,15 @@ impl AccessKeys {
     pub(crate) fn get(&self, id: &str) -> Option<Arc<AccessKey>> {
         self.0.get(id).cloned()
     }
+
+    /// The buckets that are not among `served`, each after the key that names it.
+    pub(crate) fn unknown_buckets(&self, served: &[String]) -> BTreeSet<(&str, &str)> {
+        let named = self.0.values().flat_map(|key| key.buckets.iter().map(move |bucket| (key, bucket)));
+        named
+            .filter(|&(_, bucket)| bucket != ALL_BUCKETS && !served.contains(bucket))
+            .map(|(key, bucket)| (key.id.as_str(), bucket.as_str()))
+            .collect()
+    }
 }
 
 #[cfg(test)]
@@ -87,6 +96,13 @@ mod tests {
     use super::AccessKeys;
 
     const KEY: &str = r#"{"accessKey":"app","secretKey":"0123456789abcdef","uid":1,"gid":2,"buckets":["a"]}"#;
+
+    #[test]
+    fn buckets_that_are_not_served_are_found() {
+        let key = KEY.replace(r#"["a"]"#, r#"["data","Data","*"]"#);
+        let keys = AccessKeys::parse(format!(r#"{{"keys":[{key}]}}"#).as_bytes()).unwrap();
+        assert_eq!(Vec::from_iter(keys.unknown_buckets(&["data".to_owned()])), [("app", "Data")]);
+    }
 
     #[test]
     fn mistakes_are_named_without_showing_the_secret() {

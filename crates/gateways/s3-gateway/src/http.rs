@@ -52,7 +52,11 @@ pub(crate) struct Handler {
 }
 
 impl Handler {
-    pub(crate) fn new(gateway: Arc<Gateway>, keys: Reloaded<AccessKeys>, domain: Option<&str>) -> Handler {
+    pub(crate) fn new(
+        gateway: Arc<Gateway>,
+        keys: Arc<Reloaded<AccessKeys>>,
+        domain: Option<&str>,
+    ) -> Handler {
         let (authorizer, mut config) = (Authorizer::new(keys), S3Config::default());
         config.xml_max_body_size = access::XML_MAX as usize;
         let mut service = S3ServiceBuilder::new(Api::new(gateway.clone()));

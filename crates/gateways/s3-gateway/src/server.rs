@@ -52,6 +52,7 @@ pub enum StartError {
 pub struct Server {
     gateway: Arc<Gateway>,
     handler: Handler,
+    keys: Arc<Reloaded<AccessKeys>>,
     tls: Option<Reloaded<ServerConfig>>,
     upload_expiry: Duration,
 }
@@ -67,12 +68,33 @@ impl Server {
         {
             return Err(StartError::BucketName(volume.name().to_owned()));
         }
-        let keys = Reloaded::start([config.keys.clone()], user_file::read, move |[json]| {
-            AccessKeys::parse(json).map_err(|error| FileError::new(&config.keys, error))
-        })?;
-        let handler = Handler::new(gateway.clone(), keys, config.domain.as_deref());
+        let served: Vec<String> = gateway.volumes().iter().map(|volume| volume.name().to_owned()).collect();
+        let effect = "after 10 seconds, all requests are refused until the file is valid again";
+        let keys = Arc::new(Reloaded::start(
+            [config.keys.clone()],
+            user_file::read,
+            effect,
+            move |[json]| {
+                let keys = AccessKeys::parse(json).map_err(|error| FileError::new(&config.keys, error))?;
+                // Not an error: gateways can share a file, and the end of one export must not stop the others.
+                for (key, bucket) in keys.unknown_buckets(&served) {
+                    tracing::warn!(
+                        "access key {key} names the bucket {bucket:?}, which this gateway does not serve; its buckets are {}",
+                        served.join(", ")
+                    );
+                }
+                Ok(keys)
+            },
+        )?);
+        let handler = Handler::new(gateway.clone(), keys.clone(), config.domain.as_deref());
         let tls = config.tls.map(TlsFiles::load).transpose()?;
-        Ok(Server { gateway, handler, tls, upload_expiry: config.upload_expiry })
+        Ok(Server { gateway, handler, keys, tls, upload_expiry: config.upload_expiry })
+    }
+
+    /// A function that says whether requests are accepted. They are refused while the keys file is unusable.
+    pub fn readiness(&self) -> Arc<dyn Fn() -> bool + Send + Sync> {
+        let keys = self.keys.clone();
+        Arc::new(move || keys.current().is_some())
     }
 
     /// Serves until `stop` resolves and the requests in progress have ended.

@@ -290,11 +290,11 @@ def keys_are_reloaded():
     path = Path("keys.json")
     keys = json.loads(path.read_bytes())["keys"]
     path.write_text("{")
-    until(lambda: all("previous content stays in use" in log.read_text() for log in Path().glob("gateway-*.log")))
-    Client("reader")("HEAD", "data").ok()
+    until(lambda: Client("reader")("HEAD", "data").status == 503)
+    Client("reader")("GET", "data").fails("ServiceUnavailable")
     # As PowerShell saves it.
     path.write_text(json.dumps({"keys": keys}).replace("reader", "successor"), encoding="utf-16")
-    until(lambda: Client("successor")("HEAD", "data").status == 200)
+    until(lambda: all(Client("successor", endpoint)("HEAD", "data").status == 200 for endpoint in ENDPOINTS))
     Client("reader")("GET", "data").fails("InvalidAccessKeyId")
 
 

@@ -47,13 +47,17 @@ pub(super) struct Authorizer {
 }
 
 impl Authorizer {
-    pub(super) fn new(keys: Reloaded<AccessKeys>) -> Authorizer {
-        Authorizer { keys: Arc::new(keys), xml_budget: Arc::new(Semaphore::new(XML_BUDGET)) }
+    pub(super) fn new(keys: Arc<Reloaded<AccessKeys>>) -> Authorizer {
+        Authorizer { keys, xml_budget: Arc::new(Semaphore::new(XML_BUDGET)) }
     }
 
     pub(super) fn key(&self, id: &str) -> S3Result<Arc<AccessKey>> {
+        // The change that has made the file unusable may have been meant to remove this key.
         self.keys
-            .get()
+            .current()
+            .ok_or_else(|| {
+                s3_error!(ServiceUnavailable, "the gateway's keys file is missing or invalid; see its log")
+            })?
             .get(id)
             .ok_or_else(|| s3_error!(InvalidAccessKeyId, "the gateway has no such access key"))
     }

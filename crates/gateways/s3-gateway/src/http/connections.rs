@@ -63,7 +63,7 @@ pub(crate) async fn serve(
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
                 Ok((socket, peer)) => {
                     let connection = Connection { handler: handler.clone(), peer, stopped: stopped.clone() };
-                    connections.spawn(connection.run(socket, tls.as_ref().map(Reloaded::get)));
+                    connections.spawn(connection.run(socket, tls.as_ref().map(Reloaded::last_valid)));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept an S3 connection");

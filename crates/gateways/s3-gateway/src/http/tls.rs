@@ -23,6 +23,7 @@ impl TlsFiles {
         Reloaded::start(
             [self.certificate.clone(), self.key.clone()],
             user_file::read_pem,
+            "the previous certificate stays in use",
             move |[chain, key]| self.parse(chain, key),
         )
     }
