@@ -1,9 +1,10 @@
 //! The SMB gateway with `smbclient` and with Linux's client, beside a second mount that stands for a pod.
 
 use std::fs::{self, File};
+use std::io::Write as _;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -54,8 +55,16 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     tally.test(STAGE, "streams follow their file", || streams(&gateway, &pod));
     tally.test(STAGE, "an option replaces a default", || option(&gateway, &pod));
     tally.test(STAGE, "only listed users and networks get in", || access(&gateway, &pod));
+    tally.test(STAGE, "a removed user is disconnected", || removal(&gateway, &pod));
     tally.test(STAGE, "locks exclude a pod, and Linux resumes after a kill", || {
         with_linux(&Guest::boot(&network, &dir)?, &mut gateway, &pod)
+    });
+    tally.test(STAGE, "a deleted users file stops the gateway", || {
+        fs::remove_file(dir.join("users.json"))?;
+        let status =
+            wait::until_some(DEADLINE, "did the gateway stop", || Ok(gateway.process.try_wait()?))?;
+        ensure!(!status.success() && gateway.as_alice("ls").is_err(), "Samba still serves");
+        Ok(())
     });
     drop(gateway);
     served.stop()?;
@@ -218,6 +227,35 @@ fn access(gateway: &Gateway, pod: &Path) -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+fn removal(gateway: &Gateway, pod: &Path) -> anyhow::Result<()> {
+    let bob = json!({"name": "bob", "password": "password", "uid": 1003, "gid": 1000, "shares": ["data"]});
+    let set_users =
+        |users: Value| fs::write(gateway.dir.join("users.json"), json!({"users": users}).to_string());
+    let is_admitted = || gateway.client(HOST, "bob%password", "ls").is_ok();
+    shell::read(Command::new("mkdir").args(["-m", "777", "bob"]).current_dir(pod))?;
+    set_users(json!([gateway.alice, bob]))?;
+    // The earlier users are gone too, so Samba restarts.
+    let restarts = || -> anyhow::Result<usize> {
+        Ok(fs::read_to_string(gateway.dir.join("smb.log"))?.matches("Samba has restarted").count())
+    };
+    wait::until(DEADLINE, "was the new user known", || Ok(restarts()? == 1 && is_admitted()))?;
+
+    let mut client = Command::new("smbclient");
+    client.args([&format!("//{HOST}/data"), "-U", "bob%password"]).env("CLI_FORCE_INTERACTIVE", "1");
+    let mut session = client.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    let mut input = session.stdin.take().context("the client's input")?;
+    input.write_all(b"mkdir bob/before\n")?;
+    wait::until(DEADLINE, "did the session work", || Ok(pod.join("bob/before").exists()))?;
+    set_users(json!([gateway.alice]))?;
+    wait::until(DEADLINE, "did Samba restart", || Ok(restarts()? == 2))?;
+    // The client may have noticed the end of its connection, and exited.
+    let _ = input.write_all(b"mkdir bob/after\n");
+    drop(input);
+    session.wait()?;
+    ensure!(!pod.join("bob/after").exists() && !is_admitted(), "the removed user still has access");
+    gateway.as_alice("ls").map(drop)
 }
 
 fn with_linux(guest: &Guest, gateway: &mut Gateway, pod: &Path) -> anyhow::Result<()> {

@@ -12,7 +12,7 @@ pub struct SmbArgs {
     /// Export a directory of a mounted volume under this name. Can be repeated.
     #[arg(long, value_name = "NAME=DIR", required = true)]
     pub share: Vec<Share>,
-    /// JSON file with the users, their passwords and their shares. Changes apply to new connections.
+    /// JSON file with the users, their passwords and their shares. Changes take effect within seconds.
     #[arg(long, value_name = "FILE")]
     pub users: PathBuf,
     /// Serve clients in this network, such as 10.0.0.0/24. Can be repeated.

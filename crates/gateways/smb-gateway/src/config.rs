@@ -80,6 +80,10 @@ impl FromStr for Share {
 }
 
 impl Config {
+    pub(crate) fn share_names(&self) -> Vec<&str> {
+        self.shares.iter().map(|share| share.name.as_str()).collect()
+    }
+
     /// The text of `smb.conf`. `has_modules` says whether the [`MODULES`] are installed.
     pub(crate) fn render(&self, users: &Users, has_modules: bool) -> Result<String, SmbError> {
         let data = literal(&self.data)?;

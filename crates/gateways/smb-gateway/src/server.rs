@@ -24,6 +24,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the users file is read. nss_wrapper notices a change only if the second of the modification time differs.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How long the users file may be unusable before the gateway stops. An editor needs a moment to replace a file.
+const GRACE: Duration = Duration::from_secs(10);
+
+/// How long the processes of connections may take to follow `smbd` when it has ended.
+const CONNECTIONS_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// How long `smbd` may take to listen, or to stop.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -34,8 +40,8 @@ const DATA_PATH_MAX: usize = 80;
 pub struct Samba {
     config: Config,
     smbd: Child,
-    /// The content of the users file that is in effect.
-    users: Vec<u8>,
+    /// The users that are in effect.
+    users: Users,
     has_modules: bool,
     _lock: File,
 }
@@ -59,14 +65,19 @@ impl Samba {
         encoding::choose_all(&mut config, has_modules);
         generate(&config, &users, has_modules)?;
         let samba = Samba { smbd: spawn(&config.data)?, config, users, has_modules, _lock: lock };
+        samba.wait_until_listening()?;
+        Ok(samba)
+    }
+
+    fn wait_until_listening(&self) -> Result<(), SmbError> {
         let deadline = Instant::now() + TIMEOUT;
-        while TcpStream::connect_timeout(&samba.address(), POLL_INTERVAL).is_err() {
-            if samba.has_ended() || Instant::now() > deadline {
+        while TcpStream::connect_timeout(&self.address(), POLL_INTERVAL).is_err() {
+            if self.has_ended() || Instant::now() > deadline {
                 return Err(SmbError::Failed);
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        Ok(samba)
+        Ok(())
     }
 
     /// The address on which it listens.
@@ -74,39 +85,83 @@ impl Samba {
         self.config.listen
     }
 
-    /// Serves until `stop` is set. It reaps all children of this process.
+    /// Serves until `stop` is set, or the users file stays unusable. It reaps all children of this process.
     pub fn run(mut self, stop: &AtomicBool) -> Result<(), SmbError> {
-        let (mut reloaded, mut last_error) = (Instant::now(), None);
+        let (mut reloaded, mut failing_since) = (Instant::now(), None::<Instant>);
         while !stop.load(Ordering::Relaxed) {
             if self.has_ended() {
                 return Err(SmbError::Failed);
             }
             if reloaded.elapsed() >= RELOAD_INTERVAL {
-                let error = self.reload().err().map(|error| error.to_string());
-                if error.is_some() && error != last_error {
-                    tracing::error!(error, "cannot reload the users; the previous ones stay in effect");
+                match (self.reload(), failing_since) {
+                    (Ok(is_revoked), _) => {
+                        failing_since = None;
+                        if is_revoked {
+                            self.restart()?;
+                        }
+                    }
+                    (Err(error), None) => {
+                        tracing::error!(
+                            "{error}; the gateway stops unless this is corrected within {GRACE:?}"
+                        );
+                        failing_since = Some(Instant::now());
+                    }
+                    // The change that has made the file unusable may have been meant to remove a user.
+                    (Err(error), Some(since)) if since.elapsed() >= GRACE => {
+                        self.stop();
+                        return Err(error);
+                    }
+                    (Err(_), Some(_)) => {}
                 }
-                (reloaded, last_error) = (Instant::now(), error);
+                reloaded = Instant::now();
             }
             std::thread::sleep(POLL_INTERVAL);
         }
+        self.stop();
+        Ok(())
+    }
+
+    /// Applies the users file to new sessions. Returns whether an existing session may have lost a right.
+    fn reload(&mut self) -> Result<bool, SmbError> {
+        let users = read_users(&self.config)?;
+        if users == self.users {
+            return Ok(false);
+        }
+        generate(&self.config, &users, self.has_modules)?;
+        let is_revoked = users.revokes(&self.users, &self.config.share_names());
+        self.users = users;
+        self.signal(Signal::HUP);
+        tracing::info!("reloaded the users");
+        Ok(is_revoked)
+    }
+
+    /// Ends all sessions. Samba checks a user only when a session begins, and clients that are still allowed reconnect.
+    fn restart(&mut self) -> Result<(), SmbError> {
+        self.stop();
+        self.smbd = spawn(&self.config.data)?;
+        self.wait_until_listening()?;
+        tracing::warn!("a user has lost access, so Samba has restarted to end all sessions");
+        Ok(())
+    }
+
+    /// Ends `smbd` and the processes of its connections.
+    fn stop(&self) {
         self.signal(Signal::TERM);
         let deadline = Instant::now() + TIMEOUT;
         while !self.has_ended() && Instant::now() < deadline {
             std::thread::sleep(POLL_INTERVAL);
         }
-        Ok(())
-    }
-
-    fn reload(&mut self) -> Result<(), SmbError> {
-        let users = read_users(&self.config)?;
-        if users != self.users {
-            generate(&self.config, &users, self.has_modules)?;
-            self.users = users;
-            self.signal(Signal::HUP);
-            tracing::info!("reloaded the users");
+        let (group, deadline) = (Pid::from_child(&self.smbd), Instant::now() + CONNECTIONS_TIMEOUT);
+        while rustix::process::test_kill_process_group(group).is_ok() {
+            if Instant::now() > deadline {
+                // It can only fail if they have just ended.
+                let _ = rustix::process::kill_process_group(group, Signal::KILL);
+                return;
+            }
+            std::thread::sleep(POLL_INTERVAL);
+            // This reaps them, if this process has inherited them.
+            self.has_ended();
         }
-        Ok(())
     }
 
     fn signal(&self, signal: Signal) {
@@ -126,8 +181,10 @@ impl Samba {
     }
 }
 
-fn read_users(config: &Config) -> Result<Vec<u8>, SmbError> {
-    user_file::read(&config.users).map(String::into_bytes).map_err(failed("read", &config.users))
+fn read_users(config: &Config) -> Result<Users, SmbError> {
+    let text = user_file::read(&config.users).map_err(failed("read", &config.users))?;
+    let invalid = |why| SmbError::Invalid(format!("invalid users file {}: {why}", config.users.display()));
+    Users::parse(text.as_bytes()).map_err(invalid)
 }
 
 /// Creates and locks the data directory, and makes its path absolute.
@@ -149,13 +206,19 @@ fn prepare(data: &mut PathBuf) -> Result<File, SmbError> {
 }
 
 /// Writes all generated files. Each is replaced atomically, and the passwords come last.
-fn generate(config: &Config, users: &[u8], has_modules: bool) -> Result<(), SmbError> {
-    let invalid = |why| SmbError::Invalid(format!("invalid users file {}: {why}", config.users.display()));
-    let (users, private) = (Users::parse(users).map_err(invalid)?, config.data.join(PRIVATE));
+fn generate(config: &Config, users: &Users, has_modules: bool) -> Result<(), SmbError> {
+    let (served, private) = (config.share_names(), config.data.join(PRIVATE));
+    // Not an error: gateways can share a file, and the end of one export must not stop the others.
+    for (user, share) in users.unknown_shares(&served) {
+        tracing::warn!(
+            "user {user} names the share {share:?}, which this gateway does not serve; its shares are {}",
+            served.join(", ")
+        );
+    }
     for (path, text, mode) in [
         (config.data.join("smb-users"), users.passwd(), 0o644),
         (config.data.join("smb-groups"), users.group(), 0o644),
-        (config.data.join("smb.conf"), config.render(&users, has_modules)?, 0o644),
+        (config.data.join("smb.conf"), config.render(users, has_modules)?, 0o644),
         (private.join("smbpasswd"), users.smbpasswd(), 0o600),
     ] {
         let new = private.join("new");

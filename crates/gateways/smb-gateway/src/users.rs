@@ -17,13 +17,13 @@ const ID_MAX: u32 = 2_147_483_000;
 const BUILT_IN: [(&str, u32); 2] = [("root", 0), ("nobody", 65534)];
 
 /// The content of a valid users file.
-#[derive(Deserialize)]
+#[derive(Deserialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Users {
     users: Vec<User>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, PartialEq)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct User {
     pub name: String,
@@ -36,6 +36,21 @@ pub(crate) struct User {
     shares: Vec<String>,
     #[serde(default)]
     pub read_only: bool,
+}
+
+impl User {
+    fn may_use(&self, share: &str) -> bool {
+        self.shares.iter().any(|name| name == "*" || name.eq_ignore_ascii_case(share))
+    }
+
+    /// Whether this entry allows all that a session of `earlier` can do on these shares.
+    fn covers(&self, earlier: &User, shares: &[&str]) -> bool {
+        self.name.eq_ignore_ascii_case(&earlier.name)
+            && (&self.password, self.uid, self.gid) == (&earlier.password, earlier.uid, earlier.gid)
+            && earlier.groups.iter().all(|group| self.groups.contains(group))
+            && (earlier.read_only || !self.read_only)
+            && shares.iter().all(|share| self.may_use(share) || !earlier.may_use(share))
+    }
 }
 
 impl Users {
@@ -65,8 +80,23 @@ impl Users {
 
     /// The users who may connect to a share.
     pub fn of_share<'a>(&'a self, share: &'a str) -> impl Iterator<Item = &'a User> {
-        let matches = move |name: &String| name == "*" || name.eq_ignore_ascii_case(share);
-        self.users.iter().filter(move |user| user.shares.iter().any(matches))
+        self.users.iter().filter(move |user| user.may_use(share))
+    }
+
+    /// Whether a session that began under `earlier` could do something on these shares that is no longer allowed.
+    pub fn revokes(&self, earlier: &Users, shares: &[&str]) -> bool {
+        earlier.users.iter().any(|old| !self.users.iter().any(|new| new.covers(old, shares)))
+    }
+
+    /// The shares that are not among `served`, each after the user who names it.
+    pub fn unknown_shares(&self, served: &[&str]) -> Vec<(&str, &str)> {
+        let named = self
+            .users
+            .iter()
+            .flat_map(|user| user.shares.iter().map(move |share| (user.name.as_str(), share.as_str())));
+        named
+            .filter(|&(_, share)| share != "*" && !served.iter().any(|name| name.eq_ignore_ascii_case(share)))
+            .collect()
     }
 
     /// The accounts in the format of passwd(5).
@@ -130,6 +160,32 @@ pub(crate) mod tests {
         let users = users("groups", json!([7])).expect("valid");
         assert!(users.passwd().contains("\nbob:x:2:5:"));
         assert!(users.group().contains("\ngroup5:x:5:\ngroup7:x:7:alice,bob\n"));
+    }
+
+    #[test]
+    fn only_a_loss_of_access_ends_sessions() {
+        for (field, before, after, is_revoked) in [
+            ("name", json!("bob"), json!("carol"), true),
+            ("name", json!("bob"), json!("Bob"), false),
+            ("password", json!("Password"), json!("Another one"), true),
+            ("uid", json!(2), json!(3), true),
+            ("gid", json!(5), json!(6), true),
+            ("groups", json!([7]), json!([]), true),
+            ("groups", json!([7]), json!([8, 7]), false),
+            ("readOnly", json!(false), json!(true), true),
+            ("readOnly", json!(true), json!(false), false),
+            ("shares", json!(["*"]), json!(["a"]), true),
+            ("shares", json!(["a", "gone"]), json!(["A", "b"]), false),
+        ] {
+            let [earlier, later] = [&before, &after].map(|value| users(field, value.clone()).expect("valid"));
+            assert_eq!(later.revokes(&earlier, &["a", "b"]), is_revoked, "{field}: {before} to {after}");
+        }
+    }
+
+    #[test]
+    fn shares_that_are_not_served_are_found() {
+        let users = users("shares", json!(["a", "*", "date"])).expect("valid");
+        assert_eq!(users.unknown_shares(&["a", "data"]), [("bob", "date")]);
     }
 
     #[test]
