@@ -129,6 +129,7 @@ struct Context<'a> {
 
 impl Context<'_> {
     async fn sync(self, metadata: &impl VolumeService) -> Result<Observed, SyncError> {
+        self.stop_without_secret().await?;
         let exports = exports::resolve(self, metadata).await?;
         let served: Vec<Exported> = exports.iter().flatten().cloned().collect();
         let mut observed =
@@ -143,6 +144,14 @@ impl Context<'_> {
             }
         }
         Ok(observed)
+    }
+
+    /// Kubelet leaves the last content of a deleted Secret in the pods, so its keys or users would keep working. This comes
+    /// before anything else that can fail; [`Self::serve`] reports the missing Secret.
+    async fn stop_without_secret(self) -> Result<(), ApiError> {
+        let Some(secret) = &self.gateway.spec.secret else { return Ok(()) };
+        let found = require_secret(self.operator, secret, pods::access_entries(self.gateway)).await;
+        if matches!(found, Err(SyncError::Blocked(_))) { self.stop().await } else { Ok(()) }
     }
 
     async fn serve(self, exports: &[Exported], observed: &mut Observed) -> Result<(), SyncError> {

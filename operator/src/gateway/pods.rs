@@ -30,9 +30,14 @@ const S3_REPLICAS: i32 = 2;
 /// How long a terminating S3 pod still accepts connections, while the Service stops sending them.
 const S3_LINGER_SECONDS: i64 = 3;
 
+/// The entries that `spec.secret` must have.
+pub fn access_entries(gateway: &Gateway) -> &'static [&'static str] {
+    if gateway.spec.protocol == Protocol::Smb { &[samba::USERS] } else { &[KEYS] }
+}
+
 /// The Secrets that the user has to provide, with their entries.
 pub fn user_secrets(gateway: &Gateway) -> Vec<(&str, &'static [&'static str])> {
-    let access: &[&str] = if gateway.spec.protocol == Protocol::Smb { &[samba::USERS] } else { &[KEYS] };
+    let access = access_entries(gateway);
     let tls = gateway.spec.s3.as_ref().and_then(|s3| s3.tls_secret.as_deref());
     let all = [(gateway.spec.secret.as_deref(), access), (tls, &[TLS_CERTIFICATE, TLS_KEY])];
     all.into_iter().filter_map(|(secret, entries)| Some((secret?, entries))).collect()

@@ -109,13 +109,36 @@ async fn an_outage_removes_no_export() {
 #[tokio::test]
 async fn a_spec_that_cannot_be_applied_stops_the_pods_only_if_consent_is_missing() {
     let (api, operator) = start().await;
+    api.reply("GET secrets/access", json!({"data": {"keys.json": ""}}));
+    let mut s3 = gateway("S3");
+    s3.spec.s3 = serde_json::from_value(json!({"tlsSecret": "tls"})).expect("options");
     for is_withdrawn in [false, true] {
         add_claim(&api, "b", 2, is_withdrawn.then(|| ("/claim/metadata/labels", json!({}))));
-        let status = sync(&gateway("S3"), &operator).await.expect("a status");
-        assert!(status.message.expect("a problem").starts_with("Secret access does not exist"));
+        let status = sync(&s3, &operator).await.expect("a status");
+        assert!(status.message.expect("a problem").starts_with("Secret tls does not exist"));
         let changes = api.changes();
         assert!(body(&changes, SET).is_none());
         assert_eq!(body(&changes, "DELETE statefulsets/g-gateway").is_some(), is_withdrawn);
+    }
+}
+
+#[tokio::test]
+async fn the_pods_stop_when_their_keys_or_users_are_deleted() {
+    for protocol in ["S3", "SMB"] {
+        let (api, operator) = start().await;
+        api.list("persistentvolumeclaims", json!([]));
+        for expected in ["Secret access does not exist", "Secret access has no entry"] {
+            let status = sync(&gateway(protocol), &operator).await.expect("a status");
+            assert!(status.message.expect("a problem").starts_with(expected));
+            let changes = api.changes();
+            assert!(
+                body(&changes, SET).is_none() && body(&changes, "DELETE statefulsets/g-gateway").is_some()
+            );
+            api.reply("GET secrets/access", json!({"data": {"other": ""}}));
+        }
+        api.fail("GET secrets/access");
+        sync(&gateway(protocol), &operator).await.expect_err("undecided");
+        assert!(body(&api.changes(), "DELETE statefulsets/g-gateway").is_none());
     }
 }
 
