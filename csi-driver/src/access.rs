@@ -50,7 +50,7 @@ impl Access {
         })
     }
 
-    /// Makes the access read-only if the pod asks for that, or if the PersistentVolume is a read-only clone.
+    /// Makes the access read-only if the pod asks for that, or if the PersistentVolume has the attribute [`READ_ONLY`].
     pub fn restricted(mut self, is_read_only: bool, context: &HashMap<String, String>) -> Access {
         if is_read_only || context.get(READ_ONLY).is_some_and(|is| is == "true") {
             self.attributes |= MountAttrFlags::MOUNT_ATTR_RDONLY;
@@ -103,8 +103,7 @@ pub fn wrong_mode(volume: &volume_api::Volume) -> String {
     )
 }
 
-/// Whether a volume that has this mode among others may be mounted on several nodes at once. With ReadOnlyMany alone too, or
-/// nothing could ever be written to it: which pods only read is for the pods to say.
+/// Whether a volume that has this mode among others may be mounted on several nodes at once.
 pub fn is_of_many_nodes(mode: Mode) -> bool {
     matches!(mode, Mode::MultiNodeReaderOnly | Mode::MultiNodeSingleWriter | Mode::MultiNodeMultiWriter)
 }

@@ -281,7 +281,8 @@ fn create(engine: &Engine, request: CreateVolumeRequest) -> Result<Volume, Statu
     let cluster = engine.cluster()?;
     let source = request.volume_content_source.as_ref().map(|source| Source::find(engine, cluster, source));
     let source = source.transpose()?;
-    let is_read_only = source.is_some() && modes.iter().all(|mode| *mode == Mode::MultiNodeReaderOnly);
+    let has_only_readers = modes.iter().all(|mode| *mode == Mode::MultiNodeReaderOnly);
+    let is_read_only = source.is_some() && has_only_readers;
     options.is_read_only = is_read_only;
     let (name, claim) = (volume_name(&request.name), parameters::claim(&request.parameters));
     let access_modes = modes.iter().map(|mode| name_of(*mode).to_owned()).collect();
@@ -316,7 +317,8 @@ fn create(engine: &Engine, request: CreateVolumeRequest) -> Result<Volume, Statu
         engine.modify(volume.id, settings.changes())?;
     }
     // Kubelet passes these attributes to each node, but only the first of the access modes.
-    let attributes = [(SHARED, modes.iter().any(|mode| is_of_many_nodes(*mode))), (READ_ONLY, is_read_only)];
+    let attributes =
+        [(SHARED, modes.iter().any(|mode| is_of_many_nodes(*mode))), (READ_ONLY, has_only_readers)];
     let set = attributes.into_iter().filter(|(_, is_set)| *is_set);
     let mut volume_context: HashMap<_, _> =
         set.map(|(name, _)| (name.to_owned(), true.to_string())).collect();

@@ -157,6 +157,7 @@ async fn a_volume_of_many_nodes_says_so_to_each_node() {
         for _ in 0..2 {
             let made = create(&service, request.clone()).await.expect("made");
             assert_eq!(made.volume_context.get("shared").map(String::as_str), shared, "{name}");
+            assert_eq!(made.volume_context.contains_key("readOnly"), name == "readers", "{name}");
         }
         let Some(VolumeRequest::Create { access_modes: requested, .. }) = fake.state().requests.pop() else {
             panic!("no create request was sent")

@@ -111,6 +111,12 @@ pub async fn manifests(
         // The attributes of a PersistentVolume cannot change.
         let kept = existing.spec.as_ref().and_then(|spec| spec.csi.as_ref()?.volume_attributes.as_ref());
         set_backups(&mut persistent, |name| kept?.get(name).map(String::as_str));
+        if kept.is_none_or(|kept| !kept.contains_key(volume_api::READ_ONLY))
+            && let Some(wanted) =
+                persistent.spec.as_mut().and_then(|spec| spec.csi.as_mut()?.volume_attributes.as_mut())
+        {
+            wanted.remove(volume_api::READ_ONLY);
+        }
     } else if !class.is_empty() {
         match Api::<StorageClass>::all(client).get_opt(&class).await {
             Err(kube::Error::Api(status)) if status.code == 403 => {
@@ -223,10 +229,12 @@ pub(crate) fn objects(
         modes => modes,
     };
     let is_shared = modes.iter().any(|mode| mode.is_of_many_nodes());
+    let is_read_only =
+        volume.spec.read_only || modes.iter().all(|mode| matches!(mode, AccessMode::ReadOnlyMany));
     let node = volume.status.as_ref().and_then(|status| status.strict_node());
     anyhow::ensure!(node.is_none() || !is_shared, STRICT_IS_NOT_SHARED);
     let modes: Vec<String> = serde_json::from_value(json!(modes))?;
-    let attributes = [(volume_api::SHARED, is_shared), (volume_api::READ_ONLY, volume.spec.read_only)];
+    let attributes = [(volume_api::SHARED, is_shared), (volume_api::READ_ONLY, is_read_only)];
     let attributes: BTreeMap<String, String> = attributes
         .into_iter()
         .filter(|(_, is_set)| *is_set)
@@ -413,6 +421,13 @@ mod tests {
         let text = of("data", &volume, None).expect("manifests");
         assert_eq!(text.matches("- ReadWriteMany\n").count(), 2, "{text}");
         assert!(text.contains("volumeAttributes:\n      shared: 'true'\n"), "{text}");
+        for (other, is_read_only) in [(AccessMode::ReadOnlyMany, true), (AccessMode::ReadWriteOnce, false)] {
+            volume.spec.access_modes = vec![AccessMode::ReadOnlyMany, other];
+            assert_eq!(
+                of("data", &volume, None).expect("manifests").contains("readOnly: 'true'"),
+                is_read_only
+            );
+        }
         volume.spec.read_only = true;
         assert!(of("data", &volume, None).expect("manifests").contains("      readOnly: 'true'\n"));
     }

@@ -38,7 +38,8 @@ pub use topology::{NODE_LABEL, NODE_LABEL_MAX, node_label};
 /// once. What is agreed with the kernel depends on it, so it is the same on each node for as long as the volume is there.
 pub const SHARED: &str = "shared";
 
-/// The attribute of a PersistentVolume that is `true` for a read-only clone. Every pod then gets a read-only mount.
+/// The attribute of a PersistentVolume that is `true` for a read-only clone, and if `ReadOnlyMany` is the only access mode.
+/// Every pod then gets a read-only mount.
 pub const READ_ONLY: &str = "readOnly";
 
 /// The parameter of a StorageClass that names the target of its claims' volume backups. The driver copies it into the attributes of

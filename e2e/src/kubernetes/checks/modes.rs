@@ -18,14 +18,13 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     }
     let namespace = namespace_of("modes");
     let cases = MODES.map(|mode| match mode {
-        "ReadOnlyMany" => (mode, true, "ls /data; touch /data/file 2>&1 || true", "Read-only file system"),
-        _ => (mode, false, "echo written | dd of=/data/file conv=fsync; cat /data/file", "written"),
+        "ReadOnlyMany" => (mode, "ls /data; touch /data/file 2>&1 || true", "Read-only file system"),
+        _ => (mode, "echo written | dd of=/data/file conv=fsync; cat /data/file", "written"),
     });
-    for (mode, is_read_only, script, _) in cases {
+    for (mode, script, _) in cases {
         let manifest = include_str!("modes.yaml")
             .replace("NAME", &mode.to_lowercase())
             .replace("MODES", mode)
-            .replace("READ_ONLY", &is_read_only.to_string())
             .replace("SCRIPT", script)
             .replace("IMAGE", image);
         cluster.feed(&["apply", "--namespace", &namespace, "--filename=-"], manifest.as_bytes())?;
@@ -33,7 +32,7 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     let wait =
         ["wait", "pod", "--all", "--namespace", &namespace, "--for=jsonpath={.status.phase}=Succeeded"];
     cluster.wait(FINISHED_MAX, &wait)?;
-    for (mode, _, _, expected) in cases {
+    for (mode, _, expected) in cases {
         let log = cluster.ask(&["logs", "--namespace", &namespace, &mode.to_lowercase()])?;
         ensure!(log.contains(expected), "the pod with a {mode} claim did not print {expected:?}: {log}");
     }

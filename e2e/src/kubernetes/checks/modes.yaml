@@ -17,4 +17,4 @@ spec:
       image: IMAGE
       command: [sh, -ec, "grep ' /data fuse' /proc/mounts; SCRIPT"]
       volumeMounts: [{name: data, mountPath: /data}]
-  volumes: [{name: data, persistentVolumeClaim: {claimName: NAME, readOnly: READ_ONLY}}]
+  volumes: [{name: data, persistentVolumeClaim: {claimName: NAME}}]
