@@ -1,6 +1,6 @@
 //! The `Gateway` controller. It resolves the claims ([`exports`]), issues certificates ([`tls`]), applies the pods
 //! ([`pods`], [`samba`]) and their network objects ([`network`]), and reports the result ([`status`]).
-//! [`probes`] and [`departures`] keep one export from disturbing the others.
+//! [`probes`] and [`departures`] keep one export from disturbing the others, and [`overlap`] keeps pods out of NFS.
 //!
 //! Gateways live in the operator's namespace, because their pods have certificates of the cluster. All objects are owned by
 //! the Gateway, so it needs no finalizer.
@@ -8,6 +8,7 @@
 mod departures;
 mod exports;
 mod network;
+mod overlap;
 mod pods;
 mod probes;
 pub mod samba;
@@ -156,6 +157,7 @@ impl Context<'_> {
 
     async fn serve(self, exports: &[Exported], observed: &mut Observed) -> Result<(), SyncError> {
         let (Context { gateway, operator, .. }, server) = (self, server(self.gateway));
+        observed.overlap = overlap::check(self).await?;
         let existing = get::<Service>(&operator.api(), &server.name()).await?;
         let service = apply_owned(operator, gateway, network::service(gateway, existing.as_ref())).await?;
         apply_owned(operator, gateway, network::policy(gateway, &server, &operator.settings)).await?;

@@ -62,6 +62,11 @@ impl Trim for Node {
                 all.shrink_to_fit();
                 all
             }),
+            addresses: status.addresses.map(|mut all| {
+                all.retain(|address| matches!(address.type_.as_str(), "InternalIP" | "ExternalIP"));
+                all.shrink_to_fit();
+                all
+            }),
             node_info: status.node_info,
             allocatable: status.allocatable.map(|mut all| {
                 all.retain(|resource, _| resource == "memory");

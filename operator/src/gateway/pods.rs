@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ipnet::IpNet;
 use k8s_api::{Gateway, Protocol};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
@@ -127,6 +128,13 @@ pub fn base(gateway: &Gateway, installation: &Installation, kind: Kind, subcomma
         add_flags(&mut pod, network::networks(gateway).iter().map(|network| format!("--allow={network}")));
     }
     pod
+}
+
+/// The networks that the pods of a StatefulSet admit.
+pub fn allowed_networks(set: &StatefulSet) -> Vec<IpNet> {
+    let container = set.spec.as_ref().and_then(|spec| spec.template.spec.as_ref()?.containers.first());
+    let flags = container.into_iter().flat_map(|container| container.command.iter().flatten());
+    flags.filter_map(|flag| flag.strip_prefix("--allow=")?.parse().ok()).collect()
 }
 
 /// A pod that opens the volumes itself.

@@ -20,6 +20,8 @@ pub(super) struct Observed {
     pub obstacle: Option<Obstacle>,
     /// Why some pods are not ready.
     pub shortage: Option<Obstacle>,
+    /// How a running NFS gateway admits nodes or pods without having asked for it.
+    pub overlap: Option<Obstacle>,
     pub address: Option<Address>,
     pub ca_bundle: Option<String>,
     pub pods: Option<Count>,
@@ -37,9 +39,10 @@ pub(super) fn of(gateway: &Gateway, observed: &Observed) -> GatewayStatus {
             .map(|at| command(gateway, at, export.name())),
         problem: refused.as_ref().map(|refused| refused.message.clone()),
     });
+    let degraded = observed.shortage.as_ref().or(observed.overlap.as_ref());
     let mut status = GatewayStatus {
         observed_generation: gateway.metadata.generation,
-        message: observed.shortage.as_ref().map(|shortage| shortage.message.clone()),
+        message: degraded.map(|why| why.message.clone()),
         address: observed.address.as_ref().map(Address::to_string),
         pods: observed.pods.as_ref().map(Count::to_string),
         data_servers: observed.data_servers.as_ref().map(Count::to_string),
@@ -48,8 +51,8 @@ pub(super) fn of(gateway: &Gateway, observed: &Observed) -> GatewayStatus {
         conditions: gateway.status.clone().unwrap_or_default().conditions,
     };
     let Obstacle { reason, message } =
-        observed.shortage.clone().unwrap_or(Obstacle::new("Complete", "no pod is missing"));
-    set(&mut status.conditions, "Degraded", observed.shortage.is_some(), reason.into(), message);
+        degraded.cloned().unwrap_or(Obstacle::new("Complete", "no pod is missing"));
+    set(&mut status.conditions, "Degraded", degraded.is_some(), reason.into(), message);
     with_readiness(status, obstacle(observed))
 }
 

@@ -57,6 +57,7 @@ fn add_claim(api: &MockApi, name: &str, id: u32, change: Option<(&str, Value)>) 
 async fn start() -> (MockApi, Operator) {
     let (api, operator) = MockApi::start().await;
     api.list("pods", json!([]));
+    api.list("nodes", json!([]));
     api.list("statefulsets", json!([]));
     add_claim(&api, "a", 1, None);
     add_claim(&api, "b", 2, None);
@@ -139,6 +140,49 @@ async fn the_pods_stop_when_their_keys_or_users_are_deleted() {
         api.fail("GET secrets/access");
         sync(&gateway(protocol), &operator).await.expect_err("undecided");
         assert!(body(&api.changes(), "DELETE statefulsets/g-gateway").is_none());
+    }
+}
+
+#[tokio::test]
+async fn nfs_admits_nodes_and_pods_only_on_request() {
+    let (api, operator) = start().await;
+    let status = json!({"addresses": [{"type": "InternalIP", "address": "10.2.0.1"}]});
+    api.list(
+        "nodes",
+        json!([{"metadata": {"name": "n"}, "spec": {"podCIDRs": ["10.3.0.0/24"]}, "status": status}]),
+    );
+    api.list("pods", json!([{"metadata": {"name": "p"}, "status": {"podIPs": [{"ip": "10.4.0.1"}]}}]));
+    for (network, running, is_wanted, is_applied, is_reported) in [
+        ("10.1.0.0/16", None, false, true, false),
+        ("10.2.0.0/16", None, false, false, true),
+        ("10.3.0.7/32", None, false, false, true),
+        ("10.4.0.0/16", None, false, false, true),
+        ("0.0.0.0/0", None, true, true, false),
+        ("0.0.0.0/0", Some("10.2.0.0/16"), false, false, true),
+        ("10.2.0.0/16", Some("10.2.0.0/16"), false, true, true),
+        ("10.2.0.0/24", Some("10.2.0.0/16"), false, true, true),
+    ] {
+        if let Some(running) = running {
+            let container = json!({"name": "gateway", "command": [format!("--allow={running}")]});
+            api.reply(
+                "GET statefulsets/g-gateway",
+                json!({"spec": {"template": {"spec": {"containers": [container]}}}}),
+            );
+        }
+        let mut nfs = gateway("NFS");
+        nfs.spec.networks = vec![network.to_owned()];
+        nfs.spec.nfs = serde_json::from_value(json!({"allowClusterNetworks": is_wanted})).expect("options");
+        let installation = &Installation::default();
+        let context = Context { gateway: &nfs, installation, operator: &operator };
+        let mut observed = context.sync(&MockService::default()).await.expect("a status");
+        // The mock starts no pod.
+        observed.shortage = None;
+        let conditions = status::of(&nfs, &observed).conditions;
+        let reported = conditions.iter().find(|one| one.reason == "NetworksIncludeCluster");
+        let expected = is_reported.then_some(if is_applied { "Degraded" } else { "Ready" });
+        assert_eq!(reported.map(|one| one.r#type.as_str()), expected, "{network}");
+        let changes = api.changes();
+        assert_eq!([body(&changes, SET).is_some(), !changes.is_empty()], [is_applied; 2], "{network}");
     }
 }
 

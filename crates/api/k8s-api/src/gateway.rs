@@ -169,6 +169,9 @@ pub struct NfsOptions {
     /// Set to true to accept source ports above 1023. Any user of a client machine can then act as any other.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_unprivileged_ports: bool,
+    /// Set to true to let `networks` include addresses of this cluster's nodes or pods. Any pod can then act as any user.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_cluster_networks: bool,
     /// Set to true to run a pNFS data server on each storage node. Clients must be able to reach the nodes' addresses.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pnfs: bool,
@@ -214,7 +217,7 @@ pub struct GatewayStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exports: Vec<ExportStatus>,
     /// Conditions for `kubectl wait` and other tools. `Ready` is true while all claims are accepted and a pod with this spec is ready.
-    /// `Degraded` is true while a pod or data server is not ready.
+    /// `Degraded` is true while a pod or data server is not ready, or NFS admits nodes or pods without `nfs.allowClusterNetworks`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "condition_list")]
     pub conditions: Vec<Condition>,
