@@ -145,6 +145,58 @@ test("volume backups are planned, taken and restored, and a bucket is not listed
   assert.deepEqual((await send("Create a plan for copy")).spec.volumes, ["copy"]);
 });
 
+test("the page of a volume has only its own plans and backups, whatever their names", async (t) => {
+  const { page } = await openConsole(t, DATA);
+  const { cluster } = JSON.parse(ask("status --json"));
+  const ids = Object.fromEntries(JSON.parse(ask("volume list --json")).map(({ name, id }) => [name, id]));
+  const plan = { schedule: "none", at: null, time_zone: null, target: "vault", overdue: false, at_risk: null };
+  const quiet = { ...plan, message: null, last_complete: null };
+  const volume_backups = {
+    worker: "node-1",
+    targets: [{ name: "vault", read_only: false }],
+    plans: [
+      { ...quiet, name: "both", volumes: ["other", "default"], state: "idle" },
+      { ...quiet, name: "copy", volumes: ["copy"], state: "stopped" },
+    ],
+    restores: [],
+  };
+  await alterAnswers(page, (field, value) => {
+    if (field === "report") return { ...value, volume_backups };
+    if (field !== "details" || value?.id !== ids.default) return value;
+    return { ...value, backups: { ...value.backups, plans: ["both"] } };
+  });
+  // `default` was once called `copy`. Another cluster has a volume with its present name and its ID.
+  const saved = (name, volume_id, of = cluster) => ({
+    name,
+    claim: null,
+    used_bytes: 1e9,
+    origin: { cluster: of, volume_id },
+  });
+  const backup = { target: "vault", state: "complete", taken: 1e9, uploaded: 1e9, manual: true, unflushed: false };
+  const all = [
+    { ...backup, id: "3f9a1c07b2d4e6f8-1", plan: "both", volumes: [saved("other", 999), saved("copy", ids.default)] },
+    { ...backup, id: "00000000000000aa-1", plan: "foreign", volumes: [saved("default", ids.default, "other")] },
+  ];
+  await page.route("**/api/v1/volume-backups?*", (route) => {
+    const asked = new URL(route.request().url()).searchParams;
+    const matches = (one) => one.plan === asked.get("plan") || one.volumes.some((v) => v.name === asked.get("volume"));
+    return route.fulfill({ json: { items: all.filter(matches), next: null } });
+  });
+
+  await visit(page, "claims?name=default");
+  await sees(page, all[0].id);
+  assert.equal(await page.getByText(all[1].id).count(), 0);
+  await button(page, `Restore backup ${all[0].id}`).click();
+  assert.deepEqual(await page.locator("dialog option").allTextContents(), ["copy"]);
+  await page.keyboard.press("Escape");
+  await closed(page);
+
+  await visit(page, "claims?name=copy");
+  for (const text of ["No backup plan covers this volume", "No backups"]) await sees(page, text);
+  await button(page, "Create a plan for copy").click();
+  assert.equal(await page.inputValue("#field-name"), "copy-2");
+});
+
 test("markup stays text, also in the names that Kubernetes adds", async (t) => {
   await holdLock(t);
   const { page } = await openConsole(t, DATA);

@@ -18,6 +18,7 @@ pub(crate) struct Parameters {
     after: String,
     pub(crate) volume: Option<String>,
     pub(crate) target: Option<String>,
+    pub(crate) plan: Option<String>,
     pub(crate) claims: bool,
     pub(crate) fresh: bool,
 }
@@ -29,6 +30,7 @@ impl Parameters {
             after: String::new(),
             volume: None,
             target: None,
+            plan: None,
             claims: true,
             fresh: false,
         };
@@ -47,9 +49,10 @@ impl Parameters {
                 "after" => return Err(invalid("the `next` of the previous page")),
                 "volume" => all.volume = Some(value),
                 "target" => all.target = Some(value),
+                "plan" => all.plan = Some(value),
                 "claims" => all.claims = value.parse().map_err(|_| invalid("true or false"))?,
                 "fresh" => all.fresh = value.parse().map_err(|_| invalid("true or false"))?,
-                _ => return Err(invalid("limit, after, volume, target, claims or fresh")),
+                _ => return Err(invalid("limit, after, volume, target, plan, claims or fresh")),
             }
         }
         Ok(all)

@@ -67,8 +67,9 @@ impl Backend for Table {
 /// Two pages with one backup each, and none from the target `away`.
 fn backups(operation: &Value) -> Value {
     let (taken, next) = if operation["cursor"].is_null() { (1, Some("more")) } else { (2, None) };
+    let plan = operation["plan"].as_str().unwrap_or("p");
     let backup = json!({
-        "id": taken.to_string(), "target": "vault", "plan": "p", "taken": taken, "state": "complete", "manual": false,
+        "id": taken.to_string(), "target": "vault", "plan": plan, "taken": taken, "state": "complete", "manual": false,
         "kept": false, "volumes": [{"name": operation["volume"]}],
     });
     let outcome = match operation["target"] == "away" {
@@ -144,6 +145,8 @@ async fn the_backups_of_a_claim_are_gathered_from_all_pages_and_an_outage_is_no_
     let list = ask(&api, Access::Viewer, get("volume-backups", "volume=shop%2Fdb")).await.unwrap();
     assert_eq!([&list["items"][0]["id"], &list["items"][1]["id"]], ["2", "1"]);
     assert_eq!(list["items"][0]["volumes"][0]["name"], "shop/db");
+    let list = ask(&api, Access::Viewer, get("volume-backups", "volume=db&plan=daily")).await.unwrap();
+    assert_eq!(list["items"][0]["plan"], "daily");
     let away = ask(&api, Access::Viewer, get("volume-backups", "target=away")).await.unwrap_err();
     assert_eq!(away.status, StatusCode::SERVICE_UNAVAILABLE);
 }

@@ -43,9 +43,8 @@ impl Api {
     async fn all_backups(&self, caller: &Caller, asked: &Parameters) -> Result<Vec<BackupEntry>, HttpError> {
         let (mut all, mut cursor) = (Vec::new(), None);
         loop {
-            let (target, volume) = (asked.target.clone(), asked.volume.clone());
-            let operation =
-                Operation::List { target, plan: None, volume, backup: None, search: None, cursor };
+            let (target, plan, volume) = (asked.target.clone(), asked.plan.clone(), asked.volume.clone());
+            let operation = Operation::List { target, plan, volume, backup: None, search: None, cursor };
             let Outcome::Backups(page) = self.run(caller, operation).await? else { return Err(unexpected()) };
             all.extend(page.backups);
             // A list that could not be gathered must not pass for an empty one.

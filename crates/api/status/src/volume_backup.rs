@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 pub use self::operation::{
     BackedUpVolume, BackupEntry, BackupFile, BackupList, BackupState, DamagedFile, FileKind, FileList,
-    Operation, Outcome, Probed, Progress, Search, UnfinishedSeries, Verified,
+    Operation, Outcome, Probed, Progress, Search, UnfinishedSeries, Verified, VolumeOrigin,
 };
 pub use self::report::{
     Coverage, LastBackup, NamespaceSeries, PlanReport, PlanState, RestoreReport, RestoreState, TargetReport,

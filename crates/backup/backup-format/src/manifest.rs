@@ -38,7 +38,7 @@ pub struct Manifest {
     pub packs: Vec<ChunkRef>,
     /// Its volumes.
     pub volumes: Vec<VolumeManifest>,
-    /// What the writer remembers for the next backup. Readers ignore it.
+    /// What the writer remembers for the next backup. No restore needs it.
     pub writer: serde_json::Value,
 }
 

@@ -9,7 +9,7 @@ use namespace::NewKind;
 use status::problem::{Code, Problem};
 use status::volume_backup::{
     BackedUpVolume, BackupEntry, BackupFile, BackupList, BackupState, FileKind, FileList, Operation, Search,
-    UnfinishedSeries,
+    UnfinishedSeries, VolumeOrigin,
 };
 
 use crate::problems::of_format;
@@ -174,6 +174,7 @@ pub(crate) fn entry(
     marks: Option<&Marks>,
 ) -> BackupEntry {
     let standing = marks.map_or(Standing::Ordinary, |marks| marks.standing(&listed.name));
+    let mut ids = backup::volume_ids(&manifest).into_iter();
     let volume = |saved: VolumeManifest| BackedUpVolume {
         name: saved.name,
         size_bytes: saved.size,
@@ -181,6 +182,7 @@ pub(crate) fn entry(
         inodes: saved.inodes,
         options: saved.options,
         claim: saved.claim.and_then(|claim| serde_json::from_value(claim).ok()),
+        origin: ids.next().map(|id| VolumeOrigin { cluster: manifest.cluster.clone(), volume_id: id.0 }),
     };
     BackupEntry {
         id,

@@ -18,4 +18,6 @@ mod tests;
 pub mod upkeep;
 
 pub use error::{Error, ErrorKind};
-pub use take::{DAMAGED_PACKS_MAX, Job, Progress, Taken, Warning, newest, take, unfinished_series};
+pub use take::{
+    DAMAGED_PACKS_MAX, Job, Progress, Taken, Warning, newest, take, unfinished_series, volume_ids,
+};

@@ -229,6 +229,11 @@ pub async fn unfinished_series(service: &dyn MetaService, plan: &PlanId) -> Resu
     row::read_unfinished_series(service, plan).await
 }
 
+/// The IDs of a backup's volumes in the cluster that took it, in the manifest's order. Empty if its writer has recorded none.
+pub fn volume_ids(manifest: &Manifest) -> Vec<VolumeId> {
+    History::of(manifest).unwrap_or_default().volumes.iter().map(|volume| VolumeId(volume.id)).collect()
+}
+
 /// One call of [`take`].
 #[derive(Clone, Copy)]
 pub(crate) struct Worker<'a> {

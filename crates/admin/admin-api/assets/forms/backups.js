@@ -20,14 +20,21 @@ export const backUpNow = ({ name }) =>
     done: `Requested a backup of ${name}`,
   });
 
-export const createPlan = (claim, targets) =>
+/** The plan of a deleted volume may still have its name. */
+function freeName(wanted, plans) {
+  let name = wanted;
+  for (let number = 2; plans.some((plan) => plan.name === name); number++) name = `${wanted.slice(0, 58)}-${number}`;
+  return name;
+}
+
+export const createPlan = (claim, targets, plans) =>
   action({
     label: "Create a plan",
     subject: `for ${claim.volume}`,
     submit: "Create",
     claim,
     fields: () => [
-      { name: "name", label: "Name", value: claim.volume, check: checkName, isHalf: true },
+      { name: "name", label: "Name", value: freeName(claim.volume, plans), check: checkName, isHalf: true },
       { name: "target", label: "Target", value: targets[0], choices: targets, isHalf: true },
       {
         name: "schedule",
@@ -46,18 +53,20 @@ export const createPlan = (claim, targets) =>
 export function restore({ id, target, taken, state, volumes }) {
   const titles = volumes.map(savedTitle);
   const partial = ["partial", "damaged"].includes(state);
-  const name = `${(volumes[0]?.claim?.name ?? volumes[0]?.name ?? "").slice(0, 54)}-restored`;
+  const saved = (title) => volumes[titles.indexOf(title)];
+  const newName = (volume) => `${(volume?.claim?.name ?? volume?.name ?? "").slice(0, 54)}-restored`;
   return action({
     label: "Restore",
     subject: `backup ${id}`,
     about: `The files of ${dateTime(taken)} are copied into a new volume. No existing volume is changed.`,
     warning: partial ? `This backup is ${state}, so some files will be incomplete.` : undefined,
-    fields: () => [{ name: "volume", label: "Volume", value: titles[0], choices: titles }, volumeName(name)],
+    fields: (_, edits) => [
+      { name: "volume", label: "Volume", value: titles[0], choices: titles },
+      volumeName(newName(saved(edits.volume ?? titles[0]))),
+    ],
     filled: ({ volume, name }) => ({
       words: ["backup", "restore", id, "--volume", volume, "--as", name, ...(partial ? ["--partial"] : [])],
-      request:
-        !isKubernetes() &&
-        request("restore", { name, target, backup: id, volume: volumes[titles.indexOf(volume)].name, partial }),
+      request: !isKubernetes() && request("restore", { name, target, backup: id, volume: saved(volume).name, partial }),
       done: `Restoring ${name}; the page Backups shows the progress`,
     }),
   });

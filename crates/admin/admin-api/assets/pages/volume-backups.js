@@ -1,9 +1,9 @@
 // Volume backups: targets, plans and restores, and the backups of one target or claim.
 
 import { h } from "../dom.js";
-import { bytes, capital, duration, plural, sum } from "../format.js";
+import { bytes, capital, duration, newer, plural, sum } from "../format.js";
 import { backUpNow, cancelRestore, createPlan, restore, savedTitle } from "../forms/backups.js";
-import { claimNoun, isKubernetes, titleOf, volumeTitle, watch, watchOnce } from "../store.js";
+import { claimNoun, findClaim, isKubernetes, titleOf, volumeTitle, watch, watchOnce } from "../store.js";
 import { numberColumn, table } from "../table.js";
 import { badge, card, claimLink, empty, heading, moment, notice, prose, some, usage } from "../widgets.js";
 
@@ -34,16 +34,46 @@ export function volumeBackups(claims) {
 export function claimBackups(claim) {
   if (!claim.details?.backups) return null;
   const { worker, targets, plans } = current();
-  const own = plans.filter((plan) => plan.volumes.includes(claim.volume));
+  const own = plans.filter((plan) => claim.details.backups.plans.includes(plan.name));
   const writable = targets.filter((target) => !target.read_only).map((target) => target.name);
   return [
     card(
       "Backup plans",
-      !own.length && !isKubernetes() && writable.length > 0 && createPlan(claim, writable),
+      !own.length && !isKubernetes() && writable.length > 0 && createPlan(claim, writable, plans),
       planTable(own, "its plans", `No backup plan covers this ${claimNoun()}`),
     ),
-    targets.length > 0 && worker && card("Backups", null, backupTable({ volume: titleOf(claim) }, own)),
+    targets.length > 0 && worker && card("Backups", null, backupTable(backupsOf(claim, own), false)),
   ];
+}
+
+/** Listing a bucket costs requests, so a list is loaded again only when one of `plans` has taken a backup. */
+function listBackups(filter, plans) {
+  const version = Math.max(0, ...plans.map((plan) => plan.last_complete?.taken ?? 0));
+  return watchOnce(`volume-backups?${new URLSearchParams(filter)}`, version);
+}
+
+/** The backups of a claim, each without its other volumes. Its plans also have those from before a rename. */
+function backupsOf(claim, plans) {
+  const filters = [{ volume: titleOf(claim) }, ...plans.map(({ name, target }) => ({ target, plan: name }))];
+  const lists = filters.map((filter) => listBackups(filter, plans)).filter(Boolean);
+  const isOwn = (volume) => {
+    const origin = newer(volume, "origin", null);
+    if (!origin) return savedTitle(volume) === titleOf(claim);
+    return origin.cluster === watch("overview").report.cluster && origin.volume_id === claim.details.id;
+  };
+  const own = [...new Map(lists.flat().map((backup) => [backupKey(backup), backup])).values()]
+    .map((backup) => ({ ...backup, volumes: backup.volumes.filter(isOwn) }))
+    .filter((backup) => backup.volumes.length > 0);
+  // A list that has not arrived must not pass for an empty one.
+  return own.length > 0 || lists.length === filters.length ? own.sort((a, b) => b.taken - a.taken) : undefined;
+}
+
+const backupKey = ({ target, id }) => `${target} ${id}`;
+
+/** A volume of a plan. If it is deleted, another volume may have its name. */
+function plannedVolume(plan, name) {
+  const plans = findClaim(name)?.details?.backups?.plans;
+  return plans && !plans.includes(plan.name) ? `${name} (deleted)` : claimLink(name);
 }
 
 export function targetPage(target) {
@@ -51,7 +81,7 @@ export function targetPage(target) {
   return [
     h("a.back", { href: "#/backups" }, "← All targets"),
     heading(`Backups in ${target}`, "Including those of other clusters"),
-    h(".card", backupTable({ target }, plans)),
+    h(".card", backupTable(listBackups({ target }, plans), true)),
   ];
 }
 
@@ -78,7 +108,11 @@ const planTable = (rows, name, blank) =>
         cell: (row) => [h("span.name", row.name), h("small", `${scheduleText(row)} to ${row.target}`)],
         sort: (row) => row.name,
       },
-      { title: `${capital(claimNoun())}s`, kind: "text", cell: (row) => some(row.volumes, 3, claimLink) },
+      {
+        title: `${capital(claimNoun())}s`,
+        kind: "text",
+        cell: (row) => some(row.volumes, 3, (name) => plannedVolume(row, name)),
+      },
       { title: "State", kind: "text", cell: planState },
       {
         title: "Last backup",
@@ -147,27 +181,25 @@ const restoreTable = (rows) =>
     ],
   });
 
-/** Listing a bucket costs requests, so the table is loaded again only when one of `plans` has taken a backup. */
-function backupTable(filter, plans) {
-  const version = Math.max(0, ...plans.map((plan) => plan.last_complete?.taken ?? 0));
+function backupTable(rows, isOfTarget) {
   const uploaded = ({ taken, uploaded }) => uploaded - taken > 3600 && `uploaded ${duration(uploaded - taken)} later`;
   const remarks = (row) =>
     [row.plan, row.manual ? "manual" : row.kept && "kept", row.unflushed && "only synced writes", uploaded(row)]
       .filter(Boolean)
       .join(", ");
   return table({
-    name: filter.target ? "backups" : "its backups",
-    rows: watchOnce(`volume-backups?${new URLSearchParams(filter)}`, version),
-    key: (row) => `${row.target} ${row.id}`,
+    name: isOfTarget ? "backups" : "its backups",
+    rows,
+    key: backupKey,
     columns: [
       { title: "Backup", cell: (row) => [h("span.name", row.id), h("small", remarks(row))] },
-      filter.target && { title: "Of", kind: "text", cell: (row) => some(row.volumes, 3, savedTitle) },
+      isOfTarget && { title: "Of", kind: "text", cell: (row) => some(row.volumes, 3, savedTitle) },
       { title: "State", cell: (row) => badge(row.state) },
       numberColumn("Taken", "taken", moment),
       { title: "Data", kind: "number", cell: (row) => bytes(sum(row.volumes, (volume) => volume.used_bytes)) },
       { title: "Actions", kind: "buttons", cell: restore },
     ],
-    search: filter.target && ((row) => [row.id, row.plan, row.state, ...row.volumes.map(savedTitle)]),
+    search: isOfTarget && ((row) => [row.id, row.plan, row.state, ...row.volumes.map(savedTitle)]),
     blank: empty("backups", "No backups"),
   });
 }

@@ -233,6 +233,18 @@ pub struct BackedUpVolume {
     pub options: BTreeMap<String, String>,
     /// Its claim.
     pub claim: Option<SavedClaim>,
+    /// Which volume it was, whatever has its name now. Release 0.4 does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub origin: Option<VolumeOrigin>,
+}
+
+/// What identifies the volume of a backup after a rename, and after another volume has taken its name.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct VolumeOrigin {
+    /// The ID of its cluster.
+    pub cluster: String,
+    /// Its ID in that cluster.
+    pub volume_id: u32,
 }
 
 /// A page of a directory.

@@ -19,6 +19,13 @@ async fn a_manifest_has_the_path_policies() {
 }
 
 #[tokio::test]
+async fn a_manifest_identifies_its_volumes() {
+    let mut world = World::simple().await;
+    let ids = crate::volume_ids(&world.back_up().await.manifest);
+    assert_eq!(ids.first(), Some(&world.volumes[0]));
+}
+
+#[tokio::test]
 async fn a_manifest_tells_that_the_mounts_were_not_flushed() {
     // This metadata service has no lease server, so no mount responds.
     let mut world = World::simple().await;
