@@ -478,6 +478,15 @@ test("the actions take effect", async (t) => {
   assert.equal(JSON.parse(ask(`job show ${id} --json`)).state, "canceled");
 });
 
+test("a lock leads to the session that holds it", async (t) => {
+  await holdLock(t);
+  const { page } = await openConsole(t, DATA);
+  const [{ session }] = JSON.parse(ask("lock list --json"));
+  await visit(page, "sessions");
+  await button(page.getByRole("table", { name: "locks" }), "Evict").click();
+  assert.ok((await page.textContent("dialog .command")).includes(`session evict ${session} `));
+});
+
 // Late, because it ends the mount.
 test("a session is evicted", async (t) => {
   const { page } = await openConsole(t, DATA);

@@ -36,7 +36,8 @@ pub fn run(args: &LockArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn for_people(locks: &[LockReport]) -> Table {
-    let mut table = Table::new(&["VOLUME", "FILE", "KIND", "MODE", "STATE", "BYTES", "NODE", "PID"]);
+    let mut table =
+        Table::new(&["VOLUME", "FILE", "KIND", "MODE", "STATE", "BYTES", "NODE", "PID", "SESSION"]);
     for lock in locks {
         table.row([
             lock.volume.clone(),
@@ -47,6 +48,7 @@ fn for_people(locks: &[LockReport]) -> Table {
             lock.last.map_or_else(|| format!("{}-", lock.start), |last| format!("{}-{last}", lock.start)),
             lock.node_name.as_ref().unwrap_or(&lock.node).clone(),
             lock.pid.to_string(),
+            lock.session.clone().unwrap_or_else(|| "-".to_string()),
         ]);
     }
     table
@@ -88,13 +90,15 @@ mod tests {
         let text = for_people(&locks).to_string();
         let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(locks[0].node, "0000000000000007");
-        let node = "node-7";
+        let unknown = |_: u64| volumes::sessions::NodeState { name: None, silent: None };
+        let sessions = volumes::sessions::list(service.as_ref(), Some("v"), &unknown).await.expect("a list");
+        let (node, session) = ("node-7", sessions[0].id.as_str());
         assert_eq!(
             lines[1..],
             [
-                ["v", "/f", "fcntl", "shared", "held", "5-9", node, "101"],
-                ["v", "/f", "fcntl", "exclusive", "waits", "0-", node, "102"],
-                ["v", "/f", "flock", "exclusive", "held", "0-", node, "103"],
+                ["v", "/f", "fcntl", "shared", "held", "5-9", node, "101", session],
+                ["v", "/f", "fcntl", "exclusive", "waits", "0-", node, "102", session],
+                ["v", "/f", "flock", "exclusive", "held", "0-", node, "103", session],
             ]
         );
     }

@@ -61,5 +61,6 @@ fn report(volume: &str, file: Option<String>, node_name: Option<String>, lock: &
         node: format!("{:016x}", lock.node),
         node_name,
         pid: lock.pid,
+        session: Some(format!("{volume}/{}", lock.session.0)),
     }
 }

@@ -28,4 +28,7 @@ pub struct LockReport {
     pub node_name: Option<String>,
     /// The program's process there, 0 if it is not known.
     pub pid: u32,
+    /// The [`crate::SessionReport::id`] of the program's mount. Release 0.4 does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session: Option<String>,
 }

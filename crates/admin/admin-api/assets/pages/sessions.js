@@ -2,7 +2,7 @@
 
 import { action } from "../actions.js";
 import { h } from "../dom.js";
-import { capital, count, digits, duration } from "../format.js";
+import { capital, count, digits, duration, newer } from "../format.js";
 import { claimNoun, volumeTitle, watch } from "../store.js";
 import { table } from "../table.js";
 import { badge, card, claimLink, empty, heading } from "../widgets.js";
@@ -12,6 +12,7 @@ const SILENT_SECONDS = 10;
 
 const silence = (session) => session.silent_seconds ?? 0;
 const isSilent = (session) => silence(session) > SILENT_SECONDS;
+const sessionName = (id) => `session ${id.split("/").at(-1)}`;
 const fileName = (path, ino) => h("bdi.name", path ?? `removed file, inode ${ino}`);
 
 const claimColumn = () => ({
@@ -29,7 +30,7 @@ export function sessionsPage() {
   return [
     heading("Sessions", `The nodes that have mounted each ${claimNoun()}, and their locks`),
     h(".card", sessionTable(sessions)),
-    card("Locks", null, lockTable(watch("locks"))),
+    card("Locks", null, lockTable(watch("locks"), sessions)),
     contended.length > 0 && card("Files that nodes compete for", null, contentionTable(contended)),
   ];
 }
@@ -43,7 +44,7 @@ const sessionTable = (sessions) =>
       claimColumn(),
       {
         title: "Node",
-        cell: (session) => [session.node, h("small", `session ${session.id.split("/").at(-1)}`)],
+        cell: (session) => [session.node, h("small", sessionName(session.id))],
         sort: (session) => session.node,
       },
       { title: "State", cell: state, sort: silence },
@@ -63,8 +64,8 @@ const mode = ({ shared, read_leases, write_leases }) =>
 const evict = ({ id, node, volume }) =>
   action({
     label: "Evict",
-    subject: `${node} from ${volumeTitle(volume)}`,
-    about: "Applications on this node get errors until the volume is mounted again. Unsynced writes are lost.",
+    subject: `${sessionName(id)} of ${node} from ${volumeTitle(volume)}`,
+    about: "Applications on this mount get errors until the volume is mounted again. Unsynced writes are lost.",
     confirm: volumeTitle(volume),
     words: ["session", "evict", id],
     route: "sessions/evict",
@@ -73,11 +74,24 @@ const evict = ({ id, node, volume }) =>
 
 const holder = (lock) => lock.node_name ?? lock.node;
 
-const lockTable = (locks) =>
+/** A server of release 0.4 does not report it. */
+const sessionOf = (lock) => newer(lock, "session", null);
+
+function owner(lock) {
+  const parts = [sessionOf(lock) && sessionName(sessionOf(lock)), lock.pid > 0 && `process ${lock.pid}`];
+  return [holder(lock), h("small", parts.filter(Boolean).join(", "))];
+}
+
+function evictHolder(lock, sessions) {
+  const session = sessions?.find(({ id }) => id === sessionOf(lock));
+  return session && !lock.waits && evict(session);
+}
+
+const lockTable = (locks, sessions) =>
   table({
     name: "locks",
     rows: locks,
-    key: (lock) => [lock.volume, lock.ino_exact, lock.node, lock.pid, digits(lock, "start")].join(),
+    key: (lock) => [lock.volume, lock.ino_exact, lock.node, sessionOf(lock), lock.pid, digits(lock, "start")].join(),
     columns: [
       { title: "File", cell: (lock) => fileName(lock.file, lock.ino_exact), sort: (lock) => lock.file ?? "" },
       claimColumn(),
@@ -86,7 +100,8 @@ const lockTable = (locks) =>
         title: "Lock",
         cell: (lock) => [`${lock.exclusive ? "Exclusive" : "Shared"} ${lock.kind}`, h("small", range(lock))],
       },
-      { title: "Node", cell: (lock) => [holder(lock), lock.pid > 0 && h("small", `process ${lock.pid}`)] },
+      { title: "Node", cell: owner },
+      { title: "Actions", kind: "buttons", cell: (lock) => evictHolder(lock, sessions) },
     ],
     search: (lock) => [lock.file, holder(lock), volumeTitle(lock.volume)],
     blank: empty("lock", "No locks", h("p", "Only the locks on shared mounts appear here.")),
