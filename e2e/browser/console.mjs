@@ -254,6 +254,21 @@ test("a disk that is away shows its device, and is not shown as full", async (t)
   await inspect(page, "away");
 });
 
+test("a disk that is being removed says so, and its undrain names the job that it cancels", async (t) => {
+  const { page } = await openConsole(t, DATA);
+  const [{ uuid }] = JSON.parse(ask("disk list --json"));
+  const progress = { done_bytes: 0, total_bytes: 1e9, remaining_seconds: null, message: null, history: [] };
+  const jobs = [{ ...progress, id: 7, id_exact: "7", kind: "remove", target: uuid, state: "running" }];
+  const isReport = (field, value) => field === "placement" && value?.draining_disks;
+  await alterAnswers(page, (field, value) =>
+    isReport(field, value) ? { ...value, jobs, draining_disks: [uuid] } : value,
+  );
+  await visit(page, "nodes");
+  await sees(page.getByRole("table", { name: "disks" }), "Removing");
+  await button(page, `Undrain disk ${uuid.slice(0, 8)}`).click();
+  await sees(page, "This cancels its removal, job 7.");
+});
+
 test("the pages say where data is, and set the class of a disk", async (t) => {
   const { page } = await openConsole(t, DATA);
   const [{ uuid }] = JSON.parse(ask("disk list --json"));

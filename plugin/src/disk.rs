@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use doctor::damage::{Damage, by_volume};
 use local_server::admin_client::OldServer;
 use local_server::runtime::on_this_thread;
-use status::admin::{AdminRequest, CheckPage, FileFault};
+use status::admin::{AdminRequest, CheckPage, FileFault, JobKind};
 use status::{DiskReport, DiskState, Report};
 use uuid::Uuid;
 
@@ -62,6 +62,12 @@ pub fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
             DiskWhat::Undrain { disk } => {
                 let disk = in_use(&report, disk)?;
                 server.ask(AdminRequest::UndrainDisk { disk }).await?;
+                let mut jobs = report.placement.iter().flat_map(|placement| &placement.jobs);
+                if let Some(job) =
+                    jobs.find(|job| job.kind == JobKind::Remove && job.target == disk.to_string())
+                {
+                    note(format!("canceled the removal of this disk, job {}", job.id));
+                }
                 print_line(format_args!("{disk}: stores data again"))
             }
             // An ID is passed on as it is, because the status does not list retired disks.

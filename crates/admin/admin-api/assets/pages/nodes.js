@@ -21,7 +21,10 @@ export const shortId = (uuid) => uuid.slice(0, 8);
 
 export function nodesPage({ nodes, report, totals, errors }) {
   const disks = nodes.flatMap((node) =>
-    node.disks.map((disk) => ({ disk, node, drain: drainOf(disk, report?.placement) })),
+    node.disks.map((disk) => {
+      const job = drainJob(disk, report?.placement);
+      return { disk, node, job, drain: job?.kind === "remove" ? "removing" : drainOf(disk, report?.placement) };
+    }),
   );
   const noDisks = errors.length
     ? empty("plain", "The disks are not known")
@@ -133,6 +136,9 @@ function nodeAction({ name, storage }) {
   return action({ ...spec, words: ["node", spec.label.toLowerCase(), name], request });
 }
 
+const drainJob = ({ uuid }, placement) =>
+  placement?.jobs.find(({ kind, target }) => ["drain", "remove"].includes(kind) && target === uuid);
+
 function drainOf({ uuid }, placement) {
   if (placement?.drained_disks.includes(uuid)) return "drained";
   return placement?.draining_disks.includes(uuid) && "draining";
@@ -204,8 +210,10 @@ function readCaches(nodes) {
   return rows.length > 0 && card("Read caches", null, table({ name: "caches", rows, key, columns }));
 }
 
-function diskActions({ disk, node, drain }) {
+function diskActions({ disk, node, job, drain }) {
   const { uuid } = disk;
+  const work = job?.kind === "remove" ? "removal" : "drain";
+  const canceled = job ? ` This cancels its ${work}, job ${job.id_exact}.` : "";
   const button = (label, about, confirm, options) =>
     action({
       label,
@@ -234,7 +242,7 @@ function diskActions({ disk, node, drain }) {
       }),
     }),
     drain
-      ? button("Undrain", "Lets the disk store data again.")
+      ? button("Undrain", `Lets the disk store data again.${canceled}`)
       : button("Drain", "Moves all data off the disk and keeps it empty. The data keeps all its copies."),
     button(
       "Remove",
