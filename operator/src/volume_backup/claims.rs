@@ -80,10 +80,29 @@ impl Inventory {
         })
     }
 
-    /// The volumes of a plan, or why none of them may be backed up.
+    /// The volumes of a plan that can be backed up, or the first obstacle if there is none. No claim holds up the others.
     pub fn members(&self, plan: &BackupPlan) -> Result<Vec<Member>, Obstacle> {
         let text_max = CLAIM_TEXT_MAX.min(PLAN_TEXT_MAX / plan.spec.volumes.len().max(1));
-        plan.spec.volumes.iter().map(|one| self.member(&plan.name_any(), one, text_max)).collect()
+        let (mut members, mut first) = (Vec::new(), None);
+        for planned in &plan.spec.volumes {
+            match self.member(&plan.name_any(), planned, text_max) {
+                Ok(member) => members.push(member),
+                Err(obstacle) => first = first.or(Some(obstacle)),
+            }
+        }
+        first.filter(|_| members.is_empty()).map_or(Ok(members), Err)
+    }
+
+    /// Why [`Inventory::members`] has left out claims, if it has.
+    pub fn omission(&self, plan: &BackupPlan) -> Option<Obstacle> {
+        let (name, all) = (plan.name_any(), plan.spec.volumes.len());
+        let obstacles: Vec<Obstacle> =
+            plan.spec.volumes.iter().filter_map(|one| self.member(&name, one, 0).err()).collect();
+        let (first, omitted) = (obstacles.first()?, obstacles.len());
+        Some(Obstacle::new(
+            first.reason,
+            format!("the backups omit {omitted} of {all} claims: {}", first.message),
+        ))
     }
 
     fn member(&self, plan: &str, planned: &PlannedClaim, text_max: usize) -> Result<Member, Obstacle> {

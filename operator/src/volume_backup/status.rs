@@ -57,7 +57,8 @@ fn danger(actual: &PlanReport) -> Option<Obstacle> {
     actual.at_risk.as_ref().map(|why| Obstacle::new("AtRisk", why)).or(actual.overdue.then(overdue))
 }
 
-fn failure(actual: &PlanReport) -> Option<Obstacle> {
+/// Why the leader takes no backups of a plan.
+pub fn failure(actual: &PlanReport) -> Option<Obstacle> {
     let reason = match actual.state {
         PlanState::Failing => "Failing",
         PlanState::Stopped => "Stopped",

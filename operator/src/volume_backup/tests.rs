@@ -112,6 +112,21 @@ fn a_claim_is_backed_up_only_with_its_consent_and_only_with_its_own_volume() {
 }
 
 #[test]
+fn a_deleted_claim_does_not_stop_the_backups_of_the_others() {
+    let mut inventory = inventory("shop", json!({"labels": {"backup.holdfast.io/db": "allow"}}));
+    let mut resource = plan("db", "shop");
+    assert_eq!(inventory.omission(&resource), None);
+    resource.spec.volumes.insert(0, parse(json!({"namespace": "shop", "claim": "deleted"})));
+    let members = inventory.members(&resource).expect("one claim remains");
+    assert_eq!(Vec::from_iter(members.iter().map(|(volume, _)| volume.as_str())), ["volume-7"]);
+    let omission = inventory.omission(&resource).expect("one claim is omitted");
+    assert!(omission.message.contains("1 of 2 claims: claim shop/deleted"), "{omission:?}");
+    assert_eq!(status::warnings(&resource, &status::of(&resource, None, Some(omission))).len(), 1);
+    inventory.claims.clear();
+    assert!(inventory.members(&resource).is_err());
+}
+
+#[test]
 fn the_plan_of_a_class_waits_without_a_warning_until_its_claim_is_bound() {
     let obstacle = |resource: &BackupPlan, namespace: &str| {
         let mut unbound = inventory(namespace, json!({}));
