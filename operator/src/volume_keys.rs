@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use enroll::KeyAnswer;
 use identity::{Name, Role};
-use kms::{Keeper, KeeperError, Kms, KmsError};
+use kms::{Keeper, KeeperError, Kms, KmsError, Sweep};
 use parking_lot::Mutex;
 use status::access::{AccessRequest, RefusedNode};
 use status::admin::{AdminAnswer, AdminRequest};
@@ -144,17 +144,22 @@ async fn check_access(
     }
 }
 
-/// Keeps each volume's key wrapped as its option `kmsKey` says, whether or not it is mounted. Never returns.
+/// Keeps each volume's key wrapped as its option `kmsKey` says, whether or not it is mounted. Without a KMS, it finds out whether
+/// volumes need one. Never returns.
 pub async fn keep(operator: &Operator) {
-    let Some(settings) = &operator.settings.kms else { return std::future::pending().await };
     let _term = operator.keys.health.begin_term();
     loop {
         let began = Instant::now();
         if let Some((_, service)) = operator.running_cluster() {
             let records = ClusterRecords { operator, service: &service };
-            let swept = match operator.keys.kms(settings) {
-                Ok(kms) => Keeper { kms, records: &records }.sweep().await,
-                Err(error) => Err(error.into()),
+            let kms = operator.settings.kms.as_ref().map(|settings| operator.keys.kms(settings));
+            let swept = match kms {
+                Some(Ok(kms)) => Keeper { kms, records: &records }.sweep().await,
+                Some(Err(error)) => Err(error.into()),
+                // Only the metadata service can fail here.
+                None => Sweep::without_kms(&records)
+                    .await
+                    .map_err(|error| KeeperError::Unavailable(error.to_string())),
             };
             operator.keys.health.note(swept);
         }

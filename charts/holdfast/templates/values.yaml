@@ -77,3 +77,19 @@ before other templates can fail with a less helpful error.
 {{- fail "AWS KMS needs kms.aws.region" }}
 {{- end }}
 {{- end }}
+{{- /* Only an operator with a KMS gives KmsReady another reason than NoKms. Without a cluster, `lookup` finds nothing. */}}
+{{- if and .Release.IsUpgrade (not (.Values.kms).provider) (.Capabilities.APIVersions.Has "holdfast.io/v1alpha1/Cluster") }}
+{{- $hasKms := false }}
+{{- range (lookup "holdfast.io/v1alpha1" "Cluster" .Release.Namespace "").items }}
+{{- range (.status).conditions }}
+{{- $hasKms = or $hasKms (and (eq (toString .type) "KmsReady") (ne (toString .reason) "NoKms")) }}
+{{- end }}
+{{- end }}
+{{- if $hasKms }}
+{{- range (lookup "holdfast.io/v1alpha1" "Volume" .Release.Namespace "").items }}
+{{- if and (.status).wrappedBy (not .metadata.deletionTimestamp) }}
+{{- fail (printf "kms.provider is empty, but Volume %s cannot be mounted without the KMS key %s; keep the values under kms, or first move the volumes out of the KMS (docs/use/kms.md#leave-the-kms)" .metadata.name .status.wrappedBy) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}

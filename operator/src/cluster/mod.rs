@@ -73,7 +73,8 @@ use crate::cluster::observe::{Availability, Rollout};
 use crate::cluster::replicas::Step;
 pub use crate::cluster::report::{FreeSpace, Report};
 use crate::cluster::sets::request::{self, Present};
-use crate::cluster::status::{Blocked, Observed};
+pub use crate::cluster::status::Blocked;
+use crate::cluster::status::Observed;
 pub use crate::cluster::{
     advice::next_action,
     build::{GUARDS, Installation, METRICS_PORT, add_web_identity_token, host_and_port, network},
@@ -335,6 +336,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         problems,
         maintenance,
         untrusted: trust::problem(cluster, &nodes, &pvs, settings),
+        missing_kms: operator.keys.health.missing_kms(),
         has_volumes: !volumes.is_empty(),
         unmanaged,
         unknown_fields: operator.unknown_fields().await,

@@ -54,6 +54,8 @@ pub struct Observed {
     pub maintenance: Maintenance,
     /// Why the metadata is not on enough trusted nodes, or not only there.
     pub untrusted: Option<Blocked>,
+    /// Which KMS keys the volumes need, if there is no KMS.
+    pub missing_kms: Option<Blocked>,
     /// What the loss of the spot nodes or of a zone would mean; `None` without a report.
     pub risks: Option<Vec<super::risks::Risk>>,
     /// Whether there is any Volume resource.
@@ -386,7 +388,9 @@ fn assess_serving(
         let next = format!("add nodes, or set spec.redundancy to replica:{all} or lower");
         return assessment(phase, "TooFewNodes", message, Some(next));
     }
-    if let Some(Blocked { reason, message, next }) = observed.untrusted.clone() {
+    if let Some(Blocked { reason, message, next }) =
+        observed.missing_kms.clone().or_else(|| observed.untrusted.clone())
+    {
         return assessment(ClusterPhase::Degraded, reason, message, Some(next));
     }
     // With several sets, the size is fixed for another reason.

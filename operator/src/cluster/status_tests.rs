@@ -335,6 +335,13 @@ fn disks_that_fill_up_are_told_before_writes_fail() {
 }
 
 #[test]
+fn a_cluster_that_lacks_the_kms_of_its_volumes_is_degraded() {
+    let missing = Blocked { reason: "NoKms", message: "no KMS".into(), next: "set it".into() };
+    let said = says(&Observed { missing_kms: Some(missing), ..serving() });
+    assert_eq!(said, (ClusterPhase::Degraded, "no KMS".to_owned(), Some("set it".to_owned())));
+}
+
+#[test]
 fn old_definitions_are_told_with_what_they_lack() {
     let observed = Observed { unknown_fields: vec!["Cluster.spec.new".into()], ..serving() };
     let (phase, message, next) = says(&observed);

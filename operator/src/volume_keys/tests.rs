@@ -116,6 +116,27 @@ fn the_condition_and_the_metrics_follow_the_last_pass() {
 }
 
 #[test]
+fn a_missing_kms_is_reported_while_volumes_need_it() {
+    let (health, mut conditions) = (Health::default(), Vec::new());
+    let needing = |is_live: Option<bool>| {
+        let needed = is_live.map(|is_live| ("volumes".to_owned(), is_live)).into_iter().collect();
+        Sweep { needed, lacks_kms: true, ..Sweep::default() }
+    };
+    for is_live in [true, false] {
+        health.note(Ok(needing(Some(is_live))));
+        health.set_condition(false, &mut conditions);
+        assert_eq!((conditions[0].status.as_str(), conditions[0].reason.as_str()), ("False", "NoKms"));
+        assert_eq!(health.missing_kms().is_some(), is_live);
+        assert!(health.text().contains("kms_ready 0\n"));
+    }
+    Health::default().set_condition(false, &mut conditions);
+    assert_eq!(conditions.len(), 1, "a new leader has made no pass yet");
+    health.note(Ok(needing(None)));
+    health.set_condition(false, &mut conditions);
+    assert!(conditions.is_empty() && health.text().lines().all(|line| line.starts_with('#')));
+}
+
+#[test]
 fn one_node_cannot_take_all_turns() {
     let keys = super::VolumeKeys::default();
     let taken: Vec<_> = (0..super::REQUESTS_MAX).filter_map(|_| keys.turn("greedy")).collect();

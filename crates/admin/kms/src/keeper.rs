@@ -61,6 +61,30 @@ pub struct Sweep {
     pub needed: BTreeMap<String, bool>,
     /// The volumes whose key could not be moved or rotated although their KMS key works, by ID: the name, and the reason.
     pub stuck: BTreeMap<u32, (Option<String>, KeeperError)>,
+    /// Whether no KMS is configured, so that none of the needed keys can be used.
+    pub lacks_kms: bool,
+}
+
+impl Sweep {
+    /// Finds the KMS keys that the volumes of a cluster without a KMS need. That includes those for a first mount.
+    pub async fn without_kms(records: &dyn Records) -> Result<Sweep, KeeperError> {
+        let (mut sweep, mut after) = (Sweep { lacks_kms: true, ..Sweep::default() }, 0);
+        loop {
+            let page = page_after(records, after).await?;
+            let Some(last) = page.last() else { return Ok(sweep) };
+            after = last.volume;
+            for WrappedKey { name, kms_key, wrapped, .. } in page {
+                let first = kms_key.filter(|_| wrapped.is_empty() && name.is_some());
+                if let Some(key) = KmsWrapped::parse(&wrapped).map(|wrapped| wrapped.key).or(first) {
+                    *sweep.needed.entry(key).or_default() |= name.is_some();
+                }
+            }
+        }
+    }
+}
+
+async fn page_after(records: &dyn Records, volume: u32) -> Result<Vec<WrappedKey>, KeeperError> {
+    records.ask(WrappedKeyRequest { volume, action: WrappedKeyAction::ListAfter }).await
 }
 
 /// Keeps the keys of one cluster in one KMS.
@@ -95,10 +119,7 @@ impl Keeper<'_> {
         self.kms.renew().await;
         let (mut sweep, mut samples, mut after) = (Sweep::default(), BTreeMap::new(), 0);
         loop {
-            let page = self
-                .records
-                .ask(WrappedKeyRequest { volume: after, action: WrappedKeyAction::ListAfter })
-                .await?;
+            let page = page_after(self.records, after).await?;
             let Some(last) = page.last() else { break };
             after = last.volume;
             for mut stored in page {

@@ -79,6 +79,25 @@ impl Cluster {
     }
 }
 
+#[tokio::test]
+async fn a_cluster_without_a_kms_knows_which_keys_its_volumes_need() {
+    let (cluster, volume) = (Cluster::default(), types::VolumeId(1));
+    let wrapped = |key: &str| {
+        let wrapped = KmsWrapped { volume, key: key.into(), version: "1".into(), ciphertext: vec![7; 32] };
+        wrapped.to_bytes().expect("short names")
+    };
+    cluster.put(1, None, wrapped("leaving"));
+    cluster.put(2, Some("trash"), wrapped("trash"));
+    cluster.put(3, Some("unmounted"), Vec::new());
+    cluster.put(4, Some("unused"), Vec::new());
+    cluster.delete(2);
+    cluster.delete(4);
+    let sweep = crate::Sweep::without_kms(&cluster).await.expect("a sweep");
+    let needed = Vec::from_iter(sweep.needed.iter().map(|(key, is_live)| (key.as_str(), *is_live)));
+    assert_eq!(needed, [("leaving", true), ("trash", false), ("unmounted", true)]);
+    assert!(sweep.lacks_kms);
+}
+
 fn lookup<'a>(variables: &'a [(&'a str, &'a str)]) -> impl Fn(&str) -> Option<String> + 'a {
     move |name: &str| variables.iter().find(|one| one.0 == name).map(|one| one.1.to_owned())
 }

@@ -109,9 +109,10 @@ back_up() {
 }
 
 clean_up() {
+    refused 'cannot be mounted without the KMS key' upgrade --set kms.provider=,kms.address=,kms.secretName=
     system delete hfb/kms
     apps delete pod/{data,new,late,restored} pvc/{data,new,late,restored} --wait=false
-    upgrade --set kms.provider=,kms.address=,kms.secretName= --set-json 'cluster.backupTargets=[]'
+    await upgrade --set kms.provider=,kms.address=,kms.secretName= --set-json 'cluster.backupTargets=[]'
     system delete secret/{e2e-kms,e2e-kms-backups,e2e-keys} storageclass/holdfast-kms
     system rollout status deployment/holdfast-operator --timeout=3m
 }
