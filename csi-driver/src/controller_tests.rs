@@ -78,6 +78,8 @@ async fn the_backup_parameters_of_a_class_become_attributes_of_the_volume() {
         with(&[("backupTarget", "vault"), ("backupAt", "2 am")]),
         with(&[("backupTarget", "vault"), ("backupTimeZone", "Berlin")]),
         with(&[("backupTarget", "vault"), ("backupKeepAfterDeletion", "6m")]),
+        with(&[("backupTarget", "vault"), ("backupSchedule", "1d:7,1m:12")]),
+        with(&[("trashRetention", "1m")]),
         with(&[("backupTarget", "")]),
         with(&[("backupTarget", "s3://b/p")]),
         with(&[("backupTarget", "vault"), ("backupSchedule", "hourly")]),
@@ -85,7 +87,7 @@ async fn the_backup_parameters_of_a_class_become_attributes_of_the_volume() {
     ] {
         assert_eq!(create(&service, bad).await.expect_err("refused").code(), Code::InvalidArgument);
     }
-    let volume = create(&service, with(&[("backuptarget", "vault"), ("backupSchedule", "60m:24")])).await;
+    let volume = create(&service, with(&[("backuptarget", "vault"), ("backupSchedule", "60min:24")])).await;
     assert_eq!(
         volume.expect("made").volume_context,
         map(&[("backupTarget", "vault"), ("backupSchedule", "1h:24")])

@@ -8,9 +8,6 @@ use kube::{Api, Client, Resource, ResourceExt};
 
 use crate::api::{MANAGER, with_timeout};
 
-/// The reason of the warning that a duration such as `6m` means minutes.
-pub const AMBIGUOUS_DURATION: &str = "AmbiguousDuration";
-
 /// A reference to a pod.
 pub fn of_pod(pod: &Pod) -> ObjectReference {
     pod.object_ref(&())

@@ -127,7 +127,6 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
         health::show(actual.id, is_new(&volume), &mut status, &operator.health);
     }
     set_status(&api, volume.as_ref(), &operator.known_status("Volume", &status).await).await?;
-    settings::announce_ambiguous(&volume, &status, &operator).await;
     if matches!(outcome, Outcome::Changing(_)) {
         // New progress in the status triggers the next reconcile at once.
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -163,7 +162,6 @@ async fn provision(
     let actual = match volume.number().and_then(|id| u32::try_from(id).ok()) {
         Some(id) => adopt(volume, id, service, operator).await?,
         None => {
-            settings::wanted(&volume.spec).check().map_err(|error| invalid(error.to_string()))?;
             let options = volume.spec.options().map_err(|error| invalid(error.to_string()))?;
             if volume.spec.is_strict() && volume.spec.access_modes.iter().any(|mode| mode.is_of_many_nodes())
             {
@@ -171,6 +169,7 @@ async fn provision(
             }
             // A restore passes here until it is done, and is checked only before it begins.
             if volume.spec.restore_from.is_none() {
+                volume.spec.fields.check().map_err(|error| invalid(error.to_string()))?;
                 namespace_limits::admit_volume(volume, service, operator).await?;
             }
             match (&volume.spec.source, &volume.spec.restore_from) {

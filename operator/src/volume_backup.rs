@@ -14,7 +14,7 @@ pub mod targets;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -40,8 +40,6 @@ struct Controller {
     is_unused: bool,
     /// Why targets cannot be used, by name.
     target_obstacles: BTreeMap<String, Obstacle>,
-    /// The warnings about locks that have had their event.
-    lock_warnings: BTreeSet<String>,
     plans: plan::Plans,
 }
 
@@ -116,7 +114,6 @@ impl Controller {
         let obstacles = targets::sync(operator, cluster, service, &report).await?;
         targets::announce(operator, cluster, &self.target_obstacles, &obstacles).await;
         self.target_obstacles = obstacles;
-        self.lock_warnings = targets::announce_locks(operator, cluster, &self.lock_warnings).await;
         self.plans.end_abandoned(service, &report, plans, Instant::now()).await;
         if plans.is_empty() {
             return Ok(());

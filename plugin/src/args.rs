@@ -27,7 +27,6 @@ mod key;
 mod lock;
 mod metadata;
 mod migrate;
-mod months;
 mod offline;
 mod operator;
 pub mod options;
@@ -39,6 +38,8 @@ mod respell;
 mod session;
 mod sizing;
 mod snapshot;
+#[cfg(test)]
+mod tests;
 pub mod token;
 mod volume;
 mod volume_backup;
@@ -86,7 +87,7 @@ pub struct Args {
 }
 
 /// Parses the command line of `holdfast` or of the plugin, including the program's name. The help is returned as an error, as
-/// usual with clap. Warnings go to standard error.
+/// usual with clap.
 pub fn from_words<A: Parser>(mut words: Vec<OsString>) -> Result<A, clap::Error> {
     let mut command = help::command::<A>();
     respell::move_connection_flags(&mut words, &command);
@@ -97,7 +98,6 @@ pub fn from_words<A: Parser>(mut words: Vec<OsString>) -> Result<A, clap::Error>
         let respelled = respell::with_declared_booleans(&words);
         respelled.and_then(|words| help::command::<A>().try_get_matches_from(words).ok()).ok_or(error)
     })?;
-    months::warnings(&matches).into_iter().for_each(crate::output::note);
     A::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
 }
 

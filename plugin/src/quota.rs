@@ -342,13 +342,13 @@ mod tests {
     fn none_is_no_limit_and_not_a_limit_of_nothing() {
         use crate::args::{QuotaArgs, QuotaWhat};
         use clap::Parser;
-        let args = ["quota", "set", "/d", "--bytes", "none", "--inodes", "0"];
+        let args = ["quota", "set", "/d", "--bytes", "none", "--inodes", "1"];
         let QuotaWhat::Set { bytes, inodes, .. } = QuotaArgs::parse_from(args).what else {
             panic!("not set")
         };
         assert_eq!(
             set_limits(7, bytes, inodes),
-            What::Set { dir: 7, bytes: Some(u64::MAX), inodes: Some(0) }
+            What::Set { dir: 7, bytes: Some(u64::MAX), inodes: Some(1) }
         );
         assert_eq!(set_limits(7, None, None), What::Set { dir: 7, bytes: None, inodes: None });
     }

@@ -23,6 +23,11 @@ before other templates can fail with a less helpful error.
 {{- if and (.Values.networkPolicy).metricsFrom (not .Values.networkPolicy.create) }}
 {{- fail "networkPolicy.metricsFrom has no effect without policies; also set networkPolicy.create=true" }}
 {{- end }}
+{{- range .Values.cluster.backupTargets }}
+{{- if regexMatch "^[0-9]+m$" (toString .lock) }}
+{{- fail (printf "the lock %s of backup target %s is ambiguous; write %so for months, or %sin for minutes" .lock .name .lock .lock) }}
+{{- end }}
+{{- end }}
 {{- with .Values.cluster.stretch }}
 {{- if and (or .zones .witnessZone) (or (ne (len (.zones | default list)) 2) (not .witnessZone) (has .witnessZone .zones)) }}
 {{- fail "cluster.stretch needs two zones in cluster.stretch.zones, and a third one in cluster.stretch.witnessZone" }}

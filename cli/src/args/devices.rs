@@ -24,11 +24,11 @@ pub struct DeviceArgs {
     pub devices: Vec<PathBuf>,
 
     /// Skip new devices of --device that are smaller than this, for example 500GiB.
-    #[arg(long, value_name = "SIZE", requires = "devices")]
+    #[arg(long, value_name = "SIZE", requires = "devices", value_parser = ByteSize::parse_input)]
     pub min_size: Option<ByteSize>,
 
     /// Skip new devices of --device that are larger than this.
-    #[arg(long, value_name = "SIZE", requires = "devices")]
+    #[arg(long, value_name = "SIZE", requires = "devices", value_parser = ByteSize::parse_input)]
     pub max_size: Option<ByteSize>,
 
     /// Kubernetes only: use the device sets that the operator has written to FILE for NODE.

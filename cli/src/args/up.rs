@@ -93,7 +93,7 @@ pub struct UpArgs {
     /// filesystem. Needs root and Linux 6.9; otherwise files are read from the volume as usual.
     ///
     /// [default: no file cache]
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", value_parser = ByteSize::parse_input)]
     pub file_cache: Option<ByteSize>,
 
     /// The read cache.

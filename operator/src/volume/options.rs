@@ -117,8 +117,8 @@ fn shown(policy: &Policy) -> OptionFields {
 fn changes(volume: &Volume, policy: &Policy) -> BTreeMap<String, String> {
     let change = |option: &VolumeOption| {
         let text = volume.spec.fields.get(option.name)?;
-        let wanted = option.parse(text).unwrap_or_else(|_| text.clone());
-        (wanted != policy.value(option)).then(|| (option.name.to_owned(), wanted))
+        let differs = *option.read(text).as_ref().unwrap_or(text) != policy.value(option);
+        differs.then(|| (option.name.to_owned(), option.parse(text).unwrap_or_else(|_| text.clone())))
     };
     // The leader moves a volume with preferred locality to its pod, so its `spec.node` counts only at creation.
     let follows_pod = policy

@@ -4,12 +4,10 @@
 //! field restores the default.
 
 use k8s_api::{Volume, VolumeSpec, VolumeStatus};
-use kube::Resource as _;
 use volume_api::{Request, Settings};
 
 use crate::api::set;
 use crate::metadata_client::{MetadataError, VolumeService};
-use crate::{Operator, events};
 
 /// The condition that is false while the volume lacks the settings of its spec.
 pub const APPLIED: &str = "SettingsApplied";
@@ -23,21 +21,6 @@ pub fn wanted(spec: &VolumeSpec) -> Settings {
 pub fn applied(status: &VolumeStatus) -> Settings {
     let values = [&status.snapshot_schedule, &status.snapshot_limit, &status.trash_retention];
     Settings::from_values(values.map(Clone::clone))
-}
-
-/// Creates an event for each setting that has just taken effect in `status`, and has minutes that look like months.
-pub async fn announce_ambiguous(volume: &Volume, status: &VolumeStatus, operator: &Operator) {
-    for message in ambiguous(&volume.status.as_ref().map(applied).unwrap_or_default(), &applied(status)) {
-        events::warn(&operator.client, volume.object_ref(&()), events::AMBIGUOUS_DURATION, message).await;
-    }
-}
-
-fn ambiguous(old: &Settings, new: &Settings) -> Vec<String> {
-    let warning = |at: usize| {
-        let text = new.values()[at].filter(|text| old.values()[at] != Some(*text))?;
-        Some(format!("{}: {}", Settings::NAMES[at], types::spelling::months_warning(text)?))
-    };
-    (0..Settings::NAMES.len()).filter_map(warning).collect()
 }
 
 /// Sends the settings that were edited to the volume `id`, and records the result. Returns whether to retry soon.
@@ -109,11 +92,12 @@ mod tests {
         assert_eq!((service.changes(), status.conditions), (vec![retention("default")], vec![]));
     }
 
-    #[test]
-    fn only_a_new_setting_in_minutes_is_ambiguous() {
-        let new = Settings::from_values(["1h:24", "1Gi", "6m"].map(|text| Some(text.to_owned())));
-        let warnings = super::ambiguous(&Settings::default(), &new);
-        assert!(matches!(&warnings[..], [one] if one.starts_with("trashRetention: 6m means minutes")));
-        assert!(super::ambiguous(&new, &new).is_empty());
+    #[tokio::test]
+    async fn a_setting_that_is_in_effect_is_not_checked_again() {
+        let (service, mut volume) = (MockService::default(), Volume::default());
+        volume.spec.fields.set("trashRetention", Some("30m"));
+        let mut status = VolumeStatus { trash_retention: Some("30m".into()), ..VolumeStatus::default() };
+        assert!(!sync(&volume, 7, &service, &mut status).await);
+        assert!(service.changes().is_empty());
     }
 }

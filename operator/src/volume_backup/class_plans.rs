@@ -38,7 +38,7 @@ pub fn wanted(pv: &PersistentVolume) -> Option<BackupPlanSpec> {
     Some(BackupPlanSpec {
         target: attributes.get(BACKUP_TARGET)?.clone(),
         volumes: vec![PlannedClaim { namespace: claim.namespace.clone()?, claim: claim.name.clone()? }],
-        schedule: attributes.get(BACKUP_SCHEDULE).cloned(),
+        schedule: attributes.get(BACKUP_SCHEDULE).map(|text| types::Schedule::respelled(text)),
         at: attributes.get(BACKUP_AT).cloned(),
         time_zone: attributes.get(BACKUP_TIME_ZONE).cloned(),
         // A restored volume has the class's text unchecked, which the resource's schema might refuse.
@@ -65,7 +65,7 @@ fn is_temporary(claim: &PersistentVolumeClaim) -> bool {
 /// Tells the claim of a PV that its plan has a problem, because its owner cannot see the plan.
 pub async fn warn_claim(operator: &Operator, pv: &PersistentVolume, reason: &str, message: &str) {
     let cause = match reason {
-        "ClusterUnavailable" | events::AMBIGUOUS_DURATION => return,
+        "ClusterUnavailable" => return,
         // Other messages may describe the bucket.
         "Refused" | "NoTarget" | "NoKey" | "Overdue" => message,
         _ => reason,

@@ -11,6 +11,7 @@ use status::volume_backup::{
     DEFAULT_SCHEDULE, PlanChange, PlanReport, PlanSpec, PlanState, VolumeBackupAnswer, VolumeBackupRequest,
     VolumeBackupsReport,
 };
+use types::Schedule;
 
 use super::claims::Member;
 use super::service::BackupService;
@@ -54,7 +55,7 @@ impl Plans {
         members: Result<Vec<Member>, Obstacle>,
     ) -> (Option<PlanReport>, Option<Obstacle>) {
         let wanted = match members {
-            Ok(members) => wanted(plan, members),
+            Ok(members) => wanted(plan, members, actual),
             Err(obstacle) => return (pause(service, actual).await, Some(obstacle)),
         };
         let is_sent = |actual: &&PlanReport| {
@@ -110,12 +111,21 @@ impl Plans {
     }
 }
 
-fn wanted(plan: &BackupPlan, members: Vec<Member>) -> PlanSpec {
+/// The schedule to send. One that is in effect keeps working, even if its spelling is refused in a new one.
+fn schedule(text: &str, in_effect: Option<&str>) -> String {
+    match in_effect.and_then(Schedule::stored) == Schedule::stored(text) {
+        true => Schedule::respelled(text),
+        false => text.to_owned(),
+    }
+}
+
+fn wanted(plan: &BackupPlan, members: Vec<Member>, actual: Option<&PlanReport>) -> PlanSpec {
+    let in_effect = actual.map(|actual| actual.spec.schedule.as_str());
     PlanSpec {
         name: plan.name_any(),
         target: plan.spec.target.clone(),
         volumes: members.iter().map(|(volume, _)| volume.clone()).collect(),
-        schedule: plan.spec.schedule.as_deref().unwrap_or(DEFAULT_SCHEDULE).to_owned(),
+        schedule: schedule(plan.spec.schedule.as_deref().unwrap_or(DEFAULT_SCHEDULE), in_effect),
         at: plan.spec.at.clone(),
         time_zone: plan.spec.time_zone.clone(),
         keep_after_deletion_seconds: plan
@@ -145,7 +155,7 @@ async fn put(
         spec.target != wanted.target || spec.volumes.iter().all(|volume| !wanted.volumes.contains(volume))
     };
     // A mistake in the settings must not cost the plan.
-    let is_valid = wanted.schedule.parse::<types::Schedule>().is_ok()
+    let is_valid = wanted.schedule.parse::<Schedule>().is_ok()
         && Calendar::parse(wanted.at.as_deref(), wanted.time_zone.as_deref()).is_ok();
     let may_replace = actual.is_some_and(is_unrelated) && is_valid;
     let answer = match service.backups(request.clone()).await {
@@ -178,4 +188,16 @@ async fn change(
     change: PlanChange,
 ) -> Result<VolumeBackupAnswer, MetadataError> {
     service.backups(VolumeBackupRequest::Plan { name: name.to_owned(), change }).await
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_bare_m_is_respelled_only_in_the_schedule_that_is_in_effect() {
+        let in_effect = [Some("30m:4"), Some("30min:4"), Some("1h:4"), None];
+        assert_eq!(
+            in_effect.map(|old| super::schedule("30m:4", old)),
+            ["30min:4", "30min:4", "30m:4", "30m:4"]
+        );
+    }
 }

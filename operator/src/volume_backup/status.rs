@@ -5,7 +5,6 @@ use status::volume_backup::{PlanReport, PlanState};
 
 use super::claims::CLAIM_PENDING;
 use crate::api::{set, timestamp};
-use crate::events;
 use crate::workload::{Obstacle, set_readiness};
 
 const BACKED_UP: &str = "BackedUp";
@@ -43,13 +42,8 @@ pub fn of(plan: &BackupPlan, actual: Option<&PlanReport>, obstacle: Option<Obsta
     let obstacle = obstacle.or_else(|| failure(actual?));
     status.message = set_readiness(&mut status.conditions, obstacle, "the spec is in effect")
         .or(danger.map(|danger| danger.message))
-        .or_else(|| actual?.warning.clone())
-        .or_else(|| months_warning(plan));
+        .or_else(|| actual?.warning.clone());
     status
-}
-
-fn months_warning(plan: &BackupPlan) -> Option<String> {
-    Some(format!("schedule: {}", types::spelling::months_warning(plan.spec.schedule.as_deref()?)?))
 }
 
 fn danger(actual: &PlanReport) -> Option<Obstacle> {
@@ -70,8 +64,7 @@ pub fn failure(actual: &PlanReport) -> Option<Obstacle> {
     ))
 }
 
-/// The reasons and messages of the conditions that have become false, or are false for another reason, and of a new
-/// spec that is ambiguous.
+/// The reasons and messages of the conditions that have become false, or are false for another reason.
 pub fn warnings(plan: &BackupPlan, new: &BackupPlanStatus) -> Vec<(String, String)> {
     let old = plan.status.as_ref().map_or(&[][..], |status| &status.conditions);
     let is_new =
@@ -80,27 +73,11 @@ pub fn warnings(plan: &BackupPlan, new: &BackupPlanStatus) -> Vec<(String, Strin
         .conditions
         .iter()
         .filter(|one| one.status == "False" && !matches!(one.reason.as_str(), NO_BACKUP_YET | CLAIM_PENDING));
-    let ambiguous = months_warning(plan).filter(|_| is_outdated(plan));
-    let ambiguous = ambiguous.map(|message| (events::AMBIGUOUS_DURATION.to_owned(), message));
-    failed.filter(is_new).map(|one| (one.reason.clone(), one.message.clone())).chain(ambiguous).collect()
+    failed.filter(is_new).map(|one| (one.reason.clone(), one.message.clone())).collect()
 }
 
 /// The ID of the backup that only the `new` status shows.
 pub fn new_backup<'a>(plan: &BackupPlan, new: &'a BackupPlanStatus) -> Option<&'a String> {
     let old = plan.status.as_ref().and_then(|status| status.last_backup.as_ref());
     new.last_backup.as_ref().filter(|id| old != Some(id))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_schedule_in_minutes_that_look_like_months_is_reported_once() {
-        let mut plan = k8s_api::BackupPlan::new("main", Default::default());
-        plan.spec.schedule = Some("1d:7,1m:12".into());
-        let status = super::of(&plan, None, None);
-        assert!(status.message.as_ref().is_some_and(|message| message.contains("write 1mo")));
-        assert_eq!(super::warnings(&plan, &status).len(), 1);
-        plan.status = Some(status.clone());
-        assert!(super::warnings(&plan, &status).is_empty());
-    }
 }

@@ -1,6 +1,6 @@
 //! The Cluster's backup targets: their Secrets in the replicator's pod, and their records at the metadata leader.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use k8s_api::{BackupTarget, Cluster, Replicator};
@@ -117,12 +117,21 @@ async fn put(
 ) -> Result<(), SyncError> {
     let spec = spec(cluster, target).map_err(SyncError::Blocked)?;
     if report.targets.iter().all(|known| known.spec != spec) {
+        let known = report.targets.iter().find(|known| known.spec.name == spec.name);
+        check_lock(target, known.and_then(|known| known.spec.lock_seconds)).map_err(SyncError::Blocked)?;
         let put = service
             .backups(VolumeBackupRequest::PutTarget { spec: Box::new(spec.clone()), replace: true })
             .await;
         put.map_err(|error| SyncError::Blocked(super::plan::refused(&error)))?;
     }
     require_secrets(operator, cluster, target, &spec).await
+}
+
+/// Refuses a lock such as `6m`, unless these seconds are already in effect.
+fn check_lock(target: &BackupTarget, in_effect: Option<u64>) -> Result<(), Obstacle> {
+    let new = target.lock.as_deref().filter(|lock| types::spelling::seconds(lock) != in_effect);
+    let checked = new.map(types::spelling::retention).transpose();
+    checked.map(drop).map_err(|error| Obstacle::new("Invalid", format!("lock: {error}")))
 }
 
 /// Fails unless the Secrets exist that the replicator needs for a target, whose record is `spec`.
@@ -190,25 +199,6 @@ pub fn require_in_effect<'a>(
     Ok(target)
 }
 
-/// Creates an event of the Cluster for each lock that is written like `6m`, unless it is among `known`. Returns all of them.
-pub(super) async fn announce_locks(
-    operator: &Operator,
-    cluster: &Cluster,
-    known: &BTreeSet<String>,
-) -> BTreeSet<String> {
-    let warning = |target: &BackupTarget| {
-        let warning = types::spelling::lock_warning(target.lock.as_deref()?)?;
-        Some(format!("the lock of backup target {}: {warning}", target.name))
-    };
-    let all: BTreeSet<String> = cluster.spec.backup_targets.iter().filter_map(warning).collect();
-    for message in all.difference(known) {
-        let namespace = Some(operator.settings.namespace.clone());
-        let object = ObjectReference { namespace, ..cluster.object_ref(&()) };
-        events::warn(&operator.client, object, events::AMBIGUOUS_DURATION, message.clone()).await;
-    }
-    all
-}
-
 /// Creates an event of the Cluster for each obstacle that is new. A target may have no plan that would show it.
 pub(super) async fn announce(
     operator: &Operator,
@@ -225,17 +215,17 @@ pub(super) async fn announce(
 
 #[cfg(test)]
 mod tests {
-    #[tokio::test]
-    async fn a_lock_in_minutes_gets_one_event() {
-        let (api, operator) = crate::mock_api::MockApi::start().await;
-        let mut cluster = k8s_api::Cluster::new("hf", Default::default());
-        for lock in ["6m", "6mo", "168h0m0s"] {
+    #[test]
+    fn a_lock_with_a_bare_m_is_refused_unless_it_is_in_effect() {
+        for (lock, in_effect, is_accepted) in [
+            ("6m", None, false),
+            ("6m", Some(86_400), false),
+            ("6m", Some(360), true),
+            ("6mo", Some(360), true),
+            ("168h0m0s", None, true),
+        ] {
             let target = k8s_api::BackupTarget { lock: Some(lock.into()), ..Default::default() };
-            assert!(super::spec(&cluster, &target).is_ok(), "{lock}");
-            cluster.spec.backup_targets.push(target);
+            assert_eq!(super::check_lock(&target, in_effect).is_ok(), is_accepted, "{lock} {in_effect:?}");
         }
-        let known = super::announce_locks(&operator, &cluster, &Default::default()).await;
-        super::announce_locks(&operator, &cluster, &known).await;
-        assert_eq!(api.changes().len(), 1);
     }
 }

@@ -90,7 +90,7 @@ fn rpo(text: &str) -> Result<u16, &'static str> {
 #[derive(clap::Args, Clone, Debug)]
 pub struct CacheArgs {
     /// Cache up to SIZE of the data that is read from the bucket in the data directory; 0 for no cache.
-    #[arg(long, value_name = "SIZE", default_value = "1GiB", requires = "bucket")]
+    #[arg(long, value_name = "SIZE", default_value = "1GiB", requires = "bucket", value_parser = ByteSize::parse_input)]
     pub bucket_cache: ByteSize,
 }
 

@@ -37,7 +37,7 @@ impl ReadCacheArgs {
 }
 
 fn size(text: &str) -> anyhow::Result<ByteSize> {
-    let size: ByteSize = text.parse()?;
+    let size = ByteSize::parse_input(text)?;
     anyhow::ensure!(size.0 == 0 || size.0 >= SIZE_MIN, "expected at least 64MiB, or 0 for no cache");
     Ok(size)
 }

@@ -2,7 +2,7 @@
 
 use clap::{Parser, Subcommand};
 use status::scrub::{ScrubIntensity, ScrubWindow};
-use types::{ByteSize, spelling};
+use types::{ByteSize, SizeError, spelling};
 
 use super::ServerArg;
 use super::options::{OfPolicy, OptionFlags};
@@ -90,17 +90,8 @@ pub enum JobWhat {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rate(pub Option<u64>);
 
-pub(super) fn rate(text: &str) -> Result<Rate, String> {
-    if spelling::is_unlimited(text) {
-        return Ok(Rate(None));
-    }
-    let size = text.rsplit_once('/').filter(|(_, per)| spelling::is_one_of(per, &["s", "sec", "second"]));
-    match size.map_or(text, |(size, _)| size).parse::<ByteSize>().map_err(|error| error.to_string())? {
-        ByteSize(0) => {
-            Err("use `none` to remove the limit, or the subcommand `pause` to stop the transfer".to_string())
-        }
-        ByteSize(bytes) => Ok(Rate(Some(bytes))),
-    }
+pub(super) fn rate(text: &str) -> Result<Rate, SizeError> {
+    ByteSize::parse_rate(text).map(Rate)
 }
 
 /// Arguments of `policy`.

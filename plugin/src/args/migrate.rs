@@ -75,7 +75,7 @@ pub struct MigrateCopyArgs {
 }
 
 fn size(text: &str) -> anyhow::Result<u64> {
-    let ByteSize(bytes) = text.parse()?;
+    let ByteSize(bytes) = ByteSize::parse_input(text)?;
     anyhow::ensure!((1 << 20..1 << 63).contains(&bytes), "expected a size from 1 MiB to 8 EiB");
     Ok(bytes)
 }

@@ -13,9 +13,7 @@ pub fn percent(text: &str) -> anyhow::Result<u8> {
 
 /// Parses `--rollback-window`.
 pub fn window(text: &str) -> anyhow::Result<Duration> {
-    let seconds =
-        spelling::seconds(text).filter(|seconds| *seconds == 0 || text.contains(char::is_alphabetic));
-    seconds.map(Duration::from_secs).context("expected a duration with a unit, such as 0s, 30min or 2d")
+    Ok(Duration::from_secs(spelling::retention(text)?))
 }
 
 /// Whether `--allow-volatile` or its variable is set.

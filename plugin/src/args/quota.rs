@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::error::ErrorKind;
 use clap::{Parser, Subcommand};
-use types::{ByteSize, spelling};
+use types::{ByteSize, SizeError, spelling};
 
 /// Arguments of `quota`.
 #[derive(Parser, Debug)]
@@ -182,30 +182,20 @@ pub struct OwnerArg {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limit(pub Option<u64>);
 
-fn bytes(text: &str) -> Result<Limit, String> {
-    match text {
-        _ if spelling::is_unlimited(text) => Ok(Limit(None)),
-        _ => text.parse().map(|ByteSize(bytes)| Limit(Some(bytes))).map_err(|error| format!("{error}")),
-    }
+fn bytes(text: &str) -> Result<Limit, SizeError> {
+    ByteSize::parse_limit(text).map(Limit)
 }
 
-fn inodes(text: &str) -> Result<Limit, String> {
-    match text {
-        _ if spelling::is_unlimited(text) => Ok(Limit(None)),
-        _ => text
-            .trim()
-            .parse()
-            .map(|inodes| Limit(Some(inodes)))
-            .map_err(|_| "expected a whole number or `none`".to_string()),
+fn inodes(text: &str) -> Result<Limit, &'static str> {
+    if spelling::is_unlimited(text) {
+        return Ok(Limit(None));
     }
+    let inodes = text.trim().parse::<u64>().ok().filter(|inodes| *inodes > 0);
+    inodes.map(|inodes| Limit(Some(inodes))).ok_or("expected a whole number above 0, or none for no limit")
 }
 
-fn grace(text: &str) -> Result<u64, String> {
-    const SECONDS_MAX: u64 = 10 * 365 * 24 * 60 * 60;
-    // A bare number could mean any unit.
-    let is_valid =
-        |seconds: &u64| *seconds <= SECONDS_MAX && (*seconds == 0 || text.contains(char::is_alphabetic));
-    spelling::seconds(text)
-        .filter(is_valid)
-        .ok_or_else(|| "expected a duration of up to 10 years, such as 90s, 12h, 7d or 1mo".to_string())
+fn grace(text: &str) -> anyhow::Result<u64> {
+    let seconds = spelling::retention(text)?;
+    anyhow::ensure!(seconds <= 10 * 365 * 24 * 60 * 60, "expected at most 10 years");
+    Ok(seconds)
 }

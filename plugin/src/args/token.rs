@@ -102,9 +102,19 @@ pub(super) fn node(text: &str) -> Result<String, identity::NameError> {
     identity::check_node(text).map(|()| text.to_owned())
 }
 
-fn lifetime(text: &str) -> Result<u64, &'static str> {
-    let minutes = spelling::minutes(text).filter(|minutes| (1..=365 * 24 * 60).contains(minutes));
-    minutes
-        .map(|minutes| minutes * 60)
-        .ok_or("expected whole minutes up to a year, for example 30min, 2h or 7d")
+fn lifetime(text: &str) -> anyhow::Result<u64> {
+    let seconds = spelling::lifetime(text)?;
+    anyhow::ensure!((60..=365 * 24 * 60 * 60).contains(&seconds), "expected 1min to 1y");
+    Ok(seconds)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::lifetime;
+
+    #[test]
+    fn a_lifetime_needs_its_unit() {
+        assert!(lifetime("3600").is_err_and(|error| error.to_string().contains("3600s")));
+        assert_eq!(["3600s", "60m", "1h"].map(|text| lifetime(text).ok()), [Some(3_600); 3]);
+    }
 }

@@ -1,7 +1,7 @@
 //! Arguments of `volume`.
 
 use clap::{Parser, Subcommand};
-use types::{ByteSize, Consistency, spelling};
+use types::{ByteSize, Consistency, SizeError, spelling};
 
 use super::options::{OfClone, OfNewVolume, OfVolume, OptionFlags};
 use super::{ServerArg, SnapshotName};
@@ -103,7 +103,7 @@ pub enum VolumeWhat {
         read_only: bool,
 
         /// Maximum size of the contents, at least the source's size [default: the source's size].
-        #[arg(long, value_name = "SIZE")]
+        #[arg(long, value_name = "SIZE", value_parser = ByteSize::parse_input)]
         size: Option<ByteSize>,
 
         /// Consistency mode of the clone's shared mounts [default: the source's mode].
@@ -226,11 +226,9 @@ pub struct VolumeTarget {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VolumeSize(pub Option<u64>);
 
-fn size(text: &str) -> Result<VolumeSize, String> {
+fn size(text: &str) -> Result<VolumeSize, SizeError> {
     match spelling::is_one_of(text, &["max"]) {
         true => Ok(VolumeSize(None)),
-        false => {
-            text.parse().map(|ByteSize(bytes)| VolumeSize(Some(bytes))).map_err(|error| format!("{error}"))
-        }
+        false => ByteSize::parse_input(text).map(|ByteSize(bytes)| VolumeSize(Some(bytes))),
     }
 }

@@ -295,7 +295,7 @@ pub struct BackupRestoreArgs {
     pub claim: ClaimArgs,
 
     /// Size of the new volume [default: its size in the backup].
-    #[arg(long, value_name = "SIZE", help_heading = OfRestore::HEADING)]
+    #[arg(long, value_name = "SIZE", help_heading = OfRestore::HEADING, value_parser = ByteSize::parse_input)]
     pub size: Option<ByteSize>,
 
     /// Metadata partition of the new volume.

@@ -134,15 +134,19 @@ async fn set(
     }
     put(
         server,
-        PlanSpec { volumes: volumes.to_vec(), schedule: schedule.unwrap_or(old.schedule), ..new },
+        PlanSpec {
+            volumes: volumes.to_vec(),
+            schedule: schedule.unwrap_or_else(|| Schedule::respelled(&old.schedule)),
+            ..new
+        },
         true,
     )
     .await
 }
 
-/// Whether the new schedule may expire backups that the old one keeps. The server explains an invalid one.
+/// Whether the new schedule may expire backups that the old one keeps.
 pub(super) fn keeps_less(old: &str, new: &str) -> bool {
-    let (Ok(Schedule(old)), Ok(Schedule(new))) = (old.parse(), new.parse()) else { return false };
+    let (Some(Schedule(old)), Ok(Schedule(new))) = (Schedule::stored(old), new.parse()) else { return false };
     let is_kept =
         |(interval, count): &(_, u32)| new.iter().any(|(same, more)| same == interval && more >= count);
     // Nothing expires without a schedule, so such a plan may have any number of scheduled backups.

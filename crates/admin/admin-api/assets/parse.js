@@ -1,7 +1,7 @@
 // Sizes, counts and durations as users type them, with the spellings of the command. Results are BigInts, or `null`.
 
 const SIZE = /^(\d+)(?:\.(\d{1,9}))? *(?:b|([kmgtp])(i?)b?)$/i;
-const SECONDS = { s: 1, m: 60, h: 3600, d: 86400, w: 604800 };
+const SECONDS = { s: 1, min: 60, h: 3600, d: 86400, w: 604800, mo: 2592000 };
 
 /** The value that lifts a limit. */
 export const UNLIMITED = 2n ** 64n - 1n;
@@ -19,8 +19,9 @@ export function parseSize(text) {
 
 export const parseCount = (text) => (/^\d+$/.test(text) ? inRange(BigInt(text)) : null);
 
+/** A bare `m` could mean minutes or months. */
 export function parseSeconds(text) {
-  const [, number, unit] = text.match(/^(\d+) *([smhdw])$/) ?? [];
+  const [, number, unit] = text.match(/^(\d+) *(s|min|h|d|w|mo)$/) ?? [];
   return number ? inRange(BigInt(number) * BigInt(SECONDS[unit])) : null;
 }
 
@@ -35,6 +36,6 @@ export function quantity(bytes) {
 export const sizeText = (bytes) => `${quantity(bytes)}B`;
 
 export function secondsText(seconds) {
-  const unit = [..."dhms"].find((unit) => seconds % SECONDS[unit] === 0);
+  const unit = ["d", "h", "min", "s"].find((unit) => seconds % SECONDS[unit] === 0);
   return `${seconds / SECONDS[unit]}${unit}`;
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
-use types::{OptionKind, VOLUME_OPTIONS, VolumeOption, spelling};
+use types::{OptionError, OptionKind, VOLUME_OPTIONS, VolumeOption, spelling};
 
 use crate::volume::immutable;
 
@@ -17,6 +17,15 @@ impl OptionFields {
     /// The value of an option, as it was written.
     pub fn get(&self, name: &str) -> Option<&String> {
         self.0.get(name)
+    }
+
+    /// Checks the values as those of a new volume.
+    ///
+    /// # Errors
+    /// A value is invalid or ambiguous.
+    pub fn check(&self) -> Result<(), OptionError> {
+        let mut given = VOLUME_OPTIONS.iter().filter_map(|option| Some((option, self.get(option.name)?)));
+        given.try_for_each(|(option, value)| option.parse(value).map(drop))
     }
 
     /// Sets or removes the value of an option. Does nothing if there is no such option.
@@ -150,5 +159,17 @@ mod tests {
         assert_eq!((options.dedupe, options.tier), (true, types::Tier::Mirror));
         let status = json!({"phase": "Ready", "redundancy": "replica:2", "dedupe": false, "tier": "local"});
         assert_eq!(json!(from_value::<VolumeStatus>(status.clone()).expect("a status")), status);
+    }
+
+    #[test]
+    fn a_rate_that_is_refused_as_input_keeps_its_meaning_in_a_spec() {
+        let options = |rate: &str| {
+            let spec = json!({"capacity": "1Gi", "maxBytesPerSecond": rate});
+            from_value::<VolumeSpec>(spec).expect("a spec").options().expect("valid")
+        };
+        assert_eq!(options("100Mb/s"), options("100M"));
+        assert!(
+            super::OptionFields::from_iter([("maxBytesPerSecond", "100Mb/s".to_owned())]).check().is_err()
+        );
     }
 }

@@ -160,7 +160,7 @@ impl VolumeSpec {
         let mut options = VolumeOptions { is_read_only: self.read_only, ..VolumeOptions::default() };
         for option in VolumeOption::stored_in(OptionStorage::Volume) {
             if let Some(value) = self.fields.get(option.name) {
-                options.set(option.name, value)?;
+                options.set(option.name, &option.read(value)?)?;
             }
         }
         Ok(options)

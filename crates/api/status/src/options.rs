@@ -62,7 +62,7 @@ pub fn value(option: &VolumeOption, volume: &VolumeReport, policy: &Policy) -> S
         VolumeOptions::BLOCK => volume.block.to_string(),
         VolumeOptions::SNAPSHOT_SCHEDULE => volume.snapshot_schedule.clone(),
         VolumeOptions::SNAPSHOT_LIMIT => {
-            let limit = volume.snapshot_limit_bytes.and_then(|bytes| option.parse(&bytes.to_string()).ok());
+            let limit = volume.snapshot_limit_bytes.and_then(|bytes| option.read(&bytes.to_string()).ok());
             limit.unwrap_or_else(|| option.default.to_owned())
         }
         VolumeOptions::TRASH_RETENTION => Period(volume.trash_retention_seconds as u32).to_string(),

@@ -24,7 +24,7 @@ pub use self::settings::{PlanSpec, RestoreSpec, SavedClaim, TargetSpec};
 /// The schedule of a plan that is created without one.
 pub const DEFAULT_SCHEDULE: &str = "1d:14,1w:8";
 
-/// The least value of [`PlanSpec::keep_after_deletion_seconds`]. It also catches `6m` for six months.
+/// The least value of [`PlanSpec::keep_after_deletion_seconds`].
 pub const KEPT_AFTER_DELETION_MIN: u64 = 86_400;
 
 /// The most plans, and the most volumes in all of them. With these limits, the status fits one message.

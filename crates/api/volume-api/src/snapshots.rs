@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use types::{Period, RetentionError, Schedule, SnapshotLimit, VolumeChanges};
+use types::VolumeChanges;
 
 use crate::{Request, Settings};
 
@@ -33,18 +33,6 @@ impl Settings {
     /// The values, in the order of [`Settings::NAMES`].
     pub fn values(&self) -> [Option<&str>; 3] {
         [&self.snapshot_schedule, &self.snapshot_limit, &self.trash_retention].map(Option::as_deref)
-    }
-
-    /// Fails with the first value that is invalid.
-    pub fn check(&self) -> Result<(), RetentionError> {
-        let [schedule, limit, retention] = self.values();
-        schedule.map(str::parse::<Schedule>).transpose()?;
-        limit.map(str::parse::<SnapshotLimit>).transpose()?;
-        retention
-            .filter(|period| !types::spelling::is_one_of(period, &["default"]))
-            .map(str::parse::<Period>)
-            .transpose()
-            .map(drop)
     }
 }
 
@@ -79,11 +67,12 @@ mod tests {
     #[test]
     fn each_setting_is_checked() {
         let defaults = Settings::DEFAULTS.map(|value| Some(value.to_owned()));
-        assert_eq!(Settings::from_values(defaults.clone()).check(), Ok(()));
+        let is_valid = |values| crate::validate_changes(&Settings::from_values(values).changes()).is_ok();
+        assert!(is_valid(defaults.clone()));
         for at in 0..defaults.len() {
             let mut values = defaults.clone();
             values[at] = Some("often".to_owned());
-            assert!(Settings::from_values(values).check().is_err(), "{}", Settings::NAMES[at]);
+            assert!(!is_valid(values), "{}", Settings::NAMES[at]);
         }
     }
 }

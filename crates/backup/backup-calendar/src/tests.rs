@@ -23,7 +23,7 @@ fn check(at: &str, zone: &str, schedule: &str, times: &[&str]) {
 
 #[test]
 fn without_settings_slots_begin_at_the_multiples_of_their_length() {
-    let schedule = "7m:1,1w:1".parse().unwrap();
+    let schedule = "7min:1,1w:1".parse().unwrap();
     assert_eq!(MIDNIGHT_UTC.next_after(1_000_000, &schedule), Some(1_000_020));
     assert_eq!([604_799, 604_800].map(|time| MIDNIGHT_UTC.slot(time, 604_800)), [0, 1]);
     assert_eq!(MIDNIGHT_UTC.next_after(0, &"none".parse().unwrap()), None);

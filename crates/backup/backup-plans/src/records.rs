@@ -185,9 +185,15 @@ impl SeriesRecord {
     }
 }
 
+fn stored_spec<'de, D: serde::Deserializer<'de>>(from: D) -> Result<PlanSpec, D::Error> {
+    let spec = PlanSpec::deserialize(from)?;
+    Ok(PlanSpec { schedule: types::Schedule::respelled(&spec.schedule), ..spec })
+}
+
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PlanRecord {
+    #[serde(deserialize_with = "stored_spec")]
     pub(crate) spec: PlanSpec,
     /// The IDs of `spec.volumes`.
     pub(crate) volume_ids: Vec<u32>,

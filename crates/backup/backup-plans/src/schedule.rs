@@ -182,7 +182,7 @@ mod tests {
         assert!(plan.is_overdue(START - 9 * HOUR), "the clock was set back");
         plan.set_schedule("1h:9".into(), START + 6 * HOUR);
         assert_eq!(overdue(&plan, 6), [true, true]);
-        plan.set_schedule("30m:9".into(), START + 6 * HOUR);
+        plan.set_schedule("30min:9".into(), START + 6 * HOUR);
         assert_eq!(overdue(&plan, 7), [false, true]);
         assert!(!self::plan("none").is_overdue(2 * START));
     }
@@ -207,5 +207,12 @@ mod tests {
             assert_eq!(plan.request().is_none(), is_finished, "{is_manual} {is_resumed} {at}");
             assert_eq!(plan.scheduled.is_none(), is_manual);
         }
+    }
+
+    #[test]
+    fn a_schedule_that_was_stored_with_m_keeps_its_minutes() {
+        let stored = serde_json::to_vec(&plan("30m:9")).expect("JSON");
+        let read: PlanRecord = serde_json::from_slice(&stored).expect("a record");
+        assert_eq!((read.spec.schedule.as_str(), read.interval()), ("30min:9", Some(1_800)));
     }
 }

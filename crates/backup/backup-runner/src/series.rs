@@ -41,10 +41,6 @@ impl Context {
             let read = tokio::task::spawn_blocking(move || object_s3::credential_warnings(&path, None));
             warnings.extend(read.await.unwrap_or_default());
         }
-        // Release 0.3 took `6m` for minutes without a remark.
-        if let Some(minutes) = spec.lock_seconds.map(|lock| lock / 60).filter(|minutes| *minutes < 60) {
-            warnings.push(format!("the lock lasts only {minutes} min; for months, set it to {minutes}mo"));
-        }
         let mut survey =
             Survey { is_writable: !is_read_only, was_empty: !existed, danger, warnings, ..Survey::default() };
         if is_read_only {
@@ -250,7 +246,7 @@ fn row(plan: &PlanRef) -> PlanId {
 
 /// A schedule that cannot be parsed expires nothing.
 fn schedule(plan: &PlanRef) -> Schedule {
-    plan.schedule.parse().unwrap_or_default()
+    Schedule::stored(&plan.schedule).unwrap_or_default()
 }
 
 fn calendar(plan: Option<&PlanRef>) -> Calendar {

@@ -7,7 +7,7 @@ use alloc::string::{String, ToString};
 
 use crate::redundancy::{Redundancy, RedundancyError};
 use crate::retention::{Period, Schedule};
-use crate::size::ByteSize;
+use crate::size::{ByteSize, without_per_second};
 use crate::spelling::{boolean, is_one_of, is_unlimited};
 
 /// The longest name, which is that of a Kubernetes node.
@@ -91,9 +91,7 @@ impl OptionKind {
             Self::Redundancy | Self::OptionalRedundancy => Some(text.parse::<Redundancy>().ok()?.to_string()),
             Self::Size => text.parse().ok().map(exact_size),
             Self::Rate => {
-                let (size, unit) = text.split_once('/').unwrap_or((text, "s"));
-                let size = size.parse::<ByteSize>().ok()?;
-                (size.0 > 0 && is_one_of(unit, &["s", "sec", "second"])).then(|| exact_size(size))
+                without_per_second(text).parse::<ByteSize>().ok().filter(|size| size.0 > 0).map(exact_size)
             }
             Self::Count => {
                 text.trim().parse::<u64>().ok().filter(|count| *count > 0).map(|count| count.to_string())
@@ -118,8 +116,11 @@ fn exact_size(ByteSize(bytes): ByteSize) -> String {
     let decimal =
         ["K", "M", "G", "T", "P"].into_iter().zip(1..).map(|(unit, power)| (unit, 1000_u64.pow(power)));
     let exact = binary.chain(decimal).filter(|(_, scale)| bytes > 0 && bytes.is_multiple_of(*scale));
-    let (unit, scale) = exact.max_by_key(|(_, scale)| *scale).unwrap_or(("", 1));
-    format!("{}{unit}", bytes / scale)
+    match exact.max_by_key(|(_, scale)| *scale) {
+        Some((unit, scale)) => format!("{}{unit}", bytes / scale),
+        None if bytes == 0 => "0B".into(),
+        None => ByteSize(bytes).argument(),
+    }
 }
 
 #[cfg(test)]
@@ -135,8 +136,9 @@ mod tests {
             (OptionKind::OptionalRedundancy, "None", "none"),
             (Size, "1.5 GiB", "1536Mi"),
             (Size, "200gb", "200G"),
-            (Size, "1001", "1001"),
-            (Size, "0", "0"),
+            (Size, "1001", "1001B"),
+            (Rate, "1000001", "1000001"),
+            (Size, "0", "0B"),
             (Rate, "2 mib/sec", "2Mi"),
             (Rate, "Unlimited", "none"),
             (Count, " 0100", "100"),

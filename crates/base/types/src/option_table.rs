@@ -11,6 +11,7 @@ use crate::bucket::Tier;
 use crate::limits::LimitKind;
 use crate::option_kind::OptionKind;
 use crate::retention::{Period, Schedule};
+use crate::size::ByteSize;
 use crate::spelling::is_one_of;
 use crate::volume_options::{OptionError, VolumeOptions};
 
@@ -361,11 +362,25 @@ impl VolumeOption {
         self.help.replace("\n\n", " ")
     }
 
-    /// Checks a value, and returns its canonical form.
+    /// Checks a new value, and returns its canonical form.
+    ///
+    /// # Errors
+    /// The option does not accept the value, or it is ambiguous.
+    pub fn parse(&self, value: &str) -> Result<String, OptionError> {
+        let canonical = self.read(value)?;
+        let checked = match self.kind {
+            OptionKind::Size => ByteSize::parse_limit(value),
+            OptionKind::Rate => ByteSize::parse_rate(value),
+            _ => return Ok(canonical),
+        };
+        checked.map(|_| canonical).map_err(|error| OptionError::Size { name: self.name, error })
+    }
+
+    /// The canonical form of a value that is in effect. A size or rate may have a spelling that is refused as input.
     ///
     /// # Errors
     /// The option does not accept the value.
-    pub fn parse(&self, value: &str) -> Result<String, OptionError> {
+    pub fn read(&self, value: &str) -> Result<String, OptionError> {
         if self.name == VolumeOptions::TIER && is_one_of(value, &["tiered"]) {
             return Ok(Tier::Tier.to_string());
         }
@@ -447,6 +462,25 @@ mod tests {
                 options.set(option.name, &choice.to_uppercase()).expect("a choice");
                 assert_eq!(options.value(option), *choice);
                 assert_eq!(options.is_default(), *choice == option.default);
+            }
+        }
+    }
+
+    #[test]
+    fn an_ambiguous_value_is_refused_with_the_right_spelling() {
+        use alloc::string::ToString;
+
+        for (name, value, advice) in [
+            (VolumeOptions::TRASH_RETENTION, "1m", "1mo"),
+            (VolumeOptions::SNAPSHOT_SCHEDULE, "15m:4", "15min"),
+            (VolumeOptions::SNAPSHOT_LIMIT, "0", "none"),
+            (VolumeOptions::SNAPSHOT_LIMIT, "50", "50GiB"),
+            (VolumeOptions::MAX_BYTES_PER_SECOND, "100Mb/s", "12MB/s"),
+        ] {
+            let option = VolumeOption::named(name).expect(name);
+            assert!(option.parse(value).expect_err(value).to_string().contains(advice), "{value}");
+            if let Ok(shown) = option.read(value) {
+                assert_eq!(option.parse(&shown).as_ref(), Ok(&shown));
             }
         }
     }

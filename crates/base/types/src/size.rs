@@ -3,6 +3,11 @@
 use alloc::string::{String, ToString};
 use core::fmt;
 
+use crate::spelling::{is_one_of, is_unlimited};
+
+/// The smallest number that is taken for bytes if a user gives no unit. Whoever types 50 or 10240 has a larger unit in mind.
+const BARE_MIN: u64 = 100_000;
+
 /// A place on a disk, in bytes from its start.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ByteOffset(pub u64);
@@ -15,33 +20,117 @@ impl fmt::Debug for ByteOffset {
 
 /// An amount of bytes. In its text form, `K KB M MB G GB T TB P PB` are decimal, `Ki KiB …` are binary, and a bare number is bytes.
 /// Case and blanks are ignored, except that `k m g t p` alone are refused: programs disagree on whether they mean 1000 or 1024.
+///
+/// What users type goes through [`ByteSize::parse_input`], [`ByteSize::parse_limit`] or [`ByteSize::parse_rate`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ByteSize(pub u64);
 
-/// Why a text is not a size.
+/// Why a size is refused, and what to write instead.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SizeError {
-    text: String,
-    why: &'static str,
+pub enum SizeError {
+    /// The text is no size.
+    Invalid {
+        /// The text.
+        text: String,
+        /// What is wrong with it.
+        why: &'static str,
+    },
+    /// This number has no unit, and is too small to be meant as bytes.
+    NoUnit(u64),
+    /// A limit of 0, which other programs take for no limit.
+    ZeroLimit,
+    /// A rate of 0.
+    ZeroRate,
+    /// A rate in bits.
+    Bits,
 }
 
 impl fmt::Display for SizeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "'{}' is not a size: {}; use a value such as 10GiB, 500MB or 1073741824",
-            self.text, self.why
-        )
+        match self {
+            Self::Invalid { text, why } => {
+                write!(f, "'{text}' is not a size: {why}; use a value such as 10GiB, 500MB or 1073741824")
+            }
+            Self::NoUnit(n) => write!(f, "{n} has no unit; write {n}MiB or {n}GiB, or {n}B for bytes"),
+            Self::ZeroLimit => f.write_str("0 is ambiguous; write none for no limit, or 0B to allow nothing"),
+            Self::ZeroRate => f.write_str("a rate must be above 0; write none for no limit"),
+            Self::Bits => {
+                f.write_str("a lowercase b means bits; give bytes per second, such as 12MB/s for 100 Mbit/s")
+            }
+        }
     }
 }
 
 impl core::error::Error for SizeError {}
 
+impl ByteSize {
+    /// Parses a size that a user gives.
+    ///
+    /// # Errors
+    /// The text is no size, or a small number without a unit.
+    pub fn parse_input(text: &str) -> Result<ByteSize, SizeError> {
+        let size: ByteSize = text.parse()?;
+        if size.needs_unit() && !text.contains(char::is_alphabetic) {
+            return Err(SizeError::NoUnit(size.0));
+        }
+        Ok(size)
+    }
+
+    /// Parses a limit in bytes, or `none`.
+    ///
+    /// # Errors
+    /// As [`ByteSize::parse_input`], or the limit is 0 and not written as `0B`.
+    pub fn parse_limit(text: &str) -> Result<Option<u64>, SizeError> {
+        if is_unlimited(text) {
+            return Ok(None);
+        }
+        match ByteSize::parse_input(text)? {
+            ByteSize(0) if !is_one_of(text, &["0B", "0 B"]) => Err(SizeError::ZeroLimit),
+            ByteSize(bytes) => Ok(Some(bytes)),
+        }
+    }
+
+    /// Parses a limit in bytes per second, such as `100Mi` or `100MiB/s`; or `none`.
+    ///
+    /// # Errors
+    /// As [`ByteSize::parse_input`], or the rate is 0 or in bits.
+    pub fn parse_rate(text: &str) -> Result<Option<u64>, SizeError> {
+        if is_unlimited(text) {
+            return Ok(None);
+        }
+        let size = without_per_second(text).trim_end();
+        // Links are sold in bits, but not in binary units, so `mib` only lacks its capitals.
+        let is_binary = size.ends_with("ib") && !size.contains(char::is_uppercase);
+        if !is_binary && ["b", "bit", "bits", "bps"].iter().any(|unit| size.ends_with(unit)) {
+            return Err(SizeError::Bits);
+        }
+        match ByteSize::parse_input(size)? {
+            ByteSize(0) => Err(SizeError::ZeroRate),
+            ByteSize(bytes) => Ok(Some(bytes)),
+        }
+    }
+
+    /// The number of bytes as the value of a flag, which [`ByteSize::parse_input`] accepts.
+    pub fn argument(self) -> String {
+        self.0.to_string() + if self.needs_unit() { "B" } else { "" }
+    }
+
+    fn needs_unit(self) -> bool {
+        (1..BARE_MIN).contains(&self.0)
+    }
+}
+
+/// The size in a rate such as `100MiB/s`.
+pub(crate) fn without_per_second(text: &str) -> &str {
+    let rate = text.split_once('/').filter(|(_, unit)| is_one_of(unit, &["s", "sec", "second"]));
+    rate.map_or(text, |(size, _)| size)
+}
+
 impl core::str::FromStr for ByteSize {
     type Err = SizeError;
 
     fn from_str(text: &str) -> Result<ByteSize, SizeError> {
-        let refuse = |why| SizeError { text: text.to_string(), why };
+        let refuse = |why| SizeError::Invalid { text: text.to_string(), why };
         let text = text.trim();
         let unit_at = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
         let (number, unit) = text.split_at(unit_at);
@@ -102,7 +191,7 @@ impl fmt::Debug for ByteSize {
 
 #[cfg(test)]
 mod tests {
-    use super::ByteSize;
+    use super::{ByteSize, SizeError};
     use alloc::string::ToString;
 
     #[test]
@@ -159,5 +248,33 @@ mod tests {
         {
             assert_eq!(ByteSize(bytes).to_string(), text);
         }
+    }
+
+    #[test]
+    fn a_small_number_needs_a_unit() {
+        assert_eq!(ByteSize::parse_input("50"), Err(SizeError::NoUnit(50)));
+        assert_eq!(ByteSize::parse_input("1073741824"), Ok(ByteSize(1 << 30)));
+        for size in [0, 50, 99_999, 100_000].map(ByteSize) {
+            assert_eq!(ByteSize::parse_input(&size.argument()), Ok(size));
+        }
+    }
+
+    #[test]
+    fn a_limit_of_0_is_not_guessed() {
+        for text in ["0", "0Gi"] {
+            assert_eq!(ByteSize::parse_limit(text), Err(SizeError::ZeroLimit));
+        }
+        assert_eq!(["none", "0B", "0 B"].map(ByteSize::parse_limit), [Ok(None), Ok(Some(0)), Ok(Some(0))]);
+    }
+
+    #[test]
+    fn bits_are_not_taken_for_bytes() {
+        for text in ["100Mb/s", "100mb", "100 Mib/s", "1Gbit/s", "100Mbps"] {
+            assert_eq!(ByteSize::parse_rate(text), Err(SizeError::Bits), "{text}");
+        }
+        for text in ["2Mi", "2MiB/s", "2 mib/sec", "2097152"] {
+            assert_eq!(ByteSize::parse_rate(text), Ok(Some(2 << 20)), "{text}");
+        }
+        assert_eq!(ByteSize::parse_rate("0"), Err(SizeError::ZeroRate));
     }
 }

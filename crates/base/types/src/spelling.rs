@@ -1,7 +1,7 @@
 //! Parsers for keywords, booleans and durations. All of them ignore case and surrounding blanks.
 
-use alloc::format;
 use alloc::string::String;
+use core::fmt;
 
 /// Whether `text` is one of `words`.
 pub fn is_one_of(text: &str, words: &[&str]) -> bool {
@@ -82,32 +82,63 @@ fn scaled(number: &str, scale: u64) -> Option<u64> {
     whole.checked_add(part / divisor).filter(|_| part.is_multiple_of(divisor))
 }
 
-/// The number in a duration such as `6m`, whose author may have meant months.
-fn with_bare_m(text: &str) -> Option<u64> {
-    text.trim().strip_suffix('m')?.trim_end().parse::<u64>().ok().filter(|number| *number > 0)
+/// Why a duration is refused, and what to write instead.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum DurationError {
+    /// This text is no duration.
+    Invalid(String),
+    /// This number has no unit.
+    NoUnit(u64),
+    /// This number has the unit `m`, where people mean months as often as minutes.
+    BareM(String),
 }
 
-fn not_months(number: u64) -> String {
-    format!(
-        "{number}m means minutes, not months; write {number}mo for months of 30 days, or {number}min to avoid this warning"
-    )
+impl fmt::Display for DurationError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Invalid(text) => {
+                write!(f, "invalid duration {text:?}; use a value such as 30min, 24h, 7d or 6mo")
+            }
+            Self::NoUnit(n) => {
+                write!(f, "invalid duration \"{n}\"; add a unit, as in {n}s, {n}min, {n}h or {n}d")
+            }
+            Self::BareM(n) => write!(f, "{n}m is ambiguous; write {n}mo for months, or {n}min for minutes"),
+        }
+    }
 }
 
-/// A warning if the time of a lock is written like `6m`. No lock is useful for minutes.
-pub fn lock_warning(text: &str) -> Option<String> {
-    with_bare_m(text).map(not_months)
+impl core::error::Error for DurationError {}
+
+/// Parses a duration in seconds. Only 0 needs no unit.
+///
+/// # Errors
+/// The text is no duration, or lacks its unit.
+pub fn lifetime(text: &str) -> Result<u64, DurationError> {
+    match seconds(text) {
+        None => Err(DurationError::Invalid(text.into())),
+        Some(number) if number > 0 && !text.contains(char::is_alphabetic) => {
+            Err(DurationError::NoUnit(number))
+        }
+        Some(seconds) => Ok(seconds),
+    }
 }
 
-/// A warning if a duration, or an interval of a schedule, is written like `6m` and probably means months. Minutes usually
-/// come in multiples of five.
-pub fn months_warning(text: &str) -> Option<String> {
-    let mut numbers = text.split(',').filter_map(|entry| with_bare_m(entry.split(':').next()?));
-    numbers.find(|number| *number <= 36 && !number.is_multiple_of(5)).map(not_months)
+/// Parses the seconds for which something is kept or locked, which may be months.
+///
+/// # Errors
+/// As [`lifetime`], or the only unit is `m`.
+pub fn retention(text: &str) -> Result<u64, DurationError> {
+    let seconds = lifetime(text)?;
+    match text.trim().strip_suffix('m').filter(|number| seconds > 0 && !number.contains(char::is_alphabetic))
+    {
+        Some(number) => Err(DurationError::BareM(number.trim_end().into())),
+        None => Ok(seconds),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{boolean, days, lock_warning, minutes, months_warning, seconds};
+    use super::{DurationError, boolean, days, lifetime, minutes, retention, seconds};
 
     #[test]
     fn a_duration_may_have_any_unit_that_gives_a_whole_number() {
@@ -143,14 +174,12 @@ mod tests {
     }
 
     #[test]
-    fn minutes_that_look_like_months_keep_their_meaning_and_get_a_warning() {
-        assert_eq!(minutes("6m"), Some(6));
-        for (text, advice) in [("6m", "write 6mo"), ("1d:7,1w:4, 1 m:12", "write 1mo")] {
-            assert!(months_warning(text).is_some_and(|warning| warning.contains(advice)), "{text}");
+    fn a_retention_needs_a_unit_other_than_m() {
+        for (text, number) in [("1m", "1"), (" 10 m ", "10"), ("1.5m", "1.5")] {
+            assert_eq!(retention(text), Err(DurationError::BareM(number.into())));
         }
-        for clear in ["6min", "6mo", "30m", "15m:4,1h:24", "1h6m", "0m", "none", ""] {
-            assert_eq!(months_warning(clear), None, "{clear}");
-        }
-        assert_eq!(["60m", "60min", "14d"].map(|text| lock_warning(text).is_some()), [true, false, false]);
+        assert_eq!(["90min", "1h30m", "90m0s"].map(|text| retention(text).ok()), [Some(5_400); 3]);
+        assert_eq!(["0", "0m"].map(|text| retention(text).ok()), [Some(0); 2]);
+        assert_eq!((lifetime("3600"), lifetime("30m")), (Err(DurationError::NoUnit(3_600)), Ok(1_800)));
     }
 }

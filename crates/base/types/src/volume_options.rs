@@ -18,6 +18,7 @@ use crate::reduction::{Compression, Encryption};
 use crate::redundancy::Redundancy;
 use crate::retention::RetentionError;
 use crate::size::ByteSize;
+use crate::size::SizeError;
 
 /// The options of a volume. They are stored in the volume's row, and every mount reads them from there.
 ///
@@ -291,6 +292,13 @@ pub enum OptionError {
     },
     /// A duration or a schedule is invalid.
     Retention(RetentionError),
+    /// A size or a rate is ambiguous.
+    Size {
+        /// The option.
+        name: &'static str,
+        /// What to write instead.
+        error: SizeError,
+    },
     /// The option cannot be changed after the volume is created.
     Fixed {
         /// The option's name.
@@ -312,6 +320,7 @@ impl fmt::Display for OptionError {
                 write!(f, "unknown volume option {name:?}; supported options: {}", names.join(", "))
             }
             OptionError::Retention(error) => write!(f, "{error}"),
+            OptionError::Size { name, error } => write!(f, "invalid {name}: {error}"),
             OptionError::Conflict(reason) => f.write_str(reason),
             OptionError::Fixed { name, advice } => write!(f, "{name} cannot be changed: {advice}"),
             OptionError::NotPerPath(name) => {

@@ -187,7 +187,7 @@ fn tightened(volume: &Volume) -> anyhow::Result<()> {
     file.write_all(&[4; 8192]).and_then(|()| file.sync_all()).context("write above the soft limit")?;
     volume.quota("set --user 1004 --grace 1h")?;
     ensure!(volume.state(1004)? == "grace", "the grace period has not begun");
-    volume.quota("set --user 1004 --soft-bytes 0 --grace 1s")?;
+    volume.quota("set --user 1004 --soft-bytes 0B --grace 1s")?;
     let mut accepted = 8192;
     until(BACK_WITHIN, "the end of the grace period", || {
         let written = file.write(&[4; 4096]);
@@ -213,7 +213,7 @@ fn refusals(volume: &Volume) -> anyhow::Result<()> {
     fs::create_dir(&below).context("mkdir")?;
     let cases = [
         (volume.quota("set --user 7 --bytes 1MiB --soft-bytes 2MiB"), "exceed its hard limit"),
-        (volume.quota("set --user 7 --grace 7"), "such as 90s"),
+        (volume.quota("set --user 7 --grace 7"), "add a unit"),
         (volume.quota("set --user 7 --group 7 --inodes 1"), "cannot be used with"),
         (volume.quota("set --soft-inodes 1"), "--user"),
         (volume.quota("set --user 4294967296 --inodes 1"), "has no user"),

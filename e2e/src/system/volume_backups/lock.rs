@@ -100,7 +100,7 @@ fn overwrite_and_delete(dir: &Path, s3: &S3, client: &Client, machine: Machine) 
 }
 
 fn renew(_: &Path, s3: &S3, client: &Client, machine: Machine) -> anyhow::Result<()> {
-    plan(s3, &machine, "1m")?;
+    plan(s3, &machine, "1min")?;
     fill(machine.mount(), "a", 1, 0)?;
     machine.backups.now("main")?;
     let versions = needed(client)?;

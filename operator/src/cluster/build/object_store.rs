@@ -127,7 +127,7 @@ pub fn add(pod: &mut PodSpec, cluster: &Cluster, component: Component) {
                 .cache_size
                 .as_ref()
                 .and_then(|size| size.bytes())
-                .map(|bytes| format!("--bucket-cache={bytes}")),
+                .map(|bytes| format!("--bucket-cache={}", types::ByteSize(bytes).argument())),
         );
     }
 }
@@ -157,7 +157,7 @@ mod tests {
             command(Component::Metadata),
             "--bucket=s3://b/p --s3-credentials= --recovery-key=/recoveryKey --rpo-seconds=9"
         );
-        assert_eq!(command(Component::Agent), "--bucket=s3://b/p --s3-credentials= --bucket-cache=1024");
+        assert_eq!(command(Component::Agent), "--bucket=s3://b/p --s3-credentials= --bucket-cache=1024B");
         assert_eq!(command(Component::Client), "");
     }
 

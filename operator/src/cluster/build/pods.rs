@@ -326,7 +326,10 @@ fn command(plan: &Plan<'_>, component: Component) -> Vec<String> {
             command.push(format!("--metadata={seeds}"));
             let size =
                 plan.cluster.spec.client.as_ref().and_then(|client| client.file_cache.as_ref()?.bytes());
-            command.extend(size.filter(|bytes| *bytes > 0).map(|bytes| format!("--file-cache={bytes}")));
+            command.extend(
+                size.filter(|bytes| *bytes > 0)
+                    .map(|bytes| format!("--file-cache={}", types::ByteSize(bytes).argument())),
+            );
         }
     }
     command

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use status::volume_backup::{DEFAULT_SCHEDULE, KEPT_AFTER_DELETION_MIN};
-use types::spelling;
+use types::spelling::{self, DurationError};
+use types::{RetentionError, Schedule};
 
 use super::backup_bucket;
 use crate::args::job::rate;
@@ -50,7 +51,7 @@ pub enum TargetWhat {
         lock: Option<Lock>,
 
         /// Limit the uploads of all its backups together, for example to 50MiB/s; or `none`.
-        #[arg(long, value_name = "RATE", value_parser = bandwidth, group = "settings")]
+        #[arg(long, value_name = "RATE", value_parser = rate, group = "settings")]
         bandwidth: Option<Rate>,
 
         /// Use the target only for restores.
@@ -98,7 +99,7 @@ pub struct AddTargetArgs {
     pub lock: Option<Lock>,
 
     /// Limit the uploads of all its backups together, for example to 50MiB/s. Restores are not limited.
-    #[arg(long, value_name = "RATE", value_parser = bandwidth, conflicts_with = "read_only")]
+    #[arg(long, value_name = "RATE", value_parser = rate, conflicts_with = "read_only")]
     pub bandwidth: Option<Rate>,
 
     /// Use the target only for restores, and change nothing in the bucket.
@@ -137,7 +138,7 @@ pub enum PlanWhat {
         target: Option<String>,
 
         /// Intervals with the number of backups to keep, such as 1h:24,1d:14; or `none` for manual backups only.
-        #[arg(long, value_name = "SCHEDULE", default_value = DEFAULT_SCHEDULE)]
+        #[arg(long, value_name = "SCHEDULE", default_value = DEFAULT_SCHEDULE, value_parser = schedule)]
         schedule: String,
 
         /// When backups begin and end.
@@ -173,7 +174,7 @@ pub enum PlanWhat {
         name: String,
 
         /// Intervals with the number of backups to keep, such as 1h:24,1d:14; or `none` for manual backups only.
-        #[arg(long, value_name = "SCHEDULE", group = "settings")]
+        #[arg(long, value_name = "SCHEDULE", value_parser = schedule, group = "settings")]
         schedule: Option<String>,
 
         /// When backups begin and end.
@@ -243,45 +244,48 @@ pub struct TimesArgs {
     pub keep_after_deletion: Option<Kept>,
 }
 
-/// Links are sold in bits, so `100Mb/s` must not become eight times as much.
-fn bandwidth(text: &str) -> Result<Rate, Box<dyn std::error::Error + Send + Sync>> {
-    let size = text.split('/').next().unwrap_or(text).trim_end();
-    if ["b", "bit", "bits", "bps"].iter().any(|unit| size.ends_with(unit)) {
-        return Err("give bytes per second, such as 12MB/s for 100 Mbit/s".into());
+fn schedule(text: &str) -> Result<String, RetentionError> {
+    text.parse::<Schedule>().map(|_| text.to_owned())
+}
+
+/// Parses a retention in seconds, in which a bare number is days.
+fn retention(text: &str) -> Result<u64, DurationError> {
+    match spelling::retention(text) {
+        Err(DurationError::NoUnit(days)) => Ok(days.saturating_mul(DAY)),
+        parsed => parsed,
     }
-    Ok(rate(text)?)
 }
 
 /// The seconds for which the backups of deleted volumes stay, or `None` until they are deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Kept(pub Option<u64>);
 
-fn kept(text: &str) -> Result<Kept, &'static str> {
+fn kept(text: &str) -> anyhow::Result<Kept> {
     if spelling::is_one_of(text, &["forever", "none"]) {
         return Ok(Kept(None));
     }
-    let seconds =
-        spelling::days(text).map(|days| days.saturating_mul(DAY)).or_else(|| spelling::seconds(text));
-    let seconds = seconds.filter(|seconds| *seconds >= KEPT_AFTER_DELETION_MIN);
-    seconds
-        .map(|seconds| Kept(Some(seconds)))
-        .ok_or("expected at least a day, such as 30d or 6mo, or forever")
+    let seconds = retention(text)?;
+    anyhow::ensure!(
+        seconds >= KEPT_AFTER_DELETION_MIN,
+        "expected at least a day, such as 30d or 6mo, or forever"
+    );
+    Ok(Kept(Some(seconds)))
 }
 
 /// The seconds for which Object Lock protects a backup, or `None` for no lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lock(pub Option<u64>);
 
-fn lock(text: &str) -> Result<Lock, &'static str> {
+fn lock(text: &str) -> anyhow::Result<Lock> {
     if spelling::is_one_of(text, &["none"]) {
         return Ok(Lock(None));
     }
-    let seconds =
-        spelling::days(text).map(|days| days.saturating_mul(DAY)).or_else(|| spelling::seconds(text));
-    let seconds = seconds.filter(|seconds| (1..=3_650 * DAY).contains(seconds));
-    seconds
-        .map(|seconds| Lock(Some(seconds)))
-        .ok_or("expected a duration of up to 10 years, such as 14d or 6mo, or none")
+    let seconds = retention(text)?;
+    anyhow::ensure!(
+        (1..=3_650 * DAY).contains(&seconds),
+        "expected a duration of up to 10 years, such as 14d or 6mo, or none"
+    );
+    Ok(Lock(Some(seconds)))
 }
 
 fn boolean(text: &str) -> Result<bool, &'static str> {

@@ -5,8 +5,15 @@ import { digits } from "../format.js";
 import { UNLIMITED, parseCount, parseSeconds, parseSize, secondsText, sizeText } from "../parse.js";
 import { titleOf } from "../store.js";
 
-const SIZE = { parse: parseSize, hint: "Enter a size with its unit, such as 10GiB." };
-const COUNT = { parse: parseCount, hint: "Enter a whole number." };
+// Other programs take a quota of 0 for no limit, so it needs the same spelling as in the command.
+const SIZE = {
+  parse: (text) => (/^0 ?b$/i.test(text) ? 0n : parseSize(text) || null),
+  hint: "Enter a size with its unit, such as 10GiB, or nothing for no limit.",
+};
+const COUNT = {
+  parse: (text) => parseCount(text) || null,
+  hint: "Enter a whole number above 0, or nothing for no limit.",
+};
 
 /** `name` is the field of the request. */
 const LIMITS = [
@@ -82,7 +89,7 @@ function limitFields(kind, before) {
     value: before.grace,
     placeholder: "7d",
     help: "How long usage may grow above a soft limit",
-    check: (value) => parseSeconds(value) === null && "Enter a duration, such as 12h or 7d.",
+    check: (value) => parseSeconds(value) === null && "Enter a duration, such as 30min, 12h, 7d or 1mo.",
   };
   const limits = LIMITS.filter(({ isSoft }) => !isSoft || kind !== "directory").map(field);
   return [...limits, ...(kind === "directory" ? [] : [grace])].map((one) => ({

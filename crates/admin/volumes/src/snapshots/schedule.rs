@@ -9,8 +9,9 @@ use super::catalog::Entry;
 use super::held::Measurements;
 use super::{AUTOMATIC, Done, taking};
 
+/// Existing snapshots are found by this prefix, so its minutes stay `m`.
 fn prefix(interval: Period) -> String {
-    format!("{AUTOMATIC}{interval}-")
+    format!("{AUTOMATIC}{}-", interval.to_string().replace("min", "m"))
 }
 
 /// The name for the slot that contains `now`, in seconds since 1970.
@@ -59,4 +60,12 @@ pub(super) async fn run(
         taking::delete(service, SnapshotId { volume, number }).await?;
     }
     taken
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn snapshots_of_an_interval_in_minutes_keep_their_names() {
+        assert_eq!(super::name(types::Period(900), 1_000), "auto-15m-19700101-0015");
+    }
 }

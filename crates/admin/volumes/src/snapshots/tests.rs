@@ -266,7 +266,7 @@ async fn a_schedule_keeps_its_counts_and_spares_other_snapshots() {
 async fn the_time_in_the_trash_is_counted_across_leaders() {
     let (world, free) = (World::new(), Arc::new(AtomicU64::new(50 << 30)));
     let [kept, recovered, skipped] = ["kept", "recovered", "skipped"].map(|name| world.volume(name));
-    for (volume, retention) in [(kept, "20m"), (skipped, "0")] {
+    for (volume, retention) in [(kept, "20min"), (skipped, "0")] {
         world
             .modify(volume, Settings { trash_retention: Some(retention.into()), ..Settings::default() })
             .await;
