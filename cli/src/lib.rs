@@ -64,8 +64,9 @@ use crate::args::{Args, ClientWhat, Command, CsiDriverArgs, MetadataArgs, Metada
 pub fn run() -> ExitCode {
     let args: Args =
         plugin::args::from_words(std::env::args_os().collect()).unwrap_or_else(|error| error.exit());
-    plugin::logging::start();
-    let configured = daemon::network::configure().and_then(|()| sizing::configure(&args.command));
+    let configured = plugin::logging::start()
+        .and_then(|()| daemon::network::configure())
+        .and_then(|()| sizing::configure(&args.command));
     plugin::exit_code(configured.and_then(|()| dispatch(args.command)))
 }
 

@@ -89,8 +89,7 @@ pub fn run() -> ExitCode {
             None => error.exit(),
         },
     };
-    logging::start();
-    exit_code(dispatch(args.command))
+    exit_code(logging::start().and_then(|()| dispatch(args.command)))
 }
 
 /// Whether the parser has refused `command` although `holdfast` has it.

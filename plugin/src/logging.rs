@@ -4,7 +4,9 @@ mod targets;
 
 use std::io::{self, IsTerminal, Write};
 
+use anyhow::{Context, ensure};
 use request_id::RequestId;
+use tracing::level_filters::LevelFilter;
 use tracing_subscriber::EnvFilter;
 
 /// The default filter. openraft's info messages are useful only to its developers. It warns of each failed heartbeat,
@@ -15,11 +17,14 @@ const DEFAULT: &str = "info,openraft=warn,openraft::core::heartbeat=error";
 const NEVER: &str = "s3s=off";
 
 /// Starts logging for this process. `HOLDFAST_LOG` chooses what is shown, as `info` or `vfs=debug,info`.
-pub fn start() {
-    let filter = std::env::var("HOLDFAST_LOG")
-        .ok()
-        .and_then(|filter| EnvFilter::try_new(targets::translate(&filter)).ok())
-        .unwrap_or_else(|| EnvFilter::new(DEFAULT));
+///
+/// # Errors
+/// The variable is not a valid filter.
+pub fn start() -> anyhow::Result<()> {
+    let text = std::env::var("HOLDFAST_LOG").unwrap_or_default();
+    let filter = directives(&text)
+        .and_then(|directives| Ok(EnvFilter::try_new(targets::translate(&directives))?))
+        .with_context(|| format!("invalid HOLDFAST_LOG {text:?}"))?;
     let filter = filter.add_directive(NEVER.parse().expect("a valid directive"));
     let is_json = !io::stderr().is_terminal();
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || Stderr { is_json });
@@ -29,6 +34,31 @@ pub fn start() {
     } else {
         builder.with_target(false).compact().try_init()
     };
+    Ok(())
+}
+
+/// The directives of a filter. Without a level for all targets, those that it does not name keep their default.
+fn directives(filter: &str) -> anyhow::Result<String> {
+    let (mut all, mut has_default) = (Vec::new(), false);
+    for directive in filter.split(',').map(str::trim).filter(|directive| !directive.is_empty()) {
+        // A module or a span alone selects all levels. A single word would too, but is more likely a misspelled level.
+        if directive.ends_with(']') || (directive.contains("::") && !directive.contains('=')) {
+            all.push(directive.to_owned());
+            continue;
+        }
+        let (target, level) = directive.split_at(directive.rfind('=').map_or(0, |at| at + 1));
+        let level = if level.eq_ignore_ascii_case("warning") { "warn" } else { level };
+        ensure!(
+            level.parse::<LevelFilter>().is_ok(),
+            "{level:?} is not a log level; use off, error, warn, info, debug or trace, or TARGET=LEVEL as in vfs=debug"
+        );
+        has_default |= target.is_empty();
+        all.push(format!("{target}{level}"));
+    }
+    if !has_default {
+        all.insert(0, DEFAULT.to_owned());
+    }
+    Ok(all.join(","))
 }
 
 /// Standard error. Adds the current request ID to each event, which the subscriber writes as one line in one call.
@@ -72,7 +102,22 @@ mod tests {
 
     use request_id::RequestId;
 
-    use super::{with_exact_forms, with_request_id};
+    use super::{DEFAULT, directives, with_exact_forms, with_request_id};
+
+    #[test]
+    fn no_filter_silences_the_log_by_accident() {
+        for (filter, expected) in [
+            ("warning", "warn".to_owned()),
+            ("info, vfs=WARNING,nfs::v4", "info,vfs=warn,nfs::v4".to_owned()),
+            ("", DEFAULT.to_owned()),
+            ("vfs=debug", format!("{DEFAULT},vfs=debug")),
+        ] {
+            assert_eq!(directives(filter).expect(filter), expected);
+        }
+        for filter in ["verbose", "info,vfs=loud"] {
+            assert!(directives(filter).expect_err(filter).to_string().contains("debug or trace"));
+        }
+    }
 
     #[test]
     fn a_large_number_in_an_event_gets_its_exact_form() {
