@@ -13,7 +13,7 @@ use clock::Clock;
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{
     Answer, Command, Envelope, LeaseRequest, LeaseResponse, LockInfo, OpenSession, Query, Reply, SessionInfo,
-    SessionKind, SnapshotChange, SnapshotId, open_sessions, row_of_session_id, sessions_of,
+    SessionKind, SnapshotChange, SnapshotId, SnapshotQuery, open_sessions, row_of_session_id, sessions_of,
 };
 use types::{Errno, Ino, SessionId, VolumeId};
 
@@ -276,10 +276,13 @@ impl Inner {
         if self.end_silent(volume, SILENT, true).await? == 0 {
             return Ok(());
         }
+        // Flattening counts as one item that is left. It frees nothing, and may be waiting for space.
+        let catalog = self.service.read(Query::Snapshots(SnapshotQuery::Catalog(volume))).await?;
+        let flattening = u32::from(catalog.into_catalog().is_ok_and(|catalog| catalog.is_flattening));
         for _ in 0..RECLAIMS_MAX {
             let command = Command::Reclaim { volume, steps: 1_000 };
             match self.service.call(Envelope { slot: None, command }).await? {
-                Reply::Left(left) if left > 0 => {}
+                Reply::Left(left) if left > flattening => {}
                 _ => break,
             }
         }

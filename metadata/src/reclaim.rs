@@ -1,14 +1,18 @@
-//! Garbage collection in the background: deleted files and volumes, and spent sessions, are reclaimed in steps.
+//! Garbage collection in the background: deleted files and volumes, and spent sessions, are reclaimed in steps. The same steps
+//! flatten clones, which takes space, so `flattening` decides when they may.
+
+mod flattening;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use meta_raft::Space;
+use meta_raft::{LsmRows, Space};
 use namespace::{Answer, ChangeMark, Changed, Command, Envelope, Query, Reply, SnapshotChange};
 use parking_lot::Mutex;
 use types::VolumeId;
 
+use self::flattening::Flattenings;
 use crate::changed::ChangedVolumes;
 use crate::running::Leading;
 use crate::space::Watch;
@@ -21,6 +25,9 @@ const LOOK: Duration = Duration::from_millis(250);
 
 /// Between two commands while there is more: others have their turn, and a million rows take less than a minute.
 const BETWEEN: Duration = Duration::from_millis(20);
+
+/// How often the clones that wait to be flattened are checked for other work. A look can precede the command that has caused it.
+const WAITING_LOOK: Duration = Duration::from_secs(2);
 
 /// Volumes that are searched for work before other tasks have their turn.
 const SEARCHED_AT_ONCE: usize = 256;
@@ -111,9 +118,16 @@ fn may_delete(command: &Command) -> bool {
 }
 
 /// Reclaims as long as this replica leads. It begins with every volume: what was deleted before is not known.
-pub(crate) async fn reclaim(leading: Leading, deleted: Deleted, changed: &ChangedVolumes, watch: &Watch) {
+pub(crate) async fn reclaim(
+    leading: Leading,
+    deleted: Deleted,
+    changed: &ChangedVolumes,
+    watch: &Watch,
+    rows: &LsmRows,
+) {
     deleted.add(EVERY);
     let (mut has_more, mut searched) = (false, None);
+    let (mut flattenings, mut looked) = (Flattenings::default(), Instant::now());
     while !leading.is_over() {
         match std::mem::take(&mut has_more) {
             true => meta_raft::sleep(BETWEEN).await,
@@ -126,8 +140,21 @@ pub(crate) async fn reclaim(leading: Leading, deleted: Deleted, changed: &Change
         if volumes.remove(&EVERY) {
             volumes.extend(search(&leading, changed, &mut searched).await);
         }
+        if looked.elapsed() >= WAITING_LOOK {
+            volumes.extend(flattenings.all());
+            looked = Instant::now();
+        }
+        volumes.extend(flattenings.current());
+        for &volume in &volumes {
+            // If the rows cannot be read, the command reports it.
+            let copy = namespace::pending_copy(&leading.partition.view(), volume).unwrap_or(None);
+            flattenings.note(volume, copy);
+        }
+        let copying = flattenings.choose(|| watch.spare(rows));
+        volumes.extend(copying);
         for volume in volumes {
-            let command = Command::Reclaim { volume, steps: STEPS };
+            let Some(steps) = flattenings.steps(volume, copying) else { continue };
+            let command = Command::Reclaim { volume, steps };
             let envelope = Envelope { slot: None, command };
             match leading.call(envelope).await {
                 // The next round goes on, so that several volumes take turns.

@@ -228,6 +228,7 @@ impl Running {
                             deleted,
                             changed,
                             watch,
+                            quiet.clone(),
                         ));
                     }
                     let _ = opened.send(Ok(partition.clone()));
@@ -373,6 +374,7 @@ async fn reclaim_when_leading(
     deleted: Deleted,
     changed: Arc<ChangedVolumes>,
     watch: Arc<Watch>,
+    rows: Arc<LsmRows>,
 ) {
     let mut standing = partition.standing();
     while partition.stopped().is_none() {
@@ -384,7 +386,7 @@ async fn reclaim_when_leading(
             },
         };
         let leading = Leading::new(partition.clone(), tenure);
-        reclaim(leading, deleted.clone(), &changed, &watch).await;
+        reclaim(leading, deleted.clone(), &changed, &watch, &rows).await;
     }
 }
 

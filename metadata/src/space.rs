@@ -94,6 +94,21 @@ impl Watch {
         }
     }
 
+    /// The bytes that work which can wait may add to the rows, so that the reserve stays far from being released. It is 0
+    /// while any replica is short of space.
+    pub(crate) fn spare(&self, rows: &LsmRows) -> u64 {
+        if self.space() != Space::Enough || self.state.lock().others.is_any_short() {
+            return 0;
+        }
+        let kept = self.enough().saturating_add(2 * rows.unsynced_bytes());
+        self.free.free(&self.path).map_or(0, |free| free.saturating_sub(kept))
+    }
+
+    /// The free bytes at which a service that has released its reserve is writable again.
+    fn enough(&self) -> u64 {
+        self.below.saturating_mul(2).saturating_add(self.reserve_bytes)
+    }
+
     /// Runs until the partition stops.
     pub(crate) async fn run(self: Arc<Watch>, partition: Partition<LsmRows>, rows: Arc<LsmRows>) {
         let mut shrink_at = Instant::now();
@@ -132,7 +147,7 @@ impl Watch {
         let mut state = self.state.lock();
         if state.short.is_none() {
             let (path, free, below) = (self.path.display(), ByteSize(free), ByteSize(self.below));
-            let enough = ByteSize(self.below.saturating_mul(2).saturating_add(self.reserve_bytes));
+            let enough = ByteSize(self.enough());
             let why = format!(
                 "the filesystem of {path} fell to {free} free but needs {below}; free up space, or delete files or \
                  volumes, until it has {enough} free"

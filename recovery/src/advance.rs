@@ -1,6 +1,6 @@
 //! Advances restored metadata past all IDs that were used since its backup or its recovery point.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
@@ -78,12 +78,16 @@ async fn pass_over(service: &Service, seen: Seen, now: Nanos) -> anyhow::Result<
     reply.ensure_done("the record of the restore").context(passed)?;
     // Data deleted before the backup may have been freed since. Reclaim its rows too, or it would be reported as lost.
     let cleared = "cannot reclaim files deleted before the backup";
-    for volume in service.volumes().context(cleared)? {
+    let mut volumes: BTreeSet<VolumeId> =
+        service.volumes().context(cleared)?.iter().map(|one| one.id).collect();
+    while let Some(volume) = volumes.pop_last() {
         loop {
-            let command = Command::Reclaim { volume: volume.id, steps: 1000 };
+            let command = Command::Reclaim { volume, steps: 1000 };
             match service.call(Envelope { slot: None, command }).await.context(cleared)? {
                 Reply::Left(0) => break,
                 Reply::Left(_) => {}
+                // A clone has released the last use of its source's snapshot.
+                Reply::Volume(source) => _ = volumes.insert(source),
                 other => return Err(other.unexpected("a request to reclaim")).context(cleared),
             }
         }

@@ -30,6 +30,13 @@ pub(super) struct Others {
     pub(super) no_quorum: Option<String>,
 }
 
+impl Others {
+    /// Whether one of them has released its reserve.
+    pub(super) fn is_any_short(&self) -> bool {
+        self.spaces.values().any(|space| *space != Space::Enough)
+    }
+}
+
 impl Watch {
     /// The space of another replica, if this one leads and knows it.
     pub(crate) fn space_of(&self, id: u64) -> Option<Space> {

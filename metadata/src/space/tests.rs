@@ -8,7 +8,8 @@ use arena::{Arena, Owner};
 use clock::SystemClock;
 use meta_client::{CallError, MetaService, Session, SessionError, WriteBackClient, WriteBackOptions};
 use namespace::{
-    Command, Cred, Envelope, LeafCommand, NewKind, PlacementChange, Reply, SessionInfo, SetAttr, XattrMode,
+    Command, Cred, Envelope, LeafCommand, NewKind, PlacementChange, Query, Reply, SessionInfo, SetAttr,
+    SnapshotChange, SnapshotId, SnapshotQuery, XattrMode,
 };
 use types::{Ino, VolumeId};
 
@@ -168,4 +169,45 @@ async fn a_read_only_service_takes_sessions_deletions_and_placement_changes() {
         assert_eq!(bench.run(command).await, Reply::Done);
     }
     assert!(bench.service.read_only().is_some());
+}
+
+#[tokio::test]
+async fn flattening_waits_for_spare_space_while_cleanup_goes_on() {
+    let bench = Bench::new().await;
+    assert_eq!(bench.run(Command::Placement(PlacementChange::RaiseLevel { level: 1 })).await, Reply::Done);
+    let session = bench.session(1).await;
+    // More rows than one step copies.
+    for file in 0..700 {
+        assert!(matches!(session.call(create(&file.to_string())).await, Ok(Reply::Attr(_))));
+    }
+    session.close().await.unwrap();
+    let catalog = async |volume: VolumeId| {
+        let query = Query::Snapshots(SnapshotQuery::Catalog(volume));
+        bench.service.read(query).await.unwrap().into_catalog().unwrap()
+    };
+    let take = SnapshotChange::Create { name: b"s".to_vec(), volumes: vec![(bench.volume, true)] };
+    assert_eq!(bench.run(Command::Snapshot(take)).await, Reply::Done);
+    let source = SnapshotId { volume: bench.volume, number: catalog(bench.volume).await.snapshots[0].number };
+    let options = types::VolumeOptions::default();
+    let change = SnapshotChange::Clone { source, name: b"c".to_vec(), limit: 1 << 30, options };
+    let Reply::Volume(clone) = bench.run(Command::Snapshot(change)).await else { panic!("no clone") };
+
+    // The service stays writable, but has nothing to spare.
+    bench.service.sync().await.unwrap();
+    bench.capacity.0.store(used(&bench.folder.path().join("meta")) + 5 * MIB, Ordering::Relaxed);
+    assert_eq!(bench.run(Command::Snapshot(SnapshotChange::Flatten(clone))).await, Reply::Done);
+    Session::open(bench.service.clone(), clone, 1, 1).await.unwrap().close().await.unwrap();
+    let pending = || namespace::pending_copy(&bench.service.running().partition.view(), clone).unwrap();
+    let pause = async |millis: u64| tokio::time::sleep(Duration::from_millis(millis)).await;
+    while pending().expect("rows to copy").has_cleanup {
+        pause(10).await;
+    }
+    pause(1_000).await;
+    assert!(pending().is_some() && bench.service.read_only().is_none());
+
+    bench.capacity.0.store(u64::MAX, Ordering::Relaxed);
+    while catalog(clone).await.is_flattening {
+        pause(10).await;
+    }
+    assert_eq!(catalog(clone).await.depth, 0);
 }

@@ -259,6 +259,7 @@ pub use row::account::{Account, Headroom, Usage};
 pub use rows::{Batch, Rows, RowsError, Write};
 pub use skipped::{epoch_by_clock, generation, skip_used_numbers};
 pub use slots::{JOURNAL_BATCHES_MAX, PIPELINED_BATCHES, SlotUse, lookup_pipelining, slots_of, used_slots};
+pub use snapshots::flatten::{PendingCopy, pending_copy};
 pub use snapshots::trash::bytes as trash_bytes;
 pub use snapshots::{
     CLONE_DEPTH_MAX, Catalog, DeletedPath, FLATTENED_ABOVE, FileChange, GROUP_VOLUMES_MAX, HeldSpace,

@@ -97,6 +97,11 @@ pub fn needs_reclaim(rows: &dyn Rows, volume: VolumeId) -> Result<bool, RowsErro
             deletion.phase == DeletionPhase::Files && deletion.cursor == keys::prefix(volume, u8::MAX);
         return Ok(!are_files_gone || lineage.is_none_or(|lineage| lineage.newest == 0));
     }
+    has_items(rows, volume)
+}
+
+/// Whether the reclaim queue of a volume has any item. Dead extents are not included.
+pub(crate) fn has_items(rows: &dyn Rows, volume: VolumeId) -> Result<bool, RowsError> {
     let (from, to) =
         (keys::reclaim_class(volume, class::INODE), keys::reclaim_class(volume, class::DEAD_EXTENT));
     let mut has_items = false;

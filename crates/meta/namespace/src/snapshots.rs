@@ -26,7 +26,7 @@ pub(crate) mod change;
 mod deleted_paths;
 mod diff;
 mod encoding;
-mod flatten;
+pub(crate) mod flatten;
 mod held;
 pub(crate) mod index;
 pub(crate) mod keys;

@@ -41,7 +41,7 @@ const SCHEDULES_AGAIN: Duration = Duration::from_millis(200);
 /// How often the remaining time of a volume in the trash is recorded for the next leader.
 const RECORD_EVERY: u64 = 300;
 
-/// A clone is flattened when it has been the only user of a deleted snapshot for this long. Backup tools delete theirs sooner.
+/// A clone is flattened when a purged volume has been kept only for it for this long. Backup tools delete theirs sooner.
 const FLATTEN_AFTER: Duration = Duration::from_secs(3_600);
 
 /// Volumes whose schedules run at once. One with an unresponsive mount takes seconds.
@@ -142,7 +142,8 @@ impl Drop for Keeper {
 struct Timers {
     /// When each volume in the trash expires, with the time of its deletion.
     trash: HashMap<(VolumeId, types::Nanos), Instant>,
-    /// Since when each deleted snapshot has had one clone, or each temporary one has existed.
+    /// Since when each snapshot has kept a purged volume for one clone, or each temporary one has existed. A temporary one is
+    /// deleted long before its clone would be flattened.
     waiting: HashMap<SnapshotId, Instant>,
 }
 
@@ -230,7 +231,7 @@ impl Timers {
             }
             for snapshot in &entry.catalog.snapshots {
                 let is_temporary = !snapshot.is_deleted && snapshot.name.starts_with(TEMPORARY.as_bytes());
-                if is_temporary || snapshot.is_deleted && snapshot.clones == 1 {
+                if is_temporary || is_kept_for_one_clone(entry) {
                     let id = SnapshotId { volume: entry.volume.id, number: snapshot.number };
                     self.waiting.insert(id, last.waiting.get(&id).copied().unwrap_or(now));
                 }
@@ -268,6 +269,13 @@ impl Timers {
         }
         Ok(())
     }
+}
+
+/// Whether a purged volume remains only for one clone. Flattening that clone then frees the volume's rows; flattening any other
+/// would double them.
+fn is_kept_for_one_clone(Entry { volume, catalog }: &Entry) -> bool {
+    let is_purged = volume.is_deleted() && catalog.trashed.is_none();
+    is_purged && matches!(&catalog.snapshots[..], [only] if only.is_deleted && only.clones == 1)
 }
 
 /// Whether a volume is in the trash since the time that its entry has. An entry is old while its partition does not answer.

@@ -1,3 +1,5 @@
+mod flattening;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -468,25 +470,6 @@ async fn the_trash_stays_if_other_programs_would_get_all_its_space() {
         });
         sleep(Duration::from_secs(60)).await;
         assert_eq!(world.is_trashed(volume).await, is_kept, "{shortfall} bytes short");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_only_clone_of_a_deleted_snapshot_is_flattened_after_an_hour() {
-    let world = World::new();
-    let source = world.volume("source");
-    let Ok(Answer::Volume(made)) = world.ask(clone(source, None, "clone", 8 * MIB)).await else {
-        panic!("no clone")
-    };
-    assert_eq!(world.ask(clone(source, None, "clone", 8 * MIB)).await, Ok(Answer::Volume(made.clone())));
-    assert_eq!(
-        world.entry(source).await.map(|entry| (entry.snapshots().count(), entry.catalog.snapshots.len())),
-        Some((0, 1))
-    );
-    let _keeper = world.keeper(&Arc::new(AtomicU64::new(50 << 30)));
-    for (minutes, is_flattening) in [(59, false), (2, true)] {
-        sleep(Duration::from_secs(minutes * 60)).await;
-        assert_eq!(world.entry(made.id).await.map(|entry| entry.catalog.is_flattening), Some(is_flattening));
     }
 }
 

@@ -16,7 +16,7 @@
 //! back.
 
 use alloc::vec::Vec;
-use types::VolumeId;
+use types::{BLOCK, VolumeId};
 
 use super::background::{Progress, walk};
 use super::catalog;
@@ -25,8 +25,49 @@ use super::layered::{self, Layered, TOMBSTONE};
 use super::versions::Versions;
 use crate::overlay::Overlay;
 use crate::row::snapshot::{Inheritance, Lineage};
-use crate::rows::Rows;
+use crate::rows::{Rows, RowsError};
 use crate::tx::Outcome;
+
+/// The estimated size of the rows of an inode and its name, without file data.
+const INODE_BYTES: u64 = 256;
+
+/// The rows that `Reclaim` has yet to copy into a clone.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PendingCopy {
+    /// The estimated size of all rows that the clone inherits, including those that are copied already.
+    pub bytes: u64,
+    /// Whether `Reclaim` also has something to clean up in the clone. It does both in each step.
+    pub has_cleanup: bool,
+}
+
+/// What is left to copy, if the next [`Command::Reclaim`](crate::Command::Reclaim) of a volume would copy inherited rows.
+///
+/// # Errors
+/// The rows cannot be read.
+pub fn pending_copy(rows: &dyn Rows, volume: VolumeId) -> Result<Option<PendingCopy>, RowsError> {
+    let Some(lineage) = catalog::lineage(rows, volume)? else { return Ok(None) };
+    let is_copying = matches!(lineage.inheritance, Inheritance::Copying(_)) && lineage.rollback.is_none();
+    let Some(origin) = lineage.origin().filter(|_| is_copying) else { return Ok(None) };
+    let is_deleted = rows.get(&crate::keys::deletion(volume))?.is_some();
+    if is_deleted && lineage.newest == 0 {
+        return Ok(None);
+    }
+    let source = catalog::snapshots(rows, origin.volume)?.into_iter().find(|one| one.0 == origin.number);
+    let bytes = source.map_or(0, |(_, snapshot)| {
+        let (inodes, used) = (snapshot.volume.inodes, snapshot.volume.used);
+        // No row counts the data of small files, so assume a quarter of a block for each file.
+        let inline = used.min(inodes.saturating_mul(BLOCK)) / 4;
+        let maps = used / BLOCK;
+        inodes
+            .saturating_mul(INODE_BYTES)
+            .saturating_add(inline + maps)
+            .saturating_add(snapshot.attribute_bytes)
+    });
+    let has_cleanup = catalog::pruning(rows, volume)?.is_some()
+        || crate::replication::gaps::is_sweeping(rows, volume)?
+        || !is_deleted && crate::reclaim::has_items(rows, volume)?;
+    Ok(Some(PendingCopy { bytes, has_cleanup }))
+}
 
 /// Advances the flattening of a volume by up to `max` rows, if it is being flattened.
 pub(super) fn step(
