@@ -1,21 +1,26 @@
 //! Raises the memory requests of running agents and metadata replicas as their data grows.
 //!
 //! The pods are resized in place. A request in the pod template would restart all pods at each change, would be the same on every
-//! node, and could keep a pod from being scheduled. A resize that does not fit only stays pending, and the pod runs on.
-//! A request never falls: the next pod begins with that of the template.
+//! node, and could keep a pod from being scheduled. A request never falls: the next pod begins with that of the template.
+//!
+//! To fit the resize of a pod with a system priority, the kubelet kills other pods. So a request takes only what no pod of its
+//! node has requested.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use k8s_api::{Cluster, Quantity};
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Container, Node, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource;
-use kube::ResourceExt;
-use kube::api::{Patch, PatchParams};
+use kube::api::{ListParams, Patch, PatchParams};
+use kube::{Api, ResourceExt};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::Operator;
 use crate::api::reason;
+use crate::cache::list;
 use crate::cluster::build::{self, Component};
 use crate::cluster::partitions;
 use crate::cluster::report::Report;
@@ -35,34 +40,126 @@ const NODE_DIVISOR: u64 = 2;
 /// After this many refusals in one reconcile, the other pods would probably be refused too.
 const REFUSALS_MAX: usize = 4;
 
-/// Resizes the pods that need it. A failure does not stop the reconcile.
-pub async fn follow(cluster: &Cluster, report: &Report, nodes: &[Node], operator: &Operator) {
-    let Ok(pods) = operator.caches.pods.all().await else { return };
-    let (api, mut refusals) = (operator.api::<Pod>(), 0);
-    for (pod, component, bytes) in raised(cluster, report, nodes, &pods) {
-        let memory = format!("{}Mi", bytes >> 20);
-        let container = json!({"name": component.as_str(), "resources": {"requests": {"memory": memory}}});
-        let patch = Patch::Strategic(json!({"spec": {"containers": [container]}}));
-        match api.patch_subresource("resize", &pod, &PatchParams::default(), &patch).await {
-            Ok(_) => tracing::info!(pod, memory, "raised a memory request"),
+/// The most pods that one reconcile tries to resize. Each needs a list of the pods of its node.
+const ATTEMPTS_MAX: usize = 16;
+
+/// How long a pod whose node lacked the room waits for the next attempt.
+const FULL_PAUSE: Duration = Duration::from_secs(300);
+
+/// The pods whose nodes lacked the room, each with the time of the last attempt.
+#[derive(Default)]
+pub struct Waiting(Mutex<BTreeMap<String, Instant>>);
+
+/// A pod whose request is too low.
+struct Raise {
+    pod: String,
+    component: Component,
+    node: String,
+    /// The allocatable memory of the node.
+    allocatable: u64,
+    /// The request that it should have.
+    wanted: u64,
+}
+
+/// Resizes the pods that need it, and describes those whose nodes lack the room. A failure does not stop the reconcile.
+pub async fn follow(cluster: &Cluster, report: &Report, nodes: &[Node], operator: &Operator) -> Vec<String> {
+    let Ok(pods) = operator.caches.pods.all().await else { return Vec::new() };
+    let all = raised(cluster, report, nodes, &pods);
+    let mut waiting = operator.memory.0.lock().clone();
+    waiting.retain(|pod, _| all.iter().any(|raise| raise.pod == *pod));
+    let mut due: Vec<&Raise> = all.iter().collect();
+    due.retain(|raise| waiting.get(&raise.pod).is_none_or(|tried| tried.elapsed() >= FULL_PAUSE));
+    due.sort_by_key(|raise| waiting.get(&raise.pod).copied());
+    let mut refusals = 0;
+    for raise in due.into_iter().take(ATTEMPTS_MAX) {
+        match resize(raise, operator).await {
+            Ok(true) => _ = waiting.remove(&raise.pod),
+            Ok(false) => _ = waiting.insert(raise.pod.clone(), Instant::now()),
             Err(error) => {
-                tracing::warn!(
-                    pod,
-                    memory,
-                    error = reason(&error),
-                    "cannot raise a memory request; will retry"
-                );
+                let (pod, error) = (raise.pod.as_str(), reason(&error));
+                tracing::warn!(pod, error, "cannot raise a memory request; will retry");
                 refusals += 1;
             }
         }
         if refusals == REFUSALS_MAX {
-            return;
+            break;
         }
     }
+    let short = all.iter().filter(|raise| waiting.contains_key(&raise.pod));
+    let describe = |raise: &Raise| format!("{} needs {}Mi on {}", raise.pod, raise.wanted >> 20, raise.node);
+    let short = short.map(describe).collect();
+    *operator.memory.0.lock() = waiting;
+    short
+}
+
+/// Raises a request as far as its node has room. Returns whether that is all that the pod wants.
+async fn resize(raise: &Raise, operator: &Operator) -> kube::Result<bool> {
+    let (name, namespace) = (raise.component.as_str(), operator.settings.namespace.as_str());
+    // No cache has all pods, and a cache could lack the newest ones.
+    let of_node = ListParams::default().fields(&format!("spec.nodeName={}", raise.node));
+    let (everywhere, mut total, mut current) = (Api::<Pod>::all(operator.client.clone()), 0_u64, None);
+    let count = |pod: Pod| {
+        total = total.saturating_add(requested(&pod));
+        if pod.name_any() == raise.pod && pod.namespace().as_deref() == Some(namespace) {
+            let own = pod.spec.iter().flat_map(|spec| &spec.containers).find(|one| one.name == name);
+            current = own.map(|own| request_in(own.resources.as_ref()));
+        }
+    };
+    list::for_each(&everywhere, of_node, count).await?;
+    // The pod is gone.
+    let Some(current) = current else { return Ok(true) };
+    let room = current + raise.allocatable.saturating_sub(total);
+    let bytes = raise.wanted.min(room / STEP * STEP);
+    if bytes > current {
+        let (pod, memory) = (raise.pod.as_str(), format!("{}Mi", bytes >> 20));
+        let container = json!({"name": name, "resources": {"requests": {"memory": memory}}});
+        let patch = Patch::Strategic(json!({"spec": {"containers": [container]}}));
+        operator.api::<Pod>().patch_subresource("resize", pod, &PatchParams::default(), &patch).await?;
+        tracing::info!(pod, memory, "raised a memory request");
+    }
+    Ok(bytes == raise.wanted)
+}
+
+/// The memory that a pod takes of its node's allocatable memory. It is never less than what the kubelet counts.
+fn requested(pod: &Pod) -> u64 {
+    let has_ended = pod
+        .status
+        .as_ref()
+        .is_some_and(|status| matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")));
+    let Some(spec) = pod.spec.as_ref().filter(|_| !has_ended) else { return 0 };
+    // A container keeps its earlier request until the kubelet has lowered it.
+    let of_container = |container: &Container| {
+        let lists = pod.status.iter().flat_map(|all| [&all.container_statuses, &all.init_container_statuses]);
+        let own = lists.flatten().flatten().filter(|status| status.name == container.name);
+        own.map(|status| {
+            request_in(status.resources.as_ref())
+                .max(memory_in(status.allocated_resources.as_ref()).unwrap_or(0))
+        })
+        .fold(request_in(container.resources.as_ref()), u64::max)
+    };
+    let (sidecars, init): (Vec<&Container>, Vec<&Container>) = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .partition(|one| one.restart_policy.as_deref() == Some("Always"));
+    let main = spec.containers.iter().map(of_container).fold(0, u64::saturating_add);
+    let largest = init.into_iter().map(of_container).fold(main, u64::max);
+    let all = sidecars.into_iter().map(of_container).fold(largest, u64::saturating_add);
+    all.max(request_in(spec.resources.as_ref()))
+        .saturating_add(memory_in(spec.overhead.as_ref()).unwrap_or(0))
+}
+
+fn request_in(resources: Option<&ResourceRequirements>) -> u64 {
+    memory_in(resources.and_then(|resources| resources.requests.as_ref())).unwrap_or(0)
 }
 
 fn memory_in(resources: Option<&BTreeMap<String, resource::Quantity>>) -> Option<u64> {
-    Quantity::from(resources?.get("memory")?.0.as_str()).bytes()
+    let text = resources?.get("memory")?.0.as_str();
+    // The API server stores a size such as 1.2Gi in thousandths of a byte.
+    match text.strip_suffix('m') {
+        Some(thousandths) => Some(Quantity::from(thousandths).bytes()?.div_ceil(1_000)),
+        None => Quantity::from(text).bytes(),
+    }
 }
 
 /// The most memory that a server in the set of a metadata pod uses, if there are several sets.
@@ -74,13 +171,8 @@ fn most_in_set(report: &Report, pod: &str) -> Option<u64> {
     Some(set.iter().flat_map(|set| &set.servers).map(|server| server.resident_bytes).max().unwrap_or(0))
 }
 
-/// The pods whose requests are too low, each with its new request in bytes.
-fn raised(
-    cluster: &Cluster,
-    report: &Report,
-    nodes: &[Node],
-    pods: &[Arc<Pod>],
-) -> Vec<(String, Component, u64)> {
+/// The pods whose requests are too low.
+fn raised(cluster: &Cluster, report: &Report, nodes: &[Node], pods: &[Arc<Pod>]) -> Vec<Raise> {
     let mut fragments: BTreeMap<&str, u64> = BTreeMap::new();
     for disk in &report.disks {
         *fragments.entry(disk.node.as_deref().unwrap_or_default()).or_default() += disk.fragments;
@@ -105,11 +197,16 @@ fn raised(
         let resources = container.resources.clone().unwrap_or_default();
         // A LimitRange may have added a limit.
         let limit = memory_in(resources.limits.as_ref()).unwrap_or(u64::MAX);
-        let most = limit.min(allocatable.get(node)? / NODE_DIVISOR) / STEP * STEP;
-        let (current, wanted) =
-            (memory_in(resources.requests.as_ref()).unwrap_or(0), needed.next_multiple_of(STEP).min(most));
-        (needed > current.max(base) + TOLERANCE && wanted > current)
-            .then(|| (pod.name_any(), component, wanted))
+        let allocatable = *allocatable.get(node)?;
+        let most = limit.min(allocatable / NODE_DIVISOR) / STEP * STEP;
+        let (current, wanted) = (request_in(Some(&resources)), needed.next_multiple_of(STEP).min(most));
+        (needed > current.max(base) + TOLERANCE && wanted > current).then(|| Raise {
+            pod: pod.name_any(),
+            component,
+            node: node.clone(),
+            allocatable,
+            wanted,
+        })
     };
     pods.iter().filter_map(of_pod).collect()
 }
@@ -126,7 +223,7 @@ mod tests {
     /// request.
     async fn resized(spec: Value, component: &str, resources: Value, fragments: u64) -> Option<String> {
         let (api, operator) = MockApi::start().await;
-        let metadata = json!({"name": "p", "labels": {"app.kubernetes.io/component": component}});
+        let metadata = json!({"name": "p", "namespace": "storage", "labels": {"app.kubernetes.io/component": component}});
         let containers = json!([{"name": component, "resources": resources}]);
         api.list(
             "pods",
@@ -170,6 +267,54 @@ mod tests {
     async fn a_replica_requests_what_the_leader_uses() {
         assert_eq!(resized(json!({}), "metadata", requesting("256Mi"), 0).await.as_deref(), Some("1024Mi"));
         assert_eq!(resized(json!({}), "client", requesting("256Mi"), 8_600_000).await, None);
+    }
+
+    #[tokio::test]
+    async fn a_request_takes_only_what_its_node_has_left() {
+        for (taken, expected, is_short) in
+            [("7Gi", Some("1024Mi"), false), ("7500Mi", Some("512Mi"), true), ("7936Mi", None, true)]
+        {
+            let (api, operator) = MockApi::start().await;
+            let pod = |name: &str, component: &str, memory: &str| {
+                let labels = json!({"app.kubernetes.io/component": component});
+                let containers = json!([{"name": component, "resources": requesting(memory)}]);
+                let metadata = json!({"name": name, "namespace": "storage", "labels": labels});
+                json!({"metadata": metadata, "spec": {"nodeName": "a", "containers": containers}})
+            };
+            api.list("pods", json!([pod("p", "metadata", "256Mi"), pod("other", "database", taken)]));
+            let node = json!({"metadata": {"name": "a"}, "status": {"allocatable": {"memory": "8Gi"}}});
+            let nodes = [from_value(node).expect("a node")];
+            let report = json!({"version": "1", "state": "ready", "sizing": {"resident_bytes": 900 << 20}});
+            let report = from_value(report).expect("a report");
+            let cluster = Cluster::new("hf", from_value(json!({})).expect("a spec"));
+            let short = follow(&cluster, &report, &nodes, &operator).await;
+            assert_eq!(short, Vec::from_iter(is_short.then_some("p needs 1024Mi on a")));
+            let body = api.changes().pop().map(|change| change.body).unwrap_or_default();
+            assert_eq!(body["spec"]["containers"][0]["resources"]["requests"]["memory"].as_str(), expected);
+            if is_short {
+                api.reads();
+                assert_eq!(follow(&cluster, &report, &nodes, &operator).await, short);
+                assert_eq!(api.reads().len(), 1, "only the cache of Holdfast's own pods reads");
+            }
+        }
+    }
+
+    #[test]
+    fn all_parts_of_a_pod_count() {
+        let container = |name: &str, memory: &str| json!({"name": name, "resources": requesting(memory)});
+        let sidecar = json!({"name": "s", "restartPolicy": "Always", "resources": requesting("5")});
+        let lowered = json!({"name": "a", "allocatedResources": {"memory": "40"}});
+        for (mut spec, status, expected) in [
+            (json!({}), json!({}), 12),
+            (json!({}), json!({"phase": "Succeeded"}), 0),
+            (json!({}), json!({"containerStatuses": [lowered]}), 42),
+            (json!({"initContainers": [sidecar, container("i", "20")]}), json!({}), 25),
+            (json!({"resources": requesting("30"), "overhead": {"memory": "1"}}), json!({}), 31),
+        ] {
+            spec["containers"] = json!([container("a", "10"), container("b", "1200m")]);
+            let pod = from_value(json!({"metadata": {}, "spec": spec, "status": status})).expect("a pod");
+            assert_eq!(super::requested(&pod), expected, "{pod:?}");
+        }
     }
 
     #[test]

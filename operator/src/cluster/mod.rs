@@ -25,7 +25,7 @@ mod guards;
 mod local_volumes;
 mod maintenance;
 mod marks;
-mod memory;
+pub mod memory;
 pub mod metadata;
 mod metadata_volumes;
 pub mod node_list;
@@ -273,11 +273,12 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         Some(report) => report,
         None => service.report().await,
     };
+    let mut short_of_memory = Vec::new();
     if let Ok(report) = &report {
         service.set_free_bytes(report);
         operator.capacity.set(cluster, report);
         rollback::pin(stored, report, operator).await;
-        memory::follow(cluster, report, &nodes, operator).await;
+        short_of_memory = memory::follow(cluster, report, &nodes, operator).await;
     }
     if report.is_ok() && !pvs.initialized {
         pvs.mark_initialized(operator).await?;
@@ -324,7 +325,10 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     let problems = observe::problems(operator, &rollouts, &nodes).await?;
     operator.metrics.set_untrusted(trust::left(&nodes, &pvs, &settings.trusted_nodes).len());
     let marked = report.as_ref().ok().map(|report| &report.placement.marked_nodes);
-    let risks = marked.map(|marked| risks::assess(cluster, &nodes, &pvs, marked, settings));
+    let mut risks = marked.map(|marked| risks::assess(cluster, &nodes, &pvs, marked, settings));
+    if let Some(risks) = &mut risks {
+        risks.extend(risks::of_memory(&short_of_memory));
+    }
     Ok(Observed {
         blocked,
         risks,

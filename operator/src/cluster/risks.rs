@@ -1,4 +1,5 @@
-//! The conditions that say whether a serving cluster would survive the loss of its spot nodes, and its metadata the loss of a zone.
+//! The conditions that say whether a serving cluster would survive the loss of its spot nodes, and its metadata the loss of a zone,
+//! and whether its pods have the memory that they need.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +21,11 @@ pub const SPOT_AVOIDED: &str = "SpotNodesAvoided";
 /// The condition that is false while one zone has a majority of a set of replicas. It exists with three or more zones.
 pub const ZONE_SURVIVED: &str = "MetadataSurvivesZoneLoss";
 
-/// Both conditions.
-pub const CONDITIONS: [&str; 2] = [SPOT_AVOIDED, ZONE_SURVIVED];
+/// The condition that is false while a node lacks the room to raise a memory request. It exists only then.
+const MEMORY_FITS: &str = "MemoryRequestsFit";
+
+/// All these conditions.
+pub const CONDITIONS: [&str; 3] = [SPOT_AVOIDED, ZONE_SURVIVED, MEMORY_FITS];
 
 /// The state of one of the conditions.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,6 +45,16 @@ pub fn assess(
     settings: &Settings,
 ) -> Vec<Risk> {
     of_spot_nodes(pvs, marked).into_iter().chain(of_zones(cluster, nodes, pvs, settings)).collect()
+}
+
+/// The condition for the pods whose memory requests cannot be raised, if there are any. `short` describes each of them.
+pub fn of_memory(short: &[String]) -> Option<Risk> {
+    let message = format!(
+        "other pods have requested the memory that Holdfast's pods need ({}); move pods off these nodes, or add memory",
+        listed(short)
+    );
+    let risk = Risk { condition: MEMORY_FITS, is_safe: false, reason: "NodeFull", message };
+    (!short.is_empty()).then_some(risk)
 }
 
 fn of_spot_nodes(pvs: &ReplicaVolumes, marked: &[MarkedNode]) -> Option<Risk> {

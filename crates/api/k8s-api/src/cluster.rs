@@ -373,6 +373,7 @@ pub struct ClusterStatus {
     /// including in the `Degraded` and `Updating` phases. `DrainWaiting` is true while a drain has to wait.
     /// `RollbackPossible` is true from the start of an upgrade until its feature level is raised.
     /// `SpotNodesAvoided` and `MetadataSurvivesZoneLoss` are false while data or metadata is placed at risk.
+    /// `MemoryRequestsFit` is false while a node lacks the room to raise a memory request.
     /// `Reconciling` exists while pods are being created or replaced, and `Stalled` while the spec needs your action.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "condition_list")]
