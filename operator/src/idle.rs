@@ -2,17 +2,21 @@
 //!
 //! A resource is reconciled when it changes, and again until it has settled. Instead of requeuing each settled resource, one
 //! periodic survey of the metadata service finds those whose status is out of date.
+//!
+//! kube releases waiting resources in no fixed order, so some starve while all slots are busy. A reconcile must therefore never
+//! sleep, and the checks of running jobs are spaced out.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::{Stream, StreamExt as _, stream};
 use kube::runtime::applier;
 use kube::runtime::controller::{Action, Config};
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::watcher::Event;
+use parking_lot::Mutex;
 use types::Backoff;
 
 use crate::Operator;
@@ -32,6 +36,24 @@ const PACE: Duration = Duration::from_millis(25);
 /// The time between two surveys of the resources that are expected to change.
 const CHANGING_INTERVAL: Duration = Duration::from_secs(15);
 
+/// The least time between two checks of the progress of one job, and between those of any two jobs.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+const PROGRESS_PACE: Duration = Duration::from_millis(100);
+
+/// Spaces out the reconciles that only follow the progress of a job. It holds the time of the last one that is scheduled.
+#[derive(Default)]
+pub struct ProgressChecks(Mutex<Option<Instant>>);
+
+impl ProgressChecks {
+    /// Schedules a check, and returns the delay until then.
+    pub fn schedule(&self, now: Instant) -> Duration {
+        let (mut last, earliest) = (self.0.lock(), now + PROGRESS_INTERVAL);
+        let at = last.map_or(earliest, |last| earliest.max(last + PROGRESS_PACE));
+        *last = Some(at);
+        at - now
+    }
+}
+
 /// A kind of resource that this controller reconciles.
 pub trait Resource: Trim {
     /// The time between two surveys.
@@ -42,6 +64,12 @@ pub trait Resource: Trim {
 
     /// Whether the status shows that nothing is left to do for the current spec.
     fn is_settled(&self) -> bool;
+
+    /// Whether the status shows a running job for the current spec. The reconcile that wrote it has scheduled the next one, so
+    /// new progress in the status triggers none.
+    fn shows_progress(&self) -> bool {
+        false
+    }
 
     /// Keeps those of the `settled` resources that the metadata service is expected to change soon. They are surveyed more often.
     fn retain_changing(settled: &mut Vec<Arc<Self>>, _: &Operator) {
@@ -78,6 +106,7 @@ pub async fn run<K: Resource>(cache: &Cache<K>, operator: &Arc<Operator>) {
 /// The resources to reconcile after an event. A new list leaves the settled ones to the survey.
 fn triggered<K: Resource>(event: &Event<K>, store: &Store<K>) -> Vec<ObjectRef<K>> {
     match event {
+        Event::Apply(resource) if resource.shows_progress() => Vec::new(),
         Event::Apply(resource) => vec![ObjectRef::from_obj(resource)],
         Event::InitDone => references(&store.state_filter(|one| !one.is_settled())).collect(),
         Event::Init | Event::InitApply(_) | Event::Delete(_) => Vec::new(),
@@ -133,4 +162,41 @@ async fn survey<K: Resource>(
     let service = operator.issuer.metadata_client();
     let service = service.ok_or_else(|| MetadataError::unavailable("the CA is not loaded yet"))?;
     K::survey(settled, &service, operator).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use k8s_api::{Volume, VolumeStatus};
+    use kube::runtime::reflector;
+    use kube::runtime::watcher::Event;
+
+    use super::{ProgressChecks, triggered};
+    use crate::redundancy::{Outcome, record};
+
+    #[test]
+    fn an_edit_triggers_a_reconcile_but_progress_does_not() {
+        let (store, _writer) = reflector::store::<Volume>();
+        let mut volume = Volume::default();
+        (volume.metadata.name, volume.metadata.generation) = (Some("v".into()), Some(2));
+        volume.spec.fields.set("redundancy", Some("replica:3"));
+        volume.status = Some(VolumeStatus { volume_id: Some(7), ..VolumeStatus::default() });
+        let triggers = |volume: &Volume| triggered(&Event::Apply(volume.clone()), &store).len();
+        assert_eq!(triggers(&volume), 1);
+        let mut status = VolumeStatus { observed_generation: Some(2), ..VolumeStatus::default() };
+        record(&mut status, &volume, &Outcome::Changing("1%".into()));
+        volume.status = Some(status);
+        assert_eq!(triggers(&volume), 0);
+        volume.metadata.generation = Some(3);
+        assert_eq!(triggers(&volume), 1);
+    }
+
+    #[test]
+    fn many_jobs_are_checked_no_faster_than_ten_a_second() {
+        let (checks, now) = (ProgressChecks::default(), Instant::now());
+        let delays: Vec<Duration> = (0..=200).map(|_| checks.schedule(now)).collect();
+        assert_eq!((delays[0], delays[200]), (Duration::from_secs(2), Duration::from_secs(22)));
+        assert_eq!(checks.schedule(now + Duration::from_secs(60)), Duration::from_secs(2));
+    }
 }

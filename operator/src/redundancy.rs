@@ -16,6 +16,9 @@ use crate::volume::growth;
 /// The condition that is true while the redundancy changes.
 const CHANGING: &str = "RedundancyChanging";
 
+/// Its reason while a job runs.
+const COPYING: &str = "Copying";
+
 /// What the metadata leader says about a volume's redundancy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
@@ -90,10 +93,18 @@ pub fn verdict(status: &VolumeStatus, generation: Option<i64>, wanted: &str) -> 
     let condition =
         status.conditions.iter().find(|condition| condition.r#type == CHANGING).filter(|_| is_current)?;
     match condition.reason.as_str() {
-        "Copying" => Some(Ok(())),
+        COPYING => Some(Ok(())),
         "Refused" => Some(Err(condition.message.clone())),
         _ => None,
     }
+}
+
+/// Whether the status shows a job that changes the redundancy to that of the current spec.
+pub fn is_copying(volume: &Volume) -> bool {
+    volume.status.as_ref().is_some_and(|status| {
+        status.observed_generation == volume.metadata.generation
+            && status.conditions.iter().any(|one| one.r#type == CHANGING && one.reason == COPYING)
+    })
 }
 
 /// Adds the outcome to the new `status` of `volume`.
@@ -117,7 +128,7 @@ pub fn record(status: &mut VolumeStatus, volume: &Volume, outcome: &Outcome) {
         return;
     };
     let (reason, message, next) = match outcome {
-        Outcome::Changing(progress) => ("Copying", format!("changing to {target}: {progress}"), None),
+        Outcome::Changing(progress) => (COPYING, format!("changing to {target}: {progress}"), None),
         Outcome::Refused(why) => (
             "Refused",
             format!("cannot change to {target}: {why}"),

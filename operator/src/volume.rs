@@ -13,7 +13,7 @@ pub mod small_writes;
 mod survey;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use k8s_api::{Cluster, Volume, VolumePhase, VolumeStatus};
 use k8s_openapi::jiff::Timestamp;
@@ -35,7 +35,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The refresh interval of `status.used` and the other figures of a Ready volume.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The requeue delay while the redundancy changes or is unknown, and after a refused deletion.
+/// The requeue delay while a change of the redundancy waits or the redundancy is unknown, and after a refused deletion.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The condition that is false if the disks may fill up before the volume does.
@@ -53,6 +53,10 @@ impl idle::Resource for Volume {
 
     fn is_settled(&self) -> bool {
         survey::is_settled(self)
+    }
+
+    fn shows_progress(&self) -> bool {
+        redundancy::is_copying(self)
     }
 
     fn retain_changing(settled: &mut Vec<Arc<Self>>, operator: &Operator) {
@@ -127,13 +131,12 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
         health::show(actual.id, is_new(&volume), &mut status, &operator.health);
     }
     set_status(&api, volume.as_ref(), &operator.known_status("Volume", &status).await).await?;
-    if matches!(outcome, Outcome::Changing(_)) {
-        // New progress in the status triggers the next reconcile at once.
-        tokio::time::sleep(RETRY_INTERVAL).await;
-    }
     let is_changing = status.target_redundancy.is_some() || status.redundancy.is_none();
     Ok(match done {
         Ok(_) if is_busy => Action::requeue(RETRY_INTERVAL),
+        Ok(_) if matches!(outcome, Outcome::Changing(_)) => {
+            Action::requeue(operator.progress_checks.schedule(Instant::now()))
+        }
         Ok(_) if is_changing => Action::requeue(CHANGE_INTERVAL),
         Ok(_) if survey::is_settled(&Volume { status: Some(status), ..Volume::clone(&volume) }) => {
             Action::await_change()
