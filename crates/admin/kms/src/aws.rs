@@ -99,6 +99,8 @@ impl Aws {
         }
         let code = answer["__type"].as_str().and_then(|name| name.rsplit('#').next()).unwrap_or("no reason");
         let advice = match code {
+            // Its status is 400, like that of a fault of one key.
+            "ThrottlingException" => return Err(KmsError::Throttled(self.service.name().to_owned())),
             "ExpiredTokenException" | "UnrecognizedClientException" | "InvalidSignatureException" => {
                 self.service.discard_credentials(began);
                 "check the credentials, the region and the clock"

@@ -48,6 +48,9 @@ pub enum KmsError {
         /// What to do.
         advice: &'static str,
     },
+    /// The server with this name has refused the request because there are too many.
+    #[error("{0} is throttling requests; wait, or raise the request quota of the account")]
+    Throttled(String),
     /// The answer of the server with this name is not that of a KMS.
     #[error("{0} sent an answer that lacks the result; check the address")]
     Malformed(String),
@@ -75,7 +78,8 @@ impl KmsError {
             KmsError::Settings(_)
                 | KmsError::Unreachable(_)
                 | KmsError::Silent(_)
-                | KmsError::Answered { status: 429 | 500.., .. }
+                | KmsError::Throttled(_)
+                | KmsError::Answered { status: 412 | 429 | 500.., .. }
         )
     }
 }
@@ -178,12 +182,16 @@ impl Kms {
         plain.strip_suffix(context.as_bytes()).and_then(VolumeKey::from_bytes).ok_or(KmsError::Foreign)
     }
 
-    /// Keeps a Vault token from a Secret from expiring. A failure shows in the next request that needs the token.
+    /// Keeps a Vault token from a Secret from expiring, and warns if it will expire all the same.
     pub(crate) async fn renew(&self) {
-        if let Protocol::Vault(vault) = &self.protocol
-            && let Err(error) = self.in_time(vault.renew()).await
-        {
-            tracing::debug!(%error, "cannot renew the Vault token");
+        let Protocol::Vault(vault) = &self.protocol else { return };
+        match self.in_time(vault.renew()).await {
+            Ok(None) => {}
+            Ok(Some(seconds_left)) => tracing::warn!(
+                seconds_left,
+                "the Vault token will expire, because Vault limits its lifetime; replace it with a periodic token"
+            ),
+            Err(error) => tracing::warn!(%error, "cannot renew the Vault token; will retry"),
         }
     }
 }

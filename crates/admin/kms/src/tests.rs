@@ -1,7 +1,8 @@
-//! The keeper against a real Vault and a mock of AWS KMS, both on loopback.
+//! The keeper against a real Vault, and mocks of AWS KMS and of several Vault servers, all on loopback.
 
 mod aws;
 mod vault;
+mod vault_service;
 
 use std::collections::BTreeMap;
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 use object_s3::{ConfigError, Environment, Service, ServiceConfig};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
+use types::Backoff;
 
 use crate::client::{KmsError, decode, encode};
 use crate::settings::Settings;
@@ -19,6 +20,10 @@ const LOGIN_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// A token that is refused is replaced once it is this old. So a missing permission does not cause a login for each request.
 const LOGIN_MIN: Duration = Duration::from_secs(10);
+
+/// How often a request is repeated after a sealed server or a standby that is behind has refused it, and the pauses before that.
+const RETRIES: usize = 4;
+const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_millis(200));
 
 struct LoggedIn {
     token: String,
@@ -103,13 +108,16 @@ impl Vault {
         decode(&answer["data"]["plaintext"]).ok_or_else(|| self.malformed())
     }
 
-    pub(crate) async fn renew(&self) -> Result<(), KmsError> {
+    /// Renews the Secret's token if that is due. Returns the seconds until it expires, if Vault will not extend it further.
+    pub(crate) async fn renew(&self) -> Result<Option<u64>, KmsError> {
         let last = *self.renewed.lock();
         if self.login.is_some() || last.is_some_and(|last| last.elapsed() < RENEW_EVERY) {
-            return Ok(());
+            return Ok(None);
         }
         *self.renewed.lock() = Some(Instant::now());
-        self.call("auth/token/renew-self", &json!({})).await.map(drop)
+        let answer = self.call("auth/token/renew-self", &json!({})).await?;
+        // Vault adds a warning when it shortens a renewal.
+        Ok(answer["auth"]["lease_duration"].as_u64().filter(|_| answer["warnings"][0].is_string()))
     }
 
     fn malformed(&self) -> KmsError {
@@ -143,11 +151,31 @@ impl Vault {
         let token = answer["auth"]["client_token"].as_str().ok_or_else(|| self.malformed())?.to_owned();
         let lease = answer["auth"]["lease_duration"].as_u64().filter(|seconds| *seconds > 0);
         let usable_for = lease.map_or(LOGIN_MAX, |seconds| Duration::from_secs(seconds) / 2);
-        *logged_in = Some(LoggedIn { token: token.clone(), at, usable_for });
+        let replaced = logged_in.replace(LoggedIn { token: token.clone(), at, usable_for });
+        drop(logged_in);
+        // It would stay valid for 32 days by default. A request that still uses it is repeated with the new one.
+        if let Some(old) = replaced
+            && let Err(error) = self.post("auth/token/revoke-self", Some(&old.token), &json!({})).await
+        {
+            tracing::info!(%error, "cannot revoke the previous Vault token, which may have expired already");
+        }
         Ok(token)
     }
 
+    /// Each repetition uses a new connection, because one address can lead to several servers.
     async fn post(&self, path: &str, token: Option<&str>, request: &Value) -> Result<Value, KmsError> {
+        let mut pauses = RETRY_PAUSES;
+        for _ in 0..RETRIES {
+            let answer = self.post_once(path, token, request).await;
+            if !matches!(answer, Err(KmsError::Answered { status: 412 | 503, .. })) {
+                return answer;
+            }
+            sleep(pauses.next_pause()).await;
+        }
+        self.post_once(path, token, request).await
+    }
+
+    async fn post_once(&self, path: &str, token: Option<&str>, request: &Value) -> Result<Value, KmsError> {
         let mut headers = vec![("content-type", "application/json"), ("x-vault-request", "true")];
         headers.extend(token.map(|token| ("x-vault-token", token)));
         headers.extend(self.namespace.as_deref().map(|namespace| ("x-vault-namespace", namespace)));
@@ -157,6 +185,7 @@ impl Vault {
         let advice = match status {
             200..300 => return Ok(answer),
             300..400 => "use the address of the active server, or turn request forwarding on",
+            412 => "this standby is behind; wait, or use the address of the active server",
             503 => "unseal it, or wait until it has a leader",
             429 | 500.. => "check its log",
             _ if token.is_none() => "check the role, the audience and the path of the auth method",

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use aws_credential_types::Credentials;
 use aws_sdk_s3::config::http::HttpRequest;
 use aws_sdk_s3::primitives::{ByteStream, SdkBody};
+use aws_smithy_runtime_api::client::connection::CaptureSmithyConnection;
 use aws_smithy_runtime_api::client::http::HttpConnector;
 use hyper::Request;
 use tokio::time::Instant;
@@ -104,13 +105,17 @@ impl Service {
     }
 
     /// Sends a POST to `path`, which begins with a slash. Returns the status and the body of the answer.
+    ///
+    /// If this server cannot serve now, the next request uses another connection, which may reach another server.
     pub async fn post(
         &self,
         path: &str,
         headers: &[(&str, &str)],
         body: Vec<u8>,
     ) -> Result<(u16, Vec<u8>), ServiceError> {
-        let mut request = Request::post(format!("{}{path}", self.url)).header("content-length", body.len());
+        let captured = CaptureSmithyConnection::new();
+        let request = Request::post(format!("{}{path}", self.url)).extension(captured.clone());
+        let mut request = request.header("content-length", body.len());
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
@@ -121,6 +126,11 @@ impl Service {
         let sent = self.server.connector.call(request.ok_or_else(invalid)?);
         let response = sent.await.map_err(|error| ServiceError::of(self.server.unreachable(&error)))?;
         let (status, mut body) = (response.status().as_u16(), ByteStream::new(response.into_body()));
+        if matches!(status, 300..400 | 412 | 500..)
+            && let Some(connection) = captured.get()
+        {
+            connection.poison();
+        }
         let mut answer = Vec::new();
         while let Some(part) = body.next().await.filter(|_| answer.len() < ANSWER_MAX) {
             answer

@@ -19,6 +19,7 @@ struct Account {
     /// The number of the key behind `alias/volumes`.
     key: u32,
     is_disabled: bool,
+    is_throttled: bool,
     /// The requests that were encrypted, and their keys. A ciphertext is an index.
     encrypted: Vec<(Value, u32)>,
     /// The only valid session token, and how many were issued.
@@ -65,6 +66,7 @@ impl Account {
         match headers["x-amz-target"].as_str() {
             _ if !is_signed(headers, body) => Err("InvalidSignatureException"),
             _ if headers.get("x-amz-security-token") != self.session.as_ref() => Err("ExpiredTokenException"),
+            _ if self.is_throttled => Err("ThrottlingException"),
             _ if self.is_disabled => Err("DisabledException"),
             "TrentService.Encrypt"
                 if request["KeyId"] != "alias/volumes" && request["KeyId"] != "alias/next" =>
@@ -152,6 +154,11 @@ async fn keys_follow_an_alias_and_wait_for_a_disabled_key() {
     Keeper { kms: &kms, records: &cluster }.sweep().await.expect("a sweep");
     assert_eq!(cluster.version(1), "key-1");
     assert_eq!(cluster.key(&kms, 1).await, Ok(key));
+
+    account.lock().is_throttled = true;
+    let throttled = cluster.key(&kms, 1).await;
+    assert!(matches!(&throttled, Err(crate::KeeperError::Kms(error)) if error.is_outage()));
+    account.lock().is_throttled = false;
 
     account.lock().is_disabled = true;
     assert!(cluster.refusal(&kms, 1).await.contains("DisabledException; enable the key"));
