@@ -125,7 +125,10 @@ fn judge(Behavior { checks_uploads, is_versioned, lifecycle }: &Behavior) -> [Fi
         ),
     };
     let rules = match lifecycle.as_ref().map(|rules| &rules.harmful_rules[..]) {
-        Some([]) => Finding::Holds("no lifecycle rule deletes or archives current objects"),
+        Some([]) => match lifecycle.as_ref().and_then(object::Lifecycle::doubt) {
+            Some(doubt) => Finding::Warning(doubt),
+            None => Finding::Holds("no lifecycle rule deletes or archives current objects"),
+        },
         Some(names) => Finding::Danger(format!(
             "data will be lost, because lifecycle rules delete or archive objects under the prefix; remove them: {}",
             names.join(", ")
@@ -202,11 +205,20 @@ mod tests {
     }
 
     #[test]
+    fn a_rule_with_an_unknown_storage_class_is_not_approved() {
+        let lifecycle = Some(Lifecycle { unknown_classes: vec!["CLOUDTIER".into()], ..Lifecycle::default() });
+        let [.., rules] =
+            judge(&Behavior { checks_uploads: Some(true), is_versioned: Some(false), lifecycle });
+        assert!(matches!(rules, Finding::Warning(text) if text.ends_with("CLOUDTIER")));
+    }
+
+    #[test]
     fn unchecked_uploads_and_kept_versions_give_warnings_and_harmful_rules_are_a_danger() {
         let rules = |expires_noncurrent, harmful: &[&str]| {
             Some(Lifecycle {
                 expires_noncurrent,
                 harmful_rules: harmful.iter().map(|&name| name.into()).collect(),
+                unknown_classes: Vec::new(),
             })
         };
         for (checks, is_versioned, lifecycle, expected) in [

@@ -1,11 +1,12 @@
 //! Finds out whether the store checks uploads, keeps versions, and has lifecycle rules for the prefix.
 
 use aws_sdk_s3::error::ProvideErrorMetadata;
-use aws_sdk_s3::types::{BucketVersioningStatus, ExpirationStatus, LifecycleRule, TransitionStorageClass};
+use aws_sdk_s3::types::{BucketVersioningStatus, ExpirationStatus, LifecycleRule};
 use object::{Behavior, Lifecycle, ObjectError};
 
 use crate::Inner;
 use crate::errors::{Action, Cause, printable};
+use crate::listing::ARCHIVES;
 use crate::retry::Repeat;
 use crate::upload::{PROBE, md5};
 
@@ -59,6 +60,10 @@ impl Inner {
     }
 }
 
+/// The storage classes whose objects can be read at once. A tier of Ceph or MinIO can have any other name.
+const READABLE: [&str; 6] =
+    ["STANDARD", "REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER_IR"];
+
 /// What the rules do to the objects whose keys begin with `ours`. Those have no tags.
 fn lifecycle(rules: &[LifecycleRule], ours: &str) -> Lifecycle {
     let mut found = Lifecycle::default();
@@ -80,10 +85,15 @@ fn lifecycle(rules: &[LifecycleRule], ours: &str) -> Lifecycle {
         });
         found.expires_noncurrent |= expires_all && ours.starts_with(prefix);
         let deletes = rule.expiration.as_ref().is_some_and(|at| at.date.is_some() || at.days > Some(0));
-        let archives = rule.transitions().iter().any(|transition| {
-            use TransitionStorageClass::{DeepArchive, Glacier};
-            matches!(transition.storage_class, Some(Glacier | DeepArchive))
-        });
+        let mut archives = false;
+        for class in rule.transitions().iter().filter_map(|transition| transition.storage_class.as_ref()) {
+            let class = printable(class.as_str());
+            if ARCHIVES.contains(&class.as_str()) {
+                archives = true;
+            } else if !READABLE.contains(&class.as_str()) && !found.unknown_classes.contains(&class) {
+                found.unknown_classes.push(class);
+            }
+        }
         if deletes || archives {
             found.harmful_rules.push(printable(rule.id.as_deref().unwrap_or("without a name")));
         }

@@ -170,8 +170,7 @@ impl Config {
 
     pub(crate) fn url_of(&self, service: &str, endpoint: Option<&str>) -> Result<String, ConfigError> {
         let region = &self.region;
-        let country = if region.starts_with("cn-") { ".cn" } else { "" };
-        let at_aws = format!("https://{service}.{region}.amazonaws.com{country}");
+        let at_aws = format!("https://{service}.{region}.{}", aws_domain(region));
         match endpoint {
             _ if region.bytes().any(|byte| !byte.is_ascii_graphic()) => {
                 Err(ConfigError::Region(region.clone()))
@@ -182,6 +181,22 @@ impl Config {
             None => Err(ConfigError::Region(region.clone())),
         }
     }
+}
+
+/// The domain of the partition of AWS that has this region.
+fn aws_domain(region: &str) -> &'static str {
+    let partitions = [
+        ("cn-", "amazonaws.com.cn"),
+        ("eusc-", "amazonaws.eu"),
+        ("us-iso-", "c2s.ic.gov"),
+        ("us-isob-", "sc2s.sgov.gov"),
+        ("us-isof-", "csp.hci.ic.gov"),
+        ("eu-isoe-", "cloud.adc-e.uk"),
+    ];
+    partitions
+        .into_iter()
+        .find(|(start, _)| region.starts_with(start))
+        .map_or("amazonaws.com", |(_, domain)| domain)
 }
 
 pub(crate) fn is_server(url: &str) -> bool {
@@ -232,6 +247,14 @@ mod tests {
         for bad in ["b", "s3://", "s3:///x", "s3://b//x", "s3://b/../x", "s3://b/x?y", "https://b"] {
             assert!(bad.parse::<Location>().is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn a_region_is_in_the_domain_of_its_partition() {
+        assert_eq!(
+            ["eu-west-1", "cn-north-1", "eusc-de-east-1"].map(super::aws_domain),
+            ["amazonaws.com", "amazonaws.com.cn", "amazonaws.eu"]
+        );
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::retry::Repeat;
 const LACK_REMEMBERED: Duration = Duration::from_secs(300);
 
 /// The storage classes whose objects cannot be read.
-const ARCHIVES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
+pub(crate) const ARCHIVES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 
 /// Why only current objects can be listed.
 #[derive(Clone, Copy, PartialEq, Eq)]

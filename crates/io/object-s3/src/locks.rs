@@ -50,7 +50,12 @@ impl Inner {
             let request = self.client.get_object_retention().bucket(self.bucket()).key(key).version_id(id);
             let retention = async {
                 // The object has no lock, the bucket has no Object Lock, or the store has none.
-                let no_lock = ["NoSuchObjectLockConfiguration", "InvalidRequest", "NotImplemented"];
+                let no_lock = [
+                    "NoSuchObjectLockConfiguration",
+                    "ObjectLockConfigurationNotFoundError",
+                    "InvalidRequest",
+                    "NotImplemented",
+                ];
                 match request.send().await {
                     Err(error) if error.code().is_some_and(|code| no_lock.contains(&code)) => Ok(None),
                     answer => answer.map(|answer| answer.retention),

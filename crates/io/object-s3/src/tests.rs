@@ -231,6 +231,7 @@ async fn behavior_shows_checksums_versions_and_rules() {
         ("Enabled", "<Tag><Key>k</Key><Value>v</Value></Tag>", expires, false, false),
         ("Enabled", "", &moves("GLACIER"), false, true),
         ("Enabled", "", &moves("STANDARD_IA"), false, false),
+        ("Enabled", "", &moves("CLOUDTIER"), false, false),
     ] {
         let rule =
             format!("<Rule><ID>r</ID><Status>{status}</Status><Filter>{filter}</Filter>{action}</Rule>");
@@ -238,6 +239,7 @@ async fn behavior_shows_checksums_versions_and_rules() {
         let expected = Lifecycle {
             expires_noncurrent,
             harmful_rules: is_harmful.then(|| "r".into()).into_iter().collect(),
+            unknown_classes: action.contains("CLOUDTIER").then(|| "CLOUDTIER".into()).into_iter().collect(),
         };
         assert_eq!(store.behavior("x").await.map(|found| found.lifecycle), Ok(Some(expected)), "{rule}");
     }

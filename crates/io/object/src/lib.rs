@@ -58,6 +58,21 @@ pub struct Lifecycle {
     pub expires_noncurrent: bool,
     /// The names of the rules that delete or archive current objects.
     pub harmful_rules: Vec<String>,
+    /// The storage classes to which rules move current objects, and which are not known to keep them readable.
+    pub unknown_classes: Vec<String>,
+}
+
+impl Lifecycle {
+    /// What the user must find out about the unknown classes. Only the store's administrator can tell what they do.
+    pub fn doubt(&self) -> Option<String> {
+        (!self.unknown_classes.is_empty()).then(|| {
+            format!(
+                "lifecycle rules move objects to a storage class that may make them unreadable, as a cloud tier of \
+                 Ceph does; remove the rules unless objects can be read at once from: {}",
+                self.unknown_classes.join(", ")
+            )
+        })
+    }
 }
 
 /// The objects under one prefix of a bucket.

@@ -123,6 +123,7 @@ async fn test(
     }
     let behavior = store.behavior(name).await?;
     probed.danger = danger(&behavior);
+    probed.warnings.extend(behavior.lifecycle.as_ref().and_then(object::Lifecycle::doubt));
     if let Some(why) = probed.danger.as_ref().filter(|_| !probed.existed) {
         return Err(refused(why));
     }

@@ -145,6 +145,7 @@ async fn only_a_lock_in_compliance_mode_counts() {
         (lock("COMPLIANCE"), Ok(Some(TIME))),
         (lock("GOVERNANCE"), Ok(None)),
         (error(404, "NoSuchObjectLockConfiguration"), Ok(None)),
+        (error(404, "ObjectLockConfigurationNotFoundError"), Ok(None)),
         (error(400, "InvalidRequest"), Ok(None)),
         (error(404, "NoSuchVersion"), Err(ObjectError::NotFound)),
     ] {
