@@ -49,9 +49,8 @@ pub fn store_spec(args: &StoreArgs) -> anyhow::Result<Option<StoreSpec>> {
     );
     args.s3_proxy.as_deref().map(str::parse::<Proxy>).transpose().context("invalid --s3-proxy")?;
     let profile = std::env::var("AWS_PROFILE").ok();
-    for warning in
-        args.s3_credentials.iter().flat_map(|path| object_s3::credential_warnings(path, profile.as_deref()))
-    {
+    let credentials = args.s3_credentials.map(|path| object_s3::with_profile(path, profile.as_deref()));
+    for warning in credentials.iter().flat_map(|path| object_s3::credential_warnings(path)) {
         tracing::warn!("{warning}");
     }
     Ok(Some(StoreSpec {
@@ -59,7 +58,7 @@ pub fn store_spec(args: &StoreArgs) -> anyhow::Result<Option<StoreSpec>> {
         endpoint: args.s3_endpoint,
         region: Some(args.s3_region),
         virtual_hosted: args.s3_virtual_hosted,
-        credentials: args.s3_credentials,
+        credentials,
         sts_endpoint: args.s3_sts_endpoint,
         ca: args.s3_ca,
         proxy: args.s3_proxy,

@@ -38,7 +38,7 @@ impl Context {
         let Probed { existed, is_read_only, mut warnings, danger } = self.probe(spec).await?;
         if let Some(path) = spec.store.credentials.clone() {
             // The file may be on a mount that this very process serves.
-            let read = tokio::task::spawn_blocking(move || object_s3::credential_warnings(&path, None));
+            let read = tokio::task::spawn_blocking(move || object_s3::credential_warnings(&path));
             warnings.extend(read.await.unwrap_or_default());
         }
         let mut survey =

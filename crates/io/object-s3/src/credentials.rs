@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::key_files::KeyFiles;
-pub use self::key_files::credential_warnings;
+pub use self::key_files::{credential_warnings, with_profile};
 use self::web_identity::WebIdentity;
 use crate::config::{Config, ConfigError, CredentialSource};
 use crate::errors::{Cause, Failure};

@@ -51,7 +51,7 @@ use types::Nanos;
 use bandwidth::Bandwidth;
 pub use config::{Config, ConfigError, CredentialSource, Location};
 use credentials::Keys;
-pub use credentials::credential_warnings;
+pub use credentials::{credential_warnings, with_profile};
 use errors::{Action, Failure};
 use network::{Network, Server};
 pub use proxy::Proxy;

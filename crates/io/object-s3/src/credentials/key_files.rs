@@ -1,7 +1,7 @@
 //! Access keys in files: a shell script, `~/.aws/credentials`, or a mounted Secret.
 //!
-//! All values come from one profile. Unless the path names it, that is the first with an access key, as in release 0.3: an upgrade
-//! must not change the identity of a working installation.
+//! All values come from one profile. A command turns `AWS_PROFILE` into a part of the path, so that the environment of a server
+//! never changes what a stored path means.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,20 +25,23 @@ pub(super) struct KeyFiles(pub(super) PathBuf);
 struct Profile<'a> {
     /// Empty for the lines before the first header.
     name: &'a str,
-    settings: Vec<(&'a str, &'a str)>,
+    settings: Vec<Setting<'a>>,
+}
+
+struct Setting<'a> {
+    name: &'a str,
+    value: &'a str,
+    /// Counted from 1.
+    line: usize,
 }
 
 impl<'a> Profile<'a> {
-    fn values(&self, name: &str) -> Vec<&'a str> {
-        self.settings
-            .iter()
-            .filter(|(key, _)| key.eq_ignore_ascii_case(name))
-            .map(|(_, value)| *value)
-            .collect()
+    fn all(&self, name: &str) -> Vec<&Setting<'a>> {
+        self.settings.iter().filter(|setting| setting.name.eq_ignore_ascii_case(name)).collect()
     }
 
     fn has(&self, name: &str) -> bool {
-        !self.values(name).is_empty()
+        !self.all(name).is_empty()
     }
 
     fn unsupported(&self) -> Option<&'static str> {
@@ -49,17 +52,57 @@ impl<'a> Profile<'a> {
 /// The profiles of a file. The first has no name.
 fn profiles(text: &str) -> Vec<Profile<'_>> {
     let (mut all, mut current) = (vec![Profile { name: "", settings: Vec::new() }], 0);
-    for line in text.lines().map(str::trim) {
+    for (line, number) in text.lines().map(str::trim).zip(1..) {
         if let Some(name) = header(line) {
             current = all.iter().position(|profile| profile.name == name).unwrap_or(all.len());
             if current == all.len() {
                 all.push(Profile { name, settings: Vec::new() });
             }
-        } else if let Some((key, value)) = line.trim_start_matches("export ").split_once('=') {
-            all[current].settings.push((key.trim(), value.trim()));
+        } else {
+            let found = assignments(line, current == 0).into_iter();
+            all[current].settings.extend(found.map(|(name, value)| Setting { name, value, line: number }));
         }
     }
     all
+}
+
+/// The names and values in a line. In a script, but not in a profile, `;` ends a command. A value that is followed by anything
+/// but a comment or another assignment keeps that text, and is refused if it is used.
+fn assignments(mut line: &str, is_script: bool) -> Vec<(&str, &str)> {
+    let mut found = Vec::new();
+    while let Some((name, text)) = assignment(line) {
+        let (value, rest) = first_word(text, is_script);
+        line = rest.trim_start_matches([';', '&', ' ', '\t']);
+        let is_last = line.is_empty() || line.starts_with('#') || (!is_script && rest.starts_with(';'));
+        let is_whole = is_last || rest.starts_with(';') || (is_script && assignment(line).is_some());
+        found.push((name, if is_whole { value } else { text }));
+        if is_last || !is_whole {
+            break;
+        }
+    }
+    found
+}
+
+/// The name in `NAME=...`, `export NAME=...` or `NAME: ...`, and all that follows it.
+fn assignment(text: &str) -> Option<(&str, &str)> {
+    let (name, rest) = text.trim_start_matches("export ").split_once(['=', ':'])?;
+    let is_name = name.trim().bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    is_name.then(|| (name.trim(), rest.trim()))
+}
+
+/// The first word without its quotes, and the text after it.
+fn first_word(text: &str, is_script: bool) -> (&str, &str) {
+    let quoted = ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.split_once(quote));
+    let (word, rest) = match quoted.filter(|(_, rest)| rest.is_empty() || rest.starts_with([' ', '\t', ';']))
+    {
+        Some(parts) => parts,
+        None => match text.split([' ', '\t']).next().unwrap_or_default() {
+            "#" => ("", text),
+            word if is_script => text.split_at(word.trim_end_matches(';').len()),
+            word => text.split_at(word.len()),
+        },
+    };
+    (word, rest.trim_start())
 }
 
 /// The name in `[NAME]`, or in `[profile NAME]` as `~/.aws/config` has it. A script's `[ -f x ] && y` is no header.
@@ -69,15 +112,42 @@ fn header(line: &str) -> Option<&str> {
     is_alone.then(|| name.trim().trim_start_matches("profile ").trim_start())
 }
 
-/// The profile with this name, or else the first with an access key. Without one, that which best explains the failure.
+/// The profiles that name credentials, even if they are not supported.
+fn candidates<'a, 'b>(all: &'a [Profile<'b>]) -> Vec<&'a Profile<'b>> {
+    all.iter().filter(|profile| profile.has(ID) || profile.unsupported().is_some()).collect()
+}
+
+/// The profile with this name. Without a name: the variables of a script, `[default]`, or the first with an access key, in this
+/// order. If there is none of these, that which best explains the failure.
 fn choose<'a, 'b>(all: &'a [Profile<'b>], wanted: Option<&str>) -> Option<&'a Profile<'b>> {
-    match wanted {
-        Some(name) => all.iter().find(|profile| profile.name == name),
-        None => {
-            let with_key = all.iter().find(|profile| profile.has(ID));
-            with_key.or(all.iter().find(|profile| profile.unsupported().is_some())).or(all.first())
-        }
+    if let Some(name) = wanted {
+        return all.iter().find(|profile| profile.name == name);
     }
+    let rank = |profile: &&Profile<'_>| match (profile.name, profile.has(ID)) {
+        ("", true) => 0,
+        ("default", _) => 1,
+        (_, true) => 2,
+        (_, false) => 3,
+    };
+    candidates(all).into_iter().min_by_key(rank).or(all.first())
+}
+
+/// The text of a regular file, or nothing. A pipe can be read only once, and opening the store reports a failure.
+fn peek(file: &Path) -> String {
+    file.is_file().then(|| user_file::read(file).ok()).flatten().unwrap_or_default()
+}
+
+/// `FILE#PROFILE` if `path` is a file of several profiles and the user has set `AWS_PROFILE`. Otherwise `path`.
+pub fn with_profile(path: PathBuf, aws_profile: Option<&str>) -> PathBuf {
+    let Some(name) = aws_profile.filter(|name| !name.is_empty()) else { return path };
+    let text = peek(&path);
+    let all = profiles(&text);
+    if all[0].has(ID) || candidates(&all).len() < 2 {
+        return path;
+    }
+    let mut named = path.into_os_string();
+    named.push(format!("#{name}"));
+    named.into()
 }
 
 /// The file and the profile in `FILE#PROFILE`. A path that exists is taken as it is.
@@ -99,7 +169,8 @@ impl KeyFiles {
                 }
                 read => Ok(read.ok()),
             });
-            return self.credentials([id?, secret?, token?].each_ref().map(Option::as_deref), "");
+            let values = [id?, secret?, token?];
+            return self.credentials(values.each_ref().map(Option::as_deref), NAMES.map(str::to_owned), "");
         }
         let (file, wanted) = split(&self.0);
         let text = user_file::read(file).map_err(|error| self.wrong(error.to_string()))?;
@@ -113,19 +184,29 @@ impl KeyFiles {
             ("", None) => String::new(),
             (name, None) => format!(" in profile [{name}]"),
         };
-        self.credentials(NAMES.map(|name| profile.values(name).first().copied()), &detail)
+        let settings = NAMES.map(|name| profile.all(name).first().copied());
+        let places = settings.map(|found| found.map(|one| format!("line {}", one.line)).unwrap_or_default());
+        self.credentials(settings.map(|found| Some(found?.value)), places, &detail)
     }
 
-    /// `detail` ends the message about a missing value.
-    fn credentials(&self, values: [Option<&str>; 3], detail: &str) -> Result<Credentials, ConfigError> {
+    /// `places` say where the values are. `detail` ends the message about a missing one.
+    fn credentials(
+        &self,
+        values: [Option<&str>; 3],
+        places: [String; 3],
+        detail: &str,
+    ) -> Result<Credentials, ConfigError> {
         let values = values.map(|value| {
             Some(value?.trim().trim_matches(['"', '\'']).to_owned()).filter(|value| !value.is_empty())
         });
-        match values {
-            _ if !values.iter().flatten().all(|value| is_header_value(value)) => {
-                Err(self.wrong("a value contains a blank or a character that is not ASCII".into()))
-            }
-            [Some(id), Some(secret), token] => Ok(Credentials::new(id, secret, token, None, "file")),
+        let invalid =
+            values.iter().position(|value| value.as_ref().is_some_and(|value| !is_header_value(value)));
+        match (invalid, values) {
+            (Some(at), _) => Err(self.wrong(format!(
+                "the value in {} contains a blank or a character that is not ASCII; remove all but the key",
+                places[at]
+            ))),
+            (None, [Some(id), Some(secret), token]) => Ok(Credentials::new(id, secret, token, None, "file")),
             _ => Err(self.wrong(format!("they need {ID} and {SECRET}{detail}"))),
         }
     }
@@ -135,28 +216,18 @@ impl KeyFiles {
     }
 }
 
-/// A sentence for each way in which the AWS SDKs or a shell would take other credentials from this file. `aws_profile` is the
-/// user's `AWS_PROFILE`. A file that cannot be used has no warnings, because opening the store reports it.
-pub fn credential_warnings(path: &Path, aws_profile: Option<&str>) -> Vec<String> {
+/// A sentence for each way in which the AWS SDKs or a shell would take other credentials from this file. A file that cannot be
+/// used has no warnings, because opening the store reports it.
+pub fn credential_warnings(path: &Path) -> Vec<String> {
     let (file, wanted) = split(path);
-    // A pipe can be read only once.
-    let text = file.is_file().then(|| user_file::read(file).ok()).flatten().unwrap_or_default();
+    let text = peek(file);
     let (all, shown) = (profiles(&text), file.display());
     let Some(used) = choose(&all, wanted).filter(|profile| profile.has(ID)) else { return Vec::new() };
     let mut warnings = Vec::new();
-    let expected = aws_profile.filter(|name| !name.is_empty()).unwrap_or("default");
-    let has_choice =
-        all.iter().any(|other| other.name != used.name && (other.has(ID) || other.name == expected));
-    if wanted.is_none() && used.name != expected && has_choice {
-        warnings.push(format!(
-            "{shown} has several profiles, and the first with an access key is used, not [{expected}]; \
-             choose one with --s3-credentials {shown}#PROFILE"
-        ));
-    }
     if let Some(setting) = used.unsupported() {
         warnings.push(format!("{setting} in {shown} is ignored, and the profile's own access key is used"));
     }
-    let differs = |name: &&str| used.values(name).windows(2).any(|pair| pair[0] != pair[1]);
+    let differs = |name: &&str| used.all(name).windows(2).any(|pair| pair[0].value != pair[1].value);
     if let Some(name) = NAMES.into_iter().find(differs) {
         warnings.push(format!("{shown} sets {name} twice, and the first value is used; remove one"));
     }
@@ -169,7 +240,7 @@ mod tests {
 
     use test_support::saved;
 
-    use super::{KeyFiles, credential_warnings};
+    use super::{KeyFiles, credential_warnings, with_profile};
 
     const WORK: &str = "[work]\naws_access_key_id = w\naws_secret_access_key = ws\n";
     const DEFAULT: &str =
@@ -203,7 +274,8 @@ mod tests {
             for (way, bytes) in saved::ways(text) {
                 write(name, &bytes);
                 assert_eq!(read(&dir.path().join(path)), "id se=cret None", "{name}, {way}");
-                assert!(credential_warnings(&dir.path().join(path), Some("other")).is_empty());
+                assert!(credential_warnings(&dir.path().join(path)).is_empty());
+                assert_eq!(with_profile(dir.path().join(path), Some("other")), dir.path().join(path));
             }
         }
         for (token, cause) in
@@ -215,12 +287,31 @@ mod tests {
     }
 
     #[test]
+    fn a_line_means_what_it_means_to_a_shell_or_to_the_aws_tools() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        for (text, expected) in [
+            (
+                "AWS_ACCESS_KEY_ID=i # old=j\nAWS_SECRET_ACCESS_KEY='s' # new\nAWS_SESSION_TOKEN= # none",
+                "i s None",
+            ),
+            ("export AWS_ACCESS_KEY_ID=i AWS_SECRET_ACCESS_KEY=s", "i s None"),
+            ("export AWS_ACCESS_KEY_ID=i; export AWS_SECRET_ACCESS_KEY=\"s\";", "i s None"),
+            ("# AWS_ACCESS_KEY_ID=j\nAWS_ACCESS_KEY_ID=i;\nAWS_SECRET_ACCESS_KEY='s;'", "i s; None"),
+            ("[default]\naws_access_key_id: i ; mine\naws_secret_access_key = #s:=;", "i #s:=; None"),
+            ("AWS_ACCESS_KEY_ID=i\n\nAWS_SECRET_ACCESS_KEY=two words", "in line 3 contains a blank"),
+        ] {
+            std::fs::write(&file, text).expect("write");
+            assert!(read(file.path()).contains(expected), "{text}: {}", read(file.path()));
+        }
+    }
+
+    #[test]
     fn all_values_come_from_one_profile() {
         let dir = tempfile::tempdir().expect("a directory");
         let check = |text: &[&str], name: &str, variable: Option<&str>, keys: &str, warning: &str| {
             std::fs::write(dir.path().join("keys"), text.concat()).expect("write");
-            let path = dir.path().join(name);
-            let warnings = credential_warnings(&path, variable).concat();
+            let path = with_profile(dir.path().join(name), variable);
+            let warnings = credential_warnings(&path).concat();
             assert!(read(&path).ends_with(keys), "{text:?} {name}: {}", read(&path));
             assert!(
                 warnings.contains(warning) && warnings.is_empty() == warning.is_empty(),
@@ -229,11 +320,15 @@ mod tests {
         };
         let (work, default) = ("w ws None", "d ds Some(\"dt\")");
         check(&[WORK], "keys", None, work, "");
-        check(&[WORK, DEFAULT], "keys", None, work, "not [default]");
+        check(&[WORK, DEFAULT], "keys", None, default, "");
+        check(&[WORK, "[home]\naws_access_key_id = h\n"], "keys", None, work, "");
+        check(&["[default]\nregion = r\n", WORK], "keys", None, work, "");
+        check(&[WORK, DEFAULT], "keys", Some("home"), "only [\"work\", \"default\"]", "");
+        check(&[WORK, DEFAULT], "keys#default", Some("work"), default, "");
         check(&[WORK, DEFAULT], "keys", Some("work"), work, "");
         check(&[WORK, DEFAULT], "keys#default", None, default, "");
         check(&[DEFAULT, WORK], "keys", None, default, "");
-        check(&[DEFAULT, WORK], "keys", Some("work"), default, "not [work]");
+        check(&[DEFAULT, WORK], "keys", Some("work"), work, "");
         check(&[DEFAULT, WORK], "keys#work", None, work, "");
         check(&[DEFAULT, WORK], "keys#home", None, "only [\"default\", \"work\"]", "");
         check(&["[half]\naws_access_key_id = h\n", WORK], "keys#half", None, "in profile [half]", "");
