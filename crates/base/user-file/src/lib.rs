@@ -45,18 +45,16 @@ pub fn read_from(source: &mut dyn Read) -> io::Result<String> {
     Ok(normalized(&decode(&bounded(source)?)?))
 }
 
-/// As [`read`], for certificates and private keys. It drops blank lines, and comments may be in any encoding.
+/// As [`read`], for certificates and private keys. It drops blank lines and indentation, and comments may be in any encoding.
 pub fn read_pem(path: &Path) -> io::Result<String> {
     let bytes = bounded(&mut File::open(path)?)?;
     let text = match decode(&bytes) {
         Err(TextError::Encoding(_)) => String::from_utf8_lossy(&bytes).into_owned(),
         decoded => decoded?,
     };
-    Ok(normalized(&text)
-        .lines()
-        .filter(|line| !line.trim().is_empty())
-        .flat_map(|line| [line, "\n"])
-        .collect())
+    // A file without a final line end may have been joined to another.
+    let text = text.replace(BYTE_ORDER_MARK, "").replace("----------BEGIN ", "-----\n-----BEGIN ");
+    Ok(text.lines().map(str::trim).filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect())
 }
 
 /// The text of a file that is a key as a whole; see [`decode_key`].
@@ -126,6 +124,17 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, b"\xef\xbb\xbfa\r\n# \xe9\r\n\xef\xbb\xbfb").expect("write");
         assert_eq!(read_pem(file.path()).expect("read"), "a\n# \u{fffd}\nb\n");
+    }
+
+    #[test]
+    fn certificates_may_be_indented_or_joined_without_a_line_end() {
+        let (file, one) =
+            (tempfile::NamedTempFile::new().expect("a file"), "-----BEGIN A-----\nb\n-----END A-----");
+        let indented = format!("  {}\n\t{one}", one.replace('\n', " \n  "));
+        for text in [format!("{one}{one}"), format!("{one}\u{feff}{one}"), indented] {
+            std::fs::write(&file, &text).expect("write");
+            assert_eq!(read_pem(file.path()).expect("read"), format!("{one}\n{one}\n"), "{text}");
+        }
     }
 
     #[test]
