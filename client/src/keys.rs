@@ -45,6 +45,9 @@ pub enum UnlockError {
         "the Secret or key file does not fit: {0}; if it is right, look for an earlier key with `holdfast key list`"
     )]
     Master(#[from] KeyError),
+    /// The current master key must not protect a new volume.
+    #[error(transparent)]
+    Unfit(KeyError),
     /// The key file or the holder's memory cannot be used.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -74,7 +77,7 @@ impl Keys {
         }
         let key = match &self.master {
             Some(master) => {
-                warn_of_invisible_characters(session, master);
+                warn_of_key_text(session, master);
                 match unwrap(session, master, None).await {
                     Err(UnlockError::InKms) => self.fetch(session).await?,
                     unwrapped => unwrapped?.key,
@@ -143,7 +146,7 @@ fn read_key_directory(path: &Path) -> anyhow::Result<MasterKeys> {
     Ok(MasterKeys::new(keys.iter().map(|(key, version)| (version.as_str(), key.as_str())))?)
 }
 
-fn warn_of_invisible_characters(session: &Session, master: &MasterKeys) {
+fn warn_of_key_text(session: &Session, master: &MasterKeys) {
     for warning in master.warnings() {
         tracing::warn!(volume = %session.info().volume, "{warning}");
     }
@@ -157,7 +160,7 @@ struct Unwrapped {
 }
 
 /// Unwraps the volume's key, or creates it, and wraps it with the current master key. That rotation waits while the
-/// volume could not keep the replaced key, and the volume shows its old version meanwhile.
+/// volume could not keep the replaced key or the new one has a comment, and the volume shows its old version meanwhile.
 ///
 /// `previous` are the master keys that this mount last used. They are accepted too if they share an older version with
 /// `master`, so that an incomplete or mistyped new key can be corrected.
@@ -174,10 +177,14 @@ async fn unwrap(
         }
         let is_first = old.is_empty();
         let (key, mismatch) = match master.unwrap(&old) {
-            _ if is_first => (VolumeKey::generate(), None),
+            _ if is_first => {
+                master.check_current().map_err(UnlockError::Unfit)?;
+                (VolumeKey::generate(), None)
+            }
             Ok(key) if codec::version_of(&old) == Some(master.current()) => {
                 return Ok(Unwrapped { key, is_current: true });
             }
+            Ok(key) if master.check_current().is_err() => return Ok(Unwrapped { key, is_current: false }),
             Ok(key) if look_up(session, namespace::lookup_keeps_keys(volume)).await? => (key, None),
             Ok(key) => return Ok(Unwrapped { key, is_current: false }),
             // This cannot wait: the user has dropped the master key that protects the volume.
@@ -234,9 +241,11 @@ impl Rotation {
                 unwrapped => unwrapped?.is_current,
             };
             if self.master.replace(master.clone()).is_some() && is_new {
-                warn_of_invisible_characters(session, master);
+                warn_of_key_text(session, master);
             }
-            if is_new && !self.is_done {
+            if let Some(error) = master.check_current().err().filter(|_| is_new && !self.is_done) {
+                tracing::warn!(volume = %session.info().volume, "a volume's key is not rotated, so keep the old master key: {error}");
+            } else if is_new && !self.is_done {
                 tracing::warn!(volume = %session.info().volume, "the rotation of a volume's key waits, so keep the old master key; `holdfast policy show` says why");
             }
         }

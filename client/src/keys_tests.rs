@@ -27,6 +27,12 @@ struct Mounted {
 
 impl Mounted {
     async fn at(level: u32) -> Mounted {
+        let mut mounted = Mounted::without_key(level).await;
+        assert_eq!(mounted.follow(&[(1, "a")]).await, 1);
+        mounted
+    }
+
+    async fn without_key(level: u32) -> Mounted {
         let (service, mut options) = (Arc::new(MemoryService::new()), VolumeOptions::default());
         options.set("encryption", "aes-256-gcm").expect("an option");
         service.run(Command::Placement(PlacementChange::RaiseLevel { level }));
@@ -41,9 +47,7 @@ impl Mounted {
         });
         service.run(Command::RegisterNode { node: 1, incarnation: 1 });
         let session = Session::open(service.clone(), VOLUME, 1, 1).await.expect("a session");
-        let mut mounted = Mounted { service, session, rotation: Rotation::default() };
-        assert_eq!(mounted.follow(&[(1, "a")]).await, 1);
-        mounted
+        Mounted { service, session, rotation: Rotation::default() }
     }
 
     async fn keys(&self) -> (Vec<u8>, Vec<EarlierKey>) {
@@ -100,6 +104,20 @@ async fn a_rotation_without_room_is_reported_and_continues_after_a_deletion() {
     assert!(volume.rotation.follow(&volume.session, &too_early).await.is_err());
     volume.change(PlacementChange::Keys { volume: VOLUME, change: KeyChange::Delete(vec![1]) });
     assert_eq!(volume.follow(&[(version, "a"), (version + 1, "a")]).await, version + 1);
+}
+
+#[tokio::test]
+async fn a_key_with_a_comment_opens_its_volumes_and_protects_no_other() {
+    let (mut volume, commented) = (Mounted::without_key(LEVEL).await, "a # b");
+    assert!(!volume.opens_with(&[(1, commented)]).await && volume.keys().await.0.is_empty());
+
+    // As release 0.4 has stored it.
+    let new = master(&[(1, commented)]).wrap(&codec::VolumeKey::generate());
+    let stored = volume.session.change_policy(namespace::PolicyChange::SetKey { old: Vec::new(), new }).await;
+    assert_eq!(stored.expect("a reply"), Reply::Done);
+    assert!(volume.opens_with(&[(1, commented)]).await);
+    assert_eq!(volume.follow(&[(1, commented), (2, "c # d")]).await, 1);
+    assert_eq!(volume.follow(&[(1, commented), (2, "c")]).await, 2);
 }
 
 #[test]

@@ -78,6 +78,9 @@ impl LocalStorage {
             let Some(session) = writer.filter(|_| codec::version_of(&old) != Some(master.current())) else {
                 return Ok(key);
             };
+            if let Err(error) = master.check_current() {
+                return key.map(Some).ok_or_else(|| error.into());
+            }
             let (query, keeps_keys) = namespace::lookup_keeps_keys(volume);
             if key.is_some()
                 && !matches!(self.service.read(query).await?, Answer::Rows(rows) if keeps_keys(&rows).unwrap_or(false))

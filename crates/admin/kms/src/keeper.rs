@@ -207,7 +207,11 @@ impl Keeper<'_> {
                     self.kms.wrap(name, &self.records.cluster(), VolumeId(stored.volume), &key).await?;
                 wrapped.to_bytes().ok_or_else(|| KmsError::Name(name.clone()))?
             }
-            None => self.records.master_keys(stored).await?.wrap(&key),
+            None => {
+                let master = self.records.master_keys(stored).await?;
+                master.check_current()?;
+                master.wrap(&key)
+            }
         };
         let change = WrappedKeyAction::Store { old: stored.wrapped.clone(), new: new.clone() };
         let now = self.one(stored.volume, change).await?;

@@ -56,8 +56,24 @@ impl KeyText {
         std::iter::once(&self.given).chain(others).map(|form| form.as_bytes())
     }
 
-    /// What the user must know about its invisible characters, as the predicate of a sentence.
+    /// Whether it has a comment or quotes, which nobody means as part of a key. They are, because existing data depends on them.
+    /// A `#` that has no blank near it may belong to a generated password.
+    pub(crate) fn is_annotated(&self) -> bool {
+        let text = self.saved[0].as_str();
+        let has_comment =
+            text.contains(char::is_whitespace) && text.split_whitespace().any(|word| word.starts_with('#'));
+        let quotes = [('"', '"'), ('\'', '\''), ('\u{201c}', '\u{201d}'), ('\u{2018}', '\u{2019}')];
+        has_comment || quotes.into_iter().any(|(open, close)| text.starts_with(open) && text.ends_with(close))
+    }
+
+    /// What the user must know about its text, as the predicate of a sentence.
     pub(crate) fn warning(&self) -> Option<&'static str> {
+        if self.is_annotated() {
+            return Some(
+                "has a comment or quotes, so it protects nothing new; they are part of the key for data that it \
+                 already protects, so keep the exact text for that",
+            );
+        }
         match self.saved.iter().position(|form| *form == self.given) {
             Some(0) => None,
             Some(_) => Some(
@@ -130,6 +146,24 @@ mod tests {
         assert!(
             matches!(&master.warnings()[..], [one] if one.starts_with("master key 2 has a byte order mark"))
         );
+    }
+
+    #[test]
+    fn a_comment_or_quotes_are_found_and_stay_part_of_the_key() {
+        let (plain, volume_key) = ("k".repeat(32), VolumeKey::generate());
+        let master = |text: &str| MasterKeys::new([("1", text)]).expect("a key");
+        for form in
+            ["KEY  # January", "KEY\t#1", "# backups\nKEY", "KEY\r\n#old", "\"KEY\"\n", "\u{feff}'KEY'"]
+        {
+            let text = form.replace("KEY", &plain);
+            assert!(key(&text).is_annotated(), "{form}");
+            assert_eq!(master(&text).check_current(), Err(crate::KeyError::Annotated(1)));
+            let wrapped = master(&text).wrap(&volume_key);
+            assert!(master(&text).unwrap(&wrapped).is_ok() && master(&plain).unwrap(&wrapped).is_err());
+        }
+        for form in ["KEY", "#KEY", "KEY#1", "'KEY", "KEY and words"] {
+            assert_eq!(master(&form.replace("KEY", &plain)).check_current(), Ok(()), "{form}");
+        }
     }
 
     #[test]

@@ -27,6 +27,12 @@ pub enum KeyError {
     /// A master key is too short.
     #[error("key {0} has fewer than {KEY_MIN} characters; generate one with `openssl rand -base64 32`")]
     Short(u32),
+    /// The master key that is to wrap a volume key has a comment or quotes.
+    #[error(
+        "master key {0} has a comment or quotes, which would become part of the key; remove them, or if the key \
+         already protects a volume, leave it as it is and add a key with a higher version"
+    )]
+    Annotated(u32),
     /// The version that has wrapped the volume's key is not among the master keys.
     #[error("it lacks key {0}, which protects the volume")]
     Missing(u32),
@@ -88,12 +94,21 @@ impl MasterKeys {
         self.0.iter().any(|(version, key)| other.0.get(version).map(KeyText::visible) == Some(key.visible()))
     }
 
-    /// A sentence for each key that has invisible characters.
+    /// A sentence for each key that has invisible characters, a comment or quotes.
     pub fn warnings(&self) -> Vec<String> {
         self.0
             .iter()
             .filter_map(|(version, key)| Some(format!("master key {version} {}", key.warning()?)))
             .collect()
+    }
+
+    /// Checks that the current master key may protect a volume that it does not protect yet.
+    ///
+    /// # Errors
+    /// It has a comment or quotes.
+    pub fn check_current(&self) -> Result<(), KeyError> {
+        let version = self.current();
+        if self.0[&version].is_annotated() { Err(KeyError::Annotated(version)) } else { Ok(()) }
     }
 
     /// Wraps a volume key with the current master key.

@@ -31,9 +31,14 @@ impl RecoveryKey {
         KeyText::new(text).map(RecoveryKey)
     }
 
-    /// If its text has invisible characters, what the user must know. It continues a sentence such as "the key in FILE".
+    /// If its text has invisible characters, a comment or quotes, what the user must know. It continues a sentence such as "the key in FILE".
     pub fn warning(&self) -> Option<&'static str> {
         self.0.warning()
+    }
+
+    /// Whether its text has a comment or quotes. Such a key is used only where it already protects data.
+    pub fn is_annotated(&self) -> bool {
+        self.0.is_annotated()
     }
 
     /// Compresses and encrypts an object. Decryption requires the same `name`.

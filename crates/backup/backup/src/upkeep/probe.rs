@@ -59,6 +59,11 @@ pub async fn probe(
         }
         Err(error) => return Err(refused_unless_transient(error.into())),
     };
+    if !existed && key.is_annotated() {
+        return Err(refused(
+            "the backup key has a comment or quotes, which would become part of the key; save the key alone",
+        ));
+    }
     let mut probed = Probed { existed, is_read_only, ..Probed::default() };
     if is_read_only {
         return Ok(probed);

@@ -128,6 +128,9 @@ impl Shared {
         // The key's file may have been saved again, with or without a byte order mark.
         let fingerprint =
             record.key.filter(|known| key.has_fingerprint(*known)).unwrap_or_else(|| key.fingerprint());
+        if key.is_annotated() && facts.is_new_key(fingerprint) {
+            return Err(Refusal::AnnotatedKey.into());
+        }
         facts.check_identity(fingerprint, may_change_key)?;
         let plan = facts.plan(is_ordered)?;
         let has_unseen_garbage = plan.must_probe && self.has_unseen_garbage(&facts).await?;

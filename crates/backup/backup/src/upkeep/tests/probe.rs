@@ -71,6 +71,15 @@ async fn a_prefix_that_is_not_ours_is_left_alone() {
 }
 
 #[tokio::test]
+async fn a_key_with_a_comment_is_refused_unless_the_prefix_has_it_already() {
+    let (store, clock) = bucket(Kind::Plain);
+    let key = RecoveryKey::new(&format!("# backups\n{}", "k".repeat(32))).unwrap();
+    assert_refused(probe(store.shared(), key.clone(), None, false, clock.now()).await, "a comment");
+    backup_format::Repository::create(store.shared(), key.clone(), None).await.unwrap();
+    assert!(probe(store.shared(), key, None, false, clock.now()).await.unwrap().existed);
+}
+
+#[tokio::test]
 async fn a_harmful_lifecycle_rule_or_a_lagging_listing_is_refused() {
     let (store, clock) = bucket(Kind::Plain);
     store.hide_from_listings(|_| true);

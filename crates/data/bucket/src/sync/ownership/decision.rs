@@ -78,6 +78,11 @@ impl Facts<'_> {
         }
     }
 
+    /// Whether this cluster has never used the key with this fingerprint.
+    pub(super) fn is_new_key(&self, key: u64) -> bool {
+        self.record.key != Some(key) && !self.roots.iter().any(|slot| matches!(slot, Slot::Root(_)))
+    }
+
     /// Whether a blob has died in these rows after the newest recovery point, and before `time`, in seconds since 1970. If the rows
     /// are a copy, the original still needs that blob.
     pub(super) fn has_died_unseen(&self, object: &ObjectRow, time: u64) -> bool {

@@ -46,15 +46,21 @@ pub(super) enum Refusal {
          `holdfast bucket change-key`"
     )]
     OtherKey,
+    #[error(
+        "the recovery key has a comment or quotes, which would become part of the key; save the key alone, and restart"
+    )]
+    AnnotatedKey,
 }
 
 impl Refusal {
     /// The order that ends it, if there is one.
     pub(super) fn remedy(self) -> Option<BucketOrder> {
         match self {
-            Refusal::OtherCluster(_) | Refusal::NewerFormat | Refusal::LacksData | Refusal::OtherRoots => {
-                None
-            }
+            Refusal::OtherCluster(_)
+            | Refusal::NewerFormat
+            | Refusal::LacksData
+            | Refusal::OtherRoots
+            | Refusal::AnnotatedKey => None,
             Refusal::TakenOver | Refusal::OtherWriter | Refusal::OwnerAlive | Refusal::NewerRoots => {
                 Some(BucketOrder::TakeOver)
             }

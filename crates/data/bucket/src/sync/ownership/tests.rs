@@ -251,6 +251,14 @@ fn another_recovery_key_needs_an_order() {
 }
 
 #[test]
+fn a_key_is_new_unless_it_is_recorded_or_opens_a_root() {
+    let is_new =
+        |slot, key| Start { roots: vec![slot], ..Start::finding(owner_of(0, 5)) }.facts().is_new_key(key);
+    assert!(is_new(Slot::Empty, 1) && is_new(Slot::Unreadable, 1));
+    assert!(!is_new(Slot::Empty, KEY) && !is_new(root(3), 1));
+}
+
+#[test]
 fn an_order_is_accepted_only_for_the_refusal_that_it_ends() {
     let mut orders = Orders::default();
     assert_eq!(orders.give(BucketOrder::ChangeKey), Err(OrderError::SameKey));
