@@ -27,11 +27,11 @@ const NAMED_ONLY_BY: &[(&str, &[&str])] = &[
     ("fuser", &["backup-mount", "bench", "e2e"]),
     ("parquet", &["export"]),
     ("io-uring", &["device"]),
-    ("rustls", &["enroll", "identity", "object-s3", "rpc", "s3-gateway"]),
+    ("rustls", &["enroll", "https", "identity", "object-s3", "rpc", "s3-gateway"]),
     ("aws-sdk-s3", &["object-s3"]),
     // It would ask instance metadata addresses for credentials.
     ("aws-config", &[]),
-    ("tokio-rustls", &["enroll", "identity", "object-s3", "operator", "rpc", "s3-gateway"]),
+    ("tokio-rustls", &["enroll", "https", "identity", "object-s3", "operator", "rpc", "s3-gateway"]),
     ("kube", &["k8s-api", "operator"]),
     ("k8s-openapi", &["k8s-api", "operator"]),
     ("tonic", &["csi-driver"]),

@@ -4,9 +4,10 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::sync::Arc;
 
+use https::NamedTrust;
 use object::StoreSpec;
-use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
@@ -209,33 +210,29 @@ pub(crate) fn is_server(url: &str) -> bool {
     })
 }
 
-/// The trusted certificates as PEM. The SDK panics on an invalid one, so they are parsed here first.
-pub(crate) fn roots(file: Option<&Path>) -> Result<String, ConfigError> {
-    let certificates: Vec<CertificateDer<'_>> = match file {
-        None => webpki_root_certs::TLS_SERVER_ROOT_CERTS.to_vec(),
-        Some(path) => {
-            let wrong = |why: String| ConfigError::Certificates { path: path.into(), why };
-            let pem = user_file::read_pem(path).map_err(|error| wrong(error.to_string()))?;
-            let parsed = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
-            let parsed = parsed.map_err(|error| wrong(error.to_string()))?;
-            match RootCertStore::empty().add_parsable_certificates(parsed.clone()) {
-                (1.., 0) => parsed,
-                _ => return Err(wrong("it needs valid certificates in PEM format".into())),
-            }
-        }
-    };
+/// The certificates in a user's file.
+pub(crate) fn named_trust(path: &Path) -> Result<Arc<NamedTrust>, ConfigError> {
+    let wrong = |why: String| ConfigError::Certificates { path: path.into(), why };
+    let pem = user_file::read_pem(path).map_err(|error| wrong(error.to_string()))?;
+    let parsed = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
+    NamedTrust::new(parsed.map_err(|error| wrong(error.to_string()))?)
+        .ok_or_else(|| wrong("it needs valid certificates in PEM format".into()))
+}
+
+/// Mozilla's roots as PEM.
+pub(crate) fn public_roots() -> String {
     let pem = |der: &CertificateDer<'_>| {
         format!(
             "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
             aws_smithy_types::base64::encode(der)
         )
     };
-    Ok(certificates.iter().map(pem).collect())
+    webpki_root_certs::TLS_SERVER_ROOT_CERTS.iter().map(pem).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Location, is_server, roots};
+    use super::{Location, is_server, named_trust, public_roots};
 
     #[test]
     fn a_location_has_one_form() {
@@ -270,11 +267,11 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("a file");
         for text in ["", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"] {
             std::fs::write(&file, text).expect("write");
-            assert!(roots(Some(file.path())).is_err(), "{text}");
+            assert!(named_trust(file.path()).is_err(), "{text}");
         }
-        for (way, bytes) in test_support::saved::ways(&roots(None).expect("Mozilla's")) {
+        for (way, bytes) in test_support::saved::ways(&public_roots()) {
             std::fs::write(&file, bytes).expect("write");
-            assert!(roots(Some(file.path())) == roots(None), "{way}");
+            assert!(named_trust(file.path()).is_ok(), "{way}");
         }
     }
 }

@@ -7,7 +7,7 @@
 //! | module | has |
 //! |---|---|
 //! | `config` | the settings |
-//! | `network`, `proxy` | connections, their trusted certificates and their proxy |
+//! | `network`, `pool`, `proxy` | connections, their trusted certificates and their proxy |
 //! | `credentials` | access keys from a file or one of its profiles, or from a web identity |
 //! | `download`, `upload`, `bandwidth` | GET; PUT and its verification; the limit on uploads |
 //! | `listing`, `version`, `locks` | listings of versions or objects; requests for one version; Object Lock |
@@ -25,6 +25,7 @@ mod errors;
 mod listing;
 mod locks;
 mod network;
+mod pool;
 mod progress;
 mod proxy;
 mod retry;

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::io;
+use std::sync::Arc;
 
 use aws_credential_types::provider::ProvideCredentials;
 use aws_sdk_s3::Client;
@@ -20,13 +21,14 @@ use aws_smithy_http_client::tls::{Provider, TlsContext, TrustStore};
 use aws_smithy_runtime_api::client::http::{SharedHttpConnector, http_client_fn};
 
 use crate::Environment;
-use crate::config::{Config, ConfigError, roots};
+use crate::config::{Config, ConfigError, named_trust, public_roots};
 use crate::errors::{Cause, Failure, printable};
+use crate::pool::Pool;
 use crate::progress::SILENCE_MAX;
-use crate::proxy::{self, Login, Proxy};
+use crate::proxy::{self, Login, Proxy, Via};
 
 /// Makes the connection pool for a server.
-pub(crate) type Connect = Box<dyn Fn(ProxyConfig) -> SharedHttpConnector>;
+pub(crate) type Connect = Box<dyn Fn(Option<Via>) -> SharedHttpConnector>;
 
 /// What is needed to connect to servers.
 pub(crate) struct Network<'a> {
@@ -45,18 +47,28 @@ pub(crate) struct Server {
     advice: String,
 }
 
+fn with_public_roots() -> Connect {
+    let trust = TrustStore::empty().with_native_roots(false).with_pem_certificate(public_roots());
+    let tls = TlsContext::builder().with_trust_store(trust).build().expect("the builder checks nothing");
+    Box::new(move |via| {
+        let proxy = via.map_or_else(ProxyConfig::disabled, Via::for_sdk);
+        let builder = Connector::builder().enable_tcp_nodelay(true).proxy_config(proxy);
+        let builder = builder.tls_provider(Provider::Rustls(CryptoMode::AwsLc)).tls_context(tls.clone());
+        SharedHttpConnector::new(builder.build())
+    })
+}
+
 impl<'a> Network<'a> {
     pub(crate) fn new(config: &Config, environment: Environment<'a>) -> Result<Network<'a>, ConfigError> {
-        let trust =
-            TrustStore::empty().with_native_roots(false).with_pem_certificate(roots(config.ca.as_deref())?);
-        let tls = TlsContext::builder().with_trust_store(trust).build().expect("the builder checks nothing");
-        let connect = move |proxy| {
-            let builder = Connector::builder().enable_tcp_nodelay(true).proxy_config(proxy);
-            let builder = builder.tls_provider(Provider::Rustls(CryptoMode::AwsLc)).tls_context(tls.clone());
-            SharedHttpConnector::new(builder.build())
+        let connect: Connect = match &config.ca {
+            Some(file) => {
+                let tls = Arc::new(named_trust(file)?.client());
+                Box::new(move |via| SharedHttpConnector::new(Pool::new(Arc::clone(&tls), via)))
+            }
+            None => with_public_roots(),
         };
         let login = config.proxy_credentials.as_deref().map(Login::read).transpose()?;
-        Ok(Network { environment, proxy: config.proxy.clone(), login, connect: Box::new(connect) })
+        Ok(Network { environment, proxy: config.proxy.clone(), login, connect })
     }
 
     /// The server at `url`, behind the proxy if there is one.
@@ -70,9 +82,9 @@ impl<'a> Network<'a> {
         };
         Ok(match proxy.for_url(url, self.login.as_ref(), self.environment)? {
             None => self.direct(name),
-            Some((config, address)) => Server {
+            Some((via, address)) => Server {
                 name: format!("{name} through the proxy {address}"),
-                connector: (self.connect)(config),
+                connector: (self.connect)(Some(via)),
                 advice: "check the proxy, its credentials and the endpoint".into(),
             },
         })
@@ -81,7 +93,7 @@ impl<'a> Network<'a> {
     /// A server that is never behind a proxy.
     pub(crate) fn direct(&self, name: String) -> Server {
         let advice = "check the endpoint and the network".into();
-        Server { name, connector: (self.connect)(ProxyConfig::disabled()), advice }
+        Server { name, connector: (self.connect)(None), advice }
     }
 }
 

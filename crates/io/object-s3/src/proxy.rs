@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use aws_smithy_http_client::proxy::ProxyConfig;
 use hyper::Uri;
+use hyper::header::HeaderValue;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use crate::Environment;
@@ -67,7 +68,7 @@ impl Proxy {
         url: &str,
         login: Option<&Login>,
         environment: Environment<'_>,
-    ) -> Result<Option<(ProxyConfig, String)>, ConfigError> {
+    ) -> Result<Option<(Via, String)>, ConfigError> {
         let (address, login, invalid) = match self {
             Proxy::Url(address) => (address.clone(), login.cloned(), ConfigError::Proxy),
             Proxy::Environment => {
@@ -86,14 +87,36 @@ impl Proxy {
                 (address, login.cloned().or(own), ConfigError::ProxyVariable(name))
             }
         };
-        let mut config =
-            ProxyConfig::all(address.as_str()).ok().filter(|_| is_server(&address)).ok_or(invalid)?;
-        if let Some(Login(user, password)) = login {
-            // The SDK puts both into a URL as they are, and bypasses the proxy if that URL is invalid.
-            let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
-            config = config.with_basic_auth(encoded(&user), encoded(&password));
-        }
-        Ok(Some((config, address)))
+        let parsed = address.parse::<Uri>().ok().zip(ProxyConfig::all(address.as_str()).ok());
+        let (url, config) = parsed.filter(|_| is_server(&address)).ok_or(invalid)?;
+        Ok(Some((Via { url, config, login }, address)))
+    }
+}
+
+/// The proxy of one server.
+#[derive(Clone)]
+pub(crate) struct Via {
+    pub(crate) url: Uri,
+    /// Without the login.
+    config: ProxyConfig,
+    login: Option<Login>,
+}
+
+impl Via {
+    pub(crate) fn for_sdk(self) -> ProxyConfig {
+        let Some(Login(user, password)) = self.login else { return self.config };
+        // The SDK puts both into a URL as they are, and bypasses the proxy if that URL is invalid.
+        let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
+        self.config.with_basic_auth(encoded(&user), encoded(&password))
+    }
+
+    /// The value of the header `Proxy-Authorization`.
+    pub(crate) fn authorization(&self) -> Option<HeaderValue> {
+        let Login(user, password) = self.login.as_ref()?;
+        let encoded = aws_smithy_types::base64::encode(format!("{user}:{password}"));
+        let mut header = HeaderValue::try_from(format!("Basic {encoded}")).ok()?;
+        header.set_sensitive(true);
+        Some(header)
     }
 }
 
@@ -145,7 +168,8 @@ mod tests {
             ["socks5://user:hunter2@relay.test", "http://user:hunter2@", "http://user:hunter2/relay.test"]
         {
             let environment = |name: &str| (name == "HTTPS_PROXY").then(|| value.to_owned());
-            let error = Proxy::Environment.for_url("https://s3.test", None, &environment).expect_err(value);
+            let error =
+                Proxy::Environment.for_url("https://s3.test", None, &environment).map(drop).expect_err(value);
             assert!(
                 error.to_string().contains("HTTPS_PROXY")
                     && !format!("{error} {error:?}").contains("hunter2")

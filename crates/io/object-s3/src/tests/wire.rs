@@ -49,13 +49,17 @@ async fn answer(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), head: &str) 
 impl Server {
     async fn start() -> Server {
         let (dir, heads) = (TempDir::new().expect("a directory"), Arc::new(Mutex::new(Vec::new())));
-        let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
-        std::fs::write(dir.path().join("ca"), made.cert.pem()).expect("write");
-        let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+        // As from `openssl req -x509`.
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).expect("a name");
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let certificate = params.self_signed(&key).expect("a certificate");
+        std::fs::write(dir.path().join("ca"), certificate.pem()).expect("write");
+        let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
         let tls = ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into());
         let tls = tls.with_safe_default_protocol_versions().expect("versions").with_no_client_auth();
         let tls = TlsAcceptor::from(Arc::new(
-            tls.with_single_cert(vec![made.cert.der().clone()], key).expect("a key"),
+            tls.with_single_cert(vec![certificate.der().clone()], key).expect("a key"),
         ));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let (address, seen) = (listener.local_addr().expect("an address").to_string(), Arc::clone(&heads));
@@ -141,5 +145,6 @@ async fn tls_goes_through_a_tunnel_and_only_the_proxy_sees_the_login() {
     let refused = server.open(config, "").delete("a").await.expect_err("an unknown CA").to_string();
     assert!(refused.contains("through the proxy") && refused.contains("not trusted"), "{refused}");
     assert!(!refused.contains("word"), "{refused}");
+    assert!(server.heads.lock()[0].contains(LOGIN));
     assert_eq!(server.heads.lock().len(), 1, "a wrong certificate is not tried again");
 }
