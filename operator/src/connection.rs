@@ -3,14 +3,16 @@
 //! A connection to an API server on a failed node stays open without ever delivering a reply, so every read has a timeout.
 
 mod files;
+mod kubeconfig;
 mod proxy;
+mod tls;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, ensure};
 use hyper::Uri;
-use hyper::header::AUTHORIZATION;
+use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::rt::{Read, Write};
 use hyper_timeout::TimeoutConnector;
 use hyper_util::client::legacy;
@@ -27,7 +29,7 @@ use tokio_rustls::rustls::crypto::aws_lc_rs;
 use tower::{BoxError, Service, ServiceBuilder};
 
 use self::files::TokenFile;
-pub(crate) use self::files::kubeconfig as named_kubeconfig;
+pub(crate) use self::files::{default_kubeconfig, kubeconfig as named_kubeconfig};
 
 /// A request fails when its connection has been silent for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -40,7 +42,7 @@ const WATCH_SECONDS: u32 = 25;
 
 /// Creates a Kubernetes client from the kubeconfig or the in-cluster configuration.
 pub async fn connect() -> anyhow::Result<Client> {
-    let kubeconfig = named_kubeconfig(None).and_then(|named| named.map_or_else(Kubeconfig::read, Ok));
+    let kubeconfig = named_kubeconfig(None).and_then(|named| named.map_or_else(default_kubeconfig, Ok));
     let created = match kubeconfig.ok().filter(|kubeconfig| kubeconfig.current_context.is_some()) {
         Some(kubeconfig) => of_user(Some(&kubeconfig), None, SILENCE_MAX).await,
         None => {
@@ -76,8 +78,29 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
+/// Refuses the values on which kube would panic.
+fn check(config: &Config) -> anyhow::Result<()> {
+    let server = &config.cluster_url;
+    ensure!(
+        matches!(server.scheme_str(), Some("http" | "https")),
+        "the server {server} must begin with https://"
+    );
+    let user = serde_json::to_value(&config.auth_info)?;
+    let provider = &user["auth-provider"]["config"];
+    let tokens = [&user["token"], &provider["id-token"], &provider["access-token"]];
+    ensure!(
+        tokens
+            .into_iter()
+            .filter_map(|token| token.as_str())
+            .all(|token| HeaderValue::from_str(token).is_ok()),
+        "the user's token contains a line end or another control character; remove it"
+    );
+    Ok(())
+}
+
 /// kube's own builder cannot log in to a SOCKS proxy, fails on some valid `NO_PROXY` lists, and runs a credential plugin three times.
 fn client(config: Config, proxy: Option<Intercept>, silence_max: Duration) -> anyhow::Result<Client> {
+    check(&config)?;
     // It fails if there is a default already.
     let _ = aws_lc_rs::default_provider().install_default();
     let mut tcp = HttpConnector::new();
@@ -87,7 +110,7 @@ fn client(config: Config, proxy: Option<Intercept>, silence_max: Duration) -> an
     if matches!(uri.scheme_str(), Some("http" | "https")) {
         let mut of_proxy = config.clone();
         of_proxy.auth_info.exec = None;
-        let mut tunnel = Tunnel::new(uri.clone(), of_proxy.rustls_https_connector_with_connector(tcp)?);
+        let mut tunnel = Tunnel::new(uri.clone(), tls::connector(tcp, of_proxy)?);
         if let Some(credentials) = proxy.basic_auth() {
             tunnel = tunnel.with_auth(credentials.clone());
         }
@@ -125,7 +148,7 @@ where
         // The layer renews the token. TLS would run the plugin again, to ask for a certificate.
         config.auth_info.exec = None;
     }
-    let mut connector = TimeoutConnector::new(config.rustls_https_connector_with_connector(connector)?);
+    let mut connector = TimeoutConnector::new(tls::connector(connector, config.clone())?);
     connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
     connector.set_read_timeout(Some(silence_max));
     connector.set_write_timeout(Some(silence_max));
@@ -194,6 +217,18 @@ mod tests {
         let api: Api<Node> = Api::all(client);
         let reply = tokio::time::timeout(Duration::from_secs(20), api.get("a")).await;
         reply.expect("the request must not hang").expect_err("there is no reply");
+    }
+
+    #[tokio::test]
+    async fn a_server_without_a_scheme_and_a_token_with_a_line_end_are_errors() {
+        for (server, token, cause) in
+            [("127.0.0.1:6443", "t", "https://"), ("http://127.0.0.1", "t\n", "line end")]
+        {
+            let mut config = kube::Config::new(server.parse().expect("a URL"));
+            config.auth_info.token = Some(token.to_owned().into());
+            let error = client(config, None, SILENCE_MAX).map(drop).expect_err(cause);
+            assert!(error.to_string().contains(cause), "{error}");
+        }
     }
 
     #[test]

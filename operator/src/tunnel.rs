@@ -87,7 +87,7 @@ impl Tunnel {
     /// Reads the kubeconfig, but uses no network. A pod's own credentials are used only if no kubeconfig is named.
     pub fn new(options: KubeOptions) -> anyhow::Result<Tunnel> {
         let named = connection::named_kubeconfig(options.kubeconfig.as_deref())?;
-        let kubeconfig = match named.map_or_else(Kubeconfig::read, Ok) {
+        let kubeconfig = match named.map_or_else(connection::default_kubeconfig, Ok) {
             Err(_) if options.context.is_none() && Config::incluster().is_ok() => None,
             read => Some(read?),
         };

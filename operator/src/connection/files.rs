@@ -11,9 +11,14 @@ use parking_lot::Mutex;
 /// The file that the user has named, or else those in `KUBECONFIG`. `None` if there is neither.
 pub fn kubeconfig(named: Option<&Path>) -> Result<Option<Kubeconfig>, KubeconfigError> {
     match named {
-        Some(path) => Kubeconfig::read_from(path).map(Some),
+        Some(path) => super::kubeconfig::read(path).map(Some),
         None => merged(&std::env::var_os("KUBECONFIG").unwrap_or_default()),
     }
+}
+
+/// `~/.kube/config`.
+pub fn default_kubeconfig() -> Result<Kubeconfig, KubeconfigError> {
+    super::kubeconfig::read(&std::env::home_dir().ok_or(KubeconfigError::FindPath)?.join(".kube/config"))
 }
 
 /// Files that do not exist are skipped, unless none does.
@@ -25,7 +30,7 @@ fn merged(list: &OsStr) -> Result<Option<Kubeconfig>, KubeconfigError> {
     }
     let mut all: Option<Kubeconfig> = None;
     for path in paths {
-        all = Some(all.unwrap_or_default().merge(Kubeconfig::read_from(path)?)?);
+        all = Some(all.unwrap_or_default().merge(super::kubeconfig::read(&path)?)?);
     }
     Ok(all)
 }
