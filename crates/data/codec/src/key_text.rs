@@ -56,9 +56,23 @@ impl KeyText {
         std::iter::once(&self.given).chain(others).map(|form| form.as_bytes())
     }
 
-    /// Whether it has a comment or quotes, which nobody means as part of a key. They are, because existing data depends on them.
-    /// A `#` that has no blank near it may belong to a generated password.
-    pub(crate) fn is_annotated(&self) -> bool {
+    /// Whether it has text that nobody means as part of a key, so that a copy of the key alone is another key. It is part of
+    /// the key, because existing data depends on it.
+    pub(crate) fn has_stray_text(&self) -> bool {
+        self.is_annotated() || self.has_invisible_part()
+    }
+
+    /// Whether its visible text does not open what it seals.
+    fn has_invisible_part(&self) -> bool {
+        let is_invisible = |c: char| {
+            (c.is_control() && c != '\n')
+                || matches!(c, '\u{a0}' | '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202f}' | '\u{2060}')
+        };
+        !self.saved.contains(&self.given) || self.saved[0].contains(is_invisible)
+    }
+
+    /// Whether it has a comment or quotes. A `#` that has no blank near it may belong to a generated password.
+    fn is_annotated(&self) -> bool {
         let text = self.saved[0].as_str();
         let has_comment =
             text.contains(char::is_whitespace) && text.split_whitespace().any(|word| word.starts_with('#'));
@@ -68,23 +82,16 @@ impl KeyText {
 
     /// What the user must know about its text, as the predicate of a sentence.
     pub(crate) fn warning(&self) -> Option<&'static str> {
-        if self.is_annotated() {
+        if self.has_stray_text() {
             return Some(
-                "has a comment or quotes, so it protects nothing new; they are part of the key for data that it \
-                 already protects, so keep the exact text for that",
+                "has a comment, quotes or invisible characters, so it protects nothing new; they are part of the key \
+                 for data that it already protects, so keep a copy of the file itself",
             );
         }
-        match self.saved.iter().position(|form| *form == self.given) {
-            Some(0) => None,
-            Some(_) => Some(
-                "has a byte order mark or CRLF, which release 0.3 takes as part of the key; later releases also \
-                 accept its visible text, so save it without them once you will not roll back",
-            ),
-            None => Some(
-                "has blank lines, indentation or invisible characters that are part of the key; keep a copy of \
-                 the file itself, because its visible text does not open the data",
-            ),
-        }
+        (self.given != self.saved[0]).then_some(
+            "has a byte order mark or CRLF, which release 0.3 takes as part of the key; later releases also \
+             accept its visible text, so save it without them once you will not roll back",
+        )
     }
 }
 
@@ -149,19 +156,21 @@ mod tests {
     }
 
     #[test]
-    fn a_comment_or_quotes_are_found_and_stay_part_of_the_key() {
+    fn stray_text_is_found_and_stays_part_of_the_key() {
         let (plain, volume_key) = ("k".repeat(32), VolumeKey::generate());
         let master = |text: &str| MasterKeys::new([("1", text)]).expect("a key");
-        for form in
-            ["KEY  # January", "KEY\t#1", "# backups\nKEY", "KEY\r\n#old", "\"KEY\"\n", "\u{feff}'KEY'"]
-        {
+        let annotated =
+            ["KEY  # January", "KEY\t#1", "# backups\nKEY", "KEY\r\n#old", "\"KEY\"\n", "\u{feff}'KEY'"];
+        let invisible =
+            ["KEY\n\nKEY", "KEY\n  KEY", "KEY \nKEY", "KEY\0", "KEY\u{200b}", "\u{1b}KEY", "KEY\u{feff}"];
+        for form in annotated.into_iter().chain(invisible) {
             let text = form.replace("KEY", &plain);
-            assert!(key(&text).is_annotated(), "{form}");
-            assert_eq!(master(&text).check_current(), Err(crate::KeyError::Annotated(1)));
+            assert!(key(&text).has_stray_text(), "{form:?}");
+            assert_eq!(master(&text).check_current(), Err(crate::KeyError::StrayText(1)));
             let wrapped = master(&text).wrap(&volume_key);
             assert!(master(&text).unwrap(&wrapped).is_ok() && master(&plain).unwrap(&wrapped).is_err());
         }
-        for form in ["KEY", "#KEY", "KEY#1", "'KEY", "KEY and words"] {
+        for form in ["KEY", "#KEY", "KEY#1", "'KEY", "KEY and words", "KEY\nKEY", "\u{feff}KEY\r\nKEY\r\n"] {
             assert_eq!(master(&form.replace("KEY", &plain)).check_current(), Ok(()), "{form}");
         }
     }

@@ -27,12 +27,13 @@ pub enum KeyError {
     /// A master key is too short.
     #[error("key {0} has fewer than {KEY_MIN} characters; generate one with `openssl rand -base64 32`")]
     Short(u32),
-    /// The master key that is to wrap a volume key has a comment or quotes.
+    /// The master key that is to wrap a volume key has a comment, quotes or invisible characters.
     #[error(
-        "master key {0} has a comment or quotes, which would become part of the key; remove them, or if the key \
-         already protects a volume, leave it as it is and add a key with a higher version"
+        "master key {0} has a comment, quotes or invisible characters such as indentation, which would become part of \
+         the key; save the key alone as UTF-8, or if it already protects a volume, leave it as it is and add a key with \
+         a higher version"
     )]
-    Annotated(u32),
+    StrayText(u32),
     /// The version that has wrapped the volume's key is not among the master keys.
     #[error("it lacks key {0}, which protects the volume")]
     Missing(u32),
@@ -105,10 +106,10 @@ impl MasterKeys {
     /// Checks that the current master key may protect a volume that it does not protect yet.
     ///
     /// # Errors
-    /// It has a comment or quotes.
+    /// It has a comment, quotes or invisible characters.
     pub fn check_current(&self) -> Result<(), KeyError> {
         let version = self.current();
-        if self.0[&version].is_annotated() { Err(KeyError::Annotated(version)) } else { Ok(()) }
+        if self.0[&version].has_stray_text() { Err(KeyError::StrayText(version)) } else { Ok(()) }
     }
 
     /// Wraps a volume key with the current master key.

@@ -36,9 +36,10 @@ impl RecoveryKey {
         self.0.warning()
     }
 
-    /// Whether its text has a comment or quotes. Such a key is used only where it already protects data.
-    pub fn is_annotated(&self) -> bool {
-        self.0.is_annotated()
+    /// Whether its text has a comment, quotes or invisible characters that are part of the key.
+    /// Such a key is used only where it already protects data.
+    pub fn has_stray_text(&self) -> bool {
+        self.0.has_stray_text()
     }
 
     /// Compresses and encrypts an object. Decryption requires the same `name`.

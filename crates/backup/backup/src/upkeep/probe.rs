@@ -59,9 +59,10 @@ pub async fn probe(
         }
         Err(error) => return Err(refused_unless_transient(error.into())),
     };
-    if !existed && key.is_annotated() {
+    if !existed && key.has_stray_text() {
         return Err(refused(
-            "the backup key has a comment or quotes, which would become part of the key; save the key alone",
+            "the backup key has a comment, quotes or invisible characters such as indentation, which would become \
+             part of the key; save the key alone as UTF-8",
         ));
     }
     let mut probed = Probed { existed, is_read_only, ..Probed::default() };

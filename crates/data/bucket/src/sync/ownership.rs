@@ -128,8 +128,8 @@ impl Shared {
         // The key's file may have been saved again, with or without a byte order mark.
         let fingerprint =
             record.key.filter(|known| key.has_fingerprint(*known)).unwrap_or_else(|| key.fingerprint());
-        if key.is_annotated() && facts.is_new_key(fingerprint) {
-            return Err(Refusal::AnnotatedKey.into());
+        if key.has_stray_text() && facts.is_new_key(fingerprint) {
+            return Err(Refusal::StrayKeyText.into());
         }
         facts.check_identity(fingerprint, may_change_key)?;
         let plan = facts.plan(is_ordered)?;

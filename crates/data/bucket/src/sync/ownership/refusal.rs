@@ -47,9 +47,10 @@ pub(super) enum Refusal {
     )]
     OtherKey,
     #[error(
-        "the recovery key has a comment or quotes, which would become part of the key; save the key alone, and restart"
+        "the recovery key has a comment, quotes or invisible characters such as indentation, which would become part of \
+         the key; save the key alone as UTF-8, and restart"
     )]
-    AnnotatedKey,
+    StrayKeyText,
 }
 
 impl Refusal {
@@ -60,7 +61,7 @@ impl Refusal {
             | Refusal::NewerFormat
             | Refusal::LacksData
             | Refusal::OtherRoots
-            | Refusal::AnnotatedKey => None,
+            | Refusal::StrayKeyText => None,
             Refusal::TakenOver | Refusal::OtherWriter | Refusal::OwnerAlive | Refusal::NewerRoots => {
                 Some(BucketOrder::TakeOver)
             }
