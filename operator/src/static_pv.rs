@@ -16,7 +16,7 @@ use kube::Api;
 use kube::api::ObjectMeta;
 use serde_json::json;
 
-use crate::admin::objects::parameter;
+use crate::admin::objects::{check_backup_schedule, parameter};
 use crate::api::quantities;
 use crate::provisioner::references::{claim_of, handle_of};
 
@@ -126,6 +126,7 @@ pub async fn manifests(
             }
             found => {
                 let found = found.context("cannot get the StorageClass")?;
+                found.iter().try_for_each(check_backup_schedule)?;
                 set_backups(&mut persistent, |name| parameter(found.as_ref()?, name));
             }
         }

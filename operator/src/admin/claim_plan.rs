@@ -27,7 +27,8 @@ use status::problem::Code;
 use types::ByteSize;
 
 use super::objects::{
-    SIDECAR_PREFIX, bound_claim, claim_name, find_claim, own_classes, parameter, requested_bytes,
+    SIDECAR_PREFIX, bound_claim, check_backup_schedule, claim_name, find_claim, own_classes, parameter,
+    requested_bytes,
 };
 use super::{quantity, unlisted};
 use crate::Operator;
@@ -265,6 +266,7 @@ async fn plan_bind(operator: &Operator, new: &NewClaim, id: u32) -> Result<Claim
     let binding = Binding { claim, class: class.name_any() };
     let (mut persistent_volume, claim) =
         static_pv::objects(&name, &volume, secret, binding).map_err(HttpError::refused)?;
+    check_backup_schedule(&class).map_err(HttpError::refused)?;
     static_pv::set_backups(&mut persistent_volume, |name| parameter(&class, name));
     for other in operator.caches.persistent_volumes.current().await.map_err(HttpError::unavailable)? {
         let has_name = other.name_any() == persistent_volume.name_any();

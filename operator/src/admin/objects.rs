@@ -37,6 +37,15 @@ pub(crate) fn parameter<'a>(class: &'a StorageClass, name: &str) -> Option<&'a s
     all.find(|(key, _)| types::spelling::is_one_of(key, &[name])).map(|(_, value)| value.as_str())
 }
 
+/// Refuses a class whose backup schedule the CSI driver would refuse. A PersistentVolume's copy of it counts as accepted.
+pub(crate) fn check_backup_schedule(class: &StorageClass) -> anyhow::Result<()> {
+    let name = volume_api::BACKUP_SCHEDULE;
+    if let Some(Err(error)) = parameter(class, name).map(str::parse::<types::Schedule>) {
+        anyhow::bail!("{name}: {error} (in StorageClass {})", class.name_any());
+    }
+    Ok(())
+}
+
 /// Refuses a new volume without encryption in a class that names a key Secret.
 pub(crate) fn check_unencrypted(class: &StorageClass) -> anyhow::Result<()> {
     let has = |name: &str| {

@@ -18,7 +18,7 @@ use volume_api::SPREAD_METADATA;
 
 use super::Choices;
 use crate::DRIVER;
-use crate::admin::objects::parameter;
+use crate::admin::objects::{check_backup_schedule, parameter};
 use crate::admin::quantity;
 use crate::api::quantities;
 use crate::static_pv::{ClaimName, DEFAULT_CLASS, is_object_name, pv_name, volume_mode};
@@ -240,6 +240,7 @@ pub fn options(
     class: &StorageClass,
     choices: &Choices,
 ) -> anyhow::Result<OptionFields> {
+    check_backup_schedule(class)?;
     let (mut fields, class_name) = (OptionFields::default(), class.name_any());
     for option in VOLUME_OPTIONS.iter().filter(|option| option.is_class_parameter()) {
         let resets = choices.storage_class.is_some()

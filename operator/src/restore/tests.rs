@@ -47,6 +47,19 @@ async fn restore(operator: &Operator, choices: Choices) -> anyhow::Result<Vec<St
 }
 
 #[test]
+fn a_class_with_a_bare_m_in_its_backup_schedule_is_refused() {
+    let refusal = |schedule: &str| {
+        let mut classes = classes();
+        classes[0]["parameters"]["backupSchedule"] = json!(schedule);
+        let classes: Vec<StorageClass> = from_value(classes).expect("classes");
+        let restored = Objects::new(&backup(), &backup().volumes[0], &Choices::default(), &classes);
+        restored.err().map(|error| format!("{error:#}"))
+    };
+    assert_eq!(refusal("1d:7,1mo:12"), None);
+    assert!(refusal("1d:7,1m:12").is_some_and(|why| why.contains("backupSchedule: invalid schedule")));
+}
+
+#[test]
 fn a_saved_claim_is_not_trusted() {
     let with = |field: &str, value: Value| {
         let mut source = json!(backup().volumes[0]);
