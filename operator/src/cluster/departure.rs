@@ -7,8 +7,16 @@ use kube::ResourceExt;
 pub const ALLOW_DRAIN: &str = "holdfast.io/allow-drain";
 
 /// The taints with which the cluster autoscaler and Karpenter (v1 and v1beta1) mark a node before they drain it.
-pub const REMOVAL_TAINTS: [&str; 3] =
+const REMOVAL_TAINTS: [&str; 3] =
     ["ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted", "karpenter.sh/disruption"];
+
+/// The taint with which Karpenter marks a node instead of cordoning it, before it drains the node for a reboot.
+const REBOOT_TAINT: &str = "karpenter.sh/rebooting";
+
+/// Whether a taint with this key announces a drain.
+pub fn announces_drain(key: &str) -> bool {
+    key == REBOOT_TAINT || REMOVAL_TAINTS.contains(&key)
+}
 
 /// What is about to happen to a node.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -25,12 +33,14 @@ pub enum Departure {
 impl Departure {
     /// What the Node announces.
     pub fn of(node: &Node) -> Departure {
-        let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-        if node.metadata.deletion_timestamp.is_some()
-            || taints.any(|taint| REMOVAL_TAINTS.contains(&taint.key.as_str()))
-        {
+        let has_taint = |key: &str| {
+            node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(|taint| taint.key == key)
+        };
+        if node.metadata.deletion_timestamp.is_some() || REMOVAL_TAINTS.into_iter().any(has_taint) {
             Departure::Removal
-        } else if node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true)) {
+        } else if has_taint(REBOOT_TAINT)
+            || node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
+        {
             Departure::Cordoned
         } else {
             Departure::Stays
@@ -67,6 +77,7 @@ mod tests {
             (json!({}), Departure::Stays),
             (tainted("DeletionCandidateOfClusterAutoscaler"), Departure::Stays),
             (json!({"spec": {"unschedulable": true}}), Departure::Cordoned),
+            (tainted("karpenter.sh/rebooting"), Departure::Cordoned),
             (tainted("ToBeDeletedByClusterAutoscaler"), Departure::Removal),
             (tainted("karpenter.sh/disrupted"), Departure::Removal),
             (json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}), Departure::Removal),

@@ -11,7 +11,7 @@ use status::admin::AdminRequest;
 use status::marks::{MarkedNode, NodeMark};
 
 use crate::cluster::build::{Component, pod_options};
-use crate::cluster::departure::REMOVAL_TAINTS;
+use crate::cluster::departure::announces_drain;
 use crate::cluster::nodes::{HOSTNAME, PREFERRED};
 use crate::cluster::validate;
 use crate::metadata_client::MetadataClient;
@@ -112,7 +112,7 @@ fn says_spot(key: &str, value: Option<&str>) -> bool {
 
 fn is_passing(taint: &Taint) -> bool {
     taint.effect == "PreferNoSchedule"
-        || REMOVAL_TAINTS.contains(&taint.key.as_str())
+        || announces_drain(&taint.key)
         || PASSING.iter().any(|part| taint.key.contains(part))
 }
 
@@ -205,6 +205,7 @@ mod tests {
             (json!({}), "node.kubernetes.io/disk-pressure", None),
             (json!({}), "node.cilium.io/agent-not-ready", None),
             (json!({}), "ToBeDeletedByClusterAutoscaler", None),
+            (json!({}), "karpenter.sh/rebooting", None),
             (json!({}), "holdfast.io/lost", None),
             (json!({}), "dedicated=holdfast", None),
             (json!({}), TRUSTED, None),

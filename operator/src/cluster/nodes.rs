@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Node, Taint};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
-use crate::cluster::departure::{Departure, REMOVAL_TAINTS};
+use crate::cluster::departure::{Departure, announces_drain};
 use crate::cluster::validate;
 use crate::settings::Settings;
 
@@ -87,9 +87,7 @@ pub fn has_other(cluster: &Cluster, nodes: &[Node], taken: &BTreeSet<&str>, sett
 /// The nodes that the spec allows for a replica once they are ready and uncordoned, whether or not they are trusted.
 pub fn eligible<'a>(cluster: &Cluster, nodes: &'a [Node], settings: &Settings) -> Vec<&'a Node> {
     let is_transient = |key: &str| {
-        key.starts_with("node.kubernetes.io/")
-            || key.starts_with("holdfast.io/")
-            || REMOVAL_TAINTS.contains(&key)
+        key.starts_with("node.kubernetes.io/") || key.starts_with("holdfast.io/") || announces_drain(key)
     };
     nodes.iter().filter(|node| matches_spec(cluster, node, settings, is_transient)).collect()
 }
