@@ -278,6 +278,11 @@ spec:
     metadata:
       labels:
         {{- include "holdfast.labels" (dict "component" "operator") | nindent 8 }}
+      {{- with $kms.serviceAccountAnnotations }}
+      # A platform gives the ServiceAccount's role only to new pods.
+      annotations:
+        holdfast.io/service-account-checksum: {{ toJson . | sha256sum | quote }}
+      {{- end }}
     spec:
       serviceAccountName: holdfast-operator
       automountServiceAccountToken: true

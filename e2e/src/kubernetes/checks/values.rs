@@ -152,10 +152,23 @@ pub fn run(cluster: &Cluster, _image: &str) -> anyhow::Result<Outcome> {
     check_shared_class(cluster)?;
     check_scrapers(cluster)?;
     check_gitops(cluster)?;
+    check_role_change(cluster)?;
     let pods = reach_all(&template(cluster, FOR_ALL)?)?;
     println!("values: the same ones reach {pods} kinds of pods, and those that the operator makes");
     println!("values: {} refused by name, {} read as they are meant", REFUSED.len(), SAME.len());
     Ok(Outcome::Passed)
+}
+
+/// Checks that another role for the KMS changes the operator's pods.
+fn check_role_change(cluster: &Cluster) -> anyhow::Result<()> {
+    let deployments = |role: &str| -> anyhow::Result<String> {
+        let kms = "provider: aws, aws: {region: eu-west-1}";
+        let rendered =
+            template(cluster, &format!("kms: {{{kms}, serviceAccountAnnotations: {{role: {role}}}}}"))?;
+        Ok(rendered.split("\n---\n").filter(|document| document.contains("\nkind: Deployment\n")).collect())
+    };
+    ensure!(deployments("a")? != deployments("b")?, "another role does not restart the operator");
+    Ok(())
 }
 
 /// Checks that no policy opens the metrics to anybody but the listed scrapers.
