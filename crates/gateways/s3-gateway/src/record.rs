@@ -6,6 +6,8 @@ use std::ops::Range;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use gateway::{Attr, FileKind, Volume};
+use hyper::HeaderMap;
+use hyper::header::USER_AGENT;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -163,6 +165,10 @@ fn version(attr: &Attr) -> Vec<u8> {
     [attr.ino.0.to_le_bytes(), attr.size.to_le_bytes(), attr.mtime.0.to_le_bytes()].concat()
 }
 
+fn unknown_md5(attr: &Attr) -> String {
+    format!("{UNKNOWN_MD5}{}", md5(&version(attr)))
+}
+
 impl Object {
     pub(crate) fn new(attr: Attr, record: Option<Record>) -> Object {
         let (headers, content) = match record {
@@ -175,7 +181,7 @@ impl Object {
                 let is_from_s3cmd = headers.contains_key(S3CMD_ATTRS);
                 headers.retain(|name, _| LASTING_HEADERS.contains(&name.as_str()));
                 if is_from_s3cmd {
-                    headers.insert(S3CMD_ATTRS.to_owned(), format!("{UNKNOWN_MD5}{}", md5(&version(&attr))));
+                    headers.insert(S3CMD_ATTRS.to_owned(), unknown_md5(&attr));
                 }
                 (headers, None)
             }
@@ -188,6 +194,14 @@ impl Object {
             return Object { attr, headers, content: Some(Hasher::new(None).finish().into()) };
         }
         Object { attr, headers, content }
+    }
+
+    /// Keeps s3cmd from comparing only the size of a file that has no MD5. Other clients must not get this metadata, which
+    /// nobody has stored; s3cmd is known by sending no `User-Agent`.
+    pub(crate) fn describe_for(&mut self, request: &HeaderMap) {
+        if self.content.is_none() && !request.contains_key(USER_AGENT) {
+            self.headers.entry(S3CMD_ATTRS.to_owned()).or_insert_with(|| unknown_md5(&self.attr));
+        }
     }
 
     pub(crate) fn etag(&self) -> String {

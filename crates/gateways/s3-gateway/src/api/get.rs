@@ -69,7 +69,8 @@ pub(super) async fn head(
     request: S3Request<dto::HeadObjectInput>,
 ) -> S3Result<S3Response<dto::HeadObjectOutput>> {
     let input = &request.input;
-    let opened = api.bucket(&request, &input.bucket)?.open(Key::parse_existing(&input.key)?).await?;
+    let mut opened = api.bucket(&request, &input.bucket)?.open(Key::parse_existing(&input.key)?).await?;
+    opened.object.describe_for(&request.headers);
     let (_, headers) = selection!(request).apply(&request, &opened.object)?;
     Ok(S3Response::with_headers(dto::HeadObjectOutput::default(), headers))
 }

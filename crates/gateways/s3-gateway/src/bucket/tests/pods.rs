@@ -1,6 +1,8 @@
 //! S3 clients and pods on the same files.
 
 use gateway::{Attr, Caller, Ino, Nanos, NewKind, SetAttr, Stability, UPLOADS_DIR};
+use hyper::HeaderMap;
+use hyper::header::{HeaderValue, USER_AGENT};
 use s3s::S3ErrorCode;
 use s3s::dto::ETagCondition;
 
@@ -57,6 +59,24 @@ async fn s3cmd_gets_an_md5_that_matches_nothing_after_a_change() {
     // s3cmd ignores an MD5 with a dash.
     assert!(values.iter().all(|value| value.starts_with(UNKNOWN_MD5) && !value.contains('-')), "{values:?}");
     assert_ne!(values[0], values[1]);
+}
+
+#[tokio::test]
+async fn only_s3cmd_gets_such_an_md5_for_a_file_that_it_has_not_uploaded() {
+    let (fixture, bucket) = start().await;
+    let pod = bucket_of(&*fixture.other().await);
+    let ino = put(&bucket, "file", Headers::new()).await.unwrap().attr.ino;
+    let seen = async |request: &HeaderMap| {
+        let mut object = bucket.open(key("file")).await.unwrap().object;
+        object.describe_for(request);
+        object.headers.remove(S3CMD_ATTRS)
+    };
+    let (s3cmd, mut other) = (HeaderMap::new(), HeaderMap::new());
+    other.insert(USER_AGENT, HeaderValue::from_static("rclone"));
+    assert_eq!(seen(&s3cmd).await, None);
+    pod.volume.write(&pod.caller, ino, 0, b"x".to_vec(), Stability::Unstable).await.unwrap();
+    assert!(seen(&s3cmd).await.is_some_and(|value| value.starts_with(UNKNOWN_MD5)));
+    assert_eq!(seen(&other).await, None);
 }
 
 #[tokio::test]
