@@ -84,14 +84,19 @@ impl Reported for BackupPlan {
     }
 }
 
-/// Why a resource is not ready, if that is so.
+/// Why a resource is not ready or is degraded, if that is so.
 pub fn unready(resource: &impl Reported) -> Option<Unready> {
-    let (reason, message) = match resource.conditions().iter().find(|one| one.r#type == "Ready") {
-        Some(ready) if ready.status == "True" => return None,
-        Some(ready) => (ready.reason.clone(), ready.message.clone()),
+    let find = |kind: &str| resource.conditions().iter().find(|one| one.r#type == kind);
+    let is_degraded = holds(resource.conditions(), "Ready");
+    let condition = match is_degraded {
+        true => Some(find("Degraded").filter(|one| one.status == "True")?),
+        false => find("Ready"),
+    };
+    let (reason, message) = match condition {
+        Some(one) => (one.reason.clone(), one.message.clone()),
         None => ("Pending".into(), "no operator has reconciled it yet".into()),
     };
-    Some(Unready { name: resource.name_any(), reason, message, claims: resource.claims() })
+    Some(Unready { name: resource.name_any(), is_degraded, reason, message, claims: resource.claims() })
 }
 
 /// The metric of one kind. It has samples only while this operator runs the kind's controller.
@@ -177,6 +182,19 @@ mod tests {
             () = until(has_all) => {}
         }
         assert!(!operator.metrics.text().contains("_ready{"), "a standby reports nothing");
+    }
+
+    #[test]
+    fn doctor_learns_that_a_ready_gateway_is_degraded() {
+        let found = ["True", "False"].map(|status| {
+            let mut gateway = resource("nfs", Some("True"));
+            let degraded =
+                json!({"type": "Degraded", "status": status, "reason": "Open", "message": "", "lastTransitionTime": ""});
+            gateway["status"]["conditions"].as_array_mut().expect("conditions").push(degraded);
+            let gateway: k8s_api::Gateway = serde_json::from_value(gateway).expect("a Gateway");
+            super::unready(&gateway).map(|one| (one.is_degraded, one.reason))
+        });
+        assert_eq!(found, [Some((true, "Open".to_owned())), None]);
     }
 
     #[tokio::test]

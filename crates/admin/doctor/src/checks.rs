@@ -14,7 +14,7 @@
 //! | `background` | the scrub, jobs, the bucket |
 //! | `volume_backups` | backup targets, plans and restores; volumes without a plan |
 //! | `replication` | other sites, recovery points, conflicts |
-//! | `gateways` | Gateway resources that are not ready |
+//! | `gateways` | Gateway resources that are not ready, or degraded |
 //! | `nodes` | silent nodes, the storage network, certificates, versions, clocks, kernels |
 //! | `node_access` | nodes that ask for volumes without a grant |
 //! | `filesystems` | directories in memory; disk files that cannot grow, or should be enlarged |

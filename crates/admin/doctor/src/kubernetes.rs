@@ -27,7 +27,7 @@ pub struct Kubernetes {
     pub pending_claims: Vec<PendingClaim>,
     /// The pods of applications that cannot mount a Holdfast volume, or have lost their mount.
     pub failed_mounts: Vec<FailedMount>,
-    /// The Gateways that are not ready.
+    /// The Gateways that are not ready, or degraded.
     pub unready_gateways: Vec<Unready>,
     /// The Sites that are not ready.
     pub unready_sites: Vec<Unready>,
@@ -89,11 +89,13 @@ pub struct Cluster {
     pub further_servers: Vec<String>,
 }
 
-/// A resource whose condition `Ready` is not true.
+/// A resource whose condition `Ready` is not true, or whose condition `Degraded` is.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Unready {
     /// Its name.
     pub name: String,
+    /// It is ready, and the condition is `Degraded`.
+    pub is_degraded: bool,
     /// The reason of the condition.
     pub reason: String,
     /// The message of the condition.

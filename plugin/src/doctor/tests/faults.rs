@@ -434,12 +434,8 @@ fn coded(code: Code) -> Problem {
 }
 
 fn unready(name: &str, reason: &str) -> Unready {
-    Unready {
-        name: name.into(),
-        reason: reason.into(),
-        message: "why".into(),
-        claims: vec!["apps/db".into()],
-    }
+    let (message, claims) = ("why".into(), vec!["apps/db".into()]);
+    Unready { name: name.into(), is_degraded: false, reason: reason.into(), message, claims }
 }
 
 pub fn read_cache(world: &mut World, state: &str) {

@@ -13,13 +13,14 @@ pub(super) fn gateways(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     found.extend(kubernetes.unready_gateways.iter().map(|one| not_ready(kubernetes, "Gateway", one)));
 }
 
-/// Passes on the operator's reason why a resource of this kind is not ready.
+/// Passes on the operator's reason why a resource of this kind is not ready, or degraded.
 pub(super) fn not_ready(kubernetes: &Kubernetes, kind: &str, resource: &Unready) -> Draft {
-    let Unready { name, reason, message, claims } = resource;
+    let Unready { name, is_degraded, reason, message, claims } = resource;
+    let state = if *is_degraded { "degraded" } else { "not ready" };
     Draft {
         code: Code::ResourceNotReady,
         severity: Warning,
-        summary: format!("the {kind} {name} is not ready"),
+        summary: format!("the {kind} {name} is {state}"),
         cause: format!("{reason}: {message}"),
         advice: "remove the cause; the operator retries by itself".into(),
         command: kubernetes.kubectl(&format!(
