@@ -201,6 +201,15 @@ fn a_hint_is_shown_after_the_problems_and_is_none_itself() {
 }
 
 #[test]
+fn an_unknown_storage_class_of_the_bucket_is_named() {
+    let mut world = World::healthy();
+    faults::bucket(&mut world, "current", 0);
+    world.report().bucket.as_mut().expect("a bucket").lifecycle_doubt = Some("CLOUDTIER".into());
+    let text = for_people(&["bucket"], &world.on_kubernetes());
+    assert!(text.starts_with("HINT bucket") && text.contains("CLOUDTIER"), "{text}");
+}
+
+#[test]
 fn a_replica_that_is_catching_up_is_no_finding_but_is_explained() {
     for (state, words) in [("receiving", "is receiving all rows"), ("catching-up", "is catching up")] {
         let mut world = World::healthy();

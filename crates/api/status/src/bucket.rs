@@ -69,6 +69,9 @@ pub struct BucketReport {
     /// The names of the lifecycle rules that delete or archive its objects.
     #[serde(default)]
     pub harmful_rules: Vec<String>,
+    /// Which storage classes of its lifecycle rules are not known to keep objects readable, and what to do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lifecycle_doubt: Option<String>,
     /// Every object was looked for within so many seconds; `None` until this leader has looked for all of them.
     #[serde(default)]
     pub verified_age_seconds: Option<u64>,
@@ -96,6 +99,7 @@ impl Default for BucketReport {
             undeletable_objects: 0,
             is_full: false,
             harmful_rules: Vec::new(),
+            lifecycle_doubt: None,
             verified_age_seconds: None,
         }
     }

@@ -244,6 +244,8 @@ codes! {
     BucketDamaged = "bucket-damaged",
     /// Objects that are no longer needed cannot be deleted.
     BucketGarbage = "bucket-garbage",
+    /// A lifecycle rule moves objects to a storage class that may make them unreadable.
+    BucketClassUnknown = "bucket-class-unknown",
     /// Another site is unreachable, or the link to it needs attention.
     SiteLink = "site-link",
     /// A replication is stalled, skips files, or misses its objective.

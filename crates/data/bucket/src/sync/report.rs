@@ -154,7 +154,8 @@ impl Shared {
             lost_objects,
             undeletable_objects: stats.undeletable,
             is_full: stats.lacks_room(),
-            harmful_rules: stats.findings.harmful_rules.clone(),
+            harmful_rules: stats.findings.lifecycle.harmful_rules.clone(),
+            lifecycle_doubt: stats.findings.lifecycle.doubt(),
             verified_age_seconds: verified_at.map(|at| now.saturating_sub(at).as_secs()),
         }
     }

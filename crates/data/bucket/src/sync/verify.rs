@@ -51,8 +51,8 @@ pub(super) struct Findings {
     pub(super) lost_objects: u64,
     /// Every object was looked for since then.
     pub(super) verified_at: Option<Duration>,
-    /// The lifecycle rules that delete or archive objects.
-    pub(super) harmful_rules: Vec<String>,
+    /// What the lifecycle rules do to the objects.
+    pub(super) lifecycle: object::Lifecycle,
 }
 
 /// A walk over all objects of one kind, in the order of their IDs, which takes several rounds and then begins again.
@@ -169,9 +169,10 @@ impl Shared {
         if self.elapsed() >= *due
             && let Ok(rules) = self.parts.bucket.store.lifecycle().await
         {
-            let harmful = rules.map(|rules| rules.harmful_rules).unwrap_or_default();
-            *due = self.elapsed() + if harmful.is_empty() { RULES_EVERY } else { HARMFUL_RULES_EVERY };
-            self.stats().findings.harmful_rules = harmful;
+            let rules = rules.unwrap_or_default();
+            *due = self.elapsed()
+                + if rules.harmful_rules.is_empty() { RULES_EVERY } else { HARMFUL_RULES_EVERY };
+            self.stats().findings.lifecycle = rules;
         }
     }
 
