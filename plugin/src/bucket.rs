@@ -91,7 +91,8 @@ pub fn recovery_key(path: &Path) -> anyhow::Result<RecoveryKey> {
 
 /// The recovery point, the blobs and the backlog. A leader counts from zero, so until it is current, they are lower bounds.
 fn figures(report: &BucketReport) -> String {
-    let (age, is_current) = (report.recovery_point_age_seconds, report.state == BucketState::Current);
+    let age = report.recovery_point_age_seconds;
+    let is_current = matches!(report.state, BucketState::Current | BucketState::Incomplete);
     let point = age.map_or("no recovery point by this leader yet".into(), |age| {
         format!("recovery point {} old", span(age))
     });
@@ -118,6 +119,14 @@ pub fn status_text(report: &BucketReport) -> String {
         let outcome = if is_replaced { "; a rebuild no longer needs anything that is lost" } else { "" };
         text.push_str(&format!(
             "this leader has found {objects} in the bucket missing or damaged{outcome}\n"
+        ));
+    }
+    if !report.without_tier.is_empty() {
+        let more = report.volumes_without_tier > report.without_tier.len() as u64;
+        text.push_str(&format!(
+            "a rebuild would lose the data of these volumes; choose `holdfast policy set VOLUME --tier mirror`, or `local`: {}{}\n",
+            escaped(&report.without_tier.join(", ")),
+            if more { " and more" } else { "" }
         ));
     }
     if !report.syncing.is_empty() {

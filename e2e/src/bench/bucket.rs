@@ -49,6 +49,7 @@ pub fn run(dir: &Path, rounds: usize, juicefs: Option<&Path>) -> anyhow::Result<
     let stream = |round: usize| dir.join(format!("v{round}/stream"));
 
     let served = up.start()?;
+    (0..rounds).try_for_each(|round| up.ask(&format!("policy set v{round} --tier local")).map(drop))?;
     let uploads = in_turns(rounds, |turn, round| match turn {
         0 => {
             write_stream(&stream(round))?;

@@ -47,6 +47,7 @@ type Test = (&'static str, fn(&Path, &S3) -> anyhow::Result<()>);
 
 const TESTS: &[Test] = &[
     ("a machine that is erased under load is rebuilt with its snapshots", rebuild::under_load),
+    ("new volumes are mirrored, and older ones are reported until they have a tier", rebuild::default_tier),
     ("an s3-only volume is larger than its disk", |dir, s3| larger_than_the_disk(dir, s3, "s3-only")),
     ("a tiered volume is larger than its disk", |dir, s3| larger_than_the_disk(dir, s3, "tier")),
     ("a cold read takes one GET, and the data returns with the tier local", cold_reads),
@@ -80,9 +81,10 @@ fn with_bucket(dir: &Path, s3: &S3) -> anyhow::Result<Up> {
     Ok(up)
 }
 
-/// Creates the volume `data` with these flags, and starts with it mounted.
+/// Creates the volume `data` with these flags, and starts with it mounted. The volume `default` stays out of the bucket.
 fn with_volume(up: &mut Up, flags: &str) -> anyhow::Result<(Served, PathBuf)> {
     let served = up.start()?;
+    up.ask("policy set default --tier local")?;
     up.ask(&format!("volume create data {flags}"))?;
     served.stop()?;
     let mount = up.also_mount("data")?;
@@ -174,7 +176,7 @@ fn larger_than_the_disk(dir: &Path, s3: &S3, tier: &str) -> anyhow::Result<()> {
 
 fn cold_reads(dir: &Path, s3: &S3) -> anyhow::Result<()> {
     let (mut up, bytes) = (with_bucket(dir, s3)?, content(2, 8 * MIB));
-    let (served, mount) = with_volume(&mut up, "--compression none")?;
+    let (served, mount) = with_volume(&mut up, "--compression none --tier local")?;
     write_synced(&mount.join("file"), &bytes)?;
     up.ask("policy set data --tier s3-only")?;
     await_heat(|line| up.ask(line), "offloaded_bytes", bytes.len())?;

@@ -161,6 +161,7 @@ impl Admin {
             encryption: options.encryption.to_string(),
             dedupe: options.dedupe,
             tier: options.tier.to_string(),
+            needs_tier: self.driver.needs_tier(options),
             cold_redundancy: options.cold_redundancy.map(|redundancy| redundancy.to_string()),
             options: Some(options.values()),
             key_version: super::keys::version_of(&wrapped),

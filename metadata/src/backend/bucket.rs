@@ -243,7 +243,8 @@ impl Backend {
 
     /// The state of the bucket, and what needs attention.
     pub(super) fn bucket_report(&self) -> (Option<BucketReport>, Vec<Problem>) {
-        if let Some(report) = self.bucket.as_ref().map(RunningSync::report) {
+        if let Some(mut report) = self.bucket.as_ref().map(RunningSync::report) {
+            report.note_volumes(self.driver.without_tier().values());
             let problems = report.problems();
             return (Some(report), problems);
         }

@@ -109,6 +109,10 @@ pub fn set_conditions(conditions: &mut Vec<Condition>, bucket: Option<&Bucket>) 
         BucketState::Current => {
             ("Current", format!("a rebuild would lose at most {rpo_seconds} s of changes"))
         }
+        BucketState::Incomplete => (
+            "Incomplete",
+            "a rebuild would lack the data of some volumes; `kubectl holdfast bucket show` names them".into(),
+        ),
         BucketState::Refused => ("Refused", "the bucket is not used".into()),
         BucketState::Starting => ("Starting", "the leader is making its first recovery point".into()),
         BucketState::Damaged => ("Damaged", "the bucket has lost objects that a rebuild needs".into()),

@@ -136,8 +136,8 @@ fn only_the_flag_removes_the_encryption() {
         Some(json!([spec["encryption"], spec["redundancy"], spec["tier"]]))
     };
     assert_eq!(spec(None, false), Some(json!(["aes-256-gcm", null, null])));
-    assert_eq!(spec(Some("plain"), false), Some(json!(["aes-256-gcm", "replica:2", "local"])));
-    assert_eq!(spec(Some("plain"), true), Some(json!(["none", "replica:2", "local"])));
+    assert_eq!(spec(Some("plain"), false), Some(json!(["aes-256-gcm", "replica:2", null])));
+    assert_eq!(spec(Some("plain"), true), Some(json!(["none", "replica:2", null])));
     assert_eq!(spec(None, true), None);
 }
 

@@ -117,7 +117,8 @@ fn shown(policy: &Policy) -> OptionFields {
 fn changes(volume: &Volume, policy: &Policy) -> BTreeMap<String, String> {
     let change = |option: &VolumeOption| {
         let text = volume.spec.fields.get(option.name)?;
-        let differs = *option.read(text).as_ref().unwrap_or(text) != policy.value(option);
+        let differs = *option.read(text).as_ref().unwrap_or(text) != policy.value(option)
+            || (option.name == VolumeOptions::TIER && policy.needs_tier);
         differs.then(|| (option.name.to_owned(), option.parse(text).unwrap_or_else(|_| text.clone())))
     };
     // The leader moves a volume with preferred locality to its pod, so its `spec.node` counts only at creation.
@@ -138,7 +139,24 @@ fn changes(volume: &Volume, policy: &Policy) -> BTreeMap<String, String> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use serde_json::{Value, from_value, json};
+
     use super::{AdminAnswer, AdminError, VolumeStatus, apply, shows};
+
+    #[test]
+    fn the_tier_local_is_sent_while_the_leader_waits_for_a_choice() {
+        let is_sent = |tier: Value, needs_tier: bool| {
+            let volume = json!({"metadata": {}, "spec": {"capacity": "1Gi", "tier": tier}});
+            let policy = json!({
+                "redundancy": "replica:1", "compression": "none", "encryption": "none", "dedupe": false, "tier": "local",
+                "needs_tier": needs_tier,
+            });
+            super::changes(&from_value(volume).expect("a Volume"), &from_value(policy).expect("a policy"))
+                .contains_key("tier")
+        };
+        assert!(is_sent(json!("local"), true));
+        assert!(!is_sent(json!("local"), false) && !is_sent(Value::Null, true));
+    }
 
     #[tokio::test]
     async fn a_refused_option_is_reported_and_does_not_hold_back_the_others() {

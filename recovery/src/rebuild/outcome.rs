@@ -6,12 +6,12 @@ use std::path::Path;
 use anyhow::Context;
 use bucket::{BlobCheck, Bucket, RecoveryPoint};
 use doctor::damage::{self, Damage};
-use namespace::{ExtentRow, Query, Rows, query};
+use namespace::{ExtentRow, Query, Rows, VolumeInfo, query};
 use placement::check::offline::Faults;
 use serde::Serialize;
 use status::admin::{CheckPage, FileFault};
 use status::text::{count, escaped, listed, time};
-use types::VolumeId;
+use types::{Tier, VolumeId};
 use uuid::Uuid;
 
 /// The most damaged files of a volume, and the most unreadable files and blobs, that the text lists.
@@ -70,10 +70,49 @@ pub struct Volume {
     pub used_bytes: u64,
     /// Whether the recovery point has waited for all of its data.
     is_covered: bool,
+    /// Whether somebody has chosen its tier, or the cluster has made it `mirror`.
+    has_tier: bool,
+    /// Whether somebody has decided to do without its data, by its tier or by deleting it.
+    is_loss_accepted: bool,
     /// Stored bytes that are not in the bucket, those of snapshots included.
     pub lost_bytes: u64,
     /// One line for each present file with lost data.
     pub damaged_files: Vec<String>,
+}
+
+impl Volume {
+    fn of(volume: &VolumeInfo, is_covered: bool, lost_bytes: u64) -> Volume {
+        let options = &volume.options;
+        let is_dispensable = options.is_local_chosen || options.tier == Tier::Tier || volume.is_deleted();
+        Volume {
+            name: String::from_utf8_lossy(&volume.name).into_owned(),
+            id: volume.id.0,
+            tier: options.tier.as_str(),
+            used_bytes: volume.used,
+            is_covered,
+            has_tier: options.has_tier(),
+            is_loss_accepted: is_dispensable && !is_covered,
+            lost_bytes,
+            damaged_files: Vec::new(),
+        }
+    }
+
+    /// The extents that a clone shares count as lost bytes of its source, so only its files show their loss.
+    fn lacks_needed_data(&self) -> bool {
+        !self.is_loss_accepted && (self.lost_bytes > 0 || !self.damaged_files.is_empty())
+    }
+
+    /// Why the volume lacks data that was never uploaded, and what to do.
+    fn advice(&self) -> Option<String> {
+        let name = escaped(&self.name);
+        (self.lacks_needed_data() && !self.is_covered).then(|| match self.has_tier {
+            true => format!("failed: volume {name} was not uploaded completely at the time of the recovery point"),
+            false => format!(
+                "failed: nobody has chosen a tier for volume {name}, so its data is not in the bucket; upload it with `holdfast \
+                 policy set {name} --tier mirror`, or accept its loss with `--tier local`"
+            ),
+        })
+    }
 }
 
 impl Outcome {
@@ -104,15 +143,7 @@ impl Outcome {
                 }
                 true
             })?;
-            volumes.push(Volume {
-                name: String::from_utf8_lossy(&volume.name).into_owned(),
-                id: volume.id.0,
-                tier: volume.options.tier.as_str(),
-                used_bytes: volume.used,
-                is_covered: origin.covered.contains(&volume.id.0),
-                lost_bytes,
-                damaged_files: Vec::new(),
-            });
+            volumes.push(Volume::of(volume, origin.covered.contains(&volume.id.0), lost_bytes));
         }
         let damage = Damage::from(without_disks(faults.list(rows).context("cannot list the damaged files")?));
         let mut lost: HashMap<&str, Vec<String>> = HashMap::new();
@@ -137,14 +168,14 @@ impl Outcome {
         })
     }
 
-    /// Whether everything that was uploaded is there.
+    /// Whether everything is there, except the data that somebody has decided to do without.
     pub fn is_as_promised(&self) -> bool {
         self.problems.is_empty()
             && self.missing_blobs == 0
             && self.unreadable_blobs.is_empty()
             && self.check_error.is_none()
             && self.lost_partitions.is_empty()
-            && self.volumes.iter().all(|volume| !volume.is_covered || volume.lost_bytes == 0)
+            && !self.volumes.iter().any(Volume::lacks_needed_data)
     }
 
     /// The lines that say what is lacking, and what to do next. `data` is the new directory; a rehearsal has none.
@@ -184,6 +215,7 @@ impl Outcome {
                 listed(&self.lost_partitions)
             ));
         }
+        lines.extend(self.volumes.iter().filter_map(Volume::advice));
         if self.volumes.iter().any(|volume| !volume.is_covered && volume.lost_bytes > 0) && !self.is_read_only
         {
             lines.push(
@@ -251,9 +283,9 @@ fn without_disks(mut page: CheckPage) -> CheckPage {
 
 #[cfg(test)]
 mod tests {
-    use types::Codec;
+    use types::{Codec, Ino, VolumeId, VolumeOptions};
 
-    use super::{BTreeMap, BlobCheck, Damage, Faults, Outcome, Uuid, note_extent};
+    use super::{BTreeMap, BlobCheck, Damage, Faults, Outcome, Uuid, Volume, VolumeInfo, note_extent};
     use crate::search::tests::uploaded_extent;
 
     #[test]
@@ -262,6 +294,42 @@ mod tests {
             let mut faults = Faults::default();
             assert_eq!(note_extent(&mut faults, &uploaded_extent(codec), &BlobCheck::default()), lost_bytes);
             assert_eq!(faults.is_empty(), lost_bytes == 0);
+        }
+    }
+
+    #[test]
+    fn lost_data_fails_unless_its_tier_was_chosen_for_that() {
+        for (tier, is_covered, fails) in [
+            (None, false, true),
+            (Some("mirror"), false, true),
+            (Some("mirror"), true, true),
+            (Some("local"), false, false),
+            (Some("tier"), false, false),
+        ] {
+            let mut options = VolumeOptions::default();
+            tier.into_iter().for_each(|tier| options.set("tier", tier).expect("a tier"));
+            let info = VolumeInfo {
+                id: VolumeId(1),
+                name: "v".into(),
+                limit: 0,
+                limit_inodes: 0,
+                used: 0,
+                leaving: 0,
+                dead: 0,
+                inodes: 1,
+                counting: Ino(0),
+                options,
+            };
+            let volume = Volume::of(&info, is_covered, 4_096);
+            assert_eq!(
+                (volume.lacks_needed_data(), volume.advice().is_some()),
+                (fails, fails && !is_covered),
+                "{tier:?}"
+            );
+            let mut clone = Volume::of(&info, is_covered, 0);
+            assert!(!clone.lacks_needed_data());
+            clone.damaged_files.push("/shared".into());
+            assert_eq!(clone.lacks_needed_data(), fails, "{tier:?}");
         }
     }
 

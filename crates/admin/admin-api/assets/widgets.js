@@ -20,6 +20,7 @@ const TONES = {
     "not ready",
     "grace",
     "behind",
+    "incomplete",
     "overdue",
     "partial",
     "stopped",

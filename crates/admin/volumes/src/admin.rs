@@ -302,9 +302,11 @@ impl VolumeAdmin<'_> {
              `holdfast up --consistency`"
             ))
         );
+        // A volume without a tier is `local` too.
+        let existing = VolumeOptions { is_local_chosen: true, ..volume.options.clone() };
         for (option, value) in wanted.values() {
             ensure!(
-                option == VolumeOptions::REDUNDANCY || volume.options.get(&option) == Some(value),
+                option == VolumeOptions::REDUNDANCY || existing.get(&option) == Some(value),
                 exists(format!(
                     "volume {name} already exists with another {option}; `holdfast policy get` shows it"
                 ))

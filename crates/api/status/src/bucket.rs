@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 use crate::problem::{Code, Problem};
 use crate::text::count;
 
+/// The most volumes without a tier that a report names.
+const NAMED_MAX: usize = 100;
+
 states! {
     /// The state of the copy in the bucket.
     BucketState {
@@ -12,7 +15,9 @@ states! {
         Starting = "starting",
         /// The recovery point is within the objective, and no object that it needs is known to be lost.
         Current = "current",
-        /// The recovery point is older than that, or the leader cannot read it.
+        /// The same, but it lacks the data of volumes that have no tier, or whose upload has only begun.
+        Incomplete = "incomplete",
+        /// The recovery point is older than the objective, or the leader cannot read it.
         Behind = "behind",
         /// An object that a rebuild needs is missing or damaged, and has not been replaced.
         Damaged = "damaged",
@@ -40,6 +45,12 @@ pub struct BucketReport {
     pub backlog_bytes: u64,
     /// The volumes whose existing data is still being uploaded, so that recovery points lack some of it.
     pub syncing: Vec<String>,
+    /// The number of volumes for which nobody has chosen a tier, so that their data is not uploaded.
+    #[serde(default)]
+    pub volumes_without_tier: u64,
+    /// The names of the first 100 of them.
+    #[serde(default)]
+    pub without_tier: Vec<String>,
     /// The blobs with file data, at the last garbage collection.
     pub blobs: u64,
     /// Their size.
@@ -87,6 +98,8 @@ impl Default for BucketReport {
             recovery_point_age_seconds: None,
             backlog_bytes: 0,
             syncing: Vec::new(),
+            volumes_without_tier: 0,
+            without_tier: Vec::new(),
             blobs: 0,
             blob_bytes: 0,
             damaged_blobs: 0,
@@ -106,10 +119,36 @@ impl Default for BucketReport {
 }
 
 impl BucketReport {
+    /// Adds the volumes for which nobody has chosen a tier, and takes back `current` if the files of any volume are lacking.
+    pub fn note_volumes<'a>(&mut self, without_tier: impl ExactSizeIterator<Item = &'a String>) {
+        if self.state == BucketState::ReadOnly {
+            return;
+        }
+        self.volumes_without_tier = without_tier.len() as u64;
+        self.without_tier = without_tier.take(NAMED_MAX).cloned().collect();
+        if self.state == BucketState::Current && (self.volumes_without_tier > 0 || !self.syncing.is_empty()) {
+            self.state = BucketState::Incomplete;
+        }
+    }
+
+    /// Which volumes a rebuild would lose, although nobody has decided that.
+    pub fn tier_warning(&self) -> Option<String> {
+        let first = self.without_tier.first()?;
+        let others = match self.volumes_without_tier.saturating_sub(1) {
+            0 => String::new(),
+            others => format!(" and {}", count(others, "other volume")),
+        };
+        Some(format!(
+            "{} lacks the data of volume {first}{others}, for which nobody has chosen a tier",
+            self.location
+        ))
+    }
+
     /// What needs attention.
     pub fn problems(&self) -> Vec<Problem> {
         let warnings = [
             (Code::BucketBehind, self.delay_warning()),
+            (Code::BucketIncomplete, self.tier_warning()),
             (Code::BucketDamaged, self.damage_warning().or_else(|| self.rule_warning())),
             (Code::BucketGarbage, self.deletion_warning()),
         ];
@@ -186,4 +225,28 @@ pub struct HeatPage {
     /// The cursor of the next page, or `None` at the end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<[u8; 16]>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::BucketState::{Behind, Current, Incomplete, ReadOnly};
+    use super::{BucketReport, Code};
+
+    #[test]
+    fn a_bucket_that_lacks_the_files_of_a_volume_is_not_current() {
+        let names = ["a".to_owned(), "b".to_owned()];
+        for (before, syncing, without_tier, after, warns) in [
+            (Current, 0, 0, Current, false),
+            (Current, 1, 0, Incomplete, false),
+            (Current, 0, 2, Incomplete, true),
+            (Behind, 0, 1, Behind, true),
+            (ReadOnly, 0, 1, ReadOnly, false),
+        ] {
+            let mut report =
+                BucketReport { state: before, syncing: names[..syncing].to_vec(), ..BucketReport::default() };
+            report.note_volumes(names[..without_tier].iter());
+            let has_warning = report.problems().iter().any(|problem| problem.code == Code::BucketIncomplete);
+            assert_eq!((report.state, has_warning), (after, warns), "{report:?}");
+        }
+    }
 }

@@ -87,6 +87,9 @@ pub struct Policy {
     /// Which data goes to the bucket.
     #[serde(default)]
     pub tier: String,
+    /// Whether the cluster has a bucket, and waits for somebody to choose the volume's tier. Until then it is `local`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_tier: bool,
     /// The redundancy of cold data on the disks.
     pub cold_redundancy: Option<String>,
     /// All options in the volume's row that are set, by name. `None` if the server does not know `ModifyVolume`.

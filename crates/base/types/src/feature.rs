@@ -115,6 +115,8 @@ pub enum Feature {
     MetadataCopies,
     /// Reads on shared mounts update the atime, and recall no lease for that.
     SharedAtimes,
+    /// A volume's row says that somebody chose the tier `local`.
+    ChosenLocalTier,
 }
 
 impl Feature {
@@ -173,6 +175,7 @@ impl Feature {
             Feature::DamageRepacking
             | Feature::GrowingRedundancy
             | Feature::MetadataCopies
+            | Feature::ChosenLocalTier
             | Feature::SharedAtimes => 4,
         }
     }

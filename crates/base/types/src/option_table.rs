@@ -102,8 +102,9 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
         flag: "tier",
         value_name: "TIER",
         kind: OptionKind::Choice(&["local", "tier", "mirror", "s3-only"]),
-        default: "local",
+        default: "",
         help: "Which data goes to the bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all).\n\n\
+               By default, a new volume is mirrored if the cluster has a bucket. Only an encrypted volume's data is encrypted there. \
                Existing data follows in the background, as `holdfast heat` shows. With `tier` and `s3-only`, the size `max` is 1PiB. \
                Except in a Volume resource, `tiered` is another spelling of `tier`.",
         fixed: None,
@@ -346,6 +347,7 @@ impl VolumeOption {
     /// creates a volume, and older volumes have none.
     pub fn when_unset(&self) -> &'static str {
         match self.name {
+            VolumeOptions::TIER => "local",
             VolumeOptions::SPREAD => "wide",
             VolumeOptions::DEVICE_CLASS => "any",
             _ => self.default,

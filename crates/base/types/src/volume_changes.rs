@@ -138,7 +138,7 @@ mod tests {
         let old = VolumeOptions { tier: crate::Tier::Mirror, ..VolumeOptions::with_copies(Some(2)) };
         assert_eq!(
             changes.applied_to(&old),
-            VolumeOptions { dedupe: true, ..VolumeOptions::with_copies(Some(2)) }
+            VolumeOptions { dedupe: true, is_local_chosen: true, ..VolumeOptions::with_copies(Some(2)) }
         );
     }
 

@@ -12,6 +12,7 @@ use core::fmt;
 use crate::accounting::Accounting;
 use crate::bucket::Tier;
 use crate::consistency::Consistency;
+use crate::feature::Feature;
 use crate::option_table::{OptionStorage, VOLUME_OPTIONS, VolumeOption};
 use crate::path_policy::PathSummary;
 use crate::reduction::{Compression, Encryption};
@@ -42,6 +43,9 @@ pub struct VolumeOptions {
     pub paths: PathSummary,
     /// Which data goes to the bucket (option `tier`).
     pub tier: Tier,
+    /// Whether the option `tier` is set to `local`. A volume without the option also keeps its data out of the bucket, but nobody has
+    /// decided that.
+    pub is_local_chosen: bool,
     /// The redundancy of cold data that stays on the disks (option `coldRedundancy`).
     pub cold_redundancy: Option<Redundancy>,
     /// Whether usage is counted by user and group (option `ownerQuotas`). Only the metadata service sets it.
@@ -163,6 +167,11 @@ impl VolumeOptions {
         self.paths.schemes.iter().copied().chain(self.cold_redundancy).map(Some).chain([self.redundancy])
     }
 
+    /// Whether the option `tier` is set.
+    pub fn has_tier(&self) -> bool {
+        self.tier != Tier::Local || self.is_local_chosen
+    }
+
     /// Whether file data is encrypted.
     pub fn is_encrypted(&self) -> bool {
         self.encryption != Encryption::None
@@ -207,7 +216,10 @@ impl VolumeOptions {
             Self::COMPRESSION => self.compression = Compression::parse(&value).unwrap_or_default(),
             Self::ENCRYPTION => self.encryption = Encryption::parse(&value).unwrap_or_default(),
             Self::DEDUPE => self.dedupe = value == "true",
-            Self::TIER => self.tier = Tier::parse(&value).unwrap_or_default(),
+            Self::TIER => {
+                self.tier = Tier::parse(&value).unwrap_or_default();
+                self.is_local_chosen = self.tier == Tier::Local;
+            }
             Self::COLD_REDUNDANCY => self.cold_redundancy = value.parse().ok(),
             name if value == option.default
                 || option.kind == crate::OptionKind::Duration && value == "default" =>
@@ -237,7 +249,9 @@ impl VolumeOptions {
     pub fn level(&self) -> u32 {
         let of_paths = (!self.paths.classes.is_empty()).then_some(&Self::DEVICE_CLASS);
         let others = self.others.0.keys().chain(of_paths).filter_map(|name| VolumeOption::named(name));
-        others.map(|option| option.level).max().unwrap_or_else(|| u32::from(!self.extensions().is_empty()))
+        let of_tier = self.is_local_chosen.then_some(Feature::ChosenLocalTier.level());
+        let levels = others.map(|option| option.level).chain(of_tier);
+        levels.max().unwrap_or_else(|| u32::from(!self.extensions().is_empty()))
     }
 
     /// The text form of an option, or `None` if it is not set or unknown.
@@ -252,7 +266,7 @@ impl VolumeOptions {
             Self::ENCRYPTION => self.is_encrypted().then(|| self.encryption.to_string()),
             Self::DEDUPE => self.dedupe.then(|| "true".to_string()),
             Self::PATH_POLICIES => (self.paths.generation > 0).then(|| self.paths.to_string()),
-            Self::TIER => (self.tier != Tier::Local).then(|| self.tier.to_string()),
+            Self::TIER => self.has_tier().then(|| self.tier.to_string()),
             Self::COLD_REDUNDANCY => self.cold_redundancy.map(|redundancy| redundancy.to_string()),
             Self::OWNER_QUOTAS => (self.accounting != Accounting::Off).then(|| self.accounting.to_string()),
             _ => self.others.0.get(name).cloned(),
@@ -387,6 +401,16 @@ mod tests {
         assert_eq!((options.others.number(rate), options.level()), (Some(2 << 20), 7));
         options.set("testRate", "unlimited").expect("the default");
         assert_eq!((options.extensions().len(), options.level()), (1, 1));
+    }
+
+    #[test]
+    fn the_tier_local_differs_from_no_tier() {
+        let mut options = VolumeOptions::default();
+        assert!(!options.has_tier());
+        for (tier, level) in [("local", 4), ("mirror", 1)] {
+            options.set("tier", tier).expect("a tier");
+            assert_eq!((options.get("tier").as_deref(), options.level()), (Some(tier), level));
+        }
     }
 
     #[test]

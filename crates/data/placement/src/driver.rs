@@ -117,6 +117,8 @@ pub(crate) struct Schemes {
     pub(crate) used: BTreeMap<VolumeId, u64>,
     /// See [`Driver::mirrored`].
     pub(crate) mirrored: BTreeSet<VolumeId>,
+    /// See [`Driver::without_tier`].
+    pub(crate) without_tier: Arc<BTreeMap<VolumeId, String>>,
     pub(crate) tiers: options::Tiers,
     followed: options::Followed,
 }

@@ -136,6 +136,16 @@ impl Driver {
         self.schemes().mirrored.clone()
     }
 
+    /// The names of the volumes in use for which nobody has chosen a tier. Their data is not in the bucket.
+    pub fn without_tier(&self) -> Arc<BTreeMap<VolumeId, String>> {
+        Arc::clone(&self.schemes().without_tier)
+    }
+
+    /// Whether the bucket needs a tier for a volume with these options, and any tier can be stored.
+    pub fn needs_tier(&self, options: &types::VolumeOptions) -> bool {
+        !options.has_tier() && self.has(types::Feature::ChosenLocalTier) && self.offload().is_configured
+    }
+
     /// For each of these volumes, the volumes whose extents it may share.
     pub fn ancestors_of(&self, volumes: &BTreeSet<VolumeId>) -> BTreeMap<VolumeId, Vec<VolumeId>> {
         let schemes = self.schemes();

@@ -1,5 +1,5 @@
 //! A wrapper of the metadata service through which every new volume passes. It refuses a placement that the disks do not allow, makes
-//! the volume narrow by default, decides a redundancy that nobody chose, and creates its placement groups.
+//! the volume narrow by default, decides a redundancy and a tier that nobody chose, and creates its placement groups.
 //!
 //! It also keeps options that an older release cannot read out of the log while that release is in use.
 
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{Answer, Command, Envelope, PolicyChange, Query, Reply, SnapshotChange, VolumeInfo};
 use types::limits::LimitKind;
-use types::{Errno, Feature, VolumeId, VolumeOption, VolumeOptions};
+use types::{Errno, Feature, Tier, VolumeId, VolumeOption, VolumeOptions};
 
 use crate::admin::growth::can_grow;
 use crate::driver::clone_classes::is_faster;
@@ -49,16 +49,19 @@ impl GroupProvisioner {
         match command {
             Command::CreateWithOptions { options, .. }
             | Command::Snapshot(SnapshotChange::Clone { options, .. }) => {
-                options.tier != types::Tier::Local && !self.driver.offload().is_configured
+                options.tier != Tier::Local && !self.driver.offload().is_configured
             }
             _ => false,
         }
     }
 
     /// Replies `EOPNOTSUPP` while an old replica could not decode the command, or an old client could not mount the clone.
-    fn snapshot(&self, change: SnapshotChange, is_promised: bool) -> MetaFuture<Reply> {
+    fn snapshot(&self, mut change: SnapshotChange, is_promised: bool) -> MetaFuture<Reply> {
         let (service, driver) = (Arc::clone(&self.service), Arc::clone(&self.driver));
         Box::pin(async move {
+            if let SnapshotChange::Clone { options, .. } = &mut change {
+                decide_tier(&driver, options).await;
+            }
             let is_supported = match &change {
                 // Deleting a volume must not raise the feature level, which would prevent rolling back an upgrade.
                 SnapshotChange::Trash { .. } => driver.has(Feature::Snapshots),
@@ -90,6 +93,23 @@ async fn provide(driver: &Driver, volumes: &[&VolumeOptions]) {
     }
 }
 
+/// Mirrors a new volume that names no tier, if there is a bucket. During an upgrade that cannot store its tier yet, the volume gets
+/// none, and the status asks for one.
+async fn decide_tier(driver: &Driver, options: &mut VolumeOptions) {
+    let has_bucket = driver.offload().is_configured;
+    if options.is_local_chosen {
+        options.is_local_chosen = driver.has(Feature::ChosenLocalTier)
+            && options_blocker(driver, Levels::all(Feature::ChosenLocalTier.level())).await.is_none();
+    } else if !options.has_tier()
+        && has_bucket
+        // The volume's partition is chosen already.
+        && driver.has(Feature::BucketEverywhere)
+        && options_blocker(driver, Levels::all(Feature::Bucket.level())).await.is_none()
+    {
+        options.tier = Tier::Mirror;
+    }
+}
+
 /// The name and the options of the volume or clone that a command creates.
 fn new_volume(command: &Command) -> Option<(String, VolumeOptions)> {
     let (name, options) = match command {
@@ -106,7 +126,11 @@ fn with_options(command: Command, options: VolumeOptions) -> Command {
     match command {
         Command::CreateVolume { name, limit, hash_key, mode, cred }
         | Command::CreateWithOptions { name, limit, hash_key, mode, cred, .. } => {
-            Command::CreateWithOptions { options, name, limit, hash_key, mode, cred }
+            match options.is_default() {
+                // Every release reads this command.
+                true => Command::CreateVolume { name, limit, hash_key, mode, cred },
+                false => Command::CreateWithOptions { options, name, limit, hash_key, mode, cred },
+            }
         }
         Command::Snapshot(SnapshotChange::Clone { source, name, limit, .. }) => {
             Command::Snapshot(SnapshotChange::Clone { source, name, limit, options })
@@ -219,7 +243,7 @@ pub(crate) async fn options_blocker(driver: &Driver, levels: Levels) -> Option<S
     if let Err(error) = driver.require_level_of(levels.cluster).await {
         return Some(error.to_string());
     }
-    debug_assert!(levels.clients <= 3, "the driver does not track the clients of level {}", levels.clients);
+    debug_assert!(levels.clients <= 4, "the driver does not track the clients of level {}", levels.clients);
     let mut nodes = driver.old_clients().await;
     if nodes.is_empty() && levels.clients >= 2 {
         nodes.clone_from(&driver.hints().clients_below_level_2);
@@ -227,30 +251,42 @@ pub(crate) async fn options_blocker(driver: &Driver, levels: Levels) -> Option<S
     if nodes.is_empty() && levels.clients >= Feature::Repacking.level() {
         nodes = driver.clients_without_carriers();
     }
+    if nodes.is_empty() && levels.clients >= 4 {
+        nodes.clone_from(&driver.hints().clients_below_level_4);
+    }
     let (named, others) = nodes.split_at(nodes.len().min(NAMED_MAX));
     let others = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
     (!named.is_empty()).then(|| format!("the clients on {}{others} run an older release", named.join(", ")))
 }
 
 impl MetaService for GroupProvisioner {
-    fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
+    fn call(&self, mut envelope: Envelope) -> MetaFuture<Reply> {
         if self.lacks_bucket(&envelope.command) {
             return Box::pin(std::future::ready(Ok(Reply::Failed(Errno::ENODEV))));
         }
-        let levels = match &envelope.command {
-            Command::CreateWithOptions { options, .. } => Levels::of_volume(options),
-            Command::CreateVolume { .. } => Levels::all(0),
+        match &envelope.command {
+            Command::CreateWithOptions { .. }
+            | Command::CreateVolume { .. }
+            | Command::Policy(_, _, PolicyChange::CheckOptions) => {}
             Command::Snapshot(change) => return self.snapshot(change.clone(), false),
-            Command::Policy(_, _, PolicyChange::CheckOptions) => Levels::all(Feature::Policies.level()),
             // The state machine would raise the generation of the policies, which restarts a running review.
             Command::Policy(volume, _, PolicyChange::ReviewPaths) => {
                 self.driver.hints().to_review.insert(*volume);
                 return Box::pin(std::future::ready(Ok(Reply::Done)));
             }
             _ => return self.service.call(envelope),
-        };
+        }
         let (service, driver) = (Arc::clone(&self.service), Arc::clone(&self.driver));
         Box::pin(async move {
+            let levels = match new_volume(&envelope.command) {
+                Some((_, mut options)) => {
+                    decide_tier(&driver, &mut options).await;
+                    let levels = Levels::of_volume(&options);
+                    envelope.command = with_options(envelope.command, options);
+                    levels
+                }
+                None => Levels::all(Feature::Policies.level()),
+            };
             if levels.cluster > 0
                 && let Some(why) = options_blocker(&driver, levels).await
             {

@@ -74,6 +74,7 @@ fn first_requirement(options: &VolumeOptions) -> Option<&'static str> {
 fn strip(options: &mut VolumeOptions) {
     options.others = OtherOptions::default();
     options.paths.classes.clear();
+    options.is_local_chosen = false;
 }
 
 /// Two kinds of row contain options: that of a volume, and that of a snapshot, which has a copy of it.

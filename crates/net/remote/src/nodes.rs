@@ -396,6 +396,7 @@ impl Nodes {
         let clients = self.clients.lock();
         self.driver.set_old_clients(clients_below(&clients, 1));
         self.driver.set_clients_below_level_2(clients_below(&clients, 2));
+        self.driver.set_clients_below_level_4(clients_below(&clients, 4));
         let old = clients.values().filter(|client| client.lacks(Feature::Repacking));
         let names: BTreeSet<&String> = old.map(|client| &client.name).collect();
         self.driver.set_clients_without_carriers(names.into_iter().cloned().collect());

@@ -71,15 +71,6 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     );
 
     let pods = loads::make(cluster, "rebuild", image, &[("kept".to_owned(), WRITE)])?;
-    let volume = cluster.ask(&["get", "volumes.holdfast.io", "--namespace", NAMESPACE, "--output=name"])?;
-    cluster.ask(&[
-        "patch",
-        volume.trim(),
-        "--namespace",
-        NAMESPACE,
-        "--type=merge",
-        r#"--patch={"spec": {"tier": "mirror"}}"#,
-    ])?;
     wait_for("--for=jsonpath={.status.tier}=mirror", "volumes.holdfast.io")?;
     change_key(cluster, &dir).context(KEY_MANUAL)?;
     wait::until(DEADLINE, "was the volume covered", || {

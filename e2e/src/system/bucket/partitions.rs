@@ -35,7 +35,7 @@ const OPTIONS: [&str; 4] = [
     "--redundancy replica:2 --tier mirror",
     "--redundancy replica:2 --tier s3-only",
     "--redundancy ec:2+1 --tier mirror",
-    "--redundancy replica:2",
+    "--redundancy replica:2 --tier local",
 ];
 
 struct World {
@@ -188,7 +188,7 @@ fn rehearse(lab: &Lab, flags: &[String]) -> anyhow::Result<String> {
 }
 
 fn outage(World { lab, flags, .. }: &mut World) -> anyhow::Result<()> {
-    ask(lab, "volume create unprotected --partition 2 --redundancy replica:2")?;
+    ask(lab, "volume create unprotected --partition 2 --redundancy replica:2 --tier local")?;
     settle(lab)?;
     let leader = lab.leader()?;
     let followers: Vec<&str> = REPLICAS.into_iter().filter(|name| *name != leader).collect();
@@ -286,7 +286,7 @@ fn rebuild(World { lab, s3, flags, further }: &mut World) -> anyhow::Result<()> 
 
 fn restore(World { lab, flags, .. }: &mut World) -> anyhow::Result<()> {
     ask(lab, "metadata partitions --count 4")?;
-    ask(lab, "volume create anew --partition 1 --redundancy replica:2")?;
+    ask(lab, "volume create anew --partition 1 --redundancy replica:2 --tier local")?;
     write_synced(&mount(lab, 7, "anew", false)?.join("first"), &content(8, SIZE))?;
     lab.remove_client(7)?;
     new_point(lab)?;

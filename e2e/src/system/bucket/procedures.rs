@@ -24,7 +24,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 
 fn restore(dir: &Path, s3: &S3) -> anyhow::Result<()> {
     let (mut up, bytes) = (with_bucket(dir, s3)?, content(3, 8 * MIB));
-    let (served, mount) = with_volume(&mut up, "--compression none")?;
+    let (served, mount) = with_volume(&mut up, "--compression none --tier local")?;
     write_synced(&mount.join("file"), &bytes)?;
     let backup = dir.join("backup");
     up.ask(&format!("metadata backup {}", backup.display()))?;

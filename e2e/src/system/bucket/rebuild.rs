@@ -12,7 +12,7 @@ use super::{
     BACKGROUND_MAX, MIB, await_heat, catch_up, has, holdfast, with_bucket, with_volume, write_synced,
 };
 use crate::harness::s3::S3;
-use crate::harness::served::detach;
+use crate::harness::served::{Up, detach};
 use crate::harness::wait::until;
 use crate::system::volumes::refused;
 
@@ -116,4 +116,34 @@ pub(super) fn under_load(dir: &Path, s3: &S3) -> anyhow::Result<()> {
     has(&mount.join("after"), &old)?;
     served.stop()?;
     up.fsck()
+}
+
+pub(super) fn default_tier(dir: &Path, s3: &S3) -> anyhow::Result<()> {
+    let (mut up, bytes) = (with_bucket(dir, s3)?, content(1, MIB));
+    let without_bucket = Up { data: up.data.clone(), ..Up::in_folder(dir, "256MiB") };
+    let served = without_bucket.start()?;
+    write_synced(&served.mount().join("old"), &bytes)?;
+    served.stop()?;
+
+    let mount = up.also_mount("data")?;
+    let served = up.start()?;
+    write_synced(&mount.join("new"), &bytes)?;
+    let status = served.status_until(BACKGROUND_MAX, "incomplete", |status| {
+        Ok(status["bucket"]["state"] == "incomplete" && status["bucket"]["uploaded_bytes"] != 0)
+    })?;
+    ensure!(status["bucket"]["without_tier"] == serde_json::json!(["default"]), "{status}");
+    let found = up.ask("doctor --check bucket").unwrap_or_else(|error| format!("{error:#}"));
+    ensure!(found.contains("policy set default --tier mirror"), "{found}");
+    let (mut flags, key) = s3.flags()?;
+    flags.push(key);
+    await_point(|| served.status())?;
+    ensure!(holdfast("rebuild --rehearse", &flags).is_err(), "the rehearsal passes without the old file");
+
+    up.ask("policy set default --tier local")?;
+    up.ask("volume clone default copy")?;
+    served.status_until(BACKGROUND_MAX, "current", |status| Ok(status["bucket"]["state"] == "current"))?;
+    await_point(|| served.status())?;
+    let rehearsal = holdfast("rebuild --rehearse", &flags)?;
+    ensure!(rehearsal.contains("damaged: volume copy: /old") && !rehearsal.contains("/new"), "{rehearsal}");
+    served.stop().map(drop)
 }

@@ -230,7 +230,7 @@ fn intact_agents(dir: &Path) -> anyhow::Result<()> {
     let mut lab = Lab::start(&dir.join("lab"), &tree::holdfast(), &shape)?;
     let _s3 = S3::start_in(&dir.join("s3"), &lab.add_outsider(server)?, address, false)?;
     let (replica, bytes) = (target("metadata-1")?, content(5, 3 * MIB));
-    ask(&lab, "volume create data --redundancy replica:2")?;
+    ask(&lab, "volume create data --redundancy replica:2 --tier local")?;
     write_synced(&mount(&mut lab, 1, "data", false)?.join("local"), &bytes)?;
 
     for (client, command) in [(1, "metadata restore"), (2, "rebuild")] {

@@ -26,7 +26,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let s3 = S3::start_in(&dir.join("s3"), &lab.add_outsider(SERVER)?, address, false)?;
     let has_passed = tally.test("bucket", "a cold stream takes at most 200 GETs for each GiB", || {
         let bytes = content(run.seed, SIZE);
-        ask(&lab, "volume create data --redundancy replica:1 --compression none")?;
+        ask(&lab, "volume create data --redundancy replica:1 --compression none --tier local")?;
         write_synced(&mount(&mut lab, 1, "data", false)?.join("cold"), &bytes)?;
         lab.remove_client(1)?;
         // Only now, so that the speed of the writer does not decide the size of the blobs.

@@ -42,7 +42,10 @@ pub fn create_holding(
     flags: &str,
 ) -> anyhow::Result<String> {
     let name = format!("v{}", world.number());
-    let printed = world.run(&format!("volume create {name} --json --redundancy {redundancy}{flags}"))?;
+    // Actions that destroy the copies of a volume expect that the bucket has none.
+    let tier = if world.has_bucket && !flags.contains("--tier") { " --tier local" } else { "" };
+    let printed =
+        world.run(&format!("volume create {name} --json --redundancy {redundancy}{flags}{tier}"))?;
     let volume = Volume {
         id: serde_json::from_str::<VolumeReport>(&printed)?.id,
         state: State::Live,

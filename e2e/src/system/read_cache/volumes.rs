@@ -100,7 +100,7 @@ fn change(path: &Path, model: &mut Vec<u8>, random: &mut Random) -> anyhow::Resu
 /// The cache has the old content before each change, and also outlives changes made while its client is down.
 fn coherence(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
     let shared = ["--shared".to_owned()];
-    rig.create("shared", "--redundancy replica:1 --consistency cached")?;
+    rig.create("shared", "--redundancy replica:1 --consistency cached --tier local")?;
     rig.mount(&["shared"], site.cache, CACHE_BYTES, &shared)?;
     rig.lab.start_client(2, &["shared".into()], &shared)?;
     let (reader, writer) = (rig.path("shared/file"), rig.lab.mount(2).join("shared/file"));
@@ -131,7 +131,7 @@ fn coherence(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
 /// The option applies to a running mount in both directions.
 fn kept_out(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
     let set = dataset("set", 16);
-    rig.create("private", "--redundancy replica:1 --read-cache false")?;
+    rig.create("private", "--redundancy replica:1 --read-cache false --tier local")?;
     rig.mount(&["private"], site.cache, CACHE_BYTES, &[])?;
     rig.write("private", &set)?;
     let before = used_bytes(site.cache)?;
@@ -153,7 +153,7 @@ fn kept_out(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
 /// Drops one volume through the leader, and then everything on the node itself.
 fn dropped(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
     let (set, volumes) = (dataset("set", 16), ["first", "second"]);
-    volumes.iter().try_for_each(|volume| rig.create(volume, "--redundancy replica:1"))?;
+    volumes.iter().try_for_each(|volume| rig.create(volume, "--redundancy replica:1 --tier local"))?;
     rig.mount(&volumes, site.cache, CACHE_BYTES, &[])?;
     let empty = used_bytes(site.cache)?;
     for volume in volumes {
@@ -175,7 +175,7 @@ fn dropped(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
 /// The leader restarts while the client is cut off.
 fn unheard(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
     let (set, client) = (dataset("set", 8), target(CLIENT)?);
-    rig.create("absent", "--redundancy replica:1")?;
+    rig.create("absent", "--redundancy replica:1 --tier local")?;
     rig.mount(&["absent"], site.cache, CACHE_BYTES, &[])?;
     rig.write("absent", &set)?;
     rig.warm("absent")?;
@@ -197,7 +197,7 @@ fn unheard(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
 fn removed(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
     let (shared, reader, data) =
         (["--shared".to_owned()], target("client-4")?, content(site.seed, MIB as usize));
-    rig.create("spot", "--redundancy replica:1 --consistency cached")?;
+    rig.create("spot", "--redundancy replica:1 --consistency cached --tier local")?;
     rig.mount(&["spot"], site.cache, CACHE_BYTES, &shared)?;
     fs::write(rig.path("spot/file"), &data)?;
     rig.lab.start_client(4, &["spot".into()], &[shared[0].clone(), "--read-cache=64MiB".into()])?;
@@ -229,7 +229,7 @@ fn dropped_bytes(rig: &Rig, volume: &str) -> anyhow::Result<u64> {
 /// The failed warm-up stays within the size, and a smaller one then takes its place.
 fn too_large(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
     let (large, small) = (dataset("large", 96), dataset("small", 32));
-    rig.create("large", "--redundancy replica:1")?;
+    rig.create("large", "--redundancy replica:1 --tier local")?;
     rig.mount(&["large"], site.cache, 64 * MIB, &[])?;
     let empty = used_bytes(site.cache)?;
     rig.write("large", &[&large[..], &small[..]].concat())?;
@@ -280,7 +280,7 @@ fn agents_caches(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
 /// One half is cached while all shards are there, and the other while an agent is down.
 fn erasure_coded(rig: &mut Rig, site: &Site<'_>) -> anyhow::Result<()> {
     let (set, agent) = ([dataset("whole", 16), dataset("degraded", 16)].concat(), target("agent-1")?);
-    rig.create("coded", "--redundancy ec:2+1")?;
+    rig.create("coded", "--redundancy ec:2+1 --tier local")?;
     rig.mount(&["coded"], site.cache, CACHE_BYTES, &[])?;
     rig.write("coded", &set)?;
     // Three copies would take 96 MiB, and two 64 MiB.

@@ -24,11 +24,11 @@ const LISTING: &str = "features.txt";
 
 /// The volumes that are created empty, with their flags.
 const VOLUMES: [(&str, &str); 5] = [
-    ("coded", "--redundancy ec:2+1 --compression zstd"),
-    ("secret", "--redundancy replica:2 --encryption aes-256-gcm --dedupe"),
+    ("coded", "--redundancy ec:2+1 --compression zstd --tier local"),
+    ("secret", "--redundancy replica:2 --encryption aes-256-gcm --dedupe --tier local"),
     ("mirrored", "--redundancy replica:1 --tier mirror --compression lz4"),
     ("cold", "--redundancy replica:1 --tier s3-only"),
-    ("deleted", "--redundancy replica:1"),
+    ("deleted", "--redundancy replica:1 --tier local"),
 ];
 
 /// The clones: one that is changed after it is made, and one for each snapshot, through which that snapshot is read.
@@ -62,13 +62,27 @@ impl Machine {
         Ok(fs::create_dir_all(disks)?)
     }
 
-    /// Erases the machine, and rebuilds it from its bucket.
+    /// Erases the machine, and rebuilds it from its bucket. Before release 0.5, a volume could not store the tier `local`, so the
+    /// rebuild fails for the data of such volumes.
     pub fn rebuild(&self) -> anyhow::Result<()> {
         fs::remove_dir_all(&self.up.data)?;
         let (store, recovery_key) = self.s3.flags()?;
         let mut rebuild = Command::new(tree::holdfast());
-        rebuild.args(["rebuild", "--yes", "--data"]).arg(&self.up.data).args(store).arg(recovery_key);
-        shell::read(&mut rebuild)?;
+        rebuild
+            .args(["rebuild", "--json", "--yes", "--data"])
+            .arg(&self.up.data)
+            .args(store)
+            .arg(recovery_key);
+        let output = rebuild.output()?;
+        let outcome: Value =
+            serde_json::from_slice(&output.stdout).with_context(|| shell::printed(&output))?;
+        let mut volumes = outcome["volumes"].as_array().context("no volumes")?.iter();
+        let is_intact = volumes.all(|volume| volume["is_covered"] == false || volume["lost_bytes"] == 0)
+            && outcome["missing_blobs"] == 0
+            && outcome["unreadable_blobs"] == serde_json::json!({})
+            && outcome["check_error"].is_null()
+            && ["problems", "lost_partitions"].iter().all(|list| outcome[*list][0].is_null());
+        ensure!(is_intact, "the rebuild has failed: {outcome}");
         Ok(fs::create_dir_all(self.up.data.join("disks"))?)
     }
 
@@ -229,7 +243,9 @@ pub fn continues(scratch: &Path, fixture: &Path) -> anyhow::Result<()> {
         }
         let served = machine.start(volumes.iter().copied())?;
         let status = served.status_until(WITHIN, stage, |status| {
-            Ok(status["bucket"]["state"] == "current" && (stage == "upgraded" || is_raised(status)))
+            // The volumes that the release has left without a tier make the bucket incomplete.
+            let is_timely = matches!(status["bucket"]["state"].as_str(), Some("current" | "incomplete"));
+            Ok(is_timely && (stage == "upgraded" || is_raised(status)))
         })?;
         ensure!(stage != "upgraded" || !is_raised(&status), "the feature level has risen at once");
         for volume in volumes {

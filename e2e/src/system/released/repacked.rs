@@ -28,9 +28,9 @@ const SNAPSHOTS: &str = "snapshots.txt";
 /// The volumes with their flags, and the size of their file. Encrypted data does not shrink in the archive.
 const VOLUMES: [(&str, &str, u64); 4] = [
     ("plain", "--redundancy replica:2 --tier mirror", 1 << 20),
-    ("compressed", "--redundancy replica:1 --compression zstd", 1 << 20),
-    ("coded", "--redundancy ec:2+1", 1 << 20),
-    ("secret", "--redundancy replica:1 --encryption aes-256-gcm", 192 << 10),
+    ("compressed", "--redundancy replica:1 --compression zstd --tier local", 1 << 20),
+    ("coded", "--redundancy ec:2+1 --tier local", 1 << 20),
+    ("secret", "--redundancy replica:1 --encryption aes-256-gcm --tier local", 192 << 10),
 ];
 
 /// Each round overwrites the start of every range of this size. Compression works on frames of half that.

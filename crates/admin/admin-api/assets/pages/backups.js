@@ -107,6 +107,8 @@ const bucketCard = (bucket) =>
       Stored: `${bytes(bucket.blob_bytes)} in ${plural(bucket.blobs, "blob")}`,
       "Waiting for upload": bytes(bucket.backlog_bytes),
       "Still uploading": bucket.syncing.length > 0 && some(bucket.syncing, 3, claimLink),
+      "Not uploaded, because no tier is chosen":
+        bucket.without_tier?.length > 0 && some(bucket.without_tier, 3, claimLink),
       "Damaged blobs": bucket.damaged_blobs > 0 && count(bucket.damaged_blobs),
     }),
   );

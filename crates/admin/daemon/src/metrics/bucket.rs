@@ -9,9 +9,11 @@ use status::bucket::{BucketReport, BucketState};
 type Figure = (&'static str, &'static str, fn(&BucketReport) -> Option<u64>);
 
 const GAUGES: [Figure; 11] = [
-    ("bucket_current", "1 if the recovery point is within its objective, and has lost no object", |bucket| {
-        Some(u64::from(bucket.state == BucketState::Current))
-    }),
+    (
+        "bucket_current",
+        "1 if the recovery point is within its objective, and lacks no volume or object",
+        |bucket| Some(u64::from(bucket.state == BucketState::Current)),
+    ),
     (
         "bucket_recovery_point_age_seconds",
         "A rebuild would lose the changes of this time; absent before the leader's first recovery point",

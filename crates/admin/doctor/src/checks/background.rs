@@ -109,6 +109,22 @@ fn lacks_partition(facts: &Facts<'_>) -> bool {
 
 pub(super) fn bucket(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(bucket) = facts.leader().and_then(|report| report.bucket.as_ref()) else { return };
+    if let Some((cause, first)) = bucket.tier_warning().zip(bucket.without_tier.first()) {
+        found.push(Draft {
+            code: Code::BucketIncomplete,
+            severity: Warning,
+            summary: format!(
+                "a rebuild from the bucket would lose the files of {}",
+                count(bucket.volumes_without_tier, "volume")
+            ),
+            cause,
+            advice: "give each volume the tier mirror to upload its data, or local to keep it out of the bucket; local is \
+                     stored from feature level 4 on"
+                .into(),
+            command: facts.holdfast(&format!("policy set {} --tier mirror", shell_word(first))),
+            claims: facts.claims(|claim| bucket.without_tier.contains(&claim.volume)),
+        });
+    }
     let check = match facts.kubernetes {
         Some(kubernetes) => kubernetes.kubectl("describe clusters.holdfast.io"),
         None => {

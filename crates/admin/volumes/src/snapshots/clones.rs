@@ -76,8 +76,15 @@ pub(crate) async fn create(service: &dyn MetaService, source: &Entry, new: NewCl
         return Err(Refusal::new(ErrorCode::Invalid, why));
     }
     let VolumeOptions { redundancy, encryption, .. } = source.volume.options;
-    let options =
-        VolumeOptions { redundancy: new.options.redundancy.or(redundancy), encryption, ..new.options };
+    // A mirrored clone would upload data that somebody has decided to keep out of the bucket.
+    let is_local_chosen =
+        new.options.is_local_chosen || (!new.options.has_tier() && source.volume.options.is_local_chosen);
+    let options = VolumeOptions {
+        redundancy: new.options.redundancy.or(redundancy),
+        encryption,
+        is_local_chosen,
+        ..new.options
+    };
     let options = checked_options(on_node_of(source, options)?)?;
     if let Some(number) = new.snapshot {
         let limit = checked_size(source.snapshot_numbered(number)?.size, new.bytes)?;

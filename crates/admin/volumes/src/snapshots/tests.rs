@@ -1,4 +1,5 @@
 mod flattening;
+mod tiers;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

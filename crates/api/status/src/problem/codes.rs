@@ -240,6 +240,8 @@ codes! {
     NoBucket = "no-bucket",
     /// The bucket is not kept up to date.
     BucketBehind = "bucket-behind",
+    /// The bucket lacks the data of volumes for which nobody has chosen a tier.
+    BucketIncomplete = "bucket-incomplete",
     /// Objects in the bucket are missing or damaged.
     BucketDamaged = "bucket-damaged",
     /// Objects that are no longer needed cannot be deleted.

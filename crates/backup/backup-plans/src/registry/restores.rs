@@ -176,10 +176,14 @@ impl Registry {
         };
         let mut refusal = unavailable("unexpected answer to the creation of the volume");
         for omission in OMISSIONS {
-            let is_omitted =
-                |name: &String| omission.contains(&name.as_str()) && !restore.spec.options.contains_key(name);
+            // Every cluster accepts the tier `local`, and without it the volume could be mirrored.
+            let is_omitted = |name: &String, value: &String| {
+                omission.contains(&name.as_str())
+                    && !restore.spec.options.contains_key(name)
+                    && value != types::Tier::Local.as_str()
+            };
             let (omitted, kept): (BTreeMap<_, _>, _) =
-                options.clone().into_iter().partition(|(name, _)| is_omitted(name));
+                options.clone().into_iter().partition(|(name, value)| is_omitted(name, value));
             match admin.create_near(&name, bytes, kept, affinity.clone()).await {
                 AdminAnswer::Volume(volume) => {
                     let omitted = listed(omitted.iter().map(|(name, value)| format!("{name} {value}")));

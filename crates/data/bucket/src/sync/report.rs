@@ -157,6 +157,7 @@ impl Shared {
             harmful_rules: stats.findings.lifecycle.harmful_rules.clone(),
             lifecycle_doubt: stats.findings.lifecycle.doubt(),
             verified_age_seconds: verified_at.map(|at| now.saturating_sub(at).as_secs()),
+            ..BucketReport::default()
         }
     }
 }

@@ -21,7 +21,9 @@ use crate::records::Goal;
 fn changed(old: &VolumeOptions, new: &VolumeOptions) -> Vec<&'static VolumeOption> {
     let all = VolumeOption::stored_in(OptionStorage::Volume)
         .filter(|option| option.name != VolumeOptions::REDUNDANCY);
-    all.filter(|option| old.value(option) != new.value(option)).collect()
+    let is_first_tier =
+        |option: &VolumeOption| option.name == VolumeOptions::TIER && old.has_tier() != new.has_tier();
+    all.filter(|option| old.value(option) != new.value(option) || is_first_tier(option)).collect()
 }
 
 /// The job that records a change of this option.
@@ -44,13 +46,16 @@ impl Driver {
         let chooses = changes.get(VolumeOptions::REDUNDANCY).is_some();
         let _turn = if chooses { Some(self.growth.turn.read().await) } else { None };
         let volume = self.volume_named(name).await?;
-        let new = changes.applied_to(&volume.options);
+        let new = self.options_after(&changes, &volume.options);
         self.check_new_placement(name, &volume, &new).await?;
         let conversion = match new.redundancy.filter(|_| chooses) {
             Some(wanted) => self.check_conversion(&volume, wanted).await?,
             None => Conversion::Needless,
         };
-        let levels = Levels::of_change(&changed(&volume.options, &new));
+        let levels = match new.is_local_chosen && !volume.options.is_local_chosen {
+            true => Some(Levels::all(Feature::ChosenLocalTier.level())),
+            false => Levels::of_change(&changed(&volume.options, &new)),
+        };
         if let Some(levels) = levels {
             self.check_options(name, &volume, &new).await?;
             if let Some(why) = options_blocker(self, levels).await {
@@ -73,6 +78,13 @@ impl Driver {
         }
         // A placement job waits for the conversion, so it ends last.
         Ok(placement.map_or(answer, AdminAnswer::Job))
+    }
+
+    /// The options of a row after these changes. Before the feature level can store it, `local` is the same as no tier.
+    fn options_after(&self, changes: &VolumeChanges, old: &VolumeOptions) -> VolumeOptions {
+        let mut new = changes.applied_to(old);
+        new.is_local_chosen &= old.is_local_chosen || self.has(Feature::ChosenLocalTier);
+        new
     }
 
     /// Refuses options that this cluster cannot honor.
@@ -112,11 +124,12 @@ impl Driver {
     ) -> Result<Option<JobReport>, Problem> {
         let changing = self.lock_changes().await;
         let VolumeInfo { id, options: old, used, .. } = self.volume_named(name).await?;
-        let new = changes.applied_to(&old);
+        let new = self.options_after(changes, &old);
         let changed = changed(&old, &new);
         let is_placement = |option: &VolumeOption| VolumeOptions::PLACEMENT.contains(&option.name);
         let describe = |is_meant: &dyn Fn(&VolumeOption) -> bool| {
-            let meant = changed.iter().filter(|option| is_meant(option));
+            let meant =
+                changed.iter().filter(|option| is_meant(option) && old.value(option) != new.value(option));
             let actions = meant
                 .map(|option| format!("{} {} to {}", option.label(), old.value(option), new.value(option)));
             actions.reduce(|all, next| format!("{all}, {next}"))

@@ -87,6 +87,8 @@ pub(crate) struct Hints {
     old_clients: Vec<String>,
     /// The nodes whose clients are too old to replay the intents of encrypted volumes and shared mounts, or to follow newer options.
     pub(crate) clients_below_level_2: Vec<String>,
+    /// The nodes whose clients cannot read a volume that has chosen the tier `local`.
+    pub(crate) clients_below_level_4: Vec<String>,
     /// The nodes whose clients cannot read carriers, including those that have fallen silent.
     clients_without_carriers: Vec<String>,
     /// The volumes that may have carriers, as far as repacking has looked at them.
@@ -184,6 +186,11 @@ impl Driver {
     /// Sets the nodes with a live client below feature level 2.
     pub fn set_clients_below_level_2(&self, nodes: Vec<String>) {
         self.hints().clients_below_level_2 = nodes;
+    }
+
+    /// Sets the nodes with a live client below feature level 4.
+    pub fn set_clients_below_level_4(&self, nodes: Vec<String>) {
+        self.hints().clients_below_level_4 = nodes;
     }
 
     /// Sets the nodes whose clients cannot read carriers. While there are any, repacking begins in no further volume.

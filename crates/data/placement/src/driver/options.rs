@@ -54,6 +54,8 @@ pub(super) struct Followed {
     purged: BTreeSet<VolumeId>,
     /// The volumes without an explicit redundancy, which may need the default recorded.
     unset: BTreeSet<VolumeId>,
+    /// The names of the volumes that have no tier and are not deleted.
+    without_tier: Arc<BTreeMap<VolumeId, String>>,
     /// What they need, and the default redundancy for which that was computed.
     demand: (Demand, Option<Redundancy>),
     /// Whether there is a change that has not been applied to [`Schemes`] yet.
@@ -81,6 +83,7 @@ impl Driver {
         let (demand, now) = (self.demand(&followed, default), self.elapsed());
         let mut schemes = self.schemes();
         schemes.set_demand(demand, now);
+        schemes.without_tier = Arc::clone(&followed.without_tier);
         schemes.followed = followed;
         Ok(())
     }
@@ -99,6 +102,7 @@ impl Driver {
                 followed.deleted.remove(&id);
                 followed.is_ahead |= followed.purged.remove(&id);
             }
+            followed.note_tier(id, volume.as_ref());
             if let Some(VolumeInfo { options, .. }) = volume {
                 let ancestors = followed.volumes.get(&id).map(|(_, ancestors)| ancestors.clone());
                 followed.unread.extend(ancestors.is_none().then_some(id));
@@ -219,6 +223,19 @@ impl Schemes {
 }
 
 impl Followed {
+    fn note_tier(&mut self, id: VolumeId, volume: Option<&VolumeInfo>) {
+        let lacking = volume.filter(|volume| !volume.is_deleted() && !volume.options.has_tier());
+        let name = lacking.map(|volume| String::from_utf8_lossy(&volume.name).into_owned());
+        // A change copies the map, and most rows change only in their usage.
+        if self.without_tier.get(&id) != name.as_ref() {
+            let all = Arc::make_mut(&mut self.without_tier);
+            match name {
+                Some(name) => all.insert(id, name),
+                None => all.remove(&id),
+            };
+        }
+    }
+
     fn publish(&self, schemes: &mut Schemes, default: Redundancy) {
         schemes.volumes = self.volumes.iter().map(|(id, (options, _))| (*id, options.clone())).collect();
         (schemes.unread, schemes.version) = (self.unread.clone(), schemes.version + 1);

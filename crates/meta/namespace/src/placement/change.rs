@@ -228,5 +228,8 @@ fn set_by_name(over: &mut Overlay<'_>, volume: VolumeId, changes: &[(Vec<u8>, Ve
     }
     let texts = changes.iter().map(|(name, value)| (text(name), text(value))).collect();
     let changes = VolumeChanges::parse(&texts).map_err(|_| Errno::EINVAL)?;
-    set_options(over, volume, |options| *options = changes.applied_to(options))
+    set_options(over, volume, |options| {
+        *options = changes.applied_to(options);
+        options.is_local_chosen &= Feature::ChosenLocalTier.is_in(level);
+    })
 }

@@ -229,6 +229,11 @@ fn options_are_set_by_name_all_or_none_from_level_2_on() {
     assert_eq!(world.change(good), Reply::Done);
     assert_eq!(options(&world), VolumeOptions { dedupe: true, tier: types::Tier::Mirror, ..before });
     assert!(types::VOLUME_OPTIONS.iter().all(|option| option.level <= FEATURE_LEVEL));
+    for (level, stored) in [(3, None), (4, Some("local"))] {
+        assert_eq!(world.change(Change::RaiseLevel { level }), Reply::Done);
+        assert_eq!(world.change(set(&[("tier", "local")])), Reply::Done);
+        assert_eq!(options(&world).get("tier").as_deref(), stored, "at level {level}");
+    }
 }
 
 /// Whether a journaled commit to a removed group is accepted.

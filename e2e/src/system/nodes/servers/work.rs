@@ -198,6 +198,9 @@ fn first_set_share(run: &Run, has_bucket: bool) -> anyhow::Result<f64> {
         eventually(|| lab.ask_leader(&["bucket", "status"]))?;
     }
     let volumes: Vec<String> = (1..PARTITIONS).map(volume).collect();
+    for volume in &volumes {
+        eventually(|| lab.ask_leader(&["policy", "set", volume, "--tier=local"]))?;
+    }
     lab.start_client(1, &volumes, &[])?;
     let idle = received_during(&lab, || {
         std::thread::sleep(IDLE);

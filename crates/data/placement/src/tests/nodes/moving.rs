@@ -12,6 +12,7 @@ mod placed;
 mod readability;
 mod restore;
 mod stretch;
+mod tiers;
 mod uncommitted;
 mod upkeep;
 
