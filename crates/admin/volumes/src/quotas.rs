@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use meta_client::MetaService;
-use namespace::{Account, Answer, Command, Cred, Query, QuotaInfo, Usage, VolumeInfo, XattrMode};
+use namespace::{Account, Answer, CAP_XATTR, Command, Cred, Query, QuotaInfo, Usage, VolumeInfo, XattrMode};
 use status::quota::{
     OWNERS_MAX, Owner, OwnerKind, OwnerLimits, OwnerReport, OwnerState, Page, UsageReport, What,
 };
@@ -13,9 +13,6 @@ use types::{Accounting, Errno, Ino, Nanos, VolumeId};
 
 /// The most directory quotas in a page or a scrape.
 const LISTED_MAX: u32 = 10_000;
-
-/// The attribute of the root that marks its inode quota as a cap. It has the cap in decimal, so any other quota is none.
-const CAP_XATTR: &[u8] = b"trusted.holdfast.cap";
 
 /// The mount commands for a request, in order; none if it only reads.
 pub fn commands(what: &What) -> Vec<Command> {

@@ -113,6 +113,8 @@ pub enum Feature {
     GrowingRedundancy,
     /// The metadata has copies without a vote, where there are too few nodes for more voters.
     MetadataCopies,
+    /// A rollback keeps the limits of quotas.
+    RollbackQuotas,
     /// Reads on shared mounts update the atime, and recall no lease for that.
     SharedAtimes,
     /// A volume's row says that somebody chose the tier `local`.
@@ -176,6 +178,7 @@ impl Feature {
             | Feature::GrowingRedundancy
             | Feature::MetadataCopies
             | Feature::ChosenLocalTier
+            | Feature::RollbackQuotas
             | Feature::SharedAtimes => 4,
         }
     }

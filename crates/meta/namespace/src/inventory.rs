@@ -19,7 +19,7 @@ use crate::snapshots::{self, SnapshotId, Trashed, catalog, trash};
 use crate::wire::Wire;
 use crate::{cluster, deletion, row};
 
-/// A volume as its next mount would find it. A rollback that is under way counts as complete.
+/// A volume as its next mount would find it. During a rollback, it has the files and the quotas of the target snapshot.
 ///
 /// Each method that takes `each` stops at the first error, whether of `each` or of the rows.
 pub struct Inventory<'a> {

@@ -249,6 +249,7 @@ pub use placement::{
     RECORD_VALUE_MAX, Successor,
 };
 pub use policy::PolicyChange;
+pub use projects::CAP_XATTR;
 pub use query::{
     Answer, Attr, DirEntry, DiskRow, ExtentRow, FileKind, Found, FragmentedWindow, GroupRow, GroupSlot,
     MapSegment, Packed, Query, QuotaInfo, QuotaState, SessionInfo, SlotState, VolumeInfo,

@@ -40,6 +40,9 @@ use crate::row::project::{NONE, Project, UNLIMITED, Unvisited, Use};
 use crate::rows::{Rows, RowsError};
 use crate::tx::{Outcome, Tx};
 
+/// The attribute of the root that marks its inode quota as a cap. It has the cap in decimal, so any other quota is none.
+pub const CAP_XATTR: &[u8] = b"trusted.holdfast.cap";
+
 /// The most directory entries that one command may process.
 const STEPS_MAX: usize = 1_000;
 

@@ -16,7 +16,7 @@
 //! | `keys`, `index` | the keys of old versions; the index of the rows that changed between snapshots |
 //! | `layered`, `merge` | reading a snapshot or a clone |
 //! | `versions` | changing a row that snapshots may see |
-//! | `background`, `prune`, `flatten`, `rollback` | the work that `Reclaim` does in steps |
+//! | `background`, `prune`, `flatten`, `rollback`, `kept_quotas` | the work that `Reclaim` does in steps |
 //! | `answer`, `deleted_paths`, `diff`, `held` | the queries |
 
 pub(crate) mod answer;
@@ -29,6 +29,7 @@ mod encoding;
 pub(crate) mod flatten;
 mod held;
 pub(crate) mod index;
+mod kept_quotas;
 pub(crate) mod keys;
 pub(crate) mod layered;
 mod merge;

@@ -10,6 +10,7 @@ mod deletion;
 mod footprint;
 mod groups;
 mod intents;
+mod kept_quotas;
 mod locks;
 mod model;
 mod namespace;

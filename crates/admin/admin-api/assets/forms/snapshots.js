@@ -32,7 +32,7 @@ export function rollBack({ volume, name, number_exact, created }, claim) {
     obstacle: nodes && `The volume is mounted on ${nodes}. ${remedy}`,
     load: () => `before-rollback-${stamp()}-${String(Date.now()).slice(-3)}`,
     filled: (_, saved_as) => ({
-      warning: `All files and quotas return to their state of ${dateTime(created)}. To undo that, roll back to the new snapshot \`${saved_as}\`.`,
+      warning: `All files return to their state of ${dateTime(created)}. To undo that, roll back to the new snapshot \`${saved_as}\`.`,
       request: {
         type: "snapshot",
         action: "rollback",

@@ -15,8 +15,8 @@ use crate::tx::{Outcome, Tx};
 use crate::wire::Wire;
 use crate::{Account, Owner, OwnerLimits, QuotaState, owners, projects, row};
 
-/// The most quotas that one command suspends or resumes.
-const QUOTAS_PER_STEP: usize = 16;
+/// The most quotas that one command suspends, resumes or sets.
+pub(crate) const QUOTAS_PER_STEP: usize = 16;
 
 /// The limits on bytes and on inodes.
 pub(crate) type Limits = (u64, u64);
@@ -25,7 +25,7 @@ fn key(volume: VolumeId, dir: Ino) -> Vec<u8> {
     keys::of_inode(volume, kind::SUSPENDED_QUOTA, dir)
 }
 
-fn active_limits(project: Project) -> Option<Limits> {
+pub(crate) fn active_limits(project: Project) -> Option<Limits> {
     matches!(project.state, QuotaState::Set | QuotaState::Counting)
         .then_some((project.limit_bytes, project.limit_inodes))
 }
@@ -45,7 +45,7 @@ pub(crate) fn has_suspended(rows: &dyn Rows, volume: VolumeId) -> Result<bool, R
     Ok(!keys::numbers_under(rows, &keys::prefix(volume, kind::SUSPENDED_QUOTA), 1)?.is_empty())
 }
 
-pub(super) fn set(tx: &mut Tx<'_, '_>, dir: Ino, limits: Option<Limits>) -> Outcome<()> {
+pub(crate) fn set(tx: &mut Tx<'_, '_>, dir: Ino, limits: Option<Limits>) -> Outcome<()> {
     let key = key(tx.id, dir);
     match limits {
         _ if dir == Ino::ROOT => {
@@ -100,7 +100,7 @@ fn convert<T: Wire>(
     Ok(false)
 }
 
-pub(super) fn owner_limits(account: Account) -> Option<OwnerLimits> {
+pub(crate) fn owner_limits(account: Account) -> Option<OwnerLimits> {
     account.has_quota.then_some(OwnerLimits {
         bytes: Some(account.bytes.hard),
         soft_bytes: Some(account.bytes.soft),

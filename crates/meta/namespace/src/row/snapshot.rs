@@ -6,7 +6,7 @@ use types::{Nanos, SessionId, VolumeId};
 
 use super::volume::Volume;
 use crate::snapshots::SnapshotId;
-use crate::wire::{wire_enum, wire_struct};
+use crate::wire::{Last, wire_enum, wire_struct};
 
 /// The lineage row (catalog class 1): the versioning state of a volume that is a clone or has ever had a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,8 +55,21 @@ pub(crate) struct Rollback {
     pub(crate) from: u64,
     /// The key at which the scan of the change index continues.
     pub(crate) cursor: Vec<u8>,
+    /// Once all rows are restored, the key at which the scan of the change index for quotas continues.
+    pub(crate) quota_cursor: Last<Vec<u8>>,
 }
-wire_struct!(Rollback { to, from, cursor });
+wire_struct!(Rollback { to, from, cursor, quota_cursor });
+
+impl Rollback {
+    pub(crate) fn new(to: u64, from: u64) -> Rollback {
+        Rollback { to, from, cursor: Vec::new(), quota_cursor: Last(None) }
+    }
+
+    /// This rollback with all rows restored, and its scan for quotas at `cursor`.
+    pub(crate) fn at_quota(&self, cursor: Vec<u8>) -> Rollback {
+        Rollback { quota_cursor: Last(Some(cursor)), ..Rollback::new(self.to, self.from) }
+    }
+}
 
 /// A snapshot (catalog class 2), keyed by its number.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -75,12 +75,16 @@ fn rows_as_they_were_written() {
         source: Some(SnapshotId { volume: VolumeId(5), number: 6 }),
         inheritance: Inheritance::Copying(b"c".into()),
         ancestors: vec![VolumeId(5)],
-        rollback: Some(Rollback { to: 2, from: 3, cursor: Vec::new() }),
+        rollback: Some(Rollback::new(2, 3)),
     };
     same(
         row::without_header(&row::value(&lineage)),
         "0400000000000000 0200000000000000 0300000000000000 01 05000000 0600000000000000 02 0100000063 01000000 05000000 \
          01 0200000000000000 0300000000000000 00000000",
+    );
+    same(
+        row::without_header(&row::value(&Rollback::new(2, 3).at_quota(b"c".into()))),
+        "0200000000000000 0300000000000000 00000000 0100000063",
     );
     same(
         row::without_header(&row::value(&Trashed { since: Nanos(1), seconds_left: 2 })),

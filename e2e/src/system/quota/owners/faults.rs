@@ -161,6 +161,7 @@ fn copies(mut volume: Volume) -> anyhow::Result<()> {
     volume.up.ask("snapshot create limited source")?;
     volume.quota("remove --user 1")?;
     file_of(1, &source.join("large"))?.write_all(&vec![1; 2 << 20]).context("write without a quota")?;
+    volume.quota("set --user 1 --bytes 2MiB")?;
     served.stop()?;
 
     let (served, backup) = (without_mounts.start()?, source.with_file_name("backup"));
@@ -173,10 +174,11 @@ fn copies(mut volume: Volume) -> anyhow::Result<()> {
 
     let copy = volume.up.also_mount("copy")?;
     let served = volume.up.start()?;
-    for mount in [source, copy] {
+    // The rollback keeps the newer limit, and the clone has that of the snapshot.
+    for (mount, room) in [(source, 1792 << 10), (copy, 768 << 10)] {
         file_of(1, &mount.join("new"))?;
         let (written, why) = fill(&mount.join("new"), 64 << 10)?;
-        ensure!(written == 768 << 10, "{written} bytes fit in {}: {why}", mount.display());
+        ensure!(written == room, "{written} bytes fit in {}: {why}", mount.display());
         volume.mounts[0] = mount;
         volume.equals_find()?;
     }
