@@ -137,6 +137,12 @@ pub struct UpArgs {
     #[arg(long, conflicts_with = "metadata")]
     pub allow_missing_disks: bool,
 
+    /// Accept a data directory and disks in memory, as on tmpfs, although a reboot erases them.
+    ///
+    /// HOLDFAST_ALLOW_VOLATILE=true does the same.
+    #[arg(long)]
+    pub allow_volatile: bool,
+
     /// Number of copies of file data, from replica:1 to replica:8.
     ///
     /// On one machine, each copy is on a different disk, and the first start fixes the number. In a cluster,

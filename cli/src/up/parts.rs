@@ -257,8 +257,10 @@ impl Start<'_> {
             None => make_service(dir, clock.clone(), &tuning, on_failure).await?,
         };
         let (mut agent, service) = (agent?, Arc::new(service));
-        let disk_paths = agent.disks().iter().map(node_agent::Disk::path);
-        daemon::filesystems::warn_if_volatile(disk_paths.chain([dir.path()]));
+        if !crate::args::platform::allows_volatile(args.allow_volatile)? {
+            let disk_paths = agent.disks().iter().map(node_agent::Disk::path);
+            daemon::filesystems::warn_if_volatile(disk_paths.chain([dir.path()]));
+        }
         let metadata_open = began.elapsed();
         let retired = retired_disks(service.as_ref()).await?;
         disks::forget(dir, &mut agent, &retired, &named).await?;

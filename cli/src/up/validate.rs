@@ -9,6 +9,7 @@ use daemon::startup::bind_metrics;
 use fuse_mount::{Features, SyncMethod};
 use node_agent::plan::{DiskOptions, DiskPlan, capacity_is_of_files, full_paths, known_disks, new_disks};
 
+use crate::args::platform::allows_volatile;
 use crate::args::{MountArg, UpArgs};
 
 /// Everything that `up` needs to know.
@@ -51,6 +52,12 @@ pub fn plan(args: &UpArgs) -> anyhow::Result<Plan> {
     let mounts = mounts(&args.mounts, &args.data, features, args.protects_mount_points())?;
     args.reads.read_cache_dir.as_deref().map_or(Ok(()), |cache| not_in_a_mount(cache, &mounts))?;
     let disks = disks(args, dir.as_ref())?;
+    let is_new = dir.as_ref().is_none_or(|dir| dir.identity().state == SetupState::Creating);
+    // A client of a cluster stores no data.
+    if !args.is_client() && !allows_volatile(args.allow_volatile)? && is_new {
+        let paths = [&args.data].into_iter().chain(&args.disks);
+        daemon::filesystems::refuse_volatile(paths.map(PathBuf::as_path), false)?;
+    }
     let metrics = args.metrics_address().map(bind_metrics).transpose()?;
     Ok(Plan { data: args.data.clone(), dir, mounts, disks, metrics })
 }

@@ -94,9 +94,11 @@ fn a_machine_without_its_data_directory_is_told_to_keep_its_disk() -> anyhow::Re
     let (_metadata, at) = metadata(dir, "metadata-data", "127.0.0.1:0")?;
     drop(agent(dir, "old", &at)?);
     std::fs::create_dir(dir.join("mount"))?;
-    let up =
-        holdfast(dir, "up --data new --disk old-data/disks/disk-0 --mount mount --unprotected-mount-point")
-            .output()?;
+    let up = holdfast(
+        dir,
+        "up --allow-volatile --data new --disk old-data/disks/disk-0 --mount mount --unprotected-mount-point",
+    )
+    .output()?;
     let said = String::from_utf8(up.stderr)?;
     ensure!(said.contains("may have the last copy") && !said.contains("erase"), "{said}");
     Ok(())

@@ -85,7 +85,12 @@ fn in_memory(machine: &Machine) -> anyhow::Result<()> {
         says(machine, &format!("{METADATA} --data {data}"), "--allow-volatile")?;
     }
 
-    let up = start(machine, "holdfast up --data ram/up --capacity 256MiB --mount /mnt/v")?;
+    let alone = |paths: &str| format!("holdfast up {paths} --capacity 256MiB --mount /mnt/v");
+    for paths in ["--data ram/up", "--data over-disk/up --disk ram/disk"] {
+        says(machine, &format!("timeout 30 {}", alone(paths)), "--allow-volatile")?;
+    }
+    machine.stop(start(machine, &alone("--data ram/up --allow-volatile"))?)?;
+    let up = start(machine, &alone("--data ram/up"))?;
     says(machine, "holdfast status --data ram/up", "ram/up is stored in memory")?;
     says(machine, "holdfast doctor --data ram/up", "a reboot of")?;
     machine.stop(up)

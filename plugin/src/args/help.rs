@@ -70,6 +70,7 @@ const FLAG_GROUPS: [(&str, &[&str]); 7] = [
             "list-devices",
             "capacity",
             "allow-missing-disks",
+            "allow-volatile",
             "redundancy",
             "scrub-days",
         ],

@@ -112,6 +112,7 @@ impl Stage {
         let mut command = Command::new(setup.program);
         command.arg("up").arg("--data").arg(root.join("data")).arg("--mount").arg(&mount);
         command.arg("--unprotected-mount-point").arg("--capacity").arg(setup.disk_bytes.0.to_string());
+        command.arg("--allow-volatile");
         let log = root.join("up.log");
         self.served.push(Served::start("`holdfast up`", command, &mount, &log, stop)?);
         Ok(mount)
