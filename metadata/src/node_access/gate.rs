@@ -133,11 +133,16 @@ impl Gate {
     }
 
     /// Whether a request is served by the `table` that it began with. One without a grant is noted in either mode.
+    ///
+    /// A mount that waits for another node keeps asking for a while after its pod is deleted. So an attempt to open is not noted
+    /// during the grace period of a withdrawn grant.
     pub(crate) fn admits(&self, table: &Table, node: u64, volume: VolumeId, attempt: Attempt) -> bool {
         if !table.lacks(node, volume, attempt) {
             return true;
         }
-        self.note(Ungranted { node, volume: volume.0, attempt, age_seconds: 0 });
+        if attempt != Attempt::Open || table.lacks(node, volume, Attempt::Use) {
+            self.note(Ungranted { node, volume: volume.0, attempt, age_seconds: 0 });
+        }
         !table.is_enforced(node)
     }
 

@@ -127,6 +127,21 @@ async fn a_node_without_a_grant_is_refused_every_request_for_the_volume() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_mount_that_outlasts_its_pod_is_refused_but_reported_only_after_the_grace_period() {
+    let world = World::new(NODE + 1);
+    let next = || world.ask(Request::Read(Query::NextSession { volume: VOLUME }));
+    let mut withdrawn = Table::default();
+    withdrawn.mode = Some(AccessMode::Enforce);
+    withdrawn.grant(NODE, VOLUME.0, true, false);
+    world.gate.set(withdrawn);
+    assert!(refusal(&next().await).is_some());
+    world.grant(AccessMode::Enforce, None);
+    assert!(world.reported().await.is_empty());
+    assert!(refusal(&next().await).is_some());
+    assert_eq!(world.reported().await, [Attempt::Open]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_mount_that_comes_before_its_grant_waits_for_it() {
     let world = World::new(NODE + 1);
     world.grant(AccessMode::Enforce, None);
