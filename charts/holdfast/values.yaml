@@ -278,8 +278,8 @@ cluster:
     priorityClassName: system-node-critical
   # Limits each node to the volumes whose claims its pods use.
   nodeAccess:
-    # `Enforce` refuses a node all other volumes, and `Audit` only reports what would be refused. If empty, `Enforce`, or `Audit`
-    # if the cluster had volumes when it was upgraded from release 0.3 or earlier.
+    # `Enforce` refuses a node all other volumes, and `Audit` only reports what would be refused. If empty, `Enforce`; a cluster
+    # that had volumes under release 0.3 or earlier first audits until an hour has passed without a refusal.
     mode: ""
     # Names of the nodes that may open any volume, for example to mount volumes without a pod.
     exemptNodes: []

@@ -14,8 +14,8 @@ use types::VolumeId;
 /// How long a grant may take to follow its pod. It is less than the time that a CSI driver waits for an answer.
 const GRANT_DELAY: Duration = Duration::from_secs(3);
 
-/// How long a refusal is reported.
-const REFUSAL_KEPT: Duration = Duration::from_secs(3600);
+/// How long a refusal is reported, and so how long an audit must find none before enforcement begins by itself.
+pub(super) const REFUSAL_KEPT: Duration = Duration::from_secs(3600);
 
 /// The most refusals that are kept for one node.
 const OF_NODE_MAX: usize = 64;

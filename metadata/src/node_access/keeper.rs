@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use budget::NO_VOLUME;
@@ -12,11 +13,13 @@ use namespace::{Answer, Flushed, LeaseAction, LeaseRequest, LeaseResponse, Query
 use parking_lot::Mutex;
 use placement::DriverError;
 use remote::{Nodes, node_number};
-use status::node_access::{Attempt, GrantedVolume, Grants, NodeAccessReport, NodeGrants, UngrantedRequest};
+use status::node_access::{
+    AccessMode, Attempt, GrantedVolume, Grants, NodeAccessReport, NodeGrants, UngrantedRequest,
+};
 use tokio::time::timeout;
-use types::{Errno, SessionId, VolumeId};
+use types::{Errno, Feature, SessionId, VolumeId};
 
-use super::ledger::{Due, GRACE, GRACE_MAX, Ledger, NODE, NodeRecord, SETTINGS, Settings};
+use super::ledger::{Audit, Due, GRACE, GRACE_MAX, Ledger, NODE, NodeRecord, SETTINGS, Settings};
 use super::{Gate, Ungranted, Volumes};
 use crate::{Fencing, SILENT};
 
@@ -63,6 +66,10 @@ pub(crate) struct Keeper {
     began: Instant,
     /// When the operator's grants were last stored.
     confirmed: Mutex<Option<Instant>>,
+    /// Whether those have left the mode to the cluster.
+    is_default_mode: AtomicBool,
+    /// When the settings last changed, or this leadership began.
+    audited_since: Mutex<Instant>,
 }
 
 impl Keeper {
@@ -70,13 +77,15 @@ impl Keeper {
     pub(crate) fn load(nodes: Arc<Nodes>, own: Name, is_empty: bool) -> Arc<Keeper> {
         let mut ledger = Ledger::default();
         let stored: Option<Settings> = nodes.driver().record(SETTINGS);
-        ledger.settings = stored.unwrap_or(Settings { is_new: is_empty, ..Settings::default() });
+        ledger.settings = stored.unwrap_or(Settings { enforces_by_default: is_empty, ..Settings::default() });
         for (node, record) in nodes.driver().records_under(NODE) {
             ledger.enter(node, record);
         }
-        let (gate, writing, confirmed) = Default::default();
+        let (gate, writing, confirmed, is_default_mode) = Default::default();
         let (ledger, began) = (Mutex::new(ledger), Instant::now());
-        let keeper = Keeper { nodes, own, gate, ledger, writing, began, confirmed };
+        let audited_since = Mutex::new(began);
+        let keeper =
+            Keeper { nodes, own, gate, ledger, writing, began, confirmed, is_default_mode, audited_since };
         keeper.publish();
         Arc::new(keeper)
     }
@@ -154,15 +163,28 @@ impl Keeper {
         // Last, so that no node is refused for a grant that is yet to be stored.
         outcome?;
         let before = self.ledger.lock().settings.clone();
-        let settings = before.with(grants.mode, grants.exempt);
+        let settings = before.with(grants.mode, grants.exempt, self.audit());
         if settings != before {
             self.nodes.driver().put_record(SETTINGS, &settings).await?;
             tracing::info!(mode = ?settings.mode, exempt = ?settings.exempt, "changed the limits of nodes to their volumes");
             self.ledger.lock().settings = settings;
+            *self.audited_since.lock() = Instant::now();
             self.publish_to_agents();
         }
+        self.is_default_mode.store(grants.mode.is_none(), Ordering::Relaxed);
         *self.confirmed.lock() = Some(Instant::now());
         Ok(())
+    }
+
+    fn audit(&self) -> Audit {
+        let lasted = self.audited_since.lock().elapsed();
+        Audit {
+            level: self.nodes.driver().level(),
+            // The release that has added limited tokens is the first that knows grants.
+            has_old_clients: !self.nodes.clients_below(Feature::LimitedTokens.level()).is_empty(),
+            has_refusals: !self.gate.refusals().is_empty(),
+            lasted,
+        }
     }
 
     /// Brings the IDs of the volumes that gateways name up to date. One that cannot be looked up now keeps its ID.
@@ -378,8 +400,11 @@ impl Keeper {
             UngrantedRequest { node: self.name_of(node), volume, attempt, age_seconds }
         };
         let age = self.confirmed.lock().unwrap_or(self.began).elapsed();
+        let is_waiting =
+            settings.mode == Some(AccessMode::Audit) && self.is_default_mode.load(Ordering::Relaxed);
         (settings.mode.is_some() || !limited.is_empty()).then(|| NodeAccessReport {
             mode: settings.mode,
+            enforcement_waits_for: if is_waiting { self.audit().waits_for() } else { None },
             exempt: settings.exempt.into_iter().collect(),
             limited,
             grants_age_seconds: settings.mode.map(|_| age.as_secs()),

@@ -6,9 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use status::node_access::AccessMode;
+use status::node_access::{AccessMode, EnforcementWait};
+use types::Feature;
 
 use super::Table;
+use super::gate::REFUSAL_KEPT;
 
 /// The key of the [`Settings`].
 pub(super) const SETTINGS: &str = "node-access";
@@ -35,8 +37,9 @@ pub(crate) type Volumes = BTreeMap<u32, bool>;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Settings {
-    /// Whether the cluster had no volumes yet when it got its first grants. It then enforces them by default.
-    pub(super) is_new: bool,
+    /// Whether the cluster had no volumes yet when it got its first grants, or has passed an [`Audit`] since.
+    #[serde(rename = "is_new")]
+    pub(super) enforces_by_default: bool,
     /// `None` until an operator has sent grants.
     pub(super) mode: Option<AccessMode>,
     pub(super) exempt: BTreeSet<String>,
@@ -81,10 +84,40 @@ impl NodeRecord {
 }
 
 impl Settings {
-    /// The settings after the operator has asked for this mode.
-    pub(super) fn with(&self, mode: Option<AccessMode>, exempt: BTreeSet<String>) -> Settings {
-        let default = if self.is_new { AccessMode::Enforce } else { AccessMode::Audit };
-        Settings { is_new: self.is_new, mode: Some(mode.unwrap_or(default)), exempt }
+    /// The settings after the operator has asked for this mode. `audit` is what the leader has seen under the present ones.
+    pub(super) fn with(&self, mode: Option<AccessMode>, exempt: BTreeSet<String>, audit: Audit) -> Settings {
+        let has_passed =
+            mode.is_none() && self.mode.is_some() && exempt == self.exempt && audit.waits_for().is_none();
+        let enforces_by_default = self.enforces_by_default || has_passed;
+        let default = if enforces_by_default { AccessMode::Enforce } else { AccessMode::Audit };
+        Settings { enforces_by_default, mode: Some(mode.unwrap_or(default)), exempt }
+    }
+}
+
+/// What decides whether an upgraded cluster may begin to enforce its grants.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Audit {
+    /// The committed feature level.
+    pub(super) level: u32,
+    /// Whether a client runs release 0.3 or earlier, whose new engine serves no mount while one waits for a grant.
+    pub(super) has_old_clients: bool,
+    pub(super) has_refusals: bool,
+    /// For how long this leader has checked requests under the present settings.
+    pub(super) lasted: Duration,
+}
+
+impl Audit {
+    /// `None` if enforcement may begin.
+    pub(super) fn waits_for(self) -> Option<EnforcementWait> {
+        if !Feature::DefaultEnforcement.is_in(self.level) {
+            Some(EnforcementWait::Level)
+        } else if self.has_old_clients {
+            Some(EnforcementWait::Clients)
+        } else if self.has_refusals {
+            Some(EnforcementWait::Refusals)
+        } else {
+            (self.lasted < REFUSAL_KEPT).then_some(EnforcementWait::Audit)
+        }
     }
 }
 
@@ -212,10 +245,10 @@ impl Ledger {
 mod tests {
     use std::time::Duration;
 
-    use status::node_access::{AccessMode, Attempt};
-    use types::VolumeId;
+    use status::node_access::{AccessMode, Attempt, EnforcementWait};
+    use types::{FEATURE_LEVEL, VolumeId};
 
-    use super::{FORGOTTEN, GRACE, Ledger, NodeRecord, Settings};
+    use super::{Audit, FORGOTTEN, GRACE, Ledger, NodeRecord, REFUSAL_KEPT, Settings};
 
     fn grant(ledger: &mut Ledger, volumes: &[(u32, bool)]) {
         let wanted = [("a".to_owned(), volumes.iter().copied().collect())];
@@ -286,16 +319,41 @@ mod tests {
     }
 
     #[test]
-    fn only_a_new_cluster_enforces_by_default() {
+    fn only_a_new_cluster_enforces_at_once() {
         for (is_new, asked, expected) in [
             (true, None, AccessMode::Enforce),
             (false, None, AccessMode::Audit),
             (true, Some(AccessMode::Audit), AccessMode::Audit),
             (false, Some(AccessMode::Enforce), AccessMode::Enforce),
         ] {
-            let settings = Settings { is_new, ..Settings::default() }.with(asked, [].into());
-            assert_eq!((settings.is_new, settings.mode), (is_new, Some(expected)));
+            let first = Settings { enforces_by_default: is_new, ..Settings::default() };
+            let settings = first.with(asked, [].into(), Audit::default());
+            assert_eq!((settings.enforces_by_default, settings.mode), (is_new, Some(expected)));
         }
+    }
+
+    #[test]
+    fn an_upgraded_cluster_enforces_after_a_clean_audit_unless_the_audit_was_chosen() {
+        let clean = Audit { level: FEATURE_LEVEL, lasted: REFUSAL_KEPT, ..Audit::default() };
+        let auditing = Settings::default().with(None, [].into(), clean);
+        assert_eq!(auditing.mode, Some(AccessMode::Audit), "nothing was checked before the first grants");
+        for (audit, wait) in [
+            (Audit { level: 3, ..clean }, EnforcementWait::Level),
+            (Audit { has_old_clients: true, ..clean }, EnforcementWait::Clients),
+            (Audit { has_refusals: true, ..clean }, EnforcementWait::Refusals),
+            (Audit { lasted: REFUSAL_KEPT / 2, ..clean }, EnforcementWait::Audit),
+        ] {
+            assert_eq!(audit.waits_for(), Some(wait));
+            assert_eq!(auditing.with(None, [].into(), audit), auditing);
+        }
+        assert_eq!(auditing.with(Some(AccessMode::Audit), [].into(), clean), auditing);
+        let exempting = Settings { exempt: ["a".to_owned()].into(), ..auditing.clone() };
+        assert_eq!(exempting.with(None, [].into(), clean), auditing, "node a has not been audited");
+
+        let enforcing = auditing.with(None, [].into(), clean);
+        assert_eq!(enforcing.mode, Some(AccessMode::Enforce));
+        assert_eq!(enforcing.with(None, [].into(), Audit { has_refusals: true, ..clean }), enforcing);
+        assert_eq!(enforcing.with(Some(AccessMode::Audit), [].into(), clean).mode, Some(AccessMode::Audit));
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use serde::Deserialize;
 use status::admin::{JobReport, NodeReport};
+use status::node_access::EnforcementWait;
 use status::partitions::PartitionsReport;
 use status::problem::Problem;
 use status::{DiskState, ReplicaReport, UpState};
@@ -148,6 +149,12 @@ impl Report {
     pub fn access_mode(&self) -> Option<String> {
         let access = self.metadata.as_ref()?.node_access.as_ref().filter(|access| access.mode.is_some())?;
         Some(if access.is_audit() { "Audit" } else { "Enforce" }.to_owned())
+    }
+
+    /// What keeps an upgraded cluster from enforcing node access by itself, if somebody has to act on it.
+    pub fn enforcement_obstacle(&self) -> Option<EnforcementWait> {
+        let wait = self.metadata.as_ref()?.node_access.as_ref()?.enforcement_waits_for?;
+        matches!(wait, EnforcementWait::Clients | EnforcementWait::Refusals).then_some(wait)
     }
 
     /// Whether the state is `failed` only because of volumes with one copy, whose owners have accepted that they fail with a disk.

@@ -420,6 +420,13 @@ fn assess_serving(
     {
         return growing;
     }
+    if let Some(wait) = report.enforcement_obstacle() {
+        let message =
+            format!("any node can open any volume: node access is only audited until {}", wait.until());
+        let next = "run `kubectl holdfast doctor` and remove the cause, or set the chart value cluster.nodeAccess.mode; \
+                    see docs/operate/node-access.md";
+        return assessment(ClusterPhase::Degraded, "AccessNotEnforced", message, Some(next.to_owned()));
+    }
     if let Some(asked) = cluster.spec.erase.as_ref().filter(|asked| !asked.is_empty()) {
         let message = format!(
             "serving; spec.erase is {asked:?}, which does not match status.clusterID, so nothing is \

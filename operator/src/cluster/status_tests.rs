@@ -100,6 +100,23 @@ fn a_cluster_that_serves_says_what_it_has_and_what_it_lacks() {
 }
 
 #[test]
+fn a_cluster_is_degraded_while_enforcement_cannot_begin_by_itself() {
+    for (wait, expected) in [
+        (None, ClusterPhase::Ready),
+        (Some("level"), ClusterPhase::Ready),
+        (Some("audit"), ClusterPhase::Ready),
+        (Some("clients"), ClusterPhase::Degraded),
+        (Some("refusals"), ClusterPhase::Degraded),
+    ] {
+        let mut observed = serving();
+        let metadata = serde_json::json!({"node_access": {"mode": "audit", "enforcement_waits_for": wait}});
+        observed.report.as_mut().expect("a report").metadata =
+            serde_json::from_value(metadata).expect("metadata");
+        assert_eq!(of(&cluster(), &observed).phase, expected, "{wait:?}");
+    }
+}
+
+#[test]
 fn the_status_shows_the_partitions_in_use() {
     let mut cluster = cluster();
     let with = |cluster: &Cluster, count, wanted| {

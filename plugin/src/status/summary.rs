@@ -77,6 +77,9 @@ fn access_text(access: &NodeAccessReport) -> String {
         Some(_) if access.is_audit() => "node access: only audited".to_owned(),
         Some(_) => "node access: enforced".to_owned(),
     };
+    if let Some(wait) = access.enforcement_waits_for {
+        text.push_str(&format!(" until {}", wait.until()));
+    }
     if !access.exempt.is_empty() {
         text.push_str(&format!(", except on {}", escaped(&status::text::listed(&access.exempt))));
     }

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeAccess {
-    /// `Enforce` refuses a node all other volumes, and `Audit` only reports what would be refused. Default: `Enforce`, or
-    /// `Audit` if the cluster had volumes when it was upgraded from release 0.3 or earlier.
+    /// `Enforce` refuses a node all other volumes, and `Audit` only reports what would be refused. Default: `Enforce`; a
+    /// cluster that had volumes under release 0.3 or earlier first audits until an hour has passed without a refusal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^(Enforce|Audit)$"))]
     pub mode: Option<String>,

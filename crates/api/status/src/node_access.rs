@@ -21,13 +21,24 @@ states! {
         /// It has changed a volume that it may only read.
         Write = "write",
     }
+    /// What a cluster waits for before it enforces node access by itself.
+    EnforcementWait {
+        /// The upgrade can still be rolled back.
+        Level = "level",
+        /// Some clients run a release that copes badly with a refusal.
+        Clients = "clients",
+        /// A request of the last hour would have been refused.
+        Refusals = "refusals",
+        /// The leader has audited for less than an hour.
+        Audit = "audit",
+    }
 }
 
 /// All grants of a Kubernetes cluster. They replace the previous ones.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Grants {
-    /// `None` enforces them if the cluster began with a release that has grants, and audits them otherwise.
+    /// `None` enforces them if the cluster began with a release that has grants, and otherwise after a clean audit.
     pub mode: Option<AccessMode>,
     /// The names of the nodes that need no grants.
     pub exempt: BTreeSet<String>,
@@ -63,6 +74,9 @@ pub enum GrantedVolume {
 pub struct NodeAccessReport {
     /// The mode of all nodes. `None` outside Kubernetes.
     pub mode: Option<AccessMode>,
+    /// Why the mode is still `audit`, unless somebody has chosen that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub enforcement_waits_for: Option<EnforcementWait>,
     /// The nodes that need no grants.
     pub exempt: Vec<String>,
     /// The nodes whose join tokens have named their volumes.
@@ -92,6 +106,19 @@ impl NodeAccessReport {
     /// Whether the refusals were only logged.
     pub fn is_audit(&self) -> bool {
         self.mode == Some(AccessMode::Audit)
+    }
+}
+
+impl EnforcementWait {
+    /// What has to happen, as a clause after "until".
+    pub fn until(self) -> &'static str {
+        match self {
+            EnforcementWait::Level => "the feature level is raised",
+            EnforcementWait::Clients => "all clients and gateways are upgraded",
+            EnforcementWait::Refusals | EnforcementWait::Audit | EnforcementWait::Unknown => {
+                "an hour has passed without a request that would be refused"
+            }
+        }
     }
 }
 

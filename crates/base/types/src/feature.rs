@@ -109,6 +109,8 @@ pub enum Feature {
     LateCommits,
     /// Repacking drops the bad blocks that no file uses.
     DamageRepacking,
+    /// A cluster that only audits node access by default begins to enforce it.
+    DefaultEnforcement,
     /// A redundancy that nobody chose grows with the cluster.
     GrowingRedundancy,
     /// The metadata has copies without a vote, where there are too few nodes for more voters.
@@ -175,6 +177,7 @@ impl Feature {
             | Feature::LockLeases
             | Feature::LateCommits => 3,
             Feature::DamageRepacking
+            | Feature::DefaultEnforcement
             | Feature::GrowingRedundancy
             | Feature::MetadataCopies
             | Feature::ChosenLocalTier

@@ -39,11 +39,15 @@ pub(super) fn node_access(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         });
     }
     if access.is_audit() && access.refused == 0 {
+        let cause = match access.enforcement_waits_for {
+            Some(wait) => format!("node access is only audited until {}, and is then enforced", wait.until()),
+            None => "node access is only audited, and has recently found nothing to refuse".to_owned(),
+        };
         found.push(Draft {
             code: Code::AccessNotEnforced,
             severity: Hint,
             summary: "any node can open any volume".into(),
-            cause: "node access is only audited, and has recently found nothing to refuse".into(),
+            cause,
             advice: "limit each node to the volumes of its pods; see docs/operate/node-access.md".into(),
             command: kubernetes.helm_set("cluster.nodeAccess.mode=Enforce"),
             claims: Vec::new(),
