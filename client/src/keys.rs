@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use codec::{KeyError, MasterKeys, VolumeKey};
@@ -17,6 +18,12 @@ use types::{Errno, KmsWrapped, VolumeOptions};
 
 use crate::error::StartError;
 use crate::open_volume::find_volume;
+
+/// How often a mount confirms that its master keys unwrap the stored key.
+const CONFIRM_EVERY: Duration = Duration::from_secs(86_400);
+
+/// How long that may take. Nothing depends on it but the expiry of earlier keys.
+const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
 
 /// How a mount of an encrypted volume gets its key.
 pub struct Keys {
@@ -93,7 +100,11 @@ impl Keys {
     async fn fetch(&self, session: &Session) -> Result<VolumeKey, UnlockError> {
         let operator = self.operator.as_ref().ok_or(UnlockError::InKms)?;
         process::forbid_core_dumps();
-        VolumeKey::from_bytes(&operator.fetch(session.info().volume.0).await?).ok_or(UnlockError::Service)
+        let before = stored_key(session).await?;
+        let key = VolumeKey::from_bytes(&operator.fetch(session.info().volume.0).await?)
+            .ok_or(UnlockError::Service)?;
+        confirm(session, |stored| *stored == *before).await;
+        Ok(key)
     }
 
     /// The key that [`Keys::unlock`] has kept.
@@ -213,6 +224,22 @@ async fn unwrap(
     }
 }
 
+/// Tells the metadata service that this mount can unwrap the stored key, if `unwraps` says so.
+async fn confirm(session: &Session, unwraps: impl FnOnce(&[u8]) -> bool) {
+    let confirming = async move {
+        if look_up(session, namespace::lookup_expires_keys(session.info().volume)).await? {
+            let stored = stored_key(session).await?;
+            if unwraps(&stored) {
+                session.change_policy(PolicyChange::ConfirmKey(stored)).await?;
+            }
+        }
+        Ok::<(), UnlockError>(())
+    };
+    if !matches!(tokio::time::timeout(CONFIRM_WITHIN, confirming).await, Ok(Ok(()))) {
+        tracing::debug!(volume = %session.info().volume, "cannot confirm a volume's key, so its earlier keys stay for now");
+    }
+}
+
 async fn stored_key(session: &Session) -> Result<Vec<u8>, UnlockError> {
     look_up(session, (namespace::row_of_key(session.info().volume), namespace::wrapped_key)).await
 }
@@ -228,10 +255,13 @@ pub(crate) struct Rotation {
     /// The master keys that were last found to protect the volume.
     master: Option<MasterKeys>,
     is_done: bool,
+    /// When the stored key was last confirmed under these master keys.
+    confirmed: Option<Instant>,
 }
 
 impl Rotation {
-    /// Wraps the volume's key with the current master key, if the master keys have changed or that had to wait.
+    /// Wraps the volume's key with the current master key, if the master keys have changed or that had to wait. Afterward
+    /// it confirms that key once a day.
     pub(crate) async fn follow(&mut self, session: &Session, master: &MasterKeys) -> Result<(), UnlockError> {
         let is_new = self.master.as_ref() != Some(master);
         if is_new || !self.is_done {
@@ -248,6 +278,14 @@ impl Rotation {
             } else if is_new && !self.is_done {
                 tracing::warn!(volume = %session.info().volume, "the rotation of a volume's key waits, so keep the old master key; `holdfast policy show` says why");
             }
+            self.confirmed = None;
+        }
+        if self.is_done && self.confirmed.is_none_or(|at| at.elapsed() >= CONFIRM_EVERY) {
+            self.confirmed = Some(Instant::now());
+            confirm(session, |stored| {
+                codec::version_of(stored) == Some(master.current()) && master.unwrap(stored).is_ok()
+            })
+            .await;
         }
         Ok(())
     }

@@ -81,6 +81,23 @@ async fn a_rotation_waits_until_the_replaced_key_is_kept() {
 }
 
 #[tokio::test]
+async fn a_mount_confirms_only_a_key_that_it_can_unwrap() {
+    let mut volume = Mounted::at(Feature::KeyExpiry.level()).await;
+    // The row with the time of the confirmation.
+    let row = || namespace::Query::RowsAt { keys: vec![b"\x01\0\0\0\x01K\x02".to_vec()] };
+    let exists = |answer| matches!(answer, Ok(namespace::Answer::Rows(rows)) if !rows.is_empty());
+    let keys = [(1, "a"), (2, "b")];
+    assert_eq!(volume.follow(&keys).await, 2);
+    assert!(exists(volume.session.read(row()).await));
+
+    let (old, new) = (volume.keys().await.0, master(&[(2, "x")]).wrap(&codec::VolumeKey::generate()));
+    volume.change(PlacementChange::Keys { volume: VOLUME, change: KeyChange::Store { old, new } });
+    volume.rotation.confirmed = None;
+    volume.follow(&keys).await;
+    assert!(!exists(volume.session.read(row()).await));
+}
+
+#[tokio::test]
 async fn a_rotation_stops_waiting_if_the_old_master_key_is_removed() {
     let mut volume = Mounted::at(LEVEL - 1).await;
     assert_eq!(volume.follow(&[(1, "a"), (2, "b")]).await, 1);

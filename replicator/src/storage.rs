@@ -69,13 +69,16 @@ impl LocalStorage {
             let rows = self.service.read(namespace::row_of_key(volume)).await?.into_rows()?;
             let old = namespace::wrapped_key(&rows).ok().context("its key is malformed")?;
             if KmsWrapped::is_format_of(&old) || info.options.kms_key().is_some() {
-                return self.key_from_kms(volume).await.map(Some);
+                let key = self.key_from_kms(volume).await?;
+                self.confirm_key(volume, writer, old).await;
+                return Ok(Some(key));
             }
             let master = self.keys.as_ref().context(
                 "there is no master key; start the replicator (on one machine, `holdfast up`) with --key-file",
             )?()?;
             let key = (!old.is_empty()).then(|| master.unwrap(&old)).transpose()?;
             let Some(session) = writer.filter(|_| codec::version_of(&old) != Some(master.current())) else {
+                self.confirm_key(volume, writer, old).await;
                 return Ok(key);
             };
             if let Err(error) = master.check_current() {
@@ -100,6 +103,19 @@ impl LocalStorage {
                     return Ok(Some(key));
                 }
                 other => bail!("cannot store its key: {other:?}"),
+            }
+        }
+    }
+
+    /// Lets the earlier keys of a volume expire, after its writer has unwrapped `stored`. The next transfer repeats a failure.
+    async fn confirm_key(&self, volume: VolumeId, writer: Option<SessionId>, stored: Vec<u8>) {
+        let Some(session) = writer else { return };
+        let (query, expires_keys) = namespace::lookup_expires_keys(volume);
+        if matches!(self.service.read(query).await, Ok(Answer::Rows(rows)) if expires_keys(&rows).unwrap_or(false))
+        {
+            let command = Command::Policy(volume, session, PolicyChange::ConfirmKey(stored));
+            if let Err(error) = self.service.call(Envelope { slot: None, command }).await {
+                tracing::debug!(%volume, %error, "cannot confirm a volume's key, so its earlier keys stay for now");
             }
         }
     }

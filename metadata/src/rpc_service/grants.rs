@@ -64,9 +64,11 @@ fn need_of(command: &Command) -> Need<'_> {
         Command::Policy(_, _, PolicyChange::SetKey { old, .. }) if old.is_empty() => Need::Read,
         Command::Policy(_, _, PolicyChange::SetKey { .. }) => Need::Optional(Errno::EDQUOT),
         Command::Policy(_, _, PolicyChange::CheckOptions) => Need::Read,
-        Command::Policy(_, _, PolicyChange::Index(_) | PolicyChange::ReviewPaths) => {
-            Need::Optional(Errno::EROFS)
-        }
+        Command::Policy(
+            _,
+            _,
+            PolicyChange::Index(_) | PolicyChange::ReviewPaths | PolicyChange::ConfirmKey(_),
+        ) => Need::Optional(Errno::EROFS),
         // The commands in the first two are checked by themselves.
         Command::Journal { .. }
         | Command::ForRequest { .. }

@@ -39,7 +39,8 @@ pub enum KeyWhat {
     },
     /// Delete earlier keys, so that retired master keys no longer unlock the volume.
     ///
-    /// This cannot be undone. First check that a new mount can read the volume's files.
+    /// This cannot be undone. First check that a new mount can read the volume's files. Without this command, earlier keys are
+    /// deleted a week after a mount has opened the current one.
     Delete {
         /// The volume.
         volume: String,

@@ -109,6 +109,8 @@ pub enum Feature {
     LateCommits,
     /// Repacking drops the bad blocks that no file uses.
     DamageRepacking,
+    /// A volume deletes its earlier keys a week after a mount has opened the current one.
+    KeyExpiry,
     /// A cluster that only audits node access by default begins to enforce it.
     DefaultEnforcement,
     /// A redundancy that nobody chose grows with the cluster.
@@ -177,6 +179,7 @@ impl Feature {
             | Feature::LockLeases
             | Feature::LateCommits => 3,
             Feature::DamageRepacking
+            | Feature::KeyExpiry
             | Feature::DefaultEnforcement
             | Feature::GrowingRedundancy
             | Feature::MetadataCopies

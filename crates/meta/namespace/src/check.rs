@@ -290,6 +290,7 @@ impl Check<'_> {
         self.unknown_kinds()?;
         self.one::<Vec<u8>>(&volume_key::key(self.id))?;
         self.one::<volume_key::Earlier>(&volume_key::earlier_key(self.id))?;
+        self.one::<types::Nanos>(&volume_key::confirmed_key(self.id))?;
         self.each(kind::LEDGER, |_, _, _: Vec<u8>| {})?;
         let key = keys::volume(self.id);
         let mut volume = None;

@@ -153,6 +153,9 @@ impl Command {
             Command::Policy(volume, _, PolicyChange::ReviewPaths) => {
                 Spec::of(Feature::ArrivalPolicies, WITH_POLICIES, Some(*volume))
             }
+            Command::Policy(volume, _, PolicyChange::ConfirmKey(_)) => {
+                Spec::of(Feature::KeyExpiry, WITH_POLICIES, Some(*volume))
+            }
             Command::Journal { commands } => of_journal(commands),
             Command::ForRequest { command, .. } => {
                 Spec { level: command.0.level(), version: WITH_SHARED_VOLUMES, volume: None }

@@ -32,7 +32,7 @@ use crate::row::volume::{AttributeBytes, Volume};
 use crate::snapshots::keys::{entry, in_volume, is_versioned, of_indexed, of_version};
 use crate::snapshots::layered::TOMBSTONE;
 use crate::snapshots::{Retention, Trashed};
-use crate::volume_key::{EARLIER, Earlier};
+use crate::volume_key::{CONFIRMED, EARLIER, Earlier};
 use crate::wire::Wire;
 
 /// A key in hexadecimal.
@@ -102,7 +102,10 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
             )
         }),
         kind::ATTRIBUTE_BYTES => body::<AttributeBytes>(value),
-        kind::KEY if !rest.at_end() => with::<Earlier>(value, |row| format!("{} keys", row.keys.len())),
+        kind::KEY if !rest.at_end() => match rest.rest() {
+            [CONFIRMED] => with::<types::Nanos>(value, |since| format!("since {since:?}")),
+            _ => with::<Earlier>(value, |row| format!("{} keys", row.keys.len())),
+        },
         kind::KEY | kind::LEDGER => with::<Vec<u8>>(value, |bytes| format!("{} bytes", bytes.len())),
         kind::PATH_POLICIES => {
             with::<Vec<(types::Ino, types::PathPolicy)>>(value, |policies| format!("{policies:?}"))
@@ -241,7 +244,11 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::ATTRIBUTE_BYTES => "attribute bytes".to_string(),
         kind::LEDGER => format!("replication ledger {}", key_text(rest.rest())),
         kind::KEY if rest.at_end() => "wrapped key".to_string(),
-        kind::KEY => (rest.byte()? == EARLIER).then(|| "earlier keys".to_string())?,
+        kind::KEY => match rest.byte()? {
+            EARLIER => "earlier keys".to_string(),
+            CONFIRMED => "confirmation of the key".to_string(),
+            _ => return None,
+        },
         kind::PATH_POLICIES => "path policies".to_string(),
         kind::FINGERPRINT => format!("fingerprint {:02x?}", rest.rest()),
         kind::FINGERPRINTED => format!("fingerprint of extent {}", rest.extent()?),

@@ -273,7 +273,7 @@ pub use time::{is_far_ahead, next_time};
 pub use typed::AnswerError;
 pub use types::FEATURE_LEVEL;
 pub use volume_key::{
-    EarlierKey, KeyChange, has_room_for_key, lookup_keeps_keys, lookup_keys, reads_earlier_keys, row_of_key,
-    wrapped_key,
+    EarlierKey, KeyChange, has_room_for_key, lookup_expires_keys, lookup_keeps_keys, lookup_keys,
+    reads_earlier_keys, row_of_key, wrapped_key,
 };
 pub use wire::DecodeError;

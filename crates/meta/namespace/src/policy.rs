@@ -30,6 +30,9 @@ pub enum PolicyChange {
     /// Makes the leader give all files the redundancy that their path policies require, after replication has moved
     /// some. From feature level 2 on.
     ReviewPaths,
+    /// Says that the mount has just unwrapped this stored key, so that the [earlier keys](crate::EarlierKey) expire. `EAGAIN` if
+    /// the key has changed meanwhile. From feature level 4 on.
+    ConfirmKey(Vec<u8>),
 }
 
 wire_enum!(PolicyChange {
@@ -37,6 +40,7 @@ wire_enum!(PolicyChange {
     2 => Index(extents),
     3 => CheckOptions,
     4 => ReviewPaths,
+    5 => ConfirmKey(current),
 });
 
 pub(crate) fn apply(
@@ -60,5 +64,9 @@ pub(crate) fn apply(
             Err(types::Errno::EOPNOTSUPP.into())
         }
         PolicyChange::ReviewPaths => path_policies::renew(over, volume).map(|()| Reply::Done),
+        PolicyChange::ConfirmKey(_) if !has_feature(over, Feature::KeyExpiry)? => {
+            Err(types::Errno::EOPNOTSUPP.into())
+        }
+        PolicyChange::ConfirmKey(current) => volume_key::confirm(over, now, volume, current),
     }
 }

@@ -3,8 +3,9 @@
 //! The row has no versions, so no snapshot keeps a key under a master key that was rotated out.
 //!
 //! The service cannot tell a rotation from a mount that stores garbage. So a second row keeps every key that was replaced,
-//! until an administrator deletes it. When that row is full, the key stays as it is: dropping the oldest would let a node
-//! push the good key out. Nodes cannot read the row, so a retired master key unlocks nothing for them.
+//! until an administrator deletes it, or mounts have confirmed the current key for a week.
+//! When that row is full, the key stays as it is: dropping the oldest would let a node push the good key out at once. Nodes
+//! cannot read the row, so a retired master key unlocks nothing for them.
 //!
 //! The operator hands out the key in a row that a KMS wraps to the nodes of that row's volume. So such a key gets into a row
 //! in two ways only: the operator stores one that names this volume, or a clone inherits that of its source.
@@ -32,6 +33,12 @@ const EARLIER_BYTES_MAX: usize = 32 << 10;
 
 /// The byte that follows the kind in the key of the row of earlier keys.
 pub(crate) const EARLIER: u8 = 1;
+
+/// The same for the row with the time when a mount first confirmed the current key. It exists only beside earlier keys.
+pub(crate) const CONFIRMED: u8 = 2;
+
+/// How long earlier keys are kept after that, in seconds.
+const KEPT_SECONDS: i64 = 7 * 86_400;
 
 /// A wrapped key that was replaced.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -88,6 +95,10 @@ pub(crate) fn earlier_key(volume: VolumeId) -> Vec<u8> {
     keys::with(volume, kind::KEY, &[&[EARLIER]])
 }
 
+pub(crate) fn confirmed_key(volume: VolumeId) -> Vec<u8> {
+    keys::with(volume, kind::KEY, &[&[CONFIRMED]])
+}
+
 pub(crate) fn key(volume: VolumeId) -> Vec<u8> {
     keys::prefix(volume, kind::KEY)
 }
@@ -122,13 +133,22 @@ pub fn lookup_keys(volume: VolumeId) -> Lookup<(Vec<u8>, Vec<EarlierKey>)> {
 /// Looks up whether a volume would keep a key that is replaced now. Otherwise a rotation has to wait, because a mistyped
 /// master key would destroy the only good one.
 pub fn lookup_keeps_keys(volume: VolumeId) -> Lookup<bool> {
-    // The volume's row takes the query to its partition, which may learn a level later than the others.
-    (Query::RowsAt { keys: vec![key(volume), keys::level()] }, keeps_keys)
+    (rows_with_level(volume), |rows| is_among(Feature::EarlierKeys, rows))
 }
 
-fn keeps_keys(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<bool, RowsError> {
+/// Looks up whether a volume accepts [`PolicyChange::ConfirmKey`](crate::PolicyChange::ConfirmKey).
+pub fn lookup_expires_keys(volume: VolumeId) -> Lookup<bool> {
+    (rows_with_level(volume), |rows| is_among(Feature::KeyExpiry, rows))
+}
+
+fn rows_with_level(volume: VolumeId) -> Query {
+    // The volume's row takes the query to its partition, which may learn a level later than the others.
+    Query::RowsAt { keys: vec![key(volume), keys::level()] }
+}
+
+fn is_among(feature: Feature, rows: &[(Vec<u8>, Vec<u8>)]) -> Result<bool, RowsError> {
     let level = rows.iter().find(|(key, _)| *key == keys::level());
-    Ok(Feature::EarlierKeys.is_in(level_in(level.map(core::slice::from_ref).unwrap_or_default())?))
+    Ok(feature.is_in(level_in(level.map(core::slice::from_ref).unwrap_or_default())?))
 }
 
 /// Whether the result of [`lookup_keys`] leaves room for another rotation.
@@ -162,6 +182,42 @@ pub(crate) fn set(
         return Err(Errno::EPERM.into());
     }
     replace(over, now, volume, Some(node), old, new).map(|()| Reply::Done)
+}
+
+/// Notes that a mount has unwrapped `current`, and deletes the earlier keys if the first such note is a week old. So none is deleted
+/// unless a mount can open the volume without it at that very moment. `EAGAIN` if the stored key is another.
+pub(crate) fn confirm(
+    over: &mut Overlay<'_>,
+    now: Nanos,
+    volume: VolumeId,
+    current: &[u8],
+) -> Outcome<Reply> {
+    if row::get::<Vec<u8>>(over, &key(volume))?.as_deref() != Some(current) {
+        return Err(Errno::EAGAIN.into());
+    }
+    let mut earlier: Earlier = row::get(over, &earlier_key(volume))?.unwrap_or_default();
+    if earlier.keys.is_empty() {
+        return Ok(Reply::Done);
+    }
+    match row::get::<Nanos>(over, &confirmed_key(volume))? {
+        Some(since) if now.secs() - since.secs() >= KEPT_SECONDS => {
+            earlier.keys.clear();
+            over.put(earlier_key(volume), row::value(&earlier));
+            over.delete(confirmed_key(volume));
+        }
+        Some(since) if since.0 <= now.0 => {}
+        // Also if the clock was set back.
+        _ => over.put(confirmed_key(volume), row::value(&now)),
+    }
+    Ok(Reply::Done)
+}
+
+/// Makes the week begin again with the next confirmation.
+fn forget_confirmation(over: &mut Overlay<'_>, volume: VolumeId) -> Outcome<()> {
+    if over.get(&confirmed_key(volume))?.is_some() {
+        over.delete(confirmed_key(volume));
+    }
+    Ok(())
 }
 
 /// `EINVAL` unless the volume exists and is encrypted.
@@ -200,6 +256,7 @@ fn replace(
             return Err(Errno::EDQUOT.into());
         }
         over.put(earlier_key(volume), value);
+        forget_confirmation(over, volume)?;
     }
     over.put(key(volume), row::value(&new.to_vec()));
     Ok(())
@@ -235,11 +292,15 @@ pub(crate) fn change(
             let found = earlier.keys.iter().find(|key| key.number == *number).ok_or(Errno::ENOENT)?;
             over.put(key(volume), row::value(&found.wrapped));
             earlier.keep(current, now, None)?;
+            forget_confirmation(over, volume)?;
             earlier
         }
         KeyChange::Delete(numbers) => {
             let mut earlier = stored.ok_or(Errno::ENOENT)?;
             earlier.keys.retain(|key| !numbers.contains(&key.number));
+            if earlier.keys.is_empty() {
+                forget_confirmation(over, volume)?;
+            }
             earlier
         }
     };

@@ -74,6 +74,37 @@ fn no_number_of_overwrites_destroys_a_key() {
     assert_eq!(keys(&world, VOLUME).1, [count + 1]);
 }
 
+/// Lets days pass, and has the mount confirm a key. Returns the reply, and how many earlier keys are left.
+fn confirm_after(world: &mut World, days: i64, key: &str) -> (Reply, usize) {
+    world.time.0 += days * 86_400 * 1_000_000_000;
+    let reply = world.service(Command::Policy(VOLUME, SESSION, PolicyChange::ConfirmKey(key.into())));
+    world.assert_sound();
+    (reply, keys(world, VOLUME).1.len())
+}
+
+#[test]
+fn earlier_keys_expire_a_week_after_a_mount_has_opened_the_current_one() {
+    let mut world = rotated(Feature::KeyExpiry.level());
+    assert_eq!(confirm_after(&mut world, 30, "good"), (Reply::Done, 1));
+    assert_eq!(confirm_after(&mut world, 6, "good"), (Reply::Done, 1));
+    assert_eq!(confirm_after(&mut world, 1, "old"), (Reply::Failed(Errno::EAGAIN), 1));
+    assert_eq!(confirm_after(&mut world, 0, "good"), (Reply::Done, 0));
+
+    let mut world = rotated(Feature::EarlierKeys.level());
+    assert_eq!(confirm_after(&mut world, 0, "good"), (Reply::Failed(Errno::EOPNOTSUPP), 1));
+}
+
+#[test]
+fn each_change_of_the_current_key_begins_the_week_again() {
+    let mut world = rotated(Feature::KeyExpiry.level());
+    assert_eq!(confirm_after(&mut world, 0, "good"), (Reply::Done, 1));
+    assert_eq!(overwrite(&mut world, b"mistyped".to_vec()), Reply::Done);
+    assert_eq!(confirm_after(&mut world, 8, "mistyped"), (Reply::Done, 2));
+    assert_eq!(change(&mut world, VOLUME, KeyChange::Restore(2)), Reply::Done);
+    assert_eq!(confirm_after(&mut world, 8, "good"), (Reply::Done, 3));
+    assert_eq!(confirm_after(&mut world, 7, "good"), (Reply::Done, 0));
+}
+
 #[test]
 fn earlier_keys_last_as_long_as_a_snapshot_and_reach_its_clones() {
     let mut world = rotated(Feature::EarlierKeys.level());
