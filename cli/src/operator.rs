@@ -6,10 +6,13 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use ::operator::{Settings, definitions, provisioner, uninstall_check};
-use anyhow::Context;
+use anyhow::{Context, ensure};
+use clock::{Clock, SystemClock};
 use daemon::data_dir::{Found, inspect};
 use daemon::runtime::on_workers;
 use daemon::signals::Signals;
+use metadata::leftovers;
+use types::Nanos;
 use uuid::Uuid;
 
 use crate::args::OperatorWhat;
@@ -33,6 +36,18 @@ pub fn run(what: &OperatorWhat) -> anyhow::Result<ExitCode> {
         OperatorWhat::Erase { cluster, dir, read_cache_dir } => {
             erase(*cluster, dir)?;
             read_cache_dir.as_deref().map_or(Ok(()), erase_read_cache)?;
+        }
+        OperatorWhat::EraseReplica { cluster, until, data, certs, backups, made_before, max_entry } => {
+            ensure!(
+                SystemClock::new().now().secs() <= *until,
+                "nothing is erased, because the request has expired; if this repeats, correct the node's clock"
+            );
+            if let Some(data) = data {
+                erase_replica(*cluster, data, certs.as_deref())?;
+            }
+            if let Some(dir) = backups {
+                leftovers::erase_backups(*cluster, dir, Nanos::from_parts(*made_before, 0), *max_entry)?;
+            }
         }
         OperatorWhat::Idle => {
             on_workers()?.block_on(async { anyhow::Ok(Signals::take()?.next().await) })?;
@@ -77,6 +92,18 @@ fn erase(cluster: Uuid, dir: &Path) -> anyhow::Result<()> {
         print_line(format_args!("erased {}", path.display()))?;
     }
     Ok(())
+}
+
+/// Removes the data directory that a metadata replica has left, and then its certificate.
+fn erase_replica(cluster: Uuid, data: &Path, certs: Option<&Path>) -> anyhow::Result<()> {
+    if !leftovers::erase_replica(cluster, data)? {
+        return print_line(format_args!(
+            "kept {}: it belongs to another cluster, has a disk file, or is from before a restore",
+            data.display()
+        ));
+    }
+    certs.map_or(Ok(()), remove)?;
+    print_line(format_args!("erased {}", data.display()))
 }
 
 /// Removes a client's read cache from `dir`, which may contain other files.

@@ -30,6 +30,7 @@
 //! | `scheduled` | scheduled backups: when they are due or needless, and which are kept |
 //! | `protection` | which backups are protected from compaction and deduplication, and the limit on the space that they hold |
 //! | `owner` | which kind of process a data directory belongs to |
+//! | `leftovers` | erases the directory and the backups that a replica has left on its former node |
 //! | `tuning` | options that tests override |
 //! | `folder` | the `meta/` directory: its creation, and the log header with the feature level |
 //! | `offline`, `map` | reading a stopped service for fsck and dump, and finding its partitions; which bytes of its files are in use |
@@ -45,6 +46,7 @@ mod fencing;
 mod folder;
 mod lag;
 pub mod last_backup;
+pub mod leftovers;
 mod load;
 mod map;
 mod node_access;

@@ -4,7 +4,7 @@
 //! the schedule, and the backups survive as long as one directory does. The newest file in the directory tells when the next
 //! backup is due, so a restart does not affect it either. A backup that would have the same files as the last one is skipped.
 
-mod directory;
+pub(crate) mod directory;
 mod download;
 mod leader;
 #[cfg(test)]

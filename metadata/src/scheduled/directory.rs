@@ -78,7 +78,7 @@ impl Directory {
             let changed = fs::metadata(path).and_then(|found| found.modified());
             changed.is_ok_and(|changed| changed.elapsed().is_ok_and(|age| age > ABANDONED))
         };
-        let abandoned = self.files(PARTIAL, "")?.into_iter().filter(is_old);
+        let abandoned = files(&self.schedule.dir, PARTIAL, "")?.into_iter().filter(is_old);
         let backups = self.backups(current.made)?.into_iter();
         let surplus = backups.filter(|(head, _)| head.position.index <= current.position.index);
         for path in surplus.skip(self.schedule.keep.max(1)).map(|(_, path)| path).chain(abandoned) {
@@ -95,33 +95,41 @@ impl Directory {
     /// The scheduled backups of this cluster, newest first. Those from after `now` are left out, so that a clock that was
     /// ahead does not suspend the schedule.
     pub(super) fn backups(&self, now: Nanos) -> anyhow::Result<Vec<(Head, PathBuf)>> {
-        let with_head = |path: PathBuf| Some((*Reader::open(File::open(&path).ok()?).ok()?.head(), path));
-        let mut all: Vec<_> = self.files(PREFIX, SUFFIX)?.into_iter().filter_map(with_head).collect();
-        all.retain(|(head, _)| head.cluster == self.cluster && head.made <= now);
-        all.sort_by_key(|(head, _)| std::cmp::Reverse(head.made));
-        Ok(all)
+        backups_in(&self.schedule.dir, &self.cluster, now)
     }
+}
 
-    /// Lists files by their names. Creates the directory if it is missing.
-    fn files(&self, prefix: &str, suffix: &str) -> anyhow::Result<Vec<PathBuf>> {
-        let dir = &self.schedule.dir;
-        let list = || -> io::Result<Vec<PathBuf>> {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-            let mut files = Vec::new();
-            for entry in fs::read_dir(dir)? {
-                let entry = entry?;
-                if entry
-                    .file_name()
-                    .to_str()
-                    .is_some_and(|name| name.starts_with(prefix) && name.ends_with(suffix))
-                {
-                    files.push(entry.path());
-                }
+/// The scheduled backups of a cluster in `dir` that were made up to a time, newest first.
+pub(crate) fn backups_in(
+    dir: &Path,
+    cluster: &[u8; 16],
+    until: Nanos,
+) -> anyhow::Result<Vec<(Head, PathBuf)>> {
+    let with_head = |path: PathBuf| Some((*Reader::open(File::open(&path).ok()?).ok()?.head(), path));
+    let mut all: Vec<_> = files(dir, PREFIX, SUFFIX)?.into_iter().filter_map(with_head).collect();
+    all.retain(|(head, _)| head.cluster == *cluster && head.made <= until);
+    all.sort_by_key(|(head, _)| std::cmp::Reverse(head.made));
+    Ok(all)
+}
+
+/// Lists files by their names. Creates the directory if it is missing.
+fn files(dir: &Path, prefix: &str, suffix: &str) -> anyhow::Result<Vec<PathBuf>> {
+    let list = || -> io::Result<Vec<PathBuf>> {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        let mut files = Vec::new();
+        for entry in fs::read_dir(dir)? {
+            let entry = entry?;
+            if entry
+                .file_name()
+                .to_str()
+                .is_some_and(|name| name.starts_with(prefix) && name.ends_with(suffix))
+            {
+                files.push(entry.path());
             }
-            Ok(files)
-        };
-        list().with_context(|| format!("cannot use the backup directory {}", dir.display()))
-    }
+        }
+        Ok(files)
+    };
+    list().with_context(|| format!("cannot use the backup directory {}", dir.display()))
 }
 
 /// The [`Head::taken`] of those of these backups whose files are certainly gone.

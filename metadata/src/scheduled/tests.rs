@@ -58,6 +58,19 @@ fn the_newest_file_tells_when_a_backup_is_due() {
 }
 
 #[test]
+fn a_former_node_keeps_only_the_backups_of_other_histories_and_of_a_successor() {
+    let tmp = tempfile::tempdir().unwrap();
+    let mut directory = directory(tmp.path(), u64::MAX);
+    directory.schedule.keep = 9;
+    for head in [Head { cluster: [2; 16], ..head(0, 1) }, head(1, 100), head(2, 5), head(4, 6)] {
+        directory.add(Backup::empty(head)).unwrap();
+    }
+    let cluster = uuid::Uuid::from_bytes([1; 16]);
+    crate::leftovers::erase_backups(cluster, &directory.schedule.dir, Nanos(3 * HOUR), 7).unwrap();
+    assert_eq!(names(&directory), [0, 1, 4].map(name));
+}
+
+#[test]
 fn only_old_backups_of_this_history_are_deleted() {
     let tmp = tempfile::tempdir().unwrap();
     let directory = directory(tmp.path(), u64::MAX);

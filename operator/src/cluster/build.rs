@@ -4,6 +4,7 @@
 
 mod backups;
 pub mod device_sets;
+mod eraser;
 mod guards;
 mod installation;
 pub mod network;
@@ -28,6 +29,7 @@ use uuid::Uuid;
 use crate::api::string_map;
 use crate::settings::Settings;
 
+pub use self::eraser::{Erasure, eraser};
 pub use self::guards::{GUARDS, LATE, guard, guarded_metadata_budget, operator_budget};
 pub use self::installation::Installation;
 pub use self::object_store::{add_web_identity_token, agent_secret, agent_secret_name};

@@ -49,7 +49,7 @@ pub struct ReplicaVolume {
     /// The node, by its label `kubernetes.io/hostname`.
     pub node: String,
     /// Its directory on the node.
-    path: String,
+    pub path: String,
     /// The PV was deleted, which requests a replacement of the replica.
     pub is_volume_deleted: bool,
     /// The replica's claim is bound to an earlier PV, so its pod must be recreated.
@@ -311,7 +311,7 @@ impl ReplicaVolumes {
         format!("{}/metadata", self.metadata_dir)
     }
 
-    /// Deletes the PVs and claims of removed replicas. Their directories remain on the nodes.
+    /// Deletes the PVs and claims of removed replicas. `leftovers` erases their directories later.
     pub async fn clear(
         &mut self,
         cluster: &Cluster,

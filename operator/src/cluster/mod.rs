@@ -5,6 +5,7 @@
 //! [`memory`] raises the pods' memory requests. [`convergence`] tells deployment tools whether the spec is reached.
 //! [`trust`] keeps the metadata on trusted nodes, and [`sets`] spreads it over several sets of servers.
 //! [`marks`] recognizes spot and tainted nodes, [`spread`] ranks the nodes for a replica, and [`risks`] reports what is left.
+//! [`leftovers`] erases what replicas have left on their former nodes.
 
 pub mod adopt;
 mod advice;
@@ -22,6 +23,7 @@ mod disk_drains;
 mod drains;
 mod erase;
 mod guards;
+mod leftovers;
 mod local_volumes;
 mod maintenance;
 mod marks;
@@ -318,8 +320,26 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     let mut steps = sets.next();
     // A pod that shares its node does not start without its binding, so no error in the spec may delay that.
     steps.retain(|step| blocked.is_none() || matches!(step, Step::Bind(_)));
+    let before = topology.pvs.all.clone();
     if let Err(error) = topology.take(&steps, &sets, &plan, &service, operator).await {
         tracing::warn!(%error, "cannot change the metadata replicas; will retry");
+    }
+    let is_calm = steps.is_empty() && blocked.is_none();
+    let settled = report.as_ref().ok().filter(|report| is_calm && leftovers::is_settled(&sets, report));
+    let seen = leftovers::Seen {
+        cluster,
+        id,
+        nodes: &nodes,
+        before: &before,
+        after: &pvs.all,
+        settled,
+        now: now.as_second(),
+    };
+    match leftovers::follow(&seen, operator).await {
+        Ok(is_erasing) => maintenance.is_unsettled |= is_erasing,
+        Err(error) => {
+            tracing::warn!(%error, "cannot record or erase what metadata replicas have left on their former nodes")
+        }
     }
     let unmanaged = adopt::sync(&volumes, report.is_ok().then_some(&service), operator).await?;
     let problems = observe::problems(operator, &rollouts, &nodes).await?;

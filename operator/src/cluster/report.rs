@@ -71,6 +71,9 @@ pub struct Placement {
 /// A subset of [`status::MetadataReport`].
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 pub struct Metadata {
+    /// The log index of the last entry in the rows.
+    #[serde(default)]
+    pub applied: u64,
     /// The members of the Raft group.
     #[serde(default)]
     pub replicas: Vec<ReplicaReport>,

@@ -78,6 +78,37 @@ pub enum OperatorWhat {
         #[arg(long, value_name = "DIR")]
         read_cache_dir: Option<PathBuf>,
     },
+    /// Erase what a metadata replica has left on this node (internal).
+    #[command(hide = true)]
+    EraseReplica {
+        /// ID of the cluster; what belongs to other clusters is kept.
+        #[arg(long, value_name = "UUID")]
+        cluster: Uuid,
+
+        /// Erase nothing after this time, in seconds since 1970.
+        #[arg(long, value_name = "TIME")]
+        until: i64,
+
+        /// The replica's data directory.
+        #[arg(long, value_name = "DIR")]
+        data: Option<PathBuf>,
+
+        /// Directory with its certificate, which is erased together with the data directory.
+        #[arg(long, value_name = "DIR", requires = "data")]
+        certs: Option<PathBuf>,
+
+        /// Directory with its scheduled backups.
+        #[arg(long, value_name = "DIR")]
+        backups: Option<PathBuf>,
+
+        /// Keep the backups from after this time, in seconds since 1970.
+        #[arg(long, value_name = "TIME", default_value_t = 0)]
+        made_before: i64,
+
+        /// Keep the backups with a later log entry.
+        #[arg(long, value_name = "INDEX", default_value_t = 0)]
+        max_entry: u64,
+    },
     /// Wait for SIGINT or SIGTERM (internal).
     #[command(hide = true)]
     Idle,

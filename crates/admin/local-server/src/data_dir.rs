@@ -293,6 +293,26 @@ impl DataDir {
         sync_dir(&self.path)
     }
 
+    /// Removes the directory with all that is in it. Its identity goes last, so that an interrupted call can be repeated.
+    pub fn erase(self) -> anyhow::Result<()> {
+        let empty = || -> std::io::Result<()> {
+            for entry in fs::read_dir(&self.path)? {
+                let entry = entry?;
+                if entry.file_type()?.is_dir() {
+                    fs::remove_dir_all(entry.path())?;
+                } else if entry.file_name() != IDENTITY && entry.file_name() != LOCK {
+                    fs::remove_file(entry.path())?;
+                }
+            }
+            fs::remove_file(self.path.join(IDENTITY))?;
+            fs::remove_file(self.path.join(LOCK))
+        };
+        empty().with_context(|| format!("cannot erase {}", self.path.display()))?;
+        // It may be a mount point.
+        let _ = fs::remove_dir(&self.path);
+        Ok(())
+    }
+
     /// The directory itself.
     pub fn path(&self) -> &Path {
         &self.path

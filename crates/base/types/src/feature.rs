@@ -109,6 +109,8 @@ pub enum Feature {
     LateCommits,
     /// Repacking drops the bad blocks that no file uses.
     DamageRepacking,
+    /// The operator erases what a metadata replica has left on its former node.
+    ReplicaErasure,
     /// A volume deletes its earlier keys a week after a mount has opened the current one.
     KeyExpiry,
     /// A cluster that only audits node access by default begins to enforce it.
@@ -179,6 +181,7 @@ impl Feature {
             | Feature::LockLeases
             | Feature::LateCommits => 3,
             Feature::DamageRepacking
+            | Feature::ReplicaErasure
             | Feature::KeyExpiry
             | Feature::DefaultEnforcement
             | Feature::GrowingRedundancy
