@@ -182,6 +182,7 @@ async fn get(server: &Server, volume: &str, json: bool) -> anyhow::Result<()> {
         growth,
         compression,
         encryption,
+        has_plaintext_attributes,
         dedupe,
         tier,
         cold_redundancy,
@@ -231,6 +232,12 @@ async fn get(server: &Server, volume: &str, json: bool) -> anyhow::Result<()> {
             ))?;
         }
         _ => {}
+    }
+    if has_plaintext_attributes {
+        print_line(format_args!(
+            "\nits symlink targets and extended attributes are not encrypted, because it predates that feature; copy the files \
+             to a new volume to encrypt them"
+        ))?;
     }
     if let Some(blocker) = rotation_blocker {
         print_line(format_args!("\n{}", blocker.message))?;

@@ -159,6 +159,7 @@ impl Admin {
             growth: self.driver.growth_of(volume),
             compression: options.compression.to_string(),
             encryption: options.encryption.to_string(),
+            has_plaintext_attributes: options.is_encrypted() && !options.encrypts_attributes,
             dedupe: options.dedupe,
             tier: options.tier.to_string(),
             needs_tier: self.driver.needs_tier(options),

@@ -82,6 +82,9 @@ pub struct Policy {
     pub compression: String,
     /// The encryption of all data.
     pub encryption: String,
+    /// The volume is encrypted, but its link targets and attribute values are not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_plaintext_attributes: bool,
     /// Whether new data is deduplicated.
     pub dedupe: bool,
     /// Which data goes to the bucket.

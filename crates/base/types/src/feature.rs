@@ -125,6 +125,8 @@ pub enum Feature {
     SharedAtimes,
     /// A volume's row says that somebody chose the tier `local`.
     ChosenLocalTier,
+    /// New encrypted volumes also encrypt their link targets and attribute values.
+    EncryptedAttributes,
 }
 
 impl Feature {
@@ -188,6 +190,7 @@ impl Feature {
             | Feature::MetadataCopies
             | Feature::ChosenLocalTier
             | Feature::RollbackQuotas
+            | Feature::EncryptedAttributes
             | Feature::SharedAtimes => 4,
         }
     }

@@ -76,8 +76,9 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
         default: "none",
         help: "Encryption of file data: `none` or `aes-256-gcm`.\n\n\
                Mounts need the key, from `holdfast up --key-file`, from the Secret that the PersistentVolume names, or from a KMS. \
-               A clone has the encryption of its source. Only the contents of files are encrypted. Names, the directory tree, \
-               symlink targets, extended attributes (with ACLs, SMB streams and S3 metadata), owners, modes, times and sizes are not.",
+               A clone has the encryption of its source. The contents of files are encrypted. So are symlink targets and the \
+               values of extended attributes, with SMB streams and S3 metadata, in volumes that were created at feature level 4. \
+               The names of files and attributes, the directory tree, ACLs, owners, modes, times and sizes are not.",
         fixed: Some("copy the files to a new volume instead"),
         per_path: false,
         level: Feature::Policies.level(),

@@ -50,6 +50,9 @@ pub struct VolumeOptions {
     pub cold_redundancy: Option<Redundancy>,
     /// Whether usage is counted by user and group (option `ownerQuotas`). Only the metadata service sets it.
     pub accounting: Accounting,
+    /// Whether link targets and attribute values are encrypted too (option `encryptedAttributes`). The metadata service sets it
+    /// when it creates the volume, and it never changes.
+    pub encrypts_attributes: bool,
     /// All options of the table that have no field above.
     pub others: OtherOptions,
 }
@@ -124,6 +127,9 @@ impl VolumeOptions {
     /// The name of the option that sets [`VolumeOptions::accounting`].
     pub const OWNER_QUOTAS: &str = "ownerQuotas";
 
+    /// The name of the option that sets [`VolumeOptions::encrypts_attributes`].
+    pub const ENCRYPTED_ATTRIBUTES: &str = "encryptedAttributes";
+
     /// The name of the option that sets a volume's [`Schedule`](crate::Schedule). It is not stored here.
     pub const SNAPSHOT_SCHEDULE: &str = "snapshotSchedule";
 
@@ -145,6 +151,7 @@ impl VolumeOptions {
         Self::TIER,
         Self::COLD_REDUNDANCY,
         Self::OWNER_QUOTAS,
+        Self::ENCRYPTED_ATTRIBUTES,
     ];
 
     /// Options that set at most the number of copies.
@@ -187,9 +194,12 @@ impl VolumeOptions {
             value: value.to_string(),
             expected: expected.to_string(),
         };
-        // Users do not set the first three by name, so they are not in the table.
+        // Users do not set the first four by name, so they are not in the table.
         match name {
             Self::READ_ONLY => self.is_read_only = value.parse().map_err(|_| invalid("true or false"))?,
+            Self::ENCRYPTED_ATTRIBUTES => {
+                self.encrypts_attributes = value.parse().map_err(|_| invalid("true or false"))?;
+            }
             Self::PATH_POLICIES => {
                 self.paths =
                     PathSummary::parse(value).ok_or_else(|| invalid("`holdfast policy set --path`"))?;
@@ -249,8 +259,9 @@ impl VolumeOptions {
     pub fn level(&self) -> u32 {
         let of_paths = (!self.paths.classes.is_empty()).then_some(&Self::DEVICE_CLASS);
         let others = self.others.0.keys().chain(of_paths).filter_map(|name| VolumeOption::named(name));
+        let of_attributes = self.encrypts_attributes.then_some(Feature::EncryptedAttributes.level());
         let of_tier = self.is_local_chosen.then_some(Feature::ChosenLocalTier.level());
-        let levels = others.map(|option| option.level).chain(of_tier);
+        let levels = others.map(|option| option.level).chain(of_tier).chain(of_attributes);
         levels.max().unwrap_or_else(|| u32::from(!self.extensions().is_empty()))
     }
 
@@ -269,6 +280,7 @@ impl VolumeOptions {
             Self::TIER => self.has_tier().then(|| self.tier.to_string()),
             Self::COLD_REDUNDANCY => self.cold_redundancy.map(|redundancy| redundancy.to_string()),
             Self::OWNER_QUOTAS => (self.accounting != Accounting::Off).then(|| self.accounting.to_string()),
+            Self::ENCRYPTED_ATTRIBUTES => self.encrypts_attributes.then(|| "true".to_string()),
             _ => self.others.0.get(name).cloned(),
         }
     }
@@ -367,6 +379,7 @@ mod tests {
         ("tier", "s3-only"),
         ("coldRedundancy", "ec:8+3"),
         ("ownerQuotas", "counting 7"),
+        ("encryptedAttributes", "true"),
     ];
 
     #[test]

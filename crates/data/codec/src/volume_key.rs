@@ -14,6 +14,8 @@ const SEAL_SALT: usize = 16;
 
 const SEAL_PURPOSE: &[u8] = b"holdfast secret";
 
+const VALUE_PURPOSE: &[u8] = b"holdfast attribute";
+
 const INTENT_PURPOSE: &[u8] = b"holdfast intent";
 
 /// The random key of a volume and of its clones. It is stored only wrapped by a master key.
@@ -48,17 +50,36 @@ impl VolumeKey {
     /// Encrypts a short secret that is kept in the metadata, such as a hash of a file. The result is a random salt, the
     /// ciphertext and the tag.
     pub fn seal(&self, plain: &[u8]) -> Vec<u8> {
-        let (salt, mut sealed) = (random::<SEAL_SALT>(), plain.to_vec());
-        let cipher = derive(self.as_bytes(), &salt, SEAL_PURPOSE);
-        let tag = cipher.seal_in_place_separate_tag(nonce(0), Aad::empty(), &mut sealed);
-        [&salt[..], &sealed, tag.expect("a secret is far below the limit of AES-GCM").as_ref()].concat()
+        self.seal_for(SEAL_PURPOSE, &[], plain)
     }
 
     /// The reverse of [`VolumeKey::seal`]. `None` if the bytes are damaged or were sealed with another key.
     pub fn unseal(&self, sealed: &[u8]) -> Option<Vec<u8>> {
+        self.unseal_for(SEAL_PURPOSE, &[], sealed)
+    }
+
+    /// Encrypts the value of an extended attribute, or with an empty `name` a link target. The result has the form of
+    /// [`VolumeKey::seal`], and its tag also covers the name.
+    pub fn encrypt_value(&self, name: &[u8], plain: &[u8]) -> Vec<u8> {
+        self.seal_for(VALUE_PURPOSE, name, plain)
+    }
+
+    /// The reverse of [`VolumeKey::encrypt_value`]. `None` if the bytes are damaged, or the key or the name differs.
+    pub fn decrypt_value(&self, name: &[u8], encrypted: &[u8]) -> Option<Vec<u8>> {
+        self.unseal_for(VALUE_PURPOSE, name, encrypted)
+    }
+
+    fn seal_for(&self, purpose: &[u8], context: &[u8], plain: &[u8]) -> Vec<u8> {
+        let (salt, mut sealed) = (random::<SEAL_SALT>(), plain.to_vec());
+        let cipher = derive(self.as_bytes(), &salt, purpose);
+        let tag = cipher.seal_in_place_separate_tag(nonce(0), Aad::from(context), &mut sealed);
+        [&salt[..], &sealed, tag.expect("a secret is far below the limit of AES-GCM").as_ref()].concat()
+    }
+
+    fn unseal_for(&self, purpose: &[u8], context: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (salt, sealed) = sealed.split_at_checked(SEAL_SALT)?;
-        let (cipher, mut bytes) = (derive(self.as_bytes(), salt, SEAL_PURPOSE), sealed.to_vec());
-        cipher.open_in_place(nonce(0), Aad::empty(), &mut bytes).ok().map(|plain| plain.to_vec())
+        let (cipher, mut bytes) = (derive(self.as_bytes(), salt, purpose), sealed.to_vec());
+        cipher.open_in_place(nonce(0), Aad::from(context), &mut bytes).ok().map(|plain| plain.to_vec())
     }
 
     /// Encrypts the data of an intent in place, under a key of its own. Returns the random salt, and the tag, which also covers

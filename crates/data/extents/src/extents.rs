@@ -209,6 +209,10 @@ impl Extents {
         self.followed.borrow().options.is_encrypted()
     }
 
+    pub(crate) fn encrypts_attributes(&self) -> bool {
+        self.followed.borrow().options.encrypts_attributes
+    }
+
     /// Returns whether this is a block volume.
     pub fn is_block(&self) -> bool {
         self.followed.borrow().options.is_block()

@@ -12,7 +12,7 @@
 //! | `targets`, `packing` | which of these groups can be written; how to spread data over them, and how much fits |
 //! | `selector` | which copy serves a read: locality, slow disks, probes and hedges |
 //! | `bucket` | reads of extents that are in the bucket |
-//! | `intents` | encryption of logged writes |
+//! | `intents`, `values` | encryption of logged writes; of link targets and attribute values |
 //! | `sharing` | how clients share the free space |
 //! | [`memory`] | a store and a placement for tests |
 
@@ -28,6 +28,7 @@ mod rule;
 mod selector;
 mod sharing;
 mod targets;
+mod values;
 
 pub use bucket::{bucket_span, checksummed, read_from_bucket};
 pub use codec::VolumeKey;
@@ -42,3 +43,4 @@ pub use placement::{
 pub use rule::{Candidate, GroupPlace, Preferences, Requirements, Room, Rule};
 pub use selector::{Access, CopySelector, Locality, ReadCount, ReadStats, read_stats};
 pub use sharing::{Sharing, margin_of};
+pub use values::ValueError;

@@ -153,6 +153,10 @@ async fn admit(
         Command::Snapshot(SnapshotChange::Clone { source, .. }) => Some(source.volume),
         _ => None,
     };
+    if source.is_none() && options.is_encrypted() && can_encrypt_attributes(driver).await {
+        options.encrypts_attributes = true;
+        envelope.command = with_options(envelope.command, options.clone());
+    }
     let initial = if source.is_none() { driver.initial_redundancy(&options).await } else { None };
     options.redundancy = options.redundancy.or(initial);
     // A volume that may grow is created without its redundancy. Whenever this leader fails, the next one then knows that nobody chose.
@@ -199,6 +203,22 @@ async fn admit(
         }
     }
     Ok(reply)
+}
+
+/// Whether every process can use a volume with encrypted attributes. It raises no level, which would prevent rolling back an upgrade.
+async fn can_encrypt_attributes(driver: &Driver) -> bool {
+    let feature = Feature::EncryptedAttributes;
+    let blocker = match driver.has(feature) {
+        true => options_blocker(driver, Levels::all(feature.level())).await,
+        false => Some("the upgrade has not reached feature level 4".to_owned()),
+    };
+    if let Some(why) = &blocker {
+        tracing::warn!(
+            why,
+            "a new encrypted volume keeps its link targets and attribute values in plaintext"
+        );
+    }
+    blocker.is_none()
 }
 
 /// The feature levels that some options need.

@@ -23,7 +23,7 @@ impl Volume {
         xattr: &[u8],
     ) -> Result<Vec<Option<Found>>, Errno> {
         self.require(who, dir, Access::EXECUTE).await?;
-        let mut all = Vec::with_capacity(names.len());
+        let mut all: Vec<Option<Found>> = Vec::with_capacity(names.len());
         while all.len() < names.len() {
             let names = names[all.len()..].iter().take(BATCH).cloned().collect();
             match self
@@ -34,6 +34,10 @@ impl Volume {
                 _ => return Err(unexpected()),
             }
         }
-        Ok(all.into_iter().map(|found| found.map(|(attr, value)| (exported(attr), value))).collect())
+        let show = |(attr, value): Found| -> Result<Found, Errno> {
+            let value = value.map(|value| self.plain_xattr(attr.ino, xattr, value)).transpose()?;
+            Ok((exported(attr), value))
+        };
+        all.into_iter().map(|found| found.map(show).transpose()).collect()
     }
 }

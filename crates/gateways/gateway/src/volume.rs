@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use meta_client::Session;
-use namespace::{Answer, Attr, Query};
+use namespace::{Answer, Attr, Query, ValueKind};
 use shared_mount::SharedMount;
-use types::{Errno, VolumeId};
+use types::{Errno, Ino, VolumeId};
 use vfs::{Ctx, Op, Outcome};
 
 use crate::attrs::exported;
@@ -112,6 +112,11 @@ impl Volume {
     /// The reverse of [`Volume::seal`]. `None` if the bytes were not sealed with this volume's key.
     pub fn unseal(&self, sealed: &[u8]) -> Option<Vec<u8>> {
         self.0.mount.vfs().volume_key()?.unseal(sealed)
+    }
+
+    /// The value of an extended attribute, from the form in which a query has returned it.
+    pub(crate) fn plain_xattr(&self, ino: Ino, name: &[u8], stored: Vec<u8>) -> Result<Vec<u8>, Errno> {
+        self.0.mount.vfs().plaintext(ino, ValueKind::Xattr(name), stored)
     }
 
     /// Whether changes are refused with `EROFS`.

@@ -97,7 +97,8 @@ pub(crate) struct NewVolume<'a> {
 /// Creates a volume, its root directory, and the file of a block volume. If the name exists, replies with that volume's ID.
 pub(crate) fn create_volume(over: &mut Overlay<'_>, now: Nanos, new: NewVolume<'_>) -> Outcome<Reply> {
     let NewVolume { name, limit, hash_key, mode, cred, options } = new;
-    let options = VolumeOptions { accounting: types::Accounting::Off, ..options };
+    let encrypts_attributes = options.encrypts_attributes && options.is_encrypted();
+    let options = VolumeOptions { accounting: types::Accounting::Off, encrypts_attributes, ..options };
     check_new(name, limit, &options)?;
     if options.level() > 0 && feature_level(over)? < options.level() {
         return Err(Errno::EOPNOTSUPP.into());

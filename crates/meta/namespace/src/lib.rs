@@ -21,6 +21,7 @@
 //! | `fenced` | the record of a fenced session, with which its mount resumes |
 //! | `names`, `remove`, `rename`, `cycle` | directories: lookup, create, link; unlink, rmdir; renameat2; cycles of corrupt parents |
 //! | `attrs`, `atimes`, `xattrs`, `acl` | attributes, the atimes of shared mounts, extended attributes, access control lists |
+//! | `encrypted_values` | which link targets and attribute values clients encrypt, and their lengths as programs see them |
 //! | `commit`, `write`, `map`, `truncate`, `fallocate`, `copy` | file data: writes of exclusive and shared mounts, the extent map, truncation, preallocation, range copies |
 //! | `intent` | the intent log: small synced writes that no commit includes yet |
 //! | `pace` | the messages with which a mount follows its volume, and gets its share of the limits |
@@ -80,6 +81,7 @@ pub mod dead_extents;
 mod deletion;
 mod describe;
 mod encoding;
+mod encrypted_values;
 mod essential;
 mod fallocate;
 mod fenced;
@@ -180,6 +182,7 @@ pub use encoding::{
     decode_lease_response, decode_query, decode_reply, digest, encode_answer, encode_entry, encode_envelope,
     encode_journaled, encode_lease_request, encode_lease_response, encode_query, encode_reply,
 };
+pub use encrypted_values::{ENCRYPTION_OVERHEAD, ValueKind};
 pub use fenced::{
     FenceRecord, JOURNAL_SLOT, LostLock, UNSENT_PER_COMMAND, fence_record, fenced_sessions,
     node_of_fence_query, row_of_fence_record, rows_of_fence_records,

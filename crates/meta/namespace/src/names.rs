@@ -24,6 +24,7 @@ use types::{Errno, Ino, SessionId, VolumeId};
 
 use crate::acl;
 use crate::command::{Cred, NewKind, Reply};
+use crate::encrypted_values::ValueKind;
 use crate::footprint;
 use crate::keys::{self, KeyReader};
 use crate::limits::{NAME_MAX, SYMLINK_MAX};
@@ -197,16 +198,16 @@ pub(crate) fn create(
         inode.nlink = 2;
     }
     if let NewKind::Symlink(path) = kind {
-        check_target(path)?;
-        inode.size = path.len() as u64;
+        inode.size = target_len(&tx.volume, path)? as u64;
     }
+    let size = inode.size;
     let ino = tx.add_inode(inode)?;
     lists.store(tx, ino)?;
     place_at(tx, parent, cookie, name, ino, file_kind);
     if let NewKind::Symlink(path) = kind {
         let key = keys::of_inode(tx.id, keys::kind::SYMLINK, ino);
         tx.put(key, &Target { path: path.clone() });
-        tx.attributes_added += footprint::of_row(path.len());
+        tx.attributes_added += footprint::of_row(size as usize);
     }
     Ok(Reply::Attr(tx.inode(ino)?.attr(ino)))
 }
@@ -224,15 +225,16 @@ pub(crate) fn kind_and_device(kind: &NewKind) -> (FileKind, u32) {
     }
 }
 
-/// Checks that `path` is a valid symlink target.
-pub(crate) fn check_target(path: &[u8]) -> Outcome<()> {
-    if path.is_empty() || path.contains(&0) {
+/// Checks that `path` is a valid symlink target, and returns the size of its link. Whoever encrypts a target checks it for NULs.
+pub(crate) fn target_len(volume: &Volume, path: &[u8]) -> Outcome<usize> {
+    let len = volume.plain_len(ValueKind::LinkTarget, path);
+    if len == 0 || (!volume.encrypts_attributes() && path.contains(&0)) {
         return Err(Errno::EINVAL.into());
     }
-    if path.len() > SYMLINK_MAX {
+    if len > SYMLINK_MAX {
         return Err(Errno::ENAMETOOLONG.into());
     }
-    Ok(())
+    Ok(len)
 }
 
 /// Builds a new inode with what it inherits from its directory: ACLs, the project label, and the group if the directory

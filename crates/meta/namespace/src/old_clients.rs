@@ -63,6 +63,7 @@ fn first_requirement(options: &VolumeOptions) -> Option<&'static str> {
         | VolumeOptions::MAX_BYTES_PER_SECOND
         | VolumeOptions::MAX_IOPS
         | VolumeOptions::MAX_METADATA_OPS => false,
+        VolumeOptions::ENCRYPTED_ATTRIBUTES => true,
         VolumeOptions::LOCALITY => value != "preferred",
         VolumeOptions::DEVICE_CLASS => value != "any",
         name => !VolumeOptions::NAMES.contains(&name),
@@ -73,6 +74,7 @@ fn first_requirement(options: &VolumeOptions) -> Option<&'static str> {
 
 fn strip(options: &mut VolumeOptions) {
     options.others = OtherOptions::default();
+    options.encrypts_attributes = false;
     options.paths.classes.clear();
     options.is_local_chosen = false;
 }

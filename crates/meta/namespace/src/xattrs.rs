@@ -4,6 +4,7 @@ use types::{Errno, Ino};
 
 use crate::acl;
 use crate::command::{Cred, Reply, XattrMode};
+use crate::encrypted_values::ValueKind;
 use crate::footprint;
 use crate::keys;
 use crate::limits::{XATTR_NAME_MAX, XATTR_VALUE_MAX, XATTRS_MAX};
@@ -11,7 +12,7 @@ use crate::row::names::Xattr;
 use crate::tx::{Outcome, Tx};
 
 /// File capabilities, see capabilities(7).
-const CAPABILITY: &[u8] = b"security.capability";
+pub(crate) const CAPABILITY: &[u8] = b"security.capability";
 
 /// Checks that `name` is a valid attribute name in a supported namespace.
 pub(crate) fn check(name: &[u8]) -> Result<(), Errno> {
@@ -36,7 +37,8 @@ pub(crate) fn set(
     cred: Cred,
 ) -> Outcome<Reply> {
     check(name)?;
-    if value.len() > XATTR_VALUE_MAX {
+    let kind = ValueKind::Xattr(name);
+    if tx.volume.checked_plain_len(kind, value)? > XATTR_VALUE_MAX {
         return Err(Errno::E2BIG.into());
     }
     let before = u64::from(tx.inode(ino)?.xattr_bytes);
@@ -58,12 +60,13 @@ pub(crate) fn set(
     } else {
         value.to_vec()
     };
-    let gone = old.map(|old| name.len() + old.value.len());
-    let bytes = before.saturating_sub(gone.unwrap_or(0) as u64) + (name.len() + value.len()) as u64;
+    let gone = old.map(|old| name.len() + tx.volume.plain_len(kind, &old.value));
+    let added = name.len() + tx.volume.plain_len(kind, &value);
+    let bytes = before.saturating_sub(gone.unwrap_or(0) as u64) + added as u64;
     if bytes > XATTRS_MAX {
         return Err(Errno::ENOSPC.into());
     }
-    tx.attributes_added += footprint::of_row(name.len() + value.len());
+    tx.attributes_added += footprint::of_row(added);
     tx.attributes_removed += gone.map_or(0, footprint::of_row);
     tx.put(key, &Xattr { value });
     let now = tx.now;
@@ -93,10 +96,11 @@ pub(crate) fn take(tx: &mut Tx<'_, '_>, ino: Ino, name: &[u8]) -> Outcome<bool> 
     let key = keys::xattr(tx.id, ino, name);
     let Some(old) = tx.get::<Xattr>(&key)? else { return Ok(false) };
     tx.over.delete(key);
-    tx.attributes_removed += footprint::of_row(name.len() + old.value.len());
+    let gone = name.len() + tx.volume.plain_len(ValueKind::Xattr(name), &old.value);
+    tx.attributes_removed += footprint::of_row(gone);
     let now = tx.now;
     let inode = tx.edit(ino)?;
-    inode.xattr_bytes = inode.xattr_bytes.saturating_sub((name.len() + old.value.len()) as u32);
+    inode.xattr_bytes = inode.xattr_bytes.saturating_sub(gone as u32);
     inode.touch_ctime(now);
     Ok(true)
 }

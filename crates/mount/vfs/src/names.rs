@@ -1,7 +1,8 @@
 //! Operations on names: lookup, create, link, unlink and rename.
 
+use extents::ValueError;
 use namespace::limits::NAME_MAX;
-use namespace::{Answer, Attr, Command, FileKind, NewKind, Publish, Query, RenameMode, Reply};
+use namespace::{Answer, Attr, Command, FileKind, NewKind, Publish, Query, RenameMode, Reply, ValueKind};
 use types::{Errno, Ino};
 
 use crate::caller::CHECKED;
@@ -95,7 +96,7 @@ impl Vfs {
             Answer::Bytes(target) => {
                 let node = self.node(ino);
                 self.touch(ctx, &node);
-                Ok(Outcome::Bytes(target))
+                self.plaintext(ino, ValueKind::LinkTarget, target).map(Outcome::Bytes)
             }
             other => Err(errno::of_wrong_answer(&other)),
         }
@@ -107,13 +108,16 @@ impl Vfs {
         ctx: Ctx,
         parent: Ino,
         name: Vec<u8>,
-        kind: NewKind,
+        mut kind: NewKind,
         mode: u32,
         umask: u32,
         open: Option<OpenFlags>,
     ) -> Result<Outcome, Errno> {
         self.volume.check_not_broken()?;
         check_name(&name)?;
+        if let NewKind::Symlink(target) = &mut kind {
+            self.volume.extents.encrypt_value(ValueKind::LinkTarget, target).map_err(ValueError::errno)?;
+        }
         let directory = self.node(parent);
         let _name = self.lock_name(parent, &name).await;
         let changing = directory.change();

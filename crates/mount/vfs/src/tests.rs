@@ -6,6 +6,7 @@ mod compact;
 mod copies;
 mod direct;
 mod discards;
+mod encrypted_values;
 mod files;
 mod full;
 mod held;

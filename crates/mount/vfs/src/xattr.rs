@@ -1,7 +1,8 @@
 //! Extended attributes.
 
+use extents::ValueError;
 use namespace::limits::{XATTR_NAME_MAX, XATTR_VALUE_MAX};
-use namespace::{Answer, Command, Cred, Query, Reply, XattrMode};
+use namespace::{Answer, Command, Cred, Query, Reply, ValueKind, XattrMode};
 use types::{Errno, Ino};
 
 use crate::caller::{CHECKED, UNNAMED};
@@ -37,7 +38,7 @@ impl Vfs {
         ctx: Ctx,
         ino: Ino,
         name: Vec<u8>,
-        value: Vec<u8>,
+        mut value: Vec<u8>,
         mode: XattrMode,
         in_group: Option<bool>,
     ) -> Result<Outcome, Errno> {
@@ -46,6 +47,7 @@ impl Vfs {
         if value.len() > XATTR_VALUE_MAX {
             return Err(Errno::E2BIG);
         }
+        self.volume.extents.encrypt_value(ValueKind::Xattr(&name), &mut value).map_err(ValueError::errno)?;
         // The state machine only checks whether the caller is root or has the file's group as its primary
         // group, so choose credentials that give the known result.
         let cred = match in_group {
@@ -101,10 +103,19 @@ impl Vfs {
         if self.is_removed_by_write(ino, &name) {
             return Err(Errno::ENODATA);
         }
-        match self.volume.ask(Query::GetXattr { volume: self.volume.id(), ino, name }).await? {
-            Answer::Bytes(value) => Ok(Outcome::Bytes(value)),
+        match self.volume.ask(Query::GetXattr { volume: self.volume.id(), ino, name: name.clone() }).await? {
+            Answer::Bytes(value) => self.plaintext(ino, ValueKind::Xattr(&name), value).map(Outcome::Bytes),
             other => Err(errno::of_wrong_answer(&other)),
         }
+    }
+
+    /// A link target or an attribute value of an inode as programs see it, from the form in which the volume stores it.
+    pub fn plaintext(&self, ino: Ino, kind: ValueKind<'_>, mut stored: Vec<u8>) -> Result<Vec<u8>, Errno> {
+        if let Err(error) = self.volume.extents.decrypt_value(kind, &mut stored) {
+            request_id::warn_limited!(%error, %ino, "cannot decrypt the metadata of a file");
+            return Err(error.errno());
+        }
+        Ok(stored)
     }
 
     pub(crate) async fn listxattr(&self, ctx: Ctx, ino: Ino) -> Result<Outcome, Errno> {

@@ -9,6 +9,7 @@
 //! | `send`, `receive`, `store` | a round at the primary; at the secondary; how the secondary stores a page |
 //! | `intake` | how both kinds of replication store arriving data: its policies, and what it shares |
 //! | `intents` | the intents of encrypted volumes, which each site encrypts with its own key |
+//! | `values` | their link targets and attribute values |
 //! | `gaps` | data that the primary cannot read |
 //! | [`control`] | creation, demotion, promotion, resync and deletion |
 //! | `verify` | the comparison of both sites' content |
@@ -31,6 +32,7 @@ mod site;
 mod store;
 #[cfg(test)]
 mod tests;
+mod values;
 mod verify;
 
 pub use error::{Error, ErrorKind};
@@ -45,4 +47,5 @@ pub use namespace::replication::{Point, Replication, Role};
 pub use protocol::Peer;
 pub use replicator::{Replicator, Round, Status};
 pub use site::{Link, Site, Storage, draw};
+pub use values::{decrypt as decrypt_values, encrypt as encrypt_values};
 pub use verify::Verified;

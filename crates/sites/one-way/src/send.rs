@@ -12,7 +12,7 @@ use types::Ino;
 use crate::group::{self, Group};
 use crate::protocol::{Decision, Delivery, Request, Response, WINDOW};
 use crate::site::draw;
-use crate::{Error, ErrorKind, Replicator, Round, SkippedFiles, gaps, intents};
+use crate::{Error, ErrorKind, Replicator, Round, SkippedFiles, gaps, intents, values};
 
 impl Replicator {
     /// Completes the pending point, if there is one, and then a new one.
@@ -161,7 +161,8 @@ impl Transfer<'_> {
         let (from, to, max) = (self.from, self.point, self.replicator.page_size);
         let query = ReplicationQuery::Export { volume: volume.id, from, to, cursor: cursor.clone(), max };
         let found = group::export(&*site.service, query).await?;
-        if extents.is_none() && (!found.sources.is_empty() || intents::has_encrypted(&found.records)) {
+        let needs_key = intents::has_encrypted(&found.records) || values::need_key(volume, &found.records);
+        if extents.is_none() && (!found.sources.is_empty() || needs_key) {
             extents = Some(site.extents(volume, None).await?);
         }
         found.next.iter().for_each(|next| volumes.push_front((position, next.clone())));
@@ -225,8 +226,9 @@ impl Transfer<'_> {
     async fn read(&self, Listed { mut page, sources, extents }: Listed) -> Result<Delivery, Error> {
         let (Some(extents), site) = (extents, &self.replicator.site) else { return Ok(page) };
         page.parts = site.read_payload(&extents, sources, &mut page.records).await?;
-        if let Err(error) = intents::decrypt(&extents, &mut page.records) {
-            // The snapshot would keep the corrupt intent for good, even after its file is deleted.
+        let decrypted = intents::decrypt(&extents, &mut page.records);
+        if let Err(error) = decrypted.and_then(|()| values::decrypt(&extents, &mut page.records)) {
+            // The snapshot would keep the corrupt intent or value for good, even after its file is deleted.
             self.abandon().await?;
             return Err(error);
         }

@@ -17,7 +17,7 @@ use crate::error::text;
 use crate::group::{Group, explain};
 use crate::protocol::Delivery;
 use crate::receive::{Attempt, Turn};
-use crate::{Error, ErrorKind, Intake, Paths, Replicator, gaps, intents};
+use crate::{Error, ErrorKind, Intake, Paths, Replicator, gaps, intents, values};
 
 /// The session in which a transfer writes a volume's extents.
 pub(crate) struct Writer {
@@ -50,10 +50,12 @@ impl Replicator {
         let (has_gaps, is_repair) =
             (gaps::first_unreadable(&records).is_some(), next.as_ref() == Some(&cursor));
         let mut result = Ok(());
-        if has_data || has_gaps || intents::has_decrypted(&records) || paths.has_labels() {
+        let needs_key = intents::has_decrypted(&records) || values::need_key(volume, &records);
+        if has_data || has_gaps || needs_key || paths.has_labels() {
             let writer = writer.get_or_try_init(|| self.attach(group, volume)).await?;
-            if intents::has_decrypted(&records) {
+            if needs_key {
                 intents::encrypt(&writer.intake.extents, &mut records)?;
+                values::encrypt(&writer.intake.extents, &mut records)?;
             }
             if has_data {
                 chunks = self.divide(writer, turn, &mut paths, &records, &parts).await?;

@@ -13,7 +13,7 @@ use crate::error::text;
 use crate::group::{self, Group};
 use crate::protocol::{DigestRequest, Request, Response};
 use crate::site::draw;
-use crate::{Error, ErrorKind, Point, Replicator, intents};
+use crate::{Error, ErrorKind, Point, Replicator, intents, values};
 
 /// The pages that one request reads.
 const PAGES_PER_DIGEST: usize = 64;
@@ -131,12 +131,14 @@ impl Replicator {
             let query = ReplicationQuery::Export { volume: volume.id, from: None, to, cursor, max };
             let mut page = group::export(&*self.site.service, query).await?;
             // An encrypted volume without data may have no key yet.
-            if extents.is_none() && (!page.sources.is_empty() || intents::has_encrypted(&page.records)) {
+            let needs_key = intents::has_encrypted(&page.records) || values::need_key(volume, &page.records);
+            if extents.is_none() && (!page.sources.is_empty() || needs_key) {
                 extents = Some(self.site.extents(volume, None).await?);
             }
             let payload = match &extents {
                 Some(extents) => {
                     intents::decrypt(extents, &mut page.records)?;
+                    values::decrypt(extents, &mut page.records)?;
                     self.site.read_parts(extents, page.sources).await?.concat()
                 }
                 None => Vec::new(),

@@ -10,6 +10,7 @@
 //! | `io`, `error` | what the caller provides; the errors |
 //! | [`protocol`], `ledger` | the messages between the sites; the state that each keeps |
 //! | `volume`, `content` | typed queries and transactions; reading and comparing versions of a file |
+//! | `values` | where queries and transactions have link targets and attribute values, which some volumes encrypt |
 //! | `turn` | the phases of a turn |
 //! | `send`, `receive` | describing an offer; storing it |
 //! | `obstacles`, `skipped` | the way around a file that cannot be transferred; the files that offers leave out |
@@ -34,6 +35,7 @@ mod skipped;
 #[cfg(test)]
 mod tests;
 mod turn;
+pub(crate) mod values;
 pub mod verify;
 mod volume;
 

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use extents::Extents;
 use namespace::two_way::TwoWayChange;
 use namespace::{
-    Answer, ExtentRow, Flushed, LeaseAction, LeaseRequest, LeaseResponse, Query, Reply, VolumeInfo,
+    Answer, ExtentRow, Flushed, LeaseAction, LeaseRequest, LeaseResponse, Query, Reply, SnapshotAnswer,
+    SnapshotQuery, VolumeInfo,
 };
 use one_way::{ErrorKind, Site};
 use tokio::sync::OnceCell;
 use types::{Ino, PathPolicy, SessionId, VolumeId};
 
-use crate::algorithm::{self, Error, Io, Limits, Metadata, SiteNames, Storage};
+use crate::algorithm::{self, Error, Io, Limits, Metadata, SiteNames, Storage, values};
 use crate::error::unavailable;
 use crate::writer::Writer;
 
@@ -40,6 +41,11 @@ impl Local {
         self.writer.get_or_try_init(|| Writer::open(&self.site, &self.info)).await
     }
 
+    /// It is opened only for something that was written, because an encrypted volume has no key before that.
+    async fn reader(&self) -> Result<&Arc<Extents>, Error> {
+        self.reader.get_or_try_init(|| self.site.storage.extents(&self.info, None)).await.map_err(unavailable)
+    }
+
     pub(crate) async fn close(&self) {
         if let Some(writer) = self.writer.get() {
             writer.close().await;
@@ -53,19 +59,48 @@ impl Metadata for Local {
     }
 
     fn read(&self, query: Query) -> Io<'_, Answer> {
-        Box::pin(async { self.site.service.read(query).await.map_err(unavailable) })
+        Box::pin(async move {
+            let asked = match &query {
+                Query::Snapshots(SnapshotQuery::TwoWay(_, asked))
+                    if self.info.options.encrypts_attributes =>
+                {
+                    Some(asked.clone())
+                }
+                _ => None,
+            };
+            let mut answer = self.site.service.read(query).await.map_err(unavailable)?;
+            if let (Some(asked), Answer::Snapshots(SnapshotAnswer::TwoWay(found))) = (&asked, &mut answer)
+                && values::has_secret(|visit| values::in_answer(asked, found, visit))?
+            {
+                let extents = self.reader().await?;
+                values::in_answer(asked, found, &mut |kind, value| {
+                    extents.decrypt_value(kind, value).map_err(unavailable)
+                })?;
+            }
+            Ok(answer)
+        })
     }
 
-    fn change(&self, change: TwoWayChange) -> Io<'_, Reply> {
-        Box::pin(async { self.writer().await?.change(change).await })
+    fn change(&self, mut change: TwoWayChange) -> Io<'_, Reply> {
+        Box::pin(async move {
+            let writer = self.writer().await?;
+            if self.info.options.encrypts_attributes
+                && values::has_secret(|visit| values::in_change(&mut change, visit))?
+            {
+                let extents = &writer.intake().await?.extents;
+                values::in_change(&mut change, &mut |kind, value| {
+                    extents.encrypt_value(kind, value).map_err(unavailable)
+                })?;
+            }
+            writer.change(change).await
+        })
     }
 }
 
 impl Storage for Local {
     fn load(&self, extent: ExtentRow, range: Range<u32>) -> Io<'_, Vec<u8>> {
         Box::pin(async move {
-            let extents = self.reader.get_or_try_init(|| self.site.storage.extents(&self.info, None)).await;
-            let read = self.site.read(extents.map_err(unavailable)?, &extent, range).await;
+            let read = self.site.read(self.reader().await?, &extent, range).await;
             read.map_err(|error| match error.kind {
                 ErrorKind::Malformed => Error::Damaged(error.message),
                 _ => unavailable(error),

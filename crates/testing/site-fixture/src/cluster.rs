@@ -171,6 +171,10 @@ impl Cluster {
 
     /// Creates a volume of [`SIZE`] bytes.
     pub fn create_volume(&self, name: &str, options: VolumeOptions) -> VolumeId {
+        if options.encrypts_attributes {
+            let level = options.level();
+            self.metadata().send(None, Command::Placement(PlacementChange::RaiseLevel { level }));
+        }
         let (name, hash_key) = (name.into(), [self.key[0]; 16]);
         let create = match options.is_default() {
             true => Command::CreateVolume { name, limit: SIZE, hash_key, mode: 0o755, cred: ROOT },

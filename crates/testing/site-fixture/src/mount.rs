@@ -6,7 +6,7 @@ use extents::Extents;
 use namespace::{
     Answer, Attr, Command, Commit, Content, Expected, FallocateMode, FileKind, Intent, Journaled,
     LoggedWrite, NewKind, Owner, OwnerLimits, Query, RenameMode, Reply, Segment, SessionInfo, SetAttr,
-    SlotRef, XattrMode,
+    SlotRef, ValueKind, XattrMode,
 };
 use random::{Random, content};
 use types::{Dseq, Errno, Ino, Nanos, VolumeId};
@@ -47,8 +47,17 @@ impl Mount {
         }
     }
 
-    /// Runs a command in the session.
-    pub fn call(&mut self, command: Command) -> Reply {
+    /// Runs a command in the session. Its link target or attribute value is encrypted first, if the volume asks for that.
+    pub fn call(&mut self, mut command: Command) -> Reply {
+        match &mut command {
+            Command::Create { kind: NewKind::Symlink(target), .. } => {
+                self.extents.encrypt_value(ValueKind::LinkTarget, target).unwrap();
+            }
+            Command::SetXattr { name, value, .. } => {
+                self.extents.encrypt_value(ValueKind::Xattr(name), value).unwrap();
+            }
+            _ => {}
+        }
         let (SessionInfo { volume, session, epoch, .. }, mut metadata) =
             (self.session, self.cluster.metadata());
         self.seq += 1;
@@ -75,6 +84,16 @@ impl Mount {
             Reply::Attr(attr) => attr.ino,
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Creates a symbolic link in the root, and gives the root an attribute. Both have this value.
+    pub fn link_and_label(&mut self, name: &str, value: &[u8]) {
+        self.create(Ino::ROOT, name, NewKind::Symlink(value.to_vec()));
+        let (ino, name, value) = (Ino::ROOT, format!("user.{name}").into_bytes(), value.to_vec());
+        assert_eq!(
+            self.call(Command::SetXattr { ino, name, value, mode: XattrMode::Set, cred: ROOT }),
+            Reply::Done
+        );
     }
 
     fn attr(&self, ino: Ino) -> Option<Attr> {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use checksum::crc32c;
 use extents::Extents;
 use namespace::limits::INLINE_MAX;
-use namespace::{Answer, Attr, FileKind, Owner, Query, QuotaState, SnapshotId};
+use namespace::{Answer, Attr, FileKind, Owner, Query, QuotaState, SnapshotId, ValueKind};
 use types::{Ino, SessionId, VolumeId};
 
 use crate::cluster::{Cluster, Metadata};
@@ -61,14 +61,15 @@ impl Tree {
                 panic!("no list")
             };
             for name in xattrs {
-                line += &format!(
-                    " {name:?}={:?}",
-                    metadata.ask(Query::GetXattr { volume, ino, name: name.clone() })
-                );
+                let stored = metadata.ask(Query::GetXattr { volume, ino, name: name.clone() });
+                line += &format!(" {name:?}={:?}", decrypted(&extents, ValueKind::Xattr(&name), stored));
             }
             line += &match kind {
                 FileKind::File => content(metadata, &extents, volume, &attr).await,
-                _ => format!(" {:?}", metadata.ask(Query::ReadLink { volume, ino })),
+                _ => {
+                    let stored = metadata.ask(Query::ReadLink { volume, ino });
+                    format!(" {:?}", decrypted(&extents, ValueKind::LinkTarget, stored))
+                }
             };
             tree.lines.insert(format!("{dir}/{}", name.escape_ascii()), line);
         }
@@ -98,6 +99,13 @@ impl Tree {
             assert_eq!(self.lines.get(name), expected.lines.get(name), "{name}");
         }
     }
+}
+
+fn decrypted(extents: &Extents, kind: ValueKind<'_>, mut answer: Answer) -> Answer {
+    if let Answer::Bytes(value) = &mut answer {
+        extents.decrypt_value(kind, value).unwrap();
+    }
+    answer
 }
 
 /// The checksum of a file, its preallocated bytes, and the writes that a mount would replay.

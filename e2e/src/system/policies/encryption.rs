@@ -26,10 +26,14 @@ pub fn is_stored(dir: &Path, text: &str) -> anyhow::Result<bool> {
     Ok(found.success())
 }
 
-/// A file that would be inline, one of several extents, and synced writes that become intents.
+/// A link, an attribute, a file that would be inline, one of several extents, and synced writes that become intents.
 fn write_files(mount: &Path, prefix: &str, text: &str) -> anyhow::Result<Vec<u8>> {
     let mut large = text.repeat(2 * MIB / text.len()).into_bytes();
     write_synced(&mount.join(format!("{prefix}-small")), text.as_bytes())?;
+    let (small, link) = (mount.join(format!("{prefix}-small")), mount.join(format!("{prefix}-link")));
+    std::os::unix::fs::symlink(text, &link)?;
+    rustix::fs::setxattr(&small, "user.note", text.as_bytes(), rustix::fs::XattrFlags::empty())?;
+    ensure!(fs::read_link(&link)? == Path::new(text), "the link has another target");
     write_synced(&mount.join(format!("{prefix}-large")), &large)?;
     let file = File::options().write(true).open(mount.join(format!("{prefix}-large")))?;
     for offset in [5, 9_000, 70_000] {

@@ -169,6 +169,7 @@ impl<'a> Importer<'a> {
     /// Writes a page's data, and makes its records ready for the import.
     async fn store(&self, batch: &mut Batch) -> Result<Stored, Error> {
         one_way::encrypt_intents(&self.intake.extents, &mut batch.records)?;
+        one_way::encrypt_values(&self.intake.extents, &mut batch.records)?;
         let mut stored =
             if batch.payload.is_empty() { Stored::default() } else { self.store_payload(batch).await? };
         // All lost ranges map to the start of one placeholder, which follows the payload.

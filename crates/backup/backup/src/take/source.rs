@@ -124,6 +124,9 @@ impl Source<'_> {
             );
             Error::new(ErrorKind::Refused, why)
         })?;
+        one_way::decrypt_values(&self.extents, &mut records).map_err(|error| {
+            Error::new(ErrorKind::Refused, format!("cannot back up volume {}: {error}", self.volume))
+        })?;
         match (self.pass, self.reuse) {
             (Pass::Changes, _) => records = self.without_unchanged(records, &payload).await?,
             (Pass::Retry, _) => records.retain(|record| matches!(record, Record::Data { .. })),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use backup_format::{Entry, Keys, Manifest, PackId, PackKind};
+use memory_store::Kind;
 use namespace::{
     Answer, Command, Commit, Content, FallocateMode, LoggedWrite, MapSegment, NewKind, Query, Reply,
     XattrMode,
@@ -392,6 +393,19 @@ async fn what_the_source_could_not_read_needs_a_partial_restore() {
     target.is_partial = true;
     assert_eq!(target.restore(&world, &manifest).await.damaged, ["/bad"]);
     assert_eq!(target.unreadable(ino).await, [20 << 10]);
+}
+
+#[tokio::test]
+async fn encrypted_link_targets_and_attributes_are_restored_without_the_old_key() {
+    let encrypted = VolumeOptions { encrypts_attributes: true, ..options(true) };
+    let mut world = World::with_options(0, 1, &encrypted, Kind::Plain).await;
+    world.mount().link_and_label("link", b"a secret that is longer than a salt and a tag");
+    let manifest = world.back_up().await.manifest;
+    for options in [options(false), encrypted] {
+        let target = Target::prepared(options).await;
+        target.restore(&world, &manifest).await;
+        target.assert_equals(&world).await;
+    }
 }
 
 #[tokio::test]

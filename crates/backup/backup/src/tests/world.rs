@@ -70,10 +70,14 @@ impl World {
     }
 
     pub(super) async fn new(seed: u64, volumes: u64, is_encrypted: bool, kind: Kind) -> World {
+        World::with_options(seed, volumes, &options(is_encrypted), kind).await
+    }
+
+    pub(super) async fn with_options(seed: u64, volumes: u64, options: &VolumeOptions, kind: Kind) -> World {
         let faults = Arc::<Faults>::default();
         let cluster = Cluster::start(0, seed, Arc::clone(&faults));
         let volumes: Vec<_> =
-            (0..volumes).map(|at| cluster.create_volume(&format!("v{at}"), options(is_encrypted))).collect();
+            (0..volumes).map(|at| cluster.create_volume(&format!("v{at}"), options.clone())).collect();
         let clock = SimClock::new(Nanos::from_parts(FIRST_HOUR as i64 * 3_600, 0));
         let store = MemoryStore::new(kind, clock.clone());
         let job = Job {

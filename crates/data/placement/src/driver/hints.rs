@@ -87,7 +87,7 @@ pub(crate) struct Hints {
     old_clients: Vec<String>,
     /// The nodes whose clients are too old to replay the intents of encrypted volumes and shared mounts, or to follow newer options.
     pub(crate) clients_below_level_2: Vec<String>,
-    /// The nodes whose clients cannot read a volume that has chosen the tier `local`.
+    /// The nodes whose clients could not use a volume with an option of feature level 4.
     pub(crate) clients_below_level_4: Vec<String>,
     /// The nodes whose clients cannot read carriers, including those that have fallen silent.
     clients_without_carriers: Vec<String>,

@@ -106,7 +106,7 @@ impl Check<'_> {
                 inodes.insert(ino, Seen::new(inode, names.next().unwrap_or(0), subdirs));
             })?;
             self.holds(window, &sessions, &mut inodes)?;
-            self.attributes(window, &mut inodes)?;
+            self.attributes(volume, window, &mut inodes)?;
             self.data(window, &mut inodes, references.as_mut())?;
             self.intents(window, &inodes)?;
             for (ino, seen) in &inodes {

@@ -5,10 +5,12 @@ use types::Ino;
 use super::files::{Inodes, Seen, Window};
 use super::{Check, Fault};
 use crate::acl;
+use crate::encrypted_values::ValueKind;
 use crate::keys::{self, KeyReader, kind};
 use crate::query::FileKind;
 use crate::row;
 use crate::row::names::{Dentry, Target, Xattr};
+use crate::row::volume::Volume;
 use crate::rows::RowsError;
 
 /// The first two numbers after a key's prefix, such as an inode number and a cookie.
@@ -20,7 +22,12 @@ pub(super) fn numbers(key: &[u8]) -> (u64, u64) {
 impl Check<'_> {
     /// Checks back-pointers, extended attributes and symlink targets, and the inode fields that count them and the
     /// directory entries.
-    pub(super) fn attributes(&mut self, window: &Window, inodes: &mut Inodes) -> Result<(), RowsError> {
+    pub(super) fn attributes(
+        &mut self,
+        volume: &Volume,
+        window: &Window,
+        inodes: &mut Inodes,
+    ) -> Result<(), RowsError> {
         let id = self.id;
         let mut lost = None;
         self.each_in(&window.keys(id, kind::PARENT), |check, key, _: row::Empty| {
@@ -37,7 +44,8 @@ impl Check<'_> {
                 Some(seen) => {
                     let name = &key[keys::PREFIX + 8..];
                     seen.xattrs += 1;
-                    seen.xattr_bytes += (name.len() + row.value.len()) as u64;
+                    let len = volume.plain_len(ValueKind::Xattr(name), &row.value);
+                    seen.xattr_bytes += (name.len() + len) as u64;
                     if acl::is_acl(name) && !acl::is_sound(&seen.inode, name, &row.value) {
                         check.problem(key, Fault::WrongAcl);
                     }
@@ -49,7 +57,7 @@ impl Check<'_> {
             match inodes.get_mut(&keys::last_u64(key)) {
                 Some(seen) if seen.inode.kind == FileKind::Symlink => {
                     seen.target = true;
-                    if seen.inode.size != row.path.len() as u64 {
+                    if seen.inode.size != volume.plain_len(ValueKind::LinkTarget, &row.path) as u64 {
                         check.problem(key, Fault::WrongLength);
                     }
                 }

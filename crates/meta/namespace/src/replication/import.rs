@@ -146,12 +146,12 @@ fn set_inode(tx: &mut Tx<'_, '_>, staging: Staging, ino: Ino, new: &Attributes) 
 }
 
 fn set_target(tx: &mut Tx<'_, '_>, ino: Ino, path: &[u8]) -> Outcome<()> {
-    names::check_target(path)?;
-    let old_len = core::mem::replace(&mut tx.edit(ino)?.size, path.len() as u64);
+    let len = names::target_len(&tx.volume, path)?;
+    let old_len = core::mem::replace(&mut tx.edit(ino)?.size, len as u64);
     if old_len > 0 {
         tx.attributes_removed += footprint::of_row(old_len as usize);
     }
-    tx.attributes_added += footprint::of_row(path.len());
+    tx.attributes_added += footprint::of_row(len);
     tx.put(keys::of_inode(tx.id, kind::SYMLINK, ino), &Target { path: path.to_vec() });
     Ok(())
 }

@@ -172,8 +172,15 @@ fn clone(
         ancestors.extend(over.get(&crate::keys::volume(ancestor))?.map(|_| ancestor));
     }
     let encryption = snapshot.volume.options.0.as_ref().map(|options| options.encryption).unwrap_or_default();
-    let accounting = snapshot.volume.accounting();
-    let mut options = VolumeOptions { encryption, accounting, paths: Default::default(), ..options.clone() };
+    let (encrypts_attributes, accounting) =
+        (snapshot.volume.encrypts_attributes(), snapshot.volume.accounting());
+    let mut options = VolumeOptions {
+        encryption,
+        encrypts_attributes,
+        accounting,
+        paths: Default::default(),
+        ..options.clone()
+    };
     // As the wrapped key, this comes from the source as it is now.
     let present = row::get::<Volume>(over, &crate::keys::volume(source.volume))?;
     options.inherit_kms_key(&present.and_then(|volume| volume.options.0).unwrap_or_default());

@@ -242,10 +242,17 @@ impl Bench {
 
     /// A mount of an encrypted volume at feature level 2, with the intent log.
     pub(crate) async fn encrypted(extended_intents: bool) -> Bench {
+        Bench::encrypted_at(2, extended_intents).await
+    }
+
+    /// A mount of an encrypted volume that was created at this feature level.
+    pub(crate) async fn encrypted_at(level: u32, extended_intents: bool) -> Bench {
         let mut bench = Bench::new().await;
-        bench.service.order(Command::Placement(namespace::PlacementChange::RaiseLevel { level: 2 }));
+        bench.service.order(Command::Placement(namespace::PlacementChange::RaiseLevel { level }));
         *bench.service.features.lock() = MetadataFeatures { level: 2, intents: true, extended_intents };
-        let options = types::VolumeOptions { encryption: types::Encryption::Aes256Gcm, ..Default::default() };
+        let mut options =
+            types::VolumeOptions { encryption: types::Encryption::Aes256Gcm, ..Default::default() };
+        options.encrypts_attributes = types::Feature::EncryptedAttributes.is_in(level);
         let (name, limit, cred) = (b"secret".to_vec(), bench.sizes.limit, Cred { uid: 0, gid: 0 });
         let create =
             Command::CreateWithOptions { options, name, limit, hash_key: [3; 16], mode: 0o755, cred };

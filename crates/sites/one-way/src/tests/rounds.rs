@@ -168,6 +168,24 @@ async fn encrypted_intents_get_the_secondarys_key_once_it_supports_them() {
 }
 
 #[tokio::test]
+async fn link_targets_and_attributes_arrive_in_the_form_that_the_secondary_stores() {
+    for sites in [[true, true], [true, false], [false, true]] {
+        let options = sites.map(|encrypts_attributes| VolumeOptions {
+            encryption: Encryption::Aes256Gcm,
+            encrypts_attributes,
+            ..VolumeOptions::default()
+        });
+        let mut world = World::new(0, 1, options);
+        world.create().await;
+        for name in ["first", "second"] {
+            world.mount(EAST).link_and_label(name, b"a secret that is longer than a salt and a tag");
+            world.round(EAST).await;
+            assert!(world.replicators[EAST].verify().await.unwrap().differing.is_empty());
+        }
+    }
+}
+
+#[tokio::test]
 async fn refused_intents_stop_the_rounds_only_until_they_are_gone() {
     let mut world = World::simple().await;
     world.round(EAST).await;

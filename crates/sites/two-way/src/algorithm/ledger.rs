@@ -37,6 +37,11 @@ impl<T: Wire> Table<T> {
         [&[self.0][..], &number.to_be_bytes()].concat()
     }
 
+    /// Whether a key belongs to this table.
+    pub(crate) fn has(&self, key: &[u8]) -> bool {
+        key.first() == Some(&self.0)
+    }
+
     pub(crate) fn put(&self, number: u64, value: &T) -> Step {
         Step::Put(self.key(number), Some(encode(value)))
     }

@@ -1,7 +1,7 @@
 //! Plans `--keep loser`. It overwrites nothing but the reported winner, and opens no file to anyone.
 
 use namespace::two_way::{Attributes, Name, Node, Step};
-use namespace::{Answer, NewKind};
+use namespace::{Answer, NewKind, Query, ValueKind};
 use planted_bugs::Bug;
 use types::{Ino, printable};
 
@@ -74,7 +74,9 @@ impl Restore<'_> {
         if present.attributes == attributes {
             return Ok(Vec::new());
         }
-        self.check_winner(Fingerprint::of_attributes(&present.attributes))?;
+        let is_secret = |(name, value): &(Vec<u8>, Vec<u8>)| ValueKind::Xattr(name).is_secret(value);
+        let has_secret = present.attributes.xattrs.iter().any(is_secret);
+        self.check_winner(Fingerprint::of_attributes(&present.attributes), has_secret).await?;
         if self.conflict.gates.iter().any(Gate::marks_exposure) {
             return Err(self.refusal("would be open to users who could reach it at neither site"));
         }
@@ -90,7 +92,7 @@ impl Restore<'_> {
     /// The loser takes the winner's place and its attributes. Its own inode is used, because programs may have it open.
     async fn replace(&self, loser: Ino, winner: Ino) -> Result<Vec<Step>> {
         let (loser, winner) = (self.volume.existing(loser).await?, self.volume.existing(winner).await?);
-        self.check_winner(Fingerprint::of_node(&winner))?;
+        self.check_content(&winner).await?;
         if skipped::is_damaged(self.volume, loser.ino).await? {
             return Err(self.refusal("would be replaced by a damaged version"));
         }
@@ -148,7 +150,7 @@ impl Restore<'_> {
         let restore = Step::Move(loser, beside.clone(), self.target.clone());
         let Some(winner) = occupant else { return Ok(vec![restore]) };
         let (loser, winner) = (self.volume.existing(loser).await?, self.volume.existing(winner).await?);
-        self.check_winner(Fingerprint::of_node(&winner))?;
+        self.check_content(&winner).await?;
         let (old, new) = (&loser.attributes, &winner.attributes);
         if old.uid != new.uid || (winner.kind == NewKind::Directory && !grants_no_more(old, new)) {
             return Err(self.refusal(OTHER_ACCESS));
@@ -172,11 +174,24 @@ impl Restore<'_> {
         Ok(vec![Step::Move(ino, name, self.target.clone())])
     }
 
-    fn check_winner(&self, present: Fingerprint) -> Result<()> {
-        match self.conflict.report.fingerprint == Some(present) {
-            true => Ok(()),
-            false => Err(self.refusal("has changed since the conflict")),
+    async fn check_content(&self, winner: &Node) -> Result<()> {
+        self.check_winner(Fingerprint::of_node(winner), matches!(winner.kind, NewKind::Symlink(_))).await
+    }
+
+    /// `has_secret` says that the fingerprint covers a value that some volumes encrypt. The leader has no key, so it cannot
+    /// recognize such a winner there.
+    async fn check_winner(&self, present: Fingerprint, has_secret: bool) -> Result<()> {
+        if self.conflict.report.fingerprint == Some(present) {
+            return Ok(());
         }
+        let metadata = self.volume.metadata;
+        let is_encrypted = has_secret
+            && matches!(metadata.read(Query::Volume { volume: metadata.volume() }).await?,
+                Answer::Volume(info) if info.options.encrypts_attributes);
+        Err(self.refusal(match is_encrypted {
+            true => "has an encrypted link target or attribute, which may have changed since the conflict",
+            false => "has changed since the conflict",
+        }))
     }
 
     /// Refuses a name that would let someone reach a file who is stopped by its old gates.

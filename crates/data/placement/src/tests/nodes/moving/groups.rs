@@ -334,6 +334,22 @@ async fn new_volumes_are_narrow_unless_they_or_an_old_client_object() {
 }
 
 #[tokio::test]
+async fn new_encrypted_volumes_encrypt_their_attributes_once_every_process_can() {
+    let (nodes, encrypted) = (cluster(&[10]).await, "encryption=aes-256-gcm");
+    for (name, text, level, is_client_old, expected) in [
+        ("a", encrypted, 3, false, false),
+        ("b", encrypted, 4, true, false),
+        ("c", encrypted, 4, false, true),
+        ("d", "", 4, false, false),
+    ] {
+        nodes.driver.raise_level(level).await.expect("raised");
+        nodes.driver.set_clients_below_level_4(Vec::from_iter(is_client_old.then(|| "old".into())));
+        let volume = create(&nodes, name, text).await.expect("created");
+        assert_eq!(options_of(&nodes, volume).await.encrypts_attributes, expected, "{name}");
+    }
+}
+
+#[tokio::test]
 async fn a_narrow_volume_with_one_copy_keeps_its_node_until_that_is_drained() {
     let (mut nodes, mut volumes) = (cluster(&[10, 11, 20, 21, 30, 31]).await, Vec::new());
     for node in ["node1", "node2", "node3"] {
