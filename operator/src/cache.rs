@@ -19,7 +19,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt as _};
 use k8s_api::{Cluster, Snapshot, Volume};
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod, ResourceQuota};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, Pod, ResourceQuota};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::ListParams;
 use kube::runtime::WatchStreamExt as _;
@@ -53,6 +53,8 @@ pub struct Caches {
     pub nodes: Cache<Node>,
     /// The Leases of all Nodes, if pod failover is enabled.
     pub leases: Cache<Lease>,
+    /// All Namespaces; on the leader, once backups are used.
+    pub namespaces: Cache<Namespace>,
     /// Holdfast's PersistentVolumes.
     pub persistent_volumes: Cache<PersistentVolume>,
     /// The Volume resources; on the leader.
@@ -79,6 +81,7 @@ impl Caches {
         Caches {
             nodes: Cache::new(Api::all(client.clone()), None),
             leases: Cache::new(Api::namespaced(client.clone(), NODE_LEASES), None),
+            namespaces: Cache::new(Api::all(client.clone()), None),
             persistent_volumes: Cache::new(Api::all(client.clone()), None),
             volumes: Cache::new(Api::namespaced(client.clone(), namespace), None),
             snapshots: Cache::new(Api::namespaced(client.clone(), namespace), None),

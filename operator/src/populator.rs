@@ -229,7 +229,13 @@ impl<'a> Populator<'a> {
         service: &impl BackupService,
         Seen { claim, source, cluster, .. }: &Seen,
     ) -> Result<Option<(&'static str, String)>, Obstacle> {
-        let wanted = allowed(claim, source.as_deref(), cluster)?;
+        let (mut wanted, is_granted) = allowed(claim, source.as_deref(), cluster)?;
+        if !is_granted {
+            let name = claim.namespace().unwrap_or_default();
+            let own = self.operator.caches.namespaces.read(&name).await.map_err(unavailable)?;
+            wanted.only_of =
+                Some(own.ok_or_else(|| unavailable(format!("namespace {name} does not exist")))?.metadata);
+        }
         let pvs = self.operator.caches.persistent_volumes.matching(|pv| is_reserved_for(pv, claim));
         if let Some(pv) = pvs.unwrap_or_default().first() {
             let message = format!(
@@ -338,12 +344,13 @@ fn unavailable(why: impl ToString) -> Obstacle {
     Obstacle::new("Unavailable", why)
 }
 
-/// What a claim asks for, if its namespace may have that. The answer does not depend on which backups exist.
+/// What a claim asks for, if its namespace may have that, and whether a grant allows it. The answer does not depend on which backups
+/// exist.
 fn allowed<'a>(
     claim: &'a PersistentVolumeClaim,
     source: Option<&'a BackupSource>,
     cluster: &Cluster,
-) -> Result<Wanted<'a>, Obstacle> {
+) -> Result<(Wanted<'a>, bool), Obstacle> {
     let own = claim.metadata.namespace.as_deref().unwrap_or_default();
     let elsewhere = claim.spec.as_ref().and_then(|spec| spec.data_source_ref.as_ref()?.namespace.as_deref());
     let spec =
@@ -357,7 +364,11 @@ fn allowed<'a>(
     })?;
     targets::require(cluster, &spec.target)?;
     let (namespace, target) = (spec.namespace.as_deref().unwrap_or(own), &spec.target);
-    if !cluster.spec.backup_targets.iter().any(|one| one.name == *target && one.may_restore(namespace, own)) {
+    let settings = cluster.spec.backup_targets.iter().find(|one| one.name == *target);
+    let is_granted = settings.is_some_and(|one| one.grants(namespace, own));
+    // A read-only target usually has the backups of another cluster.
+    let may_be_own = namespace == own && settings.is_some_and(|one| !one.read_only);
+    if !is_granted && !may_be_own {
         let message = format!(
             "namespace {own} may not restore the backups of namespace {namespace} in target {target}; an administrator can allow \
              that with {{from: {namespace}, to: {own}}} in the target's restoreGrants"
@@ -365,5 +376,5 @@ fn allowed<'a>(
         return Err(Obstacle::new("NotGranted", message));
     }
     let name = spec.claim.as_deref().or(claim.metadata.name.as_deref()).unwrap_or_default();
-    Wanted::new(spec, namespace, name)
+    Ok((Wanted::new(spec, namespace, name)?, is_granted))
 }

@@ -60,7 +60,7 @@ pub async fn reconcile_all(operator: Arc<Operator>) {
         {
             tokio::time::sleep(TICK).await;
         }
-        claims.keep().await;
+        tokio::join!(claims.keep(), operator.caches.namespaces.keep());
     };
     let populate = populator::run(&operator, &claims, &sources);
     tokio::join!(watch_plans, watch_claims, sources.keep(), populate, run(&operator, &plans, &claims));

@@ -148,6 +148,10 @@ rules:
   - apiGroups: [holdfast.io]
     resources: [backupsources]
     verbs: [list, watch]
+  # A backup belongs to a namespace's UID, because its name can be reused.
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [list, watch]
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list, watch]

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use k8s_api::{BackupSource, Cluster, Snapshot, Volume};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
-    CSIPersistentVolumeSource, ConfigMap, Container, Node, NodeStatus, PersistentVolume,
+    CSIPersistentVolumeSource, ConfigMap, Container, Namespace, Node, NodeStatus, PersistentVolume,
     PersistentVolumeClaim, PersistentVolumeSpec, Pod, PodSpec, ResourceQuota,
 };
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -165,6 +165,12 @@ impl Trim for Pod {
                 (one.volume_mounts, one.resources, one.allocated_resources) = (None, None, None);
             }
         }
+    }
+}
+
+impl Trim for Namespace {
+    fn trim_body(&mut self) {
+        (self.metadata.labels, self.spec, self.status) = (None, None, None);
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use backup_format::order::{self, Saved};
 use k8s_api::BackupSourceSpec;
 use k8s_openapi::jiff::Timestamp;
+use kube::api::ObjectMeta;
 use status::text::{listed, time};
 use status::volume_backup::{
     BackedUpVolume, BackupEntry, BackupList, BackupState, Operation, Outcome, Search, VolumeBackupAnswer,
@@ -14,6 +15,7 @@ use types::ByteSize;
 use uuid::Uuid;
 
 use crate::metadata_client::MetadataError;
+use crate::volume_backup::claims::NAMESPACE_UID;
 use crate::volume_backup::service::BackupService;
 use crate::workload::Obstacle;
 
@@ -27,6 +29,8 @@ pub struct Wanted<'a> {
     name: &'a str,
     /// `spec.at`, in seconds since 1970.
     until: Option<u64>,
+    /// Without a grant, the very namespace whose backups may be used. An earlier one of its name may have been another tenant's.
+    pub only_of: Option<ObjectMeta>,
 }
 
 /// The backup to restore.
@@ -51,7 +55,7 @@ impl<'a> Wanted<'a> {
                 )
             })
         };
-        Ok(Wanted { spec, namespace, name, until: spec.at.as_deref().map(past).transpose()? })
+        Ok(Wanted { spec, namespace, name, until: spec.at.as_deref().map(past).transpose()?, only_of: None })
     }
 
     /// `NAMESPACE/CLAIM`.
@@ -67,6 +71,17 @@ impl<'a> Wanted<'a> {
                 .as_ref()
                 .is_some_and(|claim| claim.namespace == self.namespace && claim.name == self.name)
         })
+    }
+
+    /// Whether the claim may have this backup of its name. One without a UID belongs to the namespace that existed at its time.
+    fn may_have(&self, saved: &Saved<'_>) -> bool {
+        let Some(own) = &self.only_of else { return true };
+        match saved.volume.claim.as_ref().and_then(|claim| claim.annotations.get(NAMESPACE_UID)) {
+            Some(uid) => own.uid.as_ref() == Some(uid),
+            None => own.creation_timestamp.as_ref().is_some_and(|created| {
+                i64::try_from(saved.time).is_ok_and(|taken| taken > created.0.as_second())
+            }),
+        }
     }
 
     /// The backups from which to choose, oldest first.
@@ -113,9 +128,9 @@ impl<'a> Wanted<'a> {
     /// The backup to restore, or `None` for an empty volume.
     pub fn choose<'b>(&self, list: &'b BackupList) -> Result<Option<Chosen<'b>>, Obstacle> {
         let timed = order::times(&list.backups).into_iter().zip(&list.backups);
-        let all: Vec<Saved<'b>> = timed
+        let (all, foreign): (Vec<Saved<'b>>, Vec<Saved<'b>>) = timed
             .filter_map(|(time, backup)| Some(Saved { time, backup, volume: self.volume_in(backup)? }))
-            .collect();
+            .partition(|saved| self.may_have(saved));
         // What could not be read may be the newest backup, or the only one.
         if let Some(problem) = list.problems.first().filter(|_| self.spec.backup.is_none() || all.is_empty())
         {
@@ -124,6 +139,16 @@ impl<'a> Wanted<'a> {
             return Err(self.unreadable(format_args!("{problem}{}", advice.unwrap_or_default())));
         }
         let (title, target) = (self.title(), &self.spec.target);
+        // Not even `emptyIfMissing` applies, because a rebuilt cluster looks just like a new tenant.
+        if all.is_empty() && !foreign.is_empty() {
+            let namespace = self.namespace;
+            let message = format!(
+                "the backups of claim {title} are from another namespace that had the name {namespace}; if they are yours, an \
+                 administrator can allow them with {{to: {namespace}}} in the restoreGrants of target {target}; if not, create the \
+                 claim without dataSourceRef"
+            );
+            return Err(Obstacle::new("NotGranted", message));
+        }
         match &self.spec.backup {
             Some(id) => self.named(id, &all).map(Some),
             None if !all.is_empty() => self.latest(&all).map(Some),

@@ -90,6 +90,8 @@ async fn start() -> (MockApi, Operator) {
         class("typo", "Immediate", json!({"encrypton": "aes-256-gcm"})),
     ];
     api.list("/apis/storage.k8s.io/v1/storageclasses", json!(classes));
+    let namespace = |name: &str| json!({"metadata": {"name": name, "uid": "present", "creationTimestamp": "1970-01-01T00:00:05Z"}});
+    api.list("namespaces", json!([namespace("shop"), namespace("drill")]));
     (api, operator)
 }
 
@@ -148,6 +150,28 @@ async fn a_namespace_gets_only_its_own_backups_unless_more_is_granted() {
     ] {
         let begun = begin(&seen(claim(namespace), source.clone(), target.clone()), &backups).await;
         assert_eq!(begun.err(), refusal, "{namespace} {source} {target}");
+    }
+}
+
+#[tokio::test]
+async fn a_namespace_gets_the_backups_of_an_earlier_one_with_its_name_only_by_a_grant() {
+    let of = |uid: &str, mut backup: BackupEntry| {
+        let saved = backup.volumes[0].claim.as_mut().expect("a claim");
+        saved.annotations.insert("holdfast.io/namespace-uid".into(), uid.into());
+        backup
+    };
+    // The second has no UID, and is older than the namespace.
+    for earlier in [of("earlier", backup("a-1", 30, "complete")), backup("a-1", 4, "complete")] {
+        let mut backups = list(&[earlier]);
+        for source in [json!({}), json!({"backup": "a-1"}), json!({"emptyIfMissing": true})] {
+            assert_eq!(outcome(source, &backups).await, "NotGranted");
+        }
+        for to in ["shop", "*"] {
+            let granted = seen(claim("shop"), json!({}), json!({"restoreGrants": [{"to": to}]}));
+            assert_eq!(begin(&granted, &backups).await.expect("a Volume")["restoreFrom"]["backup"], "a-1");
+        }
+        backups.backups.push(of("present", backup("b-1", 20, "complete")));
+        assert_eq!(outcome(json!({}), &backups).await, "b-1");
     }
 }
 

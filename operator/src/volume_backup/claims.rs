@@ -22,6 +22,9 @@ const PLAN_TEXT_MAX: usize = 16 << 10;
 /// The reason of a class's plan while its PersistentVolume is bound, but its claim is not yet. It needs no warning.
 pub(super) const CLAIM_PENDING: &str = "ClaimPending";
 
+/// The annotation of a saved claim with the UID of its namespace. It is never taken from the claim, whose owner could forge it.
+pub const NAMESPACE_UID: &str = "holdfast.io/namespace-uid";
+
 /// A volume's name, and its claim.
 pub(super) type Member = (String, SavedClaim);
 
@@ -48,6 +51,8 @@ pub(super) struct Inventory {
     pub cluster_id: String,
     /// By namespace and name.
     pub claims: HashMap<(String, String), Arc<PersistentVolumeClaim>>,
+    /// The UIDs of the namespaces, by name.
+    pub namespaces: HashMap<String, String>,
     /// By name.
     pub pvs: HashMap<String, Arc<PersistentVolume>>,
     /// The names of the volumes, by ID.
@@ -68,7 +73,9 @@ impl Inventory {
         let has_keys = cluster.spec.replicator.as_ref().is_some_and(|settings| settings.key_secret.is_some());
         let resources = if has_keys { Vec::new() } else { operator.caches.volumes.all().await? };
         let encrypted = resources.iter().filter(|volume| static_pv::needs_secret(volume));
+        let namespaces = operator.caches.namespaces.all().await?;
         Ok(Inventory {
+            namespaces: namespaces.iter().filter_map(|one| Some((one.name_any(), one.uid()?))).collect(),
             cluster_id: service.cluster_id(),
             claims: claims
                 .into_iter()
@@ -139,7 +146,11 @@ impl Inventory {
             );
             return Err(Obstacle::new("NoKey", message));
         }
-        Ok((volume.clone(), saved(found, text_max)))
+        let mut saved = saved(found, text_max);
+        saved
+            .annotations
+            .extend(self.namespaces.get(namespace).map(|uid| (NAMESPACE_UID.to_owned(), uid.clone())));
+        Ok((volume.clone(), saved))
     }
 }
 

@@ -144,6 +144,18 @@ fn the_plan_of_a_class_waits_without_a_warning_until_its_claim_is_bound() {
 }
 
 #[test]
+fn a_saved_claim_has_the_uid_of_its_namespace_whatever_its_owner_writes() {
+    let mut inventory = inventory("shop", json!({"annotations": {"holdfast.io/namespace-uid": "forged"}}));
+    let saved = |inventory: &Inventory| {
+        let (_, claim) = inventory.members(&plan("pvc-1", "shop")).expect("allowed").remove(0);
+        json!(claim.annotations)
+    };
+    assert_eq!(saved(&inventory), json!({}));
+    inventory.namespaces.insert("shop".into(), "real".into());
+    assert_eq!(saved(&inventory), json!({"holdfast.io/namespace-uid": "real"}));
+}
+
+#[test]
 fn a_saved_claim_has_no_consent_no_instructions_and_a_bounded_size() {
     let mut metadata = json!({
         "labels": {"app": "db", "backup.holdfast.io/db": "allow"},

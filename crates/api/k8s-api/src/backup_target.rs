@@ -40,7 +40,8 @@ pub struct BackupTarget {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub read_only: bool,
     /// Lets the claims of a namespace restore the backups of another one through a `BackupSource`. Without a grant, a namespace gets
-    /// only the backups of its own name, and none at all from a `readOnly` target.
+    /// only its own backups: not those of an earlier namespace with its name, and none at all from a `readOnly` target. For a cluster
+    /// that is rebuilt, `{to: "*"}` gives each namespace the backups of its name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256))]
     pub restore_grants: Vec<RestoreGrant>,
@@ -88,13 +89,12 @@ pub struct RestoreGrant {
 }
 
 impl BackupTarget {
-    /// Whether the claims of the namespace `to` may restore the backups of the namespace `from`. A read-only target usually has the
-    /// backups of another cluster, where the same name may belong to another tenant.
-    pub fn may_restore(&self, from: &str, to: &str) -> bool {
+    /// Whether a grant gives the namespace `to` the backups of every namespace that has had the name `from`.
+    pub fn grants(&self, from: &str, to: &str) -> bool {
         let matches = |pattern: &str, namespace: &str| pattern == "*" || pattern == namespace;
         let covers = |grant: &RestoreGrant| {
             matches(&grant.to, to) && matches(grant.from.as_deref().unwrap_or(to), from)
         };
-        from == to && !self.read_only || self.restore_grants.iter().any(covers)
+        self.restore_grants.iter().any(covers)
     }
 }

@@ -33,6 +33,9 @@ deploy_again() {
     delete_namespace
     kubectl create namespace "$NAMESPACE"
     deploy 'emptyIfMissing: true'
+    await was_told 'are from another namespace that had the name'
+    [ -z "$(pv_of solo)" ]
+    upgrade --set-json "cluster.backupTargets=[{$(< vault-fields), \"restoreGrants\": [{\"to\": \"$NAMESPACE\"}]}]"
     pod solo
     is_intact solo
     in_pod solo 'cat /data/sum' | cmp - sum

@@ -21,7 +21,7 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     with_target(cluster, image, "backups", &["plan", "back_up", "lose_namespace", "restore", "clean_up"])
 }
 
-/// A claim restores itself when its manifests are applied again, and another namespace is refused the same backup.
+/// A claim restores itself in a new namespace of the same name once that has a grant, and another namespace is refused the same backup.
 pub fn source(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     let steps = ["first_deployment", "deploy_again", "refuse_neighbor", "clean_up"];
     with_target(cluster, image, "backups-source", &steps)

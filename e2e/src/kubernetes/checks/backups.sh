@@ -29,8 +29,8 @@ add_target() {
     storage_pods > storage-pods
     system create secret generic e2e-vault --from-literal "AWS_ACCESS_KEY_ID=$3" --from-literal "AWS_SECRET_ACCESS_KEY=$4" \
         --from-literal "backupKey=$(printf %064d 7)"
-    upgrade --set cluster.replicator.keySecret=e2e-keys \
-        --set-json "cluster.backupTargets=[{\"name\": \"vault\", \"bucket\": \"$1\", \"endpoint\": \"$2\", \"secretName\": \"e2e-vault\", \"bandwidth\": \"50Mi\"}]"
+    echo "\"name\": \"vault\", \"bucket\": \"$1\", \"endpoint\": \"$2\", \"secretName\": \"e2e-vault\", \"bandwidth\": \"50Mi\"" > vault-fields
+    upgrade --set cluster.replicator.keySecret=e2e-keys --set-json "cluster.backupTargets=[{$(< vault-fields)}]"
     await has statefulset/holdfast-replicator .status.readyReplicas 1
     is_gone service/holdfast-replicator
     await prints '50* MiB/s' kubectl holdfast backup target show vault
