@@ -4,6 +4,7 @@
 //! process needs no certificate and no connection to the storage cluster, only access to the API server.
 
 mod deletion;
+mod dropped_source;
 mod encryption;
 mod locality;
 mod modify;
@@ -85,6 +86,7 @@ impl Handler for Provisioner {
             match request {
                 Request::Cluster => Ok(Answer::Cluster { id: self.cluster().await? }),
                 Request::Create { name, bytes, options, claim, access_modes, partition } => {
+                    self.check_no_source_was_dropped(claim.as_deref()).await?;
                     self.check_key_is_used(claim.as_deref(), &options, None).await?;
                     let spread_metadata = partition == Some(PartitionChoice::Spread);
                     let spec = VolumeSpec { spread_metadata, ..new_spec(bytes, &options, claim, &access_modes)? };

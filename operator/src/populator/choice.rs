@@ -224,10 +224,7 @@ impl<'a> Wanted<'a> {
                 format!("several clusters back up claim {title}, as in {id} and {}", rival.id),
             );
         }
-        let earlier = order::replaced(&usable, found);
-        if let Some(earlier) =
-            earlier.filter(|earlier| found.volume.used_bytes == 0 && earlier.volume.used_bytes > 0)
-        {
+        if let Some(earlier) = order::emptied(&usable, found) {
             let with_data = &earlier.backup.id;
             let why = format!(
                 "claim {title} was created again, and its backup {id} is empty; the last with data is {with_data}"
@@ -237,7 +234,7 @@ impl<'a> Wanted<'a> {
         let passed = usable.last().map(|one| one.backup).filter(|newest| newest.id != *id);
         let notes = [
             passed.map(|newest| format!("; the newer backup {} is {}", newest.id, newest.state)),
-            earlier.map(|earlier| {
+            order::replaced(&usable, found).map(|earlier| {
                 format!(
                     "; it has {}, but the claim had another volume before, whose last backup {} has {}",
                     ByteSize(found.volume.used_bytes),

@@ -208,6 +208,9 @@ async fn a_doubtful_newest_backup_must_be_named() {
     assert_eq!(outcome(json!({}), &list(&backups[..2])).await, "b-1");
     backups[1].volumes[0].used_bytes = 0;
     assert_eq!(outcome(json!({}), &list(&backups[..2])).await, "Emptied");
+    backups[2] = backup("c-1", 30, "complete");
+    backups[2].volumes[0].used_bytes = 0;
+    assert_eq!(outcome(json!({}), &list(&backups)).await, "Emptied");
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
-use backup_format::order::{self, series};
+use backup_format::order::{self, Saved, series};
 use backup_format::{BackupId, SeriesId};
 use status::problem::Problem;
 use status::text::listed;
@@ -135,6 +135,7 @@ pub async fn choose_with(source: &Source, name: &BackupName, volume: Option<&str
                 let when = until.map_or(String::new(), |until| format!(" from {} or earlier", time(until)));
                 format!("there is no complete backup{whose}{when}; {list} shows the backups")
             })?;
+            check_not_emptied(&found.backups, latest, volume.or(of))?;
             warn(format_args!("using backup {}, taken {}", latest.id, time(latest.taken)));
             if let Some(newest) = found.backups.last().filter(|newest| newest.id != latest.id) {
                 match volume.filter(|name| find(newest, name).is_none()) {
@@ -204,6 +205,34 @@ pub(super) fn latest_with<'a>(
 /// The volume with this name or `NAMESPACE/CLAIM`.
 pub(super) fn find<'a>(backup: &'a BackupEntry, name: &str) -> Option<&'a BackedUpVolume> {
     backup.volumes.iter().find(|volume| volume.name == name || title(volume) == name)
+}
+
+/// Fails if `found` has an empty replacement of the claim `name`. With the name of its plan, or none, all its claims count.
+pub(super) fn check_not_emptied(
+    backups: &[BackupEntry],
+    found: &BackupEntry,
+    name: Option<&str>,
+) -> anyhow::Result<()> {
+    for claim in found.volumes.iter().map(title) {
+        if name.is_some_and(|name| name != found.plan && name != claim) {
+            continue;
+        }
+        let timed = order::times(backups).into_iter().zip(backups);
+        let all = Vec::from_iter(
+            timed.filter_map(|(time, backup)| Some(Saved { time, backup, volume: find(backup, &claim)? })),
+        );
+        let own = all.iter().rfind(|one| one.backup == found);
+        if let Some(earlier) = own.and_then(|own| order::emptied(&all, *own)) {
+            bail!(
+                "claim {claim} was created again, and its latest backup {} is empty; the last one with data is {} of {}; give one \
+                 of these IDs",
+                found.id,
+                earlier.backup.id,
+                time(earlier.backup.taken)
+            );
+        }
+    }
+    Ok(())
 }
 
 /// A claim of `found` that had another volume before, and the last complete backup of that volume. GitOps and StatefulSets replace a

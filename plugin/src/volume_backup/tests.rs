@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use status::volume_backup::{BackupEntry, BackupList, PlanReport, Search, Verified};
 
-use super::choice::{Chosen, before_replacement, latest, latest_with, widened};
+use super::choice::{Chosen, before_replacement, check_not_emptied, latest, latest_with, widened};
 use super::now::Patience;
 use super::{catalog, ls, plans, source, summary, targets};
 use crate::args::{Args, BackupName, Command, Lock, Moment, TargetWhat, VolumeBackupWhat, from_words};
@@ -73,6 +73,20 @@ fn a_claim_that_was_created_again_points_to_its_earlier_backup() {
         assert_eq!(before_replacement(&all, &all[3], of), Some(("shop/wal".to_owned(), &all[1])));
     }
     assert_eq!(before_replacement(&all, &all[3], Some("db")), None);
+}
+
+#[test]
+fn the_backup_of_an_empty_replacement_is_not_the_latest() {
+    let mut all = ["a-1", "b-1"].map(|id| backup(id, "main", "complete"));
+    all[0].volumes[1].used_bytes = 4096;
+    assert!(check_not_emptied(&all, &all[1], None).is_ok(), "the same volume may become empty");
+    all[1].volumes[1].name = "pvc-2".into();
+    for name in [None, Some("main"), Some("shop/wal")] {
+        assert!(check_not_emptied(&all, &all[1], name).is_err(), "{name:?}");
+    }
+    assert!(check_not_emptied(&all, &all[1], Some("db")).is_ok());
+    all[1].volumes[1].used_bytes = 4096;
+    assert!(check_not_emptied(&all, &all[1], None).is_ok());
 }
 
 #[test]

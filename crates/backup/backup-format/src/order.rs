@@ -89,3 +89,10 @@ pub fn replaced<'a>(all: &[Saved<'a>], found: Saved<'a>) -> Option<Saved<'a>> {
         .rfind(|one| one.backup.state == BackupState::Complete && one.volume.name != found.volume.name)
         .copied()
 }
+
+/// If the volume in `found` is empty, the last complete backup with data of a volume that had the name before. GitOps and StatefulSets
+/// replace a lost claim at once with an empty one, whose backup must not count as the latest.
+pub fn emptied<'a>(all: &[Saved<'a>], found: Saved<'a>) -> Option<Saved<'a>> {
+    let with_data = Vec::from_iter(all.iter().filter(|one| one.volume.used_bytes > 0).copied());
+    replaced(&with_data, found).filter(|_| found.volume.used_bytes == 0)
+}

@@ -29,6 +29,23 @@ first_deployment() {
     kubectl holdfast backup now "$(pv_of solo)"
 }
 
+# The API server drops the field, so the driver is asked for an empty volume.
+misname_source() {
+    apps create --filename - <<EOF
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: misnamed}
+spec:
+  storageClassName: holdfast
+  accessModes: [ReadWriteOnce]
+  resources: {requests: {storage: 1Gi}}
+  dataSource: {apiGroup: holdfast.io, kind: BackupSource, name: vault}
+EOF
+    await prints 'has dropped its data source' apps get events --field-selector involvedObject.name=misnamed
+    [ -z "$(pv_of misnamed)" ]
+    apps delete pvc misnamed
+}
+
 deploy_again() {
     delete_namespace
     kubectl create namespace "$NAMESPACE"

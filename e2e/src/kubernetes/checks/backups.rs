@@ -23,7 +23,7 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
 
 /// A claim restores itself in a new namespace of the same name once that has a grant, and another namespace is refused the same backup.
 pub fn source(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
-    let steps = ["first_deployment", "deploy_again", "refuse_neighbor", "clean_up"];
+    let steps = ["first_deployment", "misname_source", "deploy_again", "refuse_neighbor", "clean_up"];
     with_target(cluster, image, "backups-source", &steps)
 }
 

@@ -123,7 +123,7 @@ fn choose<'a>(
             .is_some_and(|head| head.backup.id == one.backup.id)
     });
     let replaced = order::replaced(in_time, found);
-    match (order::of_other_cluster(in_time, found), replaced) {
+    match (order::of_other_cluster(in_time, found), order::emptied(in_time, found)) {
         _ if scope.since.is_some_and(|since| in_time.iter().all(|one| one.time < since)) => {
             item.end(State::Skipped, "its last backup is from before --since".to_owned());
         }
@@ -137,8 +137,7 @@ fn choose<'a>(
             let why = format!("several clusters back it up, as also in {}; restore it by an ID", rival.id);
             item.end(State::Failed, why);
         }
-        // GitOps and StatefulSets replace a lost claim at once with an empty one, which is then backed up too.
-        (None, Some(earlier)) if volume.used_bytes == 0 && earlier.volume.used_bytes > 0 => {
+        (None, Some(earlier)) => {
             let why = format!(
                 "it was created again, and this backup is empty; the last one with data is {} of {}: restore that, or use --at",
                 earlier.backup.id,
@@ -146,7 +145,7 @@ fn choose<'a>(
             );
             item.end(State::Failed, why);
         }
-        (None, _) => {
+        (None, None) => {
             let passed = in_time.last().filter(|one| one.backup.state != BackupState::Complete);
             let notes = [
                 passed.map(|one| format!("the newer backup {} is {}", one.backup.id, one.backup.state)),
