@@ -195,6 +195,11 @@ impl Mounts {
         }))
     }
 
+    /// The client of the operator, on Kubernetes.
+    pub(crate) fn operator(&self) -> Option<enroll::KeyClient> {
+        self.common.key_client.clone()
+    }
+
     /// Takes the master keys of a volume from a CSI driver: for its next attach or, if it is mounted, for a rotation.
     pub(crate) fn offer_keys(&self, volume: VolumeId, master: MasterKeys) {
         process::forbid_core_dumps();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use enroll::{PodName, PolicyAnswer};
 use fuse_mount::{MountMethod, MountPoint, NewMount};
 use tokio::runtime::Handle;
 use tokio::sync::RwLockReadGuard;
@@ -19,7 +20,7 @@ use crate::mounts::{MountedElsewhere, Mounts};
 /// How long the kernel may take to end the connection of a mount that was unmounted.
 const END_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long a request waits to read from the metadata service. Without a limit, kubelet's periodic calls would occupy all of the
+/// How long a request waits to read from the metadata service or the operator. Without a limit, kubelet's periodic calls would occupy all of the
 /// server's threads during an outage.
 const READ_WITHIN: Duration = Duration::from_secs(5);
 
@@ -104,6 +105,9 @@ impl<E: Engine> VolumeHandler<E> {
                 })?;
                 guard.offer_keys(VolumeId(volume), master);
                 Ok(Answer::Done)
+            }
+            Request::FsGroupPolicy { namespace, name } => {
+                fs_group_policy(guard, PodName { namespace, name }).await
             }
             Request::Flush { volume } => flush(guard, VolumeId(volume)).await,
             Request::Detach { volume } => {
@@ -196,6 +200,24 @@ async fn attach(
         }
         Err(error) => Err(failed(error)),
     }
+}
+
+/// Passes the question for a pod's `fsGroupChangePolicy` on to the operator.
+async fn fs_group_policy(guard: MountsGuard<'_>, pod: PodName) -> Result<Answer, Refusal> {
+    let operator =
+        guard.operator().ok_or_else(|| Refusal::new(ErrorCode::Invalid, "this cluster has no operator"))?;
+    drop(guard);
+    let why = match tokio::time::timeout(READ_WITHIN, operator.fs_group_policy(pod)).await {
+        Ok(Ok(PolicyAnswer::Always)) => return Ok(Answer::FsGroupPolicy { is_always: true }),
+        Ok(Ok(PolicyAnswer::OnRootMismatch)) => return Ok(Answer::FsGroupPolicy { is_always: false }),
+        Ok(Ok(PolicyAnswer::Refused(why))) => why,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("timed out after {} s", READ_WITHIN.as_secs()),
+    };
+    let why = format!(
+        "the operator cannot tell the pod's fsGroupChangePolicy: {why}; check the holdfast-operator pods"
+    );
+    Err(Refusal::new(ErrorCode::Failed, why))
 }
 
 /// Waits until a volume's buffered writes are durable. Needs no other process if there are none.

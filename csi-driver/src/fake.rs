@@ -269,6 +269,12 @@ impl Handler for Fake {
                 known(volumes, volume)?.dir = None;
                 devices.remove(&volume);
             }
+            Request::FsGroupPolicy { name, .. } if name == "unknown" => {
+                return Err(Refusal::new(ErrorCode::Failed, "the operator does not answer"));
+            }
+            Request::FsGroupPolicy { name, .. } => {
+                return Ok(Answer::FsGroupPolicy { is_always: name == "always" });
+            }
             Request::Fence { .. } => {
                 return Err(Refusal::new(ErrorCode::Invalid, "there are no other nodes"));
             }

@@ -26,7 +26,7 @@ use crate::proto::csi::{
 use crate::published::Pending;
 use crate::staged::{Staged, Wanted};
 use crate::waiting::{Refused, Turns, blocking};
-use crate::{block, health, published, staged, table, topology, usage};
+use crate::{block, group, health, published, staged, table, topology, usage};
 
 /// The timeout of volume statistics and health.
 const STATS_WITHIN: Duration = Duration::from_secs(4);
@@ -208,7 +208,6 @@ impl Node for Mounter {
         self.run(move |parts| {
             let staging = parts.kubelet.place("staging_target_path", &request.staging_target_path)?;
             let target = parts.kubelet.place("target_path", &request.target_path)?;
-            // A read-only mount also skips the fsGroup walk, which a read-only clone would reject.
             let access = Access::parse(request.volume_capability.as_ref())?
                 .restricted(request.readonly, &request.volume_context);
             let is_shared = is_shared(&request.volume_context, request.volume_capability.as_ref())?;
@@ -220,6 +219,11 @@ impl Node for Mounter {
             };
             if !is_published()? {
                 let call = parts.pending.begin(&target);
+                // A read-only mount skips the fsGroup walk, which a read-only clone would reject.
+                let group = match access.group.filter(|_| !access.is_read_only()) {
+                    Some(id) => Some((id, group::policy(&parts.engine, &request.volume_context)?)),
+                    None => None,
+                };
                 let _turn = parts.turns.take(handle.volume)?;
                 // The call that had the turn may have published it.
                 if !is_published()? {
@@ -231,7 +235,7 @@ impl Node for Mounter {
                         let device = block.stage(&staging, access.is_read_only(), mount)?;
                         block.publish(device, &call, access.is_alone)?;
                     } else {
-                        published::publish(&staging, &mount(&staging)?.row, &call, access)?;
+                        published::publish(&staging, &mount(&staging)?.row, &call, access, group)?;
                     }
                     return Ok(NodePublishVolumeResponse {});
                 }

@@ -3,14 +3,15 @@
 //! Kubelet runs one mount or unmount of a volume at a time, and repeats NodePublishVolume for every running pod. A repeated call
 //! that waited for the metadata service would therefore keep pods from terminating.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use fuse_mount::{Row, is_dead, mount_of};
 use parking_lot::{Mutex, MutexGuard};
+use rustix::fs::Gid;
 use status::problem::{self, Problem};
 use tonic::Status;
 use volume_api::{Answer, AskError, ErrorCode, Request, Volume};
@@ -41,29 +42,32 @@ const FLUSH_WITHIN: Duration = Duration::from_secs(30);
 /// The targets of publish calls in progress.
 ///
 /// Such a call may wait for the metadata service long after kubelet has given up on it. An unpublish cancels it instead of waiting.
+/// Each call has its own entry, so that a retry that gives up does not cancel a long fsGroup change.
 #[derive(Default, Debug)]
-pub struct Pending(Mutex<BTreeSet<PathBuf>>);
+pub struct Pending(Mutex<Vec<Arc<PathBuf>>>);
 
 /// A publish call in progress.
 #[derive(Debug)]
 pub struct Publishing<'a> {
     pending: &'a Pending,
     target: &'a KubeletPath<'a>,
+    entry: Arc<PathBuf>,
 }
 
 impl Pending {
     /// Registers a publish call until the result is dropped.
     pub fn begin<'a>(&'a self, target: &'a KubeletPath<'a>) -> Publishing<'a> {
-        self.targets().insert(target.path.clone());
-        Publishing { pending: self, target }
+        let entry = Arc::new(target.path.clone());
+        self.targets().push(Arc::clone(&entry));
+        Publishing { pending: self, target, entry }
     }
 
     /// After this, no earlier publish call mounts anything on `target`.
     pub fn cancel(&self, target: &KubeletPath<'_>) {
-        self.targets().remove(&target.path);
+        self.targets().retain(|entry| **entry != target.path);
     }
 
-    fn targets(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
+    fn targets(&self) -> MutexGuard<'_, Vec<Arc<PathBuf>>> {
         self.0.lock()
     }
 }
@@ -80,7 +84,7 @@ impl Publishing<'_> {
     /// ABORTED if the target was unpublished since the call began.
     pub fn unless_cancelled(&self, mount: impl FnOnce() -> Result<(), Status>) -> Result<(), Status> {
         let targets = self.pending.targets();
-        if !targets.contains(&self.target.path) {
+        if !targets.iter().any(|entry| Arc::ptr_eq(entry, &self.entry)) {
             return Err(Status::aborted(format!(
                 "mounting the volume on {} was cancelled by a later call; try again",
                 self.target.path.display()
@@ -92,7 +96,7 @@ impl Publishing<'_> {
 
 impl Drop for Publishing<'_> {
     fn drop(&mut self) {
-        self.pending.cancel(self.target);
+        self.pending.targets().retain(|entry| !Arc::ptr_eq(entry, &self.entry));
     }
 }
 
@@ -138,7 +142,7 @@ pub fn check_published(engine: &Engine, handle: Handle) -> Result<Option<Volume>
     }
 }
 
-/// Bind-mounts the volume that is staged on `staged`, as `row`, on the call's target.
+/// Bind-mounts the volume that is staged on `staged`, as `row`, on the call's target, after giving its files to `group`.
 ///
 /// # Errors
 /// ABORTED if the target was unpublished since the call began.
@@ -147,6 +151,7 @@ pub fn publish(
     row: &Row,
     call: &Publishing<'_>,
     access: Access,
+    group: Option<(Gid, group::Policy)>,
 ) -> Result<(), Status> {
     let target = call.target;
     if access.is_alone
@@ -157,7 +162,7 @@ pub fn publish(
     let failed = |error: io::Error| {
         Status::internal(format!("cannot mount the volume on {}: {error}", target.path.display()))
     };
-    let from = prepare(staged, row, access).map_err(failed)?;
+    let from = prepare(staged, row, group).map_err(failed)?;
     let copy = || {
         target.make()?;
         fuse_mount::copy(from.as_fd(), target.open()?.as_fd(), access.attributes)
@@ -173,17 +178,15 @@ pub fn publish(
 }
 
 /// Opens the staged mount, and applies the pod's fsGroup to it.
-fn prepare(staged: &KubeletPath<'_>, row: &Row, access: Access) -> io::Result<OwnedFd> {
+fn prepare(staged: &KubeletPath<'_>, row: &Row, group: Option<(Gid, group::Policy)>) -> io::Result<OwnedFd> {
     let from = staged.open()?;
     // Without this check the directory below would be published if the mount was lost meanwhile.
     if mount_of(from.as_fd())? != row.id {
         return Err(io::Error::other("the volume was unmounted in the meantime"));
     }
-    if let Some(group) = access.group
-        && !access.is_read_only()
-    {
+    if let Some((group, policy)) = group {
         // This process holds devices of mounts, and must be able to exit while no engine answers.
-        fuse_mount::apart(Some(from.as_fd()), || group::give(from.as_fd(), group))??;
+        fuse_mount::apart(Some(from.as_fd()), || group::give(from.as_fd(), group, policy))??;
     }
     Ok(from)
 }
@@ -225,5 +228,25 @@ pub fn flush(engine: &Engine, kubelet: &KubeletDir, handle: Handle) -> Result<()
         // An engine of release 0.1 flushes when the volume is unstaged.
         Err(AskError::Refused(refusal)) if refusal.kind == ErrorCode::Invalid => Ok(()),
         flushed => flushed.map(drop).map_err(status),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Pending;
+    use crate::place::KubeletDir;
+
+    #[test]
+    fn only_an_unpublish_cancels_a_publish() {
+        let dir = tempfile::tempdir().expect("a folder");
+        std::fs::create_dir(dir.path().join("pods")).expect("a directory");
+        let (kubelet, pending) = (KubeletDir::open(dir.path()).expect("opened"), Pending::default());
+        let path = dir.path().join("pods/a").to_string_lossy().into_owned();
+        let target = kubelet.place("target_path", &path).expect("a valid path");
+        let first = pending.begin(&target);
+        drop(pending.begin(&target));
+        assert!(first.unless_cancelled(|| Ok(())).is_ok());
+        pending.cancel(&target);
+        assert!(first.unless_cancelled(|| Ok(())).is_err());
     }
 }

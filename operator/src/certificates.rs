@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
-use enroll::{KeyAnswer, Request, Sign, VALID, audience};
+use enroll::{KeyAnswer, PodName, PolicyAnswer, Request, Sign, VALID, audience};
 use identity::{Authority, Credentials, Name, Role};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
 use kube::api::PostParams;
@@ -20,7 +20,7 @@ use crate::metadata_client::MetadataClient;
 use crate::transport::Transport;
 use crate::trusted_nodes::TrustedNodes;
 use crate::workload::Kind;
-use crate::{Operator, volume_keys};
+use crate::{Operator, fs_group, volume_keys};
 
 /// The port on which pods enroll for certificates.
 pub const PORT: u16 = 7400;
@@ -199,6 +199,14 @@ struct Signer {
 }
 
 impl Sign for Signer {
+    fn fs_group_policy(
+        &self,
+        peer: Name,
+        pod: PodName,
+    ) -> Pin<Box<dyn Future<Output = PolicyAnswer> + Send + '_>> {
+        Box::pin(fs_group::policy(self.client.clone(), peer, pod))
+    }
+
     fn volume_key(&self, peer: Name, volume: u32) -> Pin<Box<dyn Future<Output = KeyAnswer> + Send + '_>> {
         match self.operator.upgrade() {
             Some(operator) => Box::pin(volume_keys::answer(operator, peer, volume)),

@@ -22,6 +22,7 @@
 //! | `capacity` | the CSIStorageCapacity objects that tell the scheduler which nodes take local claims |
 //! | `node_access` | the volumes that each node and gateway may use, by their pods |
 //! | `certificates` | the CA that signs the certificates of pods |
+//! | `fs_group` | the `fsGroupChangePolicy` of a pod, for its node |
 //! | `trusted_nodes` | the nodes that may run the control plane |
 //! | `volume_keys` | the keys of volumes in a KMS: who gets one, their moves and rotations |
 //! | `metadata_client`, `transport` | the RPC client for the metadata service; its link and the listening ports, which the program supplies |
@@ -55,6 +56,7 @@ pub mod diagnosis;
 mod events;
 mod failover;
 mod field_managers;
+mod fs_group;
 mod gateway;
 #[cfg(test)]
 mod golden;

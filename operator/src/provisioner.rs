@@ -121,7 +121,8 @@ impl Handler for Provisioner {
                 Request::Attach { .. }
                 | Request::AttachShared { .. }
                 | Request::Flush { .. }
-| Request::Keys { .. }
+                | Request::Keys { .. }
+                | Request::FsGroupPolicy { .. }
                 | Request::Detach { .. }
                 | Request::Fence { .. } => Err(Refusal::new(
                     ErrorCode::Invalid,

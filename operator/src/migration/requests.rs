@@ -119,8 +119,8 @@ impl<'a> Requests<'a> {
                 self.prepare(record, old()?).await?;
                 if let Some(group) = ignored_group(old()?, &record.claim, &objects.users) {
                     show(Report::Done(&format!(
-                        "warning: the old storage may ignore the pod's fsGroup, but Holdfast gives group {group} access to all files \
-                         unless the root has that group; see \"Pods with an fsGroup\" in the manual"
+                        "warning: the old storage may ignore the pod's fsGroup, but Holdfast gives group {group} access to all files; \
+                         see \"Pods with an fsGroup\" in the manual"
                     )));
                 }
                 self.save(old()?, record).await?;

@@ -190,6 +190,13 @@ pub enum Request {
         /// The keys by version.
         keys: Secret,
     },
+    /// Asks the operator for the `fsGroupChangePolicy` of a pod on this node: [`Answer::FsGroupPolicy`].
+    FsGroupPolicy {
+        /// The pod's namespace.
+        namespace: String,
+        /// Its name.
+        name: String,
+    },
     /// Flushes the writes that this node has buffered for a volume. Done means that they are durable, or that the node was fenced
     /// and can never store them. [`ErrorCode::Later`] if they cannot be stored now. Release 0.1 refuses it with [`ErrorCode::Invalid`].
     Flush {
@@ -246,6 +253,11 @@ pub enum Answer {
     Snapshots {
         /// In the order of their volumes and numbers.
         snapshots: Vec<Snapshot>,
+    },
+    /// A pod's `fsGroupChangePolicy`.
+    FsGroupPolicy {
+        /// Whether it is `Always`, and not `OnRootMismatch`.
+        is_always: bool,
     },
     /// It is not done.
     Refused(Refusal),

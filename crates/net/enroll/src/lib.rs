@@ -7,11 +7,12 @@
 //! The protocol runs over TLS 1.3 with a server certificate only. The client sends a [`Request`] as JSON and closes its side of the
 //! stream; the operator does the same with an [`Answer`]. Each message is limited to 64 KiB.
 //!
-//! A process that has a certificate asks for the key of a volume in the same way, with a [`KeyClient`].
+//! A process that has a certificate asks for the key of a volume, or a pod's fsGroup policy, in the same way, with a [`KeyClient`].
 //!
 //! Outside Kubernetes, processes [`join`] with a token, and the metadata leader signs.
 
 mod client;
+mod fs_group;
 pub mod join;
 mod monitor;
 mod server;
@@ -20,6 +21,7 @@ mod tests;
 mod volume_key;
 
 pub use client::Enrollment;
+pub use fs_group::{PodName, PolicyAnswer};
 pub use monitor::monitor;
 pub use server::{Sign, VALID, serve};
 pub use volume_key::{FetchKeyError, KeyAnswer, KeyClient};

@@ -13,8 +13,9 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
+use crate::fs_group::PolicyRequest;
 use crate::volume_key::KeyRequest;
-use crate::{Answer, EXCHANGE_MAX, KeyAnswer, Request, read};
+use crate::{Answer, EXCHANGE_MAX, KeyAnswer, PodName, PolicyAnswer, Request, read};
 
 /// How long a certificate is valid.
 pub const VALID: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -34,6 +35,13 @@ pub trait Sign: Send + Sync + 'static {
 
     /// The key of the volume with this ID, if the holder of the certificate `peer` may have it.
     fn volume_key(&self, peer: Name, volume: u32) -> Pin<Box<dyn Future<Output = KeyAnswer> + Send + '_>>;
+
+    /// The `fsGroupChangePolicy` of a pod, if it is on the node of the certificate `peer`.
+    fn fs_group_policy(
+        &self,
+        peer: Name,
+        pod: PodName,
+    ) -> Pin<Box<dyn Future<Output = PolicyAnswer> + Send + '_>>;
 }
 
 #[derive(serde::Deserialize)]
@@ -41,6 +49,7 @@ pub trait Sign: Send + Sync + 'static {
 enum AnyRequest {
     Certificate(Request),
     Key(KeyRequest),
+    Policy(PolicyRequest),
 }
 
 /// Answers requests for certificates, for ever.
@@ -82,7 +91,11 @@ async fn answer(stream: TcpStream, who: &Credentials, signer: &dyn Sign) -> io::
         (AnyRequest::Key(request), Some(peer)) => {
             serde_json::to_vec(&signer.volume_key(peer, request.key_of_volume).await)?
         }
-        (AnyRequest::Key(_), None) => {
+        (AnyRequest::Policy(request), Some(peer)) => {
+            serde_json::to_vec(&signer.fs_group_policy(peer, request.fs_group_policy_of).await)?
+        }
+        // Both kinds of answers spell a refusal alike.
+        (AnyRequest::Key(_) | AnyRequest::Policy(_), None) => {
             serde_json::to_vec(&KeyAnswer::Refused("the request has no certificate".into()))?
         }
     };

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use uuid::Uuid;
 
-use crate::{Enrollment, KeyAnswer, KeyClient, Request, Sign, serve};
+use crate::{Enrollment, KeyAnswer, KeyClient, PodName, PolicyAnswer, Request, Sign, serve};
 
 /// A machine that has other work is slow; nothing here takes a second.
 async fn soon(done: impl Future<Output = ()>) {
@@ -34,6 +34,18 @@ impl Sign for ByToken {
             }
             self.0.certify(&name, &request.public_key, crate::server::VALID).map_err(|why| why.to_string())
         })
+    }
+
+    /// Each node has one pod, which has the node's name.
+    fn fs_group_policy(
+        &self,
+        peer: Name,
+        pod: PodName,
+    ) -> Pin<Box<dyn Future<Output = PolicyAnswer> + Send + '_>> {
+        Box::pin(std::future::ready(match peer.node == pod.name {
+            true => PolicyAnswer::Always,
+            false => PolicyAnswer::Refused("it has no such pod".into()),
+        }))
     }
 
     /// Each node has one volume, whose key is the node's name.
@@ -163,4 +175,17 @@ async fn a_key_goes_to_the_name_in_the_certificate() {
     stream.write_all(br#"{"key_of_volume": 7}"#).await.unwrap();
     stream.shutdown().await.unwrap();
     assert!(matches!(crate::read::<KeyAnswer>(&mut stream).await.unwrap(), KeyAnswer::Refused(_)));
+}
+
+#[tokio::test]
+async fn a_node_asks_for_the_policy_of_a_pod_with_its_certificate() {
+    let authority = Authority::new(Uuid::new_v4()).unwrap();
+    let certificate = authority.certificate().to_owned();
+    let (_keep, at) = operator(authority).await;
+    let (_dir, enrollment) = pod(&certificate, "node-7", &at);
+    soon(enrollment.ready()).await;
+    let client = KeyClient { operator: at, who: Credentials::load(&enrollment.certs).unwrap() };
+    let named = |name: &str| PodName { namespace: "app".into(), name: name.into() };
+    assert_eq!(client.fs_group_policy(named("node-7")).await.unwrap(), PolicyAnswer::Always);
+    assert!(matches!(client.fs_group_policy(named("node-8")).await.unwrap(), PolicyAnswer::Refused(_)));
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use identity::{Credentials, Role};
 use rustls::pki_types::ServerName;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -44,7 +45,7 @@ pub enum FetchKeyError {
     Refused(String),
 }
 
-/// Asks the operator for the keys of volumes.
+/// Asks the operator for the keys of volumes, and for what else a mount needs from it.
 #[derive(Clone, Debug)]
 pub struct KeyClient {
     /// Host and port of the operator.
@@ -58,7 +59,9 @@ impl KeyClient {
     #[border::boxed]
     pub async fn fetch(&self, volume: u32) -> Result<Vec<u8>, FetchKeyError> {
         let silent = |why: String| FetchKeyError::Silent { at: self.operator.clone(), why };
-        match timeout(EXCHANGE_MAX, self.ask(volume)).await {
+        let request = serde_json::to_vec(&KeyRequest { key_of_volume: volume })
+            .map_err(|why| silent(why.to_string()))?;
+        match timeout(EXCHANGE_MAX, self.ask::<KeyAnswer>(request)).await {
             Err(_) => Err(silent(format!("timed out after {} s", EXCHANGE_MAX.as_secs()))),
             Ok(Err(why)) => Err(silent(why.to_string())),
             Ok(Ok(KeyAnswer::Refused(why))) => Err(FetchKeyError::Refused(why)),
@@ -66,12 +69,15 @@ impl KeyClient {
         }
     }
 
-    async fn ask(&self, volume: u32) -> Result<KeyAnswer, Box<dyn std::error::Error + Send + Sync>> {
+    pub(crate) async fn ask<A: DeserializeOwned>(
+        &self,
+        request: Vec<u8>,
+    ) -> Result<A, Box<dyn std::error::Error + Send + Sync>> {
         let connector = TlsConnector::from(self.who.client(Role::Operator)?);
         let stream = TcpStream::connect(&self.operator).await?;
         // The operator is verified by the name in its certificate, not by this server name.
         let mut stream = connector.connect(ServerName::try_from("operator")?, stream).await?;
-        stream.write_all(&serde_json::to_vec(&KeyRequest { key_of_volume: volume })?).await?;
+        stream.write_all(&request).await?;
         stream.shutdown().await?;
         Ok(read(&mut stream).await?)
     }
