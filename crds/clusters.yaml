@@ -109,7 +109,7 @@ spec:
                       pattern: ^[A-Za-z0-9_-]+$
                       type: string
                     restoreGrants:
-                      description: Lets the claims of a namespace restore the backups of another one through a `BackupSource`. Without a grant, a namespace gets only the backups of its own name, and none at all from a `readOnly` target.
+                      description: 'Lets the claims of a namespace restore the backups of another one through a `BackupSource`. Without a grant, a namespace gets only its own backups: not those of an earlier namespace with its name, and none at all from a `readOnly` target. For a cluster that is rebuilt, `{to: "*"}` gives each namespace the backups of its name.'
                       items:
                         description: The permission to restore the backups of a namespace.
                         properties:
@@ -439,7 +439,7 @@ spec:
                     maxItems: 64
                     type: array
                   mode:
-                    description: '`Enforce` refuses a node all other volumes, and `Audit` only reports what would be refused. Default: `Enforce`, or `Audit` if the cluster had volumes when it was upgraded from release 0.3 or earlier.'
+                    description: '`Enforce` refuses a node all other volumes, and `Audit` only reports what would be refused. Default: `Enforce`; a cluster that had volumes under release 0.3 or earlier first audits until an hour has passed without a refusal.'
                     nullable: true
                     pattern: ^(Enforce|Audit)$
                     type: string
@@ -879,7 +879,7 @@ spec:
                 nullable: true
                 type: string
               conditions:
-                description: Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves all data, including in the `Degraded` and `Updating` phases. `DrainWaiting` is true while a drain has to wait. `RollbackPossible` is true from the start of an upgrade until its feature level is raised. `SpotNodesAvoided` and `MetadataSurvivesZoneLoss` are false while data or metadata is placed at risk. `Reconciling` exists while pods are being created or replaced, and `Stalled` while the spec needs your action.
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves all data, including in the `Degraded` and `Updating` phases. `DrainWaiting` is true while a drain has to wait. `RollbackPossible` is true from the start of an upgrade until its feature level is raised. `SpotNodesAvoided` and `MetadataSurvivesZoneLoss` are false while data or metadata is placed at risk. `MemoryRequestsFit` is false while a node lacks the room to raise a memory request. `Reconciling` exists while pods are being created or replaced, and `Stalled` while the spec needs your action.
                 items:
                   properties:
                     lastTransitionTime:

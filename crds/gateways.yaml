@@ -84,6 +84,9 @@ spec:
                 description: Settings of NFS.
                 nullable: true
                 properties:
+                  allowClusterNetworks:
+                    description: Set to true to let `networks` include addresses of this cluster's nodes or pods. Any pod can then act as any user.
+                    type: boolean
                   allowUnprivilegedPorts:
                     description: Set to true to accept source ports above 1023. Any user of a client machine can then act as any other.
                     type: boolean
@@ -268,7 +271,7 @@ spec:
                 nullable: true
                 type: string
               conditions:
-                description: Conditions for `kubectl wait` and other tools. `Ready` is true while all claims are accepted and a pod with this spec is ready. `Degraded` is true while a pod or data server is not ready.
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true while all claims are accepted and a pod with this spec is ready. `Degraded` is true while a pod or data server is not ready, or NFS admits nodes or pods without `nfs.allowClusterNetworks`.
                 items:
                   properties:
                     lastTransitionTime:

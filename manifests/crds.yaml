@@ -377,7 +377,7 @@ spec:
                       pattern: ^[A-Za-z0-9_-]+$
                       type: string
                     restoreGrants:
-                      description: Lets the claims of a namespace restore the backups of another one through a `BackupSource`. Without a grant, a namespace gets only the backups of its own name, and none at all from a `readOnly` target.
+                      description: 'Lets the claims of a namespace restore the backups of another one through a `BackupSource`. Without a grant, a namespace gets only its own backups: not those of an earlier namespace with its name, and none at all from a `readOnly` target. For a cluster that is rebuilt, `{to: "*"}` gives each namespace the backups of its name.'
                       items:
                         description: The permission to restore the backups of a namespace.
                         properties:
@@ -707,7 +707,7 @@ spec:
                     maxItems: 64
                     type: array
                   mode:
-                    description: '`Enforce` refuses a node all other volumes, and `Audit` only reports what would be refused. Default: `Enforce`, or `Audit` if the cluster had volumes when it was upgraded from release 0.3 or earlier.'
+                    description: '`Enforce` refuses a node all other volumes, and `Audit` only reports what would be refused. Default: `Enforce`; a cluster that had volumes under release 0.3 or earlier first audits until an hour has passed without a refusal.'
                     nullable: true
                     pattern: ^(Enforce|Audit)$
                     type: string
@@ -1147,7 +1147,7 @@ spec:
                 nullable: true
                 type: string
               conditions:
-                description: Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves all data, including in the `Degraded` and `Updating` phases. `DrainWaiting` is true while a drain has to wait. `RollbackPossible` is true from the start of an upgrade until its feature level is raised. `SpotNodesAvoided` and `MetadataSurvivesZoneLoss` are false while data or metadata is placed at risk. `Reconciling` exists while pods are being created or replaced, and `Stalled` while the spec needs your action.
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves all data, including in the `Degraded` and `Updating` phases. `DrainWaiting` is true while a drain has to wait. `RollbackPossible` is true from the start of an upgrade until its feature level is raised. `SpotNodesAvoided` and `MetadataSurvivesZoneLoss` are false while data or metadata is placed at risk. `MemoryRequestsFit` is false while a node lacks the room to raise a memory request. `Reconciling` exists while pods are being created or replaced, and `Stalled` while the spec needs your action.
                 items:
                   properties:
                     lastTransitionTime:
@@ -1450,6 +1450,9 @@ spec:
                 description: Settings of NFS.
                 nullable: true
                 properties:
+                  allowClusterNetworks:
+                    description: Set to true to let `networks` include addresses of this cluster's nodes or pods. Any pod can then act as any user.
+                    type: boolean
                   allowUnprivilegedPorts:
                     description: Set to true to accept source ports above 1023. Any user of a client machine can then act as any other.
                     type: boolean
@@ -1634,7 +1637,7 @@ spec:
                 nullable: true
                 type: string
               conditions:
-                description: Conditions for `kubectl wait` and other tools. `Ready` is true while all claims are accepted and a pod with this spec is ready. `Degraded` is true while a pod or data server is not ready.
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true while all claims are accepted and a pod with this spec is ready. `Degraded` is true while a pod or data server is not ready, or NFS admits nodes or pods without `nfs.allowClusterNetworks`.
                 items:
                   properties:
                     lastTransitionTime:
@@ -2349,7 +2352,7 @@ spec:
                 pattern: (?i)^ *(any|nvme|ssd|hdd) *$
                 type: string
               encryption:
-                description: 'Encryption of file data: `none` or `aes-256-gcm`. Mounts need the key, from `holdfast up --key-file`, from the Secret that the PersistentVolume names, or from a KMS. A clone has the encryption of its source. Immutable. Default: `none`.'
+                description: 'Encryption of file data: `none` or `aes-256-gcm`. Mounts need the key, from `holdfast up --key-file`, from the Secret that the PersistentVolume names, or from a KMS. A clone has the encryption of its source. The contents of files are encrypted. So are symlink targets and the values of extended attributes, with SMB streams and S3 metadata, in volumes that were created at feature level 4. The names of files and attributes, the directory tree, ACLs, owners, modes, times and sizes are not. Immutable. Default: `none`.'
                 maxLength: 32
                 nullable: true
                 pattern: (?i)^ *(none|aes-256-gcm) *$
@@ -2462,7 +2465,7 @@ spec:
                 description: Set to true to create the volume in any metadata partition, instead of that of its claim's namespace. It then cannot be part of a group snapshot. A clone stays in the partition of its source. A later change moves nothing.
                 type: boolean
               tier:
-                description: 'Which data goes to the bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all). Existing data follows in the background, as `holdfast heat` shows. With `tier` and `s3-only`, the size `max` is 1PiB. Except in a Volume resource, `tiered` is another spelling of `tier`. Default: `local`.'
+                description: 'Which data goes to the bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all). By default, a new volume is mirrored if the cluster has a bucket. Only an encrypted volume''s data is encrypted there. Existing data follows in the background, as `holdfast heat` shows. With `tier` and `s3-only`, the size `max` is 1PiB. Except in a Volume resource, `tiered` is another spelling of `tier`.'
                 maxLength: 32
                 nullable: true
                 pattern: (?i)^ *(local|tier|mirror|s3-only) *$

@@ -1,4 +1,4 @@
-# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 72f16639
+# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 98fc1c96
 ---
 apiVersion: v1
 kind: Namespace
@@ -266,6 +266,10 @@ rules:
   # A claim restores itself from the BackupSource that its dataSourceRef names.
   - apiGroups: [holdfast.io]
     resources: [backupsources]
+    verbs: [list, watch]
+  # A backup belongs to a namespace's UID, because its name can be reused.
+  - apiGroups: [""]
+    resources: [namespaces]
     verbs: [list, watch]
   - apiGroups: [""]
     resources: [nodes]

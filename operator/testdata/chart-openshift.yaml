@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum de35b34a
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 56933e8a
 ---
 apiVersion: v1
 kind: Namespace
@@ -266,6 +266,10 @@ rules:
   # A claim restores itself from the BackupSource that its dataSourceRef names.
   - apiGroups: [holdfast.io]
     resources: [backupsources]
+    verbs: [list, watch]
+  # A backup belongs to a namespace's UID, because its name can be reused.
+  - apiGroups: [""]
+    resources: [namespaces]
     verbs: [list, watch]
   - apiGroups: [""]
     resources: [nodes]

@@ -111,7 +111,7 @@ spec:
                 pattern: (?i)^ *(any|nvme|ssd|hdd) *$
                 type: string
               encryption:
-                description: 'Encryption of file data: `none` or `aes-256-gcm`. Mounts need the key, from `holdfast up --key-file`, from the Secret that the PersistentVolume names, or from a KMS. A clone has the encryption of its source. Immutable. Default: `none`.'
+                description: 'Encryption of file data: `none` or `aes-256-gcm`. Mounts need the key, from `holdfast up --key-file`, from the Secret that the PersistentVolume names, or from a KMS. A clone has the encryption of its source. The contents of files are encrypted. So are symlink targets and the values of extended attributes, with SMB streams and S3 metadata, in volumes that were created at feature level 4. The names of files and attributes, the directory tree, ACLs, owners, modes, times and sizes are not. Immutable. Default: `none`.'
                 maxLength: 32
                 nullable: true
                 pattern: (?i)^ *(none|aes-256-gcm) *$
@@ -224,7 +224,7 @@ spec:
                 description: Set to true to create the volume in any metadata partition, instead of that of its claim's namespace. It then cannot be part of a group snapshot. A clone stays in the partition of its source. A later change moves nothing.
                 type: boolean
               tier:
-                description: 'Which data goes to the bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all). Existing data follows in the background, as `holdfast heat` shows. With `tier` and `s3-only`, the size `max` is 1PiB. Except in a Volume resource, `tiered` is another spelling of `tier`. Default: `local`.'
+                description: 'Which data goes to the bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all). By default, a new volume is mirrored if the cluster has a bucket. Only an encrypted volume''s data is encrypted there. Existing data follows in the background, as `holdfast heat` shows. With `tier` and `s3-only`, the size `max` is 1PiB. Except in a Volume resource, `tiered` is another spelling of `tier`.'
                 maxLength: 32
                 nullable: true
                 pattern: (?i)^ *(local|tier|mirror|s3-only) *$
