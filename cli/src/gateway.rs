@@ -90,6 +90,7 @@ fn run_with<P: clap::Args>(
     start: impl AsyncFnOnce(&P, Arc<Gateway>, Stop) -> anyhow::Result<Server>,
 ) -> anyhow::Result<ExitCode> {
     exports::check_distinct(&args.common.volumes)?;
+    exports::check_key_names(&args.common.volumes, &args.common.key_files)?;
     let source = Source::prepare(&args.common, protocol)?;
     let start = async |gateway, stop| start(&args.protocol, gateway, stop).await;
     daemon::startup::run(serve(protocol, &args.common, &source, start)).map(|()| ExitCode::SUCCESS)

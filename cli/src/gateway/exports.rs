@@ -21,7 +21,7 @@ use types::Feature;
 
 use super::Protocol;
 use super::source::Source;
-use crate::args::{CommonGatewayArgs, ExportArg};
+use crate::args::{CommonGatewayArgs, ExportArg, KeySource};
 use crate::read_cache;
 
 /// How often key files are read again, and missing volumes are tried.
@@ -258,6 +258,18 @@ impl<'a> Opener<'a> {
     }
 }
 
+/// Refuses a key for a volume that is not exported, because the volume that it was meant for may store plaintext.
+pub(super) fn check_key_names(exports: &[ExportArg], keys: &[KeySource]) -> anyhow::Result<()> {
+    let volumes: Vec<&str> = exports.iter().map(|export| export.volume.as_str()).collect();
+    match keys.iter().filter_map(|key| key.volume.as_deref()).find(|name| !volumes.contains(name)) {
+        Some(name) => bail!(
+            "--key-file names the volume {name}, which is not exported; name one of these volumes: {}",
+            volumes.join(", ")
+        ),
+        None => Ok(()),
+    }
+}
+
 async fn stop_all(open: &[(&ExportArg, RunningVolume)]) -> anyhow::Result<()> {
     let mut all = Ok(());
     for (export, volume) in open {
@@ -276,4 +288,18 @@ async fn require_level(placement: &Map) -> anyhow::Result<()> {
     bail!(
         "gateways need feature level 1; finish the upgrade of the cluster, whose state `holdfast status` shows"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ExportArg, KeySource, check_key_names};
+
+    #[test]
+    fn a_key_must_name_an_exported_volume_and_not_its_export() {
+        let exports = [ExportArg { name: "data".into(), volume: "default".into() }];
+        for (name, is_accepted) in [(None, true), (Some("default"), true), (Some("data"), false)] {
+            let keys = [KeySource { volume: name.map(Into::into), path: "keys".into() }];
+            assert_eq!(check_key_names(&exports, &keys).is_ok(), is_accepted, "{name:?}");
+        }
+    }
 }
