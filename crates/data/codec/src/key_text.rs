@@ -76,8 +76,13 @@ impl KeyText {
         let text = self.saved[0].as_str();
         let has_comment =
             text.contains(char::is_whitespace) && text.split_whitespace().any(|word| word.starts_with('#'));
+        // Whatever follows a whole key in Base64 or hex on its line is a note.
+        let rest = text.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "+/=_-".contains(c));
+        let has_note = text.len() - rest.len() >= KEY_MIN && rest.starts_with(['#', ';', ' ', '\t']);
         let quotes = [('"', '"'), ('\'', '\''), ('\u{201c}', '\u{201d}'), ('\u{2018}', '\u{2019}')];
-        has_comment || quotes.into_iter().any(|(open, close)| text.starts_with(open) && text.ends_with(close))
+        has_comment
+            || has_note
+            || quotes.into_iter().any(|(open, close)| text.starts_with(open) && text.ends_with(close))
     }
 
     /// What the user must know about its text, as the predicate of a sentence.
@@ -163,14 +168,15 @@ mod tests {
             ["KEY  # January", "KEY\t#1", "# backups\nKEY", "KEY\r\n#old", "\"KEY\"\n", "\u{feff}'KEY'"];
         let invisible =
             ["KEY\n\nKEY", "KEY\n  KEY", "KEY \nKEY", "KEY\0", "KEY\u{200b}", "\u{1b}KEY", "KEY\u{feff}"];
-        for form in annotated.into_iter().chain(invisible) {
+        let noted = ["KEY#1", "KEY // prod", "KEY;prod", "KEY (prod, 2027)"];
+        for form in annotated.into_iter().chain(invisible).chain(noted) {
             let text = form.replace("KEY", &plain);
             assert!(key(&text).has_stray_text(), "{form:?}");
             assert_eq!(master(&text).check_current(), Err(crate::KeyError::StrayText(1)));
             let wrapped = master(&text).wrap(&volume_key);
             assert!(master(&text).unwrap(&wrapped).is_ok() && master(&plain).unwrap(&wrapped).is_err());
         }
-        for form in ["KEY", "#KEY", "KEY#1", "'KEY", "KEY and words", "KEY\nKEY", "\u{feff}KEY\r\nKEY\r\n"] {
+        for form in ["KEY", "#KEY", "a#KEY", "'KEY", "words and KEY", "KEY\nKEY", "\u{feff}KEY\r\nKEY\r\n"] {
             assert_eq!(master(&form.replace("KEY", &plain)).check_current(), Ok(()), "{form}");
         }
     }
