@@ -36,12 +36,13 @@ struct Setting<'a> {
 }
 
 impl<'a> Profile<'a> {
-    fn all(&self, name: &str) -> Vec<&Setting<'a>> {
-        self.settings.iter().filter(|setting| setting.name.eq_ignore_ascii_case(name)).collect()
+    /// As in a shell, a later value replaces an earlier one.
+    fn last(&self, name: &str) -> Option<&Setting<'a>> {
+        self.settings.iter().rfind(|setting| setting.name.eq_ignore_ascii_case(name))
     }
 
     fn has(&self, name: &str) -> bool {
-        !self.all(name).is_empty()
+        self.last(name).is_some()
     }
 
     fn unsupported(&self) -> Option<&'static str> {
@@ -184,7 +185,7 @@ impl KeyFiles {
             ("", None) => String::new(),
             (name, None) => format!(" in profile [{name}]"),
         };
-        let settings = NAMES.map(|name| profile.all(name).first().copied());
+        let settings = NAMES.map(|name| profile.last(name));
         let places = settings.map(|found| found.map(|one| format!("line {}", one.line)).unwrap_or_default());
         self.credentials(settings.map(|found| Some(found?.value)), places, &detail)
     }
@@ -223,15 +224,9 @@ pub fn credential_warnings(path: &Path) -> Vec<String> {
     let text = peek(file);
     let (all, shown) = (profiles(&text), file.display());
     let Some(used) = choose(&all, wanted).filter(|profile| profile.has(ID)) else { return Vec::new() };
-    let mut warnings = Vec::new();
-    if let Some(setting) = used.unsupported() {
-        warnings.push(format!("{setting} in {shown} is ignored, and the profile's own access key is used"));
-    }
-    let differs = |name: &&str| used.all(name).windows(2).any(|pair| pair[0].value != pair[1].value);
-    if let Some(name) = NAMES.into_iter().find(differs) {
-        warnings.push(format!("{shown} sets {name} twice, and the first value is used; remove one"));
-    }
-    warnings
+    let ignored =
+        |setting| format!("{setting} in {shown} is ignored, and the profile's own access key is used");
+    used.unsupported().map(ignored).into_iter().collect()
 }
 
 #[cfg(test)]
@@ -340,6 +335,6 @@ mod tests {
             "",
         );
         check(&[WORK, "role_arn = r\n"], "keys", None, work, "role_arn");
-        check(&[WORK, "AWS_ACCESS_KEY_ID=new\n"], "keys", None, work, "twice");
+        check(&[WORK, "AWS_ACCESS_KEY_ID=new\n"], "keys", None, "new ws None", "");
     }
 }
