@@ -427,7 +427,7 @@ seLinux:
 networkPolicy:
   # Create policies that allow only the traffic that Holdfast needs. Required if the namespace denies traffic by default.
   create: false
-  # Who may read the metrics, which name claims and directories: a list of NetworkPolicy peers, for example
+  # Who may reach the port of the metrics: a list of NetworkPolicy peers, for example
   # `[{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]`. If empty, everybody may.
   metricsFrom: []
 
@@ -435,7 +435,7 @@ networkPolicy:
 serviceMonitor:
   # Create the ServiceMonitor. With `auto`, it is created if the Kubernetes cluster has the ServiceMonitor CRD.
   create: auto
-  # Namespace of the ServiceMonitor. If empty, the release namespace is used.
+  # Namespace of the ServiceMonitor, and of the Secret with its token. If empty, the release namespace is used.
   namespace: ""
   # Labels by which Prometheus selects the ServiceMonitor, for example `{release: kube-prometheus-stack}`.
   labels: {}

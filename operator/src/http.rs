@@ -14,7 +14,7 @@ use k8s_api::{BackupPlan, Gateway, Replication, Site};
 
 use crate::Operator;
 use crate::readiness::ReadyMetric;
-use crate::volume_info::VolumeInfo;
+use crate::volume_info::{self, VolumeInfo};
 
 /// The port of these endpoints, the same for every component.
 const PORT: u16 = 7490;
@@ -117,7 +117,7 @@ pub async fn serve(operator: Arc<Operator>) -> anyhow::Result<()> {
             // Connections are not limited, or any pod could take them all and make the probes fail.
             let (stream, _) = next_connection(|context| listener.poll_accept(context)).await;
             let operator = Arc::clone(&operator);
-            let handle = move |request: Request<Incoming>| std::future::ready(page(&operator, &request));
+            let handle = move |request: Request<Incoming>| page(Arc::clone(&operator), request);
             // An error means that the client has disconnected: there is nothing to do about it.
             tokio::spawn(serve_connection(stream, IDLE, handle));
         }
@@ -125,16 +125,17 @@ pub async fn serve(operator: Arc<Operator>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn page(operator: &Operator, request: &Request<Incoming>) -> Reply {
-    let (status, kind, text) = match request.uri().path() {
-        "/metrics" => (
-            StatusCode::OK,
-            "application/openmetrics-text; version=1.0.0; charset=utf-8",
-            operator.issuer.metrics()
-                + &operator.keys.health.text()
-                + &operator.metrics.volume_info.text()
-                + &operator.metrics.text(),
-        ),
+async fn page(operator: Arc<Operator>, request: Request<Incoming>) -> Reply {
+    let (head, _) = request.into_parts();
+    let (status, kind, text) = match head.uri.path() {
+        "/metrics" => {
+            let claims = volume_info::text(&operator, &head.headers).await;
+            (
+                StatusCode::OK,
+                "application/openmetrics-text; version=1.0.0; charset=utf-8",
+                operator.issuer.metrics() + &operator.keys.health.text() + &claims + &operator.metrics.text(),
+            )
+        }
         "/healthz" | "/readyz" => (StatusCode::OK, "text/plain; charset=utf-8", "ok\n".to_owned()),
         _ => (
             StatusCode::NOT_FOUND,

@@ -35,6 +35,8 @@ pub struct Settings {
     pub drain_protection: bool,
     /// Whether the chart's NetworkPolicies admit only some scrapers to the metrics.
     pub restricted_metrics: bool,
+    /// The user whose scrapes get the names of claims, such as `system:serviceaccount:NAMESPACE:NAME`.
+    pub metrics_reader: Option<String>,
     /// The KMS that wraps the keys of volumes.
     pub kms: Option<kms::Settings>,
 }
@@ -78,6 +80,7 @@ impl Settings {
             failover: switch("HOLDFAST_FAILOVER")?,
             drain_protection: switch("HOLDFAST_DRAIN_PROTECTION")?,
             restricted_metrics: switch("HOLDFAST_RESTRICTED_METRICS")?,
+            metrics_reader: get("HOLDFAST_METRICS_READER"),
             kms: kms::Settings::from_variables(&get)?,
         })
     }

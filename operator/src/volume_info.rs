@@ -1,15 +1,19 @@
 //! The metric `holdfast_volume_info`, which names the claim of each volume.
 //!
 //! A scrape returns the last result, so that alerts still name claims while the API server or the metadata service is down.
+//! Any pod can reach the port, so only a scrape with the token of the chart's ServiceAccount gets the metric.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
+use hyper::HeaderMap;
 use parking_lot::Mutex;
+use uuid::Uuid;
 
 use crate::Operator;
 use crate::admin::claims::{Binding, bindings};
+use crate::admin::tokens;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -19,15 +23,43 @@ const NAMES_REUSED_FOR: Duration = Duration::from_secs(3600);
 const HEAD: &str = "# HELP holdfast_volume_info Always 1; names the claim that is bound to a volume.\n\
                     # TYPE holdfast_volume_info gauge\n";
 
-/// The samples of the last refresh.
+/// The state of the metric.
 #[derive(Default)]
-pub struct VolumeInfo(Mutex<String>);
+pub struct VolumeInfo {
+    /// The samples of the last refresh.
+    samples: Mutex<String>,
+    /// The hash of the last token that was accepted. It decides while no review is possible.
+    accepted: Mutex<Option<Uuid>>,
+    /// Held during a review, so that other pods cannot flood the API server through the operator.
+    reviewing: tokio::sync::Mutex<()>,
+}
 
-impl VolumeInfo {
-    /// The metric in OpenMetrics format.
-    pub fn text(&self) -> String {
-        format!("{HEAD}{}", self.0.lock())
+/// The metric in OpenMetrics format, or nothing if a request with these headers may not see it.
+pub async fn text(operator: &Operator, headers: &HeaderMap) -> String {
+    match tokens::bearer(headers) {
+        Some(token) if is_of_reader(operator, token).await => {
+            format!("{HEAD}{}", operator.metrics.volume_info.samples.lock())
+        }
+        _ => String::new(),
     }
+}
+
+async fn is_of_reader(operator: &Operator, token: &str) -> bool {
+    let Some(reader) = &operator.settings.metrics_reader else { return false };
+    let info = &operator.metrics.volume_info;
+    let hash = Uuid::new_v5(&Uuid::NAMESPACE_OID, token.as_bytes());
+    if let Ok(_turn) = info.reviewing.try_lock()
+        && let Ok(status) = tokens::review(operator, token, None).await
+    {
+        let user = status.user.and_then(|user| user.username);
+        let mut accepted = info.accepted.lock();
+        if status.authenticated == Some(true) && user.as_ref() == Some(reader) {
+            *accepted = Some(hash);
+        } else if *accepted == Some(hash) {
+            *accepted = None;
+        }
+    }
+    *info.accepted.lock() == Some(hash)
 }
 
 /// Keeps the metric current, on standby operators too. Never returns.
@@ -49,7 +81,7 @@ async fn refresh(operator: &Operator, last: &mut Option<(Instant, Vec<Binding>)>
         return Ok(());
     }
     let names = service.volumes().await?.into_iter().map(|volume| (volume.id, volume.name)).collect();
-    *operator.metrics.volume_info.0.lock() = samples(&names, &bindings);
+    *operator.metrics.volume_info.samples.lock() = samples(&names, &bindings);
     *last = Some((Instant::now(), bindings));
     Ok(())
 }
@@ -73,7 +105,41 @@ fn escaped(label: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Binding, samples};
+    use hyper::HeaderMap;
+    use serde_json::json;
+
+    use super::{Binding, HEAD, samples, text};
+    use crate::mock_api::MockApi;
+
+    #[tokio::test]
+    async fn only_the_reader_gets_the_names_of_claims() {
+        const REVIEW: &str = "POST /apis/authentication.k8s.io/v1/tokenreviews";
+        const READER: &str = "system:serviceaccount:monitoring:holdfast-metrics";
+        let (mock, mut operator) = MockApi::start().await;
+        operator.settings.metrics_reader = Some(READER.to_owned());
+        let scrape = async |token: &str| {
+            let value = format!("Bearer {token}").parse().expect("a header");
+            text(&operator, &HeaderMap::from_iter([(hyper::header::AUTHORIZATION, value)])).await
+        };
+        let answer = |authenticated: bool, user: &str| {
+            let status = json!({"authenticated": authenticated, "user": {"username": user}});
+            mock.reply(REVIEW, json!({"metadata": {}, "spec": {}, "status": status}));
+        };
+        answer(true, READER);
+        assert_eq!(scrape("ours").await, HEAD);
+        assert_eq!(text(&operator, &HeaderMap::new()).await, "");
+        answer(true, "system:serviceaccount:shop:holdfast-metrics");
+        assert_eq!(scrape("theirs").await, "");
+
+        mock.fail(REVIEW);
+        assert_eq!(scrape("ours").await, HEAD, "alerts name claims while the API server is down");
+        assert_eq!(scrape("theirs").await, "");
+
+        answer(false, READER);
+        assert_eq!(scrape("ours").await, "", "the token was revoked");
+        mock.fail(REVIEW);
+        assert_eq!(scrape("ours").await, "");
+    }
 
     #[test]
     fn each_bound_volume_has_one_sample() {

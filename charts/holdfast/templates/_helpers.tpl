@@ -295,3 +295,8 @@ securityContext:
 {{- end }}
 {{- if $wanted }}true{{ end }}
 {{- end }}
+
+{{/* The namespace of the token for scrapes. A ServiceMonitor can refer only to a Secret in its own namespace. */}}
+{{- define "holdfast.scraperNamespace" -}}
+{{- and (include "holdfast.isMonitored" .) .Values.serviceMonitor.namespace | default .Release.Namespace }}
+{{- end }}

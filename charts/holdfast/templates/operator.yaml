@@ -302,6 +302,7 @@ spec:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: HOLDFAST_FAILOVER, value: {{ $failover | quote }}}
             - {name: HOLDFAST_DRAIN_PROTECTION, value: {{ $drainProtection | quote }}}
+            - {name: HOLDFAST_METRICS_READER, value: "system:serviceaccount:{{ include "holdfast.scraperNamespace" . }}:holdfast-metrics"}
             {{- if (.Values.networkPolicy).metricsFrom }}
             - {name: HOLDFAST_RESTRICTED_METRICS, value: "true"}
             {{- end }}

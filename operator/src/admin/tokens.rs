@@ -4,7 +4,7 @@
 
 use admin_api::{Caller, HttpError};
 use hyper::{HeaderMap, StatusCode};
-use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
+use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
 use kube::Api;
 use kube::api::PostParams;
 use status::api::Access;
@@ -27,6 +27,26 @@ const TOKEN_MAX: usize = 8 << 10;
 /// With the account, a user's name must fit into the history of a job.
 const USER_MAX: usize = 46;
 
+/// The bearer token of a request.
+pub fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = headers.get("authorization")?.to_str().ok()?.split_once(' ')?;
+    (scheme.eq_ignore_ascii_case("bearer") && (1..=TOKEN_MAX).contains(&token.len())).then_some(token)
+}
+
+/// Asks the API server whose token this is. Without an audience, it must be one for the API server itself.
+pub async fn review(
+    operator: &Operator,
+    token: &str,
+    audience: Option<&str>,
+) -> kube::Result<TokenReviewStatus> {
+    let audiences = audience.map(|audience| vec![audience.to_owned()]);
+    let spec = TokenReviewSpec { token: Some(token.to_owned()), audiences };
+    let review = TokenReview { spec, ..TokenReview::default() };
+    let review =
+        with_timeout(Api::all(operator.client.clone()).create(&PostParams::default(), &review)).await?;
+    Ok(review.status.unwrap_or_default())
+}
+
 pub(super) async fn authenticate(operator: &Operator, headers: &HeaderMap) -> Result<Caller, HttpError> {
     let namespace = &operator.settings.namespace;
     let refuse = |status, why: &str| {
@@ -38,21 +58,11 @@ pub(super) async fn authenticate(operator: &Operator, headers: &HeaderMap) -> Re
         )
     };
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    let token = match header("authorization").and_then(|value| value.split_once(' ')) {
-        Some((scheme, token))
-            if scheme.eq_ignore_ascii_case("bearer") && (1..=TOKEN_MAX).contains(&token.len()) =>
-        {
-            token
-        }
-        _ => return Err(refuse(StatusCode::UNAUTHORIZED, "the request has no bearer token")),
-    };
-    let spec = TokenReviewSpec { token: Some(token.to_owned()), audiences: Some(vec![AUDIENCE.to_owned()]) };
-    let review = TokenReview { spec, ..TokenReview::default() };
-    let review =
-        with_timeout(Api::all(operator.client.clone()).create(&PostParams::default(), &review)).await;
-    let review = review
+    let token =
+        bearer(headers).ok_or_else(|| refuse(StatusCode::UNAUTHORIZED, "the request has no bearer token"))?;
+    let status = review(operator, token, Some(AUDIENCE))
+        .await
         .map_err(|error| HttpError::unavailable(format!("cannot verify the token: {}", reason(&error))))?;
-    let status = review.status.unwrap_or_default();
     if status.authenticated != Some(true) || !status.audiences.iter().flatten().any(|one| one == AUDIENCE) {
         return Err(refuse(
             StatusCode::UNAUTHORIZED,

@@ -46,7 +46,8 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     let dir = scratch::empty(TEST)?;
     let spec = rendered(cluster, "metrics")?["spec"].take();
     let rules = rendered(cluster, "alerts")?["spec"].take();
-    let server = Prometheus::start(&dir, &lab.network_path()?, service_monitor::job(&spec), &rules)?;
+    let server =
+        Prometheus::start(&dir, &lab.network_path()?, service_monitor::job(cluster, &spec)?, &rules)?;
     let monitor = Monitor { cluster, spec, server };
     monitor.discover()?;
 
@@ -118,8 +119,12 @@ impl Monitor<'_> {
         let pods = self.wait_scraped()?;
         for Pod { name, .. } in &pods {
             let path = format!("/api/v1/namespaces/{NAMESPACE}/pods/{name}:7490/proxy/metrics");
-            prometheus::lint(dir, &self.cluster.ask(&["get", "--raw", &path])?)
-                .with_context(|| name.clone())?;
+            let scrape = self.cluster.ask(&["get", "--raw", &path])?;
+            prometheus::lint(dir, &scrape).with_context(|| name.clone())?;
+            ensure!(
+                !scrape.contains("claim_namespace="),
+                "{name} names claims to a scrape without the token"
+            );
         }
         println!("{TEST}: Prometheus scrapes {} pods, and promtool accepts their metrics", pods.len());
         Ok(())

@@ -5,17 +5,22 @@
 use anyhow::Context;
 use serde_json::{Value, json};
 
+use crate::kubernetes::NAMESPACE;
 use crate::kubernetes::cluster::Cluster;
 
-/// The scrape job for the `spec` of a ServiceMonitor.
-pub fn job(spec: &Value) -> Value {
+/// The scrape job for the `spec` of a ServiceMonitor in Holdfast's namespace.
+pub fn job(cluster: &Cluster, spec: &Value) -> anyhow::Result<Value> {
     let endpoint = &spec["endpoints"][0];
+    let secret = &endpoint["authorization"]["credentials"];
+    let output = format!("--output=go-template={{{{.data.{} | base64decode}}}}", text(&secret["key"]));
+    let token = cluster.ask(&["get", "secret", text(&secret["name"]), "--namespace", NAMESPACE, &output])?;
     let relabel = |one: &Value| json!({"action": one["action"], "source_labels": one["sourceLabels"], "target_label": one["targetLabel"]});
-    json!({
+    Ok(json!({
         "job_name": "service-monitor",
+        "authorization": {"credentials": token.trim()},
         "scrape_interval": endpoint["interval"],
         "relabel_configs": items(&endpoint["relabelings"]).map(relabel).collect::<Vec<_>>(),
-    })
+    }))
 }
 
 /// One target group for each endpoint that it selects now. EndpointSlices have the labels of their Services.
