@@ -72,6 +72,9 @@ kms:
   provider: ""
   # URL of the server, such as `https://vault.example.com:8200`. For AWS, the default is that of the region.
   address: ""
+  # Allow `http` in `address` and `aws.stsEndpoint`, although keys and tokens then cross the network unencrypted. Loopback
+  # addresses do not need it, nor does an address that the running operator already uses.
+  allowHTTP: false
   # A Secret in Holdfast's namespace with `token` for Vault, or `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Without
   # these, the operator uses its ServiceAccount. An entry `ca.crt` replaces the trusted CAs.
   secretName: ""

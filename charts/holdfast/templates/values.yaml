@@ -81,6 +81,22 @@ before other templates can fail with a less helpful error.
 {{- if and (eq (toString .provider) "aws") (not (.aws).region) }}
 {{- fail "AWS KMS needs kms.aws.region" }}
 {{- end }}
+{{- $allowsHTTP := .allowHTTP }}
+{{- range $name, $url := dict "address" (toString .address) "aws.stsEndpoint" (toString (.aws).stsEndpoint) }}
+{{- $isLoopback := regexMatch "^http://(localhost|127([.][0-9]+){3}|\\[::1\\])(:[0-9]+)?/?$" $url }}
+{{- if and (hasPrefix "http://" $url) (not $isLoopback) (not $allowsHTTP) }}
+{{- /* An installation that already uses the address can still be upgraded. */}}
+{{- $isInUse := false }}
+{{- range (((lookup "apps/v1" "Deployment" $.Release.Namespace "holdfast-operator").spec).template).spec | default dict | dig "containers" list }}
+{{- range .env }}
+{{- $isInUse = or $isInUse (and (hasPrefix "HOLDFAST_KMS_" .name) (eq (toString .value) $url)) }}
+{{- end }}
+{{- end }}
+{{- if not $isInUse }}
+{{- fail (printf "kms.%s is %s, so keys or tokens would cross the network unencrypted; use https, or set kms.allowHTTP=true" $name $url) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- /* Only an operator with a KMS gives KmsReady another reason than NoKms. Without a cluster, `lookup` finds nothing. */}}
 {{- if and .Release.IsUpgrade (not (.Values.kms).provider) (.Capabilities.APIVersions.Has "holdfast.io/v1alpha1/Cluster") }}

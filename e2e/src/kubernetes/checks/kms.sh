@@ -33,9 +33,11 @@ EOF
     system create secret generic e2e-kms --from-literal "token=$(vault token create -field=token -orphan -policy=holdfast -period=24h)"
     system create secret generic e2e-kms-backups --from-literal AWS_ACCESS_KEY_ID=tester \
         --from-literal AWS_SECRET_ACCESS_KEY=only-for-tests --from-literal "backupKey=$(printf %064d 7)"
-    upgrade --set "kms.provider=vault,kms.address=$VAULT_ADDR,kms.secretName=e2e-kms,cluster.replicator.keySecret=" --set-json \
+    upgrade --set "kms.provider=vault,kms.address=$VAULT_ADDR,kms.allowHTTP=true,kms.secretName=e2e-kms,cluster.replicator.keySecret=" --set-json \
         "cluster.backupTargets=[{\"name\": \"kms\", \"bucket\": \"s3://backups/kms\", \"endpoint\": \"http://$api:9000\", \"secretName\": \"e2e-kms-backups\"}]"
     system rollout status deployment/holdfast-operator --timeout=3m
+    # An address that is in use needs no permission.
+    upgrade --set kms.allowHTTP=false
     manual 'Create volumes'
 }
 

@@ -61,6 +61,14 @@ const REFUSED: &[(&str, &[&str])] = &[
     ("cluster: {erase: true}", &["/cluster/erase", "want string"]),
     ("kms: {provider: gcp}", &["/kms/provider", "vault"]),
     ("kms: {provider: vault, address: \"https://vault:8200\"}", &["kms.vault.role", "kms.secretName"]),
+    (
+        "kms: {provider: vault, address: \"http://vault:8200\", secretName: vault}",
+        &["kms.address", "kms.allowHTTP"],
+    ),
+    (
+        "kms: {provider: aws, aws: {region: eu-west-1, stsEndpoint: \"http://127.0.0.1.test\"}}",
+        &["kms.aws.stsEndpoint", "kms.allowHTTP"],
+    ),
     ("kms: {provider: aws}", &["kms.aws.region"]),
     ("kms: {secretName: vault}", &["kms.provider"]),
     ("failover: false", &["/failover", "want object"]),
@@ -108,6 +116,10 @@ const SAME: &[(&str, &str)] = &[
     (
         "serviceMonitor: {create: true}",
         "{serviceMonitor: {create: true}, prometheusRule: null, dashboard: null}",
+    ),
+    (
+        "kms: {provider: vault, address: \"http://[::1]:8200\", secretName: vault}",
+        "kms: {provider: vault, address: \"http://[::1]:8200\", secretName: vault, allowHTTP: true}",
     ),
     ("", "operator: {nodeSelector: null}"),
     ("", "cluster: {redundancy: \"\", storage: {nodeSelector: {}, devices: [], directory: {size: null}}}"),
