@@ -1,6 +1,6 @@
 //! The claims and the pod that a migration creates, and the fields that it reads.
 
-use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{
     ContainerStateTerminated, ObjectReference, PersistentVolume, PersistentVolumeClaim,
     PersistentVolumeClaimSpec, Pod, VolumeResourceRequirements,
@@ -113,6 +113,17 @@ pub fn ignored_group(volume: &PersistentVolume, claim: &PersistentVolumeClaim, u
     let spec = volume.spec.as_ref().filter(|_| !is_on_holdfast(volume))?;
     let is_ignored = spec.host_path.is_some() || spec.nfs.is_some() || has_mode(claim, "ReadWriteMany");
     users.iter().find_map(|pod| pod.spec.as_ref()?.security_context.as_ref()?.fs_group).filter(|_| is_ignored)
+}
+
+/// Whether scaling the StatefulSet down deletes the claim with this name. Until then, the claim need not have an owner.
+pub fn deletes_when_scaled(set: &StatefulSet, claim: &str) -> bool {
+    let Some(spec) = &set.spec else { return false };
+    let retention = spec.persistent_volume_claim_retention_policy.as_ref();
+    retention.and_then(|retention| retention.when_scaled.as_deref()) == Some("Delete")
+        && spec.volume_claim_templates.iter().flatten().any(|template| {
+            let prefix = format!("{}-{}-", template.name_any(), set.name_any());
+            claim.strip_prefix(&prefix).is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
+        })
 }
 
 pub fn phase(pod: &Pod) -> &str {

@@ -1,8 +1,8 @@
 //! The requests of a migration to the API server.
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use k8s_api::{OptionFields, Volume};
-use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Event, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{ListParams, LogParams, Patch, PostParams};
@@ -12,8 +12,8 @@ use types::VolumeOptions;
 use types::spelling::is_one_of;
 
 use super::objects::{
-    CONTAINER, encrypts, ending, ignored_group, image_of, is_bound, is_strict, loses_backups,
-    loses_encryption, phase, volume_of,
+    CONTAINER, deletes_when_scaled, encrypts, ending, ignored_group, image_of, is_bound, is_strict,
+    loses_backups, loses_encryption, phase, volume_of,
 };
 use super::record::{MIGRATION, OLD_CLAIM, RETAIN, Record, WAITING, label};
 use super::steps::Step;
@@ -236,6 +236,7 @@ impl<'a> Requests<'a> {
 
     /// Completes a new record, and checks all that can be checked before anything changes.
     async fn prepare(&self, record: &mut Record, old: &PersistentVolume) -> anyhow::Result<()> {
+        self.check_retention().await?;
         let name = &record.storage_class;
         let class = self.class(name).await?;
         ensure!(
@@ -274,6 +275,21 @@ impl<'a> Requests<'a> {
         }
         create(&self.claims, &record.new_claim(self.name), true).await?;
         self.check_pod(record).await
+    }
+
+    /// Fails if stopping the application would delete the claim.
+    pub(super) async fn check_retention(&self) -> anyhow::Result<()> {
+        let ClaimName { namespace, name } = self.name;
+        let api = Api::<StatefulSet>::namespaced(self.client.clone(), namespace);
+        let sets = api.list(&ListParams::default()).await;
+        let sets = sets.map_err(|why| ApiError::new::<StatefulSet>("list", "objects", why))?;
+        let Some(set) = sets.items.iter().find(|set| deletes_when_scaled(set, name)) else { return Ok(()) };
+        bail!(
+            "StatefulSet {} deletes claim {} when it is scaled down, so it cannot be stopped for the last step; set its \
+             spec.persistentVolumeClaimRetentionPolicy.whenScaled to Retain until the migration has ended",
+            set.name_any(),
+            self.name
+        )
     }
 
     /// Whether a Holdfast volume is encrypted, by its Volume resource. With a key from the KMS, its PersistentVolume names no

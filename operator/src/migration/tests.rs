@@ -9,9 +9,11 @@ use serde_json::{Value, json};
 
 use super::objects::{holder, image_of, is_bound, loses_encryption, policy, volume_of};
 use super::record::{MIGRATION, Phase, RETAIN, Record, WAITING};
+use super::requests::Requests;
 use super::steps::{Run, Step};
 use super::{Choices, EXIT_FULL, Goal, Objects, Outcome};
 use crate::api::quantities;
+use crate::mock_api::MockApi;
 
 fn parse<T: DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).expect("an object")
@@ -314,6 +316,26 @@ fn claims_that_cannot_be_copied_are_refused_before_anything_is_created() {
     }
 }
 
+#[tokio::test]
+async fn a_claim_that_its_stateful_set_would_delete_is_refused() {
+    let (mock, operator) = MockApi::start().await;
+    for (claim, when_scaled, is_refused) in [
+        ("storage/data-db-0", "Delete", true),
+        ("storage/data-db-0", "Retain", false),
+        ("storage/data-db-old-0", "Delete", false),
+        ("storage/logs-db-0", "Delete", false),
+    ] {
+        let spec = json!({
+            "selector": {}, "template": {}, "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
+            "persistentVolumeClaimRetentionPolicy": {"whenScaled": when_scaled, "whenDeleted": "Delete"},
+        });
+        mock.list("statefulsets", json!([{"metadata": {"name": "db"}, "spec": spec}]));
+        let name = claim.parse().expect("a name");
+        let checked = Requests::new(&operator.client, "holdfast", &name).check_retention().await;
+        assert_eq!(checked.is_err(), is_refused, "{claim} with {when_scaled}: {checked:?}");
+    }
+}
+
 #[test]
 fn a_directory_of_one_node_is_read_only_there_and_choices_are_remembered() {
     let mut model = Model::new();
@@ -476,6 +498,7 @@ async fn backups_end_only_with_consent_and_encryption_by_the_kms_never() {
         let status = json!({"encryption": old["encryption"].as_str().unwrap_or("none")});
         let volume = json!({"metadata": {"name": "old"}, "spec": {"capacity": "1Gi"}, "status": status});
         api.list("volumes", json!(Vec::from_iter((!old.is_null()).then_some(volume))));
+        api.list("/apis/apps/v1/namespaces/shop/statefulsets", json!([]));
         for (name, parameters) in [("old", json!({})), ("new", new)] {
             let class =
                 json!({"metadata": {"name": name}, "provisioner": crate::DRIVER, "parameters": parameters});
