@@ -1,6 +1,10 @@
 # Values of the Holdfast chart. All values are optional, and unknown values are rejected.
 # See docs/install/kubernetes.md for the installation steps.
 
+# The release whose defaults these are. Do not set it: the chart uses it to notice that `helm upgrade --reuse-values` has
+# kept the defaults of another release.
+defaultsOf: 0.5.0
+
 # Registry that replaces the host in every image name. With `registry.example.com/team`, nodes pull
 # `registry.example.com/team/holdfast` and `registry.example.com/team/sig-storage/csi-provisioner`.
 imageRegistry: ""

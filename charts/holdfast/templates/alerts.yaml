@@ -1,4 +1,4 @@
-{{- /* The rules of monitoring/alerts.yaml. With `helm upgrade --reuse-values`, the values may lack prometheusRule. */}}
+{{- /* The rules of monitoring/alerts.yaml. The values may lack prometheusRule. */}}
 {{- $values := .Values.prometheusRule | default dict }}
 {{- $wanted := dig "create" "auto" $values }}
 {{- if eq (toString $wanted) "auto" }}

@@ -188,7 +188,7 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /csi}
         {{- if $snapshots }}
-        {{- /* With `helm upgrade --reuse-values`, the values may lack snapshotterImage. */}}
+        {{- /* The values may lack snapshotterImage. */}}
         {{- $repository := (.Values.snapshotterImage).repository | default "registry.k8s.io/sig-storage/csi-snapshotter" }}
         {{- $tag := (.Values.snapshotterImage).tag | default "v8.7.1" }}
         - name: csi-snapshotter

@@ -1,4 +1,4 @@
-{{- /* With `helm upgrade --reuse-values`, the values of an older release may lack networkPolicy. */}}
+{{- /* The values may lack networkPolicy. */}}
 {{- if (.Values.networkPolicy).create }}
 {{- /* The allowed connections; keep them in sync with docs/operate/security.md. Kubelet can always reach the pods on its node. */}}
 {{- $parts := list

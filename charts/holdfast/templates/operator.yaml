@@ -1,4 +1,4 @@
-{{- /* With `helm upgrade --reuse-values`, the values of an older release may lack failover, drainProtection and seLinux. */}}
+{{- /* The values may lack failover, drainProtection and seLinux. */}}
 {{- $failover := ne (toString (.Values.failover).enabled) "false" }}
 {{- $seLinuxType := dig "type" "spc_t" (.Values.seLinux | default dict) }}
 {{- $kms := .Values.kms | default dict }}

@@ -1,4 +1,4 @@
-{{- /* With `helm upgrade --reuse-values`, the values of an older release may lack resourceQuota. */}}
+{{- /* The values may lack resourceQuota. */}}
 {{- if ne (toString (.Values.resourceQuota).create) "false" }}
 # Admits pods with the system priority classes on GKE. It limits nothing.
 apiVersion: v1

@@ -1,3 +1,7 @@
+{{- /* `helm upgrade --reuse-values` replaces this chart's defaults, such as its images, with those of the installed one. */}}
+{{- if ne (toString .Values.defaultsOf) .Chart.AppVersion }}
+{{- fail (printf "the values have the defaults of another release than %s, including its images; upgrade with --reset-then-reuse-values instead of --reuse-values, and remove defaultsOf from your own values" .Chart.AppVersion) }}
+{{- end }}
 {{- /*
 Rejects required values that are empty. Helm treats a key without a value as null and drops its default, so a section whose lines
 are all commented out would silently disable features. Helm renders a directory in reverse alphabetical order, so this check runs

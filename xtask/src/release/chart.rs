@@ -32,8 +32,7 @@ pub fn package(
 
 /// Changes the defaults in the text, which keeps the comments for `helm show values`.
 ///
-/// The tag stays empty, without a digest. `helm upgrade --reuse-values` keeps the defaults of the previous chart, so a pinned
-/// image would never be upgraded.
+/// The tag stays empty, without a digest, so that it follows the chart's `appVersion`.
 fn released_values(values: &str, registry: &str, architectures: &[&str]) -> anyhow::Result<String> {
     let mut values = values.to_owned();
     for (old, new) in [

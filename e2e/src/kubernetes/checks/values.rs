@@ -13,6 +13,9 @@ const TEMPLATE_MAX: Duration = Duration::from_secs(30);
 
 /// Values as people type them, and what has to stand in Helm's complaint.
 const REFUSED: &[(&str, &[&str])] = &[
+    // As after `helm upgrade --reuse-values` from another release.
+    ("defaultsOf: null", &["--reset-then-reuse-values"]),
+    ("defaultsOf: 0.4.0", &["--reset-then-reuse-values"]),
     ("kubeletdir: /x", &["kubeletdir"]),
     ("trustedNodeSelector: {trusted: \"true\"}", &["trustedNodeSelector", "node-restriction.kubernetes.io/"]),
     ("networkPolicy: {metricsFrom: [{namespace: a}]}", &["/networkPolicy/metricsFrom", "'namespace'"]),
@@ -108,7 +111,6 @@ const REFUSED: &[(&str, &[&str])] = &[
 const SAME: &[(&str, &str)] = &[
     ("", "{}"),
     ("", "cluster: {}"),
-    // As after `helm upgrade --reuse-values` from release 0.1.
     ("", "sharedStorageClass: null"),
     ("", "localStorageClass: null"),
     ("topology: {enabled: true}", "topology: null"),

@@ -17,7 +17,10 @@ pub fn chart(source: &Path) -> anyhow::Result<Facts> {
     let mut facts = Facts::default();
     let schema = load(&source.join("charts/holdfast/values.schema.json"))?;
     read_schema("values", &schema, &schema, &mut facts);
-    read_defaults("values", &load(&source.join("charts/holdfast/values.yaml"))?, &mut facts);
+    let mut defaults = load(&source.join("charts/holdfast/values.yaml"))?;
+    // It changes with every release.
+    defaults.as_object_mut().context("the chart's values are no map")?.remove("defaultsOf");
+    read_defaults("values", &defaults, &mut facts);
     Ok(facts)
 }
 
