@@ -84,6 +84,20 @@ fn a_cluster_can_do_without_the_capability_for_io_flushers() {
     assert_eq!(count(&golden), 0);
 }
 
+#[test]
+fn another_role_for_the_bucket_replaces_the_pods_that_use_it() {
+    let templates = |role: &str| {
+        let mut golden = read("cluster-defaults");
+        golden["cluster"]["spec"]["objectStore"] =
+            json!({"bucket": "s3://b/p", "secretName": "s3", "serviceAccountAnnotations": {"role": role}});
+        let objects = build(&golden);
+        [0, 1, 2].map(|index| objects[index]["spec"]["template"].clone())
+    };
+    let (old, new) = (templates("a"), templates("b"));
+    let is_replaced = [0, 1, 2].map(|index| old[index] != new[index]);
+    assert_eq!(is_replaced, [true, true, false], "the metadata pods, the agents and the clients");
+}
+
 /// The release sent an unquoted quantity as a JSON number, while `k8s-openapi` always sends a string. The API server
 /// strips the quotes before it parses a quantity, so it stores the same object.
 #[test]

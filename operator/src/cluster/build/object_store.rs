@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use k8s_api::Cluster;
 use k8s_openapi::api::core::v1::{
-    EnvVar, PodSpec, ProjectedVolumeSource, Secret, SecretVolumeSource, ServiceAccountTokenProjection,
-    Volume, VolumeMount, VolumeProjection,
+    EnvVar, PodSpec, PodTemplateSpec, ProjectedVolumeSource, Secret, SecretVolumeSource,
+    ServiceAccountTokenProjection, Volume, VolumeMount, VolumeProjection,
 };
+use serde_json::json;
+use uuid::Uuid;
 
 use super::{Component, name, object_meta};
 
@@ -17,6 +19,9 @@ const MOUNT: &str = "/var/run/holdfast-bucket";
 
 const TOKEN_VOLUME: &str = "bucket-token";
 const TOKEN_MOUNT: &str = "/var/run/holdfast-bucket-token";
+
+/// The annotation of a pod that changes with the annotations of its ServiceAccount.
+const ACCOUNT_CHECKSUM: &str = "holdfast.io/service-account-checksum";
 
 /// The entries of the user's Secret that agents get.
 const AGENT_ENTRIES: [&str; 5] =
@@ -41,6 +46,14 @@ pub fn agent_secret(cluster: &Cluster, original: &Secret) -> Secret {
 pub fn account_annotations(cluster: &Cluster, component: Component) -> Option<BTreeMap<String, String>> {
     let store = cluster.spec.object_store.as_ref().filter(|_| component != Component::Client)?;
     Some(store.service_account_annotations.clone()).filter(|annotations| !annotations.is_empty())
+}
+
+/// Makes a change of those annotations replace the pods, because a platform gives the role only to new ones.
+pub fn add_account_checksum(template: &mut PodTemplateSpec, cluster: &Cluster, component: Component) {
+    let Some(of_account) = account_annotations(cluster, component) else { return };
+    let checksum = Uuid::new_v5(&Uuid::NAMESPACE_OID, json!(of_account).to_string().as_bytes());
+    let annotations = template.metadata.get_or_insert_default().annotations.get_or_insert_default();
+    annotations.insert(ACCOUNT_CHECKSUM.into(), checksum.to_string());
 }
 
 /// Mounts a token for STS, unless that is left to the platform.

@@ -92,6 +92,7 @@ fn template(plan: &Plan<'_>, component: Component) -> PodTemplateSpec {
         plan.settings.trusted_nodes.confine(&mut spec);
     }
     let mut template = PodTemplateSpec { metadata: Some(metadata), spec: Some(spec) };
+    super::object_store::add_account_checksum(&mut template, plan.cluster, component);
     super::rdma::add(&mut template, plan.cluster, component);
     super::network::add(&mut template, plan.cluster, component);
     super::device_sets::add(&mut template, plan.cluster, component);
