@@ -379,6 +379,9 @@ impl Nodes {
         if let Some(known) = self.clients.lock().get_mut(&node_number(client)) {
             known.is_idle = is_idle;
         }
+        if !is_idle {
+            self.driver.note_writer(&client.node);
+        }
     }
 
     /// The nodes of live clients of release 0.1, sorted.

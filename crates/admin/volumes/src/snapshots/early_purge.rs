@@ -1,7 +1,8 @@
 //! Purges volumes from the trash before their time, so that no write fails for their sake.
 //!
 //! Mounts count the trash as free space, and a write waits only a few seconds for it. Freeing a large volume takes longer, so the
-//! leader purges ahead of the writers: it keeps free what they would use in the next minute, and a small minimum.
+//! leader purges ahead of the writers: it keeps free what they would use in the next minute, and a small minimum. Where space is
+//! short only because disk files leave it to other programs, it keeps no minimum unless somebody writes.
 //!
 //! It does so for all disks together, and for each device class and node to which volumes are confined.
 
@@ -119,7 +120,10 @@ fn ample(area: &UsableSpace) -> u64 {
 /// With less free space, writes may already be waiting. They use no space then, so their rate says nothing.
 fn minimum(area: &UsableSpace) -> u64 {
     let total = area.available.total;
-    FULL_BELOW.min(total / 8).max(total / 20).min(ample(area))
+    let usual = FULL_BELOW.min(total / 8).max(total / 20).min(ample(area));
+    // Other programs may free their space again, so it costs the trash only what writers need at present.
+    let is_due_to_others = area.ceded > 0 && area.available.free.saturating_add(area.ceded) >= usual;
+    if is_due_to_others { usual.min(FULL_BELOW.saturating_mul(area.writers)) } else { usual }
 }
 
 /// The space of the disks during the last [`WINDOW`].

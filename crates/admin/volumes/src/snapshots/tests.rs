@@ -1,4 +1,5 @@
 mod flattening;
+mod reserve;
 mod tiers;
 
 use std::sync::Arc;

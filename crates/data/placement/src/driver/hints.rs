@@ -73,6 +73,8 @@ pub(crate) struct Hints {
     pub(super) stand_ins: BTreeMap<GroupId, Vec<types::DeviceClass>>,
     /// The nodes that were last chosen for volumes with one copy, the oldest first.
     pub(super) recent_homes: VecDeque<String>,
+    /// When the client on each node has last said that it writes, or tries to.
+    pub(super) writers: BTreeMap<String, Duration>,
     /// See [`Driver::set_meter`].
     pub(crate) meter: Option<Meter>,
     /// Outside a search, data that has moved since a restored backup was found, and its group has no space for it.

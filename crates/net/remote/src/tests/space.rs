@@ -44,7 +44,9 @@ async fn idle_clients_take_no_free_space_and_writers_take_their_margin() {
     peers.iter().for_each(|peer| nodes.hears(peer));
     until("four clients", || extents.share_of(1 << 40) < (1 << 40) / 3).await;
     assert_eq!(extents.grown_space(), alone);
+    assert_eq!(nodes.driver().usable_space().writers, 0);
     nodes.note_idle(&peers[0], false);
+    assert_eq!(nodes.driver().usable_space().writers, 1);
     until("a writer", || extents.grown_space().free == alone.free - margin_of(alone.total)).await;
 }
 
