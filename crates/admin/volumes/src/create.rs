@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use meta_client::{Affinity, MetaService};
+use meta_client::{Affinity, CallError, MetaService};
 use namespace::{Answer, Command, Cred, Envelope, Query, Reply, Unplaceable, VolumeInfo};
 use status::problem::Code;
 use types::{Errno, Redundancy, VolumeId, VolumeLocality, VolumeOptions};
@@ -71,7 +71,8 @@ pub async fn volume_named(service: &dyn MetaService, name: &str) -> anyhow::Resu
     }
 }
 
-/// Looks up a volume to mount, or creates it with the capacity of the disks, which all volumes share.
+/// Looks up a volume to mount, or creates it with the capacity of the disks, which all volumes share. It creates none under
+/// the name of a deleted volume whose data is still kept.
 #[border::boxed]
 pub async fn open_volume(
     service: &dyn MetaService,
@@ -82,6 +83,7 @@ pub async fn open_volume(
     if let Some(volume) = volume_named(service, name).await? {
         return Ok(volume.id);
     }
+    check_not_deleted(service, name).await?;
     let mut options = checked_options(options.clone())?;
     let copies = options.copies().unwrap_or(0);
     let redundancy = Redundancy::copies(copies);
@@ -107,6 +109,22 @@ pub async fn open_volume(
         limit = if fits > 0 { fits } else { limit };
     }
     make_volume(service, name, limit, options, Affinity::Any).await
+}
+
+/// Fails if the trash or snapshots keep a deleted volume of this name. Programs would take an empty one for it.
+async fn check_not_deleted(service: &dyn MetaService, name: &str) -> anyhow::Result<()> {
+    let volumes = match service.read(Query::Volumes).await {
+        // Such a client may not create volumes either, which is the error to report.
+        Err(CallError::Refused(_)) => return Ok(()),
+        answer => answer.context("cannot list the volumes")?.into_volumes()?,
+    };
+    if volumes.iter().any(|volume| volume.name == format!("{name}~{}", volume.id.0).as_bytes()) {
+        bail!(
+            "volume {name} was deleted, and the trash or its snapshots still have its data; start without this --mount, and \
+             then run `holdfast volume undelete {name}` to recover it, or `holdfast volume create {name}` for an empty one"
+        );
+    }
+    Ok(())
 }
 
 /// In a cluster, a volume that sets no redundancy is written to the widest groups of whole copies.
@@ -161,7 +179,25 @@ pub async fn make_volume(
 mod tests {
     use super::{MetaService, Query, VolumeOptions, open_volume};
     use meta_client::memory::MemoryService;
-    use namespace::{Answer, Command, Reply};
+    use namespace::{Answer, Command, PlacementChange, Reply, SnapshotChange};
+
+    #[tokio::test]
+    async fn a_mount_creates_no_volume_under_a_name_that_is_in_the_trash() {
+        let (service, options) = (MemoryService::new(), VolumeOptions::with_copies(Some(1)));
+        service.run(Command::Placement(PlacementChange::RaiseLevel { level: 1 }));
+        service.run(Command::AddDisk { disk: [1; 16], bytes: 1 << 30 });
+        let volume = service.create_volume("photos", 1 << 20);
+        assert_eq!(
+            service.run(Command::Snapshot(SnapshotChange::Trash { volume, seconds: 60 })),
+            Reply::Done
+        );
+
+        let error = open_volume(&service, "photos", &options, true).await.expect_err("it is in the trash");
+        assert!(error.to_string().contains("volume undelete photos"), "{error:#}");
+        open_volume(&service, "photo", &options, true).await.expect("another name");
+        let created = service.create_volume("photos", 1 << 20);
+        assert_eq!(open_volume(&service, "photos", &options, true).await.expect("it exists"), created);
+    }
 
     #[tokio::test]
     async fn a_volume_of_a_cluster_is_made_when_there_are_disks_for_it() {
