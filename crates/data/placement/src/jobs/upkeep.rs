@@ -2,7 +2,10 @@
 //!
 //! A rollback, a clone of an old snapshot, or a job of release 0.2 can leave files with fewer copies than their policy says. So each
 //! leader reviews the volumes in which that is possible: once, and again after a change of their policies, a rollback, or a
-//! replicated move. It also removes the policies of deleted directories and files.
+//! replicated move. A mount that has stalled during a change can commit data with the old policy at any later time, so the review of a
+//! volume with path policies is repeated, at growing intervals.
+//!
+//! It also removes the policies of deleted directories and files.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,6 +23,11 @@ use crate::paths::Paths;
 /// The time between two searches for the policies of deleted paths.
 const PRUNE_EVERY: Duration = Duration::from_secs(5);
 
+/// The pause before a review is repeated: this many times the age of the policies, within these limits.
+const REPEAT_FACTOR: u32 = 3;
+const REPEAT_MIN: Duration = Duration::from_secs(60);
+const REPEAT_MAX: Duration = Duration::from_secs(86_400);
+
 #[derive(Default)]
 pub(super) struct State {
     /// The version of the volumes' options from which `walks` was derived.
@@ -27,6 +35,10 @@ pub(super) struct State {
     walks: BTreeMap<VolumeId, Walk>,
     /// The walks that are not done.
     pending: BTreeMap<VolumeId, Position>,
+    /// Since when this leader knows the present walk of each volume.
+    since: BTreeMap<VolumeId, Duration>,
+    /// When the walks that are done begin again.
+    repeats: BTreeMap<VolumeId, Duration>,
     watch: VolumeWatch,
     next_prune: Duration,
 }
@@ -35,12 +47,22 @@ impl Jobs {
     /// Reviews a page of one volume, and starts a job if its files have too few copies.
     pub(super) async fn review_policies(&mut self) -> Result<JobsStep, DriverError> {
         let (driver, state) = (&self.driver, &mut self.upkeep);
-        let version = driver.schemes().version;
+        let (now, version) = (driver.elapsed(), driver.schemes().version);
         if state.version.replace(version) != Some(version) {
             let old = std::mem::replace(&mut state.walks, driver.reviews());
             let changed = state.walks.iter().filter(|(volume, walk)| old.get(volume) != Some(walk));
-            state.pending.extend(changed.map(|(volume, _)| (*volume, START)));
+            for (volume, _) in changed {
+                state.pending.insert(*volume, START);
+                state.since.insert(*volume, now);
+            }
+            state.since.retain(|volume, _| state.walks.contains_key(volume));
         }
+        state.repeats.retain(|volume, due| {
+            if *due <= now {
+                state.pending.entry(*volume).or_insert(START);
+            }
+            *due > now
+        });
         // A review that has begun ends first, so that frequent requests cannot starve it.
         driver.hints().to_review.retain(|volume| *state.pending.entry(*volume).or_insert(START) != START);
         state.pending.retain(|volume, _| state.walks.contains_key(volume));
@@ -68,7 +90,15 @@ impl Jobs {
         }
         match next.filter(|_| corrections.is_empty()) {
             Some(next) => state.pending.insert(walk.volume, next),
-            None => state.pending.remove(&walk.volume),
+            None => {
+                if walk.rules.paths.generation > 0 {
+                    let age = now.saturating_sub(state.since.get(&walk.volume).copied().unwrap_or(now));
+                    state
+                        .repeats
+                        .insert(walk.volume, now + (age * REPEAT_FACTOR).clamp(REPEAT_MIN, REPEAT_MAX));
+                }
+                state.pending.remove(&walk.volume)
+            }
         };
         Ok(JobsStep::More)
     }

@@ -241,6 +241,29 @@ async fn data_that_a_rollback_brings_back_gets_the_redundancy_of_its_path() {
 }
 
 #[tokio::test]
+async fn data_that_a_stalled_mount_commits_after_the_job_gets_the_redundancy_of_its_path() {
+    let (nodes, mount, _) = Nodes::with_volume(1).await;
+    mount.extents.follow(&VolumeOptions::with_copies(Some(1)));
+    let late = mount.seal().await;
+    let commit = mount.prepare_commit("late", &late).await;
+    nodes.change(set_path("v", "/late", Some("replica:3"))).await;
+    // One leader stays, because a new one would review the volume anyway.
+    let mut jobs = Jobs::new(Arc::clone(&nodes.driver), Arc::default());
+    let mut run = async |seconds: u32| {
+        for _ in 0..seconds {
+            nodes.pass(SECOND).await;
+            while jobs.step().await.expect("a step") == JobsStep::More {}
+        }
+    };
+    run(20).await;
+    assert!(matches!(mount.session.call(commit).await, Ok(Reply::Attr(_))));
+    mount.extents.committed(late.id);
+    assert_eq!(nodes.copies_of(&[late]).await, [1]);
+    run(80).await;
+    assert_eq!(nodes.copies_of(&[late]).await, [3]);
+}
+
+#[tokio::test]
 async fn new_data_is_not_deduplicated_into_an_extent_that_was_lowered() {
     let (nodes, mount, rows) = Nodes::with_volume(3).await;
     let index = vec![([0; 32], rows[0].id), ([1; 32], rows[1].id)];
