@@ -19,8 +19,8 @@ use crate::join;
 const METADATA_PORT: u16 = 7400;
 const AGENT_PORT: u16 = 7401;
 
-/// The default rollback window on Kubernetes. Helm and Flux give up after five minutes by default.
-const POD_ROLLBACK_WINDOW: Duration = Duration::from_secs(3600);
+/// The default of `--rollback-window`. Helm and Flux give up after five minutes by default.
+const DEFAULT_ROLLBACK_WINDOW: Duration = Duration::from_secs(3600);
 
 /// Runs a metadata replica until SIGINT or SIGTERM.
 pub fn metadata(args: ServeMetadataArgs) -> anyhow::Result<ExitCode> {
@@ -125,8 +125,8 @@ fn metadata_options(args: ServeMetadataArgs) -> anyhow::Result<metadata::server:
     } = args;
     let allow_volatile = allows_volatile(allow_volatile)?;
     let disk_copies = !platform::is_set(no_disk_copies, NO_DISK_COPIES)?;
-    let default = if enroll.enroll.is_some() { POD_ROLLBACK_WINDOW } else { Duration::ZERO };
-    let rollback_window = or_variable(rollback_window, ROLLBACK_WINDOW, platform::window)?.unwrap_or(default);
+    let rollback_window =
+        or_variable(rollback_window, ROLLBACK_WINDOW, platform::window)?.unwrap_or(DEFAULT_ROLLBACK_WINDOW);
     if init {
         join::init(&data, &joining, ca.as_deref())?;
     }
@@ -210,13 +210,13 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_has_a_rollback_window_by_default() {
+    fn a_server_has_a_rollback_window_by_default() {
         let window = |flags: &str| {
             let words = format!("serve --data=/d --certs=/c --listen=0.0.0.0:1 {flags}");
             let args = ServeMetadataArgs::try_parse_from(words.split_whitespace()).ok()?;
             Some(metadata_options(args).expect("options").rollback_window.as_secs())
         };
-        assert_eq!(["", "--enroll=a:1 --proof=/p"].map(window), [Some(0), Some(3600)]);
+        assert_eq!(["", "--enroll=a:1 --proof=/p"].map(window), [Some(3600); 2]);
         assert_eq!(window("--enroll=a:1 --proof=/p --rollback-window=0s"), Some(0));
         assert_eq!(["--rollback-window=2h", "--rollback-window=2"].map(window), [Some(7200), None]);
     }

@@ -18,7 +18,7 @@ use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use status::variables::{ALLOW_UNENCRYPTED, UNPROTECTED_MOUNT_POINT};
+use status::variables::{ALLOW_UNENCRYPTED, ROLLBACK_WINDOW, UNPROTECTED_MOUNT_POINT};
 use tooling::turn::{self, Need};
 
 #[derive(Parser)]
@@ -62,6 +62,8 @@ fn main() -> ExitCode {
         let mut again = std::process::Command::new(program);
         // Tests give one key to a mix of volumes, also with released programs, which lack the flag.
         again.env(ALLOW_UNENCRYPTED, "1");
+        // Tests of upgrades wait for the new feature level.
+        again.env(ROLLBACK_WINDOW, "0s");
         eprintln!(
             "xtask: {}",
             again.args(std::env::args_os().skip(1)).env(UNPROTECTED_MOUNT_POINT, "1").exec()

@@ -203,7 +203,7 @@ impl Machine {
         command.env_clear().env("PATH", "/run/bin:/usr/sbin:/usr/bin:/sbin:/bin");
         // The tests must not depend on how full the real machine is.
         command.env(status::variables::KEEP_FREE, "0%").env(status::variables::UNPROTECTED_MOUNT_POINT, "1");
-        command.env(status::variables::ALLOW_UNENCRYPTED, "1");
+        command.env(status::variables::ALLOW_UNENCRYPTED, "1").env(status::variables::ROLLBACK_WINDOW, "0s");
         command.env("HOME", format!("{TEST_DIR}/{}/login", self.name));
         let [stdout, stderr] = ["out", "err"].map(|stream| Output::to(&output.with_extension(stream)));
         let process = Launched::spawn(&mut command, stdout?, stderr?)?;

@@ -272,7 +272,7 @@ pub struct ServeMetadataArgs {
 
     /// Keep the feature level for this long after an upgrade, so that it can be rolled back.
     ///
-    /// [default: HOLDFAST_ROLLBACK_WINDOW, or 1h on Kubernetes and 0s elsewhere]
+    /// [default: HOLDFAST_ROLLBACK_WINDOW, or 1h]
     #[arg(long, value_name = "DURATION", value_parser = super::platform::window)]
     pub rollback_window: Option<std::time::Duration>,
 
