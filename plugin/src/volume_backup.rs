@@ -7,6 +7,7 @@
 //! | `source` | operations on backups, through a cluster's worker or directly on a bucket |
 //! | `choice` | which backup and which of its volumes a command means |
 //! | `catalog` | `list`, `show`, `verify`, `keep` and `delete` |
+//! | `present` | the backups of the volume that has a name now, and those of others that had it |
 //! | `ls` | `ls`; `extract` and `mount` are in `cli` |
 //! | `restore`, `kubernetes` | restores into volumes, and into claims |
 //! | `restore_all` | the restore of whole namespaces, or of everything |
@@ -18,6 +19,7 @@ mod kubernetes;
 mod ls;
 mod now;
 mod plans;
+mod present;
 mod restore;
 mod restore_all;
 pub mod source;

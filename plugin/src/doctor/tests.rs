@@ -201,6 +201,17 @@ fn a_hint_is_shown_after_the_problems_and_is_none_itself() {
 }
 
 #[test]
+fn the_plan_of_a_deleted_volume_is_not_that_of_a_new_one_with_its_name() {
+    for (own_plan, claims) in [("db", 1), ("db-2", 0)] {
+        let mut world = World::healthy();
+        faults::backups(&mut world).plans[0].overdue = true;
+        world.volume().backups = parsed(json!({"plans": [own_plan]}));
+        let found = world.on_kubernetes();
+        assert!(matches!(&found[..], [finding] if finding.claims.len() == claims), "{found:?}");
+    }
+}
+
+#[test]
 fn an_unknown_storage_class_of_the_bucket_is_named() {
     let mut world = World::healthy();
     faults::bucket(&mut world, "current", 0);

@@ -12,6 +12,7 @@ use status::volume_backup::{
 use types::ByteSize;
 
 use super::choice::{Chosen, backups_of, choose, title, titles};
+use super::present::PresentVolume;
 use super::source::{Filter, Source};
 use super::{print_fields, report, warn};
 use crate::args::BackupName;
@@ -23,12 +24,23 @@ use crate::text::{count, escaped, span, time};
 
 /// Returns whether everything could be listed.
 pub(super) async fn list(source: &Source, name: Option<&str>, all: bool, json: bool) -> anyhow::Result<bool> {
-    let BackupList { backups, problems, unfinished, .. } = backups_of(source, name).await?;
+    let mut found = backups_of(source, name).await?;
+    let present = match name {
+        Some(name) => PresentVolume::named(source, name).await,
+        None => None,
+    };
+    if let Some(volume) = &present {
+        volume.complete(source, &mut found).await?;
+    }
+    let BackupList { backups, problems, unfinished, .. } = found;
     let (backups, hidden): (Vec<_>, Vec<_>) =
         backups.into_iter().partition(|backup| all || backup.state != BackupState::Deleted);
     if json { print_json(&backups) } else { print(table(&backups)) }?;
     if let Some(name) = name.filter(|_| backups.is_empty() && hidden.is_empty() && problems.is_empty()) {
         warn(format_args!("there is no backup of a plan or a volume called {name}"));
+    }
+    if let Some(note) = present.and_then(|volume| volume.note_on_others(&backups)) {
+        warn(note);
     }
     if !hidden.is_empty() {
         let hidden = count(hidden.len() as u64, "expired or deleted backup");

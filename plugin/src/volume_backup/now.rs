@@ -43,13 +43,14 @@ pub(super) async fn run(server: &Server, name: &str, no_wait: bool, json: bool) 
 
 /// The plan with this name, or else the only plan of the volume or claim.
 async fn plan_of(server: &Server, name: &str) -> anyhow::Result<String> {
-    let plans = Vec::from_iter(report(server).await?.plans.into_iter().map(|plan| plan.spec));
-    if plans.iter().any(|plan| plan.name == name) {
+    let plans = report(server).await?.plans;
+    if plans.iter().any(|plan| plan.spec.name == name) {
         return Ok(name.to_owned());
     }
     let volume = server.volume(name).await?;
-    match &Vec::from_iter(plans.iter().filter(|plan| plan.volumes.contains(&volume)).map(|plan| &plan.name))[..]
-    {
+    let details = crate::volume::find(server, &volume).await?;
+    let covering = plans.iter().filter(|plan| plan.covers(&volume, details.as_ref()));
+    match &Vec::from_iter(covering.map(|plan| &plan.spec.name))[..] {
         [only] => Ok((*only).clone()),
         [] => {
             let list = server.command("backup plan list");

@@ -192,7 +192,11 @@ impl Api {
             }
             "backup-plans" => {
                 let mut plans = self.backup_report(caller).await?.plans;
-                plans.retain(|plan| volume.as_ref().is_none_or(|volume| plan.spec.volumes.contains(volume)));
+                if let Some(name) = &volume {
+                    // The plans of a volume that is gone are found by its name.
+                    let details = self.claim(name).await.ok().and_then(|claim| claim.details);
+                    plans.retain(|plan| plan.covers(name, details.as_ref()));
+                }
                 asked.page(&plans, |plan| plan.spec.name.clone())
             }
             "restores" => {

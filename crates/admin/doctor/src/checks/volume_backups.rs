@@ -137,7 +137,10 @@ fn failed_restore(facts: &Facts<'_>, restore: &RestoreReport) -> Option<Draft> {
         cause: restore.message.clone().unwrap_or_else(|| "unknown".into()),
         advice: "fix the cause and repeat the restore, or cancel it".into(),
         command: facts.holdfast("backup restores"),
-        claims: facts.claims(|claim| claim.volume == restore.spec.name),
+        claims: facts.claims(|claim| match restore.volume_id.zip(claim.details.as_ref()) {
+            Some((id, volume)) => volume.id == id,
+            None => claim.volume == restore.spec.name,
+        }),
     })
 }
 
@@ -165,5 +168,5 @@ fn uncovered(facts: &Facts<'_>) -> Option<Draft> {
 }
 
 fn claims(facts: &Facts<'_>, plan: &PlanReport) -> Vec<String> {
-    facts.claims(|claim| plan.spec.volumes.contains(&claim.volume))
+    facts.claims(|claim| plan.covers(&claim.volume, claim.details.as_ref()))
 }

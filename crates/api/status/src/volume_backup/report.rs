@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{DamagedFile, PlanSpec, Progress, RestoreSpec, TargetSpec};
 use crate::problem::{Code, Problem};
 use crate::replication::Requests;
+use crate::volume::VolumeReport;
 
 states! {
     /// Whether the worker can use a target.
@@ -142,6 +143,17 @@ pub struct PlanReport {
     /// The backup that finished the last request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manual_backup: Option<LastBackup>,
+}
+
+impl PlanReport {
+    /// Whether it backs up the volume that has this name now. Its settings may name a deleted volume, so they decide only if the
+    /// volume's `details` do not.
+    pub fn covers(&self, name: &str, details: Option<&VolumeReport>) -> bool {
+        match details.and_then(|volume| volume.backups.as_ref()) {
+            Some(coverage) => coverage.plans.contains(&self.spec.name),
+            None => self.spec.volumes.iter().any(|volume| volume == name),
+        }
+    }
 }
 
 /// A backup that a plan has taken.

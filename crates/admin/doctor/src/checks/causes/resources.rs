@@ -122,12 +122,13 @@ fn backup_target(
     let is_well = |plan: &PlanReport| {
         !plan.overdue && !matches!(plan.state, PlanState::Paused | PlanState::Stopped | PlanState::Failing)
     };
-    let volumes = |matches: &dyn Fn(&PlanReport) -> bool| -> BTreeSet<&String> {
-        backups.plans.iter().filter(|plan| matches(plan)).flat_map(|plan| &plan.spec.volumes).collect()
+    let has_plan = |claim: &Claim, matches: &dyn Fn(&PlanReport) -> bool| {
+        backups.plans.iter().any(|plan| matches(plan) && plan.covers(&claim.volume, claim.details.as_ref()))
     };
     // A finding names only the claims of its plan, so it stays if they have another plan in trouble.
-    let (blocked, others) = (volumes(&is_blocked), volumes(&|plan| !is_blocked(plan) && !is_well(plan)));
-    let claims = facts.claims(|claim| blocked.contains(&claim.volume) && !others.contains(&claim.volume));
+    let claims = facts.claims(|claim| {
+        has_plan(claim, &is_blocked) && !has_plan(claim, &|plan| !is_blocked(plan) && !is_well(plan))
+    });
     let claims = BTreeSet::from_iter(claims);
     Some(Cause::at(observed, at, |found| {
         matches!(found.draft.code, Code::VolumeBackupFailing | Code::VolumeBackupOverdue)
