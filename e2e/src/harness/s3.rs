@@ -265,7 +265,9 @@ impl S3 {
         while let Some(path) = pending.pop() {
             if path.is_dir() {
                 pending.extend(fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path()));
-            } else if fs::read(&path).is_ok_and(|bytes| bytes.ends_with(b"HFBLOB01")) {
+            } else if fs::read(&path)
+                .is_ok_and(|bytes| bytes.ends_with(b"HFBLOB01") || bytes.ends_with(b"HFBLOB02"))
+            {
                 blobs.push(path);
             }
         }

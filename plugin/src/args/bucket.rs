@@ -64,7 +64,7 @@ pub struct StoreArgs {
 /// The flags of a process that writes recovery points.
 #[derive(clap::Args, Clone, Debug)]
 pub struct RecoveryArgs {
-    /// File with at least 32 random characters that encrypt the metadata in the bucket; required with --bucket.
+    /// File with at least 32 random characters that encrypt the data and metadata in the bucket; required with --bucket.
     ///
     /// Keep a copy elsewhere: `holdfast rebuild` needs it.
     #[arg(long, value_name = "FILE", requires = "bucket")]

@@ -92,3 +92,13 @@ pub struct BlobRef {
     /// Where its entry begins.
     pub offset: u32,
 }
+
+/// A key that encrypts the extents in blobs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct BlobKey(pub [u8; 32]);
+
+impl fmt::Debug for BlobKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("BlobKey(..)")
+    }
+}

@@ -125,6 +125,8 @@ pub enum Feature {
     SharedAtimes,
     /// A volume's row says that somebody chose the tier `local`.
     ChosenLocalTier,
+    /// New blobs in the bucket are encrypted.
+    EncryptedBlobs,
     /// New encrypted volumes also encrypt their link targets and attribute values.
     EncryptedAttributes,
 }
@@ -189,6 +191,7 @@ impl Feature {
             | Feature::GrowingRedundancy
             | Feature::MetadataCopies
             | Feature::ChosenLocalTier
+            | Feature::EncryptedBlobs
             | Feature::RollbackQuotas
             | Feature::EncryptedAttributes
             | Feature::SharedAtimes => 4,

@@ -59,7 +59,7 @@ mod volume_options;
 pub use accounting::Accounting;
 pub use backoff::Backoff;
 pub use blocks::BlockSet;
-pub use bucket::{BlobRef, ObjectId, Tier};
+pub use bucket::{BlobKey, BlobRef, ObjectId, Tier};
 pub use codec::{Codec, FRAMES_MAX};
 pub use consistency::{Consistency, ConsistencyError};
 pub use errno::Errno;

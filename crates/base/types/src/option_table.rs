@@ -105,7 +105,7 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
         kind: OptionKind::Choice(&["local", "tier", "mirror", "s3-only"]),
         default: "",
         help: "Which data goes to the bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all).\n\n\
-               By default, a new volume is mirrored if the cluster has a bucket. Only an encrypted volume's data is encrypted there. \
+               By default, a new volume is mirrored if the cluster has a bucket. \
                Existing data follows in the background, as `holdfast heat` shows. With `tier` and `s3-only`, the size `max` is 1PiB. \
                Except in a Volume resource, `tiered` is another spelling of `tier`.",
         fixed: None,

@@ -2,19 +2,26 @@
 //!
 //! The ID before an extent lets a mover refuse a client that names another volume's blob. The header and the list
 //! describe a blob to restored metadata that has no row for it.
+//!
+//! In an encrypted blob, a tag takes the place of the ID and serves the same purpose. So both kinds have the same layout, and an
+//! entry shows by itself whether it is encrypted.
 
 use std::ops::Range;
 
 use checksum::{block_crcs, content_crc, crc32c};
+use device::Bytes;
 use store::Checksummed;
-use types::ExtentId;
+use types::{BlobKey, BlobRef, ExtentId, ObjectId};
 
 /// The most extents of a blob, and its largest size.
 pub(crate) const EXTENTS_MAX: usize = 4_096;
 pub(crate) const BYTES_MAX: u64 = 64 << 20;
 
 const ID: usize = 16;
-const MAGIC: &[u8; 8] = b"HFBLOB01";
+
+/// The magic of a blob without encryption, and of one with it.
+const PLAIN: &[u8; 8] = b"HFBLOB01";
+const ENCRYPTED: &[u8; 8] = b"HFBLOB02";
 
 /// The magic, and the size of the blob.
 pub(crate) const HEADER: Range<u64> = 0..12;
@@ -47,50 +54,97 @@ pub(crate) fn entry(extent: &Checksummed, offset: u32) -> Range<u64> {
     u64::from(offset)..u64::from(offset) + u64::from(extent.entry_len())
 }
 
+/// What the key of an entry is derived from. The name of an object is never used for other bytes, so this never repeats.
+fn context(extent: &Checksummed, at: BlobRef) -> Vec<u8> {
+    let mut context = at.object.0.to_le_bytes().to_vec();
+    context.extend(at.offset.to_le_bytes());
+    context.extend(extent.id.to_bytes());
+    context.extend(extent.stored_len.to_le_bytes());
+    context.extend(extent.content_crc.to_le_bytes());
+    context
+}
+
+/// Whether an entry can be read without a key.
+pub(crate) fn is_plain(extent: &Checksummed, entry: &[u8]) -> bool {
+    entry.starts_with(&extent.id.to_bytes())
+}
+
 /// The stored bytes in an entry, if they are those of the extent.
-pub(crate) fn verified<'a>(extent: &Checksummed, entry: &'a [u8]) -> Option<&'a [u8]> {
-    let stored = entry.strip_prefix(&extent.id.to_bytes())?;
-    (stored.len() == extent.stored_len as usize && content_crc(&block_crcs(stored)) == extent.content_crc)
+pub(crate) fn verified(extent: &Checksummed, at: BlobRef, entry: &Bytes, keys: &[BlobKey]) -> Option<Bytes> {
+    let stored = match is_plain(extent, entry) {
+        true => entry.slice(ID..),
+        false => {
+            Bytes::from(keys.iter().find_map(|key| codec::decrypt_entry(key, &context(extent, at), entry))?)
+        }
+    };
+    (stored.len() == extent.stored_len as usize && content_crc(&block_crcs(&stored)) == extent.content_crc)
         .then_some(stored)
+}
+
+/// Whether `listed`, whose entry is `at` this place, stands for the extent.
+pub(crate) fn is_listed_as(
+    extent: &Checksummed,
+    listed: &Checksummed,
+    at: BlobRef,
+    keys: &[BlobKey],
+) -> bool {
+    let concealed = |key: &BlobKey| Checksummed {
+        content_crc: codec::conceal_checksum(key, &context(extent, at)),
+        ..*extent
+    };
+    extent == listed || keys.iter().any(|key| concealed(key) == *listed)
 }
 
 /// A blob that is being put together.
 pub(crate) struct Builder {
+    object: ObjectId,
+    key: Option<BlobKey>,
+    magic: &'static [u8; 8],
     bytes: Vec<u8>,
     list: Vec<u8>,
 }
 
 impl Builder {
-    /// Begins a blob of these extents, which must be added in this order.
-    pub(crate) fn new(extents: &[Checksummed]) -> Builder {
-        let (_, size) = layout(extents);
-        let (mut bytes, mut list) = (Vec::with_capacity(size as usize), Vec::new());
-        bytes.extend(MAGIC);
+    /// Begins a blob of these extents, which must be added in this order. With a `key`, it is encrypted.
+    pub(crate) fn new(object: ObjectId, key: Option<BlobKey>, extents: &[Checksummed]) -> Builder {
+        let ((_, size), magic) = (layout(extents), if key.is_some() { ENCRYPTED } else { PLAIN });
+        let mut bytes = Vec::with_capacity(size as usize);
+        bytes.extend_from_slice(magic);
         bytes.extend((size as u32).to_le_bytes());
-        for extent in extents {
-            list.extend(extent.id.to_bytes());
-            list.extend(extent.stored_len.to_le_bytes());
-            list.extend(extent.content_crc.to_le_bytes());
-        }
-        Builder { bytes, list }
+        Builder { object, key, magic, bytes, list: Vec::new() }
     }
 
-    pub(crate) fn add(&mut self, id: ExtentId, stored: &[u8]) {
-        self.bytes.extend(id.to_bytes());
-        self.bytes.extend_from_slice(stored);
+    pub(crate) fn add(&mut self, extent: &Checksummed, stored: &[u8]) {
+        let checksum = match &self.key {
+            Some(key) => {
+                let context =
+                    context(extent, BlobRef { object: self.object, offset: self.bytes.len() as u32 });
+                codec::encrypt_entry(key, &context, stored, &mut self.bytes);
+                codec::conceal_checksum(key, &context)
+            }
+            None => {
+                self.bytes.extend(extent.id.to_bytes());
+                self.bytes.extend_from_slice(stored);
+                extent.content_crc
+            }
+        };
+        self.list.extend(extent.id.to_bytes());
+        self.list.extend(extent.stored_len.to_le_bytes());
+        self.list.extend(checksum.to_le_bytes());
     }
 
     pub(crate) fn finish(mut self) -> Vec<u8> {
         self.bytes.extend_from_slice(&self.list);
         let numbers = [(self.list.len() / LISTED) as u32, crc32c(&self.list), crc32c(&self.bytes)];
-        self.bytes.extend(numbers.iter().flat_map(|number| number.to_le_bytes()).chain(*MAGIC));
+        self.bytes.extend(numbers.iter().flat_map(|number| number.to_le_bytes()).chain(*self.magic));
         self.bytes
     }
 }
 
 /// The size of the blob with this [`HEADER`]; `None` if the object is no blob.
 pub(crate) fn size(header: &[u8]) -> Option<u32> {
-    Some(u32::from_le_bytes(header.strip_prefix(MAGIC)?.try_into().ok()?)).filter(|size| *size > 0)
+    let size = header.strip_prefix(PLAIN).or_else(|| header.strip_prefix(ENCRYPTED))?;
+    Some(u32::from_le_bytes(size.try_into().ok()?)).filter(|size| *size > 0)
 }
 
 /// The end of a blob of this size, in which its list lies.
@@ -105,11 +159,12 @@ pub(crate) fn is_footer(end: &[u8]) -> bool {
 
 /// What precedes the footer, and the footer's three numbers.
 fn split(tail: &[u8]) -> Option<(&[u8], [u32; 3])> {
-    let (rest, numbers) = tail.strip_suffix(MAGIC)?.split_last_chunk::<12>()?;
+    let rest = tail.strip_suffix(PLAIN).or_else(|| tail.strip_suffix(ENCRYPTED))?;
+    let (rest, numbers) = rest.split_last_chunk::<12>()?;
     Some((rest, std::array::from_fn(|at| u32::from_le_bytes(numbers.as_chunks().0[at]))))
 }
 
-/// The extents in a blob with this [`tail`]; `None` if that is damaged.
+/// The extents in a blob with this [`tail`]; `None` if that is damaged. Compare their checksums only with [`is_listed_as`].
 pub(crate) fn listed(tail: &[u8]) -> Option<Vec<Checksummed>> {
     let (rest, [count, crc, _]) = split(tail)?;
     let list = &rest[rest.len().checked_sub(count as usize * LISTED)?..];
@@ -132,36 +187,95 @@ mod tests {
     use types::{SessionId, VolumeId};
 
     use super::{
-        Builder, Checksummed, ExtentId, block_crcs, content_crc, entry, is_intact, layout, listed, verified,
+        BlobKey, BlobRef, Builder, Bytes, Checksummed, ExtentId, ObjectId, block_crcs, content_crc, entry,
+        is_intact, is_listed_as, layout, listed, verified,
     };
 
-    #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
-        let contents = [random::content(1, 5_000), random::content(2, 1)];
+    const OBJECT: ObjectId = ObjectId(7);
+    const KEY: BlobKey = BlobKey([1; 32]);
+    const OTHER_KEY: BlobKey = BlobKey([2; 32]);
+
+    fn contents() -> [Vec<u8>; 2] {
+        [random::content(1, 5_000), random::content(2, 1)]
+    }
+
+    /// A blob of [`contents`], and its extents with their places.
+    fn build(key: Option<BlobKey>) -> (Vec<u8>, Vec<(Checksummed, BlobRef)>) {
+        let contents = contents();
         let extent = |(counter, bytes): (u64, &Vec<u8>)| {
             let id = ExtentId { volume: VolumeId(1), session: SessionId(2), counter };
             Checksummed { id, stored_len: bytes.len() as u32, content_crc: content_crc(&block_crcs(bytes)) }
         };
         let extents: Vec<_> = (1..).zip(&contents).map(extent).collect();
-        let mut builder = Builder::new(&extents);
-        extents.iter().zip(&contents).for_each(|(extent, bytes)| builder.add(extent.id, bytes));
+        let mut builder = Builder::new(OBJECT, key, &extents);
+        extents.iter().zip(&contents).for_each(|(extent, bytes)| builder.add(extent, bytes));
         let (blob, (places, size)) = (builder.finish(), layout(&extents));
-        assert_eq!((blob.len() as u64, is_intact(&blob)), (size, true));
-        assert_eq!(listed(&blob[4_000..]), Some(extents.clone()));
-        assert_eq!(super::size(&blob[..super::HEADER.end as usize]), Some(size as u32));
-        let read = |blob: &[u8], which: usize| {
-            let range = entry(&extents[which], places[which].1);
-            verified(&extents[which], &blob[range.start as usize..range.end as usize]).map(<[u8]>::to_vec)
-        };
-        assert_eq!([read(&blob, 0), read(&blob, 1)], contents.clone().map(Some));
-        for at in 0..blob.len() {
-            let mut flipped = blob.clone();
-            flipped[at] ^= 4;
-            assert!(!is_intact(&flipped) && !is_intact(&blob[..at]), "byte {at}");
-            assert!(
-                (0..2).all(|which| read(&flipped, which).is_none_or(|bytes| bytes == contents[which])),
-                "byte {at}"
+        assert_eq!(blob.len() as u64, size);
+        let places = places.into_iter().map(|(_, offset)| BlobRef { object: OBJECT, offset });
+        (blob, extents.into_iter().zip(places).collect())
+    }
+
+    fn read(blob: &[u8], (extent, at): (Checksummed, BlobRef), keys: &[BlobKey]) -> Option<Vec<u8>> {
+        let range = entry(&extent, at.offset);
+        let entry = Bytes::copy_from_slice(&blob[range.start as usize..range.end as usize]);
+        verified(&extent, at, &entry, keys).map(|stored| stored.to_vec())
+    }
+
+    #[test]
+    fn every_flipped_bit_and_every_cut_is_noticed() {
+        let contents = contents();
+        for key in [None, Some(KEY)] {
+            let (blob, extents) = build(key);
+            assert!(is_intact(&blob));
+            let found = listed(&blob[4_000..]).expect("a list");
+            assert_eq!(found.len(), 2);
+            assert!(extents.iter().zip(&found).all(|((extent, at), found)| is_listed_as(
+                extent,
+                found,
+                *at,
+                &[KEY]
+            )));
+            assert_eq!(super::size(&blob[..super::HEADER.end as usize]), Some(blob.len() as u32));
+            assert_eq!(
+                [0, 1].map(|which: usize| read(&blob, extents[which], &[KEY])),
+                contents.clone().map(Some)
             );
+            for at in 0..blob.len() {
+                let mut flipped = blob.clone();
+                flipped[at] ^= 4;
+                assert!(!is_intact(&flipped) && !is_intact(&blob[..at]), "byte {at}");
+                let is_right = |which: usize| {
+                    read(&flipped, extents[which], &[KEY]).is_none_or(|bytes| bytes == contents[which])
+                };
+                assert!((0..2).all(is_right), "byte {at}");
+            }
         }
+    }
+
+    #[test]
+    fn an_encrypted_blob_shows_neither_content_nor_checksum() {
+        let [content, _] = contents();
+        for (key, is_shown) in [(None, true), (Some(KEY), false)] {
+            let (blob, extents) = build(key);
+            let has = |part: &[u8]| blob.windows(part.len()).any(|window| window == part);
+            assert_eq!(
+                [has(&content[100..132]), has(&extents[1].0.content_crc.to_le_bytes())],
+                [is_shown; 2]
+            );
+            assert_eq!(read(&blob, extents[0], &[]).is_some(), is_shown);
+        }
+    }
+
+    #[test]
+    fn an_encrypted_entry_opens_only_with_its_key_as_its_extent_and_in_its_blob() {
+        let (blob, extents) = build(Some(KEY));
+        let (extent, at) = extents[0];
+        let of_other_volume = Checksummed { id: ExtentId { volume: VolumeId(2), ..extent.id }, ..extent };
+        assert!(read(&blob, (extent, at), &[OTHER_KEY, KEY]).is_some());
+        assert_eq!(read(&blob, (extent, at), &[OTHER_KEY]), None);
+        assert_eq!(read(&blob, (of_other_volume, at), &[KEY]), None);
+        assert_eq!(read(&blob, (extent, BlobRef { object: ObjectId(8), ..at }), &[KEY]), None);
+        let with_other_content = Checksummed { content_crc: !extent.content_crc, ..extent };
+        assert!(!is_listed_as(&with_other_content, &listed(&blob).expect("a list")[0], at, &[KEY]));
     }
 }

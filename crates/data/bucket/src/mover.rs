@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use store::{
     BucketError, BucketMover, Checksummed, FetchError, MoverReport, Origin, ReadError, Reader, StoreFuture,
 };
-use tokio::sync::{OnceCell, Semaphore};
-use types::{BlobRef, ExtentId, ObjectId};
+use tokio::sync::{OnceCell, Semaphore, watch};
+use types::{BlobKey, BlobRef, ExtentId, ObjectId};
 
 use self::runs::{Run, Runs};
 use crate::blob;
@@ -53,6 +53,12 @@ const STREAMED_MIN: usize = 512 << 10;
 /// The pause before a read fails as unavailable.
 const PAUSE: Duration = Duration::from_millis(500);
 
+/// How long a read waits for the keys after the start of the process. The leader sends them every 2 seconds.
+const KEYS_WAIT: Duration = Duration::from_secs(5);
+
+/// The most keys that are kept. The leader's record has room for fewer.
+const KEYS_MAX: usize = 1_024;
+
 /// A failed GET is reported for this long, unless another one succeeds.
 const RECENT: Duration = Duration::from_secs(30);
 
@@ -60,7 +66,7 @@ const RECENT: Duration = Duration::from_secs(30);
 const HEATS_MAX: usize = 1 << 17;
 const REPORTED_MAX: usize = 4_096;
 
-/// The entry of an extent, once a GET has brought it.
+/// The stored bytes of an extent, once a GET has brought them.
 type Flight = OnceCell<Result<Bytes, BucketError>>;
 
 /// The mover of this process.
@@ -72,6 +78,8 @@ struct Inner {
     clock: Arc<dyn Clock>,
     gets: FairSemaphore,
     uploads: Semaphore,
+    /// The keys of blobs; none until the leader has sent them.
+    keys: watch::Sender<Vec<BlobKey>>,
     /// Concurrent readers of an extent share one request.
     flights: Mutex<HashMap<(ExtentId, BlobRef, u32), Weak<Flight>>>,
     runs: Runs,
@@ -125,6 +133,7 @@ impl LocalMover {
             clock,
             gets,
             uploads,
+            keys: watch::Sender::new(Vec::new()),
             flights: Mutex::default(),
             runs: Runs::new(),
             seen: Mutex::default(),
@@ -160,18 +169,50 @@ impl Inner {
         BucketError::Lost(format!("{name}: {why}"))
     }
 
-    /// The verified entry of an extent. It is read twice before it counts as damaged.
+    /// The keys that entries need: none if all are plain. Without keys, an encrypted entry must not count as damaged.
+    async fn keys_unless(&self, are_plain: bool) -> Result<Vec<BlobKey>, BucketError> {
+        if are_plain {
+            return Ok(Vec::new());
+        }
+        let mut known = self.keys.subscribe();
+        tokio::select! {
+            biased;
+            // Both waits are cancel safe: neither changes anything.
+            _ = known.wait_for(|keys| !keys.is_empty()) => {}
+            () = async { self.clock.sleep(KEYS_WAIT).await } => {}
+        }
+        let keys = self.keys.borrow().to_vec();
+        match keys.is_empty() {
+            true => Err(BucketError::Unavailable(
+                "the metadata leader has not sent the keys of the blobs yet".into(),
+            )),
+            false => Ok(keys),
+        }
+    }
+
+    /// The stored bytes in an entry; `None` if they are not those of the extent.
+    async fn open(
+        &self,
+        extent: &Checksummed,
+        at: BlobRef,
+        entry: Bytes,
+    ) -> Result<Option<Bytes>, BucketError> {
+        let keys = self.keys_unless(blob::is_plain(extent, &entry)).await?;
+        Ok(blob::verified(extent, at, &entry, &keys))
+    }
+
+    /// The verified bytes of an extent. It is read twice before it counts as damaged.
     async fn fetch(&self, extent: &Checksummed, at: BlobRef) -> Result<Bytes, BucketError> {
         for _ in 0..2 {
             let entry = self.get(at.object, blob::entry(extent, at.offset)).await?;
-            if blob::verified(extent, &entry).is_some() {
-                return Ok(entry.into());
+            if let Some(stored) = self.open(extent, at, entry.into()).await? {
+                return Ok(stored);
             }
         }
         Err(self.damaged(at.object, "an extent has a wrong checksum"))
     }
 
-    /// The verified entry of an extent, from the shared GET of its run. A client has named the run, so only a GET of the extent itself can show damage.
+    /// The verified bytes of an extent, from the shared GET of its run. A client has named the run, so only a GET of the extent itself can show damage.
     async fn fetch_in(
         &self,
         run: &Arc<Run>,
@@ -179,14 +220,18 @@ impl Inner {
         at: BlobRef,
     ) -> Result<Bytes, BucketError> {
         let get = |range| self.request(at.object, range);
-        match self.runs.entry(run, blob::entry(extent, at.offset), &*self.clock, get).await {
-            Ok(entry) if blob::verified(extent, &entry).is_some() => Ok(entry),
-            Err(ObjectError::Unavailable(why)) => Err(BucketError::Unavailable(why)),
-            Ok(_) | Err(_) => self.fetch(extent, at).await,
+        let stored = match self.runs.entry(run, blob::entry(extent, at.offset), &*self.clock, get).await {
+            Ok(entry) => self.open(extent, at, entry).await?,
+            Err(ObjectError::Unavailable(why)) => return Err(BucketError::Unavailable(why)),
+            Err(_) => None,
+        };
+        match stored {
+            Some(stored) => Ok(stored),
+            None => self.fetch(extent, at).await,
         }
     }
 
-    /// The verified entry of an extent that an application reads.
+    /// The verified bytes of an extent that an application reads.
     async fn fetch_and_cache(
         &self,
         extent: &Checksummed,
@@ -194,15 +239,15 @@ impl Inner {
         run: Option<&Arc<Run>>,
         is_worth_caching: bool,
     ) -> Result<Bytes, BucketError> {
-        let entry = match run {
+        let stored = match run {
             Some(run) => self.fetch_in(run, extent, at).await?,
             None => self.fetch(extent, at).await?,
         };
         self.seen.lock().fetched += 1;
         if let Some(cache) = &self.cache {
-            cache.fetched(extent, &entry[entry.len() - extent.stored_len as usize..], is_worth_caching);
+            cache.fetched(extent, &stored, is_worth_caching);
         }
-        Ok(entry)
+        Ok(stored)
     }
 
     fn flight(&self, extent: &Checksummed, at: BlobRef) -> Arc<Flight> {
@@ -220,7 +265,7 @@ impl Inner {
         range: Range<u32>,
         reader: Reader,
     ) -> Result<Bytes, BucketError> {
-        let entry = match reader {
+        let stored = match reader {
             Reader::Cluster => self.fetch(&extent, at).await,
             Reader::Application | Reader::InRun { .. } => {
                 let run = self.runs.join(at.object, &blob::entry(&extent, at.offset), reader);
@@ -236,58 +281,76 @@ impl Inner {
                 self.flight(&extent, at).get_or_init(fetch).await.clone()
             }
         };
-        if let Err(BucketError::Unavailable(_)) = entry {
+        if let Err(BucketError::Unavailable(_)) = stored {
             self.clock.sleep(PAUSE).await;
         }
-        let entry = entry?;
-        let stored = entry.len().checked_sub(extent.stored_len as usize).map(|start| &entry[start..]);
-        let bytes = stored.and_then(|stored| stored.get(range.start as usize..range.end as usize));
+        let stored = stored?;
+        let bytes = stored.get(range.start as usize..range.end as usize);
         let bytes = bytes.ok_or_else(|| BucketError::Lost("the range is outside the extent".into()))?;
         // A small slice must not keep a large buffer in memory.
-        Ok(if bytes.len() * 2 > entry.len() { entry.slice_ref(bytes) } else { Bytes::copy_from_slice(bytes) })
+        Ok(if bytes.len() * 2 > stored.len() {
+            stored.slice_ref(bytes)
+        } else {
+            Bytes::copy_from_slice(bytes)
+        })
     }
 
     /// Reads the stored bytes of one extent from the disks, or of several extents from one blob with one GET. The error of an extent
     /// says whether it may be readable later.
-    async fn gather(&self, extents: Vec<(Checksummed, Origin)>) -> Vec<(ExtentId, Result<Vec<u8>, bool>)> {
-        let mut entries = Vec::new();
+    async fn gather(&self, extents: Vec<(Checksummed, Origin)>) -> Vec<(Checksummed, Result<Bytes, bool>)> {
+        let mut places = Vec::new();
         for (extent, origin) in &extents {
             match origin {
-                Origin::Bucket(at) => entries.push((extent, at.object, blob::entry(extent, at.offset))),
+                Origin::Bucket(at) => places.push((*extent, *at)),
                 Origin::Disks(sources) => {
                     let read = store::assemble(sources, extent.stored_len, Some(extent.content_crc)).await;
-                    return vec![(
-                        extent.id,
-                        read.map_err(|error| matches!(error, FetchError::Read(ReadError::Io(_)))),
-                    )];
+                    let read = read.map_err(|error| matches!(error, FetchError::Read(ReadError::Io(_))));
+                    return vec![(*extent, read.map(Bytes::from))];
                 }
             }
         }
-        let start = entries.iter().map(|(_, _, entry)| entry.start).min().unwrap_or(0);
-        let end = entries.iter().map(|(_, _, entry)| entry.end).max().unwrap_or(0);
-        let span = self.get(entries[0].1, start..end).await;
-        let stored = |(extent, object, entry): (&Checksummed, ObjectId, Range<u64>)| {
-            let stored = span
-                .as_ref()
-                .map_err(|error| matches!(error, BucketError::Unavailable(_)))
-                .and_then(|span| {
-                    let stored = blob::verified(
-                        extent,
-                        &span[(entry.start - start) as usize..(entry.end - start) as usize],
-                    );
-                    stored.map(<[u8]>::to_vec).ok_or_else(|| {
-                        self.damaged(object, "an extent has a wrong checksum");
-                        false
-                    })
-                });
-            (extent.id, stored)
-        };
-        entries.into_iter().map(stored).collect()
+        match self.fetch_together(&places).await {
+            Ok(read) => {
+                places.iter().zip(read).map(|((extent, _), stored)| (*extent, stored.ok_or(false))).collect()
+            }
+            Err(error) => {
+                let may_return = matches!(error, BucketError::Unavailable(_));
+                places.iter().map(|(extent, _)| (*extent, Err(may_return))).collect()
+            }
+        }
+    }
+
+    /// The verified bytes of some extents of one blob, with one GET; `None` for each that is damaged.
+    async fn fetch_together(
+        &self,
+        places: &[(Checksummed, BlobRef)],
+    ) -> Result<Vec<Option<Bytes>>, BucketError> {
+        let ranges: Vec<Range<u64>> =
+            places.iter().map(|(extent, at)| blob::entry(extent, at.offset)).collect();
+        let start = ranges.iter().map(|range| range.start).min().unwrap_or(0);
+        let end = ranges.iter().map(|range| range.end).max().unwrap_or(0);
+        let span = Bytes::from(self.get(places[0].1.object, start..end).await?);
+        let entries: Vec<Bytes> = ranges
+            .iter()
+            .map(|range| span.slice((range.start - start) as usize..(range.end - start) as usize))
+            .collect();
+        let are_plain = places.iter().zip(&entries).all(|((extent, _), entry)| blob::is_plain(extent, entry));
+        let keys = self.keys_unless(are_plain).await?;
+        let read: Vec<_> = places
+            .iter()
+            .zip(&entries)
+            .map(|((extent, at), entry)| blob::verified(extent, *at, entry, &keys))
+            .collect();
+        if read.iter().any(Option::is_none) {
+            self.damaged(places[0].1.object, "an extent has a wrong checksum");
+        }
+        Ok(read)
     }
 
     async fn upload(
         self: Arc<Self>,
         object: ObjectId,
+        key: Option<BlobKey>,
         extents: Vec<(Checksummed, Origin)>,
     ) -> Result<Vec<(ExtentId, bool)>, BucketError> {
         let listed: Vec<_> = extents.iter().map(|(extent, _)| *extent).collect();
@@ -296,17 +359,17 @@ impl Inner {
             return Err(BucketError::Lost("the blob would be too large".into()));
         }
         let _permit = self.uploads.acquire_many(size.div_ceil(SHARE_BYTES).min(SHARES as u64) as u32).await;
-        let (mut builder, mut unread) = (blob::Builder::new(&listed), Vec::new());
+        let (mut builder, mut unread) = (blob::Builder::new(object, key, &listed), Vec::new());
         let of_one_blob = |a: &(_, Origin), b: &(_, Origin)| matches!((&a.1, &b.1), (Origin::Bucket(a), Origin::Bucket(b)) if a.object == b.object);
         let reads: Vec<_> =
             extents.chunk_by(of_one_blob).map(|extents| self.gather(extents.to_vec())).collect();
         let has_blobs = extents.iter().any(|(_, origin)| matches!(origin, Origin::Bucket(_)));
         let mut reads = stream::iter(reads).buffered(if has_blobs { 1 } else { DISK_READS });
         while let Some(read) = reads.next().await {
-            for (id, stored) in read {
+            for (extent, stored) in read {
                 match stored {
-                    Ok(stored) => builder.add(id, &stored),
-                    Err(may_return) => unread.push((id, may_return)),
+                    Ok(stored) => builder.add(&extent, &stored),
+                    Err(may_return) => unread.push((extent.id, may_return)),
                 }
             }
         }
@@ -349,12 +412,18 @@ impl BucketMover for LocalMover {
     fn upload(
         &self,
         blob: ObjectId,
+        key: Option<BlobKey>,
         extents: Vec<(Checksummed, Origin)>,
     ) -> StoreFuture<Result<Vec<(ExtentId, bool)>, BucketError>> {
-        Box::pin(Arc::clone(&self.0).upload(blob, extents))
+        Box::pin(Arc::clone(&self.0).upload(blob, key, extents))
     }
 
-    fn report(&self) -> StoreFuture<Result<MoverReport, BucketError>> {
+    fn report(&self, keys: &[BlobKey]) -> StoreFuture<Result<MoverReport, BucketError>> {
+        // A deposed leader may know fewer keys than its successor.
+        self.0.keys.send_modify(|known| {
+            known.retain(|key| !keys.contains(key));
+            *known = keys.iter().chain(known.iter()).copied().take(KEYS_MAX).collect();
+        });
         let (now, seen) = (self.0.clock.elapsed(), &mut *self.0.seen.lock());
         Box::pin(std::future::ready(Ok(MoverReport {
             hot: std::mem::take(&mut seen.hot).into_iter().collect(),

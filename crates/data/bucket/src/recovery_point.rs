@@ -1,6 +1,9 @@
 //! The root of a recovery point, which names all its objects with metadata.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
+use types::BlobKey;
 use uuid::Uuid;
 
 /// A recovery point.
@@ -33,6 +36,40 @@ pub struct RecoveryPoint {
     /// The stored size of `changes`, without the places.
     #[serde(default)]
     pub changed_bytes: u64,
+    /// The keys that the cluster's blobs may have. Before feature level 4 there are none.
+    #[serde(default, skip_serializing_if = "BlobKeys::is_empty")]
+    pub(crate) blob_keys: BlobKeys,
+}
+
+/// Keys of blobs as they are stored, the oldest first.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct BlobKeys(Vec<[u8; 32]>);
+
+impl fmt::Debug for BlobKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.keys()).finish()
+    }
+}
+
+impl BlobKeys {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = BlobKey> {
+        self.0.iter().copied().map(BlobKey)
+    }
+
+    /// Returns whether any of them was new.
+    pub(crate) fn add(&mut self, keys: &[BlobKey]) -> bool {
+        let before = self.0.len();
+        for key in keys {
+            if !self.0.contains(&key.0) {
+                self.0.push(key.0);
+            }
+        }
+        self.0.len() > before
+    }
 }
 
 impl RecoveryPoint {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `ownership` | one writer for the prefix, and the names of new objects |
 //! | `inherit` | the objects that a restored backup does not know |
+//! | `keys` | the keys that encrypt blobs |
 //! | `mirrors` | which volumes are mirrored, and the search for their existing extents |
 //! | `uploads` | blobs of waiting extents |
 //! | `points` | recovery points |
@@ -15,6 +16,7 @@
 mod collect;
 mod drill;
 mod inherit;
+mod keys;
 mod mirrors;
 mod ownership;
 mod points;
@@ -104,7 +106,7 @@ impl Settings {
 pub struct Parts {
     /// The cluster's objects.
     pub bucket: Bucket,
-    /// The key of its metadata.
+    /// The key of its metadata, from which that of new blobs is derived.
     pub key: RecoveryKey,
     /// The placement driver.
     pub driver: Arc<Driver>,

@@ -12,8 +12,10 @@
 //! | `volume_key` | a volume's key, and what is derived from it |
 //! | `key_text` | the forms in which a user's key may have been saved |
 //! | `master_keys` | the user's keys, which protect those of volumes |
-//! | `recovery_key` | the key of the metadata in the bucket |
+//! | `recovery_key` | the key of the bucket, or of volume backups |
+//! | `blob_entry` | the encryption of an extent in the bucket |
 
+mod blob_entry;
 mod compress;
 mod decode;
 mod encode;
@@ -26,6 +28,7 @@ mod tests;
 mod thin;
 mod volume_key;
 
+pub use blob_entry::{conceal_checksum, decrypt_entry, encrypt_entry};
 pub use decode::{DecodeError, decode, decode_into};
 pub use encode::{Encoded, encode};
 pub use frames::{FRAME, Frames};

@@ -1,9 +1,10 @@
-//! The key that protects the metadata in the bucket, or volume backups.
+//! The key that protects the bucket, or volume backups.
 
 use std::fmt;
 
 use aws_lc_rs::aead::Aad;
 use aws_lc_rs::hmac;
+use types::BlobKey;
 
 use crate::key_text::KeyText;
 use crate::volume_key::{derive, nonce, random};
@@ -71,6 +72,12 @@ impl RecoveryKey {
         tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 
+    /// The key of the blobs that a cluster writes while it has this recovery key. It does not reveal the recovery key.
+    pub fn blob_key(&self, cluster: &[u8; 16]) -> BlobKey {
+        let mut hasher = blake3::Hasher::new_derive_key("holdfast blob key");
+        BlobKey(*hasher.update(cluster).update(self.0.visible()).finalize().as_bytes())
+    }
+
     /// Whether an object that begins with these bytes was sealed, with whatever key.
     pub fn is_sealed(start: &[u8]) -> bool {
         start.starts_with(MAGIC)
@@ -132,5 +139,7 @@ mod tests {
         assert_eq!(RecoveryKey::new(" short "), None);
         assert_eq!(key("a").fingerprint(), key("a").fingerprint());
         assert_ne!(key("a").fingerprint(), key("b").fingerprint());
+        assert_ne!(key("a").blob_key(&[1; 16]), key("b").blob_key(&[1; 16]));
+        assert_ne!(key("a").blob_key(&[1; 16]), key("a").blob_key(&[2; 16]));
     }
 }

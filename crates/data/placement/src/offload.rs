@@ -189,12 +189,12 @@ impl Driver {
             let offload = self.offload();
             (offload.is_configured, offload.mover.clone())
         };
-        let mut nodes = BTreeSet::new();
+        let (mut nodes, level) = (BTreeSet::new(), self.level());
         let stores = self
             .stores()
             .into_iter()
             .filter(|(_, store)| store.place().is_some_and(|place| nodes.insert(place.at)));
-        let agents = stores.filter_map(|(disk, store)| Some((disk, store.mover()?)));
+        let agents = stores.filter_map(|(disk, store)| Some((disk, store.mover(level)?)));
         is_configured.then(|| local.map(|local| (DiskId([0; 16]), local)).into_iter().chain(agents).collect())
     }
 

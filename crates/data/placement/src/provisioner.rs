@@ -93,8 +93,8 @@ async fn provide(driver: &Driver, volumes: &[&VolumeOptions]) {
     }
 }
 
-/// Mirrors a new volume that names no tier, if there is a bucket. During an upgrade that cannot store its tier yet, the volume gets
-/// none, and the status asks for one.
+/// Mirrors a new volume that names no tier, if there is a bucket. During an upgrade that cannot store its tier or encrypt its blobs
+/// yet, the volume gets none, and the status asks for one.
 async fn decide_tier(driver: &Driver, options: &mut VolumeOptions) {
     let has_bucket = driver.offload().is_configured;
     if options.is_local_chosen {
@@ -102,8 +102,7 @@ async fn decide_tier(driver: &Driver, options: &mut VolumeOptions) {
             && options_blocker(driver, Levels::all(Feature::ChosenLocalTier.level())).await.is_none();
     } else if !options.has_tier()
         && has_bucket
-        // The volume's partition is chosen already.
-        && driver.has(Feature::BucketEverywhere)
+        && driver.has(Feature::EncryptedBlobs)
         && options_blocker(driver, Levels::all(Feature::Bucket.level())).await.is_none()
     {
         options.tier = Tier::Mirror;

@@ -284,8 +284,9 @@ pub trait FragmentStore: Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(vec![Temperature::Warm; ids.len()])))
     }
 
-    /// Returns the agent of a remote disk, which can access the object storage bucket for the caller.
-    fn mover(self: Arc<Self>) -> Option<Arc<dyn BucketMover>> {
+    /// Returns the agent of a remote disk, which can access the object storage bucket for the caller. An agent
+    /// that does not know the blobs of the cluster's feature `level` is not returned.
+    fn mover(self: Arc<Self>, _level: u32) -> Option<Arc<dyn BucketMover>> {
         None
     }
 

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use device::Bytes;
-use types::{BlobRef, ExtentId, ObjectId};
+use types::{BlobKey, BlobRef, ExtentId, ObjectId};
 
 use crate::fragments::StoreFuture;
 use crate::recode::Source;
@@ -20,7 +20,7 @@ pub struct Checksummed {
 }
 
 impl Checksummed {
-    /// Returns the length of the extent's entry in a blob, which consists of its ID and its stored bytes.
+    /// Returns the length of the extent's entry in a blob, which consists of its ID or a tag of that size, and its stored bytes.
     pub fn entry_len(&self) -> u32 {
         self.stored_len.saturating_add(self.id.to_bytes().len() as u32)
     }
@@ -101,13 +101,17 @@ pub trait BucketMover: Send + Sync + 'static {
 
     /// Uploads a blob with these extents in this order, and verifies that it exists. If some extents cannot
     /// be read, it uploads nothing and returns them, each with whether a retry may succeed. All PUTs of one
-    /// object name therefore have the same content.
+    /// object name therefore have the same content. With a `key`, the blob is encrypted.
     fn upload(
         &self,
         blob: ObjectId,
+        key: Option<BlobKey>,
         extents: Vec<(Checksummed, Origin)>,
     ) -> StoreFuture<Result<Vec<(ExtentId, bool)>, BucketError>>;
 
     /// Returns the statistics and events collected since the last report.
-    fn report(&self) -> StoreFuture<Result<MoverReport, BucketError>>;
+    ///
+    /// `keys` are all that the cluster's blobs may have, the newest first. A mover keeps them only in memory, and cannot read
+    /// encrypted blobs before this call.
+    fn report(&self, keys: &[BlobKey]) -> StoreFuture<Result<MoverReport, BucketError>>;
 }

@@ -78,7 +78,7 @@ pub const HEAT: u16 = 43;
 pub const BUCKET_READ: u16 = 44;
 /// The agent writes a blob to the bucket.
 pub const UPLOAD: u16 = 45;
-/// What the agent has seen of the bucket.
+/// Gives the agent the keys of the blobs, and asks what it has seen of the bucket.
 pub const BUCKET_REPORT: u16 = 46;
 
 /// See [`PUT`].

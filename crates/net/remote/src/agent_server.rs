@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use device::{IoError, IoVec};
 use identity::{Credentials, Name, Role};
+use namespace::FEATURE_LEVEL;
 use parking_lot::RwLock;
 use prost::Message as _;
 use request_id::{RequestId, warn_limited};
@@ -122,6 +123,7 @@ impl AgentServer {
                 grown_free: grown.free,
                 ceded: total.saturating_sub(grown.total),
                 shortfall: store.shortfall(),
+                level: FEATURE_LEVEL,
             }
         });
         disks.collect()

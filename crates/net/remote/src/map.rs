@@ -287,8 +287,9 @@ impl Placement for Map {
 
     fn movers(&self) -> Option<Vec<(DiskId, Arc<dyn store::BucketMover>)>> {
         let known = self.known.lock();
+        let level = known.features.level;
         let available = known.stores.iter().filter(|(_, store)| !store.has_failed());
-        Some(available.filter_map(|(disk, store)| Some((*disk, Arc::clone(store).mover()?))).collect())
+        Some(available.filter_map(|(disk, store)| Some((*disk, Arc::clone(store).mover(level)?))).collect())
     }
 
     fn is_offloading(&self) -> bool {

@@ -1,14 +1,16 @@
 //! The heads of RPC messages, in protobuf: an older release skips the fields that a newer one adds.
 
 pub(crate) mod digests;
+mod disks;
 pub(crate) mod reads;
 
 use std::net::SocketAddr;
 
 use prost::Message;
-use store::{DiskId, Fetch, GroupUsage, Put, STORED_MAX, Space, StoreAddress};
+use store::{DiskId, Fetch, GroupUsage, Put, STORED_MAX, StoreAddress};
 use types::{Epoch, FragmentId, GroupId};
 
+pub(crate) use self::disks::DiskHead;
 use crate::access::messages::Position;
 use crate::failure::Failure;
 use crate::map_delta::{MapDelta, MapVersion};
@@ -303,50 +305,6 @@ impl From<UsageHead> for GroupUsage {
 pub(crate) struct UsageDone {
     #[prost(message, repeated, tag = "1")]
     pub groups: Vec<UsageHead>,
-}
-
-/// A disk, as its node reports it.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct DiskHead {
-    #[prost(bytes = "vec", tag = "1")]
-    pub disk: Vec<u8>,
-    #[prost(uint64, tag = "2")]
-    pub total: u64,
-    #[prost(uint64, tag = "3")]
-    pub free: u64,
-    #[prost(bool, tag = "4")]
-    pub failed: bool,
-    /// In a map: the number of its node in `MapDone::nodes`.
-    #[prost(uint32, tag = "5")]
-    pub node: u32,
-    /// Free bytes after the disk has grown to its current limit.
-    #[prost(uint64, tag = "6")]
-    pub grown_free: u64,
-    /// In a heartbeat: the bytes that its filesystem lacks of the share that must stay free.
-    #[prost(uint64, tag = "7")]
-    pub shortfall: u64,
-    /// In a heartbeat: the part of `total` that the disk file has to leave to other programs.
-    #[prost(uint64, tag = "8")]
-    pub ceded: u64,
-    /// In a heartbeat: it is `failed` only because it hangs, or did recently.
-    #[prost(bool, tag = "9")]
-    pub hung: bool,
-    /// In a heartbeat: its index was rebuilt when it was opened.
-    #[prost(bool, tag = "10")]
-    pub rebuilt: bool,
-    /// In a heartbeat: it may have fragments whose headers a rebuild could not read.
-    #[prost(bool, tag = "11")]
-    pub unread_headers: bool,
-}
-
-impl DiskHead {
-    pub(crate) fn space(&self) -> Space {
-        Space { total: self.total, free: self.free }
-    }
-
-    pub(crate) fn grown_space(&self) -> Space {
-        Space { total: self.total.saturating_sub(self.ceded), free: self.grown_free.max(self.free) }
-    }
 }
 
 /// The request of GROW.

@@ -8,7 +8,7 @@ use device::{Bytes, IoBuf, IoVec};
 use prost::Message;
 use rpc::{BoxFuture, CallError};
 use store::{BucketError, BucketMover, Checksummed, MoverReport, Origin, Reader, STORED_MAX, StoreFuture};
-use types::{BlobRef, ExtentId, ObjectId, VolumeId};
+use types::{BlobKey, BlobRef, ExtentId, ObjectId, VolumeId};
 
 use crate::agent_link::AgentLink;
 use crate::kind;
@@ -76,6 +76,16 @@ struct UploadCall {
     object: u64,
     #[prost(message, repeated, tag = "2")]
     extents: Vec<ExtentHead>,
+    /// The key that encrypts the blob. An agent of release 0.4 would ignore it.
+    #[prost(bytes = "vec", optional, tag = "3")]
+    key: Option<Vec<u8>>,
+}
+
+/// The request of BUCKET_REPORT. Release 0.4 sends an empty one, and reads none.
+#[derive(Clone, PartialEq, Message)]
+struct ReportCall {
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    keys: Vec<Vec<u8>>,
 }
 
 /// The answer to all three calls.
@@ -112,6 +122,10 @@ fn extent_id(bytes: &[u8]) -> Result<ExtentId, Malformed> {
         .try_into()
         .map(ExtentId::from_bytes)
         .map_err(|_| Malformed("an extent ID must be 16 bytes long".into()))
+}
+
+fn blob_key(bytes: &[u8]) -> Result<BlobKey, Malformed> {
+    bytes.try_into().map(BlobKey).map_err(|_| Malformed("the key of a blob must be 32 bytes long".into()))
 }
 
 fn extent_ids(all: &[Vec<u8>]) -> impl Iterator<Item = ExtentId> {
@@ -195,7 +209,8 @@ pub(crate) fn serve(
         (Some(mover), kind::UPLOAD) => {
             let call: UploadCall = decode(head)?;
             let extents = call.extents.iter().map(|extent| extent.read(others)).collect::<Result<_, _>>()?;
-            let upload = mover.upload(ObjectId(call.object), extents);
+            let key = call.key.as_deref().map(blob_key).transpose()?;
+            let upload = mover.upload(ObjectId(call.object), key, extents);
             Box::pin(async move {
                 let unread = upload.await?;
                 let with = |may_return: bool| {
@@ -205,7 +220,9 @@ pub(crate) fn serve(
             })
         }
         (Some(mover), _) => {
-            let report = mover.report();
+            let call: ReportCall = decode(head)?;
+            let keys = call.keys.iter().map(|key| blob_key(key)).collect::<Result<Vec<_>, _>>()?;
+            let report = mover.report(&keys);
             Box::pin(async move {
                 let MoverReport { hot, damaged, fetched, cached, error } = report.await?;
                 let damaged = damaged.iter().map(|object| object.0).collect();
@@ -287,10 +304,12 @@ impl BucketMover for RemoteMover {
     fn upload(
         &self,
         blob: ObjectId,
+        key: Option<BlobKey>,
         extents: Vec<(Checksummed, Origin)>,
     ) -> StoreFuture<Result<Vec<(ExtentId, bool)>, BucketError>> {
         let extents = extents.iter().map(|(extent, origin)| ExtentHead::new(*extent, origin)).collect();
-        let asked = self.ask(kind::UPLOAD, UploadCall { object: blob.0, extents }.encode_to_vec());
+        let call = UploadCall { object: blob.0, extents, key: key.map(|key| key.0.to_vec()) };
+        let asked = self.ask(kind::UPLOAD, call.encode_to_vec());
         Box::pin(async move {
             let (done, _) = asked.await?;
             Ok(extent_ids(&done.unavailable)
@@ -300,8 +319,9 @@ impl BucketMover for RemoteMover {
         })
     }
 
-    fn report(&self) -> StoreFuture<Result<MoverReport, BucketError>> {
-        let asked = self.ask(kind::BUCKET_REPORT, Vec::new());
+    fn report(&self, keys: &[BlobKey]) -> StoreFuture<Result<MoverReport, BucketError>> {
+        let call = ReportCall { keys: keys.iter().map(|key| key.0.to_vec()).collect() };
+        let asked = self.ask(kind::BUCKET_REPORT, call.encode_to_vec());
         Box::pin(async move {
             let (Done { hot, damaged, fetched, cached, error, .. }, _) = asked.await?;
             let (hot, damaged) = (extent_ids(&hot).collect(), damaged.into_iter().map(ObjectId).collect());

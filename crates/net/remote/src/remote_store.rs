@@ -54,7 +54,7 @@ pub(crate) struct Said {
     pub(crate) rebuilt: bool,
     /// See [`FragmentStore::has_unread_headers`]. Only the metadata service knows it.
     pub(crate) unread_headers: bool,
-    /// The highest feature level that its agent supports. Only the metadata service knows it; elsewhere it is 0.
+    /// The highest feature level that its agent supports. It is 0 on agents, and under a leader of release 0.4.
     pub(crate) level: u32,
 }
 
@@ -288,7 +288,11 @@ impl FragmentStore for RemoteStore {
         })
     }
 
-    fn mover(self: Arc<Self>) -> Option<Arc<dyn store::BucketMover>> {
+    fn mover(self: Arc<Self>, level: u32) -> Option<Arc<dyn store::BucketMover>> {
+        // An old agent that was away while the level rose would upload plaintext, and take encrypted blobs for damaged.
+        if Feature::EncryptedBlobs.is_in(level) && !Feature::EncryptedBlobs.is_in(self.said().level) {
+            return None;
+        }
         Some(Arc::new(RemoteMover(Arc::clone(&self.to.link))))
     }
 

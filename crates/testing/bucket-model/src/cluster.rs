@@ -57,9 +57,19 @@ pub(crate) struct Leader {
 impl Leader {
     pub(crate) async fn start(
         service: &Service,
+        disk: &(DiskId, Arc<MemoryStore>),
+        objects: &Objects,
+        writer: Writer,
+    ) -> anyhow::Result<Leader> {
+        Leader::start_with_key(service, disk, objects, writer, key()).await
+    }
+
+    pub(crate) async fn start_with_key(
+        service: &Service,
         (disk, store): &(DiskId, Arc<MemoryStore>),
         objects: &Objects,
         writer: Writer,
+        key: RecoveryKey,
     ) -> anyhow::Result<Leader> {
         let (shared, clock) = (Arc::new(service.clone()), Arc::new(service.clock));
         let patience = AbsenceTimeouts { cold: Duration::ZERO, ..AbsenceTimeouts::default() };
@@ -70,7 +80,7 @@ impl Leader {
             Background::start(driver.clone(), bad_copies, shared.clone(), clock.clone(), Pace::default());
         let sync = BucketSync::start(Parts {
             bucket: bucket(objects),
-            key: key(),
+            key,
             driver: driver.clone(),
             mover: Some(Arc::new(LocalMover::new(bucket(objects), None, clock.clone()))),
             service: shared.clone(),

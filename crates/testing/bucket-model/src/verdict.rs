@@ -73,6 +73,7 @@ pub(crate) async fn check_rows(
         ensure!(problems.is_empty(), "volume {volume}: {}", problems[0]);
     }
     let mover = LocalMover::new(bucket(objects), None, Arc::new(clock));
+    mover.report(&[key().blob_key(bucket(objects).cluster.as_bytes())]).await?;
     for row in live_extents(rows)? {
         let Some(at) = row.blob.filter(|at| !objects.is_excused(&bucket(objects).name(at.object))) else {
             continue;

@@ -186,6 +186,7 @@ fn change_key(dir: &Path, s3: &S3) -> anyhow::Result<()> {
     await_refusal(&served, "bucket change-key")?;
     served.stop()?;
     let served = new.start()?;
+    has(&dir.join("data/first"), &content(1, MIB))?;
     catch_up(&served)?;
     served.stop().map(drop)
 }

@@ -145,5 +145,11 @@ pub(super) fn default_tier(dir: &Path, s3: &S3) -> anyhow::Result<()> {
     await_point(|| served.status())?;
     let rehearsal = holdfast("rebuild --rehearse", &flags)?;
     ensure!(rehearsal.contains("damaged: volume copy: /old") && !rehearsal.contains("/new"), "{rehearsal}");
+    let blobs = s3.blobs()?;
+    ensure!(!blobs.is_empty(), "the bucket has no blob");
+    for blob in blobs {
+        let has_plaintext = fs::read(&blob)?.windows(32).any(|window| window == &bytes[..32]);
+        ensure!(!has_plaintext, "{} has plaintext", blob.display());
+    }
     served.stop().map(drop)
 }

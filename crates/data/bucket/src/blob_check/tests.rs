@@ -27,7 +27,7 @@ struct Store {
 }
 
 fn empty_blob() -> Vec<u8> {
-    blob::Builder::new(&[]).finish()
+    blob::Builder::new(ObjectId(0), None, &[]).finish()
 }
 
 impl ObjectStore for Store {

@@ -12,13 +12,14 @@ use namespace::ExtentRow;
 use object::{ObjectError, ObjectFuture, ObjectStore};
 use parking_lot::Mutex;
 use store::{BucketError, BucketMover, DiskId, Reader, StoreFuture};
-use types::{BlobRef, Codec, ExtentId, GroupId, LayoutId, ObjectId, SessionId, VolumeId};
+use types::{BlobKey, BlobRef, Codec, ExtentId, GroupId, LayoutId, ObjectId, SessionId, VolumeId};
 
 use super::LocalMover;
 use crate::blob;
 use crate::objects::Bucket;
 
 const MIB: usize = 1 << 20;
+const KEY: BlobKey = BlobKey([1; 32]);
 
 /// A store in which every object has the same content.
 #[derive(Default)]
@@ -80,7 +81,17 @@ impl Placement for Cluster {
 }
 
 impl Cluster {
+    /// The blob is encrypted, and the agents have its key.
     fn new(count: u64, len: usize) -> Arc<Cluster> {
+        let cluster = Cluster::just_started(count, len, Some(KEY));
+        for mover in &cluster.movers {
+            drop(mover.report(&[KEY]));
+        }
+        cluster
+    }
+
+    /// The agents have no keys.
+    fn just_started(count: u64, len: usize, key: Option<BlobKey>) -> Arc<Cluster> {
         let extent = |counter| {
             let bytes = random::content(counter, len);
             let row = ExtentRow {
@@ -98,9 +109,9 @@ impl Cluster {
         };
         let mut extents: Vec<_> = (1..=count).map(extent).collect();
         let listed: Vec<_> = extents.iter().map(|(row, _)| checksummed(row)).collect();
-        let mut builder = blob::Builder::new(&listed);
+        let mut builder = blob::Builder::new(ObjectId(1), key, &listed);
         for ((row, bytes), (_, offset)) in extents.iter_mut().zip(blob::layout(&listed).0) {
-            builder.add(row.id, bytes);
+            builder.add(&checksummed(row), bytes);
             row.blob = Some(BlobRef { object: ObjectId(1), offset });
         }
         let store = Arc::new(Store { blob: Mutex::new(builder.finish()), ..Store::default() });
@@ -181,7 +192,7 @@ async fn a_wrong_run_costs_no_read_and_marks_no_blob_as_damaged() {
         assert_eq!(cluster.read_in(0, Reader::InRun { start, end, reads }).await, Ok(true));
     }
     assert_eq!(cluster.take_gets(), [5_016, 5_016, 5_016, 5_016, 1 << 20, 5_016]);
-    assert_eq!(cluster.movers[0].report().await.expect("a report").damaged, []);
+    assert_eq!(cluster.movers[0].report(&[]).await.expect("a report").damaged, []);
 }
 
 #[tokio::test(start_paused = true)]
@@ -195,4 +206,22 @@ async fn overlapping_runs_do_not_wait_for_each_other_forever() {
     let reads = join_all(firsts.chain(seconds).map(|(at, run)| cluster.read_in(at, run)));
     let reads = tokio::time::timeout(Duration::from_secs(60), reads).await.expect("no deadlock");
     assert_eq!(reads, vec![Ok(true); 15]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_agent_waits_for_its_keys_and_does_not_forget_them() {
+    assert_eq!(Cluster::just_started(1, 5_000, None).read_in(0, Reader::Cluster).await, Ok(true));
+
+    let cluster = Cluster::just_started(1, 5_000, Some(KEY));
+    let read = cluster.read_in(0, Reader::Cluster).await;
+    assert!(matches!(read, Err(BucketError::Unavailable(_))), "{read:?}");
+    let send_keys = async {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        cluster.movers[0].report(&[KEY]).await.expect("a report").damaged
+    };
+    let (read, damaged) = tokio::join!(cluster.read_in(0, Reader::Cluster), send_keys);
+    assert_eq!((read, damaged), (Ok(true), Vec::new()));
+
+    cluster.movers[0].report(&[BlobKey([2; 32])]).await.expect("a report");
+    assert_eq!(cluster.read_in(0, Reader::Cluster).await, Ok(true));
 }

@@ -4,12 +4,12 @@
 //! All other objects become garbage. Each object gets its row in turn, so an interrupted search continues where it stopped.
 //! An object that cannot be read stops the search until an administrator repairs or deletes it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use namespace::{BucketChange, BucketCounters, ObjectState};
 use object::ObjectError;
-use types::{ObjectId, VolumeId};
+use types::{BlobRef, ObjectId, VolumeId};
 
 use super::{Shared, Trouble};
 use crate::blob;
@@ -78,16 +78,16 @@ impl Shared {
         };
         let rows = self.look_up(namespace::stored_extents(listed.iter().map(|extent| extent.id))).await?;
         // A restored machine may have given the ID of a forgotten extent to other data.
-        let live: BTreeSet<_> = rows
+        let live: BTreeMap<_, _> = rows
             .iter()
             .filter(|(_, is_alive)| *is_alive)
-            .map(|(row, _)| (row.id, row.stored_len, row.content_crc))
+            .map(|(row, _)| (row.id, extents::checksummed(row)))
             .collect();
-        let (places, _) = blob::layout(&listed);
-        let needed = listed
-            .iter()
-            .zip(places)
-            .filter(|(extent, _)| live.contains(&(extent.id, extent.stored_len, extent.content_crc)));
+        let ((places, _), keys) = (blob::layout(&listed), self.blob_keys());
+        let needed = listed.iter().zip(places).filter(|(found, (id, offset))| {
+            let at = BlobRef { object, offset: *offset };
+            live.get(id).is_some_and(|extent| blob::is_listed_as(extent, found, at, &keys))
+        });
         let extents: Vec<_> = needed.map(|(_, place)| place).collect();
         // After a lost turn, the row is open for one volume, while the winner has written a blob of another one.
         let is_other_volume = match extents.first() {

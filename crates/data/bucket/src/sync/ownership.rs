@@ -140,6 +140,7 @@ impl Shared {
             return Err(Refusal::OwnerAlive.into());
         }
 
+        self.adopt_keys(&roots).await?;
         let (generation, is_takeover) = (plan.generation, plan.generation > counters.generation);
         self.prepare(&mut record, generation, is_takeover || has_unseen_garbage, &found);
         let next = if is_takeover { 0 } else { counters.next };

@@ -219,6 +219,7 @@ impl Shared {
             places: Some(places.len()),
             base_bytes: pieces.backup_bytes,
             changed_bytes: pieces.changed_bytes,
+            blob_keys: self.recorded_keys(),
         }
     }
 

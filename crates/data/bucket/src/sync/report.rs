@@ -95,27 +95,28 @@ impl SyncStats {
 impl Shared {
     pub(super) async fn watch_movers(&self) -> Infallible {
         loop {
+            self.ask_movers().await;
             self.sleep(ASK_EVERY).await;
-            // Agents of release 0.1 would refuse the call.
-            let movers = self
-                .parts
-                .driver
-                .movers()
-                .filter(|_| self.parts.driver.has(Feature::Bucket))
-                .unwrap_or_default();
-            let reports = join_all(movers.iter().map(|(_, mover)| mover.report())).await;
-            let (mut offload, mut stats) = (self.parts.driver.offload(), self.stats());
-            stats.errors.remove(&Task::Read);
-            for report in reports.into_iter().flatten() {
-                let room =
-                    [offload.hot.len(), offload.damaged.len()].map(|len| REMEMBERED_MAX.saturating_sub(len));
-                offload.hot.extend(report.hot.into_iter().take(room[0]));
-                let new = report.damaged.into_iter().take(room[1]).filter(|id| offload.damaged.insert(*id));
-                stats.findings.lost_objects += new.count() as u64;
-                (stats.fetched, stats.cached) =
-                    (stats.fetched + report.fetched, stats.cached + report.cached);
-                stats.errors.extend(report.error.map(|error| (Task::Read, error)));
-            }
+        }
+    }
+
+    /// Gives the movers the keys of the blobs, and takes their reports.
+    pub(super) async fn ask_movers(&self) {
+        // Agents of release 0.1 would refuse the call.
+        let movers =
+            self.parts.driver.movers().filter(|_| self.parts.driver.has(Feature::Bucket)).unwrap_or_default();
+        let keys = self.blob_keys();
+        let reports = join_all(movers.iter().map(|(_, mover)| mover.report(&keys))).await;
+        let (mut offload, mut stats) = (self.parts.driver.offload(), self.stats());
+        stats.errors.remove(&Task::Read);
+        for report in reports.into_iter().flatten() {
+            let room =
+                [offload.hot.len(), offload.damaged.len()].map(|len| REMEMBERED_MAX.saturating_sub(len));
+            offload.hot.extend(report.hot.into_iter().take(room[0]));
+            let new = report.damaged.into_iter().take(room[1]).filter(|id| offload.damaged.insert(*id));
+            stats.findings.lost_objects += new.count() as u64;
+            (stats.fetched, stats.cached) = (stats.fetched + report.fetched, stats.cached + report.cached);
+            stats.errors.extend(report.error.map(|error| (Task::Read, error)));
         }
     }
 

@@ -118,12 +118,14 @@ impl Shared {
             (if let Origin::Bucket(at) = origin { Some(*at) } else { None }, extent.id)
         });
         let (places, bytes) = blob::layout(&extents.iter().map(|(extent, _)| *extent).collect::<Vec<_>>());
+        // First the key: from its feature level on, the movers include no agent that would ignore it.
+        let key = self.upload_key().await?;
         let movers = self.parts.driver.movers().unwrap_or_default();
         let turn = self.stats().next_turn();
         let (_, mover) =
             movers.get(turn % movers.len().max(1)).ok_or(Trouble::Passing("no agent is available".into()))?;
         self.win_name(&held).await?;
-        let left_out = mover.upload(held.id, extents).await.map_err(|error| match error {
+        let left_out = mover.upload(held.id, key, extents).await.map_err(|error| match error {
             BucketError::Full(why) => Trouble::Full(why),
             error => Trouble::Passing(error.to_string()),
         })?;

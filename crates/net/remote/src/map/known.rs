@@ -129,6 +129,7 @@ impl Known {
                 space: disk.space(),
                 grown: disk.grown_space(),
                 failed: disk.failed,
+                level: disk.level,
                 ..Said::default()
             };
             let store = match self.stores.get(&id).filter(|store| Arc::ptr_eq(store.link(), link)) {

@@ -96,9 +96,17 @@ impl Nodes {
         let mut nodes: Vec<NodeDisks> = self.own_disks.get().map(|own| own.node()).into_iter().collect();
         for (name, agent) in self.agents.lock().iter().filter(|(_, agent)| agent.is_here) {
             let disks = agent.disks.iter().map(|(disk, store)| {
-                let Said { space, grown, failed, .. } = store.said();
+                let Said { space, grown, failed, level, .. } = store.said();
                 let (total, free, grown_free) = (space.total, space.free, grown.free);
-                DiskHead { disk: disk.0.to_vec(), total, free, failed, grown_free, ..DiskHead::default() }
+                DiskHead {
+                    disk: disk.0.to_vec(),
+                    total,
+                    free,
+                    failed,
+                    grown_free,
+                    level,
+                    ..DiskHead::default()
+                }
             });
             nodes.push(NodeDisks {
                 name: name.clone(),

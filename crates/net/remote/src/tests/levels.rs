@@ -123,6 +123,16 @@ async fn an_old_agent_is_not_asked_for_its_usage_and_usage_is_no_foreground_io()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_old_agent_does_not_use_the_bucket_once_blobs_are_encrypted() {
+    let (cluster, (_listener, at)) = (Cluster::new(), listener().await);
+    let store = RemoteStore::new(DiskId([1; 16]), cluster.agent_link(at, Role::Metadata), Said::default());
+    for (of_agent, of_cluster, is_used) in [(0, 3, true), (3, 3, true), (3, 4, false), (4, 4, true)] {
+        store.says(Said { level: of_agent, ..Said::default() });
+        assert_eq!(Arc::clone(&store).mover(of_cluster).is_some(), is_used);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_silent_agent_is_forgotten_only_without_disks_in_use() {
     let cluster = Cluster::new();
     let (nodes, at) = metadata(&cluster).await;

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use bucket::LocalMover;
+use bucket::{LocalMover, Writer};
+use codec::RecoveryKey;
 use extents::Placement;
 use extents::memory::MemoryStore;
 use heat::Temperature;
@@ -12,11 +13,11 @@ use namespace::{Command, ExtentRow, SnapshotChange};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use store::FragmentStore;
 use tokio::time::Instant;
-use types::{Epoch, Nanos, Tier, VolumeOptions};
+use types::{Epoch, Feature, Nanos, Tier, VolumeOptions};
 use uuid::Uuid;
 
 use super::{World, new_disk};
-use crate::cluster::{SETTINGS, VOLUMES, bucket, content};
+use crate::cluster::{Leader, SETTINGS, VOLUMES, bucket, content};
 use crate::metadata::Service;
 use crate::objects::Objects;
 use crate::verdict;
@@ -57,6 +58,24 @@ impl World {
             ensure!(read == content(row.id, row.plain_len), "extent {} differs", row.id);
         }
         Ok(())
+    }
+
+    /// The number of live extents whose bytes the store can read.
+    fn plaintext_extents(&self) -> anyhow::Result<usize> {
+        let (rows, store) = (verdict::live_extents(&self.rows())?, self.objects.0.lock());
+        let is_shown = |row: &&ExtentRow| {
+            let bytes = content(row.id, row.plain_len);
+            store.objects.values().any(|object| object.windows(32).any(|window| window == &bytes[..32]))
+        };
+        Ok(rows.iter().filter(is_shown).count())
+    }
+
+    async fn restart_with_key(&mut self, key: &RecoveryKey) -> anyhow::Result<()> {
+        self.service = self.service.elect();
+        let writer = Writer::seeded(self.place, self.random.draw());
+        self.leader =
+            Leader::start_with_key(&self.service, &self.disk, &self.objects, writer, key.clone()).await?;
+        self.settle().await
     }
 
     async fn add_disk(&self, number: u64) -> anyhow::Result<Arc<MemoryStore>> {
@@ -100,6 +119,55 @@ fn a_restore_finds_data_that_has_left_the_disks_since_the_backup() -> anyhow::Re
             restore_after_offload(world, damage).await?;
             world.expect(S3_ONLY, "back on the disk", |row| !row.is_offloaded()).await
         })
+    })
+}
+
+#[test]
+fn new_blobs_are_encrypted_from_their_feature_level_on_and_old_ones_stay_readable() -> anyhow::Result<()> {
+    with_world(async |world| {
+        world.fill(S3_ONLY).await?;
+        world.settle().await?;
+        ensure!(world.plaintext_extents()? == world.files.len(), "an older release cannot read the blobs");
+        world.leader.driver.raise_level(Feature::EncryptedBlobs.level()).await?;
+        // Half of the files, so that both kinds of blob are in use.
+        for ino in world.files.clone().into_iter().step_by(2) {
+            world.overwrite(S3_ONLY, ino).await?;
+        }
+        world.settle().await?;
+        ensure!(world.plaintext_extents()? <= world.files.len() / 2, "a new blob has plaintext");
+        world.expect(S3_ONLY, "only in the bucket", ExtentRow::is_offloaded).await?;
+
+        let objects = world.objects.frozen();
+        let point = verdict::points(&objects).await?.into_iter().next().context("there is no root")?;
+        verdict::check_rows(&verdict::rebuild(&point).await?, &objects, world.service.clock).await
+    })
+}
+
+#[test]
+fn blobs_of_a_former_recovery_key_stay_readable_even_for_metadata_that_never_had_their_key()
+-> anyhow::Result<()> {
+    with_world(async |world| {
+        world.set_tier(S3_ONLY, "local", None).await?;
+        world.settle().await?;
+        world.fill(S3_ONLY).await?;
+        let backup = world.rows();
+        world.leader.driver.raise_level(Feature::EncryptedBlobs.level()).await?;
+        world.set_tier(S3_ONLY, "s3-only", None).await?;
+        world.settle().await?;
+        ensure!(world.disk.1.fragments() == 0, "the data has not left the disk");
+        ensure!(world.plaintext_extents()? == 0, "a blob has plaintext");
+
+        let new_key = RecoveryKey::new(&"n".repeat(32)).context("the key is too short")?;
+        world.restart_with_key(&new_key).await?;
+        world.leader.sync.change_key()?;
+        world.settle().await?;
+        world.expect(S3_ONLY, "only in the bucket", ExtentRow::is_offloaded).await?;
+
+        world.service = Service::new(backup, world.service.elect().clock);
+        let restored = Command::Restored { epoch: Epoch(100), sessions: Vec::new(), keep_until: Nanos(0) };
+        world.service.run(None, restored)?;
+        world.restart_with_key(&new_key).await?;
+        world.expect(S3_ONLY, "back on the disk", |row| !row.is_offloaded()).await
     })
 }
 

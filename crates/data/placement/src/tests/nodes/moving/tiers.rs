@@ -72,3 +72,12 @@ async fn the_choice_of_local_is_stored_once_every_process_can_read_it() {
     assert!(choose().await);
     assert_eq!(without_tier(&nodes).await, ["late"]);
 }
+
+#[tokio::test]
+async fn no_volume_is_mirrored_by_default_before_blobs_are_encrypted() {
+    let nodes = cluster(&[10]).await;
+    nodes.driver.raise_level(3).await.expect("raised");
+    nodes.driver.offload().is_configured = true;
+    assert_eq!(tier_of_new(&nodes, "early", "").await, None);
+    assert_eq!(without_tier(&nodes).await, ["early"]);
+}
