@@ -41,11 +41,18 @@ async fn handle(server: &Server, what: &What) -> anyhow::Result<()> {
             return if *json { print_json(&all) } else { print(listing(&all)) };
         }
         What::Create { name, volumes, site, role, rpo } => {
-            let (site, volumes, role) = (site.clone(), volumes.clone(), ReplicationRole::from(*role));
+            let (site, role) = (site.clone(), ReplicationRole::from(*role));
+            let (volumes, pair_names) = split_pairs(volumes);
             let done =
                 format!("created replication {name} as the {role}; site {site} needs one of the same name");
-            let spec =
-                ReplicationSpec { name: name.clone(), site, volumes, rpo_seconds: *rpo, paused: false };
+            let spec = ReplicationSpec {
+                name: name.clone(),
+                site,
+                volumes,
+                pair_names,
+                rpo_seconds: *rpo,
+                paused: false,
+            };
             ask(server, ReplicationRequest::Create { spec, role }).await?;
             done
         }
@@ -81,6 +88,15 @@ async fn handle(server: &Server, what: &What) -> anyhow::Result<()> {
         }
     };
     print_line(done)
+}
+
+/// The volumes and the pair names of arguments of the form `VOLUME[=PAIR]`. There are no names unless an argument has one.
+fn split_pairs(arguments: &[String]) -> (Vec<String>, Vec<String>) {
+    if !arguments.iter().any(|argument| argument.contains('=')) {
+        return (arguments.to_vec(), Vec::new());
+    }
+    let pairs = arguments.iter().map(String::as_str).map(|one| one.split_once('=').unwrap_or((one, one)));
+    pairs.map(|(volume, pair)| (volume.to_owned(), pair.to_owned())).unzip()
 }
 
 /// The replication that a command names.

@@ -147,12 +147,7 @@ impl Peer {
                 Err("the roles do not match: a primary needs a secondary, and an arbiter needs a member"
                     .into())
             }
-            (_, Some(half)) => match half.misplaced(&record.spec.volumes) {
-                Some(volume) => Err(format!(
-                    "site {site} lists volume {volume} at another position; create the replication again with the same order"
-                )),
-                None => Ok(half.clone()),
-            },
+            (_, Some(half)) => half.mismatch(&record.spec).map_or_else(|| Ok(half.clone()), Err),
         }
     }
 

@@ -65,11 +65,17 @@ impl Port {
                     name.ok_or_else(|| refused(RefusedCode::Malformed, "the call names no replication"))?;
                 let route =
                     routes.replications.get(&name).filter(|(record, _)| record.spec.site == peer.name);
-                let (_, worker) = route.ok_or_else(|| {
+                let (record, worker) = route.ok_or_else(|| {
                     refused(RefusedCode::NotAllowed, "no replication of this name is shared with the caller")
                 })?;
                 let worker =
                     worker.clone().ok_or_else(|| refused(RefusedCode::Busy, "the replication is paused"))?;
+                // A caller of release 0.4 does not compare the names, and would merge whatever it gets.
+                if !record.spec.pair_names.is_empty() && peer.half(record).is_err() {
+                    let why =
+                        "the other site has not paired the volumes; see `holdfast replication status` there";
+                    return Err(refused(RefusedCode::Busy, why));
+                }
                 Ok(Box::pin(async move { worker.answer(&head).await }))
             }
             _ => Err(refused(RefusedCode::UnknownKind, "this port serves only replication")),
@@ -83,7 +89,8 @@ impl Port {
             let standing = worker.as_ref().map(|worker| worker.standing()).unwrap_or_default();
             let (volumes, two_way, paused) =
                 (record.spec.volumes.clone(), record.two_way, record.spec.paused);
-            (name.clone(), Half { volumes, two_way, paused, is_urgent, standing })
+            let pair_names = record.spec.pair_names.clone();
+            (name.clone(), Half { volumes, pair_names, two_way, paused, is_urgent, standing })
         });
         Hello {
             time_ms: wall_time().as_millis() as i64,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use k8s_api::{Replication, SiteRole};
+use k8s_api::{ReplicatedClaim, Replication, SiteRole};
 use kube::{Resource as _, ResourceExt};
 use status::replication::{
     RPO_SECONDS, ReplicationChange as Change, ReplicationReport, ReplicationRequest, ReplicationRole,
@@ -108,13 +108,13 @@ pub fn plan(
             Err(obstacle) => (Vec::new(), Some(obstacle)),
         };
     };
-    let is_other =
-        actual.spec.site != spec.site || volumes.as_ref().is_ok_and(|all| *all != actual.spec.volumes);
+    let is_other = actual.spec.site != spec.site
+        || volumes.as_ref().is_ok_and(|all| !has_volumes(&actual.spec, group, all));
     let forbidden = volumes.err().or(is_other.then(|| {
         let command = format!("kubectl holdfast replication delete {name}");
         Obstacle::new(
             "Mismatch",
-            format!("replication {name} has another site or other volumes; to start over, run `{command}`"),
+            format!("replication {name} has another site, other volumes or other pairs; to start over, run `{command}`"),
         )
     }));
     let rpo_seconds = rpo.clone().ok().filter(|seconds| *seconds != actual.spec.rpo_seconds);
@@ -125,6 +125,31 @@ pub fn plan(
         changes.map(|change| ReplicationRequest::Change { name: name.clone(), change }).collect(),
         forbidden.or(rpo.err()),
     )
+}
+
+/// Whether a replication has the volumes of the group's claims, each in its pair.
+fn has_volumes(actual: &ReplicationSpec, group: &Replication, volumes: &[String]) -> bool {
+    if actual.pair_names.is_empty() {
+        return actual.volumes == volumes;
+    }
+    let names = pair_names(group);
+    BTreeMap::from_iter(names.iter().zip(volumes))
+        == BTreeMap::from_iter(actual.pair_names.iter().zip(&actual.volumes))
+}
+
+/// The names under which the claims are paired. The names of their volumes never match between the sites.
+fn pair_names(group: &Replication) -> Vec<String> {
+    let (claims, is_two_way) =
+        (&group.spec.volumes, matches!(group.spec.role, SiteRole::Arbiter | SiteRole::Member));
+    let name = |one: &ReplicatedClaim| match &one.pair_name {
+        Some(name) => Some(name.clone()),
+        None if !is_two_way => None,
+        None if claims.iter().any(|other| other.claim == one.claim && other.namespace != one.namespace) => {
+            Some(format!("{}/{}", one.namespace, one.claim))
+        }
+        None => Some(one.claim.clone()),
+    };
+    claims.iter().filter_map(name).collect()
 }
 
 fn rpo(group: &Replication) -> Result<u64, Obstacle> {
@@ -147,7 +172,14 @@ fn create(
     let k8s_api::ReplicationSpec { site, paused, role, .. } = group.spec.clone();
     let (_, role) = ROLES.into_iter().find(|(ours, _)| *ours == role).expect("all roles are listed");
     Ok(ReplicationRequest::Create {
-        spec: ReplicationSpec { name: group.name_any(), site, volumes, rpo_seconds, paused },
+        spec: ReplicationSpec {
+            name: group.name_any(),
+            site,
+            volumes,
+            pair_names: pair_names(group),
+            rpo_seconds,
+            paused,
+        },
         role,
     })
 }

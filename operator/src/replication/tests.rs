@@ -68,6 +68,36 @@ fn nothing_flows_without_consent_or_from_other_volumes() {
 }
 
 #[test]
+fn two_way_claims_are_paired_by_name_and_an_existing_replication_keeps_its_pairs() {
+    let mut group = group(json!({"role": "Arbiter"}), "Arbiter");
+    group.status = None;
+    group.spec.volumes = serde_json::from_value(json!([
+        {"namespace": "a", "claim": "mail"},
+        {"namespace": "a", "claim": "old", "pairName": "docs"},
+        {"namespace": "a", "claim": "data"},
+        {"namespace": "b", "claim": "data"},
+    ]))
+    .expect("claims");
+    let list = |names: [&str; 4]| names.map(String::from).to_vec();
+    let volumes = list(["v1", "v2", "v3", "v4"]);
+    let (requests, _) = plan(&group, None, Ok(volumes.clone()));
+    let [ReplicationRequest::Create { spec, .. }] = &requests[..] else { panic!("{requests:?}") };
+    assert_eq!(spec.pair_names, ["mail", "docs", "a/data", "b/data"]);
+
+    let sorted = list(["a/data", "b/data", "docs", "mail"]);
+    for (stored, pair_names, is_same) in [
+        (list(["v3", "v4", "v2", "v1"]), sorted.clone(), true),
+        (volumes.clone(), sorted, false),
+        (volumes.clone(), Vec::new(), true),
+    ] {
+        let mut actual = actual("arbiter", "idle");
+        (actual.spec.volumes, actual.spec.pair_names) = (stored, pair_names);
+        let (_, obstacle) = plan(&group, Some(&actual), Ok(volumes.clone()));
+        assert_eq!(obstacle.is_none(), is_same, "{:?}", actual.spec);
+    }
+}
+
+#[test]
 fn a_resource_creates_its_replication_only_once() {
     let mut group = group(json!({"role": "Secondary"}), "Secondary");
     assert_eq!(plan(&group, None, Ok(Vec::new())).0, []);

@@ -140,7 +140,8 @@ pub enum ReplicationWhat {
         /// Name of the replication, the same at both sites.
         name: String,
 
-        /// This site's volumes, in the same order at both sites. A secondary's volumes must be empty.
+        /// This site's volumes. One way, list them in the same order at both sites; a secondary's must be empty. Both ways,
+        /// several volumes are paired by name; write VOLUME=PAIR to pair one under another name.
         #[arg(value_name = "VOLUME", required = true)]
         volumes: Vec<String>,
 

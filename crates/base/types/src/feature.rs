@@ -129,6 +129,8 @@ pub enum Feature {
     EncryptedBlobs,
     /// New encrypted volumes also encrypt their link targets and attribute values.
     EncryptedAttributes,
+    /// New two-way replications pair their volumes by name.
+    NamedPairs,
 }
 
 impl Feature {
@@ -194,6 +196,7 @@ impl Feature {
             | Feature::EncryptedBlobs
             | Feature::RollbackQuotas
             | Feature::EncryptedAttributes
+            | Feature::NamedPairs
             | Feature::SharedAtimes => 4,
         }
     }

@@ -15,6 +15,7 @@ use status::replication::{
     ReplicationChange as Change, ReplicationRequest, ReplicationRole, ReplicationSpec, Requests, SiteSpec,
 };
 use two_way::Side;
+use types::Feature;
 
 use crate::live::{Live, Requested};
 use crate::protocol::{Assignment, CheckIn, Record};
@@ -126,18 +127,24 @@ impl Registry {
         }
     }
 
-    async fn create(&self, spec: ReplicationSpec, role: ReplicationRole) -> Result<(), Error> {
-        validate::replication(&spec)?;
+    async fn create(&self, asked: ReplicationSpec, role: ReplicationRole) -> Result<(), Error> {
+        validate::replication(&asked)?;
         let _turn = self.turn().await?;
         let two_way = matches!(role, ReplicationRole::Arbiter | ReplicationRole::Member);
+        let spec = validate::paired(asked.clone(), two_way)?;
         if let Some(known) = self.record(&spec.name) {
-            let is_same = known.spec == spec && known.two_way == two_way;
+            // Release 0.4 stored the request as it was.
+            let is_same = (known.spec == spec || known.spec == asked) && known.two_way == two_way;
             require(is_same, format!("replication {} already exists with other settings", spec.name))?;
             return self.enlist(&known, role).await;
         }
         require(
             self.has_site(&spec.site),
             format!("site {} does not exist; add it with `holdfast site add`", spec.site),
+        )?;
+        require(
+            spec.pair_names.is_empty() || Feature::NamedPairs.is_in(self.driver.level()),
+            "pairing several volumes by name needs feature level 4; finish the upgrade, or create one replication for each volume",
         )?;
         let id = self.number_after(self.records().iter().map(|record| record.id).max().unwrap_or(0));
         let record = Record { id, volume_ids: self.free_volumes(&spec.volumes).await?, spec, two_way };

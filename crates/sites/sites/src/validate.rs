@@ -1,5 +1,6 @@
 //! The rules for names, addresses and settings.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use identity::ForeignTrust;
@@ -10,6 +11,9 @@ use types::ByteSize;
 use crate::refused;
 
 const NAME_MAX: usize = 63;
+
+/// Room for the namespace and the name of a claim.
+const PAIR_NAME_MAX: usize = 320;
 
 /// Room for more than ten CAs.
 const BUNDLE_BYTES_MAX: usize = 8 << 10;
@@ -55,6 +59,33 @@ pub(crate) fn replication(
     )
 }
 
+/// The settings to store for a new replication.
+///
+/// Messages address a volume by its position, and a two-way replication merges whatever is at one position. So both sites sort
+/// its volumes by the names of their pairs, and their replicators compare these names first.
+pub(crate) fn paired(mut spec: ReplicationSpec, two_way: bool) -> Result<ReplicationSpec, Error> {
+    let given = std::mem::take(&mut spec.pair_names);
+    require(
+        two_way || given.is_empty(),
+        "only a two-way replication has pair names; list the volumes in the same order at both sites",
+    )?;
+    if !two_way || spec.volumes.len() == 1 {
+        return Ok(spec);
+    }
+    let (names, mut pairs) = (if given.is_empty() { spec.volumes.clone() } else { given }, BTreeMap::new());
+    require(names.len() == spec.volumes.len(), "give one pair name for each volume, or none")?;
+    for (name, volume) in names.into_iter().zip(std::mem::take(&mut spec.volumes)) {
+        require(
+            (1..=PAIR_NAME_MAX).contains(&name.len()),
+            format!("the pair name of volume {volume} must have 1 to {PAIR_NAME_MAX} characters"),
+        )?;
+        let why = format!("two volumes have the pair name {name}; give each its own");
+        require(pairs.insert(name, volume).is_none(), why)?;
+    }
+    (spec.pair_names, spec.volumes) = pairs.into_iter().unzip();
+    Ok(spec)
+}
+
 fn check_name(name: &str) -> Result<(), Error> {
     require(
         name.len() <= NAME_MAX && !name.contains('.') && identity::check_node(name).is_ok(),
@@ -74,7 +105,27 @@ fn is_address(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::is_address;
+    use super::{ReplicationSpec, is_address, paired};
+
+    fn spec(volumes: &str, pair_names: &str) -> ReplicationSpec {
+        let list = |text: &str| text.split_whitespace().map(String::from).collect();
+        ReplicationSpec { volumes: list(volumes), pair_names: list(pair_names), ..ReplicationSpec::default() }
+    }
+
+    #[test]
+    fn two_way_volumes_are_stored_in_the_order_of_their_pairs() {
+        for (asked, two_way, stored) in [
+            (spec("mail docs", ""), true, Some(spec("docs mail", "docs mail"))),
+            (spec("a b", "mail docs"), true, Some(spec("b a", "docs mail"))),
+            (spec("a", "docs"), true, Some(spec("a", ""))),
+            (spec("a b", "docs docs"), true, None),
+            (spec("a b", "docs"), true, None),
+            (spec("mail docs", ""), false, Some(spec("mail docs", ""))),
+            (spec("a b", "mail docs"), false, None),
+        ] {
+            assert_eq!(paired(asked.clone(), two_way).ok(), stored, "{asked:?}");
+        }
+    }
 
     #[test]
     fn an_address_must_be_one_that_can_be_dialed() {
