@@ -64,7 +64,7 @@ pub enum ConflictWhat {
 /// A version in a conflict.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeepArg {
-    /// Leave the files as they are, and delete the losing version.
+    /// Leave the files as they are, and delete the losing version unless it was written since the conflict.
     Winner,
     /// Replace the winning version with the losing version.
     Loser,

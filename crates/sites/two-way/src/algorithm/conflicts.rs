@@ -13,7 +13,7 @@ use self::gates::Gate;
 use crate::algorithm::error::{Error, Result};
 use crate::algorithm::io::Metadata;
 use crate::algorithm::ledger::{ARRIVALS, Phase, Stage, View};
-use crate::algorithm::report::{CONFLICTS_DIRECTORY, LOSER, Report, Rule, conflicts_name};
+use crate::algorithm::report::{CONFLICTS_DIRECTORY, LOSER, REPORT_FILE, Report, Rule, conflicts_name};
 use crate::algorithm::volume::{self, PAGE, Volume};
 
 /// How often a resolution is planned again because the files or the replicator have moved on.
@@ -38,7 +38,7 @@ pub struct Conflict {
 /// Which version a resolution keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keep {
-    /// The loser is deleted.
+    /// The loser is deleted, unless it was written since the conflict.
     Winner,
     /// The loser replaces the winner, unless that has changed since the conflict or someone would gain access.
     Loser,
@@ -141,7 +141,7 @@ async fn try_to_resolve(volume: &Volume<'_>, id: u64, keep: Keep, may_delete_tre
     let (name, conflict) = find(volume, id).await?;
     check_not_resolved_there(volume, &conflict).await?;
     let mut steps = match keep {
-        Keep::Winner => Vec::new(),
+        Keep::Winner => guard_loser(volume, &conflict).await?.into_iter().collect(),
         Keep::Loser => restore::steps(volume, &conflict).await?,
     };
     let removal = removal(volume, &conflict, &name, &steps).await?;
@@ -170,6 +170,24 @@ async fn try_to_resolve(volume: &Volume<'_>, id: u64, keep: Keep, may_delete_tre
         delete_tree(volume, conflict.directory, name).await?;
     }
     Ok(conflict)
+}
+
+/// Refuses to delete a loser that was written since the conflict, as by a program that still has it open. The step that it
+/// returns also catches writes that a mount has buffered.
+async fn guard_loser(volume: &Volume<'_>, conflict: &Conflict) -> Result<Option<Step>> {
+    let is_last_name = |loser: &Attr| loser.kind == FileKind::File && loser.nlink == 1;
+    let Some(loser) = conflict.loser.filter(is_last_name) else { return Ok(None) };
+    // The report was written with the decision. The clock of the loser's site may have been ahead of that.
+    let report = volume.lookup(&Name { parent: conflict.directory, name: REPORT_FILE.into() }).await?;
+    let lost = conflict.report.loser.time;
+    if loser.size > 0 && loser.mtime > report.map_or(lost, |report| report.mtime.max(lost)) {
+        return Err(Error::Refused(format!(
+            "cannot delete the loser, because it was modified after the conflict; stop the programs that write to \
+             /{CONFLICTS_DIRECTORY}/{}/{LOSER}, move or delete that file on a mount, then resolve again",
+            conflict.id
+        )));
+    }
+    Ok(Some(Step::ExpectUnchanged(loser.ino, loser.change)))
 }
 
 /// A merge compares the resolutions of the two sites when it begins, and would miss one that is made later.

@@ -141,6 +141,29 @@ fn keeping_the_loser_changes_only_the_content_or_is_refused() -> anyhow::Result<
 }
 
 #[test]
+fn keeping_the_winner_deletes_no_loser_that_was_written_since_the_conflict() -> anyhow::Result<()> {
+    let _turn = with_bug(None);
+    for apart in ["east put g 1; west put g 2", "east put n 1; west put n 2", "east put g 1; west rm g"] {
+        for merger in 0..2 {
+            let world = after("east touch g", apart, merger)?;
+            let loser = format!("{CONFLICTS_DIRECTORY}/{}/loser", world.conflicts(0)?[0].id);
+            resolve(&world.fork(), 0, Keep::Winner)?;
+
+            world.script(&format!("east put {loser} 3"))?;
+            world.converge()?;
+            for site in 0..2 {
+                let outcome = resolve(&world, site, Keep::Winner);
+                assert!(matches!(outcome, Err(Error::Refused(_))), "{apart}: {outcome:?}");
+            }
+            world.script(&format!("east mv {loser} saved"))?;
+            resolve(&world, 0, Keep::Winner)?;
+            assert_eq!(read(&world, "saved").as_deref(), Some("3"), "{apart}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn a_tree_is_deleted_only_on_request() -> anyhow::Result<()> {
     let (_turn, world) = (with_bug(None), after("east touch g", "east put g 1; west put g 2", 0)?);
     // Release 0.2 kept a losing directory like this.
