@@ -253,6 +253,7 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
             attrs::set_attr(tx, *ino, set, *kill_priv, *applied)
         }
         Command::SetXattr { ino, name, value, mode, cred } => {
+            xattrs::check_count(tx, *ino, name, *mode)?;
             xattrs::set(tx, *ino, name, value, *mode, *cred)
         }
         Command::RemoveXattr { ino, name, cred: _ } => xattrs::remove(tx, *ino, name),

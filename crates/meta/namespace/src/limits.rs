@@ -19,6 +19,11 @@ pub const XATTR_VALUE_MAX: usize = 65_536;
 /// The limit on the total bytes of the names and values of one inode's extended attributes.
 pub const XATTRS_MAX: u64 = 1 << 20;
 
+/// The most extended attributes that programs can give an inode on a volume that encrypts them, and that two-way replication
+/// sends. It carries all of them in one message, and [`XATTRS_MAX`] does not count what encryption adds to each. Linux cannot list
+/// many more.
+pub const XATTR_COUNT_MAX: usize = 8_192;
+
 /// The most inodes that one command may unpin.
 pub const UNPINNED_MAX: usize = 1_000;
 

@@ -7,6 +7,7 @@ mod block;
 mod corrupt;
 mod data;
 mod deletion;
+mod encrypted_values;
 mod footprint;
 mod groups;
 mod intents;

@@ -7,8 +7,9 @@ use crate::command::{Cred, Reply, XattrMode};
 use crate::encrypted_values::ValueKind;
 use crate::footprint;
 use crate::keys;
-use crate::limits::{XATTR_NAME_MAX, XATTR_VALUE_MAX, XATTRS_MAX};
+use crate::limits::{XATTR_COUNT_MAX, XATTR_NAME_MAX, XATTR_VALUE_MAX, XATTRS_MAX};
 use crate::row::names::Xattr;
+use crate::rows::Rows;
 use crate::tx::{Outcome, Tx};
 
 /// File capabilities, see capabilities(7).
@@ -25,6 +26,25 @@ pub(crate) fn check(name: &[u8]) -> Result<(), Errno> {
     let namespaces: [&[u8]; 3] = [b"user.", b"trusted.", b"security."];
     let space = namespaces.iter().find(|space| name.starts_with(space)).ok_or(Errno::EOPNOTSUPP)?;
     if name.len() == space.len() || name.contains(&0) { Err(Errno::EINVAL) } else { Ok(()) }
+}
+
+/// `ENOSPC` if the volume encrypts attributes, and this would be one too many for the inode. Restores and replications do not
+/// check that, because their source may have had no such limit.
+pub(crate) fn check_count(tx: &mut Tx<'_, '_>, ino: Ino, name: &[u8], mode: XattrMode) -> Outcome<()> {
+    const SHORTEST_NAME: usize = "user.a".len();
+    if !tx.volume.encrypts_attributes()
+        || matches!(mode, XattrMode::Replace)
+        || (tx.inode(ino)?.xattr_bytes as usize) < XATTR_COUNT_MAX * SHORTEST_NAME
+        || tx.get::<Xattr>(&keys::xattr(tx.id, ino, name))?.is_some()
+    {
+        return Ok(());
+    }
+    let (prefix, mut count) = (keys::of_inode(tx.id, keys::kind::XATTR, ino), 0);
+    tx.over.scan(&prefix, &keys::after(&prefix), false, &mut |_, _| {
+        count += 1;
+        count < XATTR_COUNT_MAX
+    })?;
+    if count < XATTR_COUNT_MAX { Ok(()) } else { Err(Errno::ENOSPC.into()) }
 }
 
 /// setxattr(2).

@@ -106,7 +106,7 @@ pub struct Obstacle {
 pub enum Cause {
     /// The sender cannot read its data.
     Damaged,
-    /// Its record does not fit a message.
+    /// It has too many links or extended attributes for a message.
     TooManyNames,
     /// The receiver has no space for it.
     NoSpace,

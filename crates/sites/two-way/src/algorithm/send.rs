@@ -5,8 +5,8 @@
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use namespace::NewKind;
-use namespace::limits::INLINE_MAX;
-use namespace::two_way::{Node, Piece, Source, TwoWayAnswer, TwoWayQuery};
+use namespace::limits::{INLINE_MAX, XATTR_COUNT_MAX};
+use namespace::two_way::{Attributes, Node, Piece, Source, TwoWayAnswer, TwoWayQuery};
 use planted_bugs::Bug;
 use types::{FILE_SIZE_MAX, Ino};
 
@@ -264,10 +264,19 @@ async fn describe(
         record.delta = (!is_same).then_some(Delta { basis, source: node.ino, size: node.size, spans });
     }
     let record = (record.entry != candidate.theirs || record.delta.is_some()).then_some(record);
-    if record.as_ref().is_some_and(|record| ledger::encode(record).len() > RECORD_BYTES) {
+    let has_new_xattrs =
+        || candidate.theirs.as_ref().is_none_or(|theirs| theirs.attributes.xattrs != node.attributes.xattrs);
+    if record.as_ref().is_some_and(|record| ledger::encode(record).len() > RECORD_BYTES)
+        || (has_too_many_xattrs(&node.attributes) && has_new_xattrs())
+    {
         return Err(Error::BadFile(node.ino, Cause::TooManyNames));
     }
     Ok((record, rest))
+}
+
+/// Whether the attributes may not fit the peer's messages to its metadata service, where each value may grow by its encryption.
+pub(crate) fn has_too_many_xattrs(attributes: &Attributes) -> bool {
+    attributes.xattrs.len() > XATTR_COUNT_MAX
 }
 
 async fn differing_spans(

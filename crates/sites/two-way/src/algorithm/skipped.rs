@@ -150,7 +150,7 @@ pub(crate) async fn explain(volume: &Volume<'_>, ino: Ino, cause: Cause) -> Resu
         Cause::Damaged => {
             format!("{path} is damaged; restore or delete it, and run a scrub and then `holdfast fsck`")
         }
-        Cause::TooManyNames => format!("{path} has too many hard links; remove some"),
+        Cause::TooManyNames => format!("{path} has too many hard links or extended attributes; remove some"),
         Cause::NoSpace => format!("{path} does not fit at the receiving site; add space there, or delete it"),
     }))
 }

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use anyhow::{Context, ensure};
-use namespace::two_way::TwoWayChange;
+use namespace::limits::XATTR_COUNT_MAX;
+use namespace::two_way::{Attributes, Step, TwoWayChange};
 use namespace::{Answer, Command, ExtentRow, PlacementChange, Query, Reply};
 use parking_lot::{Mutex, MutexGuard};
 use two_way::algorithm::conflicts::{self, Keep};
@@ -261,6 +262,28 @@ fn a_file_with_too_many_names_is_skipped_and_the_peer_keeps_its_own() -> anyhow:
             });
         }
         sites.check_skips(path)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_file_with_too_many_extended_attributes_is_skipped_until_they_are_removed() -> anyhow::Result<()> {
+    let _turn = with_bug(None);
+    for path in ["n", "g"] {
+        let sites = Sites::new()?;
+        sites.world.script("east put n 1")?;
+        let set = |count: usize| {
+            let xattrs = (0..count).map(|number| (format!("user.{number:04}").into(), vec![1])).collect();
+            let mut state = sites.world.state();
+            let ino = state.sites[EAST].stat(path).expect("it exists").ino;
+            let step = Step::SetAttributes(ino, Attributes { mode: 0o600, xattrs, ..Attributes::default() });
+            let command = Command::TwoWay(VOLUME, TwoWayChange::Transaction(vec![step]));
+            assert_eq!(state.sites[EAST].run(command), Reply::Done);
+        };
+        set(XATTR_COUNT_MAX + 1);
+        sites.check_skips(path)?;
+        set(1);
+        sites.check_recovers()?;
     }
     Ok(())
 }

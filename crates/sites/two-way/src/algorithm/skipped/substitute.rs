@@ -12,7 +12,7 @@ use crate::algorithm::error::{Error, Result};
 use crate::algorithm::io::Site;
 use crate::algorithm::ledger::{SKIPPED, TOMBSTONES, View};
 use crate::algorithm::protocol::{Cause, Link, Obstacle};
-use crate::algorithm::send::{self, Candidate};
+use crate::algorithm::send::{self, Candidate, has_too_many_xattrs};
 use crate::algorithm::volume::{PAGE, Volume};
 
 /// If more files than this do not fit, the peer is full. The replication then waits, instead of skipping every change one by one.
@@ -46,8 +46,8 @@ pub(crate) async fn can_skip(volume: &Volume<'_>, obstacles: &[Obstacle]) -> Res
     let nodes = volume.nodes(View::Offer, &inodes(obstacles)).await?;
     let is_suitable = |obstacle: &Obstacle| {
         nodes.get(&obstacle.ino).is_some_and(|node| match obstacle.cause {
-            Cause::TooManyNames => node.kind != NewKind::Directory,
-            Cause::Damaged | Cause::NoSpace => node.kind == NewKind::File,
+            Cause::TooManyNames if !has_too_many_xattrs(&node.attributes) => node.kind != NewKind::Directory,
+            Cause::TooManyNames | Cause::Damaged | Cause::NoSpace => node.kind == NewKind::File,
         })
     };
     if !obstacles.iter().all(is_suitable) || !has_level(volume).await? {
@@ -81,6 +81,9 @@ pub(crate) async fn skip(volume: &mut Volume<'_>, site: Site<'_>, obstacles: &[O
             replaced.get(&ino).into_iter().chain([own]).filter(|file| file.theirs.is_some()).collect();
         if cause == Cause::TooManyNames && !at_peer.is_empty() {
             substitute.names = Some(names_at_peer(volume, node, &at_peer).await?);
+            if has_too_many_xattrs(&node.attributes) && substitute.earlier.is_none() {
+                substitute.earlier = earlier(Content { volume, site }, node, &at_peer).await?;
+            }
         } else {
             substitute.earlier = earlier(Content { volume, site }, node, &at_peer).await?;
             substitute.is_absent = substitute.earlier.is_none();
@@ -127,9 +130,9 @@ async fn earlier(content: Content<'_>, node: &Node, at_peer: &[&Candidate]) -> R
     Ok(Some(Earlier { copy, basis, size: version.size(), mtime: theirs.mtime, attributes }))
 }
 
-/// A file's `new` attributes, unless they would open its earlier content to anyone.
+/// A file's `new` attributes, unless they would open its earlier content to anyone, or cannot be sent.
 pub(super) fn attributes_for_earlier(new: &Attributes, old: &Attributes) -> Attributes {
-    let is_private = new.mode & 0o6077 == 0;
+    let is_private = new.mode & 0o6077 == 0 && !has_too_many_xattrs(new);
     let is_narrower = (new.gid, &new.xattrs) == (old.gid, &old.xattrs) && new.mode & !old.mode == 0;
     if new.uid == old.uid && (is_private || is_narrower) { new.clone() } else { old.clone() }
 }
