@@ -1802,7 +1802,7 @@ spec:
                 pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                 type: string
               volumes:
-                description: This site's claims, which are paired with the other site's volumes by position. Each needs the label `replication.holdfast.io/NAME=allow`, where NAME is this Replication's name. Immutable.
+                description: This site's claims. They are paired with the other site's by position for one way, and by name for both ways. Each needs the label `replication.holdfast.io/NAME=allow`, where NAME is this Replication's name. Immutable.
                 items:
                   description: A replicated claim.
                   properties:
@@ -1815,6 +1815,12 @@ spec:
                       description: Namespace of the PersistentVolumeClaim.
                       maxLength: 63
                       pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                      type: string
+                    pairName:
+                      description: 'For both ways with several claims: the name under which the claim is paired, the same at both sites. Default: the claim''s name, or `NAMESPACE/CLAIM` if another listed claim has that name too.'
+                      maxLength: 320
+                      minLength: 1
+                      nullable: true
                       type: string
                   required:
                   - claim
@@ -2465,7 +2471,7 @@ spec:
                 description: Set to true to create the volume in any metadata partition, instead of that of its claim's namespace. It then cannot be part of a group snapshot. A clone stays in the partition of its source. A later change moves nothing.
                 type: boolean
               tier:
-                description: 'Which data goes to the bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all). By default, a new volume is mirrored if the cluster has a bucket. Only an encrypted volume''s data is encrypted there. Existing data follows in the background, as `holdfast heat` shows. With `tier` and `s3-only`, the size `max` is 1PiB. Except in a Volume resource, `tiered` is another spelling of `tier`.'
+                description: 'Which data goes to the bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all). By default, a new volume is mirrored if the cluster has a bucket. Existing data follows in the background, as `holdfast heat` shows. With `tier` and `s3-only`, the size `max` is 1PiB. Except in a Volume resource, `tiered` is another spelling of `tier`.'
                 maxLength: 32
                 nullable: true
                 pattern: (?i)^ *(local|tier|mirror|s3-only) *$

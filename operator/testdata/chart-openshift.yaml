@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 56933e8a
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 2d7c6953
 ---
 apiVersion: v1
 kind: Namespace
@@ -76,6 +76,17 @@ metadata:
     app.kubernetes.io/component: csi
 automountServiceAccountToken: false
 ---
+# It has no permissions. The operator tells the names of claims only to scrapes with its token.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: holdfast-metrics
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: metrics
+automountServiceAccountToken: false
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -129,6 +140,20 @@ metadata:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/component: replicator
 automountServiceAccountToken: false
+
+---
+# Kubernetes fills in the token.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: holdfast-metrics-token
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: metrics
+  annotations:
+    kubernetes.io/service-account.name: holdfast-metrics
+type: kubernetes.io/service-account-token
 
 ---
 # A StorageClass is immutable, so only the default-class annotation is configurable.
@@ -676,7 +701,6 @@ spec:
   selector: {app.kubernetes.io/name: holdfast}
   ports:
     - {name: metrics, port: 7490, targetPort: metrics}
-
 ---
 # The node plugin mounts volumes for the pods on its node.
 apiVersion: apps/v1
@@ -915,6 +939,7 @@ spec:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: HOLDFAST_FAILOVER, value: "true"}
             - {name: HOLDFAST_DRAIN_PROTECTION, value: "true"}
+            - {name: HOLDFAST_METRICS_READER, value: "system:serviceaccount:holdfast-system:holdfast-metrics"}
             # Settings for the pods that the operator creates.
             - {name: HOLDFAST_IMAGE, value: "holdfast.test/holdfast:0.5.0"}
             - {name: HOLDFAST_SAMBA_IMAGE, value: "holdfast.test/holdfast-samba:0.5.0"}

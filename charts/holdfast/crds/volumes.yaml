@@ -224,7 +224,7 @@ spec:
                 description: Set to true to create the volume in any metadata partition, instead of that of its claim's namespace. It then cannot be part of a group snapshot. A clone stays in the partition of its source. A later change moves nothing.
                 type: boolean
               tier:
-                description: 'Which data goes to the bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all). By default, a new volume is mirrored if the cluster has a bucket. Only an encrypted volume''s data is encrypted there. Existing data follows in the background, as `holdfast heat` shows. With `tier` and `s3-only`, the size `max` is 1PiB. Except in a Volume resource, `tiered` is another spelling of `tier`.'
+                description: 'Which data goes to the bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all). By default, a new volume is mirrored if the cluster has a bucket. Existing data follows in the background, as `holdfast heat` shows. With `tier` and `s3-only`, the size `max` is 1PiB. Except in a Volume resource, `tiered` is another spelling of `tier`.'
                 maxLength: 32
                 nullable: true
                 pattern: (?i)^ *(local|tier|mirror|s3-only) *$
