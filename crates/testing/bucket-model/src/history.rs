@@ -27,7 +27,7 @@ use random::Random;
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use store::DiskId;
 use tokio::time::{Instant, sleep};
-use types::{ExtentId, Ino};
+use types::{ExtentId, Feature, Ino};
 
 use crate::Counts;
 use crate::cluster::{Leader, Mount, VOLUMES, create_volumes};
@@ -307,7 +307,13 @@ impl World {
     async fn set_tier(&self, volume: usize, tier: &str, cold: Option<&str>) -> anyhow::Result<()> {
         let (tier, cold_redundancy) = (Some(tier.to_owned()), cold.map(str::to_owned));
         let request = AdminRequest::SetTier { volume: self.name_of(volume)?, tier, cold_redundancy };
-        let answer = self.leader.driver.admin(AdminCall { by: "model".into(), request }).await;
+        let ask = || self.leader.driver.admin(AdminCall { by: "model".into(), request: request.clone() });
+        let mut answer = ask().await;
+        // A local volume enters the bucket only once that encrypts it.
+        if answer != AdminAnswer::Done && !self.leader.driver.has(Feature::EncryptedBlobs) {
+            self.leader.driver.raise_level(Feature::EncryptedBlobs.level()).await?;
+            answer = ask().await;
+        }
         ensure!(answer == AdminAnswer::Done, "a change of the tier gives {answer:?}");
         Ok(())
     }

@@ -26,9 +26,11 @@ impl Shared {
         std::iter::once(current).chain(recorded.keys().filter(|key| *key != current)).collect()
     }
 
-    /// The key for a new blob, which is durable on return; `None` below the feature level that encrypts blobs.
+    /// The key for a new blob, which is durable on return; `None` until the feature level first encrypts blobs. Restored
+    /// metadata may have a lower level than its bucket has seen.
     pub(super) async fn upload_key(&self) -> Result<Option<BlobKey>, Trouble> {
-        let key = self.parts.driver.has(Feature::EncryptedBlobs).then(|| self.current_key());
+        let has_begun = self.recorded_keys().keys().next().is_some();
+        let key = (has_begun || self.parts.driver.has(Feature::EncryptedBlobs)).then(|| self.current_key());
         self.record_keys(Vec::from_iter(key)).await?;
         Ok(key)
     }

@@ -46,6 +46,7 @@ impl Driver {
         let chooses = changes.get(VolumeOptions::REDUNDANCY).is_some();
         let _turn = if chooses { Some(self.growth.turn.read().await) } else { None };
         let volume = self.volume_named(name).await?;
+        self.prepare_first_tier(&changes, &volume.options).await?;
         let new = self.options_after(&changes, &volume.options);
         self.check_new_placement(name, &volume, &new).await?;
         let conversion = match new.redundancy.filter(|_| chooses) {
@@ -78,6 +79,22 @@ impl Driver {
         }
         // A placement job waits for the conversion, so it ends last.
         Ok(placement.map_or(answer, AdminAnswer::Job))
+    }
+
+    /// Keeps a local volume's data out of the bucket until that can encrypt it. One machine raises its feature level for any tier.
+    async fn prepare_first_tier(&self, changes: &VolumeChanges, old: &VolumeOptions) -> Result<(), Problem> {
+        if changes.get(VolumeOptions::TIER).is_none()
+            || old.tier != Tier::Local
+            || !self.offload().is_configured
+        {
+            return Ok(());
+        }
+        match self.require(Feature::EncryptedBlobs).await {
+            Err(error) if changes.applied_to(old).tier != Tier::Local => Err(later(format!(
+                "cannot change the tier yet, because the bucket would get plaintext: {error}"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// The options of a row after these changes. Before the feature level can store it, `local` is the same as no tier.

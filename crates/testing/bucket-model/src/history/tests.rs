@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use bucket::{LocalMover, Writer};
+use clock::Clock;
 use codec::RecoveryKey;
 use extents::Placement;
 use extents::memory::MemoryStore;
@@ -17,7 +18,7 @@ use types::{Epoch, Feature, Nanos, Tier, VolumeOptions};
 use uuid::Uuid;
 
 use super::{World, new_disk};
-use crate::cluster::{Leader, SETTINGS, VOLUMES, bucket, content};
+use crate::cluster::{Leader, Mount, SETTINGS, VOLUMES, bucket, content};
 use crate::metadata::Service;
 use crate::objects::Objects;
 use crate::verdict;
@@ -167,7 +168,14 @@ fn blobs_of_a_former_recovery_key_stay_readable_even_for_metadata_that_never_had
         let restored = Command::Restored { epoch: Epoch(100), sessions: Vec::new(), keep_until: Nanos(0) };
         world.service.run(None, restored)?;
         world.restart_with_key(&new_key).await?;
-        world.expect(S3_ONLY, "back on the disk", |row| !row.is_offloaded()).await
+        world.expect(S3_ONLY, "back on the disk", |row| !row.is_offloaded()).await?;
+
+        ensure!(!world.leader.driver.has(Feature::EncryptedBlobs), "void: the backup has the higher level");
+        world.mounts = Mount::open_all(&world.service, 2 + world.service.clock.elapsed().as_millis() as u64)?;
+        world.fill(MIRROR).await?;
+        world.settle().await?;
+        ensure!(world.plaintext_extents()? == 0, "the restore has ended the encryption");
+        Ok(())
     })
 }
 

@@ -81,3 +81,15 @@ async fn no_volume_is_mirrored_by_default_before_blobs_are_encrypted() {
     assert_eq!(tier_of_new(&nodes, "early", "").await, None);
     assert_eq!(without_tier(&nodes).await, ["early"]);
 }
+
+#[tokio::test]
+async fn a_local_volume_is_not_uploaded_before_blobs_are_encrypted() {
+    let nodes = cluster(&[10]).await;
+    let volume = create(&nodes, "old", "").await.expect("created");
+    nodes.driver.offload().is_configured = true;
+    for (level, tier) in [(3, None), (4, Some("mirror"))] {
+        nodes.driver.raise_level(level).await.expect("raised");
+        nodes.ask(AdminRequest::ModifyVolume(ModifyVolume::new("old", words("tier=mirror")))).await;
+        assert_eq!(tier_of(&nodes, volume).await.as_deref(), tier);
+    }
+}
