@@ -120,8 +120,9 @@ async fn check_not_deleted(service: &dyn MetaService, name: &str) -> anyhow::Res
     };
     if volumes.iter().any(|volume| volume.name == format!("{name}~{}", volume.id.0).as_bytes()) {
         bail!(
-            "volume {name} was deleted, and the trash or its snapshots still have its data; start without this --mount, and \
-             then run `holdfast volume undelete {name}` to recover it, or `holdfast volume create {name}` for an empty one"
+            "volume {name} was deleted, and the trash or its snapshots still have its data; start with another volume in \
+             this --mount, and then run `holdfast volume undelete {name}` if it is in the trash, `holdfast volume clone` for one \
+             of its snapshots, or `holdfast volume create {name}` for an empty one"
         );
     }
     Ok(())
