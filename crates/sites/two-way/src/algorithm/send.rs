@@ -274,9 +274,17 @@ async fn describe(
     Ok((record, rest))
 }
 
+/// The most bytes of one inode's attributes. A command of the merge has 1 MiB, and carries them twice.
+const XATTR_BYTES_MAX: usize = 480 << 10;
+
+/// What an attribute takes besides its name and its value: their lengths, and its encryption.
+const XATTR_OVERHEAD: usize = 8 + namespace::ENCRYPTION_OVERHEAD;
+
 /// Whether the attributes may not fit the peer's messages to its metadata service, where each value may grow by its encryption.
 pub(crate) fn has_too_many_xattrs(attributes: &Attributes) -> bool {
-    attributes.xattrs.len() > XATTR_COUNT_MAX
+    let bytes: usize =
+        attributes.xattrs.iter().map(|(name, value)| name.len() + value.len() + XATTR_OVERHEAD).sum();
+    attributes.xattrs.len() > XATTR_COUNT_MAX || bytes > XATTR_BYTES_MAX
 }
 
 async fn differing_spans(

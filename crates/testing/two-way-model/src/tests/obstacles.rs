@@ -269,18 +269,21 @@ fn a_file_with_too_many_names_is_skipped_and_the_peer_keeps_its_own() -> anyhow:
 #[test]
 fn a_file_with_too_many_extended_attributes_is_skipped_until_they_are_removed() -> anyhow::Result<()> {
     let _turn = with_bug(None);
-    for path in ["n", "g"] {
+    for (path, count, len) in
+        [("n", XATTR_COUNT_MAX + 1, 1), ("g", XATTR_COUNT_MAX + 1, 1), ("g", 12, 60_000)]
+    {
         let sites = Sites::new()?;
         sites.world.script("east put n 1")?;
         let set = |count: usize| {
-            let xattrs = (0..count).map(|number| (format!("user.{number:04}").into(), vec![1])).collect();
+            let xattrs =
+                (0..count).map(|number| (format!("user.{number:04}").into(), vec![1; len])).collect();
             let mut state = sites.world.state();
             let ino = state.sites[EAST].stat(path).expect("it exists").ino;
             let step = Step::SetAttributes(ino, Attributes { mode: 0o600, xattrs, ..Attributes::default() });
             let command = Command::TwoWay(VOLUME, TwoWayChange::Transaction(vec![step]));
             assert_eq!(state.sites[EAST].run(command), Reply::Done);
         };
-        set(XATTR_COUNT_MAX + 1);
+        set(count);
         sites.check_skips(path)?;
         set(1);
         sites.check_recovers()?;
