@@ -52,7 +52,7 @@ impl fmt::Debug for BlobKeys {
 }
 
 impl BlobKeys {
-    fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 

@@ -29,7 +29,7 @@ impl Shared {
     /// The key for a new blob, which is durable on return; `None` until the feature level first encrypts blobs. Restored
     /// metadata may have a lower level than its bucket has seen.
     pub(super) async fn upload_key(&self) -> Result<Option<BlobKey>, Trouble> {
-        let has_begun = self.recorded_keys().keys().next().is_some();
+        let has_begun = !self.recorded_keys().is_empty();
         let key = (has_begun || self.parts.driver.has(Feature::EncryptedBlobs)).then(|| self.current_key());
         self.record_keys(Vec::from_iter(key)).await?;
         Ok(key)
