@@ -330,17 +330,11 @@ impl Inner {
         let start = ranges.iter().map(|range| range.start).min().unwrap_or(0);
         let end = ranges.iter().map(|range| range.end).max().unwrap_or(0);
         let span = Bytes::from(self.get(places[0].1.object, start..end).await?);
-        let entries: Vec<Bytes> = ranges
-            .iter()
-            .map(|range| span.slice((range.start - start) as usize..(range.end - start) as usize))
-            .collect();
-        let are_plain = places.iter().zip(&entries).all(|((extent, _), entry)| blob::is_plain(extent, entry));
-        let keys = self.keys_unless(are_plain).await?;
-        let read: Vec<_> = places
-            .iter()
-            .zip(&entries)
-            .map(|((extent, at), entry)| blob::verified(extent, *at, entry, &keys))
-            .collect();
+        let mut read = Vec::with_capacity(places.len());
+        for ((extent, at), range) in places.iter().zip(&ranges) {
+            let entry = span.slice((range.start - start) as usize..(range.end - start) as usize);
+            read.push(self.open(extent, *at, entry).await?);
+        }
         if read.iter().any(Option::is_none) {
             self.damaged(places[0].1.object, "an extent has a wrong checksum");
         }
