@@ -229,7 +229,7 @@ impl Vfs {
         }
         let pressure = self.flusher.is_awaited.swap(false, Ordering::SeqCst) || self.is_under_pressure();
         let closed = self.flusher.closed().take(pressure, self.volume.clock.elapsed());
-        let dirty = self.arena.dirty(ROUND);
+        let dirty = running.oldest();
         let is_due = |one: &&Summary| pressure || self.is_streaming(one) || self.age(one) >= AGE_MAX;
         let logged = self.intents.due().into_iter().filter(|ino| self.arena.summary(*ino).is_some());
         let due: BTreeSet<Ino> = dirty.iter().filter(is_due).map(|one| one.ino).chain(logged).collect();
@@ -251,7 +251,7 @@ impl Vfs {
         const SHORTEST: Duration = Duration::from_millis(5);
         let now = self.volume.clock.elapsed();
         let pressure = self.is_under_pressure();
-        let waits = self.arena.dirty(ROUND).into_iter().filter(|one| !running.contains(one.ino)).map(|one| {
+        let waits = running.oldest().into_iter().filter(|one| !running.contains(one.ino)).map(|one| {
             let failing = self.table.find(one.ino).and_then(|node| node.state().failing);
             match failing {
                 Some(failing) => failing.next.saturating_sub(now),

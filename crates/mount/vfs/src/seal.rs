@@ -210,7 +210,7 @@ impl Vfs {
     ) -> Result<(Vec<ExtentRow>, Vec<Segment>), Errno> {
         let len: u64 = pack.iter().map(|range| range.end - range.start).sum();
         let policy = self.volume.policy_for_write(node.ino).await;
-        let _memory = self.seals.begin(len).await;
+        let _memory = self.hold.progress.wait_for_memory(policy, self.seals.begin(len)).await;
         let is_new = len > LARGE && pack.iter().all(|range| layout::gaps(range, dirty).is_empty());
         let whole =
             if is_new { self.seal_new(node, through, policy, pack, len as usize).await? } else { None };

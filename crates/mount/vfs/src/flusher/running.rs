@@ -1,22 +1,31 @@
 //! The background flushes of a mount. A waiting file starts as soon as any flush ends, so a slow file delays
-//! no other.
+//! no other. If all running flushes are stuck, more are started beside them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
+use std::time::Duration;
 
+use arena::Summary;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use types::{Errno, Ino};
 
-use super::files_at_once;
+use super::{ROUND, files_at_once};
 use crate::vfs::Vfs;
+
+/// If no flush ends for this long while all turns are taken, the running ones give their turns up.
+const TURN_MAX: Duration = Duration::from_millis(500);
+
+type Flushes<'a> = FuturesUnordered<BoxFuture<'a, (Ino, Result<(), Errno>)>>;
 
 /// The files that are being flushed, or wait for their turn. The flushes make progress only while a method of
 /// this type is awaited.
 pub(super) struct Running<'a> {
     vfs: &'a Vfs,
-    flushes: FuturesUnordered<BoxFuture<'a, (Ino, Result<(), Errno>)>>,
+    flushes: Flushes<'a>,
+    /// The flushes that have given their turns up. The budget for seals limits their memory too.
+    stuck: Flushes<'a>,
     waiting: VecDeque<Ino>,
     /// All running and waiting files, each with whether it needs another flush afterwards.
     files: BTreeMap<Ino, bool>,
@@ -29,8 +38,8 @@ pub(super) struct Running<'a> {
 
 impl<'a> Running<'a> {
     pub(super) fn new(vfs: &'a Vfs) -> Running<'a> {
-        let (flushes, waiting, files, touches) = Default::default();
-        Running { vfs, flushes, waiting, files, has_succeeded: false, error: None, touches }
+        let (flushes, stuck, waiting, files, touches) = Default::default();
+        Running { vfs, flushes, stuck, waiting, files, has_succeeded: false, error: None, touches }
     }
 
     /// Starts storing the atimes that are due, unless that is under way.
@@ -57,20 +66,31 @@ impl<'a> Running<'a> {
         }
     }
 
-    /// Whether a file that is added now would have to wait.
+    /// Whether a file that is added now would have to wait. The turns double with the stuck flushes, so that a file behind many of
+    /// those is soon reached.
     pub(super) fn is_full(&self) -> bool {
-        self.flushes.len() >= files_at_once()
+        self.flushes.len() >= files_at_once().max(self.stuck.len())
     }
 
-    /// Resolves when a flush or a pass over the atimes has ended, and never while none runs. Cancel safe.
+    /// The oldest dirty files: enough for a round, besides those that are stuck.
+    pub(super) fn oldest(&self) -> Vec<Summary> {
+        self.vfs.arena.dirty(ROUND + self.stuck.len())
+    }
+
+    /// Resolves when a flush or a pass over the atimes has ended, or turns were given up; never while nothing runs. Cancel safe.
     pub(super) async fn next(&mut self) {
+        let is_full = self.is_full();
         let (ino, result) = tokio::select! {
             biased;
             Some(()) = self.touches.next() => return,
             Some(ended) = self.flushes.next() => ended,
+            Some(ended) = self.stuck.next() => ended,
+            () = async { tokio::time::sleep(TURN_MAX).await }, if is_full => {
+                self.stuck.extend(std::mem::take(&mut self.flushes));
+                return self.start();
+            }
             else => std::future::pending().await,
         };
-        self.vfs.hold.progress.note_background_flush();
         if self.files.remove(&ino) == Some(true) && result.is_ok() {
             self.add(ino, false);
         }
@@ -116,7 +136,7 @@ impl<'a> Running<'a> {
         }
         debug_assert_eq!(
             self.files.len(),
-            self.flushes.len() + self.waiting.len(),
+            self.flushes.len() + self.stuck.len() + self.waiting.len(),
             "each file is either running or waiting"
         );
     }

@@ -5,9 +5,10 @@ use std::pin::pin;
 use arena::Arena;
 use budget::Budget;
 use futures_util::FutureExt;
+use tokio::time::timeout;
 use types::Ino;
 
-use super::Running;
+use super::{AGE_MAX, ROUND, Running};
 use crate::tests::bench::Bench;
 
 async fn until_flushed(bench: &Bench, ino: Ino) {
@@ -48,6 +49,31 @@ async fn a_file_whose_flush_is_stuck_holds_up_no_later_one() {
         () = &mut flusher => unreachable!("it is never stopped"),
         () = others => {}
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_behind_more_stuck_ones_than_a_round_examines_is_soon_flushed() {
+    let (bench, mut files) = (Bench::new().await, Vec::new());
+    for n in 0..ROUND + 50 {
+        let (ino, handle) = bench.create(&format!("file{n}")).await;
+        bench.write(ino, handle, 0, &[1; 10]).await.expect("accepted");
+        files.push(bench.vfs.node(ino));
+    }
+    let last = files.pop().expect("a file").ino;
+    let stuck: Vec<_> = files.iter().map(|node| node.flush.try_lock().expect("no flush")).collect();
+    bench.clock.advance(AGE_MAX);
+    let mut running = Running::new(&bench.vfs);
+    let flushed = async {
+        while bench.vfs.arena.summary(last).is_some() {
+            bench.vfs.flush_round(&mut running).await;
+            let _ = timeout(AGE_MAX, running.next()).await;
+        }
+    };
+    timeout(5 * AGE_MAX, flushed).await.expect("the last file is flushed");
+    assert_eq!(bench.arena.record_count(), stuck.len());
+    drop(stuck);
+    running.finish().await;
+    assert_eq!(bench.arena.record_count(), 0);
 }
 
 #[tokio::test]

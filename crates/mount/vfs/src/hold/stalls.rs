@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use types::{Dseq, Ino, PathPolicy};
 
 use super::HoldReason;
-use crate::flusher::{AGE_MAX, files_at_once};
+use crate::flusher::AGE_MAX;
 use crate::op::Op;
 use crate::vfs::Vfs;
 
@@ -24,37 +24,44 @@ const IDLE: Duration = Duration::from_secs(1);
 const BUSY: Duration = Duration::from_millis(250);
 const HOLDING: Duration = Duration::from_millis(50);
 
-/// How many files a sample examines while flushes make progress. Those that make none are the oldest.
+/// How many files a sample examines besides the held ones, while flushes make progress. Those that make none are the oldest.
 const OLDEST: usize = 256;
 
 /// What the flushes of a mount have done.
 #[derive(Default)]
 pub(crate) struct Progress {
-    /// The number of extents on their way to the volume's own disks, not to those of a path policy.
+    /// The number of extents on their way to the volume's own disks, not to those of a path policy, or waiting for memory to go there.
     sealing: AtomicU64,
     /// The number of extents that any disks have stored or refused.
     sealed: AtomicU64,
     /// The newest write that was committed.
     committed: AtomicU64,
-    /// The number of flushes that the flusher has ended. Syncs flush their files themselves.
-    background: AtomicU64,
 }
 
 /// A seal in progress, until this is dropped.
-pub(crate) struct Sealing<'a> {
+pub(crate) struct Sealing<'a>(Counted<'a>);
+
+/// A share of [`Progress::sealing`], until this is dropped.
+struct Counted<'a> {
     progress: &'a Progress,
-    has_own_disks: bool,
+    amount: u64,
 }
 
 impl Progress {
     pub(crate) fn begin_seal(&self, policy: PathPolicy) -> Sealing<'_> {
-        let has_own_disks = policy.labels() == PathPolicy::INHERIT.labels();
-        self.sealing.fetch_add(has_own_disks.into(), Ordering::Relaxed);
-        Sealing { progress: self, has_own_disks }
+        Sealing(self.count(policy))
     }
 
-    pub(crate) fn note_background_flush(&self) {
-        self.background.fetch_add(1, Ordering::Relaxed);
+    /// Awaits the memory for a seal. If stuck files have all of it, the volume's own disks get nothing either.
+    pub(crate) async fn wait_for_memory<T>(&self, policy: PathPolicy, memory: impl Future<Output = T>) -> T {
+        let _waiting = self.count(policy);
+        memory.await
+    }
+
+    fn count(&self, policy: PathPolicy) -> Counted<'_> {
+        let amount = u64::from(policy.labels() == PathPolicy::INHERIT.labels());
+        self.sealing.fetch_add(amount, Ordering::Relaxed);
+        Counted { progress: self, amount }
     }
 
     pub(crate) fn note_commit(&self, last: Dseq) {
@@ -62,10 +69,15 @@ impl Progress {
     }
 }
 
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.progress.sealing.fetch_sub(self.amount, Ordering::Relaxed);
+    }
+}
+
 impl Drop for Sealing<'_> {
     fn drop(&mut self) {
-        self.progress.sealing.fetch_sub(self.has_own_disks.into(), Ordering::Relaxed);
-        self.progress.sealed.fetch_add(1, Ordering::Relaxed);
+        self.0.progress.sealed.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -125,7 +137,6 @@ struct Watch<'a> {
     seals: Unchanged<u64>,
     /// That number at any time, and the newest committed write.
     flushes: Unchanged<(u64, Dseq)>,
-    background: Unchanged<u64>,
     files: FxHashMap<Ino, Unstored>,
 }
 
@@ -140,10 +151,13 @@ impl Watch<'_> {
         let seal_stall =
             self.seals.sample((progress.sealing.load(Ordering::Relaxed) > 0).then_some(sealed), now);
         let flush_stall = self.flushes.sample(Some((sealed, committed)), now);
-        let flusher_stall = self.background.sample(Some(progress.background.load(Ordering::Relaxed)), now);
+        let examined = match flush_stall.is_zero() {
+            true => OLDEST + self.vfs.hold.stalled.lock().files.len(),
+            false => usize::MAX,
+        };
         match is_failing {
             true => self.files.clear(),
-            false => self.sample_files(now, if flush_stall.is_zero() { OLDEST } else { usize::MAX }),
+            false => self.sample_files(now, examined),
         }
         let all = |reason| Stalled { reason: Some(reason), files: FxHashSet::default() };
         if journal_stall >= STALL {
@@ -161,10 +175,6 @@ impl Watch<'_> {
         let has_failed = |ino| self.vfs.table.find(ino).is_some_and(|node| node.state().failing.is_some());
         let stuck = self.files.iter().filter(|(ino, unstored)| is_stuck(unstored) && !has_failed(**ino));
         let files: FxHashSet<Ino> = stuck.map(|(ino, _)| *ino).collect();
-        // So many leave the flusher no room for others.
-        if files.len() >= files_at_once() && flusher_stall >= STALL {
-            return all(HoldReason::Disks);
-        }
         Stalled { reason: (!files.is_empty()).then_some(HoldReason::Files), files }
     }
 
@@ -205,8 +215,8 @@ impl Vfs {
     /// Holds changes back whenever earlier ones have not been stored for two seconds, until the future is dropped.
     #[border::boxed]
     pub async fn watch_stalls(&self) {
-        let (journal, seals, flushes, background) = Default::default();
-        let mut watch = Watch { vfs: self, journal, seals, flushes, background, files: FxHashMap::default() };
+        let (journal, seals, flushes) = Default::default();
+        let mut watch = Watch { vfs: self, journal, seals, flushes, files: FxHashMap::default() };
         loop {
             let stalled = watch.sample(Instant::now());
             let pause = match stalled.reason {

@@ -156,7 +156,7 @@ async fn a_file_whose_flush_waits_holds_only_its_own_writes_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_disks_of_a_path_policy_hold_only_their_files_back_until_those_stop_the_flusher() {
+async fn the_disks_of_a_path_policy_hold_only_their_files_back() {
     for is_busy in [false, true] {
         let hard_disk = MemoryStore::new(4 << 20);
         hard_disk.before_puts(|_| Box::pin(std::future::pending()));
@@ -182,18 +182,28 @@ async fn the_disks_of_a_path_policy_hold_only_their_files_back_until_those_stop_
         assert_eq!(bench.vfs.stats().held, Some(HoldReason::Files), "busy: {is_busy}");
         assert!(!passes(&bench, write(stuck, false)).await && passes(&bench, write(other, false)).await);
         bench.fsync(other.0, other.1).await.expect("stored");
-        for name in 1..files_at_once() {
+        for name in 1..3 * files_at_once() {
             archived(name).await;
         }
-        // A sync stores its file without the flusher, which must not hide that the flusher stands still.
-        let mut rounds = 0;
-        while passes(&bench, write(other, false)).await {
-            bench.fsync(other.0, other.1).await.expect("stored");
-            rounds += 1;
-            assert!(MOMENT * rounds < STALLED, "writes are still accepted");
-        }
-        assert_eq!(bench.vfs.stats().held, Some(HoldReason::Disks));
+        sleep(STALLED).await;
+        assert!(passes(&bench, write(other, false)).await, "many stuck files hold no other back");
+        assert_eq!(bench.vfs.stats().held, Some(HoldReason::Files));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_writes_wait_while_stuck_flushes_have_all_the_memory() {
+    let bench = Bench::new().await;
+    let (file, other) = (bench.create("file").await, bench.create("other").await);
+    let all_memory = bench.vfs.seals.begin(1 << 40).await;
+    watch(&bench);
+    assert!(passes(&bench, write(file, false)).await);
+    flush(&bench);
+    sleep(STALLED).await;
+    let held = send(&bench, write(other, false)).await;
+    assert!(!held.is_finished());
+    drop(all_memory);
+    assert_eq!(outcome(held).await, Ok(Outcome::Written(8192)));
 }
 
 #[tokio::test(start_paused = true)]
