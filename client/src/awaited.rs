@@ -1,7 +1,7 @@
-//! The exclusive mounts of a previous engine, while this one waits for a cluster's metadata service.
+//! The mounts of a previous engine, while this one waits for a cluster's metadata service.
 //!
-//! Their leases run out meanwhile, and their volumes may move. So their requests are read from the start, which lets this engine drop
-//! the kernel's caches in time.
+//! Their requests are read from the start, so that killed programs can close their files. The leases of exclusive mounts run out
+//! meanwhile, and their volumes may move, so this engine must also drop the kernel's caches in time.
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
@@ -31,7 +31,7 @@ pub struct Awaited {
     dropper: JoinHandle<()>,
 }
 
-/// Starts reading the requests of each exclusive mount that an earlier engine has served.
+/// Starts reading the requests of each mount that an earlier engine has served.
 ///
 /// # Errors
 /// The holder lacks a part of a mount, or its threads cannot be started.
@@ -42,15 +42,13 @@ pub async fn take_over(link: &Link, tuning: Tuning) -> anyhow::Result<AwaitedMou
             continue;
         }
         let kept = link.mount(number, true, tuning.slots == Some(1))?;
-        if kept.agreed.is_shared() {
-            continue;
-        }
-        let open_files = link.open_files(number).context("cannot set up the table of open files")?;
+        let is_shared = kept.agreed.is_shared();
+        let open_files = (!is_shared).then(|| link.open_files(number)).transpose();
+        let open_files = open_files.context("cannot set up the table of open files")?;
         let limits = reader_limits(readers(tuning), &kept, budget::sizing().plan);
-        let (deferred, runtime) = (Arc::new(Deferred::default()), Runtime::current());
+        let (deferred, runtime) = (Arc::new(Deferred::new(is_shared)), Runtime::current());
         let filesystem = Arc::clone(&deferred);
-        let serve =
-            move || (Session::resume_with(filesystem, &kept, Some(open_files), limits, runtime), kept);
+        let serve = move || (Session::resume_with(filesystem, &kept, open_files, limits, runtime), kept);
         let (kernel, kept) = blocking(serve).await?;
         let kernel = Arc::new(kernel.with_context(|| format!("cannot serve volume {name}"))?);
         let dropper = tokio::spawn(drop_caches_while_expired(Arc::clone(&kernel), name));

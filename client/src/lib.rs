@@ -19,7 +19,7 @@
 //! | `keys` | the key of an encrypted volume |
 //! | `exclusive` | the poll of an exclusive mount: its lease on the volume, and the flush before a snapshot |
 //! | `mounts`, `mounted` | all mounts of an engine, and its start; one of them with its volume |
-//! | `awaited` | the exclusive mounts of a previous engine, until the metadata service answers |
+//! | `awaited` | the mounts of a previous engine, until the metadata service answers |
 //! | `holder_link` | the connection to the holder, which keeps the mounts' descriptors |
 //! | `volume_server` | the server of the volume API: attach, flush and detach for a CSI driver |
 //! | `quotas`, `report` | quota requests; a mount in the status document |

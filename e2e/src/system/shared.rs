@@ -1,5 +1,6 @@
 //! One volume with two mounts: changes on one show on the other, across failovers too.
 
+mod dying;
 pub(super) mod fenced;
 pub mod holders;
 mod locks;

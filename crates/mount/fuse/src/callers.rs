@@ -1,4 +1,4 @@
-//! What /proc shows about the callers of a mount: their open files and their mount options.
+//! What /proc shows about the callers of a mount: their open files, their mount options, and whether they die.
 
 use std::collections::HashMap;
 use std::fs;
@@ -30,6 +30,16 @@ fn mounts(table: &str) -> impl Iterator<Item = (&str, &str, &str)> {
 
 fn read(pid: u32, name: &str) -> Option<String> {
     fs::read(format!("/proc/{pid}/{name}")).ok().map(|text| String::from_utf8_lossy(&text).into_owned())
+}
+
+/// Whether a thread exits, or SIGKILL is pending for it; see proc_pid_stat(5).
+pub(crate) fn is_dying(tid: u32) -> bool {
+    let Some(stat) = read(tid, "stat") else { return false };
+    // The first two fields are the ID and the name, which may contain anything.
+    let fields: Vec<&str> = stat.rsplit(") ").next().unwrap_or_default().split(' ').collect();
+    let field = |number: usize| fields.get(number - 3).and_then(|text| text.parse().ok()).unwrap_or(0_u64);
+    let (flags, pending) = (field(9), field(31));
+    flags & libc::PF_EXITING as u64 != 0 || pending & 1 << (libc::SIGKILL - 1) != 0
 }
 
 impl Callers {
@@ -93,7 +103,18 @@ mod tests {
     use std::os::fd::AsFd;
     use std::os::unix::fs::MetadataExt;
 
-    use super::{Callers, Ino};
+    use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+
+    use super::{Callers, Ino, is_dying};
+
+    #[test]
+    fn a_process_is_dying_from_its_exit_on() {
+        let mut child = std::process::Command::new("true").spawn().expect("a process");
+        let exited = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(Pid::from_child(&child)), exited).expect("its exit");
+        assert_eq!([child.id(), std::process::id(), 0].map(is_dying), [true, false, false]);
+        child.wait().expect("its status");
+    }
 
     #[test]
     fn an_open_file_is_found_by_its_filesystem_and_inode() {

@@ -16,12 +16,14 @@ use tokio::time::timeout;
 use types::{Errno, Ino};
 use vfs::{Ctx, Filesystem, Kernel, Op, OpFuture, Outcome, StaleKernelState, Throttle};
 
-/// How long a close waits. It could only report an earlier error, as the next sync will, and its caller cannot be killed.
+/// How long a close waits on an exclusive mount. It could only report an earlier error, as the next sync will, and its caller cannot be killed.
 const CLOSE_WAIT: Duration = Duration::from_secs(2);
 
 /// A filesystem whose calls wait until [`Deferred::open`] or [`Deferred::fail`].
 #[derive(Default)]
 pub struct Deferred {
+    /// Whether closes release locks, as on a shared mount, so that none may be dropped.
+    has_locks: bool,
     inner: OnceLock<Arc<dyn Filesystem>>,
     queue: Mutex<VecDeque<Call>>,
     /// Set under the queue's lock, when `inner` has got all earlier calls.
@@ -65,6 +67,11 @@ impl Filesystem for Failed {
 }
 
 impl Deferred {
+    /// For a mount that `is_shared`, or an exclusive one.
+    pub fn new(is_shared: bool) -> Deferred {
+        Deferred { has_locks: is_shared, ..Deferred::default() }
+    }
+
     /// Passes all calls on to `inner`. Call it at most once, within the runtime.
     pub fn open(&self, inner: Arc<dyn Filesystem>) {
         let inner = self.inner.get_or_init(|| inner);
@@ -111,10 +118,11 @@ impl Filesystem for Deferred {
         if let Some(inner) = self.opened() {
             return Arc::clone(inner).handle(op, ctx);
         }
-        let ((begun, mut work), is_close) = (oneshot::channel(), matches!(op, Op::Flush { .. }));
+        let (begun, mut work) = oneshot::channel();
+        let may_be_dropped = !self.has_locks && matches!(op, Op::Flush { .. });
         self.make_in_turn(Call::Handle(op, ctx, begun));
         Box::pin(async move {
-            if is_close {
+            if may_be_dropped {
                 match timeout(CLOSE_WAIT, &mut work).await {
                     Ok(Ok(work)) => return work.await,
                     Ok(Err(_)) => return Ok(Outcome::Done),
@@ -229,6 +237,16 @@ mod tests {
         assert_eq!(Arc::clone(&deferred).handle(close, crate::server::internal()).await, Ok(Outcome::Done));
         deferred.open(log.clone());
         assert!(log.0.lock().is_empty(), "it must not use up the report of an error");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_close_that_releases_locks_is_never_dropped() {
+        let (deferred, log) = (Arc::new(Deferred::new(true)), Arc::new(Log::default()));
+        let close = Op::Flush { ino: Ino(7), handle: vfs::Handle(0), owner: 1 };
+        let mut work = Arc::clone(&deferred).handle(close, crate::server::internal());
+        assert!(timeout(10 * CLOSE_WAIT, &mut work).await.is_err());
+        deferred.open(log.clone());
+        assert_eq!((work.await, log.0.lock().len()), (Ok(Outcome::Done), 1));
     }
 
     #[tokio::test]

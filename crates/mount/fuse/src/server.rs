@@ -8,6 +8,7 @@
 //! is faster than waking their threads. The other readers continue meanwhile, and handle further syncs like any other
 //! operation.
 
+mod closes;
 mod persist;
 mod throttled;
 
@@ -22,8 +23,9 @@ use namespace::Cred;
 use request_id::{RequestId, SLOW, warn_limited};
 use tokio::runtime::Handle as Runtime;
 use types::Errno;
-use vfs::{Ctx, Filesystem, Op, Outcome, StaleKernelState, Ticket};
+use vfs::{Ctx, Filesystem, Op, OpFuture, Outcome, StaleKernelState, Ticket};
 
+use self::closes::Closes;
 use self::persist::Persisting;
 use self::throttled::Throttled;
 use crate::answer::Answer;
@@ -55,6 +57,8 @@ struct Shared {
     throttled: Throttled,
     /// `None` unless changes wait until they are durable.
     persisting: Option<Arc<Persisting>>,
+    /// `None` on an exclusive mount, whose closes need no service.
+    closes: Option<Arc<Closes>>,
 }
 
 /// The bookkeeping of an operation in progress.
@@ -87,6 +91,7 @@ impl Server {
                 background,
                 resent_requests: ResentRequests::new(kept.was_served),
                 persisting: (kept.sync_method() == SyncMethod::AtClose).then(Arc::default),
+                closes: kept.agreed.is_shared().then(|| Closes::new(crate::callers::is_dying)),
                 throttled: Throttled::default(),
             }),
             runtime,
@@ -232,6 +237,14 @@ impl Drop for SyncPermit<'_> {
 }
 
 impl Shared {
+    fn begin(&self, op: Op, ctx: Ctx) -> OpFuture {
+        let filesystem = Arc::clone(&self.filesystem);
+        match &self.closes {
+            Some(closes) => closes.handle(filesystem, op, ctx),
+            None => filesystem.handle(op, ctx),
+        }
+    }
+
     fn finish(&self, running: &Running, result: Result<Outcome, Errno>, answer: impl Answer) {
         if let Some(ticket) = &running.ticket {
             ticket.settle(&result);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use tooling::tree;
 
-use super::{fenced, storms, suites};
+use super::{dying, fenced, storms, suites};
 use crate::harness::cluster::{Lab, Shape, Target};
 use crate::harness::served;
 use crate::system::coherence;
@@ -46,6 +46,7 @@ pub const REFUSED: &[Case] =
 /// With clients that are slow or gone.
 pub const FENCING: &[Case] = &[
     ("no client is fenced at full load, though others ask for its lock", storms::run),
+    ("a killed process exits during an outage, and its lock is released afterwards", dying::run),
     ("killed or frozen clients do not block the others", fenced::gone),
     ("the lock of a client that is gone goes to a waiter, and its late write fails", fenced::locked),
     ("nothing comes later from a client that was evicted, and its applications are told", fenced::evicted),

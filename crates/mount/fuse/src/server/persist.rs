@@ -50,13 +50,13 @@ pub(super) fn awaited_by(op: &Op) -> Option<Ino> {
 impl Shared {
     /// Starts an operation on the filesystem.
     pub(super) fn handle(&self, op: Op, ctx: Ctx) -> OpFuture {
-        let filesystem = Arc::clone(&self.filesystem);
         let (Some(persisting), Some(ino)) = (&self.persisting, awaited_by(&op)) else {
-            return filesystem.handle(op, ctx);
+            return self.begin(op, ctx);
         };
         let (is_close, killed) = (matches!(op, Op::Flush { .. }), Arc::new(Notify::new()));
         persisting.0.lock().insert(ctx.unique, (is_close, Arc::clone(&killed)));
-        let (persisting, change) = (Arc::clone(persisting), Arc::clone(&filesystem).handle(op, ctx));
+        let (persisting, filesystem) = (Arc::clone(persisting), Arc::clone(&self.filesystem));
+        let change = self.begin(op, ctx);
         Box::pin(async move {
             let mut result = change.await;
             if result.is_ok() {
