@@ -39,7 +39,7 @@ pub struct AgentArgs {
     /// The minimum is 256MiB. Restart with a larger size to grow the files; they cannot shrink.
     ///
     /// [default: grow on demand, up to half of the space that is free at the first start]
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", value_parser = ByteSize::parse_input)]
     pub capacity: Option<ByteSize>,
 
     /// Share of its filesystem that a disk file leaves free, for example 10%.

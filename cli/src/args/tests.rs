@@ -296,3 +296,14 @@ fn other_spellings_of_a_value_mean_the_same() {
         assert_eq!(parsed(command, other), parsed(command, usual));
     }
 }
+
+#[test]
+fn a_size_without_a_unit_is_refused_with_the_right_spelling() {
+    for command in ["up", "agent"] {
+        for flag in ["--capacity", "--memory"] {
+            let line = format!("holdfast {command} {flag}=500");
+            let error = Args::try_parse_from(line.split(' ')).expect_err(&line).to_string();
+            assert!(error.contains("write 500MiB or 500GiB"), "{error}");
+        }
+    }
+}

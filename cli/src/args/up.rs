@@ -117,7 +117,7 @@ pub struct UpArgs {
     /// with --metadata.
     ///
     /// [default: grow on demand, up to half of the space that is free at the first start]
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", value_parser = ByteSize::parse_input)]
     pub capacity: Option<ByteSize>,
 
     /// Store file data on this block device or file; can be repeated.

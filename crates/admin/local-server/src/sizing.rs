@@ -12,7 +12,7 @@ pub fn parse_threads(text: &str) -> anyhow::Result<u16> {
 
 /// Parses the value of `--memory`.
 pub fn parse_memory(text: &str) -> anyhow::Result<ByteSize> {
-    let size: ByteSize = text.parse()?;
+    let size = ByteSize::parse_input(text)?;
     ensure!(MEMORY.contains(&size.0), "expected a size from 64MiB to 1TiB, for example 2GiB");
     Ok(size)
 }

@@ -131,7 +131,7 @@ fn capacity(bench: &Bench, size: &str, says: &[&[&str]], usage: bool) -> anyhow:
 }
 
 fn capacity_small(bench: &Bench) -> anyhow::Result<()> {
-    for size in ["0", "10", "1MiB"] {
+    for size in ["0", "10B", "1MiB"] {
         capacity(bench, size, &[&["capacity"], &["least", "small"]], false)?;
     }
     Ok(())
