@@ -39,6 +39,11 @@ fn show(server: &Server, json: bool) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// The profile that the environment selects for the AWS CLI.
+fn aws_profile(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+    ["AWS_PROFILE", "AWS_DEFAULT_PROFILE"].into_iter().filter_map(variable).find(|name| !name.is_empty())
+}
+
 /// The settings of the bucket that the flags name.
 pub fn store_spec(args: &StoreArgs) -> anyhow::Result<Option<StoreSpec>> {
     let args = args.clone();
@@ -48,7 +53,7 @@ pub fn store_spec(args: &StoreArgs) -> anyhow::Result<Option<StoreSpec>> {
         "--bucket needs credentials; add --s3-credentials or --s3-web-identity"
     );
     args.s3_proxy.as_deref().map(str::parse::<Proxy>).transpose().context("invalid --s3-proxy")?;
-    let profile = std::env::var("AWS_PROFILE").ok();
+    let profile = aws_profile(|name| std::env::var(name).ok());
     let credentials = args.s3_credentials.map(|path| object_s3::with_profile(path, profile.as_deref()));
     for warning in credentials.iter().flat_map(|path| object_s3::credential_warnings(path)) {
         tracing::warn!("{warning}");
@@ -136,4 +141,25 @@ pub fn status_text(report: &BucketReport) -> String {
         ));
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::aws_profile;
+
+    #[test]
+    fn either_variable_of_the_aws_cli_selects_the_profile() {
+        for (usual, older, expected) in [
+            (None, None, None),
+            (Some("work"), Some("home"), Some("work")),
+            (None, Some("home"), Some("home")),
+            (Some(""), Some("home"), Some("home")),
+        ] {
+            let variable = |name: &str| {
+                let value = if name == "AWS_PROFILE" { usual } else { older };
+                value.map(str::to_owned)
+            };
+            assert_eq!(aws_profile(variable).as_deref(), expected);
+        }
+    }
 }
