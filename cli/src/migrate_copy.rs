@@ -1,10 +1,13 @@
 //! `holdfast migrate-copy`: one pass, in the pod of a migration. `holdfast migrate` shows the last line of its output.
 
+use std::fs::File;
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use fuse_mount::Row;
 use operator::migration::{EXIT_FULL, EXIT_XATTR, NEW_DIR, OLD_DIR, SCRATCH_DIR};
 use tree_copy::{CopyError, EntryError, Options, Progress};
 use types::ByteSize;
@@ -19,13 +22,17 @@ const THREADS: usize = 16;
 /// The time between two lines of progress.
 const INTERVAL: Duration = Duration::from_secs(2);
 
+/// The other FUSE filesystems that are known to change a file's ctime with each write.
+const FUSE_WITH_CTIMES: [&str; 3] = ["fuse.ceph-fuse", "fuse.glusterfs", "fuse.juicefs"];
+
 pub fn run(args: &MigrateCopyArgs) -> anyhow::Result<ExitCode> {
+    let trusts_ctimes = mount_at(Path::new(OLD_DIR)).is_some_and(|mount| keeps_ctimes(&mount));
     let options = Options {
         source: Path::new(OLD_DIR),
         target: Path::new(NEW_DIR),
         scratch: Path::new(SCRATCH_DIR),
         is_last: args.last,
-        compare_all: args.selection.compare_all,
+        compare_all: args.selection.compare_all || !trusts_ctimes,
         excluded: &args.selection.exclude,
         skipped_xattrs: &args.selection.skip_xattr,
         threads: THREADS,
@@ -53,6 +60,19 @@ pub fn run(args: &MigrateCopyArgs) -> anyhow::Result<ExitCode> {
         _ if error.is_full() => EXIT_FULL.into(),
         _ => ExitCode::FAILURE,
     })
+}
+
+/// The mount that contains `dir`, if it can be found.
+fn mount_at(dir: &Path) -> Option<Row> {
+    let dir = File::open(dir).ok()?;
+    let id = fuse_mount::mount_of(dir.as_fd()).ok()?;
+    fuse_mount::rows().ok()?.into_iter().find(|row| row.id == id)
+}
+
+/// Whether an unchanged ctime proves that a file is unchanged. A mounted bucket or SFTP server shows the mtime in its place,
+/// which a program can set back.
+fn keeps_ctimes(mount: &Row) -> bool {
+    !mount.fstype.starts_with("fuse") || mount.is_ours() || FUSE_WITH_CTIMES.contains(&mount.fstype.as_str())
 }
 
 fn state(progress: &Progress) -> String {
@@ -83,4 +103,30 @@ fn unmatched(options: &Options<'_>) -> String {
         .map(|name| format!("; the root has no entry {} to exclude", escaped(name)))
         .collect::<Vec<_>>()
         .concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use fuse_mount::Row;
+
+    use super::{keeps_ctimes, mount_at};
+
+    #[test]
+    fn the_ctimes_of_an_unknown_fuse_filesystem_prove_nothing() {
+        let found = mount_at(Path::new("/proc")).expect("the mount of /proc");
+        for (fstype, expected) in [
+            ("ext4", true),
+            ("nfs4", true),
+            ("fuse.holdfast", true),
+            ("fuseblk.holdfast", true),
+            ("fuse.juicefs", true),
+            ("fuse.s3fs", false),
+            ("fuse.rclone", false),
+            ("fuse", false),
+        ] {
+            assert_eq!(keeps_ctimes(&Row { fstype: fstype.into(), ..found.clone() }), expected, "{fstype}");
+        }
+    }
 }
