@@ -1,10 +1,10 @@
-//! Looks for every blob that the rows name.
+//! Looks for every blob that the rows name, and verifies its data on request.
 
 use std::time::{Duration, Instant};
 
-use bucket::{BlobCheck, Bucket};
+use bucket::{BlobCheck, Bucket, NeededExtents, RecoveryPoint};
 use clock::SystemClock;
-use namespace::{ObjectState, Rows, query};
+use namespace::{ObjectState, Query, Rows, query};
 use types::ObjectId;
 
 use crate::Terminal;
@@ -15,17 +15,30 @@ const PAGE: u32 = 1_024;
 /// Without a terminal, as in the log of a pod, a line reports the progress this often.
 const LINE_EVERY: Duration = Duration::from_secs(15);
 
-/// Checks the blobs, or only counts them if the check `is_skipped`.
+/// How much of each blob is read.
+#[derive(Clone, Copy)]
+pub(crate) enum Depth<'a> {
+    /// Nothing; the blobs are only counted.
+    Nothing,
+    /// Its end, which shows that it exists and is not cut short.
+    Footer,
+    /// Also all its live extents, with the keys of this recovery point.
+    Data(&'a RecoveryPoint),
+}
+
+/// Checks the blobs.
 pub(crate) async fn check(
     bucket: &Bucket,
     rows: &dyn Rows,
-    is_skipped: bool,
+    depth: Depth<'_>,
     terminal: &dyn Terminal,
 ) -> anyhow::Result<BlobCheck> {
     let blobs = stored(rows)?;
-    if is_skipped {
-        return Ok(BlobCheck { unchecked: blobs.len(), ..BlobCheck::default() });
-    }
+    let needed = match depth {
+        Depth::Nothing => return Ok(BlobCheck { unchecked: blobs.len(), ..BlobCheck::default() }),
+        Depth::Footer => None,
+        Depth::Data(root) => Some(needed_extents(root, rows)?),
+    };
     let (mut bar, mut last_line) = (terminal.progress("blobs checked"), Instant::now());
     let has_bar = terminal.shows_progress();
     let mut progress = |done: usize| {
@@ -35,7 +48,21 @@ pub(crate) async fn check(
             last_line = Instant::now();
         }
     };
-    Ok(BlobCheck::run(bucket, &blobs, &SystemClock::new(), &mut progress).await)
+    Ok(BlobCheck::run(bucket, &blobs, needed.as_ref(), &SystemClock::new(), &mut progress).await)
+}
+
+/// The live extents that are in blobs. A placeholder is lost whatever its blob has.
+fn needed_extents(root: &RecoveryPoint, rows: &dyn Rows) -> anyhow::Result<NeededExtents> {
+    let mut needed = NeededExtents::new(root);
+    for volume in query(rows, &Query::Volumes)?.into_volumes()? {
+        namespace::extents(rows, volume.id, &mut |row, is_alive| {
+            if let Some(at) = row.blob.filter(|_| is_alive && !row.codec.is_placeholder()) {
+                needed.add(extents::checksummed(&row), at);
+            }
+            true
+        })?;
+    }
+    Ok(needed)
 }
 
 /// The blobs that are in use, with their sizes.

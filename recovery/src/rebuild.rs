@@ -27,6 +27,7 @@ use volumes::FixedSizes;
 use self::outcome::Origin;
 pub use self::outcome::{Outcome, Volume};
 use crate::advance::{Seen, advance};
+use crate::blobs::Depth;
 use crate::points::Points;
 use crate::{NO_NODE, Terminal, backup_file, blobs, runtime, takeover};
 
@@ -44,7 +45,8 @@ pub struct Request<'a> {
     pub store: Arc<dyn ObjectStore>,
     /// Where the metadata comes from.
     pub source: Source<'a>,
-    /// The new data directory, which must be missing or empty. Without one, this is a rehearsal, which changes nothing.
+    /// The new data directory, which must be missing or empty. Without one, this is a rehearsal, which changes nothing
+    /// and verifies all file data.
     pub data: Option<&'a Path>,
     /// Rebuild for a drill, which never changes the bucket.
     pub read_only: bool,
@@ -100,16 +102,17 @@ pub fn run(request: Request<'_>, terminal: &dyn Terminal) -> anyhow::Result<Outc
 
     let options =
         Options { reclaim: false, ..Options::tuned(&Tuning::from_env()?, Arc::new(SystemClock::new()))? };
-    let (origin, restored, taken) = match &source {
+    let (origin, restored, point) = match &source {
         Opened::Bucket(points) => {
             let (point, restored) = points.unpack(&runtime, path, &options, allow_older, terminal)?;
-            (Origin::of(point.root()), restored, takes_over.then_some(point))
+            (Origin::of(point.root()), restored, Some(point))
         }
         Opened::Backup(file) => {
             let (origin, restored) = without_disks(file, path, &options, terminal)?;
             (origin, restored, None)
         }
     };
+    let taken = point.filter(|_| takes_over);
     let latest = taken.map(|point| runtime.block_on(takeover::latest_generation(point))).transpose()?;
     let seen = Seen { epoch: Epoch(latest.unwrap_or(0)), ..Seen::default() };
     let marks = if read_only { marks_of_a_drill() } else { Vec::new() };
@@ -118,7 +121,13 @@ pub fn run(request: Request<'_>, terminal: &dyn Terminal) -> anyhow::Result<Outc
 
     let (cluster, rows) = (origin.cluster, Offline::open(restored.path()));
     let (bucket, rows) = (Bucket { store, cluster }, rows.context("cannot read the rebuilt metadata")?);
-    let blobs = runtime.block_on(blobs::check(&bucket, &rows, skip_check, terminal))?;
+    let depth = match (point, data) {
+        _ if skip_check => Depth::Nothing,
+        (Some(point), None) => Depth::Data(point.root()),
+        // The volumes must be usable soon, and every read verifies its data.
+        _ => Depth::Footer,
+    };
+    let blobs = runtime.block_on(blobs::check(&bucket, &rows, depth, terminal))?;
     let outcome = Outcome::of(&origin, &rows, &bucket, blobs, restored.lost_partitions(), read_only)?;
     drop(rows);
     if advanced.partitions > 1 {

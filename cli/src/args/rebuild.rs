@@ -16,7 +16,7 @@ pub struct RebuildArgs {
 
     /// Only show what a rebuild would restore. Nothing is changed, so the cluster can keep running.
     ///
-    /// The metadata is unpacked in a temporary directory under $TMPDIR.
+    /// It downloads and verifies all file data in the bucket. The metadata is unpacked in a temporary directory under $TMPDIR.
     #[arg(long, conflicts_with = "data")]
     pub rehearse: bool,
 
@@ -40,7 +40,7 @@ pub struct RebuildArgs {
     #[arg(long, short = 'y')]
     pub yes: bool,
 
-    /// Do not check that each blob of file data exists; the check takes one request per blob.
+    /// Do not check the blobs of file data. A rebuild checks that each exists, with one request; a rehearsal also reads them.
     #[arg(long)]
     pub skip_check: bool,
 

@@ -41,7 +41,7 @@ pub(super) async fn check(
         bucket.is_of_cluster().await.with_context(|| format!("cannot check {location}"))?,
         "{location} does not belong to cluster {cluster}; check the bucket and the prefix"
     );
-    let check = blobs::check(&bucket, rows, false, terminal).await?;
+    let check = blobs::check(&bucket, rows, blobs::Depth::Footer, terminal).await?;
     findings.is_bucket_checked = check.unchecked == 0;
     findings.note_damaged_blobs(check.missing.len() as u64);
     findings.problems.extend(check.unreadable.values().next().map(|why| {

@@ -44,6 +44,8 @@ pub struct Outcome {
     /// The volumes that hold data, by ID.
     pub volumes: Vec<Volume>,
     missing_blobs: usize,
+    /// The names of the blobs in which a rehearsal has found file data with a wrong checksum.
+    corrupt_blobs: Vec<String>,
     /// The names of the blobs that the store did not return, each with the reason.
     unreadable_blobs: BTreeMap<String, String>,
     unchecked_blobs: usize,
@@ -158,6 +160,7 @@ impl Outcome {
             recovery_point: origin.time,
             volumes,
             missing_blobs: blobs.missing.len(),
+            corrupt_blobs: blobs.corrupt.keys().map(|id| bucket.name(*id)).collect(),
             unreadable_blobs: blobs.unreadable.into_iter().map(|(id, why)| (bucket.name(id), why)).collect(),
             unchecked_blobs: blobs.unchecked,
             check_error: blobs.stopped,
@@ -172,6 +175,7 @@ impl Outcome {
     pub fn is_as_promised(&self) -> bool {
         self.problems.is_empty()
             && self.missing_blobs == 0
+            && self.corrupt_blobs.is_empty()
             && self.unreadable_blobs.is_empty()
             && self.check_error.is_none()
             && self.lost_partitions.is_empty()
@@ -193,6 +197,13 @@ impl Outcome {
                     .then(|| format!("volume {} has more damaged files; --json lists all", escaped(name))),
             );
         }
+        lines.extend(self.corrupt_blobs.iter().take(LISTED_MAX).map(|name| format!("corrupt: blob {name}")));
+        if !self.corrupt_blobs.is_empty() {
+            lines.push(format!(
+                "failed: file data has wrong checksums in {}; put them back, or write the damaged files again",
+                count(self.corrupt_blobs.len() as u64, "blob")
+            ));
+        }
         lines.extend(self.unreadable_lines());
         lines.extend(self.damage.notes());
         lines.extend(self.damage.skipped.iter().map(|what| escaped(&format!("not checked: {what}"))));
@@ -201,9 +212,11 @@ impl Outcome {
             let blobs = count(self.unchecked_blobs as u64, "blob");
             lines.push(escaped(&format!("not checked: {blobs} ({why}); `holdfast fsck` looks for them")));
         }
-        lines.push(
-            "not checked: the checksums of file data in the bucket, which every read verifies".to_owned(),
-        );
+        if data.is_some() {
+            lines.push(
+                "not checked: the checksums of file data in the bucket, which every read and a rehearsal verify".to_owned(),
+            );
+        }
         lines.extend(
             (self.missing_blobs > 0)
                 .then(|| format!("the bucket lacks {}", count(self.missing_blobs as u64, "blob"))),
@@ -260,7 +273,10 @@ fn note_extent(faults: &mut Faults, row: &ExtentRow, blobs: &BlobCheck) -> u32 {
     if faults.note_if_placeholder(row) {
         return row.plain_len;
     }
-    if row.blob.is_none_or(|blob| blobs.missing.contains(&blob.object)) {
+    if row.blob.is_none_or(|blob| {
+        blobs.missing.contains(&blob.object)
+            || blobs.corrupt.get(&blob.object).is_some_and(|extents| extents.contains(&row.id))
+    }) {
         faults.note(row.id, 1, 0, 0);
         return row.stored_len;
     }
@@ -283,7 +299,7 @@ fn without_disks(mut page: CheckPage) -> CheckPage {
 
 #[cfg(test)]
 mod tests {
-    use types::{Codec, Ino, VolumeId, VolumeOptions};
+    use types::{Codec, ExtentId, Ino, VolumeId, VolumeOptions};
 
     use super::{BTreeMap, BlobCheck, Damage, Faults, Outcome, Uuid, Volume, VolumeInfo, note_extent};
     use crate::search::tests::uploaded_extent;
@@ -294,6 +310,16 @@ mod tests {
             let mut faults = Faults::default();
             assert_eq!(note_extent(&mut faults, &uploaded_extent(codec), &BlobCheck::default()), lost_bytes);
             assert_eq!(faults.is_empty(), lost_bytes == 0);
+        }
+    }
+
+    #[test]
+    fn only_the_corrupt_extents_of_a_blob_are_lost() {
+        let row = uploaded_extent(Codec::PLAIN);
+        for (corrupt, lost_bytes) in [(row.id, 1), (ExtentId { counter: 9, ..row.id }, 0)] {
+            let mut blobs = BlobCheck::default();
+            blobs.corrupt.entry(row.blob.expect("uploaded").object).or_default().insert(corrupt);
+            assert_eq!(note_extent(&mut Faults::default(), &row, &blobs), lost_bytes);
         }
     }
 
@@ -340,6 +366,7 @@ mod tests {
             recovery_point: 0,
             volumes: Vec::new(),
             missing_blobs: 0,
+            corrupt_blobs: Vec::new(),
             unreadable_blobs: BTreeMap::new(),
             unchecked_blobs: 0,
             check_error: None,

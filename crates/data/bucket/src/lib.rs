@@ -24,7 +24,7 @@
 //! | `sync` | the leader's tasks: ownership, uploads, recovery points, garbage collection and compaction |
 //! | `presence` | whether an object is there |
 //! | `recovery` | reading a recovery point |
-//! | `blob_check` | looking for all blobs of a recovery point |
+//! | `blob_check` | looking for all blobs of a recovery point, and verifying their data |
 //! | `check` | `holdfast bucket check` |
 
 mod blob;
@@ -53,7 +53,7 @@ use object::ObjectStore;
 use store::BucketMover;
 use uuid::Uuid;
 
-pub use blob_check::BlobCheck;
+pub use blob_check::{BlobCheck, NeededExtents};
 pub use cache::BucketCache;
 pub use changes::{decode_rows, encode_rows};
 pub use check::{CheckError, Checked, Finding, check};

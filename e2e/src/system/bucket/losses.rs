@@ -184,7 +184,17 @@ fn rebuild_without_each(dir: &Path, s3: &S3) -> anyhow::Result<()> {
     }
     println!("bucket: rehearsed without each of {} objects", objects.len());
 
-    // A rehearsal reads no file, so one real rebuild lacks an object of each kind.
+    // The blob keeps its size and its footer, so only the checksums show this.
+    for index in [1, 2] {
+        let (blob, intact) = (&small.blobs[index], fs::read(&small.blobs[index])?);
+        let mut flipped = intact.clone();
+        flipped[intact.len() / 2] ^= 1;
+        fs::write(blob, flipped)?;
+        small.rehearse(&[index]).context("with a flipped bit")?;
+        fs::write(blob, intact)?;
+    }
+
+    // A rehearsal mounts nothing, so one real rebuild lacks an object of each kind.
     let metadata = small.named()?.pop_first().context("no metadata")?;
     [&metadata, &small.root(0), &small.blobs[0]].into_iter().try_for_each(fs::remove_file)?;
     fs::remove_dir_all(&small.up.data)?;
