@@ -201,14 +201,17 @@ mod tests {
 
     /// A blob of [`contents`], and its extents with their places.
     fn build(key: Option<BlobKey>) -> (Vec<u8>, Vec<(Checksummed, BlobRef)>) {
-        let contents = contents();
+        build_of(&contents(), key)
+    }
+
+    fn build_of(contents: &[Vec<u8>], key: Option<BlobKey>) -> (Vec<u8>, Vec<(Checksummed, BlobRef)>) {
         let extent = |(counter, bytes): (u64, &Vec<u8>)| {
             let id = ExtentId { volume: VolumeId(1), session: SessionId(2), counter };
             Checksummed { id, stored_len: bytes.len() as u32, content_crc: content_crc(&block_crcs(bytes)) }
         };
-        let extents: Vec<_> = (1..).zip(&contents).map(extent).collect();
+        let extents: Vec<_> = (1..).zip(contents).map(extent).collect();
         let mut builder = Builder::new(OBJECT, key, &extents);
-        extents.iter().zip(&contents).for_each(|(extent, bytes)| builder.add(extent, bytes));
+        extents.iter().zip(contents).for_each(|(extent, bytes)| builder.add(extent, bytes));
         let (blob, (places, size)) = (builder.finish(), layout(&extents));
         assert_eq!(blob.len() as u64, size);
         let places = places.into_iter().map(|(_, offset)| BlobRef { object: OBJECT, offset });
@@ -219,6 +222,34 @@ mod tests {
         let range = entry(&extent, at.offset);
         let entry = Bytes::copy_from_slice(&blob[range.start as usize..range.end as usize]);
         verified(&extent, at, &entry, keys).map(|stored| stored.to_vec())
+    }
+
+    /// Another program has computed these bytes from docs/FORMATS/bucket.md. A line is the header, an entry, an extent in the list,
+    /// or the footer.
+    #[test]
+    fn the_stored_form_is_the_documented_one() {
+        let plain = "4846424c4f4230317d000000\
+            00000001000000000002000000000001666972737420657874656e74\
+            0000000100000000000200000000000232\
+            000000010000000000020000000000010c000000186810e9\
+            00000001000000000002000000000002010000007a8b5033\
+            020000006a384a3e3c6fed9d4846424c4f423031";
+        let encrypted = "4846424c4f4230327d000000\
+            80d6daf138ef30b2d6e3a9d3a03f2f9288467457fd8d2e56b1c0b0ab\
+            ccf363e81e5e5c9ad823770bb6eaf84c33\
+            000000010000000000020000000000010c000000ff4bef23\
+            0000000100000000000200000000000201000000e5c0b410\
+            020000005b5132f699cfea704846424c4f423032";
+        let contents = [b"first extent".to_vec(), b"2".to_vec()];
+        for (key, hex) in [(None, plain), (Some(KEY), encrypted)] {
+            let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal");
+            let stored: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+            let (built, extents) = build_of(&contents, key);
+            assert_eq!(built, stored);
+            for (extent, content) in extents.into_iter().zip(&contents) {
+                assert_eq!(read(&stored, extent, &[KEY]).as_ref(), Some(content));
+            }
+        }
     }
 
     #[test]

@@ -142,4 +142,14 @@ mod tests {
         assert_ne!(key("a").blob_key(&[1; 16]), key("b").blob_key(&[1; 16]));
         assert_ne!(key("a").blob_key(&[1; 16]), key("a").blob_key(&[2; 16]));
     }
+
+    /// Another program has computed the key from docs/FORMATS/bucket.md.
+    #[test]
+    fn the_key_of_blobs_is_the_documented_one() {
+        let key = RecoveryKey::new(&"a".repeat(32)).expect("long enough").blob_key(&[1; 16]);
+        assert_eq!(
+            blake3::Hash::from(key.0).to_hex().as_str(),
+            "6c2560383b9160beef5d8f4d32376f031675bc90e6933de80b0de31a83c7c2ce"
+        );
+    }
 }
