@@ -8,7 +8,7 @@ use std::sync::Arc;
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{Answer, Command, Envelope, PolicyChange, Query, Reply, SnapshotChange, VolumeInfo};
 use types::limits::LimitKind;
-use types::{Errno, Feature, Tier, VolumeId, VolumeOption, VolumeOptions};
+use types::{Errno, Feature, OptionStorage, Tier, VolumeId, VolumeOption, VolumeOptions};
 
 use crate::admin::growth::can_grow;
 use crate::driver::clone_classes::is_faster;
@@ -220,6 +220,15 @@ async fn can_encrypt_attributes(driver: &Driver) -> bool {
     blocker.is_none()
 }
 
+/// The options whose values differ, except the redundancy.
+pub(crate) fn changed_options(old: &VolumeOptions, new: &VolumeOptions) -> Vec<&'static VolumeOption> {
+    let all = VolumeOption::stored_in(OptionStorage::Volume)
+        .filter(|option| option.name != VolumeOptions::REDUNDANCY);
+    let is_first_tier =
+        |option: &VolumeOption| option.name == VolumeOptions::TIER && old.has_tier() != new.has_tier();
+    all.filter(|option| old.value(option) != new.value(option) || is_first_tier(option)).collect()
+}
+
 /// The feature levels that some options need.
 #[derive(Clone, Copy)]
 pub(crate) struct Levels {
@@ -235,8 +244,16 @@ impl Levels {
         Levels { cluster: level, clients: level }
     }
 
-    /// What a change of these options needs; `None` if there are none.
-    pub(crate) fn of_change(options: &[&VolumeOption]) -> Option<Levels> {
+    /// What a change of a volume's options needs; `None` if they differ at most in the redundancy.
+    pub(crate) fn of_change(old: &VolumeOptions, new: &VolumeOptions) -> Option<Levels> {
+        match new.is_local_chosen && !old.is_local_chosen {
+            true => Some(Levels::all(Feature::ChosenLocalTier.level())),
+            false => Levels::of_options(&changed_options(old, new)),
+        }
+    }
+
+    /// What these options need; `None` if there are none.
+    fn of_options(options: &[&VolumeOption]) -> Option<Levels> {
         let cluster = options.iter().map(|option| option.level).max()?;
         let binding = options.iter().filter(|option| !is_optional_for_clients(option.name));
         Some(Levels { cluster, clients: binding.map(|option| option.level).max().unwrap_or(0) })
@@ -244,7 +261,7 @@ impl Levels {
 
     fn of_volume(options: &VolumeOptions) -> Levels {
         let set = options.extensions().into_iter().filter_map(|(name, _)| VolumeOption::named(name));
-        let set = Levels::of_change(&set.collect::<Vec<_>>());
+        let set = Levels::of_options(&set.collect::<Vec<_>>());
         match set {
             Some(set) if options.paths.classes.is_empty() => Levels { cluster: options.level(), ..set },
             _ => Levels::all(options.level()),
@@ -265,13 +282,13 @@ pub(crate) async fn options_blocker(driver: &Driver, levels: Levels) -> Option<S
     debug_assert!(levels.clients <= 4, "the driver does not track the clients of level {}", levels.clients);
     let mut nodes = driver.old_clients().await;
     if nodes.is_empty() && levels.clients >= 2 {
-        nodes.clone_from(&driver.hints().clients_below_level_2);
+        nodes = driver.hints().clients_below(2).to_vec();
     }
     if nodes.is_empty() && levels.clients >= Feature::Repacking.level() {
         nodes = driver.clients_without_carriers();
     }
     if nodes.is_empty() && levels.clients >= 4 {
-        nodes.clone_from(&driver.hints().clients_below_level_4);
+        nodes = driver.hints().clients_below(4).to_vec();
     }
     let (named, others) = nodes.split_at(nodes.len().min(NAMED_MAX));
     let others = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };

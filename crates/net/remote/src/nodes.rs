@@ -397,9 +397,9 @@ impl Nodes {
     fn report_old_clients(&self) {
         // Under the lock, so that an older list cannot overwrite a newer one.
         let clients = self.clients.lock();
-        self.driver.set_old_clients(clients_below(&clients, 1));
-        self.driver.set_clients_below_level_2(clients_below(&clients, 2));
-        self.driver.set_clients_below_level_4(clients_below(&clients, 4));
+        for level in [1, 2, 4] {
+            self.driver.set_clients_below(level, clients_below(&clients, level));
+        }
         let old = clients.values().filter(|client| client.lacks(Feature::Repacking));
         let names: BTreeSet<&String> = old.map(|client| &client.name).collect();
         self.driver.set_clients_without_carriers(names.into_iter().cloned().collect());

@@ -29,9 +29,10 @@ impl Shared {
     /// The key for a new blob, which is durable on return; `None` until the feature level first encrypts blobs. Restored
     /// metadata may have a lower level than its bucket has seen.
     pub(super) async fn upload_key(&self) -> Result<Option<BlobKey>, Trouble> {
-        let has_begun = !self.recorded_keys().is_empty();
-        let key = (has_begun || self.parts.driver.has(Feature::EncryptedBlobs)).then(|| self.current_key());
-        self.record_keys(Vec::from_iter(key)).await?;
+        let recorded = self.recorded_keys();
+        let encrypts = !recorded.is_empty() || self.parts.driver.has(Feature::EncryptedBlobs);
+        let key = encrypts.then(|| self.current_key());
+        self.record_keys(recorded, key.as_slice()).await?;
         Ok(key)
     }
 
@@ -46,16 +47,15 @@ impl Shared {
                 found.extend(root.blob_keys.keys());
             }
         }
-        if self.record_keys(found).await? {
+        if self.record_keys(self.recorded_keys(), &found).await? {
             self.ask_movers().await;
         }
         self.upload_key().await.map(drop)
     }
 
-    /// Returns whether any of them was new.
-    async fn record_keys(&self, keys: Vec<BlobKey>) -> Result<bool, Trouble> {
-        let mut recorded = self.recorded_keys();
-        if !recorded.add(&keys) {
+    /// Adds `keys` to the `recorded` ones. Returns whether any of them was new.
+    async fn record_keys(&self, mut recorded: BlobKeys, keys: &[BlobKey]) -> Result<bool, Trouble> {
+        if !recorded.add(keys) {
             return Ok(false);
         }
         let saved = self.parts.driver.put_record(RECORD, &recorded).await;

@@ -7,24 +7,13 @@ use namespace::{BucketChange, PlacementChange, VolumeInfo};
 use status::admin::{AdminAnswer, JobReport, JobState};
 use status::modify::ModifyVolume;
 use status::problem::{Code, Problem};
-use types::{
-    Errno, Feature, OptionStorage, Redundancy, Tier, VolumeChanges, VolumeId, VolumeOption, VolumeOptions,
-};
+use types::{Errno, Feature, Redundancy, Tier, VolumeChanges, VolumeId, VolumeOption, VolumeOptions};
 
 use super::redundancy::Conversion;
 use super::{Answered, later, refused};
 use crate::driver::{Driver, DriverError};
-use crate::provisioner::{Levels, options_blocker};
+use crate::provisioner::{Levels, changed_options, options_blocker};
 use crate::records::Goal;
-
-/// The options whose values differ, except the redundancy.
-fn changed(old: &VolumeOptions, new: &VolumeOptions) -> Vec<&'static VolumeOption> {
-    let all = VolumeOption::stored_in(OptionStorage::Volume)
-        .filter(|option| option.name != VolumeOptions::REDUNDANCY);
-    let is_first_tier =
-        |option: &VolumeOption| option.name == VolumeOptions::TIER && old.has_tier() != new.has_tier();
-    all.filter(|option| old.value(option) != new.value(option) || is_first_tier(option)).collect()
-}
 
 /// The job that records a change of this option.
 fn goal_of(option: &VolumeOption, VolumeId(volume): VolumeId) -> Goal {
@@ -53,10 +42,7 @@ impl Driver {
             Some(wanted) => self.check_conversion(&volume, wanted).await?,
             None => Conversion::Needless,
         };
-        let levels = match new.is_local_chosen && !volume.options.is_local_chosen {
-            true => Some(Levels::all(Feature::ChosenLocalTier.level())),
-            false => Levels::of_change(&changed(&volume.options, &new)),
-        };
+        let levels = Levels::of_change(&volume.options, &new);
         if let Some(levels) = levels {
             self.check_options(name, &volume, &new).await?;
             if let Some(why) = options_blocker(self, levels).await {
@@ -142,7 +128,7 @@ impl Driver {
         let changing = self.lock_changes().await;
         let VolumeInfo { id, options: old, used, .. } = self.volume_named(name).await?;
         let new = self.options_after(changes, &old);
-        let changed = changed(&old, &new);
+        let changed = changed_options(&old, &new);
         let is_placement = |option: &VolumeOption| VolumeOptions::PLACEMENT.contains(&option.name);
         let describe = |is_meant: &dyn Fn(&VolumeOption) -> bool| {
             let meant =

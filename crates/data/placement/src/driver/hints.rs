@@ -85,12 +85,8 @@ pub(crate) struct Hints {
     pub(crate) found_schemes: BTreeSet<types::Redundancy>,
     /// How long after the start the latest client first called, in the rush to a new leader.
     last_new_client: Duration,
-    /// Live clients below feature level 1.
-    old_clients: Vec<String>,
-    /// The nodes whose clients are too old to replay the intents of encrypted volumes and shared mounts, or to follow newer options.
-    pub(crate) clients_below_level_2: Vec<String>,
-    /// The nodes whose clients could not use a volume with an option of feature level 4.
-    pub(crate) clients_below_level_4: Vec<String>,
+    /// See [`Driver::set_clients_below`].
+    clients_below: BTreeMap<u32, Vec<String>>,
     /// The nodes whose clients cannot read carriers, including those that have fallen silent.
     clients_without_carriers: Vec<String>,
     /// The volumes that may have carriers, as far as repacking has looked at them.
@@ -150,6 +146,11 @@ impl Hints {
         }
     }
 
+    /// The nodes of the last [`Driver::set_clients_below`] for this level.
+    pub(crate) fn clients_below(&self, level: u32) -> &[String] {
+        self.clients_below.get(&level).map(Vec::as_slice).unwrap_or_default()
+    }
+
     pub(super) fn publish_lost_slots(&mut self) {
         for pair in self.lost_slots.drain(..) {
             self.cleaned.remove(&pair);
@@ -163,9 +164,10 @@ impl Driver {
         self.hints.lock()
     }
 
-    /// Sets the nodes with a live client below feature level 1. Such a client would not follow a change of redundancy.
-    pub fn set_old_clients(&self, nodes: Vec<String>) {
-        self.hints().old_clients = nodes;
+    /// Sets the nodes with a live client below a feature level. Below 1, a client would not follow a change of redundancy. Below 2,
+    /// it could not replay the intents of encrypted volumes and shared mounts. Below 2 and 4, it lacks the options of those levels.
+    pub fn set_clients_below(&self, level: u32, nodes: Vec<String>) {
+        self.hints().clients_below.insert(level, nodes);
     }
 
     /// Notes that a client has reported its feature level to this leader for the first time.
@@ -183,16 +185,6 @@ impl Driver {
     fn wait_for_clients(&self) -> Option<Duration> {
         let known_after = self.hints().clients_known_after();
         known_after.checked_sub(self.uptime()).filter(|left| self.patience.is_some() && !left.is_zero())
-    }
-
-    /// Sets the nodes with a live client below feature level 2.
-    pub fn set_clients_below_level_2(&self, nodes: Vec<String>) {
-        self.hints().clients_below_level_2 = nodes;
-    }
-
-    /// Sets the nodes with a live client below feature level 4.
-    pub fn set_clients_below_level_4(&self, nodes: Vec<String>) {
-        self.hints().clients_below_level_4 = nodes;
     }
 
     /// Sets the nodes whose clients cannot read carriers. While there are any, repacking begins in no further volume.
@@ -234,7 +226,7 @@ impl Driver {
 
     /// Whether a client below feature level 1 is alive, or may be because this leader is new.
     pub(crate) fn has_old_clients(&self) -> bool {
-        self.wait_for_clients().is_some() || !self.hints().old_clients.is_empty()
+        self.wait_for_clients().is_some() || !self.hints().clients_below(1).is_empty()
     }
 
     /// Waits until all live clients have polled the map of a new leader.
@@ -247,7 +239,7 @@ impl Driver {
     /// The nodes with a live client below feature level 1. A new leader first waits for its clients.
     pub async fn old_clients(&self) -> Vec<String> {
         self.until_clients_are_known().await;
-        self.hints().old_clients.clone()
+        self.hints().clients_below(1).to_vec()
     }
 
     pub(super) fn audit_groups_of(&self, disks: &[DiskId]) {

@@ -118,7 +118,7 @@ impl Placement for Driver {
     fn metadata_features(&self) -> extents::MetadataFeatures {
         let (level, intents) = (self.level(), self.takes_intents());
         let extended_intents =
-            intents && Feature::ExtendedIntents.is_in(level) && self.hints().clients_below_level_2.is_empty();
+            intents && Feature::ExtendedIntents.is_in(level) && self.hints().clients_below(2).is_empty();
         extents::MetadataFeatures { level, intents, extended_intents }
     }
 

@@ -73,7 +73,7 @@ async fn the_map_offers_intents_while_the_service_admits_them_and_no_old_client_
     until("intents", || map.metadata_features().intents).await;
     // The leader's own list replaces this one only on its next beat, so ask the driver at once.
     until("an old client", || {
-        driver.set_old_clients(vec!["old".into()]);
+        driver.set_clients_below(1, vec!["old".into()]);
         !driver.metadata_features().intents
     })
     .await;
@@ -98,9 +98,9 @@ async fn a_consistency_is_not_logged_below_level_1_or_while_an_old_client_is_ali
     service.refuse(None);
     assert!(matches!(create(b"b", Consistency::Strict).await, Reply::Volume(_)));
     driver.raise_level(FEATURE_LEVEL).await.expect("raised");
-    driver.set_old_clients(vec!["old".into()]);
+    driver.set_clients_below(1, vec!["old".into()]);
     assert_eq!(create(b"a", Consistency::Cached).await, refused);
-    driver.set_old_clients(Vec::new());
+    driver.set_clients_below(1, Vec::new());
     assert!(matches!(create(b"a", Consistency::Cached).await, Reply::Volume(_)));
 }
 

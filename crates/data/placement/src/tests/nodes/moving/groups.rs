@@ -327,7 +327,7 @@ async fn new_volumes_are_narrow_unless_they_or_an_old_client_object() {
         ("b", "spread=wide", false, Spread::Wide),
         ("c", "", true, Spread::Wide),
     ] {
-        nodes.driver.set_clients_below_level_2(Vec::from_iter(is_client_old.then(|| "old".into())));
+        nodes.driver.set_clients_below(2, Vec::from_iter(is_client_old.then(|| "old".into())));
         let volume = create(&nodes, name, text).await.expect("created");
         assert_eq!(options_of(&nodes, volume).await.spread(), spread, "{name}");
     }
@@ -343,7 +343,7 @@ async fn new_encrypted_volumes_encrypt_their_attributes_once_every_process_can()
         ("d", "", 4, false, false),
     ] {
         nodes.driver.raise_level(level).await.expect("raised");
-        nodes.driver.set_clients_below_level_4(Vec::from_iter(is_client_old.then(|| "old".into())));
+        nodes.driver.set_clients_below(4, Vec::from_iter(is_client_old.then(|| "old".into())));
         let volume = create(&nodes, name, text).await.expect("created");
         assert_eq!(options_of(&nodes, volume).await.encrypts_attributes, expected, "{name}");
     }

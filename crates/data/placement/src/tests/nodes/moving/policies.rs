@@ -368,7 +368,7 @@ async fn the_policy_of_a_deleted_path_stays_while_a_snapshot_or_a_clone_has_its_
 #[tokio::test]
 async fn clients_of_release_0_2_are_named_and_hold_back_neither_limits_nor_the_read_cache() {
     let (nodes, _mount, _) = Nodes::with_volume(1).await;
-    nodes.driver.set_clients_below_level_2((1..=12).map(|number| format!("n{number}")).collect());
+    nodes.driver.set_clients_below(2, (1..=12).map(|number| format!("n{number}")).collect());
     for change in [("maxIops", "500"), ("readCache", "false"), ("compression", "lz4")] {
         let answer = nodes.ask(modify(&[change])).await;
         assert!(!matches!(answer, AdminAnswer::Refused { .. }), "{change:?}: {answer:?}");

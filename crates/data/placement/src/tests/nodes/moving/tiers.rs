@@ -63,12 +63,12 @@ async fn the_choice_of_local_is_stored_once_every_process_can_read_it() {
     assert!(choose().await, "release 0.4 accepts the request");
 
     nodes.driver.raise_level(4).await.expect("raised");
-    nodes.driver.set_clients_below_level_4(vec!["old".into()]);
+    nodes.driver.set_clients_below(4, vec!["old".into()]);
     assert_eq!(tier_of_new(&nodes, "late", "tier=local").await, None);
     assert!(!choose().await);
     assert_eq!(without_tier(&nodes).await, ["early", "late"]);
 
-    nodes.driver.set_clients_below_level_4(Vec::new());
+    nodes.driver.set_clients_below(4, Vec::new());
     assert!(choose().await);
     assert_eq!(without_tier(&nodes).await, ["late"]);
 }
