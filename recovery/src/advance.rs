@@ -7,6 +7,7 @@ use anyhow::{Context, ensure};
 use meta_client::MetaService;
 use metadata::{Offline, Options, Restored, Service};
 use namespace::{Command, Envelope, Query, Reply};
+use node_agent::NodeAgent;
 use tokio::runtime::Runtime;
 use types::{Epoch, Nanos, SessionId, VolumeId};
 
@@ -17,6 +18,22 @@ pub(crate) struct Seen {
     pub(crate) sessions: BTreeMap<VolumeId, SessionId>,
     /// The highest epoch of any group.
     pub(crate) epoch: Epoch,
+}
+
+impl Seen {
+    /// What the open disks of this agent have.
+    pub(crate) fn on(agent: &NodeAgent) -> Seen {
+        let mut seen = Seen::default();
+        for disk in agent.disks() {
+            seen.epoch = seen.epoch.max(disk.store().highest_epoch());
+            disk.store().each_fragment(&mut |id, entry| {
+                let newest = seen.sessions.entry(id.extent.volume).or_insert(id.extent.session);
+                *newest = id.extent.session.max(*newest);
+                seen.epoch = seen.epoch.max(entry.epoch);
+            });
+        }
+        seen
+    }
 }
 
 /// Restored metadata that is ready for use.

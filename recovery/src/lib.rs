@@ -10,6 +10,7 @@
 //! | `points`, `unpack` | the choice of a recovery point; its metadata |
 //! | `pieces` | reading a backup that is stored in pieces |
 //! | `advance` | skipping the IDs that were used since |
+//! | `outdated` | the refusal of metadata that is older than its disks |
 //! | `blobs`, `takeover` | the check of a bucket's blobs; taking the bucket over |
 //! | `terminal` | progress, notes and questions |
 
@@ -17,6 +18,7 @@ mod advance;
 mod backup_file;
 mod blobs;
 pub mod fsck;
+mod outdated;
 mod pieces;
 mod points;
 pub mod rebuild;
@@ -29,6 +31,7 @@ mod unpack;
 use anyhow::Context;
 use tokio::runtime::Runtime;
 
+pub use outdated::refuse_outdated;
 pub use terminal::{Progress, Terminal};
 
 /// The node of a new directory until `metadata serve` reads the real one from its certificate.

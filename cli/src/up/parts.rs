@@ -262,6 +262,9 @@ impl Start<'_> {
             daemon::filesystems::warn_if_volatile(disk_paths.chain([dir.path()]));
         }
         let metadata_open = began.elapsed();
+        if !goes_on {
+            recovery::refuse_outdated(dir.path(), service.as_ref(), &agent).await?;
+        }
         let retired = retired_disks(service.as_ref()).await?;
         disks::forget(dir, &mut agent, &retired, &named).await?;
         if !goes_on {

@@ -54,16 +54,7 @@ impl Disks {
     }
 
     pub(super) fn survey(&self) -> Seen {
-        let mut seen = Seen::default();
-        for disk in self.agent.disks() {
-            seen.epoch = seen.epoch.max(disk.store().highest_epoch());
-            disk.store().each_fragment(&mut |id, entry| {
-                let newest = seen.sessions.entry(id.extent.volume).or_insert(id.extent.session);
-                *newest = id.extent.session.max(*newest);
-                seen.epoch = seen.epoch.max(entry.epoch);
-            });
-        }
-        seen
+        Seen::on(&self.agent)
     }
 
     /// Returns the lines that say what the restored metadata lacks.

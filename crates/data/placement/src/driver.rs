@@ -37,6 +37,7 @@ use types::{Feature, Redundancy, VolumeId};
 
 pub use error::DriverError;
 use hints::Hints;
+pub use history::is_outdated;
 pub(crate) use jobs::{BY_CLUSTER, Progress};
 pub(crate) use options::{Cold, TierMap};
 

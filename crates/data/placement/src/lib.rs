@@ -72,7 +72,7 @@ pub use background::{Background, Pace};
 pub use cleanup::SweepError;
 pub use damage::coverage::DamagedCopies;
 pub use driver::space::{Area, UsableSpace};
-pub use driver::{Driver, DriverError};
+pub use driver::{Driver, DriverError, is_outdated};
 pub use feasibility::explain_unplaceable;
 pub use metadata_disks::{CopyBarrier, CopyScrub};
 pub use offload::{

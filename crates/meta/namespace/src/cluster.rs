@@ -2,12 +2,13 @@
 
 use types::{Dseq, Epoch, Errno, Feature, Grant, GroupId, Ino, Nanos, SessionId, VolumeId, VolumeOptions};
 
+use crate::bucket::Lookup;
 use crate::command::{Cred, Reply};
 use crate::groups::SLOTS_MAX;
 use crate::keys;
 use crate::level::{feature_level, has_feature};
 use crate::overlay::Overlay;
-use crate::query::FileKind;
+use crate::query::{FileKind, Query};
 use crate::row;
 use crate::row::cluster::{Counters, Node, VolumeName};
 use crate::row::inode::Inode;
@@ -72,9 +73,18 @@ pub(crate) fn volumes(rows: &dyn Rows) -> Result<Vec<VolumeId>, RowsError> {
     Ok(volumes)
 }
 
+const FIRST_COUNTERS: Counters = Counters { volume: VolumeId(1), group: GroupId(1) };
+
 pub(crate) fn counters(over: &Overlay<'_>) -> Result<Counters, RowsError> {
-    let first = Counters { volume: VolumeId(1), group: GroupId(1) };
-    Ok(row::get(over, &keys::counters())?.unwrap_or(first))
+    Ok(row::get(over, &keys::counters())?.unwrap_or(FIRST_COUNTERS))
+}
+
+/// Looks up the ID above those of all volumes that a partition has ever had.
+pub fn lookup_next_volume() -> Lookup<VolumeId> {
+    (Query::RowsAt { keys: alloc::vec![keys::counters()] }, |rows| {
+        let Some((key, value)) = rows.first() else { return Ok(FIRST_COUNTERS.volume) };
+        Ok(row::parse::<Counters>(key, value)?.volume)
+    })
 }
 
 /// Whether this is a valid volume name: 1 to [`VOLUME_NAME_MAX`] characters from `a` to `z`, `0` to `9` and `-`.

@@ -169,7 +169,7 @@ pub use bucket::{
 };
 pub use changed::{ChangeLog, ChangeMark, Changed, VolumeChanges};
 pub use check::{Fault, PROBLEMS_MAX, Problem, check, extents};
-pub use cluster::{VOLUME_NAME_MAX, is_volume_name};
+pub use cluster::{VOLUME_NAME_MAX, is_volume_name, lookup_next_volume};
 pub use command::{
     Command, Commit, Content, Cred, Entry, Envelope, FallocateMode, LeafCommand, NewKind, RenameMode, Reply,
     Segment, SetAttr, SetTime, SlotRef, XattrMode,

@@ -4,6 +4,7 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -34,6 +35,8 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     tally.test("backup", "empty metadata leaves the copies alone", || empty_start(&scratch));
     let scratch = run.scratch("advice")?;
     tally.test("backup", "up names the restore with all disks", || advice(&scratch, run.seed));
+    let scratch = run.scratch("older-copy")?;
+    tally.test("backup", "up refuses an older copy of its data directory", || older_copy(&scratch));
     Ok(())
 }
 
@@ -149,6 +152,32 @@ fn advice(scratch: &Path, seed: u64) -> anyhow::Result<()> {
     let said = refusal()?;
     ensure!(said.contains(&format!("metadata restore --disk {} --data", disks.join(" --disk "))), "{said}");
     Ok(())
+}
+
+fn older_copy(scratch: &Path) -> anyhow::Result<()> {
+    let mut up = Up { tuning: TUNING.into(), ..Up::in_folder(scratch, CAPACITY) };
+    up.args.push(format!("--disk={}", scratch.join("disk").display()));
+    let (copy, bytes) = (scratch.join("copy"), random::content(1, 100_000));
+    let write = |name: &str| -> anyhow::Result<()> {
+        let served = up.start()?;
+        fs::write(served.mount().join(name), &bytes)?;
+        served.stop().map(drop)
+    };
+    write("old")?;
+    shell::read(Command::new("cp").args(["-a", "--sparse=always"]).arg(&up.data).arg(&copy))?;
+    write("new")?;
+    fs::remove_dir_all(&up.data)?;
+    fs::rename(&copy, &up.data)?;
+    ensure!(up.start().is_err(), "the older copy has started");
+    let log = fs::read_to_string(&up.log)?;
+    ensure!(log.contains("is older than the data on its disks"), "{log}");
+
+    for verb in ["backup", "restore"] {
+        up.ask(&format!("metadata {verb} {}", scratch.join("backup").display()))?;
+    }
+    let served = up.start()?;
+    ensure!(fs::read(served.mount().join("old"))? == bytes, "the old file has other bytes");
+    served.stop().map(drop)
 }
 
 fn two_nodes(scratch: &Path, seed: u64) -> anyhow::Result<()> {

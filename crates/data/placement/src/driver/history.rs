@@ -2,12 +2,16 @@
 //!
 //! Metadata that starts in an empty directory has the ID of its cluster, and uses the IDs of volumes and sessions again. It would
 //! take all data on the disks for its own garbage. A disk gets a row before it gets data, so data on a disk that has never had a
-//! row belongs to other metadata. docs/design/metadata.md has the reasons.
+//! row belongs to other metadata. An older copy of the metadata knows the disks, but not the later IDs on them.
+//! docs/design/metadata.md has the reasons.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use namespace::PlacementChange;
+use meta_client::MetaService;
+use namespace::{Answer, Partitions, PlacementChange, PlacementQuery, Query};
 use store::{DiskId, FragmentStore, METADATA_COPY};
+use types::{Errno, SessionId, VolumeId};
 
 use super::{Driver, DriverError};
 use crate::records::uuid;
@@ -23,6 +27,40 @@ fn forgotten_key(disk: DiskId) -> String {
 async fn has_data(store: &dyn FragmentStore) -> bool {
     store.usage().await.is_ok_and(|groups| !groups.is_empty())
         || store.list(METADATA_COPY, None, 1).await.is_ok_and(|copy| !copy.is_empty())
+}
+
+/// Whether the metadata is certainly older than its disks, on which these are the `newest` sessions of the volumes.
+///
+/// The ID of a volume or a session is committed before any fragment has it, and the counters never fall. So no crash leaves a
+/// fragment with an ID that is yet to be given out. Metadata that was restored, or founded before release 0.5, may have taken over
+/// such fragments from other metadata, and never counts as outdated.
+pub async fn is_outdated(
+    service: &dyn MetaService,
+    newest: &BTreeMap<VolumeId, SessionId>,
+) -> Result<bool, DriverError> {
+    let ask = |query| service.read(Query::Placement(query));
+    let state = ask(PlacementQuery::State).await?.into_placement()?.into_state()?;
+    let records = ask(PlacementQuery::Records).await?.into_placement()?.into_records()?;
+    let knows_all = records.iter().any(|(key, _)| key.as_slice() == ALL_KNOWN.as_bytes());
+    let (question, parse) = namespace::lookup_partitions();
+    let rows = service.read(question).await?.into_rows()?;
+    // Each partition has a counter of its own.
+    if state.restored != 0 || !knows_all || parse(&rows)? != Partitions::ONE {
+        return Ok(false);
+    }
+    let (question, parse) = namespace::lookup_next_volume();
+    let rows = service.read(question).await?.into_rows()?;
+    let next_volume = parse(&rows)?;
+    for (&volume, &session) in newest {
+        let is_later = match service.read(Query::NextSession { volume }).await? {
+            Answer::Failed(Errno::ENOENT) => volume >= next_volume,
+            answer => session >= answer.into_next_session()?,
+        };
+        if is_later {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 impl Driver {
@@ -92,9 +130,9 @@ mod tests {
     use meta_client::memory::MemoryService;
     use namespace::{Command, PlacementChange, Reply};
     use store::DiskId;
-    use types::{Epoch, Nanos};
+    use types::{Epoch, Nanos, SessionId, VolumeId};
 
-    use super::ALL_KNOWN;
+    use super::{ALL_KNOWN, BTreeMap, is_outdated};
     use crate::{AbsenceTimeouts, Driver};
 
     const OWN: DiskId = DiskId([1; 16]);
@@ -142,6 +180,32 @@ mod tests {
         assert_eq!(after(&service, restore()).await, [true, true]);
         let rebuild = PlacementChange::PutRecord { key: ALL_KNOWN.into(), value: None };
         assert_eq!(after(&service, Command::Placement(rebuild)).await, [false, false]);
+    }
+
+    /// Whether a fragment of this volume and session shows that the metadata is outdated.
+    async fn is_outdated_by(service: &MemoryService, volume: u32, session: u64) -> bool {
+        let newest = BTreeMap::from([(VolumeId(volume), SessionId(session))]);
+        is_outdated(service, &newest).await.expect("an answer")
+    }
+
+    #[tokio::test]
+    async fn metadata_is_outdated_only_by_an_id_that_it_has_yet_to_give_out() {
+        let service = founded().await;
+        assert!(is_outdated_by(&service, 1, 1).await, "it has no volume");
+        let volume = service.create_volume("first", 1 << 20);
+        assert!(is_outdated_by(&service, 1, 1).await, "the volume has had no session");
+        assert_eq!(service.run(Command::RegisterNode { node: 1, incarnation: 1 }), Reply::Done);
+        let opened = service.run(Command::OpenSession { volume, node: 1, incarnation: 1 });
+        assert!(matches!(opened, Reply::Session(_)), "{opened:?}");
+        for (volume, session, expected) in [(1, 1, false), (1, 2, true), (2, 1, true)] {
+            assert_eq!(is_outdated_by(&service, volume, session).await, expected, "{volume} {session}");
+        }
+        assert_eq!(service.run(restore()), Reply::Done);
+        assert!(!is_outdated_by(&service, 1_000_000, 1).await, "it was restored");
+
+        let upgraded = MemoryService::new();
+        assert_eq!(upgraded.run(Command::Placement(PlacementChange::RaiseLevel { level: 3 })), Reply::Done);
+        assert!(!is_outdated_by(&upgraded, 1, 1).await, "an earlier release has founded it");
     }
 
     #[tokio::test]
