@@ -70,7 +70,7 @@ impl Port {
                 })?;
                 let worker =
                     worker.clone().ok_or_else(|| refused(RefusedCode::Busy, "the replication is paused"))?;
-                // A caller of release 0.4 does not compare the names, and would merge whatever it gets.
+                // A caller of release 0.4 does not compare the names, and would fill or merge whichever volume is at a position.
                 if !record.spec.pair_names.is_empty() && peer.half(record).is_err() {
                     let why =
                         "the other site has not paired the volumes; see `holdfast replication status` there";

@@ -139,17 +139,15 @@ fn has_volumes(actual: &ReplicationSpec, group: &Replication, volumes: &[String]
 
 /// The names under which the claims are paired. The names of their volumes never match between the sites.
 fn pair_names(group: &Replication) -> Vec<String> {
-    let (claims, is_two_way) =
-        (&group.spec.volumes, matches!(group.spec.role, SiteRole::Arbiter | SiteRole::Member));
+    let claims = &group.spec.volumes;
     let name = |one: &ReplicatedClaim| match &one.pair_name {
-        Some(name) => Some(name.clone()),
-        None if !is_two_way => None,
+        Some(name) => name.clone(),
         None if claims.iter().any(|other| other.claim == one.claim && other.namespace != one.namespace) => {
-            Some(format!("{}/{}", one.namespace, one.claim))
+            format!("{}/{}", one.namespace, one.claim)
         }
-        None => Some(one.claim.clone()),
+        None => one.claim.clone(),
     };
-    claims.iter().filter_map(name).collect()
+    claims.iter().map(name).collect()
 }
 
 fn rpo(group: &Replication) -> Result<u64, Obstacle> {

@@ -68,8 +68,14 @@ fn nothing_flows_without_consent_or_from_other_volumes() {
 }
 
 #[test]
-fn two_way_claims_are_paired_by_name_and_an_existing_replication_keeps_its_pairs() {
-    let mut group = group(json!({"role": "Arbiter"}), "Arbiter");
+fn claims_are_paired_by_name_and_an_existing_replication_keeps_its_pairs() {
+    for role in ["Primary", "Secondary", "Arbiter", "Member"] {
+        check_pairs(role);
+    }
+}
+
+fn check_pairs(role: &str) {
+    let mut group = group(json!({"role": role}), role);
     group.status = None;
     group.spec.volumes = serde_json::from_value(json!([
         {"namespace": "a", "claim": "mail"},
@@ -90,7 +96,7 @@ fn two_way_claims_are_paired_by_name_and_an_existing_replication_keeps_its_pairs
         (volumes.clone(), sorted, false),
         (volumes.clone(), Vec::new(), true),
     ] {
-        let mut actual = actual("arbiter", "idle");
+        let mut actual = actual(&role.to_lowercase(), "idle");
         (actual.spec.volumes, actual.spec.pair_names) = (stored, pair_names);
         let (_, obstacle) = plan(&group, Some(&actual), Ok(volumes.clone()));
         assert_eq!(obstacle.is_none(), is_same, "{:?}", actual.spec);

@@ -140,8 +140,8 @@ pub enum ReplicationWhat {
         /// Name of the replication, the same at both sites.
         name: String,
 
-        /// This site's volumes. One way, list them in the same order at both sites; a secondary's must be empty. Both ways,
-        /// several volumes are paired by name; write VOLUME=PAIR to pair one under another name.
+        /// This site's volumes. A secondary's must be empty. Several are paired with the other site's by name, in any order;
+        /// write VOLUME=PAIR to pair one under another name.
         #[arg(value_name = "VOLUME", required = true)]
         volumes: Vec<String>,
 

@@ -39,7 +39,7 @@ pub struct ReplicationSpec {
     /// Name of the Site. Immutable.
     #[schemars(length(max = 63), regex(pattern = DNS_NAME))]
     pub site: String,
-    /// This site's claims. They are paired with the other site's by position for one way, and by name for both ways. Each needs
+    /// This site's claims. Several are paired with the other site's by name, in any order; see `pairName`. Each needs
     /// the label `replication.holdfast.io/NAME=allow`, where NAME is this Replication's name. Immutable.
     #[schemars(length(min = 1, max = 256))]
     pub volumes: Vec<ReplicatedClaim>,
@@ -71,7 +71,7 @@ pub struct ReplicatedClaim {
     /// Name of the PersistentVolumeClaim. At a new secondary, it must be empty.
     #[schemars(length(max = 253), regex(pattern = DNS_NAME))]
     pub claim: String,
-    /// For both ways with several claims: the name under which the claim is paired, the same at both sites. Default: the
+    /// With several claims: the name under which the claim is paired, the same at both sites. Default: the
     /// claim's name, or `NAMESPACE/CLAIM` if another listed claim has that name too.
     #[serde(default, rename = "pairName", skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 320))]

@@ -109,7 +109,7 @@ pub struct ReplicationSpec {
     pub site: String,
     /// This site's volumes. They are paired with those of the other site by position.
     pub volumes: Vec<String>,
-    /// For a two-way replication of several volumes: the name of each volume's pair, which is the same at both sites. The leader
+    /// For a replication of several volumes: the name of each volume's pair, which is the same at both sites. The leader
     /// takes the names of the volumes if there are none, and sorts both lists by these names. Release 0.4 stored none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pair_names: Vec<String>,

@@ -129,7 +129,7 @@ pub enum Feature {
     EncryptedBlobs,
     /// New encrypted volumes also encrypt their link targets and attribute values.
     EncryptedAttributes,
-    /// New two-way replications pair their volumes by name.
+    /// New replications pair their volumes by name.
     NamedPairs,
 }
 

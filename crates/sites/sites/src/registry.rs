@@ -131,7 +131,7 @@ impl Registry {
         validate::replication(&asked)?;
         let _turn = self.turn().await?;
         let two_way = matches!(role, ReplicationRole::Arbiter | ReplicationRole::Member);
-        let spec = validate::paired(asked.clone(), two_way)?;
+        let spec = validate::paired(asked.clone())?;
         if let Some(known) = self.record(&spec.name) {
             // Release 0.4 stored the request as it was.
             let is_same = (known.spec == spec || known.spec == asked) && known.two_way == two_way;

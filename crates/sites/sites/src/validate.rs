@@ -61,15 +61,11 @@ pub(crate) fn replication(
 
 /// The settings to store for a new replication.
 ///
-/// Messages address a volume by its position, and a two-way replication merges whatever is at one position. So both sites sort
-/// its volumes by the names of their pairs, and their replicators compare these names first.
-pub(crate) fn paired(mut spec: ReplicationSpec, two_way: bool) -> Result<ReplicationSpec, Error> {
+/// Messages address a volume by its position, and a site fills or merges whatever is at that position. So both sites sort the
+/// volumes by the names of their pairs, and their replicators compare these names first.
+pub(crate) fn paired(mut spec: ReplicationSpec) -> Result<ReplicationSpec, Error> {
     let given = std::mem::take(&mut spec.pair_names);
-    require(
-        two_way || given.is_empty(),
-        "only a two-way replication has pair names; list the volumes in the same order at both sites",
-    )?;
-    if !two_way || spec.volumes.len() == 1 {
+    if spec.volumes.len() == 1 {
         return Ok(spec);
     }
     let (names, mut pairs) = (if given.is_empty() { spec.volumes.clone() } else { given }, BTreeMap::new());
@@ -113,17 +109,15 @@ mod tests {
     }
 
     #[test]
-    fn two_way_volumes_are_stored_in_the_order_of_their_pairs() {
-        for (asked, two_way, stored) in [
-            (spec("mail docs", ""), true, Some(spec("docs mail", "docs mail"))),
-            (spec("a b", "mail docs"), true, Some(spec("b a", "docs mail"))),
-            (spec("a", "docs"), true, Some(spec("a", ""))),
-            (spec("a b", "docs docs"), true, None),
-            (spec("a b", "docs"), true, None),
-            (spec("mail docs", ""), false, Some(spec("mail docs", ""))),
-            (spec("a b", "mail docs"), false, None),
+    fn volumes_are_stored_in_the_order_of_their_pairs() {
+        for (asked, stored) in [
+            (spec("mail docs", ""), Some(spec("docs mail", "docs mail"))),
+            (spec("a b", "mail docs"), Some(spec("b a", "docs mail"))),
+            (spec("a", "docs"), Some(spec("a", ""))),
+            (spec("a b", "docs docs"), None),
+            (spec("a b", "docs"), None),
         ] {
-            assert_eq!(paired(asked.clone(), two_way).ok(), stored, "{asked:?}");
+            assert_eq!(paired(asked.clone()).ok(), stored, "{asked:?}");
         }
     }
 

@@ -82,8 +82,11 @@ fn replication(sites: &Sites, roles: [&str; 2]) -> anyhow::Result<()> {
     }
     // Each volume's transfer takes longer than a volume waits before it follows a mount.
     east.holdfast("site set west --bandwidth-limit 3MiB")?;
-    let names = VOLUMES.map(|(volume, ..)| volume).join(" ");
+    let mut names = VOLUMES.map(|(volume, ..)| volume);
     for (site, role) in [(west, roles[1]), (east, roles[0])] {
+        // The sites list the volumes in different orders.
+        names.reverse();
+        let names = names.join(" ");
         site.holdfast(&format!(
             "replication create all {names} --site {} --role {role} --rpo 7d",
             site.other().name
