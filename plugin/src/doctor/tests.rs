@@ -12,7 +12,7 @@ use ::doctor::{CHECKS, Facts, examine};
 use clap::Parser;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use status::finding::{Finding, Listing};
+use status::finding::{Finding, Listing, Severity};
 use status::members::{MemberStats, MountStats};
 use status::overview::{Claim, Overview, Platform};
 use status::volume::VolumeReport;
@@ -212,12 +212,15 @@ fn the_plan_of_a_deleted_volume_is_not_that_of_a_new_one_with_its_name() {
 }
 
 #[test]
-fn an_unknown_storage_class_of_the_bucket_is_named() {
+fn an_unknown_storage_class_of_the_bucket_is_a_warning() {
     let mut world = World::healthy();
     faults::bucket(&mut world, "current", 0);
     world.report().bucket.as_mut().expect("a bucket").lifecycle_doubt = Some("CLOUDTIER".into());
-    let text = for_people(&["bucket"], &world.on_kubernetes());
-    assert!(text.starts_with("HINT bucket") && text.contains("CLOUDTIER"), "{text}");
+    let found = world.on_kubernetes();
+    assert!(
+        matches!(&found[..], [one] if one.severity == Severity::Warning && one.cause.contains("CLOUDTIER")),
+        "{found:?}"
+    );
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use status::admin::{JobKind, JobState, NodeState};
 use status::bucket::BucketState;
-use status::finding::Severity::{Hint, Warning};
+use status::finding::Severity::Warning;
 use status::partitions::PartitionState;
 use status::problem::Code;
 use status::text::{count, shell_word, span};
@@ -198,14 +198,15 @@ pub(super) fn bucket(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         let advice = "release the objects, or grant s3:DeleteObject; each deletion is tried again once a day";
         add(Code::BucketGarbage, false, "some garbage stays in the bucket", cause, advice, &check);
     }
-    // Many such classes are harmless, and nothing would end a warning about them.
-    found.extend(bucket.lifecycle_doubt.clone().map(|cause| Draft {
-        code: Code::BucketClassUnknown,
-        severity: Hint,
-        summary: "data in the bucket may become unreadable".into(),
-        cause,
-        advice: "ask the store's administrator what these storage classes do".into(),
-        command: check,
-        claims: Vec::new(),
-    }));
+    if let Some(cause) = bucket.lifecycle_doubt.clone() {
+        let advice = "remove these rules, limit them to other prefixes, or let them move objects to a class such as STANDARD_IA";
+        add(
+            Code::BucketClassUnknown,
+            false,
+            "data in the bucket may become unreadable",
+            cause,
+            advice,
+            &check,
+        );
+    }
 }

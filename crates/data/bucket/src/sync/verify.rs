@@ -36,7 +36,7 @@ const FAILURES_MAX: u32 = 5;
 /// The most objects of one kind whose failed GET is repeated in the next round.
 const UNANSWERED_MAX: usize = 4;
 
-/// The pause between two looks at the lifecycle rules, and that while one of them is harmful.
+/// The pause between two looks at the lifecycle rules, and that while one of them is or may be harmful.
 const RULES_EVERY: Duration = Duration::from_secs(3_600);
 const HARMFUL_RULES_EVERY: Duration = Duration::from_secs(60);
 
@@ -170,8 +170,8 @@ impl Shared {
             && let Ok(rules) = self.parts.bucket.store.lifecycle().await
         {
             let rules = rules.unwrap_or_default();
-            *due = self.elapsed()
-                + if rules.harmful_rules.is_empty() { RULES_EVERY } else { HARMFUL_RULES_EVERY };
+            let is_harmless = rules.harmful_rules.is_empty() && rules.unknown_classes.is_empty();
+            *due = self.elapsed() + if is_harmless { RULES_EVERY } else { HARMFUL_RULES_EVERY };
             self.stats().findings.lifecycle = rules;
         }
     }
