@@ -13,7 +13,7 @@ use clap::Parser;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use status::finding::{Finding, Listing, Severity};
-use status::members::{MemberStats, MountStats};
+use status::members::{MemberRole, MemberStats, MountStats};
 use status::overview::{Claim, Overview, Platform};
 use status::volume::VolumeReport;
 use status::{MetadataReport, Report, ScrubReport};
@@ -221,6 +221,22 @@ fn an_unknown_storage_class_of_the_bucket_is_a_warning() {
         matches!(&found[..], [one] if one.severity == Severity::Warning && one.cause.contains("CLOUDTIER")),
         "{found:?}"
     );
+}
+
+#[test]
+fn data_disks_without_io_uring_get_a_hint() {
+    for (role, has_hint) in
+        [(MemberRole::Agent, true), (MemberRole::Standalone, true), (MemberRole::Metadata, false)]
+    {
+        let mut world = World::healthy();
+        world.client().io_uring_error = Some("Operation not permitted".into());
+        world.overview.nodes[1].members[0].role = role;
+        let found = world.elsewhere(Platform::Cluster);
+        let is_hint = |one: &Finding| {
+            one.check == "kernels" && one.severity == Severity::Hint && one.cause.ends_with("not permitted")
+        };
+        assert_eq!(found.iter().any(is_hint), has_hint, "{found:?}");
+    }
 }
 
 #[test]

@@ -22,6 +22,7 @@ pub fn of_process(credentials: Option<&Credentials>) -> MemberStats {
     MemberStats {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         kernel: KERNEL.clone(),
+        io_uring_error: device::io_uring_error(),
         time_ms: admin_api::now() * 1_000,
         certificate: credentials.map(crate::certificate::describe),
         sizing: Some(crate::sizing::describe()),

@@ -57,6 +57,9 @@ pub struct MemberStats {
     pub version: String,
     /// The release of its kernel, as `uname -r` prints it.
     pub kernel: String,
+    /// Why it cannot use io_uring for a disk, and uses threads instead.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub io_uring_error: Option<String>,
     /// Its clock when it sent the report, in milliseconds since 1970.
     pub time_ms: u64,
     /// Its certificate, in a cluster.

@@ -49,6 +49,13 @@ const SHORT_THREADS: usize = 4;
 /// The size of the thread pool when io_uring is unavailable.
 const ALL_THREADS: usize = 8;
 
+static IO_URING_ERROR: OnceLock<String> = OnceLock::new();
+
+/// Why a disk of this process has fallen back from io_uring to threads, if one has.
+pub fn io_uring_error() -> Option<String> {
+    IO_URING_ERROR.get().cloned()
+}
+
 /// How a disk's operations reach the kernel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Backend {
@@ -197,6 +204,7 @@ impl FileDisk {
             Backend::Auto => Ring::start(Arc::clone(&shared))
                 .inspect_err(|error| {
                     tracing::info!(%error, "io_uring is unavailable; using threads for disk I/O");
+                    IO_URING_ERROR.get_or_init(|| error.to_string());
                 })
                 .ok(),
         };

@@ -31,7 +31,7 @@ mod volatile;
 
 pub use buf::IoBuf;
 pub use bytes::Bytes;
-pub use file_disk::{Backend, FileDisk};
+pub use file_disk::{Backend, FileDisk, io_uring_error};
 pub use open::{
     CreateError, OpenError, OpenOptions, create_disk_file, create_growing_disk_file, grow_disk_file,
     open_disk,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use status::admin::NodeState;
-use status::finding::Severity::Warning;
+use status::finding::Severity::{Hint, Warning};
 use status::members::{Member, MemberRole};
 use status::problem::{Code, MANUAL, Problem, RENEWAL};
 use status::text::{listed, shell_word, span};
@@ -275,6 +275,30 @@ pub(super) fn clocks(facts: &Facts<'_>, found: &mut Vec<Draft>) {
 }
 
 pub(super) fn kernels(facts: &Facts<'_>, found: &mut Vec<Draft>) {
+    old_kernels(facts, found);
+    io_uring(facts, found);
+}
+
+/// Only data disks count. The pods of metadata replicas have a seccomp profile, which usually forbids io_uring.
+fn io_uring(facts: &Facts<'_>, found: &mut Vec<Draft>) {
+    for (member, stats) in facts.reporting() {
+        let has_data_disks = matches!(member.role, MemberRole::Agent | MemberRole::Standalone);
+        let Some(error) = stats.io_uring_error.as_ref().filter(|_| has_data_disks) else { continue };
+        found.push(Draft {
+            code: Code::NoIoUring,
+            severity: Hint,
+            summary: format!("the disks of {} are slower than they could be", member.node),
+            cause: format!("io_uring is unavailable, so each disk has at most 8 requests in flight: {error}"),
+            advice: "set kernel.io_uring_disabled to 0, allow io_uring in any seccomp profile, and restart the process that \
+                     serves the disks"
+                .into(),
+            command: facts.on_node(&member.node, "sysctl kernel.io_uring_disabled"),
+            claims: Vec::new(),
+        });
+    }
+}
+
+fn old_kernels(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let mut kernels = BTreeMap::new();
     if let Some(kubernetes) = facts.kubernetes {
         let nodes = kubernetes.pods.iter().flatten().filter_map(|pod| kubernetes.node(&pod.node));

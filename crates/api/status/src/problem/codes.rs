@@ -80,6 +80,8 @@ codes! {
     ClockSkew = "clock-skew",
     /// A node's kernel is too old.
     OldKernel = "old-kernel",
+    /// A node's disks are slower than they could be, because io_uring is unavailable.
+    NoIoUring = "no-io-uring",
     /// A pod uses far more memory than it requests.
     MemoryAboveRequest = "memory-above-request",
     /// File data of the subject node uses the primary network, because the storage network fails or is missing.
