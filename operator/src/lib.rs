@@ -119,6 +119,9 @@ pub use crate::tunnel::{DEFAULT_NAMESPACE, KubeOptions, Tunnel};
 /// The name of the CSI driver in PersistentVolumes.
 const DRIVER: &str = "csi.holdfast.io";
 
+/// The annotation of a PersistentVolume that was made from a StorageClass. csi-provisioner deletes no released one without it.
+const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+
 /// The state that all controllers share.
 struct Operator {
     client: Client,

@@ -37,7 +37,7 @@ pub(crate) fn parameter<'a>(class: &'a StorageClass, name: &str) -> Option<&'a s
     all.find(|(key, _)| types::spelling::is_one_of(key, &[name])).map(|(_, value)| value.as_str())
 }
 
-/// Refuses a class whose backup schedule the CSI driver would refuse. A PersistentVolume's copy of it counts as accepted.
+/// Refuses a class whose backup schedule the CSI driver would refuse. A restored PersistentVolume's copy of it counts as accepted.
 pub(crate) fn check_backup_schedule(class: &StorageClass) -> anyhow::Result<()> {
     let name = volume_api::BACKUP_SCHEDULE;
     if let Some(Err(error)) = parameter(class, name).map(str::parse::<types::Schedule>) {

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use crate::cluster::CLUSTER_LABEL;
 use crate::namespace_limits::usage::{self, INODES, SNAPSHOT_BYTES};
 use crate::volume_backup::claims::is_backed_up_annotation;
-use crate::{DRIVER, populator};
+use crate::{DRIVER, PROVISIONED_BY, populator};
 
 /// The prefix of the annotations that are kept.
 const OWN_ANNOTATIONS: &str = "holdfast.io/";
@@ -78,6 +78,10 @@ impl Trim for Node {
 }
 
 impl Trim for PersistentVolume {
+    fn uses_annotation(key: &str) -> bool {
+        key.starts_with(OWN_ANNOTATIONS) || key == PROVISIONED_BY
+    }
+
     fn trim_body(&mut self) {
         self.spec = self.spec.take().map(|spec| PersistentVolumeSpec {
             access_modes: spec.access_modes,

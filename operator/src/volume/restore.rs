@@ -25,10 +25,7 @@ use crate::metadata_client::{MetadataClient, MetadataError, VolumeService as _};
 use crate::provisioner::references::handle_of;
 use crate::static_pv::{self, Binding, ClaimName};
 use crate::volume_backup::service::BackupService;
-use crate::{DRIVER, Operator, events, handle, namespace_limits, populator};
-
-/// The annotation without which csi-provisioner does not delete a released PersistentVolume.
-const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+use crate::{DRIVER, Operator, PROVISIONED_BY, events, handle, namespace_limits, populator};
 
 /// The condition that exists, and is false, while a restored volume lacks the PersistentVolume for its claim.
 const BOUND: &str = "Bound";

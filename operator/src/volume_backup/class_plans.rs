@@ -19,7 +19,7 @@ use crate::api::{ApiError, delete_observed, get, string_map};
 use crate::gateway::samba::is_alias;
 use crate::migration::MIGRATION;
 use crate::provisioner::references::is_bound;
-use crate::{Operator, events};
+use crate::{Operator, PROVISIONED_BY, events};
 
 /// The label of the BackupPlans that this module has created, and may delete.
 const FROM_CLASS: &str = "holdfast.io/from-storage-class";
@@ -35,10 +35,13 @@ pub fn wanted(pv: &PersistentVolume) -> Option<BackupPlanSpec> {
         .get(BACKUP_KEEP_AFTER_DELETION)
         .and_then(|text| types::spelling::days(text))
         .filter(|days| *days > 0);
+    // The schedule of a class was checked, and release 0.4 wrote its minutes as `m`. One that was written by hand is new input.
+    let is_checked = pv.annotations().contains_key(PROVISIONED_BY);
+    let schedule = |text: &String| if is_checked { types::Schedule::respelled(text) } else { text.clone() };
     Some(BackupPlanSpec {
         target: attributes.get(BACKUP_TARGET)?.clone(),
         volumes: vec![PlannedClaim { namespace: claim.namespace.clone()?, claim: claim.name.clone()? }],
-        schedule: attributes.get(BACKUP_SCHEDULE).map(|text| types::Schedule::respelled(text)),
+        schedule: attributes.get(BACKUP_SCHEDULE).map(schedule),
         at: attributes.get(BACKUP_AT).cloned(),
         time_zone: attributes.get(BACKUP_TIME_ZONE).cloned(),
         // A restored volume has the class's text unchecked, which the resource's schema might refuse.

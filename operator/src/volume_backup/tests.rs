@@ -237,6 +237,19 @@ async fn a_class_gives_each_bound_volume_a_plan() {
     assert_eq!(Vec::from_iter(api.changes().into_iter().map(|one| one.what)), ["DELETE backupplans/pvc-1"]);
 }
 
+/// The leader refuses a bare `m`, unless that schedule is in effect.
+#[test]
+fn a_bare_m_is_respelled_only_in_a_volume_that_was_provisioned() {
+    let provisioned = json!({"pv.kubernetes.io/provisioned-by": crate::DRIVER});
+    for (annotations, expected) in [(provisioned, "1min:12"), (json!({}), "1m:12")] {
+        let mut volume = pv("Bound");
+        volume["metadata"]["annotations"] = annotations;
+        volume["spec"]["csi"]["volumeAttributes"]["backupSchedule"] = json!("1m:12");
+        let plan = class_plans::wanted(&cached::<PersistentVolume>(volume)).expect("a plan");
+        assert_eq!(plan.schedule.as_deref(), Some(expected));
+    }
+}
+
 #[tokio::test]
 async fn a_claim_is_told_if_it_lacks_the_backups_of_its_class() {
     let (api, operator) = MockApi::start().await;
