@@ -73,7 +73,8 @@ pub enum VolumeBackupWhat {
         /// List only the backups of this plan or, if there are none, of this volume or NAMESPACE/CLAIM.
         name: Option<String>,
 
-        /// Also list the expired and deleted backups that Object Lock still keeps. They can be restored.
+        /// Also list the expired and deleted backups that Object Lock still keeps, and those of other volumes that had NAME. They
+        /// can be restored.
         #[arg(long)]
         all: bool,
 

@@ -33,14 +33,19 @@ pub(super) async fn list(source: &Source, name: Option<&str>, all: bool, json: b
         volume.complete(source, &mut found).await?;
     }
     let BackupList { backups, problems, unfinished, .. } = found;
-    let (backups, hidden): (Vec<_>, Vec<_>) =
+    let (mut backups, hidden): (Vec<_>, Vec<_>) =
         backups.into_iter().partition(|backup| all || backup.state != BackupState::Deleted);
+    let is_unknown = backups.is_empty() && hidden.is_empty() && problems.is_empty();
+    let others = present.filter(|_| !all).map_or(0, |volume| volume.remove_others(&mut backups));
     if json { print_json(&backups) } else { print(table(&backups)) }?;
-    if let Some(name) = name.filter(|_| backups.is_empty() && hidden.is_empty() && problems.is_empty()) {
+    if let Some(name) = name.filter(|_| is_unknown) {
         warn(format_args!("there is no backup of a plan or a volume called {name}"));
     }
-    if let Some(note) = present.and_then(|volume| volume.note_on_others(&backups)) {
-        warn(note);
+    if let Some(name) = name.filter(|_| others > 0) {
+        let others = count(others as u64, "backup");
+        warn(format_args!(
+            "left out {others} of an earlier volume {name}, or of another cluster's; --all lists those too"
+        ));
     }
     if !hidden.is_empty() {
         let hidden = count(hidden.len() as u64, "expired or deleted backup");

@@ -1,7 +1,6 @@
 //! Tells the backups of the volume that has a name now from those of other volumes that had it.
 
 use backup_format::order;
-use status::text::listed;
 use status::volume_backup::{BackupEntry, BackupList, VolumeOrigin};
 
 use super::choice::{backups_of, find};
@@ -51,16 +50,13 @@ impl<'a> PresentVolume<'a> {
         }
     }
 
-    /// Says which of these backups have another volume under its name, if any do. They stay listed, so that they can be restored.
-    pub(super) fn note_on_others(&self, backups: &[BackupEntry]) -> Option<String> {
-        let is_of_another = |backup: &&BackupEntry| {
-            find(backup, self.name).is_some_and(|saved| saved.origin.is_some()) && !self.is_in(backup)
-        };
-        let ids = listed(backups.iter().filter(is_of_another).map(|backup| &backup.id));
-        let name = self.name;
-        (!ids.is_empty()).then(|| {
-            format!("these backups are not of the present volume {name}, but of an earlier one or of another cluster's: {ids}")
-        })
+    /// Removes the backups that have another volume under its name, and returns how many those were.
+    pub(super) fn remove_others(&self, backups: &mut Vec<BackupEntry>) -> usize {
+        let before = backups.len();
+        backups.retain(|backup| {
+            self.is_in(backup) || find(backup, self.name).is_none_or(|saved| saved.origin.is_none())
+        });
+        before - backups.len()
     }
 
     fn is_in(&self, backup: &BackupEntry) -> bool {
@@ -83,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_has_the_backups_from_before_a_rename_and_names_those_of_other_volumes() {
+    fn a_list_has_the_backups_from_before_a_rename_and_none_of_other_volumes() {
         let origin = VolumeOrigin { cluster: "east".into(), volume_id: 7 };
         let volume = PresentVolume { name: "db", origin, plans: Vec::new() };
         let list = |backups| BackupList { backups, ..BackupList::default() };
@@ -91,8 +87,9 @@ mod tests {
         let mut found = list(vec![backup(1, "db", "east", 2), backup(3, "db", "west", 7), own.clone()]);
         volume.add_own(&mut found, list(vec![backup(2, "old", "east", 7), own, backup(5, "web", "east", 8)]));
 
-        assert_eq!(Vec::from_iter(found.backups.iter().map(|backup| backup.taken)), [1, 2, 3, 4]);
-        assert!(volume.note_on_others(&found.backups).is_some_and(|note| note.ends_with(": s1-1, s3-1")));
-        assert_eq!(volume.note_on_others(&found.backups[3..]), None);
+        let times = |backups: &[BackupEntry]| Vec::from_iter(backups.iter().map(|backup| backup.taken));
+        assert_eq!(times(&found.backups), [1, 2, 3, 4]);
+        assert_eq!(volume.remove_others(&mut found.backups), 2);
+        assert_eq!(times(&found.backups), [2, 4]);
     }
 }
