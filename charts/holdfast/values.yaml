@@ -435,7 +435,8 @@ networkPolicy:
   # Create policies that allow only the traffic that Holdfast needs. Required if the namespace denies traffic by default.
   create: false
   # Who may reach the port of the metrics: a list of NetworkPolicy peers, for example
-  # `[{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]`. If empty, everybody may.
+  # `[{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]`. If empty, everybody may, and
+  # the metrics leave out the quotas of users and groups.
   metricsFrom: []
 
 # The ServiceMonitor for the Prometheus Operator.

@@ -79,7 +79,7 @@ impl Settings {
             pod: get("POD_NAME").unwrap_or_else(|| uuid::Uuid::new_v4().to_string()),
             failover: switch("HOLDFAST_FAILOVER")?,
             drain_protection: switch("HOLDFAST_DRAIN_PROTECTION")?,
-            restricted_metrics: switch("HOLDFAST_RESTRICTED_METRICS")?,
+            restricted_metrics: switch(status::variables::RESTRICTED_METRICS)?,
             metrics_reader: get("HOLDFAST_METRICS_READER"),
             kms: kms::Settings::from_variables(&get)?,
         })

@@ -70,6 +70,7 @@ You can omit the `B`, as in `10Gi` or `10G`. A single lowercase letter, as in `1
 | `HOLDFAST_THREADS`, `HOLDFAST_MEMORY` | automatic | Used by a server that is not given `--threads` or `--memory`. See [Threads and memory](../install/threads-and-memory.md). |
 | `HOLDFAST_PORTMAPPER` | none | Used by an NFS gateway that is given neither `--portmapper` nor `--no-portmapper`. |
 | `HOLDFAST_RDMA` | `auto` | With `off`, the process uses only TCP. See [RDMA](../operate/rdma.md). |
+| `HOLDFAST_RESTRICTED_METRICS` | `false` | Set it to `true` if only trusted scrapers reach `--metrics`, which then includes the quotas of users and groups. |
 
 `holdfast operator run` also reads the following variables. The Helm chart sets them.
 

@@ -17,6 +17,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use status::admin::{AdminAnswer, AdminCall};
 use status::metadata_disk::MetadataDisk;
 use status::quota::{Page, QuotaRequest};
+use status::variables::RESTRICTED_METRICS;
 use status::{LockReport, Report, SessionReport};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::task::JoinHandle;
@@ -139,6 +140,7 @@ pub fn serve_all(
     metrics: Option<std::net::TcpListener>,
     pages: Arc<dyn StatusSource>,
 ) -> anyhow::Result<Vec<JoinHandle<()>>> {
+    is_port_restricted()?;
     let mut servers = vec![tokio::spawn(serve_admin(bind_admin(socket)?, pages.clone()))];
     if let Some(listener) = metrics {
         let listener = TcpListener::from_std(listener).context("cannot use the metrics socket")?;
@@ -199,6 +201,15 @@ pub async fn serve_admin(listener: UnixListener, pages: Arc<dyn StatusSource>) {
     tokio::join!(serve(|context| listener.poll_accept(context), IDLE_TIMEOUT, handle), api.keep_history());
 }
 
+/// Whether the user has said that only trusted scrapers reach the port of the metrics.
+fn is_port_restricted() -> anyhow::Result<bool> {
+    match std::env::var(RESTRICTED_METRICS) {
+        Ok(text) if !text.is_empty() => types::spelling::boolean(&text)
+            .with_context(|| format!("invalid {RESTRICTED_METRICS} {text:?}; use true or false")),
+        _ => Ok(false),
+    }
+}
+
 /// Answers a request from a connection. Only the admin socket has an `api`.
 async fn respond(request: Request<Incoming>, pages: Arc<dyn StatusSource>, api: Option<Arc<Api>>) -> Reply {
     match (Call::read(request).await, api) {
@@ -234,11 +245,14 @@ pub async fn answer(call: Call, pages: &dyn StatusSource, admin: bool) -> Reply 
         },
         (&Method::GET, METRICS) => match pages.gather().await {
             None => stopping,
-            Some(live) => (
-                StatusCode::OK,
-                OPEN_METRICS,
-                metrics::text(&with_sizing(with_network(live.report)), live.operations, &pages.usage().await),
-            ),
+            Some(live) => {
+                let mut report = with_sizing(with_network(live.report));
+                // Anybody may reach the port, and the quotas of owners name users and groups.
+                if !admin && !is_port_restricted().unwrap_or(false) {
+                    report.mounts.iter_mut().for_each(|mount| mount.owner_quotas.clear());
+                }
+                (StatusCode::OK, OPEN_METRICS, metrics::text(&report, live.operations, &pages.usage().await))
+            }
         },
         (&Method::GET, STATUS) if admin => match pages.gather().await {
             None => stopping,

@@ -12,6 +12,9 @@ pub const KEEP_FREE: &str = "HOLDFAST_KEEP_FREE";
 /// `--no-disk-copies`.
 pub const NO_DISK_COPIES: &str = "HOLDFAST_NO_DISK_COPIES";
 
+/// Says that only trusted scrapers reach the port of the metrics. It has no flag.
+pub const RESTRICTED_METRICS: &str = "HOLDFAST_RESTRICTED_METRICS";
+
 /// `--rollback-window`.
 pub const ROLLBACK_WINDOW: &str = "HOLDFAST_ROLLBACK_WINDOW";
 

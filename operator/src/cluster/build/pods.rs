@@ -270,14 +270,17 @@ fn platform_variables(plan: &Plan<'_>, component: Component) -> Vec<EnvVar> {
             variables::KEEP_FREE,
             spec.storage.as_ref().and_then(|storage| storage.directory.clone()?.keep_free),
         ),
-        Component::Client => return Vec::new(),
+        Component::Client => {
+            (variables::RESTRICTED_METRICS, plan.settings.restricted_metrics.then(|| true.to_string()))
+        }
     };
+    let allows_volatile = spec.allow_volatile.filter(|_| component != Component::Client);
     // The agents' disks may be on nodes that must not have the metadata.
     let is_confined =
         component == Component::Metadata && plan.is_confined && !plan.settings.trusted_nodes.is_all();
     let all = [
         own,
-        (variables::ALLOW_VOLATILE, spec.allow_volatile.map(|allows| allows.to_string())),
+        (variables::ALLOW_VOLATILE, allows_volatile.map(|allows| allows.to_string())),
         (variables::NO_DISK_COPIES, is_confined.then(|| true.to_string())),
     ];
     let given = all.into_iter().filter(|(_, value)| value.is_some());

@@ -297,3 +297,15 @@ fn the_directories_and_the_settings_for_the_platform_reach_the_pods() {
         }
     });
 }
+
+#[test]
+fn clients_are_told_if_their_metrics_are_restricted() {
+    with_plan(ClusterSpec::default(), |plan| {
+        for restricted_metrics in [false, true] {
+            let settings = Settings { restricted_metrics, ..plan.settings.clone() };
+            let plan = Plan { settings: &settings, identity: plan.identity.clone(), ..*plan };
+            let text = workload(&plan, Component::Client).to_string();
+            assert_eq!(text.contains("HOLDFAST_RESTRICTED_METRICS"), restricted_metrics, "{text}");
+        }
+    });
+}

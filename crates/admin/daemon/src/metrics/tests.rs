@@ -1,14 +1,19 @@
 use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::pin::Pin;
+use std::sync::Arc;
 
 use fuse::{BUCKETS, OpKind};
 use status::admin::{JobState, PlacementReport};
-use status::quota::{Owner, OwnerKind, OwnerReport, OwnerState, UsageReport};
+use status::quota::{Owner, OwnerKind, OwnerReport, OwnerState, Page, QuotaRequest, UsageReport};
 use status::{DiskReport, DiskState, MountReport, QuotaReport, QuotaState, Report, ScrubReport};
 use uuid::Uuid;
 
 use super::{OpStats, VolumeUsage, text, text_of_gateway};
 use crate::activity::Activity;
 use crate::fixtures::{blank_report, job};
+use crate::http::{Requested, StatusSnapshot, StatusSource, serve_tcp};
+use crate::stream::Streamed;
 
 /// Its tables have a row for each metric: `| name | type | labels | help |`.
 const PAGE: &str = include_str!("../../../../../docs/reference/metrics.md");
@@ -281,6 +286,46 @@ fn a_quota_is_labeled_with_its_inode_number_and_not_its_path() {
     report.mounts[0].quotas[0].dir = "/private/merger-plan".into();
     let text = text(&report, Vec::new(), &[]);
     assert!(text.contains("holdfast_quota_used_bytes{dir=\"2\",") && !text.contains("merger-plan"), "{text}");
+}
+
+/// A process whose status is [`full`].
+struct Full;
+
+impl StatusSource for Full {
+    fn gather(&self) -> Pin<Box<dyn Future<Output = Option<StatusSnapshot>> + Send + '_>> {
+        Box::pin(std::future::ready(Some(StatusSnapshot { report: full(), operations: Vec::new() })))
+    }
+
+    fn handle_quota(
+        &self,
+        _: QuotaRequest,
+    ) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>> {
+        unreachable!()
+    }
+
+    fn checkpoint(&self) -> Requested<'_, ()> {
+        unreachable!()
+    }
+
+    fn backup(&self) -> Requested<'_, Streamed> {
+        unreachable!()
+    }
+}
+
+#[tokio::test]
+async fn the_open_port_names_no_user() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("an address");
+    let server = tokio::spawn(serve_tcp(listener, Arc::new(Full)));
+    let scrape = move || {
+        let (mut stream, mut text) = (std::net::TcpStream::connect(address)?, String::new());
+        stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n")?;
+        stream.read_to_string(&mut text).map(|_| text)
+    };
+    let public = tokio::task::spawn_blocking(scrape).await.expect("no panic").expect("a scrape");
+    server.abort();
+    assert!(public.contains("holdfast_quota_used_bytes{") && !public.contains("id=\"1000\""), "{public}");
+    assert!(text(&full(), Vec::new(), &[]).contains("id=\"1000\""));
 }
 
 #[test]
