@@ -17,7 +17,7 @@ use status::node_access::{
     AccessMode, Attempt, GrantedVolume, Grants, NodeAccessReport, NodeGrants, UngrantedRequest,
 };
 use tokio::time::timeout;
-use types::{Errno, Feature, SessionId, VolumeId};
+use types::{Errno, SessionId, VolumeId};
 
 use super::ledger::{Audit, Due, GRACE, GRACE_MAX, Ledger, NODE, NodeRecord, SETTINGS, Settings};
 use super::{Gate, Ungranted, Volumes};
@@ -178,13 +178,7 @@ impl Keeper {
 
     fn audit(&self) -> Audit {
         let lasted = self.audited_since.lock().elapsed();
-        Audit {
-            level: self.nodes.driver().level(),
-            // The release that has added limited tokens is the first that knows grants.
-            has_old_clients: !self.nodes.clients_below(Feature::LimitedTokens.level()).is_empty(),
-            has_refusals: !self.gate.refusals().is_empty(),
-            lasted,
-        }
+        Audit { level: self.nodes.driver().level(), has_refusals: !self.gate.refusals().is_empty(), lasted }
     }
 
     /// Brings the IDs of the volumes that gateways name up to date. One that cannot be looked up now keeps its ID.

@@ -99,8 +99,6 @@ impl Settings {
 pub(super) struct Audit {
     /// The committed feature level.
     pub(super) level: u32,
-    /// Whether a client runs release 0.3 or earlier, whose new engine serves no mount while one waits for a grant.
-    pub(super) has_old_clients: bool,
     pub(super) has_refusals: bool,
     /// For how long this leader has checked requests under the present settings.
     pub(super) lasted: Duration,
@@ -111,8 +109,6 @@ impl Audit {
     pub(super) fn waits_for(self) -> Option<EnforcementWait> {
         if !Feature::DefaultEnforcement.is_in(self.level) {
             Some(EnforcementWait::Level)
-        } else if self.has_old_clients {
-            Some(EnforcementWait::Clients)
         } else if self.has_refusals {
             Some(EnforcementWait::Refusals)
         } else {
@@ -339,7 +335,6 @@ mod tests {
         assert_eq!(auditing.mode, Some(AccessMode::Audit), "nothing was checked before the first grants");
         for (audit, wait) in [
             (Audit { level: 3, ..clean }, EnforcementWait::Level),
-            (Audit { has_old_clients: true, ..clean }, EnforcementWait::Clients),
             (Audit { has_refusals: true, ..clean }, EnforcementWait::Refusals),
             (Audit { lasted: REFUSAL_KEPT / 2, ..clean }, EnforcementWait::Audit),
         ] {

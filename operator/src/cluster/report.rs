@@ -157,7 +157,7 @@ impl Report {
     /// What keeps an upgraded cluster from enforcing node access by itself, if somebody has to act on it.
     pub fn enforcement_obstacle(&self) -> Option<EnforcementWait> {
         let wait = self.metadata.as_ref()?.node_access.as_ref()?.enforcement_waits_for?;
-        matches!(wait, EnforcementWait::Clients | EnforcementWait::Refusals).then_some(wait)
+        matches!(wait, EnforcementWait::Refusals).then_some(wait)
     }
 
     /// Whether the state is `failed` only because of volumes with one copy, whose owners have accepted that they fail with a disk.

@@ -105,7 +105,6 @@ fn a_cluster_is_degraded_while_enforcement_cannot_begin_by_itself() {
         (None, ClusterPhase::Ready),
         (Some("level"), ClusterPhase::Ready),
         (Some("audit"), ClusterPhase::Ready),
-        (Some("clients"), ClusterPhase::Degraded),
         (Some("refusals"), ClusterPhase::Degraded),
     ] {
         let mut observed = serving();

@@ -25,8 +25,6 @@ states! {
     EnforcementWait {
         /// The upgrade can still be rolled back.
         Level = "level",
-        /// Some clients run a release that copes badly with a refusal.
-        Clients = "clients",
         /// A request of the last hour would have been refused.
         Refusals = "refusals",
         /// The leader has audited for less than an hour.
@@ -114,7 +112,6 @@ impl EnforcementWait {
     pub fn until(self) -> &'static str {
         match self {
             EnforcementWait::Level => "the feature level is raised",
-            EnforcementWait::Clients => "all clients and gateways are upgraded",
             EnforcementWait::Refusals | EnforcementWait::Audit | EnforcementWait::Unknown => {
                 "an hour has passed without a request that would be refused"
             }
