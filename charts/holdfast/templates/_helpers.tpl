@@ -184,8 +184,7 @@ priorityClassName: {{ $value | quote }}
 {{- end }}
 
 {{/*
-The name of the StorageClass for shared volumes, or nothing if it is disabled. The values may
-lack sharedStorageClass.
+The name of the StorageClass for shared volumes, or nothing if it is disabled.
 */}}
 {{- define "holdfast.sharedClass" -}}
 {{- if ne (toString (.Values.sharedStorageClass).create) "false" }}
@@ -200,7 +199,7 @@ lack sharedStorageClass.
 {{/*
 "true" if csi-provisioner uses topology, otherwise nothing. With topology, it refuses the claims of a WaitForFirstConsumer class
 whose allowedTopologies has a key that the driver does not report. So `auto` is off if such a class exists, unless a strict class
-already depends on topology. The values may lack topology.
+already depends on topology.
 */}}
 {{- define "holdfast.topology" -}}
 {{- $enabled := toString (.Values.topology).enabled }}
@@ -236,13 +235,13 @@ already depends on topology. The values may lack topology.
 {{- end }}
 {{- end }}
 
-{{/* "true" on OpenShift, otherwise "false". The values may lack openShift. */}}
+{{/* "true" on OpenShift, otherwise "false". */}}
 {{- define "holdfast.openShift" -}}
 {{- $enabled := toString (.Values.openShift).enabled }}
 {{- has $enabled (list "true" "false") | ternary $enabled (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
 {{- end }}
 
-{{/* "true" if VolumeSnapshots are served, otherwise nothing. The values may lack snapshots. */}}
+{{/* "true" if VolumeSnapshots are served, otherwise nothing. */}}
 {{- define "holdfast.snapshots" -}}
 {{- $enabled := toString (.Values.snapshots).enabled }}
 {{- if or (eq $enabled "true") (and (ne $enabled "false") (.Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1")) }}true{{ end }}

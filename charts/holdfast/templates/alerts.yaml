@@ -1,4 +1,4 @@
-{{- /* The rules of monitoring/alerts.yaml. The values may lack prometheusRule. */}}
+{{- /* The rules of monitoring/alerts.yaml. */}}
 {{- $values := .Values.prometheusRule | default dict }}
 {{- $wanted := dig "create" "auto" $values }}
 {{- if eq (toString $wanted) "auto" }}

@@ -188,7 +188,6 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /csi}
         {{- if $snapshots }}
-        {{- /* The values may lack snapshotterImage. */}}
         {{- $repository := (.Values.snapshotterImage).repository | default "registry.k8s.io/sig-storage/csi-snapshotter" }}
         {{- $tag := (.Values.snapshotterImage).tag | default "v8.7.1" }}
         - name: csi-snapshotter

@@ -1,4 +1,4 @@
-{{- /* The Grafana dashboard. The values may lack dashboard. */}}
+{{- /* The Grafana dashboard. */}}
 {{- $values := .Values.dashboard | default dict }}
 {{- $wanted := dig "create" "auto" $values }}
 {{- if eq (toString $wanted) "auto" }}

@@ -1,4 +1,3 @@
-{{- /* The values may lack networkPolicy. */}}
 {{- if (.Values.networkPolicy).create }}
 {{- /* The allowed connections; keep them in sync with docs/operate/security.md. Kubelet can always reach the pods on its node. */}}
 {{- $parts := list

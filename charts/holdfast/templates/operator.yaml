@@ -1,4 +1,3 @@
-{{- /* The values may lack failover, drainProtection and seLinux. */}}
 {{- $failover := ne (toString (.Values.failover).enabled) "false" }}
 {{- $seLinuxType := dig "type" "spc_t" (.Values.seLinux | default dict) }}
 {{- $kms := .Values.kms | default dict }}

@@ -1,4 +1,3 @@
-{{- /* The values may lack resourceQuota. */}}
 {{- if ne (toString (.Values.resourceQuota).create) "false" }}
 # Admits pods with the system priority classes on GKE. It limits nothing.
 apiVersion: v1

@@ -5,7 +5,8 @@
 {{- /*
 Rejects required values that are empty. Helm treats a key without a value as null and drops its default, so a section whose lines
 are all commented out would silently disable features. Helm renders a directory in reverse alphabetical order, so this check runs
-before other templates can fail with a less helpful error.
+before other templates can fail with a less helpful error. Any value that is not listed here may be null, and its template then
+supplies the default.
 */}}
 {{- range $path := list
   "imagePullPolicy" "image" "image.repository" "provisionerImage" "provisionerImage.repository" "provisionerImage.tag"
