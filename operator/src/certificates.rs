@@ -8,13 +8,13 @@ use std::time::Duration;
 use anyhow::Context;
 use enroll::{KeyAnswer, PodName, PolicyAnswer, Request, Sign, VALID, audience};
 use identity::{Authority, Credentials, Name, Role};
-use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
-use kube::api::PostParams;
-use kube::{Api, Client};
+use k8s_openapi::api::authentication::v1::TokenReviewStatus;
+use kube::Client;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::admin::tokens;
 use crate::api::reason;
 use crate::metadata_client::MetadataClient;
 use crate::transport::Transport;
@@ -222,17 +222,10 @@ impl Sign for Signer {
         Box::pin(async move {
             let cluster = self.authority.borrow().cluster();
             let audience = audience(cluster);
-            let spec =
-                TokenReviewSpec { token: Some(request.token), audiences: Some(vec![audience.clone()]) };
-            let review = TokenReview { spec, ..TokenReview::default() };
-            let reviewed = Api::all(self.client.clone()).create(&PostParams::default(), &review).await;
-            let status = match reviewed {
-                Ok(TokenReview { status: Some(status), .. }) => status,
-                Ok(_) => return Err("the API server returned a TokenReview without a status".to_owned()),
-                Err(error) => {
-                    return Err(format!("cannot verify the token: TokenReview failed: {}", reason(&error)));
-                }
-            };
+            let status =
+                tokens::review(&self.client, &request.token, Some(audience.as_str())).await.map_err(
+                    |error| format!("cannot verify the token: TokenReview failed: {}", reason(&error)),
+                )?;
             let name = name_of(&status, &audience, &self.accounts, cluster)?;
             self.trusted_nodes
                 .check(&name, peer.as_ref(), &self.client)

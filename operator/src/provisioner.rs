@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_api::{AccessMode, Cluster, Condition, Quantity, Volume, VolumeSpec};
-use k8s_openapi::api::core::v1::PersistentVolume;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::{ListParams, PostParams};
 use kube::core::NamespaceResourceScope;
 use kube::runtime::wait::await_condition;
@@ -86,14 +86,18 @@ impl Handler for Provisioner {
             match request {
                 Request::Cluster => Ok(Answer::Cluster { id: self.cluster().await? }),
                 Request::Create { name, bytes, options, claim, access_modes, partition } => {
-                    self.check_no_source_was_dropped(claim.as_deref()).await?;
-                    self.check_key_is_used(claim.as_deref(), &options, None).await?;
+                    if let Some(found) = self.claim(claim.as_deref()).await? {
+                        dropped_source::check(&found)?;
+                        self.check_key_is_used(&found, &options, None).await?;
+                    }
                     let spread_metadata = partition == Some(PartitionChoice::Spread);
                     let spec = VolumeSpec { spread_metadata, ..new_spec(bytes, &options, claim, &access_modes)? };
                     self.create(&name, bytes, spec).await
                 }
                 Request::Clone { source, snapshot, name, bytes, options, claim, access_modes } => {
-                    self.check_key_is_used(claim.as_deref(), &options, Some(source)).await?;
+                    if let Some(found) = self.claim(claim.as_deref()).await? {
+                        self.check_key_is_used(&found, &options, Some(source)).await?;
+                    }
                     let source = Some(handle::format(&self.cluster().await?, source, snapshot));
                     let spec = VolumeSpec { source, ..new_spec(bytes, &options, claim, &access_modes)? };
                     self.create(&name, bytes, spec).await
@@ -143,6 +147,13 @@ impl Provisioner {
 
     fn volumes(&self) -> Api<Volume> {
         Api::namespaced(self.client.clone(), &self.namespace)
+    }
+
+    /// Reads the claim `namespace/name` of a request, if it names one that exists.
+    async fn claim(&self, claim: Option<&str>) -> Result<Option<PersistentVolumeClaim>, Refusal> {
+        let Some((namespace, name)) = claim.and_then(|claim| claim.split_once('/')) else { return Ok(None) };
+        let claims = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), namespace);
+        claims.get_opt(name).await.map_err(api_failure)
     }
 
     async fn cluster(&self) -> Result<String, Refusal> {

@@ -140,18 +140,19 @@ impl Controller {
         let reported: BTreeMap<&str, &PlanReport> =
             report.plans.iter().map(|one| (one.spec.name.as_str(), one)).collect();
         for plan in plans {
-            let members = targets::require(cluster, &plan.spec.target).and_then(|()| inventory.members(plan));
+            let (members, omission) =
+                match targets::require(cluster, &plan.spec.target).and_then(|()| inventory.members(plan)) {
+                    Ok((members, omission)) => (Ok(members), omission),
+                    Err(obstacle) => (Err(obstacle), None),
+                };
             let is_allowed = members.is_ok();
-            let is_partial = members.as_ref().is_ok_and(|members| members.len() < plan.spec.volumes.len());
             let before = reported.get(plan.name_any().as_str()).copied();
             let (actual, obstacle) = self.plans.sync(service, plan, before, members).await;
             // The target's problem is the cause of whatever else goes wrong with an allowed plan.
             let of_target = self.target_obstacles.get(&plan.spec.target).filter(|_| is_allowed).cloned();
             let obstacle = of_target.or(obstacle).or_else(|| no_worker(operator, cluster, report));
             // A failure concerns all claims, so an omitted one must not hide it.
-            let obstacle = obstacle
-                .or_else(|| status::failure(actual.as_ref()?))
-                .or_else(|| is_partial.then(|| inventory.omission(plan)).flatten());
+            let obstacle = obstacle.or_else(|| status::failure(actual.as_ref()?)).or(omission);
             let pv = inventory.pvs.get(&plan.name_any()).filter(|pv| class_plans::wanted(pv).is_some());
             noted(operator, publish(operator, plan, pv.map(Arc::as_ref), actual.as_ref(), obstacle).await);
         }

@@ -14,6 +14,7 @@ use uuid::Uuid;
 use crate::Operator;
 use crate::admin::claims::{Binding, bindings};
 use crate::admin::tokens;
+use crate::api::with_timeout;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -49,7 +50,7 @@ async fn is_of_reader(operator: &Operator, token: &str) -> bool {
     let info = &operator.metrics.volume_info;
     let hash = Uuid::new_v5(&Uuid::NAMESPACE_OID, token.as_bytes());
     if let Ok(_turn) = info.reviewing.try_lock()
-        && let Ok(status) = tokens::review(operator, token, None).await
+        && let Ok(status) = with_timeout(tokens::review(&operator.client, token, None)).await
     {
         let user = status.user.and_then(|user| user.username);
         let mut accepted = info.accepted.lock();

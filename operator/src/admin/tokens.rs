@@ -5,8 +5,8 @@
 use admin_api::{Caller, HttpError};
 use hyper::{HeaderMap, StatusCode};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
-use kube::Api;
 use kube::api::PostParams;
+use kube::{Api, Client};
 use status::api::Access;
 
 use crate::Operator;
@@ -34,16 +34,11 @@ pub fn bearer(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// Asks the API server whose token this is. Without an audience, it must be one for the API server itself.
-pub async fn review(
-    operator: &Operator,
-    token: &str,
-    audience: Option<&str>,
-) -> kube::Result<TokenReviewStatus> {
+pub async fn review(client: &Client, token: &str, audience: Option<&str>) -> kube::Result<TokenReviewStatus> {
     let audiences = audience.map(|audience| vec![audience.to_owned()]);
     let spec = TokenReviewSpec { token: Some(token.to_owned()), audiences };
     let review = TokenReview { spec, ..TokenReview::default() };
-    let review =
-        with_timeout(Api::all(operator.client.clone()).create(&PostParams::default(), &review)).await?;
+    let review = Api::all(client.clone()).create(&PostParams::default(), &review).await?;
     Ok(review.status.unwrap_or_default())
 }
 
@@ -60,7 +55,7 @@ pub(super) async fn authenticate(operator: &Operator, headers: &HeaderMap) -> Re
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let token =
         bearer(headers).ok_or_else(|| refuse(StatusCode::UNAUTHORIZED, "the request has no bearer token"))?;
-    let status = review(operator, token, Some(AUDIENCE))
+    let status = with_timeout(review(&operator.client, token, Some(AUDIENCE)))
         .await
         .map_err(|error| HttpError::unavailable(format!("cannot verify the token: {}", reason(&error))))?;
     if status.authenticated != Some(true) || !status.audiences.iter().flatten().any(|one| one == AUDIENCE) {

@@ -15,6 +15,7 @@ use kube::api::ListParams;
 use kube::{Resource, ResourceExt};
 use serde::{Deserialize, Serialize};
 use status::admin::JobKind;
+use status::backup::{SCHEDULED_KEPT, SCHEDULED_MINUTES};
 use status::problem::Code;
 use types::Feature;
 use uuid::Uuid;
@@ -157,7 +158,8 @@ impl Seen<'_> {
         let backup = self.cluster.spec.metadata.as_ref().and_then(|metadata| metadata.backup.as_ref());
         backup.filter(|backup| backup.host_path.is_some() || backup.claim_name.is_some()).is_some_and(
             |backup| {
-                let kept = backup.keep.unwrap_or(24) * backup.interval_minutes.unwrap_or(60) * 60;
+                let minutes = backup.interval_minutes.unwrap_or(i64::from(SCHEDULED_MINUTES));
+                let kept = backup.keep.unwrap_or(i64::from(SCHEDULED_KEPT)) * minutes * 60;
                 self.now >= since + kept.max(24 * HOUR) + 2 * HOUR
                     && report.problems.iter().all(|problem| problem.code != Code::BackupAtRisk)
             },

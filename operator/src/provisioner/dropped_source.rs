@@ -4,10 +4,8 @@
 //! It records who set which field before that, so `metadata.managedFields` still shows that the claim asked for data.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::{Api, ResourceExt};
+use kube::ResourceExt;
 use volume_api::{ErrorCode, Refusal};
-
-use super::{Provisioner, api_failure};
 
 /// The annotation that accepts an empty volume. `dataSource: {}` leaves the same record as a source that was dropped.
 const START_EMPTY: &str = "holdfast.io/start-empty";
@@ -15,19 +13,14 @@ const START_EMPTY: &str = "holdfast.io/start-empty";
 /// The label of the claims that Velero restores. It removes their source but not its record, and fills the volume itself.
 const VELERO_RESTORE: &str = "velero.io/restore-name";
 
-impl Provisioner {
-    /// `claim` is the `namespace/name` of a claim that is about to get an empty volume.
-    pub(super) async fn check_no_source_was_dropped(&self, claim: Option<&str>) -> Result<(), Refusal> {
-        let Some((namespace, name)) = claim.and_then(|claim| claim.split_once('/')) else { return Ok(()) };
-        let claims = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), namespace);
-        let claim = claims.get_opt(name).await.map_err(api_failure)?;
-        let Some(advice) = claim.as_ref().and_then(correction) else { return Ok(()) };
-        let why = format!(
-            "the claim would be empty, because Kubernetes has dropped its data source; create it again {advice}, or annotate it \
-             with {START_EMPTY}=true for an empty volume"
-        );
-        Err(Refusal::new(ErrorCode::Invalid, why))
-    }
+/// Checks a claim that is about to get an empty volume.
+pub(super) fn check(claim: &PersistentVolumeClaim) -> Result<(), Refusal> {
+    let Some(advice) = correction(claim) else { return Ok(()) };
+    let why = format!(
+        "the claim would be empty, because Kubernetes has dropped its data source; create it again {advice}, or annotate it \
+         with {START_EMPTY}=true for an empty volume"
+    );
+    Err(Refusal::new(ErrorCode::Invalid, why))
 }
 
 /// How to write the claim so that it keeps its source, if it has lost one.
@@ -53,14 +46,11 @@ mod tests {
     use serde_json::json;
     use volume_api::ErrorCode;
 
-    use super::Provisioner;
-    use crate::mock_api::MockApi;
+    use super::check;
 
     /// The records are those of Kubernetes 1.34.
-    #[tokio::test]
-    async fn a_claim_whose_source_was_dropped_gets_no_empty_volume() {
-        let (api, operator) = MockApi::start().await;
-        let provisioner = Provisioner::new(operator.client, operator.settings.namespace);
+    #[test]
+    fn a_claim_whose_source_was_dropped_gets_no_empty_volume() {
         let source = || json!({"f:dataSource": {}});
         let elsewhere =
             json!({"f:dataSourceRef": {"f:apiGroup": {}, "f:kind": {}, "f:name": {}, "f:namespace": {}}});
@@ -73,11 +63,8 @@ mod tests {
         ] {
             metadata["managedFields"] =
                 json!([{"fieldsV1": {"f:metadata": {}}}, {"fieldsV1": {"f:spec": fields}}]);
-            api.reply(
-                "GET namespaces/apps/persistentvolumeclaims/data",
-                json!({"metadata": metadata, "spec": {}}),
-            );
-            let checked = provisioner.check_no_source_was_dropped(Some("apps/data")).await;
+            let claim = serde_json::from_value(json!({"metadata": metadata, "spec": {}})).expect("a claim");
+            let checked = check(&claim);
             assert_eq!(checked.err().map(|refusal| refusal.kind), refusal, "{metadata}");
         }
     }

@@ -12,21 +12,18 @@ use super::{Provisioner, api_failure};
 use crate::admin::objects::check_unencrypted;
 
 impl Provisioner {
-    /// `claim` is `namespace/name`. A clone has the encryption of its `source`.
+    /// A clone has the encryption of its `source`.
     pub(super) async fn check_key_is_used(
         &self,
-        claim: Option<&str>,
+        claim: &PersistentVolumeClaim,
         options: &VolumeOptions,
         source: Option<u32>,
     ) -> Result<(), Refusal> {
-        let claim = claim.filter(|_| !options.is_encrypted()).and_then(|claim| claim.split_once('/'));
-        let Some((namespace, name)) = claim else { return Ok(()) };
-        let claims = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), namespace);
-        let claim = claims.get_opt(name).await.map_err(api_failure)?;
-        let class = claim.and_then(|claim| claim.spec?.storage_class_name).filter(|name| !name.is_empty());
+        let class = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
+        let class = class.filter(|name| !name.is_empty() && !options.is_encrypted());
         let Some(class) = class else { return Ok(()) };
         let class =
-            Api::<StorageClass>::all(self.client.clone()).get_opt(&class).await.map_err(api_failure)?;
+            Api::<StorageClass>::all(self.client.clone()).get_opt(class).await.map_err(api_failure)?;
         let Some(Err(error)) = class.as_ref().map(check_unencrypted) else { return Ok(()) };
         if let Some(source) = source {
             // The snapshot of a deleted volume has no resource that would tell.
@@ -61,6 +58,7 @@ mod tests {
         let provisioner = Provisioner::new(operator.client, operator.settings.namespace);
         let claim = json!({"metadata": {"name": "data"}, "spec": {"storageClassName": "c"}});
         api.reply("GET namespaces/apps/persistentvolumeclaims/data", claim);
+        let claim = provisioner.claim(Some("apps/data")).await.expect("a reply").expect("a claim");
         for (parameter, encryption, refusal) in [
             ("csi.storage.k8s.io/node-stage-secret-name", Encryption::None, Some(ErrorCode::Invalid)),
             ("csi.storage.k8s.io/node-publish-secret-name", Encryption::None, Some(ErrorCode::Invalid)),
@@ -71,7 +69,7 @@ mod tests {
                 json!({"metadata": {"name": "c"}, "provisioner": DRIVER, "parameters": {parameter: "x"}});
             api.reply("GET /apis/storage.k8s.io/v1/storageclasses/c", class);
             let options = VolumeOptions { encryption, ..VolumeOptions::default() };
-            let checked = provisioner.check_key_is_used(Some("apps/data"), &options, None).await;
+            let checked = provisioner.check_key_is_used(&claim, &options, None).await;
             assert_eq!(checked.err().map(|refusal| refusal.kind), refusal, "{parameter}");
         }
     }

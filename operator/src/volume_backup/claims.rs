@@ -87,29 +87,26 @@ impl Inventory {
         })
     }
 
-    /// The volumes of a plan that can be backed up, or the first obstacle if there is none. No claim holds up the others.
-    pub fn members(&self, plan: &BackupPlan) -> Result<Vec<Member>, Obstacle> {
-        let text_max = CLAIM_TEXT_MAX.min(PLAN_TEXT_MAX / plan.spec.volumes.len().max(1));
+    /// The volumes of a plan that can be backed up, and why others are omitted. No claim holds up the others, so this fails only
+    /// if none is left, with the first obstacle.
+    pub fn members(&self, plan: &BackupPlan) -> Result<(Vec<Member>, Option<Obstacle>), Obstacle> {
+        let (name, all) = (plan.name_any(), plan.spec.volumes.len());
+        let text_max = CLAIM_TEXT_MAX.min(PLAN_TEXT_MAX / all.max(1));
         let (mut members, mut first) = (Vec::new(), None);
         for planned in &plan.spec.volumes {
-            match self.member(&plan.name_any(), planned, text_max) {
+            match self.member(&name, planned, text_max) {
                 Ok(member) => members.push(member),
                 Err(obstacle) => first = first.or(Some(obstacle)),
             }
         }
-        first.filter(|_| members.is_empty()).map_or(Ok(members), Err)
-    }
-
-    /// Why [`Inventory::members`] has left out claims, if it has.
-    pub fn omission(&self, plan: &BackupPlan) -> Option<Obstacle> {
-        let (name, all) = (plan.name_any(), plan.spec.volumes.len());
-        let obstacles: Vec<Obstacle> =
-            plan.spec.volumes.iter().filter_map(|one| self.member(&name, one, 0).err()).collect();
-        let (first, omitted) = (obstacles.first()?, obstacles.len());
-        Some(Obstacle::new(
-            first.reason,
-            format!("the backups omit {omitted} of {all} claims: {}", first.message),
-        ))
+        match first {
+            None => Ok((members, None)),
+            Some(first) if members.is_empty() => Err(first),
+            Some(Obstacle { reason, message }) => {
+                let message = format!("the backups omit {} of {all} claims: {message}", all - members.len());
+                Ok((members, Some(Obstacle::new(reason, message))))
+            }
+        }
     }
 
     fn member(&self, plan: &str, planned: &PlannedClaim, text_max: usize) -> Result<Member, Obstacle> {

@@ -115,11 +115,11 @@ fn a_claim_is_backed_up_only_with_its_consent_and_only_with_its_own_volume() {
 fn a_deleted_claim_does_not_stop_the_backups_of_the_others() {
     let mut inventory = inventory("shop", json!({"labels": {"backup.holdfast.io/db": "allow"}}));
     let mut resource = plan("db", "shop");
-    assert_eq!(inventory.omission(&resource), None);
+    assert_eq!(inventory.members(&resource).expect("allowed").1, None);
     resource.spec.volumes.insert(0, parse(json!({"namespace": "shop", "claim": "deleted"})));
-    let members = inventory.members(&resource).expect("one claim remains");
+    let (members, omission) = inventory.members(&resource).expect("one claim remains");
     assert_eq!(Vec::from_iter(members.iter().map(|(volume, _)| volume.as_str())), ["volume-7"]);
-    let omission = inventory.omission(&resource).expect("one claim is omitted");
+    let omission = omission.expect("one claim is omitted");
     assert!(omission.message.contains("1 of 2 claims: claim shop/deleted"), "{omission:?}");
     assert_eq!(status::warnings(&resource, &status::of(&resource, None, Some(omission))).len(), 1);
     inventory.claims.clear();
@@ -147,7 +147,7 @@ fn the_plan_of_a_class_waits_without_a_warning_until_its_claim_is_bound() {
 fn a_saved_claim_has_the_uid_of_its_namespace_whatever_its_owner_writes() {
     let mut inventory = inventory("shop", json!({"annotations": {"holdfast.io/namespace-uid": "forged"}}));
     let saved = |inventory: &Inventory| {
-        let (_, claim) = inventory.members(&plan("pvc-1", "shop")).expect("allowed").remove(0);
+        let (_, claim) = inventory.members(&plan("pvc-1", "shop")).expect("allowed").0.remove(0);
         json!(claim.annotations)
     };
     assert_eq!(saved(&inventory), json!({}));
@@ -162,7 +162,7 @@ fn a_saved_claim_has_no_consent_no_instructions_and_a_bounded_size() {
         "annotations": {"meta.helm.sh/release-name": "db", "pv.kubernetes.io/bind-completed": "yes"},
     });
     let saved = |metadata: &Value| {
-        inventory("shop", metadata.clone()).members(&plan("db", "shop")).expect("allowed").remove(0)
+        inventory("shop", metadata.clone()).members(&plan("db", "shop")).expect("allowed").0.remove(0)
     };
     let expected = json!({
         "namespace": "shop", "name": "data", "storage_class": "fast", "access_modes": ["ReadWriteOnce"],

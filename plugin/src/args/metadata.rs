@@ -297,11 +297,11 @@ pub struct ServeMetadataArgs {
     pub backup_dir: Option<PathBuf>,
 
     /// Write a backup every MINUTES minutes (1 to 10080).
-    #[arg(long, value_name = "MINUTES", default_value_t = 60, requires = "backup_dir", value_parser = minutes_up_to(10080))]
+    #[arg(long, value_name = "MINUTES", default_value_t = status::backup::SCHEDULED_MINUTES, requires = "backup_dir", value_parser = minutes_up_to(10080))]
     pub backup_minutes: u16,
 
     /// Keep the newest N scheduled backups (1 to 1000).
-    #[arg(long, value_name = "N", default_value_t = 24, requires = "backup_dir", value_parser = clap::value_parser!(u16).range(1..=1000))]
+    #[arg(long, value_name = "N", default_value_t = status::backup::SCHEDULED_KEPT, requires = "backup_dir", value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub backup_keep: u16,
 
     /// The bucket.

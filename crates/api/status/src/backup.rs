@@ -7,6 +7,12 @@ use serde::{Deserialize, Serialize};
 /// How many days a manual backup is protected by default.
 pub const PROTECTED_DAYS: u16 = 7;
 
+/// The default interval of scheduled backups.
+pub const SCHEDULED_MINUTES: u16 = 60;
+
+/// How many scheduled backups are kept by default.
+pub const SCHEDULED_KEPT: u16 = 24;
+
 /// A request about protected backups. Each is answered with a [`ProtectedBackups`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "kebab-case")]
