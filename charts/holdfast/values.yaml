@@ -42,14 +42,14 @@ provisionerImage:
   # Image name, without the tag.
   repository: registry.k8s.io/sig-storage/csi-provisioner
   # Image tag.
-  tag: v6.3.0
+  tag: v6.4.1
 
 # The csi-resizer sidecar, which calls the CSI driver when a claim is expanded.
 resizerImage:
   # Image name, without the tag.
   repository: registry.k8s.io/sig-storage/csi-resizer
   # Image tag.
-  tag: v2.2.0
+  tag: v2.3.1
 
 # The csi-snapshotter sidecar, which calls the CSI driver for a VolumeSnapshot. It runs only if snapshots are enabled.
 snapshotterImage:

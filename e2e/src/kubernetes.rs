@@ -150,6 +150,7 @@ pub fn up(args: &Up) -> anyhow::Result<()> {
     check_machine()?;
     let lab = Lab::prepare(args)?;
     let tools = kubernetes::binaries(args.from_source)?;
+    let sidecars = Module::Sidecars.build()?;
     lab.link(&[tools.join("kubectl"), kubernetes::helm()?])?;
     let program = image::program(args.binary.as_deref())?;
     lab.link_plugin(&args.binary.clone().unwrap_or_else(tooling::tree::holdfast))?;
@@ -158,7 +159,7 @@ pub fn up(args: &Up) -> anyhow::Result<()> {
     lab.start(args.nodes, &tools)?;
     // The control plane starts meanwhile; the nodes wait for the images.
     let made = images::write_product(&lab.images(), &program, image::VERSION)
-        .and_then(|_| images::write_all(&lab.images(), &tools))
+        .and_then(|_| images::write_all(&lab.images(), &sidecars))
         .inspect(|()| say("images made"));
     let dir = lab.dir().display();
     made.and_then(|()| serve(&lab, args, say)).with_context(|| {

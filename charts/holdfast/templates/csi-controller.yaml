@@ -9,7 +9,7 @@ metadata:
     {{- include "holdfast.labels" (dict "component" "csi-controller") | nindent 4 }}
 automountServiceAccountToken: false
 ---
-# The permissions that csi-provisioner 6.3, csi-resizer 2.2 and csi-snapshotter 8.7 need for a driver with topology and without attachments.
+# The permissions that csi-provisioner 6.4, csi-resizer 2.3 and csi-snapshotter 8.7 need for a driver with topology and without attachments.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

@@ -7,11 +7,9 @@ use anyhow::Context;
 use tooling::image::{self, Image};
 use tooling::shell;
 
-/// The CSI sidecars: what the chart calls each, and its program among the tools.
-const SIDECARS: [(&str, &str); 2] = [
-    ("registry.k8s.io/sig-storage/csi-provisioner:v6.3.0", "csi-provisioner"),
-    ("registry.k8s.io/sig-storage/csi-resizer:v2.2.0", "csi-resizer"),
-];
+/// The CSI sidecars, each with its tag in this chart and in the released ones. The same program serves under both.
+const SIDECARS: [(&str, [&str; 2]); 2] =
+    [("csi-provisioner", ["v6.4.1", "v6.3.0"]), ("csi-resizer", ["v2.3.1", "v2.2.0"])];
 
 /// Writes an image of Holdfast into `folder`.
 pub fn write_product(folder: &Path, program: &Path, tag: &str) -> anyhow::Result<PathBuf> {
@@ -22,8 +20,8 @@ pub fn write_product(folder: &Path, program: &Path, tag: &str) -> anyhow::Result
     Ok(archive)
 }
 
-/// The images that every lab has, written into `folder` after all others; `tools` has the programs of the cluster.
-pub fn write_all(folder: &Path, tools: &Path) -> anyhow::Result<()> {
+/// The images that every lab has, written into `folder` after all others; `sidecars` has the programs of the CSI sidecars.
+pub fn write_all(folder: &Path, sidecars: &Path) -> anyhow::Result<()> {
     let pause = folder.join("pause");
     let mut cc = shell::program("cc");
     shell::read(cc.args(["-O2", "-static", "-s", "e2e/src/kubernetes/lab/pause.c", "-o"]).arg(&pause))?;
@@ -33,8 +31,12 @@ pub fn write_all(folder: &Path, tools: &Path) -> anyhow::Result<()> {
     let programs = vec![Path::new("/usr/bin/flock"), Path::new("/bin/bash")];
     let busybox = Image { name: "holdfast.test/busybox:1", programs, shell: true, ..Image::default() };
     busybox.write(&folder.join("busybox.tar"))?;
-    for (name, program) in SIDECARS {
-        write_program(folder, tools, name, program)?;
+    for (program, tags) in SIDECARS {
+        for tag in tags {
+            let name = format!("registry.k8s.io/sig-storage/{program}:{tag}");
+            let archive = write_program(folder, sidecars, &name, program)?;
+            fs::rename(archive, folder.join(format!("{program}-{tag}.tar"))).context("name the image")?;
+        }
     }
     // What `cluster.sh` waits for.
     fs::write(folder.join("complete"), "").context("say that all images are there")

@@ -13,9 +13,9 @@ use crate::{shell, tree};
 /// A module below `e2e/tools`: each builds the programs that its go.mod names as tools.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub enum Module {
-    /// Kubernetes, etcd and the CSI sidecars.
+    /// Kubernetes and etcd.
     Cluster,
-    /// Only the CSI sidecars of `cluster`.
+    /// csi-provisioner and csi-resizer.
     Sidecars,
     /// csi-snapshotter and snapshot-controller.
     Snapshotter,
@@ -56,7 +56,6 @@ impl Module {
 
     fn folder(self) -> PathBuf {
         tree::root().join("e2e/tools").join(match self {
-            Module::Sidecars => Module::Cluster.name(),
             Module::Cnpg | Module::PrometheusOperator => "operators",
             _ => self.name(),
         })
@@ -65,10 +64,6 @@ impl Module {
     /// The Go packages to build.
     fn packages(self) -> &'static [&'static str] {
         match self {
-            Module::Sidecars => &[
-                "github.com/kubernetes-csi/external-provisioner/v6/cmd/csi-provisioner",
-                "github.com/kubernetes-csi/external-resizer/v2/cmd/csi-resizer",
-            ],
             Module::Cnpg => &["github.com/cloudnative-pg/cloudnative-pg/cmd/manager"],
             Module::PrometheusOperator => &[
                 "github.com/prometheus-operator/prometheus-operator/cmd/operator",
