@@ -6,9 +6,10 @@
 
 pub mod protection;
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{IsTerminal, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -34,6 +35,9 @@ use crate::text::time;
 
 /// More than the head of a backup.
 const HEAD_MAX: usize = 4096;
+
+/// The mode of a backup file. It contains all file names, the contents of small files, and the bucket's data keys.
+const OWNER_ONLY: u32 = 0o600;
 
 /// Fails if a backup may not write this many more bytes.
 pub type RoomCheck = Box<dyn Fn(usize) -> std::io::Result<()>>;
@@ -201,6 +205,12 @@ fn to_standard_output(
 ) -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout().lock();
     ensure!(!out.is_terminal(), "a backup is binary data; redirect standard output to a file");
+    // Not an error: the file may belong to another user, or its filesystem may have no modes.
+    if let Err(error) = restrict_to_owner(out.as_fd()) {
+        note(format_args!(
+            "warning: cannot keep other users out of the backup file: {error}; run `chmod go-rwx` on it as its owner"
+        ));
+    }
     let (source, mut bytes) = (Source::of(args, directory, runtime)?, 0);
     let head = source.read(runtime, |part| {
         bytes += part.len() as u64;
@@ -210,6 +220,15 @@ fn to_standard_output(
     source.protect(runtime, &head, &args.file, args.protect_days);
     source.record(runtime, directory, &head, &args.file, bytes)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Gives a regular file the mode of a backup, because a shell creates the target of `>` with its umask.
+fn restrict_to_owner(out: BorrowedFd<'_>) -> std::io::Result<()> {
+    let file = File::from(out.try_clone_to_owned()?);
+    if file.metadata()?.is_file() {
+        file.set_permissions(Permissions::from_mode(OWNER_ONLY))?;
+    }
+    Ok(())
 }
 
 /// `holdfast metadata backups`: lists the scheduled backups.
@@ -305,8 +324,8 @@ impl Target {
 
     /// Writes the backup under the temporary name and syncs it.
     fn write(&self, write: impl FnOnce(&mut File) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        // Owner only: a backup contains all file names and the contents of small files.
-        let open = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&self.partial);
+        let open =
+            OpenOptions::new().write(true).create(true).truncate(true).mode(OWNER_ONLY).open(&self.partial);
         let mut file = open.with_context(|| format!("cannot create {}", self.partial.display()))?;
         write(&mut file)?;
         file.sync_all().with_context(|| format!("cannot sync {}", self.partial.display()))

@@ -1,7 +1,9 @@
-use std::fs;
+use std::fs::{self, File, Permissions};
 use std::io::Write;
+use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
 
-use super::{Target, question_if_mistaken};
+use super::{Target, question_if_mistaken, restrict_to_owner};
 
 #[test]
 fn only_a_whole_backup_gets_its_name_and_nothing_else_is_replaced() {
@@ -23,6 +25,23 @@ fn only_a_whole_backup_gets_its_name_and_nothing_else_is_replaced() {
     assert!(refused(tmp.path()).contains("is a directory"));
     assert!(refused(&tmp.path().join("no/where")).contains("create the directory first"));
     assert_eq!(fs::read(&file).expect("there"), b"a thesis");
+}
+
+#[test]
+fn only_its_owner_can_read_a_named_or_a_redirected_backup() {
+    let tmp = tempfile::tempdir().expect("a directory");
+    let mode = |file: &File| file.metadata().expect("it exists").permissions().mode() & 0o777;
+    let target = Target::check(&tmp.path().join("named")).expect("nothing is there");
+    target.write(|_| Ok(())).expect("written");
+    assert_eq!(mode(&File::open(&target.partial).expect("opened")), 0o600);
+
+    let redirected = File::create(tmp.path().join("redirected")).expect("created");
+    let not_a_file = File::open(tmp.path()).expect("opened");
+    for out in [&redirected, &not_a_file] {
+        out.set_permissions(Permissions::from_mode(0o755)).expect("set");
+        restrict_to_owner(out.as_fd()).expect("restricted");
+    }
+    assert_eq!((mode(&redirected), mode(&not_a_file)), (0o600, 0o755));
 }
 
 #[test]
