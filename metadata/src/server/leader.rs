@@ -141,6 +141,15 @@ impl Leading {
         let level =
             LevelRaiser::start(replica, Arc::clone(&partitions), Arc::clone(&nodes), common.rollback_window)
                 .await;
+        // Only a successor with a bucket needs the record, so its failure must not keep the cluster from serving.
+        if bucket.is_none()
+            && let Err(error) = bucket::require_probe(&driver.0).await
+        {
+            tracing::warn!(
+                %error,
+                "cannot record that this cluster runs without its bucket; stop all metadata replicas before you add the bucket's flags"
+            );
+        }
         let store = Arc::clone(&service);
         let backend = Backend::start(dir, service, driver, clock, *scrub_days, common.disk_copies, tuning)
             .with_partitions(Arc::clone(&partitions))

@@ -61,7 +61,7 @@ pub use mover::LocalMover;
 pub use objects::{Bucket, ROOTS, RecoveryPoint};
 pub use owner::probe::{Liveness, probe_owner};
 pub use recovery::{Recovery, RecoveryError};
-pub use sync::{BucketSync, MetadataSource, Observer, OrderError, Parts, Settings};
+pub use sync::{BucketSync, MetadataSource, Observer, OrderError, Parts, Settings, require_probe};
 pub use writer::Writer;
 
 /// The bucket of a process, as its flags give it.

@@ -45,7 +45,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use types::{ObjectId, VolumeId};
 
-pub use self::ownership::OrderError;
+pub use self::ownership::{OrderError, require_probe};
 use crate::feed::Feed;
 use crate::objects::Bucket;
 

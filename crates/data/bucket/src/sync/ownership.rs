@@ -28,6 +28,7 @@ use std::time::Duration;
 use namespace::{BucketChange, ObjectState, PlacementQuery};
 use object::ObjectError;
 use parking_lot::Mutex;
+use placement::{Driver, DriverError};
 use planted_bugs::Bug;
 use types::{Feature, ObjectId};
 
@@ -56,6 +57,20 @@ pub(super) struct Tenure {
     is_contested: AtomicBool,
     /// [`Record::keep_until`] by the monotonic clock, in case the time of day is set forward.
     keep_until: Mutex<Duration>,
+}
+
+/// Records durably that the next leader to claim the prefix must ask whether its last writer still runs. A leader without a bucket
+/// calls this, because it may be part of a copy, and its successor may have one. It writes nothing if the rows never used a bucket.
+///
+/// # Errors
+/// Fails if the record cannot be written.
+pub async fn require_probe(driver: &Driver) -> Result<(), DriverError> {
+    let mut record: Record = driver.record(record::KEY).unwrap_or_default();
+    if record.has_series() && !record.owes_probe {
+        record.owes_probe = true;
+        driver.put_record(record::KEY, &record).await?;
+    }
+    Ok(())
 }
 
 impl Ledger for Shared {
@@ -102,12 +117,11 @@ impl Shared {
             .map_err(|error| Trouble::Passing(error.to_string()))?;
         let restored =
             self.ask_placement(PlacementQuery::State).await?.into_state().map_err(Trouble::from)?.restored;
-        let mut record: Record = self.parts.driver.record(record::KEY).unwrap_or_default();
-        if !self.parts.writer.is_successor && record.has_series() && !record.owes_probe {
+        if !self.parts.writer.is_successor {
             // Before the first request, because the leader may change while the bucket is unreachable.
-            record.owes_probe = true;
-            self.save(&record).await?;
+            require_probe(&self.parts.driver).await.map_err(|error| Trouble::Passing(error.to_string()))?;
         }
+        let mut record: Record = self.parts.driver.record(record::KEY).unwrap_or_default();
         let found = Registers::of(bucket).await?;
         let roots = objects::roots(bucket.store.as_ref(), key).await?;
         let counters = self.look_up(namespace::bucket_counters()).await?;

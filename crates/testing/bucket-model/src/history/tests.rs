@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use bucket::{LocalMover, Writer};
+use bucket::{LocalMover, Writer, require_probe};
 use clock::Clock;
 use codec::RecoveryKey;
 use extents::Placement;
 use extents::memory::MemoryStore;
 use heat::Temperature;
 use namespace::{Command, ExtentRow, SnapshotChange};
+use placement::{AbsenceTimeouts, Driver, Ownership};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use store::FragmentStore;
 use tokio::time::Instant;
@@ -175,6 +176,26 @@ fn blobs_of_a_former_recovery_key_stay_readable_even_for_metadata_that_never_had
         world.fill(MIRROR).await?;
         world.settle().await?;
         ensure!(world.plaintext_extents()? == 0, "the restore has ended the encryption");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_copy_that_gets_its_bucket_in_a_rolling_restart_leaves_the_prefix_to_the_original() -> anyhow::Result<()>
+{
+    with_world(async |world| {
+        let (service, disk) = (world.service.duplicate(), (world.disk.0, Arc::new(world.disk.1.duplicate())));
+        // The copy's first leader has no bucket.
+        let (shared, clock) = (Arc::new(service.clone()), Arc::new(service.clock));
+        let (driver, _) = Driver::without_disks(shared, clock, AbsenceTimeouts::default(), 1).await?;
+        require_probe(&driver).await?;
+        drop(driver);
+
+        let writer = Writer { is_successor: true, ..Writer::seeded(world.place + 1, world.random.draw()) };
+        let copy = Leader::start(&service.elect(), &disk, &world.objects, writer).await?;
+        world.settle().await?;
+        ensure!(copy.driver.offload().ownership != Ownership::Owned, "the copy has taken the prefix");
+        ensure!(world.leader.driver.offload().ownership == Ownership::Owned, "the original is refused");
         Ok(())
     })
 }
