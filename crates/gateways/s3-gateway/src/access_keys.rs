@@ -34,7 +34,15 @@ impl AccessKey {
     }
 
     pub(crate) fn may_use(&self, bucket: &str) -> bool {
-        self.buckets.iter().any(|name| name == bucket || name == ALL_BUCKETS)
+        self.buckets.iter().any(|name| name == bucket || (name == ALL_BUCKETS && self.exception().is_none()))
+    }
+
+    /// An entry beside `*` that no bucket can have as its name, such as `!secret`. It may be meant as an exception, so `*` then
+    /// grants nothing.
+    fn exception(&self) -> Option<&str> {
+        let names = || self.buckets.iter().map(String::as_str);
+        let invalid = names().find(|name| *name != ALL_BUCKETS && !s3s::path::check_bucket_name(name));
+        invalid.filter(|_| names().any(|name| name == ALL_BUCKETS))
     }
 }
 
@@ -81,6 +89,11 @@ impl AccessKeys {
         self.0.get(id).cloned()
     }
 
+    /// The keys whose `*` grants nothing, each with the entry that is the cause.
+    pub(crate) fn refused_wildcards(&self) -> BTreeSet<(&str, &str)> {
+        self.0.values().filter_map(|key| Some((key.id.as_str(), key.exception()?))).collect()
+    }
+
     /// The buckets that are not among `served`, each after the key that names it.
     pub(crate) fn unknown_buckets(&self, served: &[String]) -> BTreeSet<(&str, &str)> {
         let named = self.0.values().flat_map(|key| key.buckets.iter().map(move |bucket| (key, bucket)));
@@ -102,6 +115,22 @@ mod tests {
         let key = KEY.replace(r#"["a"]"#, r#"["data","Data","*"]"#);
         let keys = AccessKeys::parse(format!(r#"{{"keys":[{key}]}}"#).as_bytes()).unwrap();
         assert_eq!(Vec::from_iter(keys.unknown_buckets(&["data".to_owned()])), [("app", "Data")]);
+    }
+
+    #[test]
+    fn a_wildcard_beside_an_impossible_name_grants_nothing() {
+        for (buckets, allowed, refused) in [
+            (r#"["*","!secret"]"#, [false, false], Some("!secret")),
+            (r#"["-secret","data","*"]"#, [true, false], Some("-secret")),
+            (r#"["data","!secret"]"#, [true, false], None),
+            (r#"["*","elsewhere"]"#, [true, true], None),
+        ] {
+            let key = KEY.replace(r#"["a"]"#, buckets);
+            let keys = AccessKeys::parse(format!(r#"{{"keys":[{key}]}}"#).as_bytes()).unwrap();
+            let key = keys.get("app").unwrap();
+            assert_eq!(["data", "secret"].map(|bucket| key.may_use(bucket)), allowed, "{buckets}");
+            assert_eq!(keys.refused_wildcards().pop_first(), refused.map(|name| ("app", name)), "{buckets}");
+        }
     }
 
     #[test]

@@ -83,6 +83,12 @@ impl Server {
                         served.join(", ")
                     );
                 }
+                for (key, entry) in keys.refused_wildcards() {
+                    tracing::error!(
+                        "the \"*\" of access key {key} grants nothing, because {entry:?} is not a valid bucket name, and a list \
+                         cannot have exceptions; list the buckets that the key may use"
+                    );
+                }
                 Ok(keys)
             },
         )?);

@@ -215,6 +215,12 @@ fn generate(config: &Config, users: &Users, has_modules: bool) -> Result<(), Smb
             served.join(", ")
         );
     }
+    for (user, entry) in users.refused_wildcards() {
+        tracing::error!(
+            "the \"*\" of user {user} grants nothing, because {entry:?} is not a valid share name, and a list cannot have \
+             exceptions; list the shares that the user may open"
+        );
+    }
     for (path, text, mode) in [
         (config.data.join("smb-users"), users.passwd(), 0o644),
         (config.data.join("smb-groups"), users.group(), 0o644),

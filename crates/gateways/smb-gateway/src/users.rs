@@ -40,7 +40,17 @@ pub(crate) struct User {
 
 impl User {
     fn may_use(&self, share: &str) -> bool {
-        self.shares.iter().any(|name| name == "*" || name.eq_ignore_ascii_case(share))
+        self.shares
+            .iter()
+            .any(|name| (name == "*" && self.exception().is_none()) || name.eq_ignore_ascii_case(share))
+    }
+
+    /// An entry beside `*` that no share can have as its name, such as `!secret`. It may be meant as an exception, so `*` then
+    /// grants nothing.
+    fn exception(&self) -> Option<&str> {
+        let names = || self.shares.iter().map(String::as_str);
+        let invalid = names().find(|name| *name != "*" && !is_plain(name));
+        invalid.filter(|_| names().any(|name| name == "*"))
     }
 
     /// Whether this entry allows all that a session of `earlier` can do on these shares.
@@ -86,6 +96,11 @@ impl Users {
     /// Whether a session that began under `earlier` could do something on these shares that is no longer allowed.
     pub fn revokes(&self, earlier: &Users, shares: &[&str]) -> bool {
         earlier.users.iter().any(|old| !self.users.iter().any(|new| new.covers(old, shares)))
+    }
+
+    /// The users whose `*` grants nothing, each with the entry that is the cause.
+    pub fn refused_wildcards(&self) -> Vec<(&str, &str)> {
+        self.users.iter().filter_map(|user| Some((user.name.as_str(), user.exception()?))).collect()
     }
 
     /// The shares that are not among `served`, each after the user who names it.
@@ -186,6 +201,21 @@ pub(crate) mod tests {
     fn shares_that_are_not_served_are_found() {
         let users = users("shares", json!(["a", "*", "date"])).expect("valid");
         assert_eq!(users.unknown_shares(&["a", "data"]), [("bob", "date")]);
+    }
+
+    #[test]
+    fn a_wildcard_beside_an_impossible_name_grants_nothing() {
+        for (shares, allowed, refused) in [
+            (json!(["*", "!secret"]), [false, false], Some("!secret")),
+            (json!(["-secret", "data", "*"]), [true, false], Some("-secret")),
+            (json!(["data", "!secret"]), [true, false], None),
+            (json!(["*", "elsewhere"]), [true, true], None),
+        ] {
+            let users = users("shares", shares.clone()).expect("valid");
+            let may_use = |share: &str| users.of_share(share).any(|user| user.name == "bob");
+            assert_eq!(["data", "secret"].map(may_use), allowed, "{shares}");
+            assert_eq!(users.refused_wildcards().pop(), refused.map(|name| ("bob", name)), "{shares}");
+        }
     }
 
     #[test]
