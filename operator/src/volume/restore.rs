@@ -49,7 +49,7 @@ pub async fn run(
             if volume.spec.options().is_ok_and(|options| options.is_encrypted())
                 && !static_pv::has_kms_key(&volume.spec.fields)
             {
-                key_secret(operator)?;
+                check_class_secret(volume, &key_secret(operator)?, operator).await?;
             }
             namespace_limits::admit_volume(volume, service, operator).await?;
             let mut spec = request(volume, source, bytes, partition::choose(volume, operator).await?);
@@ -190,7 +190,7 @@ fn require_done(report: &RestoreReport) -> Result<(), MetadataError> {
     }
 }
 
-/// The Secret with the keys that encrypt restored volumes. Mounts need this very one, whichever Secret the claim's class names.
+/// The Secret with the keys that encrypt restored volumes. Mounts need this very one.
 fn key_secret(operator: &Operator) -> Result<SecretReference, MetadataError> {
     let installation = operator.installation.borrow();
     let installation = installation.as_ref().ok_or_else(|| later("waiting for the Cluster"))?;
@@ -199,6 +199,63 @@ fn key_secret(operator: &Operator) -> Result<SecretReference, MetadataError> {
         later("the volume is encrypted; set the chart value cluster.replicator.keySecret to a Secret with this cluster's keys, or use a StorageClass with a kmsKey")
     })?;
     Ok(SecretReference { name: Some(name), namespace: Some(operator.settings.namespace.clone()) })
+}
+
+/// Refuses a restore for a claim whose class names another Secret than `used`, because its keys would not protect the volume.
+async fn check_class_secret(
+    volume: &Volume,
+    used: &SecretReference,
+    operator: &Operator,
+) -> Result<(), MetadataError> {
+    let Some((_, claim)) = waiting_claim(volume, operator).await? else { return Ok(()) };
+    let Some(class) = own_class(&claim, operator).await? else { return Ok(()) };
+    let named = populator::secret(&class, &claim, &static_pv::pv_name(&volume.name_any())).map_err(later)?;
+    let Some(named) = named.filter(|named| named != used) else { return Ok(()) };
+    let [named, used] = [&named, used].map(|SecretReference { namespace, name }| {
+        format!("{}/{}", namespace.as_deref().unwrap_or_default(), name.as_deref().unwrap_or_default())
+    });
+    // Without its claim, the Volume would be restored after all. The populator erases its own.
+    let erase = match populator::is_populated(volume) {
+        true => String::new(),
+        false => format!("set spec.erase of Volume {}, ", volume.name_any()),
+    };
+    let why = format!(
+        "StorageClass {} names the Secret {named}, but a restore can encrypt only with {used}, which is \
+         cluster.replicator.keySecret; {erase}delete the claim, and restore it with a class that names that Secret or a kmsKey",
+        class.name_any()
+    );
+    Err(Refusal::new(ErrorCode::Invalid, why).into())
+}
+
+/// The claim in `spec.claim`, if it waits for this volume.
+async fn waiting_claim(
+    volume: &Volume,
+    operator: &Operator,
+) -> Result<Option<(ClaimName, PersistentVolumeClaim)>, MetadataError> {
+    let Some(name) = volume.spec.claim.as_ref().and_then(|claim| claim.parse::<ClaimName>().ok()) else {
+        return Ok(None);
+    };
+    let pv_name = static_pv::pv_name(&volume.name_any());
+    let claims = Api::<PersistentVolumeClaim>::namespaced(operator.client.clone(), &name.namespace);
+    let waits = |claim: &PersistentVolumeClaim| {
+        claim.spec.as_ref().is_some_and(|spec| spec.volume_name.as_ref() == Some(&pv_name))
+            || populator::waits_for(claim, volume)
+    };
+    let claim = get(&claims, &name.name).await.map_err(later)?.filter(waits);
+    Ok(claim.map(|claim| (name, claim)))
+}
+
+fn class_name(claim: &PersistentVolumeClaim) -> &str {
+    claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref()).unwrap_or_default()
+}
+
+/// The StorageClass of a claim, if it is Holdfast's.
+async fn own_class(
+    claim: &PersistentVolumeClaim,
+    operator: &Operator,
+) -> Result<Option<StorageClass>, MetadataError> {
+    let classes = own_classes(operator).await.map_err(|error| later(error.why))?;
+    Ok(classes.into_iter().find(|class| class.name_any() == class_name(claim)))
 }
 
 /// Creates the PersistentVolume, if the claim in `spec.claim` waits for it. No other claim can get it.
@@ -210,19 +267,10 @@ async fn bind(
     secret: Option<SecretReference>,
     operator: &Operator,
 ) -> Result<(), MetadataError> {
-    let Some(name) = volume.spec.claim.as_ref().and_then(|claim| claim.parse::<ClaimName>().ok()) else {
-        return Ok(());
-    };
+    let Some((name, claim)) = waiting_claim(volume, operator).await? else { return Ok(()) };
     let pv_name = static_pv::pv_name(&volume.name_any());
-    let claims = Api::<PersistentVolumeClaim>::namespaced(operator.client.clone(), &name.namespace);
-    let waits = |claim: &PersistentVolumeClaim| {
-        claim.spec.as_ref().is_some_and(|spec| spec.volume_name.as_ref() == Some(&pv_name))
-            || populator::waits_for(claim, volume)
-    };
-    let Some(claim) = get(&claims, &name.name).await.map_err(later)?.filter(waits) else { return Ok(()) };
-    let class = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.clone()).unwrap_or_default();
-    let classes = own_classes(operator).await.map_err(|error| later(error.why))?;
-    let class = classes.iter().find(|one| one.name_any() == class).ok_or_else(|| {
+    let class = own_class(&claim, operator).await?.ok_or_else(|| {
+        let class = class_name(&claim);
         later(format!(
             "the data is restored, but Holdfast has no StorageClass {class:?} for claim {name}; create it"
         ))
@@ -230,7 +278,7 @@ async fn bind(
     // An empty volume gets its key at its first mount, like any other of its class.
     let secret = match volume.spec.restore_from {
         Some(_) => secret,
-        None => populator::secret(class, &claim, &pv_name).map_err(later)?,
+        None => populator::secret(&class, &claim, &pv_name).map_err(later)?,
     };
     let binding = Binding { claim: name, class: class.name_any() };
     let (mut pv, _) = static_pv::objects(
@@ -240,7 +288,7 @@ async fn bind(
         binding,
     )
     .map_err(later)?;
-    make_dynamic(&mut pv, &claim, class);
+    make_dynamic(&mut pv, &claim, &class);
     if populator::is_populated(volume) {
         populator::mark_handed_over(&operator.api(), volume).await.map_err(later)?;
     }

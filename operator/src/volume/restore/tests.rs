@@ -4,7 +4,7 @@ use serde_json::{Value, from_value, json};
 use status::volume_backup::{RestoreReport, VolumeBackupAnswer, VolumeBackupRequest};
 use volume_api::{ErrorCode, Refusal};
 
-use super::{bind, cancel, is_unbound, require_done, show_unbound};
+use super::{bind, cancel, check_class_secret, is_unbound, require_done, show_unbound};
 use crate::DRIVER;
 use crate::mock_api::MockApi;
 use crate::volume_backup::service::mock::MockLeader;
@@ -48,6 +48,34 @@ async fn erasing_touches_only_the_resources_own_restore() {
             leader.requests().contains(&VolumeBackupRequest::CancelRestore { name: "a".into() }),
             is_canceled
         );
+    }
+}
+
+#[tokio::test]
+async fn a_restore_is_refused_if_it_would_ignore_the_secret_of_the_class() {
+    let (api, operator) = MockApi::start().await;
+    let spec = json!({"storageClassName": "fast", "volumeName": "holdfast-a"});
+    api.reply(
+        "GET namespaces/shop/persistentvolumeclaims/data",
+        json!({"metadata": {"namespace": "shop", "name": "data"}, "spec": spec}),
+    );
+    let used = SecretReference { name: Some("keys".into()), namespace: Some("storage".into()) };
+    let naming = |namespace: &str, name: &str| {
+        json!({
+            "csi.storage.k8s.io/node-stage-secret-namespace": namespace,
+            "csi.storage.k8s.io/node-stage-secret-name": name,
+        })
+    };
+    for (parameters, refusal) in [
+        (json!({}), None),
+        (naming("storage", "keys"), None),
+        (naming("storage", "other"), Some(ErrorCode::Invalid)),
+        (naming("${pvc.namespace}", "keys"), Some(ErrorCode::Invalid)),
+    ] {
+        let class = json!({"metadata": {"name": "fast"}, "provisioner": DRIVER, "parameters": parameters});
+        api.list("/apis/storage.k8s.io/v1/storageclasses", json!([class]));
+        let checked = check_class_secret(&volume(), &used, &operator).await;
+        assert_eq!(checked.err().map(|error| error.kind()), refusal.map(Some), "{parameters}");
     }
 }
 
