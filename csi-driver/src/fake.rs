@@ -272,6 +272,9 @@ impl Handler for Fake {
             Request::FsGroupPolicy { name, .. } if name == "unknown" => {
                 return Err(Refusal::new(ErrorCode::Failed, "the operator does not answer"));
             }
+            Request::FsGroupPolicy { name, .. } if name == "unsupported" => {
+                return Err(Refusal::new(ErrorCode::Invalid, "this engine does not support the request"));
+            }
             Request::FsGroupPolicy { name, .. } => {
                 return Ok(Answer::FsGroupPolicy { is_always: name == "always" });
             }

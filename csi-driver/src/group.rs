@@ -37,11 +37,11 @@ pub enum Policy {
     OnRootMismatch,
 }
 
-/// The policy of the pod in the `context` of a publish call. Pods must start without an operator too. They then get
-/// [`Policy::OnRootMismatch`], because the next start can make up for a change that was left out, but cannot undo one.
+/// The policy of the pod in the `context` of a publish call. It is [`Policy::OnRootMismatch`], as in release 0.4, if there is
+/// nobody to ask: the call names no pod, the engine is of that release, or the cluster is not run by an operator.
 ///
 /// # Errors
-/// UNAVAILABLE while no engine serves.
+/// UNAVAILABLE while the engine or the operator does not answer. Kubelet then tries again.
 pub fn policy(engine: &Engine, context: &HashMap<String, String>) -> Result<Policy, Status> {
     let (Some(namespace), Some(name)) = (context.get(POD_NAMESPACE), context.get(POD_NAME)) else {
         return Ok(Policy::OnRootMismatch);
@@ -51,10 +51,11 @@ pub fn policy(engine: &Engine, context: &HashMap<String, String>) -> Result<Poli
         Ok(Answer::FsGroupPolicy { is_always: true }) => Ok(Policy::Always),
         Ok(Answer::FsGroupPolicy { is_always: false }) => Ok(Policy::OnRootMismatch),
         Ok(other) => Err(unexpected(&other)),
-        Err(AskError::Refused(error)) if error.kind != ErrorCode::Later => {
+        Err(AskError::Refused(error)) if error.kind == ErrorCode::Invalid => {
             tracing::warn!(%namespace, pod = %name, %error, "using the fsGroupChangePolicy OnRootMismatch");
             Ok(Policy::OnRootMismatch)
         }
+        Err(AskError::Refused(error)) => Err(Status::unavailable(error.why)),
         Err(error) => Err(status(error)),
     }
 }
@@ -202,17 +203,18 @@ mod tests {
     }
 
     #[test]
-    fn the_policy_is_that_of_the_pod_if_the_operator_knows_it() {
+    fn a_pod_waits_until_the_operator_tells_its_policy() {
         let dir = tempfile::tempdir().expect("a folder");
         let (_fake, engine) = Fake::start(dir.path());
         for (pod, expected) in [
-            ("always", Policy::Always),
-            ("on-root-mismatch", Policy::OnRootMismatch),
-            ("unknown", Policy::OnRootMismatch),
+            ("always", Ok(Policy::Always)),
+            ("on-root-mismatch", Ok(Policy::OnRootMismatch)),
+            ("unknown", Err(tonic::Code::Unavailable)),
+            ("unsupported", Ok(Policy::OnRootMismatch)),
         ] {
             let context =
                 [(POD_NAMESPACE.to_owned(), "app".to_owned()), (POD_NAME.to_owned(), pod.to_owned())];
-            assert_eq!(policy(&engine, &context.into()).expect("a policy"), expected, "{pod}");
+            assert_eq!(policy(&engine, &context.into()).map_err(|error| error.code()), expected, "{pod}");
         }
     }
 }
