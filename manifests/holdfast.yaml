@@ -1,4 +1,4 @@
-# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 615d8209
+# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum fcfbb775
 ---
 apiVersion: v1
 kind: Namespace
@@ -245,7 +245,7 @@ rules:
     verbs: [get, list, watch, create, update, patch, delete]
 
 ---
-# The permissions that csi-provisioner 6.3, csi-resizer 2.2 and csi-snapshotter 8.7 need for a driver with topology and without attachments.
+# The permissions that csi-provisioner 6.4, csi-resizer 2.3 and csi-snapshotter 8.7 need for a driver with topology and without attachments.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -790,7 +790,7 @@ spec:
             - {name: socket, mountPath: /csi}
             - {name: tmp, mountPath: /tmp}
         - name: csi-provisioner
-          image: registry.k8s.io/sig-storage/csi-provisioner:v6.3.0
+          image: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
           imagePullPolicy: IfNotPresent
           args:
             - --csi-address=/csi/csi.sock
@@ -817,7 +817,7 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /csi}
         - name: csi-resizer
-          image: registry.k8s.io/sig-storage/csi-resizer:v2.2.0
+          image: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
           imagePullPolicy: IfNotPresent
           args:
             - --csi-address=/csi/csi.sock

@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 2d7c6953
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 57efbd34
 ---
 apiVersion: v1
 kind: Namespace
@@ -245,7 +245,7 @@ rules:
     verbs: [get, list, watch, create, update, patch, delete]
 
 ---
-# The permissions that csi-provisioner 6.3, csi-resizer 2.2 and csi-snapshotter 8.7 need for a driver with topology and without attachments.
+# The permissions that csi-provisioner 6.4, csi-resizer 2.3 and csi-snapshotter 8.7 need for a driver with topology and without attachments.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -832,7 +832,7 @@ spec:
             - {name: socket, mountPath: /csi}
             - {name: tmp, mountPath: /tmp}
         - name: csi-provisioner
-          image: registry.k8s.io/sig-storage/csi-provisioner:v6.3.0
+          image: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
           imagePullPolicy: IfNotPresent
           args:
             - --csi-address=/csi/csi.sock
@@ -859,7 +859,7 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /csi}
         - name: csi-resizer
-          image: registry.k8s.io/sig-storage/csi-resizer:v2.2.0
+          image: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
           imagePullPolicy: IfNotPresent
           args:
             - --csi-address=/csi/csi.sock

@@ -79,7 +79,7 @@ spec:
                 pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                 type: string
               volumes:
-                description: This site's claims. They are paired with the other site's by position for one way, and by name for both ways. Each needs the label `replication.holdfast.io/NAME=allow`, where NAME is this Replication's name. Immutable.
+                description: This site's claims. Several are paired with the other site's by name, in any order; see `pairName`. Each needs the label `replication.holdfast.io/NAME=allow`, where NAME is this Replication's name. Immutable.
                 items:
                   description: A replicated claim.
                   properties:
@@ -94,7 +94,7 @@ spec:
                       pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                       type: string
                     pairName:
-                      description: 'For both ways with several claims: the name under which the claim is paired, the same at both sites. Default: the claim''s name, or `NAMESPACE/CLAIM` if another listed claim has that name too.'
+                      description: 'With several claims: the name under which the claim is paired, the same at both sites. Default: the claim''s name, or `NAMESPACE/CLAIM` if another listed claim has that name too.'
                       maxLength: 320
                       minLength: 1
                       nullable: true
