@@ -208,7 +208,7 @@ mod tests {
     use parking_lot::Mutex;
     use rustix::event::{EventfdFlags, eventfd};
 
-    use super::{Errno, Marks, RETRY_INTERVAL, Row, Source, Watched, Watcher};
+    use super::{Errno, MOUNTED, Marks, RETRY_INTERVAL, Row, Source, Watched, Watcher};
 
     #[test]
     fn a_failed_mark_is_tried_again_after_a_pause() {
@@ -230,6 +230,22 @@ mod tests {
         assert_eq!(advance(began), (1, false));
         assert_eq!(advance(began + RETRY_INTERVAL), (2, false));
         assert_eq!(advance(began + RETRY_INTERVAL * 2), (2, true));
+    }
+
+    #[test]
+    fn a_directory_that_is_bound_onto_itself_is_marked() {
+        if test_support::skip::unless_able_to_mount() {
+            return;
+        }
+        let volume = tempfile::tempdir().expect("a directory");
+        let dir = volume.path().join("storage");
+        std::fs::create_dir(&dir).expect("a directory");
+        let dev = rustix::fs::stat(&dir).expect("its attributes").st_dev;
+        let dev = (rustix::fs::major(dev), rustix::fs::minor(dev));
+        rustix::mount::mount_bind(&dir, &dir).expect("a bind mount");
+        let marked = Source { mount: 1, dev, volume: volume.path().into(), path: "storage".into() }.mark();
+        rustix::mount::unmount(&dir, rustix::mount::UnmountFlags::DETACH).expect("an unmount");
+        assert_eq!((marked, rustix::fs::getxattr(&dir, MOUNTED, &mut [0_u8; 1])), (Ok(()), Ok(0)));
     }
 
     #[test]
