@@ -63,6 +63,8 @@ struct State {
     holdings: Holdings,
     /// The service is known or expected to grant leases.
     is_supported: bool,
+    /// An earlier engine had leases, and may have had more than `holdings` knows of.
+    has_inherited: bool,
     recent: FxHashMap<Ino, Recent>,
 }
 
@@ -119,7 +121,12 @@ impl Leases {
     pub(crate) fn new(session: Arc<Session>, consistency: Consistency) -> Leases {
         // Each engine that resumes the session has a higher epoch.
         let holdings = Holdings::new(u64::from(session.info().epoch.0) << u32::BITS);
-        let state = Mutex::new(State { holdings, is_supported: false, recent: FxHashMap::default() });
+        let state = Mutex::new(State {
+            holdings,
+            is_supported: false,
+            has_inherited: false,
+            recent: FxHashMap::default(),
+        });
         Leases {
             session,
             consistency,
@@ -244,7 +251,9 @@ impl Leases {
 
     /// Takes a lease that an earlier engine held, in order to return it.
     pub fn inherit(&self, ino: Ino, lease: Lease) {
-        self.state().holdings.inherit(ino, lease);
+        let mut state = self.state();
+        state.has_inherited = true;
+        state.holdings.inherit(ino, lease);
     }
 
     /// Forgets old changes and refusals. Call it about once a second.
@@ -487,9 +496,9 @@ impl Leases {
 
     /// Sends a query about an inode, which recalls only the write leases of other mounts.
     pub(crate) async fn read(&self, ino: Ino, query: Query) -> Result<Answer, SessionError> {
-        let (is_supported, lease) = {
+        let (may_have_leases, lease) = {
             let state = self.state();
-            (state.is_supported, state.holdings.lease(ino))
+            (state.is_supported || state.has_inherited, state.holdings.lease(ino))
         };
         // Maps are read even under an expired lease, because returning that lease waits for page cache fills,
         // which need the map. All other readers request the attributes first.
@@ -498,7 +507,7 @@ impl Leases {
             Query::Map { .. } => lease >= Lease::Read || self.is_marked(ino),
             _ => lease == Lease::Write,
         };
-        if !is_supported && lease == Lease::None {
+        if !may_have_leases && lease == Lease::None {
             return self.session.read(query).await;
         }
         match self.ask(0, LeaseAction::Read { query, is_leased }).await? {

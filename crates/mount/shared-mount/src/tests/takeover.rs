@@ -1,12 +1,30 @@
 //! Failover of a shared mount: the process that serves it dies, and the kernel sends its requests again.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use namespace::{Command, FallocateMode, Reply, SetAttr, XattrMode};
-use types::{Errno, Ino};
+use namespace::{Answer, Command, FallocateMode, Query, Reply, SetAttr, XattrMode};
+use types::{Consistency, Errno, Ino};
 use vfs::{Ctx, Handle, Op, Outcome, RenameFlags, WriteFlags};
 
 use super::{APPEND, READ_WRITE, World, create, kernel, pattern};
+
+/// It does so to find the path policies of the buffered writes, before it polls for recalls.
+#[tokio::test(start_paused = true)]
+async fn a_new_engine_reads_other_inodes_without_recalling_its_own_leases() {
+    let world = World::new().with_leases();
+    let mut mount = world.mount_as(Consistency::Cached).await;
+    let (ino, _) = mount.create("f").await;
+    assert!(mount.shared.vfs.client().lease_for_writing(Ino::ROOT).await.expect("an answer"));
+    mount.shared.vfs.client().sync().await.expect("sent");
+    mount.write(ino, 0, &pattern(20_000, 1)).await.expect("write");
+    assert!(mount.shared.vfs.is_dirty(ino));
+    mount.polls.take().inspect(|polls| polls.abort());
+    let mount = world.taken_over(mount).await;
+    let read = mount.shared.vfs.client().read(Query::GetAttr { volume: world.volume, ino: Ino::ROOT });
+    let answer = tokio::time::timeout(Duration::from_secs(1), read).await.expect("it waits for itself");
+    assert!(matches!(answer, Ok(Answer::Attr(_))), "{answer:?}");
+}
 
 #[tokio::test]
 async fn what_was_run_is_not_run_again_and_what_was_not_is() {
