@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
-use types::Errno;
+use types::{Errno, Labels};
 
-use self::stalls::{Progress, Stalled};
+use self::stalls::{Progress, Stalled, written};
 use crate::op::{Ctx, Op, Outcome};
 use crate::read::unless_abandoned;
 use crate::vfs::Vfs;
@@ -42,7 +42,7 @@ pub enum HoldReason {
     #[error("writes wait, because the disks have not stored earlier ones")]
     Disks,
     /// The writes to some files wait.
-    #[error("writes to some files wait, because earlier writes to them are not stored")]
+    #[error("writes to some files wait, because earlier writes to them or to their disks are not stored")]
     Files,
 }
 
@@ -69,8 +69,9 @@ impl Hold {
         until == FOREVER || since_boot() < Duration::from_nanos(until)
     }
 
-    fn is_stalled_for(&self, op: &Op) -> bool {
-        self.is_stalled.load(Ordering::Relaxed) && self.stalled.lock().holds(op)
+    /// See [`Stalled::holds`].
+    fn is_stalled_for(&self, op: &Op, policy: Option<Labels>) -> bool {
+        self.is_stalled.load(Ordering::Relaxed) && self.stalled.lock().holds(op, policy)
     }
 
     pub(crate) fn reason(&self) -> Option<HoldReason> {
@@ -128,7 +129,7 @@ impl Vfs {
     /// Waits until a shared mount may begin an operation, which must name inodes by their numbers. Fails with `EINTR` if its caller
     /// is interrupted first.
     pub async fn admit(&self, op: &Op, ctx: Ctx) -> Result<(), Errno> {
-        match self.hold.is_stalled_for(op) && Class::of(op, ctx) == Class::Change {
+        match self.hold.is_stalled_for(op, None) && Class::of(op, ctx) == Class::Change {
             true => Box::pin(self.hold_change(op, ctx)).await,
             false => Ok(()),
         }
@@ -138,7 +139,7 @@ impl Vfs {
     pub(crate) async fn serve_exclusive(&self, op: Op, ctx: Ctx) -> Result<Outcome, Errno> {
         let class = if ctx.unique == 0 { Class::Passes } else { Class::of(&op, ctx) };
         match class {
-            Class::Change if !self.hold.has_lease() || self.hold.is_stalled_for(&op) => {
+            Class::Change if !self.hold.has_lease() || self.hold.is_stalled_for(&op, None) => {
                 Box::pin(self.hold_change(&op, ctx)).await?;
                 self.volume.check_not_broken()?;
             }
@@ -169,7 +170,11 @@ impl Vfs {
     /// Returns `Ok` at the end of the session too.
     async fn hold_change(&self, op: &Op, ctx: Ctx) -> Result<(), Errno> {
         let running = self.changes.start(ctx.unique);
-        let may_begin = || self.hold.has_lease() && !self.hold.is_stalled_for(op);
+        let policy = match written(op) {
+            Some(ino) => Some(self.volume.policy_for_write(ino).await.labels()),
+            None => None,
+        };
+        let may_begin = || self.hold.has_lease() && !self.hold.is_stalled_for(op, policy);
         self.wait_until(|| self.changes.is_unwanted(ctx.unique) || may_begin()).await;
         if running.end_if_wanted() { Ok(()) } else { Err(Errno::EINTR) }
     }

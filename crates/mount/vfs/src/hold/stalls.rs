@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use meta_client::LogPosition;
+use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::time::Instant;
-use types::{Dseq, Ino, PathPolicy};
+use types::{Dseq, Ino, Labels, PathPolicy};
 
 use super::HoldReason;
 use crate::flusher::AGE_MAX;
@@ -24,44 +25,53 @@ const IDLE: Duration = Duration::from_secs(1);
 const BUSY: Duration = Duration::from_millis(250);
 const HOLDING: Duration = Duration::from_millis(50);
 
-/// How many files a sample examines besides the held ones, while flushes make progress. Those that make none are the oldest.
+/// How many files a sample examines besides the held and the logged ones, while flushes make progress. Those that make none are the oldest.
 const OLDEST: usize = 256;
 
 /// What the flushes of a mount have done.
 #[derive(Default)]
 pub(crate) struct Progress {
-    /// The number of extents on their way to the volume's own disks, not to those of a path policy, or waiting for memory to go there.
-    sealing: AtomicU64,
-    /// The number of extents that any disks have stored or refused.
-    sealed: AtomicU64,
+    /// For the volume's own disks, and for those of each path policy.
+    seals: Mutex<Vec<Seals>>,
     /// The newest write that was committed.
     committed: AtomicU64,
 }
 
-/// A seal in progress, until this is dropped.
-pub(crate) struct Sealing<'a>(Counted<'a>);
+/// The extents for the disks of one policy.
+#[derive(Clone, Copy)]
+struct Seals {
+    labels: Labels,
+    /// How many are on their way there, or wait for memory.
+    running: u64,
+    /// How many the disks have stored or refused.
+    ended: u64,
+}
 
-/// A share of [`Progress::sealing`], until this is dropped.
-struct Counted<'a> {
+/// A seal in progress, until this is dropped.
+pub(crate) struct Sealing<'a> {
     progress: &'a Progress,
-    amount: u64,
+    labels: Labels,
+    asks_disks: bool,
 }
 
 impl Progress {
     pub(crate) fn begin_seal(&self, policy: PathPolicy) -> Sealing<'_> {
-        Sealing(self.count(policy))
+        self.begin(policy.labels(), true)
     }
 
-    /// Awaits the memory for a seal. If stuck files have all of it, the volume's own disks get nothing either.
+    /// Awaits the memory for a seal. If stuck files have all of it, the other disks get nothing either.
     pub(crate) async fn wait_for_memory<T>(&self, policy: PathPolicy, memory: impl Future<Output = T>) -> T {
-        let _waiting = self.count(policy);
+        let _waiting = self.begin(policy.labels(), false);
         memory.await
     }
 
-    fn count(&self, policy: PathPolicy) -> Counted<'_> {
-        let amount = u64::from(policy.labels() == PathPolicy::INHERIT.labels());
-        self.sealing.fetch_add(amount, Ordering::Relaxed);
-        Counted { progress: self, amount }
+    fn begin(&self, labels: Labels, asks_disks: bool) -> Sealing<'_> {
+        let mut all = self.seals.lock();
+        match all.iter_mut().find(|seals| seals.labels == labels) {
+            Some(seals) => seals.running += 1,
+            None => all.push(Seals { labels, running: 1, ended: 0 }),
+        }
+        Sealing { progress: self, labels, asks_disks }
     }
 
     pub(crate) fn note_commit(&self, last: Dseq) {
@@ -69,15 +79,12 @@ impl Progress {
     }
 }
 
-impl Drop for Counted<'_> {
-    fn drop(&mut self) {
-        self.progress.sealing.fetch_sub(self.amount, Ordering::Relaxed);
-    }
-}
-
 impl Drop for Sealing<'_> {
     fn drop(&mut self) {
-        self.0.progress.sealed.fetch_add(1, Ordering::Relaxed);
+        if let Some(seals) = self.progress.seals.lock().iter_mut().find(|seals| seals.labels == self.labels) {
+            seals.running -= 1;
+            seals.ended += u64::from(self.asks_disks);
+        }
     }
 }
 
@@ -87,18 +94,26 @@ pub(super) struct Stalled {
     pub(super) reason: Option<HoldReason>,
     /// For [`HoldReason::Files`].
     files: FxHashSet<Ino>,
+    /// For the same reason: the path policies whose disks store nothing.
+    pub(super) policies: Vec<Labels>,
+}
+
+/// The file that a change writes to.
+pub(super) fn written(change: &Op) -> Option<Ino> {
+    match change {
+        Op::Write { ino, .. } | Op::CopyRange { to: ino, .. } => Some(*ino),
+        _ => None,
+    }
 }
 
 impl Stalled {
-    pub(super) fn holds(&self, change: &Op) -> bool {
-        let written = match change {
-            Op::Write { ino, .. } | Op::CopyRange { to: ino, .. } => Some(ino),
-            _ => None,
-        };
+    /// `policy` is that of the written file. Without it, a write counts as held if it may be.
+    pub(super) fn holds(&self, change: &Op, policy: Option<Labels>) -> bool {
+        let has_stalled_disks = self.policies.iter().any(|labels| policy.is_none_or(|own| own == *labels));
         match self.reason {
             Some(HoldReason::Metadata) => true,
-            Some(HoldReason::Disks) => written.is_some(),
-            _ => written.is_some_and(|ino| self.files.contains(ino)),
+            Some(HoldReason::Disks) => written(change).is_some(),
+            _ => written(change).is_some_and(|ino| has_stalled_disks || self.files.contains(&ino)),
         }
     }
 }
@@ -133,11 +148,13 @@ struct Unstored {
 struct Watch<'a> {
     vfs: &'a Vfs,
     journal: Unchanged<LogPosition>,
-    /// The number of ended seals, while one to the volume's own disks is under way.
-    seals: Unchanged<u64>,
-    /// That number at any time, and the newest committed write.
+    /// For each of [`Progress::seals`]: the number of ended seals, while one is under way.
+    seals: Vec<Unchanged<u64>>,
+    /// The number of all ended seals, and the newest committed write.
     flushes: Unchanged<(u64, Dseq)>,
     files: FxHashMap<Ino, Unstored>,
+    /// How many of the examined files had only logged writes.
+    logged: usize,
 }
 
 impl Watch<'_> {
@@ -146,24 +163,27 @@ impl Watch<'_> {
         let is_failing = session.is_over() || session.is_refused();
         let pending = (!is_failing && session.has_pending_changes()).then(|| session.durable());
         let journal_stall = self.journal.sample(pending, now);
-        let sealed = progress.sealed.load(Ordering::Relaxed);
+        let seals = progress.seals.lock().clone();
+        let sealed = seals.iter().map(|seals| seals.ended).sum();
         let committed = Dseq(progress.committed.load(Ordering::Relaxed));
-        let seal_stall =
-            self.seals.sample((progress.sealing.load(Ordering::Relaxed) > 0).then_some(sealed), now);
+        let mut policies = self.sample_seals(&seals, sealed, now);
         let flush_stall = self.flushes.sample(Some((sealed, committed)), now);
         let examined = match flush_stall.is_zero() {
-            true => OLDEST + self.vfs.hold.stalled.lock().files.len(),
+            true => OLDEST + self.logged + self.vfs.hold.stalled.lock().files.len(),
             false => usize::MAX,
         };
         match is_failing {
             true => self.files.clear(),
             false => self.sample_files(now, examined),
         }
-        let all = |reason| Stalled { reason: Some(reason), files: FxHashSet::default() };
+        let all = |reason| Stalled { reason: Some(reason), ..Stalled::default() };
         if journal_stall >= STALL {
             return all(HoldReason::Metadata);
         }
-        if seal_stall >= STALL && self.files.values().any(|unstored| now - unstored.since >= STALL) {
+        if !self.files.values().any(|unstored| now - unstored.since >= STALL) {
+            policies.clear();
+        }
+        if policies.contains(&PathPolicy::INHERIT.labels()) {
             return all(HoldReason::Disks);
         }
         // A flush may also wait for the disks of a path policy, or for the file's old data or its map. While flushes make progress,
@@ -175,18 +195,31 @@ impl Watch<'_> {
         let has_failed = |ino| self.vfs.table.find(ino).is_some_and(|node| node.state().failing.is_some());
         let stuck = self.files.iter().filter(|(ino, unstored)| is_stuck(unstored) && !has_failed(**ino));
         let files: FxHashSet<Ino> = stuck.map(|(ino, _)| *ino).collect();
-        Stalled { reason: (!files.is_empty()).then_some(HoldReason::Files), files }
+        let holds_any = !files.is_empty() || !policies.is_empty();
+        Stalled { reason: holds_any.then_some(HoldReason::Files), files, policies }
+    }
+
+    /// Returns the policies whose disks make no progress. The volume's own disks also count the progress of all others, `sealed`.
+    fn sample_seals(&mut self, all: &[Seals], sealed: u64, now: Instant) -> Vec<Labels> {
+        self.seals.resize_with(all.len(), Unchanged::default);
+        let stalled = all.iter().zip(&mut self.seals).filter_map(|(seals, seen)| {
+            let ended = if seals.labels == PathPolicy::INHERIT.labels() { sealed } else { seals.ended };
+            (seen.sample((seals.running > 0).then_some(ended), now) >= STALL).then_some(seals.labels)
+        });
+        stalled.collect()
     }
 
     /// Writes that are in the intent log count as stored.
     fn sample_files(&mut self, now: Instant, max: usize) {
         let (vfs, before) = (self.vfs, std::mem::take(&mut self.files));
-        for dirty in vfs.arena.dirty(max).iter().filter(|dirty| !vfs.is_logged(dirty.ino, dirty.last)) {
+        let examined = vfs.arena.dirty(max);
+        for dirty in examined.iter().filter(|dirty| !vfs.is_logged(dirty.ino, dirty.last)) {
             let is_same =
                 |seen: &&Unstored| seen.first == dirty.first && !vfs.is_logged(dirty.ino, seen.last);
             let fresh = Unstored { first: dirty.first, last: dirty.last, since: now };
             self.files.insert(dirty.ino, *before.get(&dirty.ino).filter(is_same).unwrap_or(&fresh));
         }
+        self.logged = examined.len() - self.files.len();
     }
 
     fn publish(&self, stalled: Stalled) {
@@ -216,7 +249,7 @@ impl Vfs {
     #[border::boxed]
     pub async fn watch_stalls(&self) {
         let (journal, seals, flushes) = Default::default();
-        let mut watch = Watch { vfs: self, journal, seals, flushes, files: FxHashMap::default() };
+        let mut watch = Watch { vfs: self, journal, seals, flushes, files: FxHashMap::default(), logged: 0 };
         loop {
             let stalled = watch.sample(Instant::now());
             let pause = match stalled.reason {

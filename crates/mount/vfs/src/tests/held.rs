@@ -163,11 +163,12 @@ async fn the_disks_of_a_path_policy_hold_only_their_files_back() {
         let (bench, archive) = super::classes::mixed_with(hard_disk).await;
         let archived = async |name: usize| {
             let ino = bench.make(archive, &name.to_string(), NewKind::File).await;
-            let file = (ino, bench.open(ino).await);
-            assert!(passes(&bench, write(file, false)).await);
-            file
+            (ino, bench.open(ino).await)
         };
-        let (stuck, other) = (archived(0).await, bench.create("other").await);
+        for name in 0..3 * files_at_once() {
+            assert!(passes(&bench, write(archived(name).await, false)).await);
+        }
+        let other = bench.create("other").await;
         watch(&bench);
         flush(&bench);
         for _ in 0..25 {
@@ -180,14 +181,9 @@ async fn the_disks_of_a_path_policy_hold_only_their_files_back() {
             }
         }
         assert_eq!(bench.vfs.stats().held, Some(HoldReason::Files), "busy: {is_busy}");
-        assert!(!passes(&bench, write(stuck, false)).await && passes(&bench, write(other, false)).await);
+        let new = archived(usize::MAX).await;
+        assert!(!passes(&bench, write(new, false)).await && passes(&bench, write(other, false)).await);
         bench.fsync(other.0, other.1).await.expect("stored");
-        for name in 1..3 * files_at_once() {
-            archived(name).await;
-        }
-        sleep(STALLED).await;
-        assert!(passes(&bench, write(other, false)).await, "many stuck files hold no other back");
-        assert_eq!(bench.vfs.stats().held, Some(HoldReason::Files));
     }
 }
 
