@@ -6,7 +6,7 @@
 //! | module | has |
 //! |---|---|
 //! | `channel` | reading and parsing requests, sending replies |
-//! | `server` | execution of operations, their waits for the volume's limits and for durability, and the closes of dying callers |
+//! | `server` | execution of operations, their waits for the volume's limits and for durability, and early replies to dying callers |
 //! | `background` | the kernel's limit on background requests |
 //! | `answer`, `listing`, `convert` | conversion of outcomes to replies |
 //! | `pages` | page cache invalidation for changes that the kernel does not see |

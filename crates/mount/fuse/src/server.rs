@@ -8,7 +8,7 @@
 //! is faster than waking their threads. The other readers continue meanwhile, and handle further syncs like any other
 //! operation.
 
-mod closes;
+mod dying;
 mod persist;
 mod throttled;
 
@@ -25,7 +25,7 @@ use tokio::runtime::Handle as Runtime;
 use types::Errno;
 use vfs::{Ctx, Filesystem, Op, OpFuture, Outcome, StaleKernelState, Ticket};
 
-use self::closes::Closes;
+use self::dying::DyingCallers;
 use self::persist::Persisting;
 use self::throttled::Throttled;
 use crate::answer::Answer;
@@ -57,8 +57,8 @@ struct Shared {
     throttled: Throttled,
     /// `None` unless changes wait until they are durable.
     persisting: Option<Arc<Persisting>>,
-    /// `None` on an exclusive mount, whose closes need no service.
-    closes: Option<Arc<Closes>>,
+    /// `None` on an exclusive mount, whose closes and locks need no service.
+    dying: Option<Arc<DyingCallers>>,
 }
 
 /// The bookkeeping of an operation in progress.
@@ -91,7 +91,7 @@ impl Server {
                 background,
                 resent_requests: ResentRequests::new(kept.was_served),
                 persisting: (kept.sync_method() == SyncMethod::AtClose).then(Arc::default),
-                closes: kept.agreed.is_shared().then(|| Closes::new(crate::callers::is_dying)),
+                dying: kept.agreed.is_shared().then(|| DyingCallers::new(crate::callers::is_dying)),
                 throttled: Throttled::default(),
             }),
             runtime,
@@ -239,8 +239,8 @@ impl Drop for SyncPermit<'_> {
 impl Shared {
     fn begin(&self, op: Op, ctx: Ctx) -> OpFuture {
         let filesystem = Arc::clone(&self.filesystem);
-        match &self.closes {
-            Some(closes) => closes.handle(filesystem, op, ctx),
+        match &self.dying {
+            Some(dying) => dying.handle(filesystem, op, ctx),
             None => filesystem.handle(op, ctx),
         }
     }

@@ -23,8 +23,8 @@
 //!   started and what its result is.
 //! - A wait for a file lock is passed there on every signal, because fcntl(2) and flock(2) are documented to be
 //!   interruptible.
-//! - Closing a file always runs to completion, but need not wait until the file is durable. On a shared mount, `server::closes` answers
-//!   a dying caller earlier.
+//! - Closing a file always runs to completion, but need not wait until the file is durable. On a shared mount, `server::dying` answers
+//!   the close or lock call of a dying caller earlier.
 //! - A write of dirty pages runs to completion too: it names whichever thread started the write-back, and the kernel drops
 //!   the data if it fails.
 
