@@ -111,18 +111,23 @@ impl Vfs {
         if label != Ino(0) {
             self.quotas.refresh(&self.volume, ino).await?;
         }
-        let (owners, path) = (self.volume.allowances.owners_of(&attr), self.path_disks(ino).await);
-        let mut state = node.state();
-        state.grant = Some(attr.grant);
+        let owners = self.volume.allowances.owners_of(&attr);
+        node.state().grant = Some(attr.grant);
+        let mut path = None;
         for record in left {
             let range = record.range();
             let (run, growth) =
-                extend_run(state.charged_run, (range.start / BLOCK, range.end.div_ceil(BLOCK)));
+                extend_run(node.state().charged_run, (range.start / BLOCK, range.end.div_ceil(BLOCK)));
             let charge = Charge::of(&range, growth, label, owners).with_tags(self.is_encrypted());
             // Skip the check of the limits: the write fit when it was accepted, and that space was not given
             // to anyone else.
             let charged = self.charge_new(charge, 0).then_some(charge);
-            match charged.or_else(|| self.try_charge_path(path?, charge, 0)) {
+            // Only if necessary, because the policy may wait for the lease of a mount that is starting too.
+            if charged.is_none() && path.is_none() {
+                path = Some(self.path_disks(ino).await);
+            }
+            let mut state = node.state();
+            match charged.or_else(|| self.try_charge_path(path.flatten()?, charge, 0)) {
                 Some(charge) => self.add_charge(&mut state.charge, charge),
                 None => tracing::warn!(ino = ino.0, "cannot reserve space again for recovered writes"),
             }
