@@ -127,7 +127,7 @@ impl Vfs {
     }
 
     /// Waits until a shared mount may begin an operation, which must name inodes by their numbers. Fails with `EINTR` if its caller
-    /// is interrupted first.
+    /// is interrupted first, and with `EIO` if its session ends first.
     pub async fn admit(&self, op: &Op, ctx: Ctx) -> Result<(), Errno> {
         match self.hold.is_stalled_for(op, None) && Class::of(op, ctx) == Class::Change {
             true => Box::pin(self.hold_change(op, ctx)).await,
@@ -141,7 +141,6 @@ impl Vfs {
         match class {
             Class::Change if !self.hold.has_lease() || self.hold.is_stalled_for(&op, None) => {
                 Box::pin(self.hold_change(&op, ctx)).await?;
-                self.volume.check_not_broken()?;
             }
             Class::Look if !self.hold.has_lease() => Box::pin(self.until_leased()).await?,
             _ => {}
@@ -167,7 +166,7 @@ impl Vfs {
         }
     }
 
-    /// Returns `Ok` at the end of the session too.
+    /// Fails with `EIO` if the session ends first.
     async fn hold_change(&self, op: &Op, ctx: Ctx) -> Result<(), Errno> {
         let running = self.changes.start(ctx.unique);
         let policy = match written(op) {
@@ -176,7 +175,17 @@ impl Vfs {
         };
         let may_begin = || self.hold.has_lease() && !self.hold.is_stalled_for(op, policy);
         self.wait_until(|| self.changes.is_unwanted(ctx.unique) || may_begin()).await;
-        if running.end_if_wanted() { Ok(()) } else { Err(Errno::EINTR) }
+        self.notice_end_of_session().await;
+        if running.end_if_wanted() { self.volume.check_not_broken() } else { Err(Errno::EINTR) }
+    }
+
+    /// The journal may be the first to learn that the session is over. That ends a hold, and the mount must then accept no change.
+    async fn notice_end_of_session(&self) {
+        if self.volume.session.is_over()
+            && let Err(error) = self.volume.session.sync().await
+        {
+            self.volume.session_failed(&error);
+        }
     }
 
     /// Returns `false` if the session ends first.

@@ -257,6 +257,9 @@ impl Vfs {
                 None if watch.journal.0.is_some() || self.arena.record_count() > 0 => BUSY,
                 None => IDLE,
             };
+            if self.hold.is_stalled.load(Ordering::Relaxed) {
+                self.notice_end_of_session().await;
+            }
             watch.publish(stalled);
             clock::sleep_aligned(pause).await;
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use extents::memory::MemoryStore;
 use meta_client::{CallError, SessionError};
-use namespace::NewKind;
+use namespace::{Command, NewKind};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use types::{Errno, Ino};
@@ -94,6 +94,22 @@ async fn changes_wait_while_the_metadata_service_stores_nothing_and_their_caller
         outcome(call).await.expect("no error");
     }
     assert!(bench.lookup(Ino::ROOT, "killed").await.is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_held_write_fails_if_the_journal_finds_the_session_closed() {
+    let bench = Bench::new().await;
+    let file = bench.create("file").await;
+    assert!(passes(&bench, write(file, false)).await);
+    watch(&bench);
+    bench.service.silent.send_replace(true);
+    assert!(passes(&bench, mkdir("first")).await);
+    sleep(STALLED).await;
+    let held = send(&bench, write(file, false)).await;
+    let session = bench.vfs.volume.session.info().session;
+    bench.service.order(Command::CloseSession { volume: bench.volume, session });
+    bench.service.silent.send_replace(false);
+    assert_eq!(outcome(held).await, Err(Errno::EIO));
 }
 
 #[tokio::test(start_paused = true)]
