@@ -12,7 +12,7 @@ use super::{APPEND, READ_WRITE, World, create, kernel, pattern};
 /// It does so to find the path policies of the buffered writes, before it polls for recalls.
 #[tokio::test(start_paused = true)]
 async fn a_new_engine_reads_other_inodes_without_recalling_its_own_leases() {
-    let world = World::new().with_leases();
+    let world = World { level: 2, ..World::new() }.with_leases();
     let mut mount = world.mount_as(Consistency::Cached).await;
     let (ino, _) = mount.create("f").await;
     assert!(mount.shared.vfs.client().lease_for_writing(Ino::ROOT).await.expect("an answer"));

@@ -102,13 +102,12 @@ async fn a_held_write_fails_if_the_journal_finds_the_session_closed() {
     let file = bench.create("file").await;
     assert!(passes(&bench, write(file, false)).await);
     watch(&bench);
-    bench.service.silent.send_replace(true);
-    assert!(passes(&bench, mkdir("first")).await);
     sleep(STALLED).await;
     let held = send(&bench, write(file, false)).await;
+    assert!(!held.is_finished());
     let session = bench.vfs.volume.session.info().session;
     bench.service.order(Command::CloseSession { volume: bench.volume, session });
-    bench.service.silent.send_replace(false);
+    send(&bench, mkdir("refused")).await;
     assert_eq!(outcome(held).await, Err(Errno::EIO));
 }
 
